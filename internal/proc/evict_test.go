@@ -2,8 +2,12 @@ package proc
 
 import (
 	"bytes"
+	"fmt"
 	"io"
+	"os"
 	"runtime"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -64,6 +68,15 @@ func TestFrozenShim(t *testing.T) {
 	if err := unix.Kill(j.proc.Pid, unix.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
+	// A thread that still runs would read on, and make room.
+	until(t, "all threads of the shim are stopped", func() bool {
+		threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", j.proc.Pid))
+		return !slices.ContainsFunc(threads, func(e os.DirEntry) bool {
+			tid, _ := strconv.Atoi(e.Name())
+			f := stat(tid)
+			return f != nil && f[statState] != "T"
+		})
+	})
 	var signal bytes.Buffer
 	shim.Write(&signal, shim.ToShim{Signal: int(unix.SIGURG)})
 	full := error(nil)
