@@ -20,8 +20,9 @@ import (
 const (
 	memtableBytes = 16 << 20 // bytes of a memtable of each database, grown into; up to four may wait for their flush
 	// cacheBytes is for blocks read, of both databases together, and for their memtables: these take their
-	// place from it, and with less there would be none for blocks when the memtables have grown.
-	cacheBytes   = 2*memtableBytes + 8<<20
+	// place from it, two each, since the one that was flushed is kept to be used again. With less no
+	// block would be cached once they have grown.
+	cacheBytes   = 4*memtableBytes + 12<<20
 	maxOpenFiles = 256 // files that each database keeps open
 )
 
