@@ -4,17 +4,17 @@
 //
 // A Mount is one connection to the kernel through /dev/fuse. A request is a
 // message of the kernel that wants a reply; a notification is a message to the
-// kernel that nobody asked for. A worker is a goroutine that reads a request,
-// has it decoded and carried out, and writes the reply; while it waits in read
-// it is idle. A promise is the time for which the kernel may use attributes,
+// kernel that nobody asked for. A worker is a goroutine that has a request
+// decoded and carried out, and writes the reply; the listener is the one worker
+// that reads the next. A promise is the time for which the kernel may use attributes,
 // or a name, without asking. The guard is a second process that holds what the next one needs
 // if this one is killed; Memory is where that is.
 //
 // # Invariants
 //
-//   - Some worker is idle, or about to be, as long as the connection lives:
-//     the one that takes the last place starts another before it handles its
-//     request. A handler may therefore block as long as it likes.
+//   - There is one listener as long as the connection lives. If its request waits, or
+//     takes more than a few milliseconds, another worker takes its place. A handler
+//     may therefore block as long as it likes.
 //   - FORGET, INTERRUPT, the end of a handle or lock, and pages written back
 //     never wait behind other requests: they do not count against MaxRequests,
 //     nor do waits for locks, which may last for ever; and the kernel's own line

@@ -343,26 +343,28 @@ func TestUnmountWithACopyInAnotherNamespace(t *testing.T) {
 }
 
 // A worker that has to release what the kernel did not take may be held up by
-// the Tree: it must not count as idle meanwhile.
-func TestBlockedReleaseIsNotIdle(t *testing.T) {
+// the Tree: it must not be the listener meanwhile.
+func TestBlockedReleaseIsRelieved(t *testing.T) {
 	tree := newMemTree()
 	m := New(Config{Tree: tree})
 	m.ctx, m.fd = t.Context(), -1
-	m.idle.Store(2)
+	m.post.held.Store(7)
+	m.workers.Add(1) // as a listener does
+	defer m.workers.Wait()
 	tree.mu.Lock()
 	n := tree.make(Caller{}, syscall.S_IFREG|0o644)
 	o := tree.handle(n.attr.Ino)
 	tree.mu.Unlock()
-	at := int32(-1)
+	at := uint64(1)
 	tree.hook = func(_ context.Context, op, _ string, _ ids.Inode) error {
 		if op == "release" {
-			at = m.idle.Load()
+			at = m.post.held.Load()
 		}
 		return nil
 	}
-	w := &worker{m: m, notes: []note{{ino: n.attr.Ino, opened: true, handle: o.Handle}}}
+	w := &worker{m: m, turn: 7, notes: []note{{ino: n.attr.Ino, opened: true, handle: o.Handle}}}
 	w.finish(false)
-	if at != 1 || m.idle.Load() != 2 {
-		t.Fatalf("idle: %d in Release and %d after, want 1 and 2", at, m.idle.Load())
+	if at != 0 {
+		t.Fatalf("the listener was in turn %d during Release", at)
 	}
 }

@@ -4,14 +4,9 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"fmt"
 	"log"
 	"log/slog"
-	"os"
-	"strconv"
-	"strings"
 	"syscall"
-	"time"
 	"unsafe"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -51,11 +46,6 @@ const (
 	// smallBuffer holds every request but large writes and attribute values,
 	// and every reply but those with data.
 	smallBuffer = 8 << 10
-	// idleWorkers is how many workers wait for requests when there are none.
-	// With one, each request would have to start another. With more, requests
-	// go round among more threads and each finds colder caches: four cost half
-	// as much again as two.
-	idleWorkers = 2
 	// bufferSize holds the largest request and the largest reply.
 	bufferSize = maxWrite + 8<<10
 )
@@ -119,149 +109,6 @@ func replySize(op uint32, b []byte) int {
 	return smallBuffer + int(binary.NativeEndian.Uint32(b[at:]))
 }
 
-// request is a request being carried out.
-type request struct {
-	head
-	context.Context // the mount's; ctx comes of this, and so finds the request
-	ctx             context.Context
-	cancel          context.CancelFunc
-	timer           *time.Timer // ends ctx when patience does; guarded by Mount.mu
-	own             bool        // it comes of Refresh
-	before          lookups     // of the same thread, just before
-
-	memory *Memory
-	slot   *Slot    // what is noted of it; nil: nothing
-	begun  bool     // and that was by an earlier process
-	after  []func() // to be called when it has been answered
-
-	space []byte // of a read: where its data go
-	lent  []byte // or what is sent instead; nil: nothing
-}
-
-type requestKey struct{}
-
-// Value makes the request known to what it is carried out by.
-func (r *request) Value(key any) any {
-	if key == (requestKey{}) {
-		return r
-	}
-	return r.Context.Value(key)
-}
-
-func requestOf(ctx context.Context) *request {
-	r, _ := ctx.Value(requestKey{}).(*request)
-	return r
-}
-
-// resentBit marks, in a request's unique number, one that was read before and has not
-// been answered.
-const resentBit = 1 << 63
-
-// Request returns the number of the request that ctx comes of, and whether an earlier
-// process may have begun with it; 0 if ctx comes of none.
-func Request(ctx context.Context) (unique uint64, again bool) {
-	r := requestOf(ctx)
-	if r == nil {
-		return 0, false
-	}
-	return r.unique &^ resentBit, r.unique&resentBit != 0
-}
-
-// Thread returns the number of the thread that made the request which ctx comes of; 0 if it is not known.
-func Thread(ctx context.Context) uint32 {
-	if r := requestOf(ctx); r != nil {
-		return r.pid
-	}
-	return 0
-}
-
-// Note has two words about a request outlive the process until it is answered: before
-// something is done that must not be done twice. About is a third one, for About.
-func Note(ctx context.Context, a, b uint64, about ...uint64) {
-	r := requestOf(ctx)
-	if r == nil || r.memory == nil {
-		return
-	}
-	r.begun = false
-	if r.slot == nil {
-		r.slot = r.memory.Take(slotRequest, append([]uint64{r.unique &^ resentBit, a, b}, about...)...)
-		return
-	}
-	if r.slot[2].Load() == a && r.slot[3].Load() == b {
-		return // noted by an earlier process: it is not missing for a moment
-	}
-	r.slot[2].Store(0) // neither a pair of old and new
-	r.slot[3].Store(b)
-	for _, w := range about {
-		r.slot[4].Store(w)
-	}
-	r.slot[2].Store(a)
-}
-
-// Noted returns what an earlier process noted of the request, until something else is
-// noted; zeros: nothing.
-func Noted(ctx context.Context) (a, b uint64) {
-	r := requestOf(ctx)
-	if r == nil || !r.begun {
-		return 0, 0
-	}
-	return r.slot[2].Load(), r.slot[3].Load()
-}
-
-// About returns the third word that an earlier process noted of the request.
-func About(ctx context.Context) uint64 {
-	if r := requestOf(ctx); r != nil && r.begun {
-		return r.slot[4].Load()
-	}
-	return 0
-}
-
-// Resend returns a context as that of a request which the kernel sends again, with what
-// earlier processes have noted of it in the memory. It is for tests.
-func (m *Memory) Resend(ctx context.Context, unique uint64) context.Context {
-	r := &request{head: head{unique: unique | resentBit}, Context: ctx, memory: m}
-	for _, s := range m.Requests() {
-		if s[1].Load() == unique {
-			r.slot, r.begun = s, true
-		}
-	}
-	return r
-}
-
-// Answered calls f when the request that ctx comes of has been answered; at once if it
-// comes of none.
-func Answered(ctx context.Context, f func()) {
-	if r := requestOf(ctx); r != nil {
-		r.after = append(r.after, f)
-		return
-	}
-	f()
-}
-
-// Lend has the reply to the read that ctx comes of be data, without a copy, if buf is what
-// that read was to fill; else it does nothing and returns false. It is the last thing the
-// read does, and nobody changes data until the request is Answered.
-func Lend(ctx context.Context, buf, data []byte) bool {
-	r := requestOf(ctx)
-	if r == nil || len(buf) == 0 || len(r.space) == 0 || &buf[0] != &r.space[0] || len(data) > len(r.space) {
-		return false
-	}
-	r.lent = data
-	return true
-}
-
-// Requests returns what an earlier process has noted of the requests that it left
-// unanswered: slots with the unique number and both words, from the second on. They
-// are freed when that is over.
-func (m *Memory) Requests() (ss []*Slot) {
-	for s := range m.Slots() {
-		if s[0].Load() == slotRequest {
-			ss = append(ss, s)
-		}
-	}
-	return ss
-}
-
 // note is something to do when the reply has been written.
 type note struct {
 	ino    ids.Inode
@@ -285,6 +132,7 @@ type worker struct {
 	in1     [1][]byte
 	out1    [1][]byte
 
+	turn     uint64 // in which it has read the request; 0: it is not the listener
 	req      *request
 	notes    []note
 	promised clock.Instant // when the first promise in notes was worked out
@@ -327,118 +175,9 @@ func (m *Mount) recycle(b *buffer) {
 	}
 }
 
-// spawn starts a worker.
-func (m *Mount) spawn() {
-	m.idle.Add(1)
-	m.workers.Add(1)
-	go m.serve()
-}
-
-func (m *Mount) serve() {
-	defer m.workers.Done()
-	w := m.pool.Get().(*worker)
-	defer m.pool.Put(w)
-	w.serve()
-}
-
-// serve reads and carries out requests until enough others are idle or the
-// connection is over.
-func (w *worker) serve() {
-	m := w.m
-	for {
-		in := m.take()
-		n, err := unix.Read(m.fd, in[:])
-		switch err {
-		case nil:
-		case unix.EINTR, unix.EAGAIN, unix.ENOENT: // ENOENT: the request was withdrawn
-			m.recycle(in)
-			continue
-		default: // ENODEV: unmounted or aborted
-			if err != unix.ENODEV {
-				m.log.Error("reading requests failed", "err", err)
-			}
-			m.recycle(in)
-			m.closing.Do(func() { close(m.dead) })
-			return
-		}
-		m.busy()
-		w.handle(in, n, nil)
-		if m.surplus() {
-			return
-		}
-	}
-}
-
-// takeUp is the first worker on a connection that an earlier process has served. What that
-// left unanswered comes first, marked; left is what was noted of it.
-func (m *Mount) takeUp(left map[uint64]*Slot) {
-	defer m.workers.Done()
-	for more := true; more; {
-		if p := []unix.PollFd{{Fd: int32(m.fd), Events: unix.POLLIN}}; !ready(p) || p[0].Revents&unix.POLLIN == 0 {
-			break
-		}
-		in := m.take()
-		n, err := unix.Read(m.fd, in[:])
-		if err != nil {
-			m.recycle(in)
-			more = err != unix.ENODEV
-			continue
-		}
-		h, _ := header(in[:n])
-		noted := left[h.unique&^resentBit]
-		if delete(left, h.unique&^resentBit); h.unique&resentBit == 0 {
-			// These go before all others.
-			more = h.op == opForget || h.op == opBatchForget || h.op == opInterrupt
-		}
-		m.workers.Add(1)
-		go func() {
-			defer m.workers.Done()
-			w := m.pool.Get().(*worker)
-			defer m.pool.Put(w)
-			w.handle(in, n, noted)
-			m.busy() // it does not read: it might get what is marked
-		}()
-	}
-	for _, s := range left { // they had been answered after all
-		m.memory().Free(s)
-	}
-	w := m.pool.Get().(*worker)
-	defer m.pool.Put(w)
-	w.serve()
-}
-
-// busy ends the caller's being counted idle. The last one starts another.
-func (m *Mount) busy() {
-	if m.idle.Add(-1) == 0 {
-		m.spawn()
-	}
-}
-
-// surplus reports whether the caller, an idle worker, is one too many; it is
-// then no longer counted.
-func (m *Mount) surplus() bool {
-	for {
-		n := m.idle.Load()
-		if n <= idleWorkers {
-			return false
-		}
-		if m.idle.CompareAndSwap(n, n-1) {
-			return true
-		}
-	}
-}
-
 // handle carries out the request in in[:n], of which an earlier process may have noted
-// something, and recycles in. When it returns the worker counts as idle: it does from
-// the moment that nothing is left that can block, since the program that gets the reply may be back with its next
-// request sooner than the worker with its next read.
+// something, and recycles in.
 func (w *worker) handle(in *buffer, n int, noted *Slot) {
-	idle := false
-	defer func() {
-		if !idle {
-			w.m.idle.Add(1)
-		}
-	}()
 	m := w.m
 	b := in[:n]
 	h, ok := header(b)
@@ -476,8 +215,8 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 	}
 
 	own := m.own.has(h.pid)
-	r := &request{head: h, Context: m.ctx, own: own, memory: m.memory(), slot: noted, begun: noted != nil}
-	r.ctx, r.cancel = context.WithCancel(r)
+	r := &request{head: h, mount: m, turn: w.turn, own: own, memory: m.memory(), slot: noted, begun: noted != nil}
+	r.Context, r.cancel = context.WithCancel(m.ctx)
 	m.enter(r)
 	defer m.leave(r)
 	if !own && !exempt(h.op, b) { // a request that is being carried out waits for our own
@@ -486,7 +225,7 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 		default:
 			select {
 			case m.slots <- struct{}{}:
-			case <-r.ctx.Done():
+			case <-r.Done():
 				w.fail(h.unique, syscall.EINTR)
 				return
 			}
@@ -494,8 +233,11 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 		defer func() { <-m.slots }()
 	}
 
-	out := w.out
-	if size := replySize(h.op, b); size > bufferSize {
+	out, size := w.out, replySize(h.op, b)
+	if n > longCopy || h.op == opRead && size > longCopy {
+		m.relieve(w.turn)
+	}
+	if size > bufferSize {
 		w.fail(h.unique, syscall.EIO) // the kernel never asks for more than it was told
 		return
 	} else if size > len(out) {
@@ -505,8 +247,6 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 	}
 	w.req = r
 	k, st := w.decode(b, out)
-	idle = true
-	m.idle.Add(1)
 	var err error
 	if !st.Ok() || k == 0 {
 		err = w.fail(h.unique, syscall.EIO)
@@ -568,7 +308,7 @@ func (m *Mount) writeBoth(b, data []byte) error {
 	return nil
 }
 
-// finish does what the notes say. The worker counts as idle before and after.
+// finish does what the notes say.
 func (w *worker) finish(taken bool) {
 	m := w.m
 	late := false
@@ -577,8 +317,7 @@ func (w *worker) finish(taken bool) {
 		w.promised = 0
 	}
 	if late || !taken { // notifications and the Tree's Release may block
-		m.busy()
-		defer m.idle.Add(1)
+		m.relieve(w.turn)
 	}
 	for i := range w.notes {
 		n := &w.notes[i]
@@ -606,101 +345,6 @@ func (w *worker) finish(taken bool) {
 		w.notes = nil // a long listing's
 	}
 	w.notes = w.notes[:0]
-}
-
-func (m *Mount) enter(r *request) {
-	m.mu.Lock()
-	m.requests[r.unique] = r
-	before, known := m.lookups[r.pid]
-	r.before = before
-	if before.apart = true; known && (r.op == opGetattr || r.op == opGetxattr) { // mostly of the directory: who may change a name in it
-		m.lookups[r.pid] = before
-	} else {
-		delete(m.lookups, r.pid)
-	}
-	m.mu.Unlock()
-}
-
-func (m *Mount) leave(r *request) {
-	m.mu.Lock()
-	delete(m.requests, r.unique)
-	t := r.timer
-	m.mu.Unlock()
-	if t != nil {
-		t.Stop()
-	}
-	r.cancel()
-	r.memory.Free(r.slot)
-	for _, f := range r.after {
-		f()
-	}
-}
-
-// interrupt ends a request's context, at once or after a while (see Signals in
-// doc.go). It reports false if the request is not known.
-func (m *Mount) interrupt(unique uint64) bool {
-	m.mu.Lock()
-	r := m.requests[unique]
-	m.mu.Unlock()
-	if r == nil {
-		return false
-	}
-	if r.op == opSetlkw || dying(r.pid) {
-		r.cancel()
-		return true
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.requests[unique] == r && r.timer == nil {
-		// The kernel tells of the first signal only: whether one that kills has
-		// followed must be looked for.
-		start, look := clock.Now(), min(killLook, m.cfg.Patience)
-		r.timer = time.AfterFunc(look, func() {
-			if clock.Now().Sub(start) >= m.cfg.Patience || dying(r.pid) {
-				r.cancel()
-				return
-			}
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			if m.requests[unique] == r {
-				r.timer.Reset(look)
-			}
-		})
-	}
-	return true
-}
-
-// killLook is how soon a call ends when its program is killed after another
-// signal.
-const killLook = 200 * time.Millisecond
-
-// dumping are the signals that end a process with a core dump if it does nothing about them.
-var dumping = signals(unix.SIGQUIT, unix.SIGILL, unix.SIGTRAP, unix.SIGABRT, unix.SIGFPE, unix.SIGSEGV, unix.SIGBUS, unix.SIGSYS, unix.SIGXCPU, unix.SIGXFSZ)
-
-// signals returns a set of signals as the kernel shows it.
-func signals(ss ...syscall.Signal) (set uint64) {
-	for _, s := range ss {
-		set |= 1 << (s - 1)
-	}
-	return set
-}
-
-// dying reports whether a thread is being killed, or is not to be seen. A signal that
-// ends a process is turned into SIGKILL for each of its threads, but for one that dumps
-// core: that waits until the call is over.
-func dying(tid uint32) bool {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", tid))
-	if err != nil {
-		return true
-	}
-	sets := map[string]uint64{}
-	for line := range strings.Lines(string(b)) {
-		if name, set, ok := strings.Cut(line, ":"); ok && (strings.HasPrefix(name, "Sig") || name == "ShdPnd") {
-			sets[name], _ = strconv.ParseUint(strings.TrimSpace(set), 16, 64) // SigQ is none, and not asked for
-		}
-	}
-	ends := dumping &^ (sets["SigBlk"] | sets["SigIgn"] | sets["SigCgt"])
-	return sets["SigPnd"]&signals(unix.SIGKILL) != 0 || (sets["SigPnd"]|sets["ShdPnd"])&ends != 0
 }
 
 // decoderLog turns the decoder's lines into log records.

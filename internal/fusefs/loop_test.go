@@ -246,13 +246,9 @@ func FuzzHandle(f *testing.F) {
 		m := New(Config{Tree: newMemTree()})
 		m.ctx = t.Context()
 		m.fd = -1
-		m.idle.Store(1) // another worker is
 		w := newWorker(m)
 		in := new(buffer)
 		w.handle(in, copy(in[:], b), nil)
-		if m.idle.Load() != 2 {
-			t.Fatalf("%d workers count as idle, not both", m.idle.Load())
-		}
 		if len(m.requests) != 0 || len(m.slots) != 0 {
 			t.Fatal("a request was left behind")
 		}

@@ -84,7 +84,7 @@ type Mount struct {
 
 	ctx     context.Context // ends when the connection does
 	slots   chan struct{}   // one token per request being carried out
-	idle    atomic.Int32    // workers in read, or about to be
+	post    post
 	workers sync.WaitGroup
 	pool    sync.Pool // *worker
 	spare   atomic.Pointer[buffer]
@@ -194,7 +194,6 @@ func (m *Mount) Run(ctx context.Context) error {
 		for _, s := range m.memory().Requests() {
 			left[s[1].Load()] = s
 		}
-		m.idle.Add(1)
 		m.workers.Add(1)
 		go m.takeUp(left)
 	} else {

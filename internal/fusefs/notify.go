@@ -37,6 +37,9 @@ const (
 // that names it. Any goroutine may call it, but no handler of the same inode: it waits
 // for pages that are being read or written.
 func (m *Mount) InvalidateInode(ino ids.Inode, off, length int64) (known bool, err error) {
+	if off >= 0 {
+		m.relieve(m.post.held.Load()) // the caller may be the listener, and pages may come back
+	}
 	var b [outHeaderSize + 24]byte
 	binary.NativeEndian.PutUint64(b[16:], uint64(ino))
 	binary.NativeEndian.PutUint64(b[24:], uint64(off))

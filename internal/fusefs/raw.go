@@ -45,7 +45,7 @@ func (w *worker) status(err error) fuse.Status {
 		return fuse.OK
 	}
 	en := errs.Errno(err)
-	if en == syscall.EIO && errors.Is(err, context.Canceled) && w.req.ctx.Err() != nil {
+	if en == syscall.EIO && errors.Is(err, context.Canceled) && w.req.Err() != nil {
 		en = syscall.EINTR
 	}
 	if en >= 512 {
@@ -115,13 +115,13 @@ func (w *worker) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOu
 		fillAttr(&out.Attr, &trialAttr)
 		return fuse.OK
 	}
-	e, err := w.m.cfg.Tree.GetAttr(w.req.ctx, ino)
+	e, err := w.m.cfg.Tree.GetAttr(w.req, ino)
 	return w.attr(ino, out, &e, err)
 }
 
 func (w *worker) Statx(_ <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
 	n := note{op: OpOther, ino: inode(in.NodeId)}
-	e, err := w.m.cfg.Tree.GetAttr(w.req.ctx, n.ino)
+	e, err := w.m.cfg.Tree.GetAttr(w.req, n.ino)
 	if err == nil {
 		out.AttrValid, out.AttrValidNsec = w.promise(&n, &e)
 		fillStatx(&out.Statx, &e.Attr)
@@ -137,7 +137,7 @@ func (w *worker) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOu
 	if in.Valid&fuse.FATTR_FH != 0 {
 		handle = in.Fh
 	}
-	e, err := w.m.cfg.Tree.SetAttr(w.req.ctx, caller(&in.InHeader), ino, handle, s)
+	e, err := w.m.cfg.Tree.SetAttr(w.req, caller(&in.InHeader), ino, handle, s)
 	return w.attr(ino, out, &e, err)
 }
 
@@ -187,45 +187,45 @@ func setAttr(in *fuse.SetAttrIn, now int64) SetAttr {
 }
 
 func (w *worker) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
-	e, err := w.m.cfg.Tree.Mknod(w.req.ctx, creator(&in.InHeader, in.Umask), inode(in.NodeId), name, in.Mode, in.Rdev)
+	e, err := w.m.cfg.Tree.Mknod(w.req, creator(&in.InHeader, in.Umask), inode(in.NodeId), name, in.Mode, in.Rdev)
 	return w.named(out, inode(in.NodeId), name, &e, err)
 }
 
 func (w *worker) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	e, err := w.m.cfg.Tree.Mkdir(w.req.ctx, creator(&in.InHeader, in.Umask), inode(in.NodeId), name, in.Mode&07777)
+	e, err := w.m.cfg.Tree.Mkdir(w.req, creator(&in.InHeader, in.Umask), inode(in.NodeId), name, in.Mode&07777)
 	return w.named(out, inode(in.NodeId), name, &e, err)
 }
 
 func (w *worker) Symlink(_ <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {
-	e, err := w.m.cfg.Tree.Symlink(w.req.ctx, caller(h), inode(h.NodeId), name, target)
+	e, err := w.m.cfg.Tree.Symlink(w.req, caller(h), inode(h.NodeId), name, target)
 	return w.named(out, inode(h.NodeId), name, &e, err)
 }
 
 func (w *worker) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
 	ino := inode(in.Oldnodeid)
-	e, err := w.m.cfg.Tree.Link(w.req.ctx, caller(&in.InHeader), ino, inode(in.NodeId), name)
+	e, err := w.m.cfg.Tree.Link(w.req, caller(&in.InHeader), ino, inode(in.NodeId), name)
 	st := w.named(out, inode(in.NodeId), name, &e, err)
 	w.notes[len(w.notes)-1].ino = ino // also after an error
 	return st
 }
 
 func (w *worker) Unlink(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return w.status(w.m.cfg.Tree.Unlink(w.req.ctx, caller(h), inode(h.NodeId), name))
+	return w.status(w.m.cfg.Tree.Unlink(w.req, caller(h), inode(h.NodeId), name))
 }
 
 func (w *worker) Rmdir(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return w.status(w.m.cfg.Tree.Rmdir(w.req.ctx, caller(h), inode(h.NodeId), name))
+	return w.status(w.m.cfg.Tree.Rmdir(w.req, caller(h), inode(h.NodeId), name))
 }
 
 func (w *worker) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
 	if in.Flags&^(volume.RenameNoReplace|volume.RenameExchange|volume.RenameWhiteout) != 0 {
 		return fuse.EINVAL
 	}
-	return w.status(w.m.cfg.Tree.Rename(w.req.ctx, caller(&in.InHeader), inode(in.NodeId), oldName, inode(in.Newdir), newName, in.Flags))
+	return w.status(w.m.cfg.Tree.Rename(w.req, caller(&in.InHeader), inode(in.NodeId), oldName, inode(in.Newdir), newName, in.Flags))
 }
 
 func (w *worker) Readlink(_ <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
-	s, err := w.m.cfg.Tree.Readlink(w.req.ctx, inode(h.NodeId))
+	s, err := w.m.cfg.Tree.Readlink(w.req, inode(h.NodeId))
 	return []byte(s), w.status(err)
 }
 
@@ -248,7 +248,7 @@ func (w *worker) opened(ino ids.Inode, out *fuse.OpenOut, o Opened, n note) {
 }
 
 func (w *worker) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	e, o, err := w.m.cfg.Tree.Create(w.req.ctx, creator(&in.InHeader, in.Umask), inode(in.NodeId), name, in.Mode&07777, in.Flags)
+	e, o, err := w.m.cfg.Tree.Create(w.req, creator(&in.InHeader, in.Umask), inode(in.NodeId), name, in.Mode&07777, in.Flags)
 	st := w.named(&out.EntryOut, inode(in.NodeId), name, &e, err)
 	if err == nil {
 		w.opened(e.Attr.Ino, &out.OpenOut, o, note{})
@@ -257,7 +257,7 @@ func (w *worker) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *
 }
 
 func (w *worker) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
-	e, o, err := w.m.cfg.Tree.Tmpfile(w.req.ctx, creator(&in.InHeader, in.Umask), inode(in.NodeId), in.Mode&07777, in.Flags)
+	e, o, err := w.m.cfg.Tree.Tmpfile(w.req, creator(&in.InHeader, in.Umask), inode(in.NodeId), in.Mode&07777, in.Flags)
 	st := w.entry(&out.EntryOut, &e, err)
 	if err == nil {
 		w.opened(e.Attr.Ino, &out.OpenOut, o, note{})
@@ -268,7 +268,7 @@ func (w *worker) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateO
 func (w *worker) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	ino := inode(in.NodeId)
 	kill := in.Mode&fuse.OPEN_KILL_SUIDGID != 0 // the decoder's name for the second word
-	o, err := w.m.cfg.Tree.Open(w.req.ctx, caller(&in.InHeader), ino, in.Flags, kill)
+	o, err := w.m.cfg.Tree.Open(w.req, caller(&in.InHeader), ino, in.Flags, kill)
 	if err != nil {
 		w.note(note{op: OpOther, ino: ino})
 		return w.found(err)
@@ -288,7 +288,7 @@ func (n filled) Done()                                  {}
 func (w *worker) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	ino := inode(in.NodeId)
 	w.req.space = buf
-	n, err := w.m.cfg.Tree.Read(w.req.ctx, ino, in.Fh, in.Offset, buf)
+	n, err := w.m.cfg.Tree.Read(w.req, ino, in.Fh, in.Offset, buf)
 	w.note(note{op: OpRead, ino: ino})
 	if err != nil {
 		return nil, w.status(err)
@@ -305,7 +305,7 @@ func (w *worker) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32
 	}
 	info.Append = !info.FromCache && in.Flags&syscall.O_APPEND != 0
 	info.Sync = !info.FromCache && in.Flags&syscall.O_DSYNC != 0 // O_SYNC has that bit too
-	n, err := w.m.cfg.Tree.Write(w.req.ctx, ino, in.Fh, in.Offset, data, info)
+	n, err := w.m.cfg.Tree.Write(w.req, ino, in.Fh, in.Offset, data, info)
 	w.note(note{op: OpWrite, ino: ino})
 	if err != nil {
 		return 0, w.status(err)
@@ -319,7 +319,7 @@ func (w *worker) Writev(<-chan struct{}, *fuse.WriteIn, [][]byte) (uint32, fuse.
 }
 
 func (w *worker) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
-	st := w.status(w.m.cfg.Tree.Flush(w.req.ctx, inode(in.NodeId), in.Fh, in.LockOwner))
+	st := w.status(w.m.cfg.Tree.Flush(w.req, inode(in.NodeId), in.Fh, in.LockOwner))
 	if st == fuse.ENOSYS {
 		return fuse.EIO // the kernel would never ask again
 	}
@@ -327,7 +327,7 @@ func (w *worker) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 }
 
 func (w *worker) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	st := w.status(w.m.cfg.Tree.Fsync(w.req.ctx, inode(in.NodeId), in.Fh, in.FsyncFlags&1 != 0))
+	st := w.status(w.m.cfg.Tree.Fsync(w.req, inode(in.NodeId), in.Fh, in.FsyncFlags&1 != 0))
 	if st == fuse.ENOSYS {
 		return fuse.EIO // the kernel would take it for done, for ever
 	}
@@ -340,11 +340,11 @@ func (w *worker) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 }
 
 func (w *worker) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
-	return w.status(w.m.cfg.Tree.Fallocate(w.req.ctx, caller(&in.InHeader), inode(in.NodeId), in.Fh, in.Offset, in.Length, in.Mode))
+	return w.status(w.m.cfg.Tree.Fallocate(w.req, caller(&in.InHeader), inode(in.NodeId), in.Fh, in.Offset, in.Length, in.Mode))
 }
 
 func (w *worker) Lseek(_ <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
-	off, err := w.m.cfg.Tree.Seek(w.req.ctx, inode(in.NodeId), in.Fh, in.Offset, in.Whence)
+	off, err := w.m.cfg.Tree.Seek(w.req, inode(in.NodeId), in.Fh, in.Offset, in.Whence)
 	out.Offset = off
 	return w.status(err)
 }
@@ -370,24 +370,24 @@ func lock(in *fuse.LkIn) volume.Lock {
 }
 
 func (w *worker) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
-	l, err := w.m.cfg.Tree.GetLock(w.req.ctx, inode(in.NodeId), lock(in))
+	l, err := w.m.cfg.Tree.GetLock(w.req, inode(in.NodeId), lock(in))
 	out.Lk = fuse.FileLock{Start: l.Start, End: l.End, Typ: l.Type, Pid: l.Pid}
 	return w.status(err)
 }
 
 func (w *worker) SetLk(_ <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	return w.status(w.m.cfg.Tree.SetLock(w.req.ctx, inode(in.NodeId), in.Fh, lock(in), false))
+	return w.status(w.m.cfg.Tree.SetLock(w.req, inode(in.NodeId), in.Fh, lock(in), false))
 }
 
 func (w *worker) SetLkw(_ <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	return w.status(w.m.cfg.Tree.SetLock(w.req.ctx, inode(in.NodeId), in.Fh, lock(in), true))
+	return w.status(w.m.cfg.Tree.SetLock(w.req, inode(in.NodeId), in.Fh, lock(in), true))
 }
 
 // Directories.
 
 func (w *worker) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	ino := inode(in.NodeId)
-	o, err := w.m.cfg.Tree.OpenDir(w.req.ctx, caller(&in.InHeader), ino, in.Flags)
+	o, err := w.m.cfg.Tree.OpenDir(w.req, caller(&in.InHeader), ino, in.Flags)
 	if err != nil {
 		return w.status(err)
 	}
@@ -436,7 +436,7 @@ func (w *worker) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool) fus
 	}
 	if in.Offset <= 1 {
 		parent := dir
-		a, err := w.m.cfg.Tree.GetAttr(w.req.ctx, dir)
+		a, err := w.m.cfg.Tree.GetAttr(w.req, dir)
 		w.note(note{op: OpOther, ino: dir})
 		if err != nil {
 			return w.status(err)
@@ -449,7 +449,7 @@ func (w *worker) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool) fus
 		}
 	}
 	empty := in.Offset > 1
-	err := w.m.cfg.Tree.ReadDir(w.req.ctx, dir, in.Fh, max(in.Offset, shift)-shift, plus, func(ent volume.Dirent, next uint64, e *Entry) bool {
+	err := w.m.cfg.Tree.ReadDir(w.req, dir, in.Fh, max(in.Offset, shift)-shift, plus, func(ent volume.Dirent, next uint64, e *Entry) bool {
 		if !add(fuse.DirEntry{Name: ent.Name, Ino: uint64(ent.Ino), Mode: ent.Mode, Off: next + shift}, e) {
 			return false
 		}
@@ -464,7 +464,7 @@ func (w *worker) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool) fus
 }
 
 func (w *worker) FsyncDir(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	st := w.status(w.m.cfg.Tree.FsyncDir(w.req.ctx, inode(in.NodeId), in.Fh, in.FsyncFlags&1 != 0))
+	st := w.status(w.m.cfg.Tree.FsyncDir(w.req, inode(in.NodeId), in.Fh, in.FsyncFlags&1 != 0))
 	if st == fuse.ENOSYS {
 		return fuse.EIO
 	}
@@ -476,7 +476,7 @@ func (w *worker) ReleaseDir(in *fuse.ReleaseIn) {
 }
 
 func (w *worker) StatFs(_ <-chan struct{}, in *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	s, err := w.m.cfg.Tree.StatFS(w.req.ctx, inode(in.NodeId))
+	s, err := w.m.cfg.Tree.StatFS(w.req, inode(in.NodeId))
 	*out = fuse.StatfsOut{
 		Blocks: s.Blocks, Bfree: s.Free, Bavail: s.Avail,
 		Files: s.Files, Ffree: s.FilesFree,
@@ -511,7 +511,7 @@ func (w *worker) GetXAttr(_ <-chan struct{}, h *fuse.InHeader, name string, dest
 	if !offered(name) {
 		return 0, fuse.Status(syscall.EOPNOTSUPP)
 	}
-	v, err := w.m.cfg.Tree.GetXattr(w.req.ctx, caller(h), inode(h.NodeId), name)
+	v, err := w.m.cfg.Tree.GetXattr(w.req, caller(h), inode(h.NodeId), name)
 	if errs.Has(err, errs.NoData) && name == selinuxLabel && !labelled() {
 		return 0, fuse.Status(syscall.EOPNOTSUPP)
 	}
@@ -525,7 +525,7 @@ func (w *worker) GetXAttr(_ <-chan struct{}, h *fuse.InHeader, name string, dest
 }
 
 func (w *worker) ListXAttr(_ <-chan struct{}, h *fuse.InHeader, dest []byte) (uint32, fuse.Status) {
-	names, err := w.m.cfg.Tree.ListXattr(w.req.ctx, caller(h), inode(h.NodeId))
+	names, err := w.m.cfg.Tree.ListXattr(w.req, caller(h), inode(h.NodeId))
 	if err != nil {
 		return 0, w.status(err)
 	}
@@ -556,14 +556,14 @@ func (w *worker) SetXAttr(_ <-chan struct{}, in *fuse.SetXAttrIn, name string, d
 	if name == volume.AccessList && in.SetXAttrFlags&fuse.SETXATTR_ACL_KILL_SGID != 0 {
 		flags |= XattrKillSetgid
 	}
-	return w.status(w.m.cfg.Tree.SetXattr(w.req.ctx, caller(&in.InHeader), inode(in.NodeId), name, data, flags))
+	return w.status(w.m.cfg.Tree.SetXattr(w.req, caller(&in.InHeader), inode(in.NodeId), name, data, flags))
 }
 
 func (w *worker) RemoveXAttr(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
 	if !offered(name) {
 		return fuse.Status(syscall.EOPNOTSUPP)
 	}
-	err := w.m.cfg.Tree.RemoveXattr(w.req.ctx, caller(h), inode(h.NodeId), name)
+	err := w.m.cfg.Tree.RemoveXattr(w.req, caller(h), inode(h.NodeId), name)
 	if errs.Has(err, errs.NoData) && (name == volume.AccessList || name == volume.DefaultList) {
 		return fuse.OK // there is always a list: what the mode says
 	}

@@ -49,8 +49,8 @@ func Own(ctx context.Context) bool {
 // Connection returns the context that ends with the mount of the request whose context is ctx;
 // one that never ends if there is no request. Nobody hears the answer then.
 func Connection(ctx context.Context) context.Context {
-	if r := requestOf(ctx); r != nil {
-		return r.Context
+	if r := requestOf(ctx); r != nil && r.mount != nil {
+		return r.mount.ctx
 	}
 	return context.Background()
 }
@@ -96,6 +96,7 @@ func (m *Mount) Refresh(ctx context.Context, ino ids.Inode) (volume.Attr, error)
 // asOwn marks what the caller asks of the mount as our own, until the function it returns is
 // called.
 func (m *Mount) asOwn() (end func()) {
+	m.relieve(m.post.held.Load()) // the caller may be the listener
 	runtime.LockOSThread()
 	tid := uint32(unix.Gettid())
 	m.own.threads.Store(tid, nil)

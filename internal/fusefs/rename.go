@@ -62,14 +62,14 @@ func (w *worker) lookup(c Caller, dir ids.Inode, name string) (Entry, error) {
 	if first.dir == dir && first.name == name {
 		first = before.first
 	}
-	if ino, version := Noted(w.req.ctx); ino&notedLookup != 0 {
+	if ino, version := Noted(w.req); ino&notedLookup != 0 {
 		first = found{ino: ids.Inode(ino &^ notedLookup), version: version}
 	}
 	if first.ino != 0 {
-		Note(w.req.ctx, notedLookup|uint64(first.ino), first.version)
+		Note(w.req, notedLookup|uint64(first.ino), first.version)
 	}
 	at := clock.Now()
-	e, err := w.m.cfg.Tree.Lookup(w.req.ctx, c, dir, name)
+	e, err := w.m.cfg.Tree.Lookup(w.req, c, dir, name)
 	if err == nil && (e.Lapsed != 0 && !e.Lapsed.Before(at) || before.stale && before.last.dir == dir && before.last.name == name) {
 		// The old name of a rename may have been given up meanwhile, though the kernel has found
 		// it. Told ESTALE it begins anew, or looks this one up again at once, and then does.
@@ -98,18 +98,18 @@ func (w *worker) lookupBoth(c Caller, first, second found, e Entry) (Entry, erro
 		return Entry{}, errs.Stale.Err() // the kernel begins again with the first name
 	}
 	for {
-		was, err := w.m.cfg.Tree.Lookup(w.req.ctx, c, first.dir, first.name)
+		was, err := w.m.cfg.Tree.Lookup(w.req, c, first.dir, first.name)
 		if err != nil || was.Attr.Ino != e.Attr.Ino {
 			drop(e)
 			was.Named = 0 // it is not this name that was looked up
 			return was, err
 		}
 		drop(was)
-		if was.Attr.Version == e.Attr.Version || w.req.ctx.Err() != nil {
+		if was.Attr.Version == e.Attr.Version || w.req.Err() != nil {
 			return e, nil
 		}
 		drop(e)
-		if e, err = w.m.cfg.Tree.Lookup(w.req.ctx, c, second.dir, second.name); err != nil || e.Attr.Ino != was.Attr.Ino {
+		if e, err = w.m.cfg.Tree.Lookup(w.req, c, second.dir, second.name); err != nil || e.Attr.Ino != was.Attr.Ino {
 			return e, err
 		}
 	}

@@ -145,6 +145,8 @@ const (
 // Tree is the file system behind the mount. All methods are called from many
 // goroutines at once and may block; ctx ends when the caller got a signal (the
 // method then returns class Interrupted, or finishes) and when the mount ends.
+// A method that is about to wait asks ctx for its Done channel, or calls Waits: else
+// other requests wait with it for some milliseconds.
 // Buffers and strings passed in as []byte are lent until the method returns.
 //
 // Errors become errnos by errs.Errno. ENXIO (Seek) and other errnos without a

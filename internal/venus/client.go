@@ -514,22 +514,6 @@ func gaveUp(ctx context.Context, why string) error {
 	return errs.E(errs.Interrupted, "", "", "interrupted")
 }
 
-// limit bounds an operation.
-func limit(ctx context.Context) (context.Context, context.CancelFunc) {
-	return patient(ctx, opLimit)
-}
-
-// steady bounds an operation that is not given up halfway because its caller got
-// a signal: its outcome would be unknown.
-func steady(ctx context.Context) (context.Context, context.CancelFunc) {
-	s, cancel := patient(context.WithValue(context.WithoutCancel(ctx), callerKey{}, ctx), opLimit)
-	over := context.AfterFunc(fusefs.Connection(ctx), cancel)
-	return s, func() { over(); cancel() }
-}
-
-// callerKey is where a steady context has the caller's.
-type callerKey struct{}
-
 // retry reports whether another attempt, perhaps at another node, may succeed.
 func retry(err error) bool {
 	switch errs.ClassOf(err) {

@@ -3,6 +3,7 @@ package venus
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/errs"
@@ -26,24 +27,98 @@ func ran(last time.Time) (time.Duration, time.Time) {
 	return min(now.Sub(last), 2*ranTick), now
 }
 
-// patience ends a context after some time in which this process ran.
+// patience ends a context after some time in which this process ran. The time counts from the
+// first wait on: most operations wait for nothing, and a timer would cost more than they do.
 type patience struct {
-	cancel context.CancelCauseFunc
+	context.Context      // the caller's
+	steady          bool // which does not end it: only the end of the mount does
+	running         atomic.Pointer[running]
 
 	mu    sync.Mutex
 	left  time.Duration
 	last  time.Time
-	timer *time.Timer // nil when it is over
+	timer *time.Timer // nil before the first wait, and when it is over
+	over  bool
 }
 
-// patient returns a context that ends like one with a time-out, d from now; its cause says so.
+// running is the context that a patience is from its first wait on.
+type running struct {
+	context.Context
+	cancel  context.CancelCauseFunc
+	unmount func() bool // stops the wait for the end of the mount; nil: there is none
+}
+
+// patient returns a context that ends like one with a time-out of d; its cause says so.
 func patient(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	p := &patience{cancel: cancel, left: d, last: time.Now()}
+	p := &patience{Context: ctx, left: d}
+	return p, p.stop
+}
+
+// limit bounds an operation.
+func limit(ctx context.Context) (context.Context, context.CancelFunc) {
+	return patient(ctx, opLimit)
+}
+
+// steady bounds an operation that is not given up halfway because its caller got
+// a signal: its outcome would be unknown.
+func steady(ctx context.Context) (context.Context, context.CancelFunc) {
+	p := &patience{Context: ctx, left: opLimit, steady: true}
+	return p, p.stop
+}
+
+// callerKey is where a steady context has the caller's.
+type callerKey struct{}
+
+// Done begins the count.
+func (p *patience) Done() <-chan struct{} { return p.run().Done() }
+
+// Err does so too: it is asked in loops that wait.
+func (p *patience) Err() error { return p.run().Err() }
+
+// Deadline is the caller's, if that counts.
+func (p *patience) Deadline() (time.Time, bool) {
+	if p.steady {
+		return time.Time{}, false
+	}
+	return p.Context.Deadline()
+}
+
+// Value also has what package context keeps there of the cause.
+func (p *patience) Value(key any) any {
+	if p.steady && key == (callerKey{}) {
+		return p.Context
+	}
+	if r := p.running.Load(); r != nil {
+		return r.Value(key)
+	}
+	return p.Context.Value(key)
+}
+
+func (p *patience) run() *running {
+	if r := p.running.Load(); r != nil {
+		return r
+	}
 	p.mu.Lock()
-	p.timer = time.AfterFunc(min(d, ranTick), p.look)
-	p.mu.Unlock()
-	return ctx, p.stop
+	defer p.mu.Unlock()
+	if r := p.running.Load(); r != nil {
+		return r
+	}
+	parent, r := p.Context, &running{}
+	if p.steady {
+		fusefs.Waits(parent)
+		parent = context.WithoutCancel(parent)
+	}
+	r.Context, r.cancel = context.WithCancelCause(parent)
+	p.running.Store(r)
+	if p.over {
+		r.cancel(context.Canceled)
+		return r
+	}
+	if p.steady {
+		r.unmount = context.AfterFunc(fusefs.Connection(parent), p.stop)
+	}
+	p.last, p.timer = time.Now(), time.AfterFunc(min(p.left, ranTick), p.look)
+	return r
 }
 
 func (p *patience) look() {
@@ -54,7 +129,7 @@ func (p *patience) look() {
 	}
 	did, now := ran(p.last)
 	if p.left, p.last = p.left-did, now; p.left <= 0 {
-		p.cancel(context.DeadlineExceeded)
+		p.running.Load().cancel(context.DeadlineExceeded)
 		return
 	}
 	p.timer.Reset(min(p.left, ranTick))
@@ -62,12 +137,18 @@ func (p *patience) look() {
 
 func (p *patience) stop() {
 	p.mu.Lock()
-	if p.timer != nil {
-		p.timer.Stop()
-		p.timer = nil
+	defer p.mu.Unlock()
+	p.over = true
+	if p.timer == nil {
+		return
 	}
-	p.mu.Unlock()
-	p.cancel(context.Canceled)
+	p.timer.Stop()
+	p.timer = nil
+	r := p.running.Load()
+	if r.unmount != nil {
+		r.unmount()
+	}
+	r.cancel(context.Canceled)
 }
 
 // countMissed counts for how long each client has missed its session, until ctx ends.

@@ -29,6 +29,23 @@ func TestPatience(t *testing.T) {
 	if !errors.Is(context.Cause(ctx), context.Canceled) {
 		t.Errorf("stopped, it ended by %v", context.Cause(ctx))
 	}
+	if p := ctx.(*patience); p.timer != nil {
+		t.Error("it counts though it was stopped")
+	}
+	caller, gone := context.WithCancel(t.Context())
+	limited, stop := limit(caller)
+	defer stop()
+	calm, stop := steady(caller)
+	defer stop()
+	if limited.(*patience).timer != nil || calm.(*patience).timer != nil {
+		t.Error("it counts before anybody waits")
+	}
+	child, stop := context.WithCancel(limited)
+	defer stop()
+	gone()
+	if child.Err() == nil || calm.Err() != nil || calm.Value(callerKey{}) != caller {
+		t.Errorf("the caller is gone: limited %v, steady %v", child.Err(), calm.Err())
+	}
 	if did, _ := ran(time.Now().Add(-time.Hour)); did != 2*ranTick {
 		t.Errorf("an hour's pause counts as %v", did)
 	}

@@ -1,0 +1,187 @@
+package fusefs
+
+import (
+	"runtime"
+	"sync/atomic"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// Most requests are answered from memory in a few microseconds, and to wake a thread on a
+// processor that sleeps takes several times as long. So one worker, the listener, reads a
+// request, carries it out and reads the next, and no thread waits beside it for the kernel to
+// wake. While requests come close together it does not sleep between them either.
+//
+// A listener that has to wait for something is relieved: another takes its place, and it ends
+// with its request. Mostly that is known beforehand (Waits); a watch finds the other cases.
+
+const (
+	// heldFor is how long a request may keep the listener without a word, and up to twice that.
+	heldFor = 2 * time.Millisecond
+	// longCopy is from how many bytes on a read or write is worth another listener.
+	longCopy = 256 << 10
+	// awakeFor is how long the listener looks for the next request before it sleeps.
+	awakeFor = 200 * time.Microsecond
+	// maxMisses is how often in a row it does so in vain. Then it sleeps at once, until a
+	// request comes within that time.
+	maxMisses = 4
+	// crowdedFrom: if the processor was away for so long while it looked, others have work for it.
+	// It sleeps between requests for crowdedFor then: the kernel runs a thread that wakes
+	// sooner than one that has given way.
+	crowdedFrom = time.Millisecond
+	crowdedFor  = 10 * time.Millisecond
+)
+
+// post is the listener's place. Each request that is read there is a turn.
+type post struct {
+	turns   atomic.Uint64 // so far
+	held    atomic.Uint64 // the turn that the listener is carrying out; 0: none
+	watched atomic.Bool   // look is due
+	seen    atomic.Uint64 // turns, when it looked last
+}
+
+// spawn starts the listener.
+func (m *Mount) spawn() { m.workers.Go(func() { m.listen(false) }) }
+
+// relieve starts another listener if the present one is still in that turn.
+func (m *Mount) relieve(turn uint64) {
+	if turn != 0 && m.post.held.CompareAndSwap(turn, 0) {
+		go func() { // the one that is relieved has counted it
+			defer m.workers.Done()
+			m.listen(true)
+		}()
+	}
+}
+
+// listen reads and carries out requests until it is relieved or the connection is over.
+func (m *Mount) listen(relief bool) {
+	m.workers.Add(1) // for its relief, which may be started when this one has ended
+	w := m.pool.Get().(*worker)
+	defer m.pool.Put(w)
+	var v vigil
+	if relief {
+		v.misses = maxMisses // the program that has asked last is waiting
+		runtime.Gosched()    // for what it waits, before this thread sleeps in the kernel
+	}
+	for {
+		in := m.take()
+		n, err := v.read(m.fd, in[:])
+		switch err {
+		case nil:
+		case unix.EINTR, unix.EAGAIN, unix.ENOENT: // ENOENT: the request was withdrawn
+			m.recycle(in)
+			continue
+		default: // ENODEV: unmounted or aborted
+			if err != unix.ENODEV {
+				m.log.Error("reading requests failed", "err", err)
+			}
+			m.recycle(in)
+			m.closing.Do(func() { close(m.dead) })
+			m.workers.Done()
+			return
+		}
+		w.turn = m.post.turns.Add(1)
+		m.post.held.Store(w.turn)
+		m.watch()
+		w.handle(in, n, nil)
+		if !m.post.held.CompareAndSwap(w.turn, 0) {
+			return
+		}
+	}
+}
+
+// watch sees to it that look is called.
+func (m *Mount) watch() {
+	if !m.post.watched.Load() && m.post.watched.CompareAndSwap(false, true) {
+		m.post.seen.Store(m.post.turns.Load())
+		time.AfterFunc(heldFor, m.look)
+	}
+}
+
+// look relieves a listener that is in the same turn as last time. It goes on for as long as
+// requests come.
+func (m *Mount) look() {
+	seen := m.post.seen.Load()
+	m.relieve(seen)
+	m.post.watched.Store(false)
+	if m.post.turns.Load() != seen || m.post.held.Load() != 0 {
+		m.watch()
+	}
+}
+
+// vigil decides whether the listener stays awake for the next request.
+type vigil struct {
+	misses  int
+	crowded time.Time // until then
+}
+
+// read reads the next request.
+func (v *vigil) read(fd int, b []byte) (int, error) {
+	began := time.Now()
+	if v.misses < maxMisses && began.After(v.crowded) {
+		v.await(fd, began)
+	}
+	n, err := unix.Read(fd, b)
+	if v.misses++; time.Since(began) < awakeFor {
+		v.misses = 0
+	}
+	return n, err
+}
+
+// await returns when there is a request, or it is time to sleep. Whoever else has work for this
+// processor goes first: it may be the program that is to ask.
+func (v *vigil) await(fd int, began time.Time) {
+	p := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}
+	var none unix.Timespec
+	for last := began; last.Sub(began) < awakeFor; {
+		// Neither call is worth telling Go's scheduler.
+		if n, _, _ := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&p)), 1, uintptr(unsafe.Pointer(&none)), 0, 0, 0); n != 0 {
+			return
+		}
+		syscall.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
+		now := time.Now()
+		if now.Sub(last) > crowdedFrom {
+			v.crowded = now.Add(crowdedFor)
+		}
+		last = now
+	}
+}
+
+// takeUp is the first worker on a connection that an earlier process has served. What that
+// left unanswered comes first, marked; left is what was noted of it.
+func (m *Mount) takeUp(left map[uint64]*Slot) {
+	defer m.workers.Done()
+	for more := true; more; {
+		if p := []unix.PollFd{{Fd: int32(m.fd), Events: unix.POLLIN}}; !ready(p) || p[0].Revents&unix.POLLIN == 0 {
+			break
+		}
+		in := m.take()
+		n, err := unix.Read(m.fd, in[:])
+		if err != nil {
+			m.recycle(in)
+			more = err != unix.ENODEV
+			continue
+		}
+		h, _ := header(in[:n])
+		noted := left[h.unique&^resentBit]
+		if delete(left, h.unique&^resentBit); h.unique&resentBit == 0 {
+			// These go before all others.
+			more = h.op == opForget || h.op == opBatchForget || h.op == opInterrupt
+		}
+		m.workers.Add(1)
+		go func() {
+			defer m.workers.Done()
+			w := m.pool.Get().(*worker)
+			defer m.pool.Put(w)
+			w.turn = 0 // it does not listen: it might get what is marked
+			w.handle(in, n, noted)
+		}()
+	}
+	for _, s := range left { // they had been answered after all
+		m.memory().Free(s)
+	}
+	m.listen(false)
+}
