@@ -154,7 +154,7 @@ func TestFileAgainstBytes(t *testing.T) {
 				s.Ops = append(s.Ops, op)
 				folds++
 			}
-			bs := Pack([]*File{s}, 0)
+			bs := Pack([]*File{s})
 			d.store(bs...)
 			blocks, inline = blocks+len(bs), inline+s.Inline
 		}

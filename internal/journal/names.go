@@ -5,6 +5,31 @@ import (
 	"github.com/unum-os/unum/internal/volume"
 )
 
+// Transient returns the inodes that changes of names make and remove again, with nobody to keep
+// them. No other node can ever see these: what was written to them need not be shipped.
+func Transient(names []volume.Op) map[ids.Inode]bool {
+	links, gone := map[ids.Inode]int{}, map[ids.Inode]bool{}
+	unname := func(op *volume.Op, ino ids.Inode) {
+		if links[ino] == 0 { // not made here
+			return
+		}
+		if links[ino]--; links[ino] == 0 && len(op.Keep) == 0 {
+			gone[ino] = true
+		}
+	}
+	for i := range names {
+		switch op := &names[i]; {
+		case op.Kind == volume.OpCreate, op.Kind == volume.OpLink && links[op.Ino] > 0:
+			links[op.Ino]++
+		case op.Kind == volume.OpUnlink:
+			unname(op, op.Ino)
+		case op.Kind == volume.OpRename:
+			unname(op, op.ToIno)
+		}
+	}
+	return gone
+}
+
 // Arrange puts changes of names, and the operations of files that are shipped with them, in
 // the order of a log record: one on a new file comes after its creation. Attributes are set
 // before a later change of names has moved the file's ctime, or after all of them, so that
@@ -16,12 +41,17 @@ func Arrange(names []volume.Op, files []*File) []volume.Op {
 			made[names[i].Ino] = nil
 		}
 	}
-	var ops, last []volume.Op
+	all := len(names)
+	for _, f := range files {
+		all += len(f.Ops)
+	}
+	ops := make([]volume.Op, 0, all)
+	var last []*volume.Op
 	for _, f := range files {
 		body := f.Ops
 		if n := len(body); n > 0 && body[n-1].Kind == volume.OpSetAttr && body[n-1].Mask != volume.SetSize {
 			if f.Attr.Ctime > f.Named {
-				last = append(last, body[n-1])
+				last = append(last, &body[n-1])
 				body = body[:n-1]
 			} else {
 				body[n-1].Time = 0
@@ -39,5 +69,8 @@ func Arrange(names []volume.Op, files []*File) []volume.Op {
 			ops = append(ops, made[names[i].Ino]...)
 		}
 	}
-	return append(ops, last...)
+	for _, op := range last {
+		ops = append(ops, *op)
+	}
+	return ops
 }

@@ -8,9 +8,13 @@ import (
 )
 
 const (
-	// inlineBudget bounds the content that travels inside one log record; more goes
-	// as blocks, so that one record always holds all that is pending.
-	inlineBudget = 512 << 10
+	// inlineBudget bounds the content that travels inside one log record. It spares a small ship the
+	// round in which blocks are stored; but each node writes it several times, and moves it to a
+	// block later. If there is more, all of it goes as blocks.
+	inlineBudget = 128 << 10
+	// SharedBlock is how large a block is that small pieces share: blocks cost each node memory, one by
+	// one. But who reads a single small file reads its block, and that stays until the last one goes.
+	SharedBlock = 128 << 10
 	// maxPieces is how many pieces of one file go in one operation: with the content
 	// that travels inside it is less than a record.
 	maxPieces = 2500
@@ -42,36 +46,42 @@ func (b *Block) Stored(name volume.BlockName) {
 }
 
 // Pack adds to each file the operations that make its changes durable, and returns the
-// blocks that have to be stored before. They take up to inlineBudget bytes of content with
-// them, of which so many are taken already.
-func Pack(files []*File, taken int) []*Block {
-	// Pieces share blocks: a block is a file on three disks.
+// blocks that have to be stored before. Small pieces of content travel inside the operations
+// if all of them fit into inlineBudget.
+func Pack(files []*File) []*Block {
 	var blocks []*Block
-	open := &Block{}
-	for _, f := range files {
+	shared, large := filler{most: SharedBlock, all: &blocks}, filler{most: volume.MaxBlock, all: &blocks}
+	all := make([][]run, len(files))
+	for i, f := range files {
+		all[i] = f.runs()
+		for _, r := range all[i] {
+			if r.n <= volume.MaxInline {
+				shared.left += r.n
+			} else {
+				large.left += r.n
+			}
+		}
+	}
+	inline := shared.left <= inlineBudget
+	for i, f := range files {
 		a := &f.Attr
-		f.Inline = 0
+		f.Inline, f.Ops = 0, slices.Grow(f.Ops, 2) // mostly a write and its time
 		if f.Cut != Uncut {
 			f.Ops = append(f.Ops, volume.Op{Kind: volume.OpSetAttr, Ino: f.Ino, Mask: volume.SetSize, Size: f.Cut})
 		}
 		if f.Grown {
-			runs := f.runs()
+			runs := all[i]
 			es := make([]volume.Extent, len(runs))
 			for i, r := range runs {
 				es[i] = volume.Extent{Off: r.lo, Len: uint32(r.n)}
-				if r.n <= volume.MaxInline && taken+r.n <= inlineBudget {
+				switch {
+				case r.n > volume.MaxInline:
+					large.add(r, &es[i])
+				case !inline:
+					shared.add(r, &es[i])
+				default:
 					es[i].Data = slices.Concat(r.parts...)
-					taken += r.n
 					f.Inline += r.n
-				} else {
-					if len(open.Data)+r.n > volume.MaxBlock {
-						blocks, open = append(blocks, open), &Block{}
-					}
-					es[i].From = uint32(len(open.Data))
-					for _, part := range r.parts {
-						open.Data = append(open.Data, part...) // a copy: a slow disk may read it after the chunk has changed
-					}
-					open.in = append(open.in, &es[i])
 				}
 			}
 			for part := range slices.Chunk(es, maxPieces) {
@@ -90,10 +100,28 @@ func Pack(files []*File, taken int) []*Block {
 				Uid: a.Uid, Gid: a.Gid, Atime: a.Atime, Mtime: a.Mtime, Time: a.Ctime})
 		}
 	}
-	if len(open.in) > 0 {
-		blocks = append(blocks, open)
-	}
 	return blocks
+}
+
+// filler puts pieces of content into blocks, one after the other.
+type filler struct {
+	most int       // bytes of a block
+	left int       // that are still to come
+	open *Block    // nil: none yet
+	all  *[]*Block // where new ones are listed
+}
+
+// add puts a run into a block, which e is to name.
+func (f *filler) add(r run, e *volume.Extent) {
+	if f.open == nil || len(f.open.Data)+r.n > f.most {
+		f.open = &Block{Data: make([]byte, 0, min(f.most, f.left))}
+		*f.all = append(*f.all, f.open)
+	}
+	b := f.open
+	e.From, b.in, f.left = uint32(len(b.Data)), append(b.in, e), f.left-r.n
+	for _, part := range r.parts {
+		b.Data = append(b.Data, part...) // a copy: a slow disk may read it after the chunk has changed
+	}
 }
 
 // Fold makes an operation that puts content which lies inside the metadata into a block, as
@@ -165,11 +193,30 @@ func Records(ops []volume.Op) [][]volume.Op {
 	return append(out, ops[first:])
 }
 
+// What things take in a log record at most, in bytes, beside names and content.
+const (
+	createCost  = 96                        // an operation that makes an inode
+	setAttrCost = 80                        // one that sets attributes
+	writeCost   = 48                        // one that writes, without its pieces
+	otherCost   = 256                       // any other; the leader adds who has open what it removes
+	fileCost    = 2*setAttrCost + writeCost // what is pending of a file: a cut, content, attributes
+	pieceCost   = 96                        // a piece of content
+)
+
 // Cost is an upper bound for what an operation takes in a log record.
 func Cost(op *volume.Op) int {
-	n := fileCost + len(op.Name) + len(op.ToName) + len(op.Target) + len(op.Value)
-	for _, e := range op.Extents {
-		n += pieceCost + len(e.Data)
+	n := otherCost
+	switch op.Kind {
+	case volume.OpCreate:
+		n = createCost
+	case volume.OpSetAttr, volume.OpAccess:
+		n = setAttrCost
+	case volume.OpWrite:
+		n = writeCost
+	}
+	n += len(op.Name) + len(op.ToName) + len(op.Target) + len(op.Value)
+	for i := range op.Extents {
+		n += pieceCost + len(op.Extents[i].Data)
 	}
 	return n
 }

@@ -48,14 +48,6 @@ func (p *Pending) Empty() bool {
 // Bytes is how much content is pending.
 func (p *Pending) Bytes() int { return p.bytes }
 
-// What the operations of one file, and one piece of content besides the bytes
-// that travel inline, take in a log record at most: three operations with their
-// attributes, and an extent that names a block.
-const (
-	fileCost  = 384 // bytes in a log record, at most, of the operations of one file
-	pieceCost = 96  // bytes there of one piece of content, beside those that travel inline
-)
-
 // Cost is an upper bound for p's share of a log record without its content.
 func (p *Pending) Cost() int {
 	if p.Empty() {
@@ -65,7 +57,7 @@ func (p *Pending) Cost() int {
 }
 
 // Write puts data at off. If it stays, nobody else changes it as long as p is in use:
-// then whole chunks of it are not copied.
+// then what covers all that a chunk has is not copied.
 func (p *Pending) Write(off uint64, data []byte, stays bool) {
 	p.Grown = true
 	for len(data) > 0 {
@@ -77,7 +69,7 @@ func (p *Pending) Write(off uint64, data []byte, stays bool) {
 		}
 		rel := off - c.base
 		n := min(uint64(len(data)), chunkSize-rel)
-		if stays && n == chunkSize {
+		if stays && rel == 0 && int(n) >= len(c.buf) {
 			c.buf = data[:n:n]
 		} else if need := int(rel + n); need > len(c.buf) {
 			if need > cap(c.buf) {

@@ -3,8 +3,11 @@ package journal
 import (
 	"bytes"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/volume"
 	"github.com/unum-os/unum/internal/wire"
 )
@@ -118,6 +121,37 @@ func TestRecordsFit(t *testing.T) {
 		}
 		if n != len(ops) {
 			t.Fatalf("%d of %d operations", n, len(ops))
+		}
+	}
+}
+
+// No operation takes more in a record than it is said to, and a file's no more than what was pending of it.
+func TestCostIsABound(t *testing.T) {
+	const most, half = 1<<64 - 1, 1<<32 - 1
+	p := NewPending()
+	p.Truncate(1 << 49)
+	p.Write(1<<49, make([]byte, volume.MaxInline+1), false)
+	p.Set = 255
+	f := &File{Ino: most, Pending: p, Attr: volume.Attr{Mode: half, Uid: half, Gid: half, Size: most, Atime: -1 << 62, Mtime: -1 << 62, Ctime: 1 << 62}}
+	for _, b := range Pack([]*File{f}) {
+		b.Stored(volume.BlockName{1})
+	}
+	sum := 0
+	for i := range f.Ops {
+		sum += Cost(&f.Ops[i])
+	}
+	if sum > p.Cost() {
+		t.Errorf("%d were pending, and take %d", p.Cost(), sum)
+	}
+	long := strings.Repeat("n", volume.MaxName)
+	for _, op := range append(f.Ops,
+		volume.Op{Kind: volume.OpCreate, Ino: most, Parent: most, Name: long, Mode: half, Uid: half, Gid: half, Rdev: half, Target: long, Umask: half, Time: 1 << 62},
+		volume.Op{Kind: volume.OpSetAttr, Ino: most, Mask: 255, Mode: half, Uid: half, Gid: half, Size: most, Atime: 1 << 62, Mtime: 1 << 62, Time: 1 << 62},
+		volume.Op{Kind: volume.OpRename, Ino: most, Parent: most, Name: long, ToParent: most, ToName: long, ToIno: most, Flags: 1, Time: 1 << 62, Keep: slices.Repeat([]ids.Session{most}, 20)},
+		volume.Op{Kind: volume.OpSetLock, Ino: most, Time: 1 << 62, Lock: &volume.Lock{Kind: 1, Session: most, Owner: most, Start: most, End: most, Type: 2, Pid: half}},
+	) {
+		if n := len(wire.MustMarshal(op)); n > Cost(&op) {
+			t.Errorf("operation %d takes %d, not %d", op.Kind, n, Cost(&op))
 		}
 	}
 }

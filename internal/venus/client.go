@@ -29,10 +29,9 @@ const (
 	minDirty   = 1 << 20
 	maxDirty   = 64 << 20
 	// maxRecord is how large the record of what is pending may become before
-	// writers ship: the content that travels inside and what all requests under
-	// way may add still fit beside it (volume.MaxBatch, and volume.MaxOps by
-	// three operations a file).
-	maxRecord = 256 << 10
+	// writers ship, a thousand small files: the content that travels inside, a fold,
+	// and what all requests under way may add still fit beside it (volume.MaxBatch).
+	maxRecord = 448 << 10
 	// heldBack is how long a held reply waits until it looks again whether it may go.
 	heldBack = 10 * time.Millisecond
 	// shipEvery bounds the age of pending changes (P3 allows 5 s).

@@ -16,12 +16,11 @@ const foldAt = 4 << 20
 // fold moves older content of one file from the metadata to a block, if too much of it is
 // there: a file that grows in small pieces would come to lie there whole. The file's share
 // of the ship then begins with an operation that puts the same bytes in the same place.
-// It returns how many bytes of the log record that takes. A ship moves a block's length,
-// twice what it brings (inlineBudget). That it cannot is no reason for it to fail.
+// A ship moves a block's length, more than it brings. That it cannot is no reason for it to fail.
 //
 // Nobody else changes what is committed meanwhile: ships come one after the other, the
 // write lease is kept until this one is over, and holes on their way are counted.
-func (c *Client) fold(ctx context.Context, parcels []*parcel) int {
+func (c *Client) fold(ctx context.Context, parcels []*parcel) {
 	ctx, cancel := context.WithTimeout(ctx, shipWithin) // somebody may be waiting for the lease
 	defer cancel()
 	for _, pc := range parcels {
@@ -44,13 +43,12 @@ func (c *Client) fold(ctx context.Context, parcels []*parcel) int {
 		if err != nil {
 			c.cfg.Log.Debug("not folded", "inode", uint64(in.ino), "err", err)
 			in.foldIn = c.foldAt
-			return 0
+			return
 		}
 		in.foldIn += len(b.Data)
 		b.Stored(name)
 		c.packed[name] = b.Data
 		pc.Ops = []volume.Op{op}
-		return journal.Cost(&op)
+		return
 	}
-	return 0
 }

@@ -107,6 +107,9 @@ type inode struct {
 	unlocks        int              // ends of open files' own locks on their way; the kernel may use their owners again
 }
 
+// noXattrs stands for those of all inodes that are known to have none: no such map is ever changed.
+var noXattrs = map[string][]byte{}
+
 // span is a range of bytes [lo, hi).
 type span struct{ lo, hi uint64 }
 

@@ -78,7 +78,7 @@ func (c *Client) install(in *inode, g vice.Grant, attr *volume.Attr, s session) 
 	}
 	in.caps = g.Caps
 	if g.Bare {
-		in.xattrs, in.names = map[string][]byte{}, nil
+		in.xattrs, in.names = noXattrs, nil
 	}
 	in.mode, in.seq = max(in.mode, g.Mode), g.Seq
 	in.keep()

@@ -128,7 +128,8 @@ func (c *Client) take() (ins []*inode, left []*remains, undone string, harm bool
 	for i := range names {
 		for _, in := range names[i].ins {
 			in.mu.Lock()
-			in.spoilt = in.spoilt || in.isDir() // who syncs it is to hear that
+			xattr := names[i].Kind == volume.OpSetXattr || names[i].Kind == volume.OpRemoveXattr
+			in.spoilt = in.spoilt || in.isDir() || xattr // who syncs it is to hear that
 			in.mu.Unlock()
 		}
 	}
@@ -191,6 +192,8 @@ func lostNames(names []ownOp) string {
 			out = append(out, fmt.Sprintf("%q renamed to %q", op.Name, op.ToName))
 		case volume.OpLink:
 			out = append(out, fmt.Sprintf("%q linked", op.Name))
+		case volume.OpSetXattr, volume.OpRemoveXattr:
+			out = append(out, fmt.Sprintf("attribute %q of inode %d", op.Name, op.Ino))
 		default:
 			out = append(out, fmt.Sprintf("attributes of directory %d", op.Ino))
 		}

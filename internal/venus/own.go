@@ -364,7 +364,7 @@ func (c *Client) createOwn(ctx context.Context, op volume.Op, open bool) (in *in
 			a.Mode &^= op.Umask & 0o777
 		}
 		child.attr, child.mode, child.epoch, child.alone = a, vice.Write, d.epoch, child.used
-		child.loaded, child.target, child.xattrs = true, op.Target, map[string][]byte{}
+		child.loaded, child.target, child.xattrs = true, op.Target, noXattrs
 		child.entries, child.complete = nil, child.isDir()
 		child.parent, child.name = op.Parent, op.Name
 		d.entriesChanged(op.Time, 1, child.subdirs())

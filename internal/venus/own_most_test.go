@@ -17,8 +17,10 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/journal"
 	"github.com/unum-os/unum/internal/lost"
 	"github.com/unum-os/unum/internal/vice"
+	"github.com/unum-os/unum/internal/volume"
 )
 
 // ice is the port of a node that can be cut off by halves, or stand still: then what it has sent, and what
@@ -102,6 +104,16 @@ func (p *ice) Call(ctx context.Context, to ids.Node, m string, req any, data []b
 	return a.d, a.err
 }
 
+// stock gets a node numbers for as many files as it may hold, twice: one ship on its way, and the next.
+func (w *world) stock(c *Client) {
+	w.t.Helper()
+	for range 2*maxRecord/journal.Cost(&volume.Op{Kind: volume.OpCreate})/reserveNumbers + 1 {
+		if !c.getNumbers(w.ctx) {
+			w.t.Fatal("no numbers")
+		}
+	}
+}
+
 // fill has a node make names in a directory, 0, 1, 2 and so on, until it may hold no more that are
 // not shipped, and returns how many.
 func (w *world) fill(c *Client, dir ids.Inode) (n int) {
@@ -119,8 +131,9 @@ func (w *world) fill(c *Client, dir ids.Inode) (n int) {
 // first demands that the names are the first of those that fill has made, and returns how many.
 func (w *world) first(names []string) int {
 	w.t.Helper()
+	names = slices.Sorted(slices.Values(names))
 	for i := range names {
-		if !slices.Contains(names, fmt.Sprint(i)) {
+		if _, there := slices.BinarySearch(names, fmt.Sprint(i)); !there {
 			w.t.Fatalf("of %d names the one made as number %d is not there", len(names), i)
 		}
 	}
@@ -151,9 +164,8 @@ func TestMostNamesUnderFaults(t *testing.T) {
 		e, err := n.Mkdir(w.ctx, who, ids.RootInode, fmt.Sprint("d", i), 0o755)
 		w.ok(err)
 		w.ok(n.Settle(w.ctx))
-		if n.dir, n.session = e.Attr.Ino, n.Session(); !n.getNumbers(w.ctx) {
-			t.Fatal("no numbers")
-		}
+		n.dir, n.session = e.Attr.Ino, n.Session()
+		w.stock(n.Client)
 		nodes = append(nodes, n)
 	}
 	ice := make(chan struct{})
@@ -231,6 +243,7 @@ func TestRecallOfMostNames(t *testing.T) {
 	w.ok(err)
 	w.ok(a.Settle(w.ctx))
 	session := a.Session()
+	w.stock(a)
 	way := make(chan struct{})
 	p.slow.Store(&way)
 	n := w.fill(a, d.Attr.Ino)
@@ -313,6 +326,7 @@ func killedAmongCreates(t *testing.T, seed uint64) {
 			w.until(l.port.dead.Load)
 			close(waits)
 		case 3:
+			w.stock(l.root)
 			l.port.refuse.Store(true)
 			more(1)
 			go l.Settle(ctx)

@@ -1,6 +1,7 @@
 package venus
 
 import (
+	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -388,3 +389,42 @@ func TestOneWinner(t *testing.T) {
 }
 
 const sharedFor = 1100 * time.Millisecond
+
+// TestTemporaryFilesStayHere: what is written to a file that is removed before it is shipped does not
+// leave the node, unless a program has it open or it has another name.
+func TestTemporaryFilesStayHere(t *testing.T) {
+	w := newWorld(t)
+	a := w.client(2)
+	w.file(a, "first") // it has the lease and numbers
+	w.ok(a.Settle(w.ctx))
+	a.ships <- struct{}{} // all goes in one
+	content := func(name string) []byte { return bytes.Repeat([]byte(name), 10_000) }
+	inos, handles := map[string]ids.Inode{}, map[string]uint64{}
+	for _, name := range []string{"removed", "replaced", "linked", "open", "moved"} {
+		e, o, err := a.Create(w.ctx, who, ids.RootInode, name, 0o644, syscall.O_RDWR)
+		w.ok(err)
+		inos[name], handles[name] = e.Attr.Ino, o.Handle
+		w.write(a, inos[name], handles[name], 0, content(name))
+		if name != "open" {
+			a.Release(inos[name], handles[name], 0, false)
+			a.Forget(inos[name], 1) // else it is kept a while for who may have found it
+		}
+	}
+	_, err := a.Link(w.ctx, who, inos["linked"], ids.RootInode, "other")
+	w.ok(err)
+	w.ok(a.Rename(w.ctx, who, ids.RootInode, "moved", ids.RootInode, "replaced", 0))
+	for _, name := range []string{"removed", "linked", "open"} {
+		w.ok(a.Unlink(w.ctx, who, ids.RootInode, name))
+	}
+	<-a.ships
+	w.ok(a.Settle(w.ctx))
+	var stored []byte
+	for _, b := range a.cfg.Blocks.(*blocks).m.Range {
+		stored = append(stored, b.([]byte)...)
+	}
+	for name, want := range map[string]bool{"removed": false, "replaced": false, "linked": true, "open": true, "moved": true} {
+		if bytes.Contains(stored, content(name)) != want {
+			t.Errorf("%s: its content is stored: %v", name, !want)
+		}
+	}
+}

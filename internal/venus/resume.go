@@ -206,7 +206,7 @@ func (c *Client) redoOwn(op *volume.Op) {
 			in.attr.Nlink++
 		case volume.OpUnlink, volume.OpRmdir:
 			in.unnamed(op.Time)
-		case volume.OpRename:
+		case volume.OpRename, volume.OpSetXattr, volume.OpRemoveXattr:
 			in.attr.Changed(op.Time)
 		}
 	}

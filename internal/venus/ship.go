@@ -236,11 +236,10 @@ func (c *Client) pack(ctx context.Context, s session, parcels []*parcel) ([]volu
 	}
 	c.stored.Store(c.collected.Load())
 	c.packed = map[volume.BlockName][]byte{}
-	taken := 0 // of the record
 	if !c.replaying.Load() {
-		taken = c.fold(ctx, parcels)
+		c.fold(ctx, parcels)
 	}
-	blocks := journal.Pack(shares(parcels), taken)
+	blocks := journal.Pack(shares(parcels))
 	for _, pc := range parcels {
 		pc.in.foldIn -= pc.Inline
 	}

@@ -55,14 +55,16 @@ func (c *Client) shipOwn(ctx context.Context, s session, cut uint64, parcels []*
 // packOwn makes the operations of a shipment.
 func (c *Client) packOwn(ctx context.Context, sh *shipment) error {
 	c.judgeRemoved(sh.under, sh.names)
-	if _, err := c.pack(ctx, sh.under, sh.parcels); err != nil {
-		return err
-	}
 	names := make([]volume.Op, len(sh.names))
 	for i := range names {
 		names[i] = sh.names[i].Op
 	}
-	sh.ops = journal.Arrange(names, shares(sh.parcels)) // and no access times, with which it might not fit into one record
+	vain := journal.Transient(names)
+	parcels := slices.DeleteFunc(slices.Clone(sh.parcels), func(pc *parcel) bool { return vain[pc.Ino] })
+	if _, err := c.pack(ctx, sh.under, parcels); err != nil {
+		return err
+	}
+	sh.ops = journal.Arrange(names, shares(parcels)) // and no access times, with which it might not fit into one record
 	sh.parts = journal.Records(sh.ops)
 	sh.slot[shipParts].Store(uint64(len(sh.parts)))
 	return nil
@@ -202,7 +204,7 @@ func (c *Client) ownCommitted(s session, sh *shipment) (err error) {
 		}
 		in.mu.Unlock()
 	}
-	for part := range slices.Chunk(held, volume.MaxOps) {
+	for part := range slices.Chunk(held, releasesAtOnce) {
 		go c.release(s, part...)
 	}
 	return err

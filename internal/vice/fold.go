@@ -23,10 +23,6 @@ const (
 	// foldAfter is how long nobody has changed a file whose content is moved, and how often there is
 	// looked for such files.
 	foldAfter = time.Minute
-	// foldBlock is from how many bytes on a block is stored. Small files share one: blocks cost each
-	// node memory, one by one. But who reads a single small file reads its block, and that stays as
-	// long as one of the files does.
-	foldBlock = 128 << 10
 	// foldStep is how many bytes are moved at once.
 	foldStep = 1 << 20
 	// foldPage is at how many extents, or files, there is looked at once.
@@ -235,7 +231,7 @@ func (f *folder) move() error {
 	for _, b := range f.full {
 		folds = append(folds, b.folds...)
 	}
-	for some := range slices.Chunk(folds, volume.MaxOps) {
+	for some := range slices.Chunk(folds, volume.MaxFolds) {
 		if _, err := f.l.propose(f.l.ctx, &volume.Command{Stored: u.Collections, Fold: some}); err != nil {
 			return err
 		}

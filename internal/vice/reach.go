@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/lease"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -142,8 +143,11 @@ func (l *leadership) told(s ids.Session, gs []Grant) bool {
 
 // reachOf returns the narrowest reach that has all leases of a session. The caller holds l.mu.
 func (l *leadership) reachOf(s ids.Session) volume.Reach {
-	r := volume.Reach{Session: s, Leases: l.table.Reach(s)}
-	var dirs []ids.Inode
+	return volume.Reach{Session: s, Leases: l.table.Reach(s).WithDirs(l.dirsOf(s)...)}
+}
+
+// dirsOf returns the directories in which a session may change names, in order. The caller holds l.mu.
+func (l *leadership) dirsOf(s ids.Session) (dirs []ids.Inode) {
 	for ino := range l.names {
 		if h, held := l.table.Find(s, ino); held && h.Mode == Write {
 			dirs = append(dirs, ino)
@@ -152,8 +156,7 @@ func (l *leadership) reachOf(s ids.Session) volume.Reach {
 		}
 	}
 	slices.Sort(dirs)
-	r.Leases = r.Leases.WithDirs(dirs...)
-	return r
+	return dirs
 }
 
 // announce puts a reach into the log. The caller has l.telling.
@@ -173,7 +176,7 @@ func (l *leadership) announce(r volume.Reach) error {
 func (l *leadership) wide() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.reach.Leases.Many && !l.reachOf(l.reach.Session).Leases.Many || slices.ContainsFunc(l.reach.Leases.Dirs, func(dir ids.Inode) bool {
+	return l.reach.Leases.Many && len(l.dirsOf(l.reach.Session)) <= lease.MaxRanges || slices.ContainsFunc(l.reach.Leases.Dirs, func(dir ids.Inode) bool {
 		h, held := l.table.Find(l.reach.Session, dir)
 		return !held || h.Mode != Write
 	})

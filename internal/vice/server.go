@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/journal"
 	"github.com/unum-os/unum/internal/volume"
 	"github.com/unum-os/unum/internal/wire"
 )
@@ -104,7 +105,7 @@ func New(cfg Config) *Server {
 		cfg.FoldAfter = foldAfter
 	}
 	if cfg.FoldBlock == 0 {
-		cfg.FoldBlock = foldBlock
+		cfg.FoldBlock = journal.SharedBlock
 	}
 	return &Server{cfg: cfg, nudge: make(chan struct{}, 1), count: newCounts()}
 }

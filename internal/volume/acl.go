@@ -67,6 +67,25 @@ func listMode(list []byte) (mode uint32, plain bool, r refusal) {
 	return user<<6 | group<<3 | other, !masked, done
 }
 
+// listed returns what the access list that op sets makes of a mode, and whether that says all of it.
+func (op *Op) listed(was uint32) (mode uint32, plain bool, r refusal) {
+	mode, plain, r = listMode(op.Value)
+	if op.Mask&KillPriv != 0 {
+		was &^= sISGID
+	}
+	return was&^0o777 | mode, plain, r
+}
+
+// PlainList reports whether op sets an access list that says no more than a mode does, and what
+// it makes of the one that was.
+func (op *Op) PlainList(was uint32) (mode uint32, is bool) {
+	if op.Kind != OpSetXattr || op.Name != AccessList {
+		return 0, false
+	}
+	mode, plain, r := op.listed(was)
+	return mode, plain && !r.refused()
+}
+
 // ListWithMode returns a stored access list as it is for an inode of that mode.
 func ListWithMode(list []byte, mode uint32) []byte {
 	group := uint16(tagGroupObj)

@@ -289,17 +289,23 @@ func checkXattrName(name string) refusal {
 	return done
 }
 
-func (t *txn) setXattr(op *Op) refusal {
-	n := t.node(op.Ino)
-	if n == nil {
-		return no(errs.NotFound, "inode %d is gone", op.Ino)
+// JudgeXattr returns the error of an operation that sets or removes an extended attribute, which exists
+// or not, of an inode that has so many; but for what is wrong with an access list.
+func (op *Op) JudgeXattr(exists bool, count int) error {
+	if r := op.judgeXattr(exists, count); r.refused() {
+		return r.err("attribute")
 	}
+	return nil
+}
+
+func (op *Op) judgeXattr(exists bool, count int) refusal {
 	if r := checkXattrName(op.Name); r.refused() {
 		return r
 	}
-	key := t.store.named(tagXattr, op.Ino, op.Name)
-	_, exists := t.get(key)
 	switch {
+	case op.Kind == OpRemoveXattr && !exists:
+		return no(errs.NoData, "no attribute %q", op.Name)
+	case op.Kind == OpRemoveXattr:
 	case op.Flags&^(xattrCreate|xattrReplace) != 0:
 		return no(errs.Invalid, "flags %#x", op.Flags)
 	case len(op.Value) > MaxXattr:
@@ -308,20 +314,30 @@ func (t *txn) setXattr(op *Op) refusal {
 		return no(errs.Exists, "attribute %q exists", op.Name)
 	case !exists && op.Flags&xattrReplace != 0:
 		return no(errs.NoData, "no attribute %q", op.Name)
-	case !exists && n.Xattrs >= maxXattrs:
-		return no(errs.NoSpace, "inode %d has %d attributes already", op.Ino, n.Xattrs)
+	case !exists && count >= maxXattrs:
+		return no(errs.NoSpace, "inode %d has %d attributes already", op.Ino, count)
+	}
+	return done
+}
+
+func (t *txn) setXattr(op *Op) refusal {
+	n := t.node(op.Ino)
+	if n == nil {
+		return no(errs.NotFound, "inode %d is gone", op.Ino)
+	}
+	key := t.store.named(tagXattr, op.Ino, op.Name)
+	_, exists := t.get(key)
+	if r := op.judgeXattr(exists, int(n.Xattrs)); r.refused() {
+		return r
 	}
 	if op.Name == AccessList || op.Name == DefaultList {
-		mode, plain, r := listMode(op.Value)
+		mode, plain, r := op.listed(n.Attr.Mode)
 		switch {
 		case r.refused():
 			return r
 		case op.Name == AccessList:
 			t.change(n)
-			n.Attr.Mode = n.Attr.Mode&^0o777 | mode
-			if op.Mask&KillPriv != 0 {
-				n.Attr.Mode &^= sISGID
-			}
+			n.Attr.Mode = mode
 			if plain { // the mode says it all
 				if exists {
 					t.delete(key)
@@ -346,12 +362,9 @@ func (t *txn) removeXattr(op *Op) refusal {
 	if n == nil {
 		return no(errs.NotFound, "inode %d is gone", op.Ino)
 	}
-	if r := checkXattrName(op.Name); r.refused() {
-		return r
-	}
 	key := t.store.named(tagXattr, op.Ino, op.Name)
-	if _, exists := t.get(key); !exists {
-		return no(errs.NoData, "no attribute %q", op.Name)
+	if r := op.judgeXattr(t.has(key), int(n.Xattrs)); r.refused() {
+		return r
 	}
 	t.change(n)
 	t.delete(key)

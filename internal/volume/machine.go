@@ -102,8 +102,8 @@ func DecodeCommand(b []byte) (*Command, error) {
 	if err := wire.Unmarshal(b, &c); err != nil {
 		return nil, err
 	}
-	if n := max(len(c.Ops), len(c.Fold)); n > MaxOps {
-		return nil, errs.E(errs.TooLarge, "command", "", "%d operations, limit %d", n, MaxOps)
+	if len(c.Ops) > MaxOps || len(c.Fold) > MaxFolds {
+		return nil, errs.E(errs.TooLarge, "command", "", "%d operations and %d folds, limits %d and %d", len(c.Ops), len(c.Fold), MaxOps, MaxFolds)
 	}
 	kinds := 0
 	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
@@ -266,12 +266,37 @@ func (t *txn) judgeBlocks(c *Command) *Results {
 // run does the operations of c and puts their results into res.
 func (t *txn) run(c *Command, res *Results) *Results {
 	t.session = c.Session
+	t.own, _ = t.store.session(c.Session)
 	res.Index = t.index
 	res.Ops = make([]Result, len(c.Ops))
 	for i := range c.Ops {
 		res.Ops[i] = t.do(&c.Ops[i])
 	}
+	if t.numbered {
+		t.save(t.key(tagSession, uint64(t.session)), t.own)
+	}
+	if c.Brief {
+		abridge(c.Ops, res.Ops)
+	}
 	return res
+}
+
+// abridge takes attributes out of results where a later one has newer ones: see Command.Brief.
+func abridge(ops []Op, results []Result) {
+	told := make(map[ids.Inode]bool, len(ops))
+	for i := len(ops) - 1; i >= 0; i-- {
+		r := &results[i]
+		moves := ops[i].Kind == OpRename && slices.ContainsFunc(r.Attrs, func(a Attr) bool { return a.Ino == r.Ino && isDir(a.Mode) })
+		if !moves {
+			r.Attrs = slices.DeleteFunc(r.Attrs, func(a Attr) bool { return told[a.Ino] })
+		}
+		for j := range r.Attrs {
+			told[r.Attrs[j].Ino] = true
+		}
+		if len(r.Attrs) == 0 {
+			r.Attrs = nil // as when it is read again
+		}
+	}
 }
 
 // open opens a session. Results.Ops holds one Result with the inodes that went
@@ -428,16 +453,18 @@ func (n *node) isReg() bool { return n.Attr.Mode&sIFMT == sIFREG }
 // at its end, the rest goes to the batch at once.
 type txn struct {
 	store
-	index   uint64
-	session ids.Session
-	rules   uint8               // of the command: see Rules
-	nodes   map[ids.Inode]*node // never ranged over
-	order   []*node             // nodes in the order in which they became dirty
-	count   *counters
-	seen    *counters // as the state has them; count goes before
-	blocks  []BlockName
-	freed   uint64 // bytes that were in a file
-	folded  uint64 // bytes that were inside the state
+	index    uint64
+	session  ids.Session
+	own      session             // its record
+	numbered bool                // whose numbers have changed
+	rules    uint8               // of the command: see Rules
+	nodes    map[ids.Inode]*node // never ranged over
+	order    []*node             // nodes in the order in which they became dirty
+	count    *counters
+	seen     *counters // as the state has them; count goes before
+	blocks   []BlockName
+	freed    uint64 // bytes that were in a file
+	folded   uint64 // bytes that were inside the state
 
 	// of snapshots
 	snaps          []*snapshot        // nil: not read yet

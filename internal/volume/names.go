@@ -176,15 +176,13 @@ func (t *txn) reserve(op *Op) (ids.Inode, refusal) {
 		return 0, no(errs.NoSpace, "the volume has given all its inode numbers out")
 	}
 	c.Next = end
-	s, _ := t.store.session(t.session)
-	s.Numbers = append(s.Numbers, numbers{first, end})
-	t.save(t.key(tagSession, uint64(t.session)), s)
+	t.own.Numbers, t.numbered = append(t.own.Numbers, numbers{first, end}), true
 	return first, done
 }
 
 // use uses a number that is reserved for the session, and gives up those before it.
 func (t *txn) use(ino ids.Inode) refusal {
-	s, _ := t.store.session(t.session)
+	s := &t.own
 	for i, n := range s.Numbers {
 		if ino < n.First || ino >= n.End {
 			continue
@@ -193,7 +191,7 @@ func (t *txn) use(ino ids.Inode) refusal {
 		if s.Numbers[0].First = ino + 1; ino+1 == n.End {
 			s.Numbers = s.Numbers[1:]
 		}
-		t.save(t.key(tagSession, uint64(t.session)), s)
+		t.numbered = true
 		return done
 	}
 	return no(errs.Invalid, "the volume chooses the number of a new inode: %d is not reserved", ino)

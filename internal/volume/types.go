@@ -14,7 +14,8 @@ const (
 	MaxLink    = 65000     // hard links of one inode
 	MaxBlock   = 1 << 20   // bytes of one block
 	MaxInline  = 32 << 10  // bytes an extent may carry itself, inside the log
-	MaxOps     = 4096      // operations in one batch
+	MaxOps     = 16384     // operations in one batch
+	MaxFolds   = 4096      // files or pieces of them that one command moves to blocks
 	MaxBatch   = 900 << 10 // bytes of one encoded command
 	MaxListing = 1024      // entries in one page of a listing
 )
@@ -262,10 +263,13 @@ type Command struct {
 	// Fold moves content that came with the log, and lies inside the state, to blocks. Nobody can tell:
 	// bytes and attributes stay as they are. What was changed meanwhile is left out.
 	Fold []Fold `cbor:"16,keyasint,omitempty"`
+	// Brief has the results of Ops tell an inode's attributes only once, with the last operation that
+	// touches it; and with each that moves a directory. Every replica stores the results.
+	Brief bool `cbor:"17,keyasint,omitempty"`
 }
 
 // Fold says that the block of Extent has the bytes that the file has there, in its Version. There are
-// MaxOps in a command at most.
+// MaxFolds in a command at most.
 type Fold struct {
 	Ino     ids.Inode `cbor:"1,keyasint"`
 	Version uint64    `cbor:"2,keyasint"`
