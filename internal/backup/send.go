@@ -11,7 +11,6 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/journal"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -526,7 +525,7 @@ func (s *sender) copy(c *cursor, off, end uint64) error {
 
 // content calls f with the bytes of a range within an extent.
 func (s *sender) content(e *volume.Extent, off, end uint64, f func(b []byte) error) error {
-	p := journal.Part(*e, off, end)
+	p := e.Part(off, end)
 	if p.Block == nil {
 		return f(p.Data)
 	}
@@ -543,7 +542,7 @@ func (s *sender) content(e *volume.Extent, off, end uint64, f func(b []byte) err
 
 // same reports whether two extents have the same from off to end. It may say no though they have.
 func same(a, b *volume.Extent, off, end uint64) bool {
-	x, y := journal.Part(*a, off, end), journal.Part(*b, off, end)
+	x, y := a.Part(off, end), b.Part(off, end)
 	if x.Block != nil && y.Block != nil {
 		return *x.Block == *y.Block && x.From == y.From
 	}

@@ -15,21 +15,6 @@ func (x Extents) From(off uint64) int {
 	return sort.Search(len(x), func(i int) bool { return x[i].Off+uint64(x[i].Len) > off })
 }
 
-// Part returns the part of e within [lo, hi), which must overlap it.
-func Part(e volume.Extent, lo, hi uint64) volume.Extent {
-	end := e.Off + uint64(e.Len)
-	lo, hi = max(lo, e.Off), min(hi, end)
-	d := uint32(lo - e.Off)
-	e.Len = uint32(hi - lo)
-	if e.Data != nil {
-		e.Data = e.Data[d : d+e.Len]
-	} else {
-		e.From += d
-	}
-	e.Off = lo
-	return e
-}
-
 // Without returns x with [lo, hi) removed.
 func (x Extents) Without(lo, hi uint64) Extents {
 	i := x.From(lo)
@@ -42,10 +27,10 @@ func (x Extents) Without(lo, hi uint64) Extents {
 	}
 	var mid Extents
 	if e := x[i]; e.Off < lo {
-		mid = append(mid, Part(e, e.Off, lo))
+		mid = append(mid, e.Part(e.Off, lo))
 	}
 	if e := x[j-1]; e.Off+uint64(e.Len) > hi {
-		mid = append(mid, Part(e, hi, e.Off+uint64(e.Len)))
+		mid = append(mid, e.Part(hi, e.Off+uint64(e.Len)))
 	}
 	out := make(Extents, 0, len(x)-(j-i)+len(mid))
 	return append(append(append(out, x[:i]...), mid...), x[j:]...)

@@ -109,7 +109,7 @@ func (n *node) reads(d *disk, off, end int) []byte {
 	out := make([]byte, end-off)
 	below, over := Over(older, n.pending, uint64(off), uint64(end))
 	for i := n.base.From(uint64(off)); uint64(off) < below && i < len(n.base) && n.base[i].Off < below; i++ {
-		e := Part(n.base[i], uint64(off), below)
+		e := n.base[i].Part(uint64(off), below)
 		copy(out[e.Off-uint64(off):], d.bytes(&e))
 	}
 	for _, p := range over {

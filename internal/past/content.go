@@ -6,7 +6,6 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/journal"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -53,7 +52,7 @@ func (t *Tree) Read(ctx context.Context, ino ids.Inode, _, off uint64, buf []byt
 		end := off + uint64(n)
 		return extents(v, own, off, func(e *volume.Extent) bool {
 			if e.Off < end {
-				parts = append(parts, journal.Part(*e, off, end))
+				parts = append(parts, e.Part(off, end))
 			}
 			return e.End() < end
 		})

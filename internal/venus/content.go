@@ -40,7 +40,7 @@ func (c *Client) load(ctx context.Context, in *inode) (err error) {
 		if err != nil {
 			return err
 		}
-		if c.epoch() != epoch || in.purging {
+		if c.epoch() != epoch || in.hold.Purging() {
 			return lostErr()
 		}
 		if in.loads == gen {
@@ -71,7 +71,7 @@ func (c *Client) fetchExtents(ctx context.Context, ino ids.Inode, epoch uint64) 
 			return nil, err
 		}
 		if len(r.Extents) > 0 && r.Extents[0].Off < from { // since the last page the leader has put it into one with what lies before
-			r.Extents[0] = journal.Part(r.Extents[0], from, journal.Uncut)
+			r.Extents[0] = r.Extents[0].Part(from, journal.Uncut)
 		}
 		base = append(base, r.Extents...)
 		if !r.More || len(r.Extents) == 0 {
@@ -135,11 +135,11 @@ func (c *Client) readAt(ctx context.Context, in *inode, off uint64, buf []byte) 
 	if err := c.load(ctx, in); err != nil {
 		return 0, err
 	}
-	if in.purging {
+	if in.hold.Purging() {
 		in.mu.Unlock()
 		return 0, lostErr()
 	}
-	epoch := in.epoch
+	epoch := in.hold.Epoch()
 	size := in.attr.Size
 	if off >= size {
 		in.mu.Unlock()
@@ -154,7 +154,7 @@ func (c *Client) readAt(ctx context.Context, in *inode, off uint64, buf []byte) 
 	} // else one block fills it
 	var pieces []piece
 	for ; off < below && i < len(in.base) && in.base[i].Off < below; i++ {
-		e := journal.Part(in.base[i], off, below)
+		e := in.base[i].Part(off, below)
 		dst := buf[e.Off-off:][:e.Len]
 		switch {
 		case e.Data != nil:

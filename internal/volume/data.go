@@ -99,17 +99,18 @@ func (t *txn) killPriv(n *node, op *Op) {
 // End returns the offset after e's last byte.
 func (e *Extent) End() uint64 { return e.Off + uint64(e.Len) }
 
-// sub returns the part of e in [off, end), which must lie inside it.
-func (e *Extent) sub(off, end uint64) Extent {
-	skip, out := uint32(off-e.Off), *e
-	out.Off, out.Len = off, uint32(end-off)
+// Part returns the part of e within [lo, hi), which must overlap it. It shares e's Data.
+func (e Extent) Part(lo, hi uint64) Extent {
+	lo, hi = max(lo, e.Off), min(hi, e.End())
+	skip := uint32(lo - e.Off)
+	e.Off, e.Len = lo, uint32(hi-lo)
 	switch {
 	case e.Data != nil:
-		out.Data = append([]byte(nil), e.Data[skip:skip+out.Len]...)
+		e.Data = e.Data[skip : skip+e.Len]
 	case e.Block != nil:
-		out.From += skip
+		e.From += skip
 	}
-	return out
+	return e
 }
 
 // check judges an extent's form.
@@ -202,7 +203,7 @@ func (t *txn) cut(n *node, off, end uint64) {
 		lo, hi := max(e.Off, off), min(e.End(), end)
 		t.alloc(n, -int64(hi-lo))
 		if e.Off < off { // its key stays, its head too
-			t.save(t.key(tagExtent, ino, e.Off), e.sub(e.Off, off))
+			t.save(t.key(tagExtent, ino, e.Off), e.Part(e.Off, off))
 		} else {
 			if whole++; whole == 1 {
 				first = e.Off
@@ -213,7 +214,7 @@ func (t *txn) cut(n *node, off, end uint64) {
 			}
 		}
 		if e.End() > end { // its tail gets a key beyond all that go
-			t.save(t.key(tagExtent, ino, end), e.sub(end, e.End()))
+			t.save(t.key(tagExtent, ino, end), e.Part(end, e.End()))
 		}
 	}
 	if whole > clearOneByOne {

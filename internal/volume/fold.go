@@ -45,7 +45,7 @@ func (t *txn) foldOne(ino ids.Inode, to *Extent) {
 		}
 		if pieces == 0 || shared || one.End() != e.Off {
 			save()
-			one = to.sub(e.Off, e.Off)
+			one = to.Part(e.Off, e.Off)
 		}
 		one.Len += e.Len
 		t.folded += uint64(e.Len)
