@@ -13,7 +13,7 @@ import (
 var layers = [][]string{
 	{"ids", "errs", "health", "wire", "clock", "disk", "plain", "metric", "need"},
 	{"signals", "comm"},
-	{"lease", "sched", "quorum", "placement"},
+	{"lease", "hold", "sched", "quorum", "placement"},
 	{"econ"},
 	{"identity"},
 	{"principal"},
@@ -81,7 +81,7 @@ func TestLayers(t *testing.T) {
 					t.Errorf("%s imports %s, which is above it", name, dep)
 				}
 			}
-			if slices.Contains([]string{"lease", "sched", "quorum", "journal", "placement"}, top) {
+			if slices.Contains([]string{"lease", "hold", "sched", "quorum", "journal", "placement"}, top) {
 				switch imp {
 				case "net", "os", "math/rand", "math/rand/v2", "sync":
 					t.Errorf("%s holds rules only and must not import %s", name, imp)

@@ -36,7 +36,7 @@ func (c *Client) leased(ino ids.Inode) bool {
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return in.acquiring || c.holds(in, vice.Read)
+	return in.hold.Asking() || c.holds(in, vice.Read)
 }
 
 // lookAhead is called before the attributes are asked for that a name leads to.
@@ -90,11 +90,11 @@ func (c *Client) fetch(ctx context.Context, list []volume.Dirent, n int) {
 	for _, ino := range inos { // its recall may be here before the answer
 		in, unpin := c.pin(ino)
 		in.mu.Lock()
-		in.expecting++
+		in.hold.Expect()
 		in.mu.Unlock()
 		defer func() {
 			in.mu.Lock()
-			in.expecting--
+			in.hold.Arrived()
 			in.changed()
 			in.mu.Unlock()
 			unpin()

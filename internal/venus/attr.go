@@ -100,7 +100,7 @@ func (c *Client) keepPages(in *inode) bool {
 // while it changes the size. The caller is not admitted.
 func (c *Client) launder(in *inode, from uint64) error {
 	in.mu.Lock()
-	maps := in.maps
+	maps := in.hold.Mapped()
 	in.mu.Unlock()
 	if !maps {
 		return nil

@@ -68,8 +68,8 @@ func (c *Client) alter(ctx context.Context, in *inode, n need, f func(p *journal
 	defer over()
 	c.cut.RLock()
 	in.mu.Lock()
-	if in.purging {
-		in.inflight--
+	if in.hold.Purging() {
+		in.hold.Done()
 		in.changed()
 		in.mu.Unlock()
 		c.cut.RUnlock()
@@ -94,7 +94,7 @@ func (c *Client) alter(ctx context.Context, in *inode, n need, f func(p *journal
 		c.mu.Unlock()
 	}
 	if err != nil {
-		in.inflight--
+		in.hold.Done()
 		in.changed()
 	}
 	in.mu.Unlock()

@@ -287,9 +287,9 @@ func (w *world) open(c *Client, ino ids.Inode) uint64 {
 }
 
 // hold holds proposals of operations back until free is called.
-func (w *world) hold() (free func()) { return hold(&w.rep.hold) }
+func (w *world) hold() (free func()) { return withhold(&w.rep.hold) }
 
-func hold(what *atomic.Pointer[chan struct{}]) (free func()) {
+func withhold(what *atomic.Pointer[chan struct{}]) (free func()) {
 	ch := make(chan struct{})
 	what.Store(&ch)
 	return func() { what.Store(nil); close(ch) }
@@ -578,9 +578,9 @@ func TestGrowsBetweenReads(t *testing.T) {
 		_, err := c.Write(w.ctx, ino, o.Handle, 3, []byte(" new"), fusefs.WriteInfo{Append: true})
 		wrote <- err
 	}()
-	w.until(state(func(in *inode) bool { return in.growing == 1 }))
+	w.until(state(func(in *inode) bool { return in.hold.Growing() }))
 	go func() { later <- read() }()
-	w.until(state(func(in *inode) bool { return in.barred == 1 }))
+	w.until(state(func(in *inode) bool { return in.hold.Barred() }))
 	select {
 	case <-gone:
 		t.Error("the kernel does not have what was read, and its pages are emptied")
@@ -780,7 +780,11 @@ func TestOneRevocationAtATime(t *testing.T) {
 		over <- h
 	}
 	wg.Go(revoke)
-	w.until(func() bool { in.mu.Lock(); defer in.mu.Unlock(); return calls.Load() == 1 && in.revoking && !in.gated })
+	w.until(func() bool {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		return calls.Load() == 1 && in.hold.Revoking() && !in.hold.Gated()
+	})
 	wg.Go(revoke)
 	w.write(a, ino, fh, 0, []byte("through the open gate"))
 	if len(over) > 0 {
@@ -793,7 +797,7 @@ func TestOneRevocationAtATime(t *testing.T) {
 	w.write(a, ino, fh, 0, []byte("under a new lease"))
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if in.mode != vice.Write {
+	if in.hold.Mode() != vice.Write {
 		t.Error("the new lease was dropped")
 	}
 }

@@ -197,13 +197,13 @@ func (c *Client) listRemote(ctx context.Context, d *inode) (list []volume.Dirent
 	d.mu.Unlock()
 	for after, first := "", true; ; first = false {
 		d.mu.Lock()
-		d.expecting++
+		d.hold.Expect()
 		d.mu.Unlock()
 		r, s, err := ask[vice.ReadDirReply](c, ctx, vice.MethodReadDir, func(k vice.Caller) any {
 			return vice.ReadDirRequest{Caller: k, Dir: d.ino, After: after}
 		})
 		d.mu.Lock()
-		d.expecting--
+		d.hold.Arrived()
 		d.changed()
 		if err != nil {
 			d.mu.Unlock()

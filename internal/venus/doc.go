@@ -12,7 +12,7 @@
 // directory that several nodes change they are sent to the leader at once. A
 // recall makes the client revoke a lease: empty the kernel's caches of the
 // inode, ship, forget. What is pending, and what is shipped of it, are the rules of package
-// journal.
+// journal; when a request may use an inode, and the steps of a revocation, those of package hold.
 //
 // # Invariants
 //

@@ -42,7 +42,7 @@ func (c *Client) doubt() <-chan struct{} {
 		sem := make(chan struct{}, purgesAtOnce)
 		for _, in := range ins {
 			in.mu.Lock()
-			waits := in.revoking || in.inflight > 0
+			waits := in.hold.Revoking() || in.hold.InUse()
 			in.mu.Unlock()
 			if waits { // perhaps for long: the others do not
 				wg.Go(func() { c.emptyPages(in) })
@@ -61,28 +61,28 @@ func (c *Client) emptyPages(in *inode) {
 	k := c.kernel.Load()
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	for in.revoking { // that may be given up, and leave the pages
+	for in.hold.Revoking() { // that may be given up, and leave the pages
 		in.wait(context.Background())
 	}
 	if k == nil || in.lookups == 0 || in.isDir() {
-		in.paged = false
+		in.hold.SetPaged(false)
 	}
-	if !in.paged {
+	if !in.hold.Paged() {
 		return
 	}
-	in.revoking = true
-	for in.inflight > 0 {
+	in.hold.Flush()
+	for in.hold.InUse() {
 		in.wait(context.Background()) // each ends: those that wait for a leader do so within opLimit
 	}
-	in.paged = false // but for what is read from now on
+	in.hold.SetPaged(false) // but for what is read from now on
 	in.mu.Unlock()
 	err := c.empty(in, 0, 0)
 	in.mu.Lock()
 	if err != nil {
 		c.cfg.Log.Error("kernel caches not emptied", "inode", uint64(in.ino), "err", err)
-		in.paged = true
+		in.hold.SetPaged(true)
 	}
-	in.revoking = false
+	in.hold.End()
 	in.changed()
 }
 
@@ -100,11 +100,11 @@ func (c *Client) hear(q *vice.TakeoverRequest) bool {
 		_, taken := slices.BinarySearch(q.Taken, in.ino)
 		in.mu.Lock()
 		// From pages that are not emptied yet changes may still come back.
-		if taken && (in.maps && (in.paged || in.revoking) || !in.pending.Empty() || !in.shipping.Empty() || in.unshipped > 0 || in.late != nil) {
+		if taken && (in.hold.MayComeBack() || in.uncommitted() || in.late != nil) {
 			in.mu.Unlock()
 			return false
 		}
-		if taken || in.mode == vice.Read {
+		if taken || in.hold.Mode() == vice.Read {
 			in.forget()
 		}
 		in.mu.Unlock()

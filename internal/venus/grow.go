@@ -4,15 +4,16 @@ import (
 	"context"
 	"os"
 	"time"
+
+	"github.com/unum-os/unum/internal/hold"
 )
 
 // lockedFor is how long grow waits for a page that a waiting read has locked.
 const lockedFor = time.Millisecond
 
-// grow prepares for a change, which has been admitted, beyond the file's end: the kernel
-// has all that was read of the page with the end in it, and no such page, and who reads it
-// waits until over is called. For the kernel fills such a page up with zeros. When it hears of a
-// new end a program may read them before the page is gone, or before it is there.
+// grow prepares for an admitted change beyond the file's end. It waits until reads of the file's last
+// page are answered, drops that page from the kernel, and holds back further reads of it until
+// over is called (hold.Inode.Grow says why).
 func (c *Client) grow(ctx context.Context, in *inode, end uint64) (over func(), err error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -21,20 +22,20 @@ func (c *Client) grow(ctx context.Context, in *inode, end uint64) (over func(), 
 	}
 	over = func() {
 		in.mu.Lock()
-		in.growing--
+		in.hold.Grown()
 		in.changed()
 		in.mu.Unlock()
 	}
-	in.growing++
+	in.hold.Grow()
 	in.changed() // who waits at the gate with that page locked is barred from now on
-	for err == nil && in.reading > 0 {
+	for err == nil && in.hold.GrowStep() == hold.Wait {
 		err = in.wait(ctx)
 	}
-	if err == nil && in.paged {
+	if err == nil && in.hold.GrowStep() == hold.EmptyPages {
 		err = c.emptyEnd(ctx, in)
 	}
 	if err != nil {
-		in.growing--
+		in.hold.Grown()
 		in.changed()
 	}
 	return over, err
@@ -48,7 +49,7 @@ func (c *Client) emptyEnd(ctx context.Context, in *inode) error {
 	go func() { done <- c.empty(in, last, 0) }()
 	var locked <-chan time.Time
 	for {
-		if in.barred > 0 && locked == nil {
+		if in.hold.Barred() && locked == nil {
 			locked = time.After(lockedFor)
 		}
 		news := in.news()
@@ -56,7 +57,9 @@ func (c *Client) emptyEnd(ctx context.Context, in *inode) error {
 		select {
 		case err := <-done:
 			in.mu.Lock()
-			in.paged = in.paged && err != nil
+			if err == nil {
+				in.hold.SetPaged(false)
+			}
 			return err
 		case <-locked:
 			in.mu.Lock()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/hold"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/journal"
 	"github.com/unum-os/unum/internal/vice"
@@ -35,29 +36,7 @@ type inode struct {
 	shown  clock.Instant // when the kernel was told of it by that name, with attributes
 	shownC int64         // of that change
 
-	// The lease, void unless epoch is the session's.
-	epoch     uint64
-	mode      vice.Mode
-	blank     bool // an earlier process got it: nothing is known under it, and it has to be asked for
-	seq       uint64
-	through   uint64 // grants up to this seq are given back, or never taken
-	acquiring bool   // one request for a lease at a time
-	expecting int    // requests whose answers may bring a lease
-
-	// Revocation.
-	revoking bool          // one at a time; nothing is promised to the kernel
-	fading   bool          // the names promised before are being expired, and changed here still
-	gated    bool          // requests for content wait: while revoking, but for a moment now and then
-	purging  bool          // the session was lost: they fail
-	inflight int           // requests for content that use the lease, until they are replied
-	replies  int           // of these: done but for their reply to the kernel
-	reading  int           // of these: reads of the page with the end, into the kernel's
-	read     int           // of these: done but for their reply
-	growing  int           // writes beyond the end: see grow
-	barred   int           // reads that wait for them
-	paged    bool          // the kernel may have pages of the file
-	maps     bool          // programs may have changed them in a mapping
-	past     []span        // what is being written past them, while maps
+	hold     hold.Inode    // the lease, who uses it, and the kernel's pages
 	appended clock.Instant // when a program last appended to it here
 
 	// Under a lease; without one attr is what was seen last.
@@ -88,30 +67,25 @@ type inode struct {
 	unshipped int           // operations that concern the inode and are not committed
 	since     uint64        // of these: since the last cut
 	named     int64         // when the latest of them was
-	shut      int           // the leader changes names here: this node does not
-	asked     int           // of these: under the lease, which is not given up meanwhile
-	busy      clock.Instant // several nodes do, so that the leader does it for all, until then
+	busy      clock.Instant // several nodes change names here, so that the leader does it for all, until then
 	dead      bool          // its last name is gone, and nobody here has it open
 
 	// Open files.
-	opens, writers int
-	noted          bool             // the leader may remember us as an opener
-	closing        chan struct{}    // closed when the leader has forgotten us
-	locked         bool             // may hold file locks
-	lockedHere     bool             // under the lease for writing, locks are all locks, and this node changes them by itself
-	locks          []volume.Lock    //
-	lockedAt       clock.Instant    // when the leader said so: other sessions may have ended since, and their locks
-	lockAsks       uint64           // requests to the leader about locks, ever
-	lockAsking     int              // and now
-	owners         map[uint64]owned // who may hold fcntl or OFD locks
-	unlocks        int              // ends of open files' own locks on their way; the kernel may use their owners again
+	opens      int
+	noted      bool             // the leader may remember us as an opener
+	closing    chan struct{}    // closed when the leader has forgotten us
+	locked     bool             // may hold file locks
+	lockedHere bool             // under the lease for writing, locks are all locks, and this node changes them by itself
+	locks      []volume.Lock    //
+	lockedAt   clock.Instant    // when the leader said so: other sessions may have ended since, and their locks
+	lockAsks   uint64           // requests to the leader about locks, ever
+	lockAsking int              // and now
+	owners     map[uint64]owned // who may hold fcntl or OFD locks
+	unlocks    int              // ends of open files' own locks on their way; the kernel may use their owners again
 }
 
 // noXattrs stands for those of all inodes that are known to have none: no such map is ever changed.
 var noXattrs = map[string][]byte{}
-
-// span is a range of bytes [lo, hi).
-type span struct{ lo, hi uint64 }
 
 type dentry struct {
 	ino  ids.Inode
@@ -158,6 +132,17 @@ func (h *handle) lose() {
 }
 
 func (in *inode) isDir() bool { return in.attr.Mode&syscall.S_IFMT == syscall.S_IFDIR }
+
+// uncommitted reports whether something was done to the inode here that is not committed. The caller holds in.mu.
+func (in *inode) uncommitted() bool {
+	return !in.pending.Empty() || in.shipping != nil || in.unshipped > 0
+}
+
+// idle reports whether nothing uses the inode, or is about to, and nothing of it is still to be done. The caller
+// holds in.mu.
+func (in *inode) idle() bool {
+	return !in.hold.Busy() && !in.uncommitted() && in.opens == 0 && in.closing == nil && in.unlocks == 0
+}
 
 // changed wakes those who wait for the inode. The caller holds in.mu.
 func (in *inode) changed() {
@@ -224,7 +209,7 @@ func (c *Client) entry(ctx context.Context, in *inode) fusefs.Entry {
 			e.Attr.Alloc = max(e.Attr.Alloc, min(e.Attr.Alloc+uint64(p.Bytes()), e.Attr.Size))
 		}
 	}
-	if !in.revoking && c.holds(in, vice.Read) && (!in.isDir() || c.tells(in)) {
+	if !in.hold.Revoking() && c.holds(in, vice.Read) && (!in.isDir() || c.tells(in)) {
 		e.Until = clock.Instant(c.expires.Load())
 		if in.isDir() {
 			in.promised.answer(fusefs.Thread(ctx), clock.Now())

@@ -6,6 +6,7 @@ import (
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/hold"
 	"github.com/unum-os/unum/internal/vice"
 	"github.com/unum-os/unum/internal/volume"
 )
@@ -13,28 +14,37 @@ import (
 // holds reports whether the inode's lease is at least m and may be used now.
 // The caller holds in.mu.
 func (c *Client) holds(in *inode, m vice.Mode) bool {
-	if in.mode < m || in.mode == vice.None || in.blank {
-		return false
+	if !in.hold.Has(m) {
+		return false // without a look at the clock
 	}
-	s, ok := c.current()
-	return ok && in.epoch == s.epoch
+	_, standing := c.standing()
+	return in.hold.Holds(m, standing)
+}
+
+// standing returns the session, and what the rules of an inode know of it.
+func (c *Client) standing() (session, hold.Session) {
+	s, sure := c.current()
+	return s, hold.Session{Epoch: s.epoch, Open: s.id != 0, Sure: sure, Resuming: c.resuming.Load()}
 }
 
 // renewEpoch drops a lease of an earlier epoch. The caller holds in.mu.
 func (in *inode) renewEpoch(epoch uint64) {
-	if in.epoch < epoch {
+	if in.hold.Enter(epoch) {
 		in.forget()
-		in.epoch, in.seq, in.through = epoch, 0, 0
 		in.noted = false
 	}
 }
 
 // forget drops the lease and what was known under it. What is pending stays.
 func (in *inode) forget() {
-	in.keeps, in.linked, in.promised.attrs = 0, true, 0
-	in.mode, in.blank = vice.None, false
+	in.hold.Drop()
 	in.keep()
-	in.through = max(in.through, in.seq)
+	in.uncache()
+}
+
+// uncache drops what was known under a lease.
+func (in *inode) uncache() {
+	in.keeps, in.linked, in.promised.attrs = 0, true, 0
 	in.base, in.loaded = nil, false
 	in.loads++
 	in.entries, in.complete, in.wanted = nil, false, 0
@@ -54,33 +64,24 @@ func (c *Client) install(in *inode, g vice.Grant, attr *volume.Attr, s session) 
 		return false
 	}
 	in.renewEpoch(s.epoch)
-	if g.Seq <= in.through || g.Seq < in.seq {
-		return in.mode >= g.Mode && !in.blank
-	}
-	if g.Mode == vice.Read && (in.writers > 0 || in.acquiring) && in.mode == vice.None {
-		// Only a write lease will do while it is open for writing here. And a
-		// request that waits in the leader's line with a page locked would never
-		// be served, if the recall of this lease had to wait for that page.
-		in.through = g.Seq
+	switch in.hold.Grant(g.Mode, g.Seq) {
+	case hold.Late:
+		return in.hold.Has(g.Mode)
+	case hold.GiveBack:
 		go c.release(s, in.givenUp(g.Seq))
 		return false
-	}
-	if in.mode == vice.None {
-		in.forget()
+	case hold.First:
+		in.uncache()
 		in.alone = clock.Now()
-	}
-	if in.mode < vice.Write || in.blank { // else ours is the newest
+		fallthrough
+	case hold.Further:
 		in.sized = in.sized && attr.Size == in.attr.Size
 		in.update(attr)
-	}
-	if in.blank {
-		in.mode, in.blank = vice.None, false
 	}
 	in.caps = g.Caps
 	if g.Bare {
 		in.xattrs, in.names = noXattrs, nil
 	}
-	in.mode, in.seq = max(in.mode, g.Mode), g.Seq
 	in.keep()
 	in.used = clock.Now()
 	return true
@@ -91,9 +92,9 @@ func (c *Client) install(in *inode, g vice.Grant, attr *volume.Attr, s session) 
 // may have changed here since the leader looked. The caller holds in.mu.
 func (c *Client) installWith(in *inode, g vice.Grant, attr *volume.Attr, content *vice.Content, s session) bool {
 	in.renewEpoch(s.epoch)
-	held := in.mode != vice.None && !in.blank
+	held := in.hold.Has(vice.Read)
 	ok := c.install(in, g, attr, s)
-	if ok && !held && content != nil && in.seq == g.Seq {
+	if ok && !held && content != nil && in.hold.Seq() == g.Seq {
 		in.base, in.loaded = content.Extents, true
 	}
 	return ok
@@ -119,7 +120,7 @@ func (c *Client) release(s session, held ...vice.Held) {
 // need says what kind of admission ensure gives.
 type need struct {
 	mode    vice.Mode
-	content bool   // uses content: counted in inflight until done
+	content bool   // uses content: it is counted until done
 	launder bool   // written back from a mapping: passes the gate, never acquires
 	read    uint64 // reads content up to there into the kernel's pages
 	end     uint64 // changes content up to there
@@ -143,118 +144,107 @@ func (c *Client) ensure(ctx context.Context, in *inode, n need, admit func()) (o
 	start := c.epoch()
 	inLine := false
 	for {
-		mode := n.mode
-		if in.purging && n.content {
-			return nil, lostErr()
-		}
-		if c.resuming.Load() || in.blank {
-			if err := c.fill(ctx, in, n); err != nil {
-				return nil, err
-			}
-			continue
-		}
-		if in.writers > 0 && !in.isDir() {
-			mode = vice.Write
-		}
-		now, sure := c.current()
-		doubt := !sure && now.id != 0 && in.epoch == now.epoch && in.mode >= mode
-		if doubt && !n.launder { // to ask for this lease anew could wait for its own recall
-			in.mu.Unlock()
-			_, err := c.still(ctx, now)
-			in.mu.Lock()
-			if err != nil && (n.content || c.epoch() == now.epoch) {
-				return nil, err
-			}
-			continue
-		}
-		// What comes back from mappings in doubt is pending: it is shipped or set aside with the rest.
-		held, barred := doubt || c.holds(in, mode), in.growing > 0 && in.atEnd(n.read)
-		switch {
-		case held && (!n.content || !in.gated || n.launder) && !barred && !(n.names && (in.revoking && !in.fading || in.shut > 0)):
+		s, standing := c.standing()
+		switch in.hold.Admit(hold.Need{Mode: n.mode, Content: n.content, Launder: n.launder, Pages: n.read > 0, End: in.atEnd(n.read), Names: n.names}, standing, c.copies()) {
+		case hold.Go:
 			c.count.hits.Add(1)
 			in.used = clock.Now()
-			if n.content {
-				in.inflight++
-			}
-			if in.atEnd(n.read) {
-				in.reading++
-			}
-			in.paged = in.paged || n.read > 0
 			if admit != nil {
 				admit()
 			}
 			return nil, nil
-		case n.launder && (in.purging || in.epoch != c.epoch() || !c.copies()):
-			return nil, lostErr()
-		case held && barred:
-			if in.barred++; in.barred == 1 {
+		case hold.Fail:
+			err = lostErr()
+		case hold.Fill:
+			err = c.fill(ctx, in, n)
+		case hold.AwaitSession:
+			in.mu.Unlock()
+			_, err = c.still(ctx, s)
+			in.mu.Lock()
+			if !n.content && c.epoch() != s.epoch { // the next session will do
+				err = nil
+			}
+		case hold.AwaitGrowth:
+			if in.hold.Bar() {
 				in.changed()
 			}
-			err := in.wait(ctx)
-			in.barred--
-			if err != nil {
-				return nil, err
-			}
-			continue
-		case held || in.acquiring: // gated, or somebody asks already
-			if err := in.wait(ctx); err != nil {
-				return nil, err
-			}
-			continue
-		}
-		if n.content && c.epoch() != start {
-			// The session was lost while we waited, with pages of the kernel locked
-			// by this very request: let it go so that they can be emptied.
-			return nil, lostErr()
-		}
-		if inLine {
-			mode = vice.Write
-		}
-		c.count.misses.Add(1)
-		in.acquiring = true
-		in.expecting++
-		in.mu.Unlock()
-		actx, cancel := context.WithCancel(ctx)
-		if n.content { // purge waits for this request
-			c.while(actx, start, cancel)
-		}
-		r, s, err := ask[vice.AcquireReply](c, actx, vice.MethodAcquire, func(k vice.Caller) any {
-			return vice.AcquireRequest{Caller: k, Ino: in.ino, Mode: mode, Open: n.open}
-		})
-		cancel()
-		in.mu.Lock()
-		in.acquiring = false
-		in.expecting--
-		in.changed()
-		if err != nil {
-			if n.open { // the leader may have noted it, and nobody heard
-				in.renewEpoch(s.epoch)
-				in.noted = true
-			}
-			if n.content && c.epoch() != start {
-				err = lostErr()
-			}
-			return nil, err
-		}
-		ok := c.installWith(in, r.Grant, &r.Attr, r.Content, s)
-		if r.Noted && in.epoch == s.epoch {
-			in.noted = true
-		}
-		if !ok && r.Grant.Mode == vice.None {
-			if n.names {
-				return nil, errs.E(errs.Busy, "lease", "", "several nodes change it")
-			}
-			if n.once {
-				if n.bare != nil {
-					*n.bare = r.Grant.Bare
-				}
-				return &r.Attr, nil
+			err = in.wait(ctx)
+			in.hold.Unbar()
+		case hold.Await:
+			err = in.wait(ctx)
+		case hold.Acquire:
+			var none bool
+			if once, none, err = c.acquire(ctx, in, n, start, inLine); once != nil {
+				return once, nil
 			}
 			// Ask for more than is needed: that waits in line, so it will be had. If
 			// another request brings a lesser lease first, that will do: to go on
 			// waiting while holding it would be for ever, if its recall has to wait
 			// for a page that this request has locked.
-			inLine = true
+			inLine = inLine || none
+		}
+		if err != nil {
+			return nil, err
 		}
 	}
+}
+
+// acquire asks the leader for a lease once, for a request that began in epoch start. If there is none
+// to be had now it says so, or returns attributes that may be used once. The caller holds in.mu.
+func (c *Client) acquire(ctx context.Context, in *inode, n need, start uint64, inLine bool) (once *volume.Attr, none bool, err error) {
+	if n.content && c.epoch() != start {
+		// The session was lost while we waited, with pages of the kernel locked
+		// by this very request: let it go so that they can be emptied.
+		return nil, false, lostErr()
+	}
+	q := vice.AcquireRequest{Ino: in.ino, Mode: in.hold.Wanted(n.mode), Open: n.open}
+	if inLine {
+		q.Mode = vice.Write
+	}
+	c.count.misses.Add(1)
+	r, s, err := c.askLease(ctx, in, q, n, start)
+	if err != nil {
+		if n.open { // the leader may have noted it, and nobody heard
+			in.renewEpoch(s.epoch)
+			in.noted = true
+		}
+		if n.content && c.epoch() != start {
+			err = lostErr()
+		}
+		return nil, false, err
+	}
+	c.installWith(in, r.Grant, &r.Attr, r.Content, s)
+	if r.Noted && in.hold.Epoch() == s.epoch {
+		in.noted = true
+	}
+	switch {
+	case r.Grant.Mode != vice.None:
+		return nil, false, nil
+	case n.names:
+		return nil, true, errs.E(errs.Busy, "lease", "", "several nodes change it")
+	case !n.once:
+		return nil, true, nil
+	case n.bare != nil:
+		*n.bare = r.Grant.Bare
+	}
+	return &r.Attr, true, nil
+}
+
+// askLease makes the one request for a lease on an inode. It lets go of in.mu meanwhile.
+func (c *Client) askLease(ctx context.Context, in *inode, q vice.AcquireRequest, n need, epoch uint64) (vice.AcquireReply, session, error) {
+	in.hold.Ask()
+	in.mu.Unlock()
+	ctx, cancel := context.WithCancel(ctx)
+	if n.content { // purge waits for this request
+		c.while(ctx, epoch, cancel)
+	}
+	r, s, err := ask[vice.AcquireReply](c, ctx, vice.MethodAcquire, func(k vice.Caller) any {
+		q.Caller = k
+		return q
+	})
+	cancel()
+	in.mu.Lock()
+	in.hold.Answered()
+	in.changed()
+	return r, s, err
 }

@@ -239,7 +239,7 @@ func (c *Client) askLock(ctx context.Context, in *inode, method string, q vice.L
 	in.lockedHere, in.locks = false, nil
 	in.lockAsks++
 	in.lockAsking++
-	number, seq, made := in.lockAsks, in.seq, in.unshipped > 0
+	number, seq, made := in.lockAsks, in.hold.Seq(), in.unshipped > 0
 	in.mu.Unlock()
 	var r vice.LockReply
 	var s session
@@ -255,7 +255,7 @@ func (c *Client) askLock(ctx context.Context, in *inode, method string, q vice.L
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if now, _ := c.current(); err == nil && r.Known && number == in.lockAsks && in.lockAsking == 1 && seq == in.seq && s == now && c.mayOwn(in) {
+	if now, _ := c.current(); err == nil && r.Known && number == in.lockAsks && in.lockAsking == 1 && seq == in.hold.Seq() && s == now && c.mayOwn(in) {
 		in.lockedHere, in.locks, in.lockedAt = true, r.Locks, clock.Now()
 	}
 	in.lockAsking--

@@ -155,7 +155,7 @@ func (in *inode) found(d *inode, name string) {
 // seen notes attributes that came without a lease. The caller holds in.mu.
 func (in *inode) seen(a *volume.Attr) {
 	in.sized = in.sized && a.Size == in.attr.Size
-	if in.mode == vice.None || in.blank {
+	if !in.hold.Has(vice.Read) {
 		in.update(a)
 	}
 }
@@ -180,7 +180,7 @@ func (c *Client) named(in *inode) {
 // lookupRemote asks the leader. Again: the name was changed here meanwhile.
 func (c *Client) lookupRemote(ctx context.Context, d *inode, name string) (_ fusefs.Entry, again bool, err error) {
 	d.mu.Lock()
-	d.expecting++
+	d.hold.Expect()
 	own := c.ownSince(d)
 	d.mu.Unlock()
 	c.count.misses.Add(1)
@@ -188,7 +188,7 @@ func (c *Client) lookupRemote(ctx context.Context, d *inode, name string) (_ fus
 		return vice.LookupRequest{Caller: k, Parent: d.ino, Name: name}
 	})
 	d.mu.Lock()
-	d.expecting--
+	d.hold.Arrived()
 	d.changed()
 	if err != nil {
 		d.mu.Unlock()

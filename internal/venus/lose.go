@@ -154,7 +154,7 @@ func (c *Client) take() (ins []*inode, left []*remains, undone string, harm bool
 		}
 		r.file.After = !in.pending.Empty()
 		in.shipping, in.pending = nil, nil
-		if in.mode == vice.Write && !in.isDir() || len(r.parts) > 0 {
+		if in.hold.Mode() == vice.Write && !in.isDir() || len(r.parts) > 0 {
 			left = append(left, r)
 		}
 		if in.locked {
@@ -162,9 +162,7 @@ func (c *Client) take() (ins []*inode, left []*remains, undone string, harm bool
 			in.locked = false
 		}
 		in.keep()
-		if in.mode != vice.None {
-			in.purging = true
-		}
+		in.hold.Lose()
 		in.changed()
 		in.mu.Unlock()
 	}
@@ -273,14 +271,14 @@ func (c *Client) late(in *inode, off uint64, data []byte) bool {
 	c.mu.Lock()
 	c.spoil() // whose page it is may end without hearing of it
 	c.mu.Unlock()
-	if in.mode != vice.Write && !in.purging || c.overdue.Add(int64(len(data))) > maxLate {
+	if in.hold.Mode() != vice.Write && !in.hold.Purging() || c.overdue.Add(int64(len(data))) > maxLate {
 		return false
 	}
 	if in.late == nil {
 		in.late = journal.NewPending()
 	}
 	in.late.Write(off, data, false)
-	if in.blank { // its attributes went with an earlier process
+	if in.hold.Blank() { // its attributes went with an earlier process
 		in.attr.Mode, in.attr.Size = syscall.S_IFREG|0o600, max(in.attr.Size, off+uint64(len(data)))
 	}
 	return true
@@ -359,10 +357,10 @@ func (c *Client) path(in *inode) string {
 func (c *Client) purge(in *inode) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if !in.purging {
+	if !in.hold.Purging() {
 		return
 	}
-	for in.inflight > 0 {
+	for in.hold.InUse() {
 		in.wait(context.Background()) // each ends: those that wait for a leader do so within opLimit
 	}
 	in.forget()
@@ -376,7 +374,7 @@ func (c *Client) purge(in *inode) {
 		c.cfg.Log.Error("kernel caches not emptied", "inode", uint64(in.ino), "err", err)
 	}
 	in.mu.Lock()
-	in.purging = false
+	in.hold.Purged()
 	in.changed()
 }
 
@@ -385,7 +383,7 @@ func (c *Client) purge(in *inode) {
 func (in *inode) emptying() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return in.purging
+	return in.hold.Purging()
 }
 
 // Secure makes durable what was changed since an instant. It fails if a part of it

@@ -316,5 +316,5 @@ func TestNoOldPagesAfterACut(t *testing.T) {
 func (in *inode) isRevoked() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	return in.revoking
+	return in.hold.Revoking()
 }

@@ -141,14 +141,14 @@ func (c *Client) send(ctx context.Context, under session, ops []volume.Op, a *at
 		if a.alone.kept {
 			t.keep = append(t.keep, d.ino)
 		} else if c.holds(d, vice.Read) {
-			t.relinquish = append(t.relinquish, d.givenUp(d.seq))
+			t.relinquish = append(t.relinquish, d.givenUp(d.hold.Seq()))
 			if p != nil {
 				*p = parked{d.attr.Version, d.entries, d.complete}
 			}
 			d.entries = nil
 			d.forget()
 		}
-		d.expecting++
+		d.hold.Expect()
 		d.mu.Unlock()
 	}
 	for i, d := range a.dirs {
@@ -175,7 +175,7 @@ func (c *Client) send(ctx context.Context, under session, ops []volume.Op, a *at
 	}
 	for i, d := range a.dirs {
 		d.mu.Lock()
-		d.expecting--
+		d.hold.Arrived()
 		if own != nil && fresh {
 			c.unpark(d, &a.park[i], &r, s, a.delta)
 		}
@@ -184,7 +184,7 @@ func (c *Client) send(ctx context.Context, under session, ops []volume.Op, a *at
 	}
 	for _, d := range a.others {
 		d.mu.Lock()
-		d.expecting--
+		d.hold.Arrived()
 		d.changed()
 		d.mu.Unlock()
 	}
@@ -230,13 +230,14 @@ func (c *Client) asIsNow(d *inode, done *volume.Result, delta func(*inode, *volu
 	}
 	d.xattrs, d.names = nil, nil
 	if done == nil { // it may be done, or never
-		d.entries, d.complete, d.blank = nil, false, d.mode != vice.None
+		d.entries, d.complete = nil, false
+		d.hold.Outdated()
 		return
 	}
 	if a := attrOf(done, d.ino); a != nil {
 		d.attr = *a
 	} else { // it is removed
-		d.blank = d.mode != vice.None
+		d.hold.Outdated()
 	}
 	switch {
 	case delta == nil:
@@ -251,7 +252,7 @@ func (c *Client) asIsNow(d *inode, done *volume.Result, delta func(*inode, *volu
 // caller holds d.mu.
 func (c *Client) unpark(d *inode, p *parked, r *vice.ApplyReply, s session, delta func(*inode, *volume.Result)) {
 	for i, g := range r.Grants {
-		if g.Ino != d.ino || i >= len(r.Attrs) || d.mode != vice.None || !c.install(d, g, &r.Attrs[i], s) {
+		if g.Ino != d.ino || i >= len(r.Attrs) || d.hold.Mode() != vice.None || !c.install(d, g, &r.Attrs[i], s) {
 			continue
 		}
 		done := &r.Results[0]

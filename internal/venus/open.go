@@ -50,7 +50,7 @@ func (c *Client) open(ctx context.Context, who fusefs.Caller, in *inode, flags u
 	}
 	_, err := c.ensure(ctx, in, n, func() {
 		if writes {
-			in.writers++
+			in.hold.OpenWriter()
 		}
 	})
 	if err == nil && cut {
@@ -68,7 +68,7 @@ func (c *Client) open(ctx context.Context, who fusefs.Caller, in *inode, flags u
 			in.done()
 		} else if writes {
 			in.mu.Lock()
-			in.writers--
+			in.hold.CloseWriter()
 			in.mu.Unlock()
 		}
 	}
@@ -77,7 +77,7 @@ func (c *Client) open(ctx context.Context, who fusefs.Caller, in *inode, flags u
 		return fusefs.Opened{}, err
 	}
 	in.mu.Lock()
-	paged := in.paged
+	paged := in.hold.Paged()
 	in.mu.Unlock()
 	if paged && flags&accMode != syscall.O_WRONLY && c.accessed(in, flags) { // no read of these pages will be seen
 		if err := c.empty(in, -1, 0); err != nil {
@@ -95,7 +95,7 @@ func (c *Client) newHandle(ctx context.Context, in *inode, flags uint32, kind ui
 		in.mu.Lock()
 		switch {
 		case flags&accMode == syscall.O_RDWR:
-			in.maps = true
+			in.hold.SetMapped(true)
 		case flags&accMode == syscall.O_RDONLY:
 			k := c.kernel.Load()
 			past = in.appended != 0 && clock.Now().Sub(in.appended) < appendedFor && k != nil && (*k).MapsDirect()
@@ -132,7 +132,7 @@ func (c *Client) openLost(ctx context.Context, in *inode, flags uint32) fusefs.O
 	in.mu.Lock()
 	in.opens++
 	if flags&accMode != syscall.O_RDONLY {
-		in.writers++
+		in.hold.OpenWriter()
 	}
 	in.mu.Unlock()
 	o := c.newHandle(ctx, in, flags, 0)
@@ -165,9 +165,11 @@ func (c *Client) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
 	in.mu.Lock()
 	in.opens--
 	if writer {
-		in.writers--
+		in.hold.CloseWriter()
 	}
-	in.maps = in.maps && in.opens > 0
+	if in.opens == 0 {
+		in.hold.SetMapped(false)
+	}
 	if in.opens > 0 || !in.noted {
 		in.mu.Unlock()
 		c.cfg.Memory.Free(slot)
@@ -175,7 +177,7 @@ func (c *Client) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
 	}
 	in.noted = false
 	epoch := c.epoch()
-	if in.epoch != 0 && in.epoch != epoch {
+	if in.hold.Epoch() != 0 && in.hold.Epoch() != epoch {
 		in.mu.Unlock() // the session in which it was noted is over
 		c.cfg.Memory.Free(slot)
 		return

@@ -168,7 +168,7 @@ func (c *Client) turn(ctx context.Context, op *volume.Op, at []*place, ins []*in
 // mayOwn reports whether names of the inode, or in it, may be changed here now. The caller
 // holds in.mu.
 func (c *Client) mayOwn(in *inode) bool {
-	return c.holds(in, vice.Write) && (!in.revoking || in.fading) && !in.purging && in.shut == 0 && !in.dead
+	return c.holds(in, vice.Write) && in.hold.MayName() && !in.dead
 }
 
 // note puts an operation into the list. It returns false if there is no number for what it
@@ -363,7 +363,8 @@ func (c *Client) createOwn(ctx context.Context, op volume.Op, open bool) (in *in
 		if a.Ino = op.Ino; a.Mode&syscall.S_IFMT != syscall.S_IFLNK {
 			a.Mode &^= op.Umask & 0o777
 		}
-		child.attr, child.mode, child.epoch, child.alone = a, vice.Write, d.epoch, child.used
+		child.attr, child.alone = a, child.used
+		child.hold.Made(d.hold.Epoch())
 		child.loaded, child.target, child.xattrs = true, op.Target, noXattrs
 		child.entries, child.complete = nil, child.isDir()
 		child.parent, child.name = op.Parent, op.Name
@@ -542,12 +543,12 @@ func (c *Client) alone(ctx context.Context, dirs []*inode, keep bool) (*alone, e
 	}
 	for _, d := range a.dirs {
 		d.mu.Lock()
-		d.shut++
-		keep = keep && c.holds(d, vice.Write) && !d.revoking
+		d.hold.Shut()
+		keep = keep && c.holds(d, vice.Write) && !d.hold.Revoking()
 	}
 	for _, d := range a.dirs {
 		if a.kept = keep; keep {
-			d.asked++
+			d.hold.Keep()
 		}
 		d.mu.Unlock()
 	}
@@ -574,7 +575,7 @@ func (c *Client) alone(ctx context.Context, dirs []*inode, keep bool) (*alone, e
 func (a *alone) expire(ctx context.Context) (err error) {
 	for _, d := range a.dirs {
 		d.mu.Lock()
-		for d.asked > 0 && err == nil {
+		for d.hold.Kept() && err == nil {
 			err = d.wait(ctx)
 		}
 		if err == nil {
@@ -595,7 +596,7 @@ func (a *alone) release() {
 	for _, d := range a.dirs {
 		d.mu.Lock()
 		if a.kept {
-			d.asked--
+			d.hold.Unkeep()
 		}
 		d.changed()
 		d.mu.Unlock()
@@ -607,7 +608,7 @@ func (a *alone) end() {
 	a.release()
 	for _, d := range a.dirs {
 		d.mu.Lock()
-		d.shut--
+		d.hold.Reopen()
 		d.changed()
 		d.mu.Unlock()
 	}

@@ -30,7 +30,7 @@ func TestLateListing(t *testing.T) {
 	r := a.inode(ids.RootInode)
 	r.mu.Lock()
 	if r.complete || !a.holds(r, vice.Write) {
-		t.Fatalf("complete %v, mode %v", r.complete, r.mode)
+		t.Fatalf("complete %v, mode %v", r.complete, r.hold.Mode())
 	}
 	r.mu.Unlock()
 	there, free := make(chan struct{}), make(chan struct{})
@@ -788,8 +788,8 @@ func TestNamesOfManyThreads(t *testing.T) {
 		}
 		c.mu.Lock()
 		for _, in := range c.inodes {
-			if in.unshipped != 0 || in.shut != 0 {
-				t.Errorf("inode %d at %d: %d unshipped, %d shut", in.ino, c.cfg.Self, in.unshipped, in.shut)
+			if in.unshipped != 0 || !in.hold.MayName() {
+				t.Errorf("inode %d at %d: %d unshipped, %+v", in.ino, c.cfg.Self, in.unshipped, in.hold)
 			}
 		}
 		c.mu.Unlock()

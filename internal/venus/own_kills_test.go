@@ -141,13 +141,13 @@ func TestLeaseOfNewFileAfterTakeover(t *testing.T) {
 	var wg sync.WaitGroup
 	w.serve(&wg)
 	in := a.inode(ino)
-	w.until(func() bool { root.mu.Lock(); defer root.mu.Unlock(); return root.seq == 0 }) // it has named its leases
+	w.until(func() bool { root.mu.Lock(); defer root.mu.Unlock(); return root.hold.Seq() == 0 }) // it has named its leases
 	time.Sleep(100 * time.Millisecond)
 	a.cut.Unlock()
 	w.until(a.clean)
 	in.mu.Lock()
-	seq := in.seq
-	t.Logf("seq %d through %d mode %v", in.seq, in.through, in.mode)
+	seq := in.hold.Seq()
+	t.Logf("seq %d through %d mode %v", in.hold.Seq(), in.hold.Through(), in.hold.Mode())
 	in.mu.Unlock()
 	fh := w.open(b, ino)
 	w.write(b, ino, fh, 0, []byte("theirs"))

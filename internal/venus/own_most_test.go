@@ -260,7 +260,7 @@ func TestRecallOfMostNames(t *testing.T) {
 		in := a.inode(d.Attr.Ino)
 		in.mu.Lock()
 		defer in.mu.Unlock()
-		return len(expired) > 0 && !in.fading
+		return len(expired) > 0 && !in.hold.Fading()
 	})
 	p.slow.Store(nil)
 	close(way) // only now anything of it is shipped

@@ -150,7 +150,7 @@ func (c *Client) changedHere(ctx context.Context, ins []*inode) {
 // caller holds d.mu.
 func (c *Client) tells(d *inode) bool {
 	k := c.kernel.Load()
-	return k != nil && (*k).ExpiresNames() && c.holds(d, vice.Read) && !d.revoking && !d.purging && d.shut == 0 &&
+	return k != nil && (*k).ExpiresNames() && c.holds(d, vice.Read) && d.hold.MayPromise() &&
 		d.attr.Mode&syscall.S_ISVTX == 0 && // each removal there is judged by the inode found
 		d.xattrs[volume.DefaultList] == nil && // the leader makes names there
 		(d.promised.ended == 0 || clock.Now().Sub(d.promised.ended) > aloneAgain)
@@ -231,7 +231,7 @@ func (c *Client) expire(ctx context.Context, d *inode) error {
 	if k == nil || !(*k).ExpiresNames() || d.lookups == 0 { // the kernel has none of it
 		return nil
 	}
-	if left := c.inherited.Add(overlap).Sub(clock.Now()); c.inherited != 0 && d.epoch == 0 && left > 0 {
+	if left := c.inherited.Add(overlap).Sub(clock.Now()); c.inherited != 0 && d.hold.Epoch() == 0 && left > 0 {
 		d.mu.Unlock()
 		pause(ctx, left) // what an earlier process has told is not known
 		d.mu.Lock()
@@ -257,7 +257,7 @@ func (c *Client) expire(ctx context.Context, d *inode) error {
 	}
 	for pass := 0; ; pass++ {
 		if pass == 2 {
-			d.fading = false // else programs here could bring others along for ever
+			d.hold.StopNames()
 		}
 		names, over := d.promised.all(), d.promised.last.Add(overlap)
 		if !clock.Now().Before(over) {

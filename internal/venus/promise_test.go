@@ -149,7 +149,7 @@ func TestNameMovedMeanwhile(t *testing.T) {
 	w.until(func() bool {
 		in.mu.Lock()
 		defer in.mu.Unlock()
-		return in.fading
+		return in.hold.Fading()
 	})
 	w.ok(a.Rename(w.ctx, who, d, "f", other.Attr.Ino, "g", 0))
 	k.mu.Lock()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/hold"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/vice"
 )
@@ -22,7 +23,7 @@ func (c *Client) copies() bool {
 // done ends an admission with content.
 func (in *inode) done() {
 	in.mu.Lock()
-	in.inflight--
+	in.hold.Done()
 	in.changed()
 	in.mu.Unlock()
 }
@@ -31,50 +32,29 @@ func (in *inode) done() {
 // and drops the lease. It returns the grant given up.
 func (c *Client) revoke(ctx context.Context, in *inode) (vice.Held, error) {
 	in.mu.Lock()
-	for in.revoking {
+	for in.hold.Revoking() {
 		if err := in.wait(ctx); err != nil {
 			in.mu.Unlock()
 			return vice.Held{}, err
 		}
 	}
-	if in.mode == vice.None {
-		h := in.givenUp(in.through)
+	if in.hold.Mode() == vice.None {
+		h := in.givenUp(in.hold.Through())
 		in.mu.Unlock()
 		return h, nil
 	}
-	epoch := in.epoch
-	in.revoking, in.gated = true, true
-	var err error
-	for in.asked > 0 && err == nil {
-		err = in.wait(ctx)
-	}
-	if err == nil && in.isDir() {
-		in.fading = true
-		in.changed()
-		err = c.expire(ctx, in)
-		in.fading = false
-	}
-	if err == nil {
-		err = c.quiesce(ctx, in)
-	}
-	for err == nil && !(in.inflight == 0 && in.pending.Empty() && in.shipping == nil && in.unshipped == 0) {
-		if in.inflight > 0 { // pages written back: they alone pass the gate
-			err = in.wait(ctx)
-			continue
-		}
-		in.mu.Unlock()
-		err = c.ship(ctx)
-		in.mu.Lock()
-	}
-	if err == nil && in.epoch != epoch {
+	epoch := in.hold.Epoch()
+	in.hold.Revoke()
+	err := c.letGo(ctx, in)
+	if err == nil && in.hold.Epoch() != epoch {
 		err = lostErr() // and the lease it had with it; there may be another
 	}
 	var h vice.Held
 	if err == nil {
 		in.forget()
-		h = in.givenUp(in.seq)
+		h = in.givenUp(in.hold.Seq())
 	}
-	in.revoking, in.gated = false, false
+	in.hold.End()
 	in.changed()
 	in.mu.Unlock()
 	return h, err
@@ -92,51 +72,56 @@ func (c *Client) linger(in *inode) {
 	}
 }
 
-// quiesce brings the inode to a state in which no request uses its content and
-// the kernel caches nothing of it. The caller holds in.mu and has closed the
-// gate; it is closed again at the end.
-//
-// Emptying the pages waits for those that a request has locked. Such a request
-// may stand at the gate: then it is opened, and all is done once more.
-func (c *Client) quiesce(ctx context.Context, in *inode) error {
-	for patience := 2 * time.Millisecond; ; patience *= 2 {
-		for in.inflight > 0 {
-			if err := in.wait(ctx); err != nil {
-				return err
-			}
-		}
-		k := c.kernel.Load()
-		if k == nil || in.lookups == 0 || in.isDir() {
-			return nil // nothing of it is in the kernel, or no more than names
-		}
-		in.mu.Unlock()
-		done := make(chan error, 1)
-		go func() { done <- c.withdraw(ctx, in, 0) }()
-		t := time.NewTimer(patience)
-		select {
-		case err := <-done:
-			t.Stop()
+// letGo does the steps of a revocation, until the lease can be dropped. The caller holds in.mu.
+func (c *Client) letGo(ctx context.Context, in *inode) (err error) {
+	for patience := 2 * time.Millisecond; err == nil; {
+		switch in.hold.RevokeStep(hold.Facts{Dir: in.isDir(), InKernel: c.kernel.Load() != nil && in.lookups > 0, Unshipped: in.uncommitted()}) {
+		case hold.Wait:
+			err = in.wait(ctx)
+		case hold.ExpireNames:
+			in.changed()
+			err = c.expire(ctx, in)
+			in.hold.NamesExpired()
+		case hold.EmptyPages:
+			err = c.emptyAll(ctx, in, patience)
+			patience *= 2
+		case hold.Ship:
+			in.mu.Unlock()
+			err = c.ship(ctx)
 			in.mu.Lock()
-			in.paged = in.paged && err != nil
-			return err
-		case <-t.C:
+		case hold.Finish:
+			return nil
 		}
+	}
+	return err
+}
+
+// emptyAll is the step that empties the kernel's pages. It is stuck if that takes longer than
+// patience. The caller holds in.mu.
+func (c *Client) emptyAll(ctx context.Context, in *inode, patience time.Duration) (err error) {
+	in.mu.Unlock()
+	done := make(chan error, 1)
+	go func() { done <- c.withdraw(ctx, in, 0) }()
+	t := time.NewTimer(patience)
+	defer t.Stop()
+	select {
+	case err = <-done:
+	case <-t.C:
 		in.mu.Lock()
-		in.gated = false
+		in.hold.Stuck()
 		in.changed()
 		in.mu.Unlock()
-		var err error
 		select {
 		case err = <-done:
 		case <-ctx.Done():
 			err = gaveUp(ctx, "the kernel's pages could not be emptied")
 		}
-		in.mu.Lock()
-		in.gated = true
-		if err != nil {
-			return err
-		}
 	}
+	in.mu.Lock()
+	if err == nil {
+		in.hold.Emptied()
+	}
+	return err
 }
 
 // onRecall answers the leader's recall of a lease.
@@ -204,19 +189,18 @@ func (c *Client) giveUp(ctx context.Context, q *vice.RecallRequest) (r vice.Reca
 	defer unpin()
 	in.mu.Lock()
 	in.renewEpoch(s.epoch)
-	if in.seq < q.Seq && in.through < q.Seq && in.expecting > 0 {
+	if in.hold.Awaits(q.Seq) {
 		// Its grant is on the way: let it be used once. Not for long: the answer
 		// may have been lost, and the next one stand in line behind this recall.
 		wctx, cancel := context.WithTimeout(ctx, grantWait)
-		for in.seq < q.Seq && in.through < q.Seq && in.expecting > 0 && in.wait(wctx) == nil {
+		for in.hold.Awaits(q.Seq) && in.wait(wctx) == nil {
 		}
 		cancel()
 	}
-	if in.seq > q.Seq || in.epoch != s.epoch { // late
+	if !in.hold.Recall(q.Seq, s.epoch) {
 		in.mu.Unlock()
 		return r, nil
 	}
-	in.through = max(in.through, q.Seq) // whatever comes later with it is not taken
 	in.mu.Unlock()
 	if q.Mode == vice.Write { // perhaps to put another file in its place
 		c.linger(in)

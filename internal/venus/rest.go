@@ -57,8 +57,7 @@ func (c *Client) quietLocked() bool {
 		if !in.mu.TryLock() { // against the lock order: next time
 			return false
 		}
-		quiet := in.mode == vice.None && in.opens == 0 && in.inflight == 0 && in.expecting == 0 && !in.revoking && !in.purging &&
-			in.closing == nil && in.unlocks == 0 && in.pending == nil && in.shipping == nil && in.unshipped == 0 && in.late == nil
+		quiet := in.idle() && in.hold.Mode() == vice.None && in.late == nil
 		in.mu.Unlock()
 		if !quiet {
 			return false

@@ -80,14 +80,14 @@ func (in *inode) keep() {
 	if in.slot == nil {
 		return
 	}
-	lease := uint64(in.mode)
+	lease := uint64(in.hold.Mode())
 	if in.locked {
 		lease |= inodeLocked
 	}
 	if in.spoilt {
 		lease |= inodeSpoilt
 	}
-	in.slot[inodeSeq].Store(in.seq)
+	in.slot[inodeSeq].Store(in.hold.Seq())
 	in.slot[inodeMode].Store(uint64(in.attr.Mode))
 	in.slot[inodeLease].Store(lease)
 }
@@ -152,7 +152,7 @@ func (c *Client) log(ctx context.Context, in *inode, p *journal.Pending, d *chan
 // have seen it, and changed it since. The caller holds in.mu.
 func (in *inode) there(ctx context.Context) bool {
 	note, _ := fusefs.Noted(ctx)
-	return note == noteChange && in.epoch == 0
+	return note == noteChange && in.hold.Epoch() == 0
 }
 
 // countRedone counts what redo has made pending.
@@ -190,16 +190,14 @@ func (c *Client) redoOwn(op *volume.Op) {
 			in.since++
 			in.named = op.Time
 		}
-		if in.mode != vice.Write {
-			in.mode, in.blank = vice.Write, true
-		}
+		in.hold.Redone()
 		o.ins = append(o.ins, in)
 	}
 	c.names = append(c.names, o)
 	c.record.Add(int64(o.cost()))
 	c.replaying.Store(true)
 	// What is known of a file, from a change of its content, is to follow.
-	if in := c.inode(op.Ino); !in.blank && op.Ino != 0 {
+	if in := c.inode(op.Ino); !in.hold.Blank() && op.Ino != 0 {
 		switch op.Kind {
 		case volume.OpLink:
 			in.attr.Changed(op.Time)
@@ -210,7 +208,7 @@ func (c *Client) redoOwn(op *volume.Op) {
 			in.attr.Changed(op.Time)
 		}
 	}
-	if in := c.inode(op.ToIno); op.ToIno != 0 && !in.blank {
+	if in := c.inode(op.ToIno); op.ToIno != 0 && !in.hold.Blank() {
 		in.unnamed(op.Time)
 	}
 }
@@ -256,7 +254,9 @@ func (c *Client) redo(b []byte) {
 	}
 	p.Redo(&e)
 	in.attr = e.Attr
-	in.mode, in.blank, in.caps = vice.Write, false, true // whether it has capabilities is asked
+	in.hold.Redone()
+	in.hold.Filled()
+	in.caps = true // whether it has capabilities is asked
 }
 
 // restore takes up what an earlier process has left, of all volumes that it used.
@@ -360,16 +360,17 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 			continue
 		}
 		in, lease := c.inode(ids.Inode(s[inodeNumber].Load())), s[inodeLease].Load()
-		in.slot, in.lookups, in.paged, in.seq = s, s[inodeLookups].Load(), true, s[inodeSeq].Load()
-		in.mode, in.locked, in.spoilt = vice.Mode(lease), lease&inodeLocked != 0, lease&inodeSpoilt != 0
+		in.slot, in.lookups = s, s[inodeLookups].Load()
+		in.locked, in.spoilt = lease&inodeLocked != 0, lease&inodeSpoilt != 0
 		in.attr.Ino, in.attr.Mode = in.ino, uint32(s[inodeMode].Load())
+		mode := vice.Mode(lease)
 		switch {
 		case c.sess.id == 0:
-			in.mode = vice.None
-		case losing && in.mode == vice.None: // its pages may not have been emptied
-			in.mode = vice.Read
+			mode = vice.None
+		case losing && mode == vice.None: // its pages may not have been emptied
+			mode = vice.Read
 		}
-		in.blank = in.mode != vice.None
+		in.hold.Inherit(mode, s[inodeSeq].Load())
 	}
 	var over []func() // what the earlier process had begun to end
 	for _, s := range slots {
@@ -380,11 +381,11 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 		h := &handle{in: c.inode(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0}
 		c.nextFh = max(c.nextFh, fh)
 		h.in.opens++
-		h.in.paged = true
+		h.in.hold.SetPaged(true)
 		h.in.noted = true // it does no harm to say that it is closed
 		if h.writes() {
-			h.in.writers++
-			h.in.maps = true
+			h.in.hold.OpenWriter()
+			h.in.hold.SetMapped(true)
 		}
 		if flags&handleClosed != 0 {
 			over = append(over, func() { c.closeInode(h.in, h.writes(), s) })
@@ -506,33 +507,20 @@ func (c *Client) resume(ctx context.Context, s session) {
 // wait in line if this one is being recalled, and the recall may wait for who called this
 // and has a page locked. The caller holds in.mu.
 func (c *Client) fill(ctx context.Context, in *inode, n need) error {
-	if in.acquiring {
+	if in.hold.Asking() {
 		return in.wait(ctx)
 	}
 	epoch := c.epoch()
-	in.acquiring = true
-	in.expecting++
-	in.mu.Unlock()
-	ctx, cancel := context.WithCancel(ctx)
-	if n.content { // purge waits for this request
-		c.while(ctx, epoch, cancel)
-	}
-	r, s, err := ask[vice.AcquireReply](c, ctx, vice.MethodAcquire, func(k vice.Caller) any {
-		return vice.AcquireRequest{Caller: k, Ino: in.ino, Mode: vice.Read, Held: true}
-	})
-	cancel()
-	in.mu.Lock()
-	in.acquiring = false
-	in.expecting--
-	in.changed()
+	r, s, err := c.askLease(ctx, in, vice.AcquireRequest{Ino: in.ino, Mode: vice.Read, Held: true}, n, epoch)
 	switch {
 	case n.content && c.epoch() != epoch:
 		return lostErr()
 	case err != nil:
 		return err
-	case !c.installWith(in, r.Grant, &r.Attr, r.Content, s) && in.blank && s.epoch == in.epoch:
+	case !c.installWith(in, r.Grant, &r.Attr, r.Content, s) && in.hold.Blank() && s.epoch == in.hold.Epoch():
 		in.update(&r.Attr) // as it is until the recall is answered
-		in.blank, in.caps = false, r.Grant.Caps
+		in.hold.Filled()
+		in.caps = r.Grant.Caps
 	}
 	return nil
 }

@@ -232,9 +232,9 @@ func (w *world) recalled(a, b *Client, name string, use func(ids.Inode)) (ino id
 	in.mu.Lock()
 	in.used = 0
 	in.mu.Unlock()
-	believe, done := hold(&w.rep.barrier), make(chan error, 1)
+	believe, done := withhold(&w.rep.barrier), make(chan error, 1)
 	go func() { done <- b.Unlink(w.ctx, who, ids.RootInode, name) }()
-	w.until(func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.mode == vice.None })
+	w.until(func() bool { in.mu.Lock(); defer in.mu.Unlock(); return in.hold.Mode() == vice.None })
 	return ino, func() { w.t.Helper(); believe(); w.ok(<-done) }
 }
 

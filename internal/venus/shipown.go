@@ -92,7 +92,7 @@ func (c *Client) judgeRemoved(s session, names []ownOp) {
 		if in.opens > 0 { // if it has another name left, nobody keeps it
 			op.Keep, in.noted = []ids.Session{s.id}, true
 		} else {
-			in.dead = in.attr.Nlink == 0 && !in.blank
+			in.dead = in.attr.Nlink == 0 && !in.hold.Blank()
 		}
 		in.mu.Unlock()
 	}
@@ -185,8 +185,8 @@ func (c *Client) ownCommitted(s session, sh *shipment) (err error) {
 	for i := range sh.names {
 		for _, in := range sh.names[i].ins {
 			in.mu.Lock()
-			if now, _ := c.current(); seqs[in.ino] != 0 && in.epoch == s.epoch && now == sh.at {
-				in.seq = max(in.seq, seqs[in.ino])
+			if now, _ := c.current(); seqs[in.ino] != 0 && in.hold.Epoch() == s.epoch && now == sh.at {
+				in.hold.Numbered(seqs[in.ino])
 				in.keep()
 			}
 			in.unshipped--
@@ -198,8 +198,8 @@ func (c *Client) ownCommitted(s session, sh *shipment) (err error) {
 	for _, ino := range gone {
 		in := c.inode(ino)
 		in.mu.Lock()
-		if in.mode != vice.None && in.epoch == s.epoch && !in.revoking && in.opens == 0 {
-			held = append(held, in.givenUp(in.seq))
+		if in.hold.Mode() != vice.None && in.hold.Epoch() == s.epoch && !in.hold.Revoking() && in.opens == 0 {
+			held = append(held, in.givenUp(in.hold.Seq()))
 			in.forget()
 		}
 		in.mu.Unlock()

@@ -52,7 +52,7 @@ func (t *Tree) Bases(yield func(volume.BlockName) bool) error {
 		for _, in := range ins {
 			in.mu.Lock()
 			var base journal.Extents
-			if in.mode == vice.Write || !in.pending.Empty() || !in.shipping.Empty() || in.late != nil {
+			if in.hold.Mode() == vice.Write || !in.pending.Empty() || !in.shipping.Empty() || in.late != nil {
 				base = in.base
 			}
 			for i := range base {

@@ -85,7 +85,7 @@ func (in *inode) thin(much bool) (left int) {
 	for i := range in.base {
 		left += len(in.base[i].Data)
 	}
-	if left == 0 || !much || in.opens > 0 || in.inflight > 0 || in.loading || in.pending != nil || in.shipping != nil || clock.Now().Sub(in.used) < contentIdle {
+	if left == 0 || !much || in.opens > 0 || in.hold.InUse() || in.loading || in.pending != nil || in.shipping != nil || clock.Now().Sub(in.used) < contentIdle {
 		return left
 	}
 	in.base, in.loaded = nil, false
@@ -97,14 +97,13 @@ func (in *inode) thin(much bool) (left int) {
 // the leader has been told.
 func (c *Client) sweep(ctx context.Context, in *inode, idle time.Duration) (h vice.Held, drop bool) {
 	in.mu.Lock()
-	busy := in.opens > 0 || in.inflight > 0 || in.expecting > 0 || in.revoking || in.purging || in.closing != nil ||
-		!in.pending.Empty() || in.shipping != nil || in.unshipped > 0 || !in.dead && clock.Now().Sub(in.used) < idle
-	held := in.mode != vice.None
+	busy := !in.idle() || !in.dead && clock.Now().Sub(in.used) < idle
+	held := in.hold.Mode() != vice.None
 	if !in.promised.hold() {
 		in.promised.names, in.promised.before = nil, nil
 	}
 	s, _ := c.current()
-	stale := in.epoch != s.epoch
+	stale := in.hold.Epoch() != s.epoch
 	in.mu.Unlock()
 	if busy {
 		return h, false
@@ -173,8 +172,7 @@ func (c *Client) there(ino ids.Inode) *inode {
 // mayDrop reports whether all that is known of the inode may be forgotten, but for what the kernel has
 // of it. The caller holds in.mu and c.mu.
 func (in *inode) mayDrop() bool {
-	return in.ino != ids.RootInode && in.opens == 0 && in.mode == vice.None && in.expecting == 0 && in.inflight == 0 &&
-		in.pending == nil && in.shipping == nil && in.unshipped == 0 && !in.revoking && in.closing == nil && !in.spoilt
+	return in.ino != ids.RootInode && in.idle() && in.hold.Mode() == vice.None && !in.spoilt
 }
 
 // maySleep reports whether a file that mayDrop may be asleep. The caller holds in.mu.
@@ -183,8 +181,8 @@ func (in *inode) maySleep() bool {
 	case 0, syscall.S_IFDIR: // programs work in directories that others remove
 		return false
 	}
-	return in.slot != nil && !in.paged && !in.maps && !in.purging && !in.dead && in.late == nil && !in.locked &&
-		len(in.owners) == 0 && in.unlocks == 0 && (in.appended == 0 || clock.Now().Sub(in.appended) > appendedFor)
+	return in.slot != nil && !in.hold.Paged() && !in.hold.Mapped() && !in.dead && in.late == nil && !in.locked &&
+		len(in.owners) == 0 && (in.appended == 0 || clock.Now().Sub(in.appended) > appendedFor)
 }
 
 // forgetAsleep counts the kernel's lookups of an inode that is asleep down. It reports false if it is not.

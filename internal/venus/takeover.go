@@ -69,8 +69,8 @@ func (c *Client) onTakeover(ctx context.Context, from ids.Node, req []byte) (any
 	if q.After == 0 {
 		for _, in := range all {
 			in.mu.Lock()
-			if in.epoch == s.epoch {
-				in.seq, in.through = 0, 0 // the new leader counts anew
+			if in.hold.Epoch() == s.epoch {
+				in.hold.NewLeader()
 				in.keep()
 			}
 			in.mu.Unlock()
@@ -86,9 +86,9 @@ func (c *Client) onTakeover(ctx context.Context, from ids.Node, req []byte) (any
 			break
 		}
 		in.mu.Lock()
-		held := in.epoch == s.epoch && in.mode != vice.None
+		held := in.hold.Epoch() == s.epoch && in.hold.Mode() != vice.None
 		if held {
-			r.Held = append(r.Held, vice.Reclaimed{Ino: in.ino, Mode: in.mode, Dir: in.mode == vice.Write && in.isDir(),
+			r.Held = append(r.Held, vice.Reclaimed{Ino: in.ino, Mode: in.hold.Mode(), Dir: in.hold.Mode() == vice.Write && in.isDir(),
 				Locks: in.lockedHere || in.unshipped > 0})
 		}
 		if in.opens > 0 {

@@ -186,7 +186,8 @@ func TestTakeoverOfManyLeases(t *testing.T) {
 	for i := range many {
 		in := a.inode(first + ids.Inode(i))
 		in.mu.Lock()
-		in.mode, in.seq, in.opens = vice.Read, 1, 1
+		in.hold.Grant(vice.Read, 1)
+		in.opens = 1
 		in.mu.Unlock()
 	}
 	pages := 0

@@ -2,7 +2,6 @@ package venus
 
 import (
 	"context"
-	"slices"
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
@@ -56,10 +55,11 @@ func (c *Client) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data 
 			if w.Append {
 				in.appended = clock.Now()
 			}
-			if maps = past && in.maps; maps {
-				in.past = append(in.past, span{off, off + uint64(len(data))})
+			if past {
+				maps = in.hold.WritePast(off, off+uint64(len(data)))
+			} else {
+				in.hold.SetPaged(true)
 			}
-			in.paged = in.paged || !past
 			c.fillIn(in, p, done, off, data, w)
 			return nil
 		})
@@ -102,34 +102,14 @@ func (c *Client) emptyPast(in *inode, off uint64, n int, maps bool) {
 			c.cfg.Log.Error("kernel pages not emptied after a direct write", "inode", uint64(in.ino), "err", err)
 		}
 		in.mu.Lock()
-		in.inflight++ // until it is replied
+		in.hold.Readmit() // until it is replied
 		in.mu.Unlock()
 	}
 	if maps {
 		in.mu.Lock()
-		i := slices.Index(in.past, span{off, off + uint64(n)})
-		in.past = slices.Delete(in.past, i, i+1)
+		in.hold.WrittenPast(off, off+uint64(n))
 		in.mu.Unlock()
 	}
-}
-
-// older returns the first part of [lo, hi) that nothing is being written to past the
-// kernel's pages: what comes back with a page is older than that. The caller holds in.mu.
-func (in *inode) older(lo, hi uint64) (from, to uint64) {
-	for again := true; again; {
-		again = false
-		for _, s := range in.past {
-			if s.lo <= lo && lo < s.hi {
-				lo, again = min(s.hi, hi), lo < hi
-			}
-		}
-	}
-	for _, s := range in.past {
-		if lo < s.lo {
-			hi = min(hi, s.lo)
-		}
-	}
-	return lo, hi
 }
 
 // writeBack takes pages that programs have changed in mappings.
@@ -143,11 +123,11 @@ func (c *Client) writeBack(ctx context.Context, in *inode, off uint64, data []by
 				data = nil
 				return nil
 			}
-			from, to := in.older(off, off+uint64(len(data)))
+			from, to := in.hold.Current(off, off+uint64(len(data)))
 			if from < to {
 				c.fillIn(in, p, done, from, data[from-off:to-off], w)
 			}
-			in.paged = true
+			in.hold.SetPaged(true)
 			off, data = to, data[to-off:]
 			return nil
 		})
@@ -176,7 +156,7 @@ func (c *Client) holdBack(ctx context.Context, in *inode, s session) {
 		in.mu.Lock()
 		defer in.mu.Unlock()
 		k := c.kernel.Load()
-		return in.revoking || in.purging || c.copies() || k != nil && (*k).Ending()
+		return in.hold.Revoking() || in.hold.Purging() || c.copies() || k != nil && (*k).Ending()
 	}
 	for c.full() && !wanted() && c.epoch() == s.epoch && ctx.Err() == nil {
 		c.hurry()
@@ -189,13 +169,10 @@ func (c *Client) full() bool {
 	return c.dirty.Load() > c.most.Load() || c.record.Load() > maxRecord || c.changes.Size() > maxLog
 }
 
-// useUntilReplied hands an admission over to Replied; end says that it is counted in reading.
+// useUntilReplied hands an admission over to Replied; end says that it has read the page with the file's end.
 func (c *Client) useUntilReplied(in *inode, end bool) {
 	in.mu.Lock()
-	in.replies++
-	if end {
-		in.read++
-	}
+	in.hold.Replying(end)
 	in.mu.Unlock()
 }
 
@@ -206,15 +183,7 @@ func (c *Client) Replied(op fusefs.Op, ino ids.Inode) {
 	}
 	in := c.inode(ino)
 	in.mu.Lock()
-	if op == fusefs.OpRead && in.read > 0 {
-		in.read--
-		in.reading--
-		in.changed()
-	}
-	if in.replies > 0 { // each reply frees one: which one does not matter
-		in.replies--
-		in.inflight--
-		in.changed()
-	}
+	in.hold.Replied(op == fusefs.OpRead)
+	in.changed()
 	in.mu.Unlock()
 }

@@ -21,7 +21,7 @@ func (c *Client) attributes(ctx context.Context, ino ids.Inode) ([]string, map[s
 	var seq uint64
 	var bare, caps bool
 	if _, err := c.ensure(ctx, in, need{mode: vice.Read, once: true, bare: &bare}, func() {
-		names, values, seq, caps = in.names, in.xattrs, in.seq, in.caps
+		names, values, seq, caps = in.names, in.xattrs, in.hold.Seq(), in.caps
 	}); err != nil || values != nil || bare {
 		return names, values, err
 	}
@@ -39,7 +39,7 @@ func (c *Client) attributes(ctx context.Context, ino ids.Inode) ([]string, map[s
 		values[n] = r.Values[i]
 	}
 	in.mu.Lock()
-	if seq != 0 && c.holds(in, vice.Read) && in.seq == seq && in.caps == caps && in.xattrs == nil { // the lease held all the time, and nothing was changed
+	if seq != 0 && c.holds(in, vice.Read) && in.hold.Seq() == seq && in.caps == caps && in.xattrs == nil { // the lease held all the time, and nothing was changed
 		in.names, in.xattrs = r.Names, values
 	}
 	in.mu.Unlock()
