@@ -64,7 +64,8 @@ func (c *Client) install(in *inode, g vice.Grant, attr *volume.Attr, s session) 
 		return false
 	}
 	in.renewEpoch(s.epoch)
-	switch in.hold.Grant(g.Mode, g.Seq) {
+	out := in.hold.Grant(g.Mode, g.Seq)
+	switch out {
 	case hold.Late:
 		return in.hold.Has(g.Mode)
 	case hold.GiveBack:
@@ -79,7 +80,7 @@ func (c *Client) install(in *inode, g vice.Grant, attr *volume.Attr, s session) 
 		in.update(attr)
 	}
 	in.caps = g.Caps
-	if g.Bare {
+	if g.Bare && out != hold.Again { // else some may have been set here
 		in.xattrs, in.names = noXattrs, nil
 	}
 	in.keep()

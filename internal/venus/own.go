@@ -84,12 +84,12 @@ func (c *Client) doOwn(ctx context.Context, op *volume.Op, at []*place, file, ch
 	if note, _ := fusefs.Noted(ctx); note != 0 && note != noteChange { // the leader was asked, and may have done it
 		return false, nil
 	}
-	for c.full() {
-		if err := c.ship(ctx); err != nil {
-			return false, err
-		}
-	}
 	for range ownTries {
+		for c.full() {
+			if err := c.ship(ctx); err != nil {
+				return false, err
+			}
+		}
 		var ins []*inode
 		for _, p := range at {
 			if !c.lead(ctx, p.dir) || !c.find(ctx, p) || p.in != nil && !c.lead(ctx, p.in) {
@@ -159,7 +159,7 @@ func (c *Client) turn(ctx context.Context, op *volume.Op, at []*place, ins []*in
 		ins = append(ins, child)
 	}
 	if !c.note(ctx, op, ins, child) {
-		return false, false, nil // the numbers have run out
+		return false, false, nil // the numbers or the room have run out
 	}
 	do()
 	return true, false, nil
@@ -171,8 +171,8 @@ func (c *Client) mayOwn(in *inode) bool {
 	return c.holds(in, vice.Write) && in.hold.MayName() && !in.dead
 }
 
-// note puts an operation into the list. It returns false if there is no number for what it
-// creates. The caller holds c.cut, shared, and the inodes' locks.
+// note puts an operation into the list. It returns false if others have filled the record meanwhile, or
+// there is no number for what it creates. The caller holds c.cut, shared, and the inodes' locks.
 func (c *Client) note(ctx context.Context, op *volume.Op, ins []*inode, child *inode) bool {
 	var b []byte
 	if c.cfg.Memory != nil {
@@ -180,6 +180,9 @@ func (c *Client) note(ctx context.Context, op *volume.Op, ins []*inode, child *i
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.record.Load() > maxRecord {
+		return false
+	}
 	if child != nil {
 		if len(c.numbers) == 0 {
 			return false

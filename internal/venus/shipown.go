@@ -198,7 +198,8 @@ func (c *Client) ownCommitted(s session, sh *shipment) (err error) {
 	for _, ino := range gone {
 		in := c.inode(ino)
 		in.mu.Lock()
-		if in.hold.Mode() != vice.None && in.hold.Epoch() == s.epoch && !in.hold.Revoking() && in.opens == 0 {
+		// What was done to it behind the cut needs the lease, though it comes to nothing.
+		if in.hold.Mode() != vice.None && in.hold.Epoch() == s.epoch && !in.hold.Revoking() && in.opens == 0 && !in.uncommitted() {
 			held = append(held, in.givenUp(in.hold.Seq()))
 			in.forget()
 		}

@@ -118,13 +118,19 @@ const ownXattrs = 4 << 10
 // the leader's, for they go with the mode and the content; but not those lists that cp -p, mv and
 // sed -i set on each file, which say no more than a mode.
 func (c *Client) xattrOwn(ctx context.Context, op volume.Op, in *inode) (done bool, err error) {
+	_, plain := op.PlainList(0)
+	plain = plain && op.Flags == 0
+	leaders := op.Name == volume.Capabilities || op.Name == volume.AccessList || op.Name == volume.DefaultList || len(op.Value) > ownXattrs
+	if leaders && !plain && op.Kind == volume.OpSetXattr { // one that is to be removed is mostly not there
+		return false, nil
+	}
 	if note, _ := fusefs.Noted(ctx); note != 0 || !c.lead(ctx, in) { // the leader was asked, and may have done it
 		return false, nil
 	}
 	if _, _, err := c.attributes(ctx, op.Ino); err != nil {
 		return false, nil
 	}
-	if _, plain := op.PlainList(0); plain && op.Flags == 0 {
+	if plain {
 		return c.plainListOwn(ctx, op, in)
 	}
 	op.Value = append([]byte{}, op.Value...) // it is lent
@@ -140,7 +146,7 @@ func (c *Client) xattrOwn(ctx context.Context, op volume.Op, in *inode) (done bo
 		for _, v := range in.xattrs {
 			size += len(v)
 		}
-		return size > ownXattrs || in.caps || op.Name == volume.Capabilities || op.Name == volume.AccessList || op.Name == volume.DefaultList, nil
+		return size > ownXattrs || in.caps || leaders, nil
 	}, func() {
 		in.attr.Changed(op.Time)
 		in.xattrs = maps.Clone(in.xattrs) // callers of attributes may be reading it

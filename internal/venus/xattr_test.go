@@ -61,6 +61,45 @@ func TestXattrsCostNoRound(t *testing.T) {
 	}
 }
 
+// TestLookupLeavesXattrs: the leader's word that an inode has no attributes is older than one that
+// was just set here.
+func TestLookupLeavesXattrs(t *testing.T) {
+	w := newWorld(t)
+	a, b := w.client(2), w.client(3)
+	ino, _ := w.file(a, "f")
+	w.file(b, "g") // takes the directory
+	a.ships <- struct{}{}
+	w.ok(a.SetXattr(w.ctx, who, ino, "user.a", []byte("b"), 0))
+	_, err := a.Lookup(w.ctx, who, ids.RootInode, "f")
+	<-a.ships
+	w.ok(err)
+	if v, err := a.GetXattr(w.ctx, who, ino, "user.a"); err != nil || string(v) != "b" {
+		t.Errorf("%q, %v", v, err)
+	}
+}
+
+// TestXattrBehindItsRemoval: an attribute is set on a file whose removal is being shipped. It comes to
+// nothing, and the session goes on.
+func TestXattrBehindItsRemoval(t *testing.T) {
+	w := newWorld(t)
+	a := w.client(2)
+	ino, fh := w.file(a, "f")
+	s, _ := a.current()
+	a.ships <- struct{}{}
+	w.ok(a.Unlink(w.ctx, who, ids.RootInode, "f"))
+	parcels, cut := a.takeCut()
+	w.ok(a.SetXattr(w.ctx, who, ino, "user.a", []byte("b"), 0))
+	a.Release(ino, fh, 0, false)
+	w.ok(a.shipOwn(w.ctx, s, cut, parcels, a.cutNames()))
+	if !a.leased(ino) {
+		t.Error("the lease is given back before all is shipped that was done under it")
+	}
+	<-a.ships
+	if err := a.Settle(w.ctx); err != nil || a.Session() != s.id {
+		t.Errorf("%v; session %d was %d", err, a.Session(), s.id)
+	}
+}
+
 // TestXattrsAgainstModel: attributes, access lists, modes and names are changed in any order, some by
 // the node and some by the leader. Both nodes see what a local file system would show.
 func TestXattrsAgainstModel(t *testing.T) {
