@@ -99,6 +99,7 @@ type times struct {
 	grace   time.Duration // a put waits for the rest after Need have answered
 	hedge   time.Duration // a get asks the next peer after silence
 	settle  time.Duration // a newly named block may be on its way here: repair waits
+	census  time.Duration // repair waits for peers to say which copies they have
 	backoff time.Duration // between attempts to repair one block; doubles
 	longest time.Duration // what backoff doubles up to
 	tick    time.Duration // looking at who is alive
@@ -115,6 +116,7 @@ var defaultTimes = times{
 	grace:   250 * time.Millisecond,
 	hedge:   200 * time.Millisecond,
 	settle:  time.Second,
+	census:  2 * time.Second,
 	backoff: time.Second,
 	longest: time.Minute,
 	tick:    time.Second,

@@ -28,11 +28,14 @@ const (
 
 // repair is the list of blocks that should be here and may not be.
 type repair struct {
-	wake chan struct{} // a name was added, or a walk is due
+	wake  chan struct{} // a name was added to due
+	work  chan struct{} // one was added to ready
+	least int           // no missing block outside the list has fewer copies; the walk's own
 
 	mu      sync.Mutex
 	wanted  map[volume.BlockName]*wanted
-	due     dueHeap       // those not being fetched
+	due     dueHeap       // those that wait for their time
+	ready   readyHeap     // those that wait for a repairer
 	missing int           // of wanted: looked for and not here
 	since   clock.Instant // when missing became more than none
 	lost    int           // of missing: all have answered, and nobody has a good copy
@@ -41,6 +44,7 @@ type repair struct {
 	walk    bool          // names may be missing that are not in the list
 	beyond  volume.Sample // all that is missing, when it is more than the list has room for
 	sweeps  int           // that have begun: see useless
+	deaths  int           // how often copies may have gone: see uncount
 }
 
 type wanted struct {
@@ -48,6 +52,7 @@ type wanted struct {
 	of      ids.Volume // that names it, as it was heard last
 	due     time.Time
 	backoff time.Duration // of the last failure
+	copies  int           // that others have, see countCopies; 0: not counted
 	missing bool
 	lost    bool
 	damaged bool // found by the scrub
@@ -56,13 +61,13 @@ type wanted struct {
 }
 
 func (r *repair) init() {
-	r.wake = make(chan struct{}, 1)
+	r.wake, r.work = make(chan struct{}, 1), make(chan struct{}, 1)
 	r.wanted = map[volume.BlockName]*wanted{}
 }
 
-func (r *repair) poke() {
+func poke(c chan<- struct{}) {
 	select {
-	case r.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -114,22 +119,27 @@ func (c *Client) list(w *wanted) bool {
 	r := &c.repair
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if len(r.wanted) >= maxWanted && r.wanted[w.name] == nil {
+		r.walk = true
+		return false
+	}
+	r.add(w)
+	return true
+}
+
+// add puts w on the list, or notes what is new of one that is there. The caller holds mu.
+func (r *repair) add(w *wanted) {
 	w.sweep = r.sweeps
 	if old := r.wanted[w.name]; old != nil {
 		old.damaged = old.damaged || w.damaged
 		if old.own, old.sweep = old.own || w.own, w.sweep; !w.own {
 			old.of = w.of
 		}
-		return true
-	}
-	if len(r.wanted) >= maxWanted {
-		r.walk = true
-		return false
+		return
 	}
 	r.wanted[w.name] = w
 	heap.Push(&r.due, w)
-	r.poke()
-	return true
+	poke(r.wake)
 }
 
 // lists reports whether a block is on the list, and of which volume it is.
@@ -172,38 +182,42 @@ func (c *Client) Run(ctx context.Context) error {
 	wg.Go(func() { c.collects(ctx) })
 	wg.Go(func() { c.scrubs(ctx) })
 	wg.Go(func() { c.restores(ctx) })
-	free := make(chan struct{}, repairers) // one for each fetch under way
-	for {
-		w, wait := c.next(time.Now())
-		if w == nil {
-			t := time.NewTimer(wait)
+	for range repairers {
+		wg.Go(func() { c.repairs(ctx) })
+	}
+	for ctx.Err() == nil {
+		due, wait := c.repair.takeDue(time.Now())
+		if len(due) > 0 {
+			c.rank(ctx, due)
+			continue
+		}
+		t := time.NewTimer(wait)
+		select {
+		case <-ctx.Done():
+		case <-c.repair.wake:
+		case <-t.C:
+		}
+		t.Stop()
+	}
+	return nil
+}
+
+// repairs fetches one block after the other, the most endangered first, until ctx ends.
+func (c *Client) repairs(ctx context.Context) {
+	for ctx.Err() == nil {
+		w, of := c.repair.takeReady()
+		switch {
+		case w == nil:
 			select {
 			case <-ctx.Done():
-			case <-c.repair.wake:
-			case <-t.C:
+			case <-c.repair.work:
 			}
-			t.Stop()
-			if ctx.Err() != nil {
-				return nil
-			}
-			continue
-		}
-		if !c.needs(w) || c.cfg.Local.Has(segment.Name(w.name)) {
-			c.done(w, false, nil)
-			continue
-		}
-		c.miss(w)
-		of, _ := c.repair.lists(w.name)
-		select {
-		case free <- struct{}{}:
-		case <-ctx.Done():
-			return nil
-		}
-		wg.Go(func() {
-			defer func() { <-free }()
+		case c.lacks(w):
 			none, err := c.bring(ctx, of, w.name)
 			c.done(w, none, err)
-		})
+		default:
+			c.done(w, false, nil)
+		}
 	}
 }
 
@@ -220,26 +234,39 @@ func (c *Client) bring(ctx context.Context, of ids.Volume, name volume.BlockName
 	return false, c.mend(of, name, data)
 }
 
-// needs reports whether a block that is not here has to be.
-func (c *Client) needs(w *wanted) bool {
+// lacks reports whether a block has to be here, and is not.
+func (c *Client) lacks(w *wanted) bool {
 	c.repair.mu.Lock()
 	own, of := w.own, w.of
 	c.repair.mu.Unlock()
-	return own || c.keeps(of, w.name)
+	return (own || c.keeps(of, w.name)) && !c.cfg.Local.Has(segment.Name(w.name))
 }
 
-// next takes the name that is due, or says how long there is none.
-func (c *Client) next(now time.Time) (*wanted, time.Duration) {
-	r := &c.repair
+// takeDue takes names that are due, as many as a peer can be asked about, or says how long there is none.
+func (r *repair) takeDue(now time.Time) (due []*wanted, wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.due) == 0 {
-		return nil, time.Hour // wake comes before
+	for len(r.due) > 0 && len(due) < CheckAtOnce {
+		if wait = r.due[0].due.Sub(now); wait > 0 {
+			return due, wait
+		}
+		due = append(due, heap.Pop(&r.due).(*wanted))
 	}
-	if d := r.due[0].due.Sub(now); d > 0 {
-		return nil, d
+	return due, time.Hour // wake comes before
+}
+
+// takeReady takes the name that is to be fetched next, if there is one, and says of which volume it is.
+func (r *repair) takeReady() (*wanted, ids.Volume) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ready.Len() == 0 {
+		return nil, 0
 	}
-	return heap.Pop(&r.due).(*wanted), 0
+	w := heap.Pop(&r.ready).(*wanted)
+	if r.ready.Len() > 0 {
+		poke(r.work) // for the next repairer
+	}
+	return w, w.of
 }
 
 // miss notes that w is known to be missing.
@@ -273,9 +300,9 @@ func (c *Client) done(w *wanted, none bool, err error) {
 		c.Freed(collectBytes)
 	}
 	w.backoff = min(max(w.backoff*2, c.times.backoff), c.times.longest)
-	w.due = time.Now().Add(w.backoff)
+	w.due, w.copies = time.Now().Add(w.backoff), 0
 	heap.Push(&r.due, w)
-	r.poke()
+	poke(r.wake)
 	if first {
 		c.log.Debug("block not repaired yet", "block", short(w.name), "err", err)
 	}
@@ -312,13 +339,20 @@ func (r *repair) lose(w *wanted, is bool) {
 func (r *repair) useless(sweep int, named func(segment.Name) bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.due = slices.DeleteFunc(r.due, func(w *wanted) bool { return w.sweep < sweep && !named(segment.Name(w.name)) })
-	heap.Init(&r.due)
 	for _, w := range r.wanted {
 		if w.sweep < sweep && !named(segment.Name(w.name)) {
 			r.forget(w)
 		}
 	}
+	r.prune()
+}
+
+// prune takes out of the queues what is off the list. The caller holds mu.
+func (r *repair) prune() {
+	off := func(w *wanted) bool { return r.wanted[w.name] != w }
+	r.due, r.ready.dueHeap = slices.DeleteFunc(r.due, off), slices.DeleteFunc(r.ready.dueHeap, off)
+	heap.Init(&r.due)
+	heap.Init(&r.ready)
 }
 
 // begin counts a sweep.
@@ -342,12 +376,12 @@ func (c *Client) hurry() {
 		}
 	}
 	heap.Init(&r.due)
-	r.poke()
+	poke(r.wake)
 }
 
 // watch looks who is alive, and walks the metadata when that is called for: when
 // this node begins to run, when other nodes keep blocks than before, when the list was full,
-// when a peer came back.
+// when a peer came back. When one has died, other blocks may be in most danger than before.
 func (c *Client) watch(ctx context.Context) {
 	up := map[ids.Node]bool{}
 	for _, n := range c.cfg.Placement().Table().Nodes {
@@ -358,11 +392,12 @@ func (c *Client) watch(ctx context.Context) {
 	var was *placement.Map
 	var last time.Time
 	var took time.Duration // by the last walk: small ones need no pause
+	stale := false         // blocks outside the list may be in more danger than those in it
 	for {
-		back, now := false, c.cfg.Placement()
+		back, died, now := false, false, c.cfg.Placement()
 		for _, n := range now.Table().Nodes {
 			is := c.alive(n.ID)
-			back = back || is && !up[n.ID]
+			back, died = back || is && !up[n.ID], died || !is && up[n.ID]
 			up[n.ID] = is
 		}
 		if back {
@@ -372,11 +407,15 @@ func (c *Client) watch(ctx context.Context) {
 			c.Freed(collectBytes)
 		}
 		r := &c.repair
+		if died || now != was {
+			r.uncount()
+			stale = true
+		}
 		r.mu.Lock()
 		r.walk = r.walk || back || now != was
-		walk := r.walk && slices.Contains(now.Keepers(), c.cfg.Self) && len(r.wanted) < maxWanted/2 && time.Since(last) >= min(c.times.rewalk, walkPart*took)
+		walk := r.walk && slices.Contains(now.Keepers(), c.cfg.Self) && (stale || len(r.wanted) < maxWanted/2) && time.Since(last) >= min(c.times.rewalk, walkPart*took)
 		if walk {
-			r.walk = false
+			r.walk, stale = false, false
 			c.walked.Store(nil)
 		}
 		r.mu.Unlock()
@@ -395,14 +434,26 @@ func (c *Client) watch(ctx context.Context) {
 	}
 }
 
-// walk puts every block that the metadata names and that is not here on the list.
+// walk puts every block that the metadata names and that is not here on the list; of more than that
+// has room for, the most endangered.
 func (c *Client) walk(ctx context.Context) {
-	whole := true
-	place := c.cfg.Placement()
+	r, place := &c.repair, c.cfg.Placement()
+	var found []*wanted
+	least := noCopy + 1 // copies, of those that there was no room for
+	more := func() bool { return ctx.Err() == nil && least > max(r.least, 1) }
+	admit := func() {
+		least = min(least, c.admit(ctx, found))
+		found = found[:0]
+	}
 	err := c.cfg.Walk(func(v ids.Volume, n volume.BlockName) bool {
-		whole = ctx.Err() == nil && (!place.Keeps(c.cfg.Self, v, n) || c.want(v, n, c.times.settle))
-		return whole
+		if place.Keeps(c.cfg.Self, v, n) && !c.cfg.Local.Has(segment.Name(n)) {
+			if found = append(found, &wanted{name: n, of: v}); len(found) == CheckAtOnce {
+				admit()
+			}
+		}
+		return more()
 	})
+	admit()
 	if err != nil {
 		c.log.Warn("blocks not walked", "err", err)
 		c.repair.mu.Lock()
@@ -410,7 +461,12 @@ func (c *Client) walk(ctx context.Context) {
 		c.repair.mu.Unlock()
 		return
 	}
-	if whole { // else want has asked for another
+	switch {
+	case ctx.Err() != nil:
+	case least <= noCopy: // admit has asked for another walk
+		r.least = least
+	default:
+		r.least = 0
 		c.count.walks.Add(1)
 		c.walked.Store(place)
 	}

@@ -1,0 +1,155 @@
+package block
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/segment"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// fetching notes in which order a node begins to fetch blocks.
+type fetching struct {
+	RPC
+	mu    sync.Mutex
+	order []volume.BlockName
+}
+
+func (f *fetching) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
+	f.mu.Lock()
+	if m, ok := req.(nameMsg); ok && method == MethodGet && !slices.Contains(f.order, m.Name) {
+		f.order = append(f.order, m.Name)
+	}
+	f.mu.Unlock()
+	return f.RPC.Call(ctx, to, method, req, data, resp)
+}
+
+func (f *fetching) begun() []volume.BlockName {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.order)
+}
+
+// Blocks come in the order of the copies that are left of them, however repair has heard of them; when
+// another node dies meanwhile, in the order of those that are left then.
+func TestMostEndangeredFirst(t *testing.T) {
+	for _, tt := range []struct {
+		what   string
+		ensure bool
+		at     [][]ids.Node // who has the blocks, in turns
+		dies   ids.Node
+	}{
+		{what: "walked", at: [][]ids.Node{{1, 2, 3}, {2, 3}, {1}, {1, 3}, {3}}},
+		{what: "named in the log", ensure: true, at: [][]ids.Node{{1, 2, 3}, {2, 3}, {1}, {1, 3}, {3}}},
+		{what: "another dies", at: [][]ids.Node{{1, 2}, {2, 3}}, dies: 1},
+	} {
+		t.Run(tt.what, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const blocks = 60
+				c := newCluster(t, 4)
+				n4 := c.nodes[4]
+				f := &fetching{RPC: n4.cfg.RPC}
+				n4.cfg.RPC = f
+				at := map[volume.BlockName][]ids.Node{}
+				for i := range blocks {
+					b := data(i, 100)
+					name := NameOf([32]byte{42}, b)
+					at[name] = tt.at[i%len(tt.at)]
+					for _, n := range at[name] {
+						if err := c.nodes[n].store.Put(segment.Name(name), b); err != nil {
+							t.Fatal(err)
+						}
+						c.delay[n] = time.Second
+					}
+					if tt.ensure {
+						n4.Ensure(0, []volume.BlockName{name})
+					} else {
+						c.named[name] = true
+					}
+				}
+				ctx, stop := context.WithCancel(t.Context())
+				defer stop()
+				go n4.Run(ctx) // the others do not repair
+				before := 0
+				if tt.dies != 0 {
+					time.Sleep(3500 * time.Millisecond)
+					set(c, c.dead, tt.dies, true)
+					time.Sleep(n4.times.tick)
+					if before = len(f.begun()); before == 0 || before > blocks/3 {
+						t.Fatalf("%d were begun when it died", before)
+					}
+				}
+				time.Sleep(2 * time.Minute)
+				synctest.Wait()
+				var left []int
+				for _, name := range f.begun()[before:] {
+					left = append(left, len(slices.DeleteFunc(slices.Clone(at[name]), func(n ids.Node) bool { return n == tt.dies })))
+				}
+				for i := repairers; i < len(left); i++ { // those that begin at once do so in any order
+					if slices.Max(left[:i-repairers+1]) > left[i] {
+						t.Fatalf("the copies that were left, in the order of fetching: %v", left)
+					}
+				}
+				if has := n4.store.Stats().Blocks; has != blocks || !n4.Whole() {
+					t.Errorf("it has %d of %d", has, blocks)
+				}
+			})
+		})
+	}
+}
+
+// Of more missing blocks than the list has room for it holds the most endangered, though the metadata names them
+// last. Once it is known that no others are in more danger, a walk ends when the list is full.
+func TestMostEndangeredOfMany(t *testing.T) {
+	const safe, endangered = maxWanted + 3*CheckAtOnce, 1000
+	c := newCluster(t, 3)
+	n3 := c.nodes[3]
+	name := func(i int) (n volume.BlockName) {
+		binary.LittleEndian.PutUint32(n[:], uint32(i))
+		return n
+	}
+	has := map[ids.Node]int{1: safe + endangered, 2: safe} // the blocks below this number
+	for n, below := range has {
+		c.handlers[n][MethodCheck] = func(_ context.Context, _ ids.Node, _, names []byte) (_ any, out []byte, _ error) {
+			for b := range slices.Chunk(names, len(volume.BlockName{})) {
+				is := Absent
+				if int(binary.LittleEndian.Uint32(b)) < below {
+					is = There
+				}
+				out = append(out, byte(is))
+			}
+			return nil, out, nil
+		}
+	}
+	walked := 0
+	n3.cfg.Walk = func(yield func(ids.Volume, volume.BlockName) bool) error {
+		for walked = 0; walked < safe+endangered && yield(0, name(walked)); walked++ {
+			if n := len(n3.repair.wanted); n > maxWanted || len(n3.repair.due) != n {
+				t.Fatalf("%d in the list, %d wait", n, len(n3.repair.due))
+			}
+		}
+		return nil
+	}
+	n3.walk(t.Context())
+	for i := range endangered {
+		if _, is := n3.repair.lists(name(safe + i)); !is {
+			t.Fatalf("block %d of those with one copy is not in the list", i)
+		}
+	}
+	if n := len(n3.repair.wanted); n != maxWanted || !n3.repair.walk || n3.Whole() {
+		t.Errorf("%d in the list; another walk: %v", n, n3.repair.walk)
+	}
+	if n3.walk(t.Context()); walked >= safe {
+		t.Errorf("the second walk went over %d names", walked)
+	}
+	n3.repair.uncount()
+	if n3.walk(t.Context()); walked < safe {
+		t.Errorf("after a death it went over %d names only", walked)
+	}
+}
