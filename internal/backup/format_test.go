@@ -326,6 +326,26 @@ func TestSendFails(t *testing.T) {
 	}
 }
 
+// A file whose content is lost is named, in a whole backup and in one of what has changed; without it the backup is made.
+func TestLostFileIsNamed(t *testing.T) {
+	w := newWorld(t)
+	dir := w.op(volume.Op{Kind: volume.OpCreate, Parent: vol.Root(), Name: "dir", Mode: unix.S_IFDIR | 0o755})
+	file := w.op(volume.Op{Kind: volume.OpCreate, Parent: dir, Name: "lost", Mode: unix.S_IFREG | 0o644})
+	w.op(volume.Op{Kind: volume.OpWrite, Ino: file, Extents: []volume.Extent{w.block(0, 1000)}})
+	one := w.snapshot("one")
+	w.op(volume.Op{Kind: volume.OpWrite, Ino: file, Extents: []volume.Extent{w.block(1000, 1000)}})
+	two := w.snapshot("two")
+	w.fail = errs.IO.Err()
+	for _, since := range []*volume.Snapshot{nil, &one} {
+		err := Send(t.Context(), io.Discard, w.source(), two, since)
+		if !errs.Has(err, errs.IO) || !strings.HasPrefix(err.Error(), `read "dir/lost": input/output error`) || !strings.Contains(err.Error(), "try: sudo unum fsck") {
+			t.Errorf("since %v: %v", since, err)
+		}
+	}
+	w.op(volume.Op{Kind: volume.OpUnlink, Parent: dir, Name: "lost"})
+	w.send(w.snapshot("three"), &one)
+}
+
 // A snapshot that is deleted while it is read ends the backup, whenever that is.
 func TestSnapshotGoesMeanwhile(t *testing.T) {
 	for _, gone := range []string{"one", "two"} {

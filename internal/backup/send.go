@@ -3,8 +3,10 @@ package backup
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -276,6 +278,13 @@ func (s *sender) arrive(e *entry, path string) error {
 	case e.then.Version != e.now.Version || path == "": // receiving changes the root's time
 		err = s.change(e, path)
 	}
+	if errors.As(err, new(unread)) {
+		failed := &errs.Error{Op: "read", Subject: strconv.Quote(path), Class: errs.ClassOf(err), Err: err}
+		if failed.Class == errs.IO || failed.Class == errs.Corrupt {
+			failed.Remedy = "sudo unum fsck, which names all files whose content is lost; remove or replace them, and send a new snapshot"
+		}
+		return failed
+	}
 	if err != nil || e.Mode != unix.S_IFDIR {
 		return err
 	}
@@ -523,6 +532,11 @@ func (s *sender) copy(c *cursor, off, end uint64) error {
 	return nil
 }
 
+// unread is the error of a file's content that is not to be had, until the file's name is added to it.
+type unread struct{ error }
+
+func (u unread) Unwrap() error { return u.error }
+
 // content calls f with the bytes of a range within an extent.
 func (s *sender) content(e *volume.Extent, off, end uint64, f func(b []byte) error) error {
 	p := e.Part(off, end)
@@ -531,11 +545,11 @@ func (s *sender) content(e *volume.Extent, off, end uint64, f func(b []byte) err
 	}
 	b, done, err := s.src.Blocks.Borrow(s.ctx, *p.Block, true)
 	if err != nil {
-		return err
+		return unread{err}
 	}
 	defer done()
 	if uint64(p.From)+uint64(p.Len) > uint64(len(b)) {
-		return errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, %d are named", p.Block[:4], len(b), uint64(p.From)+uint64(p.Len))
+		return unread{errs.E(errs.Corrupt, "", "", "block %x has %d bytes, %d are named", p.Block[:4], len(b), uint64(p.From)+uint64(p.Len))}
 	}
 	return f(b[p.From:][:p.Len])
 }
