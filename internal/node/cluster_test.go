@@ -25,12 +25,18 @@ import (
 // join makes another node of n's cluster and starts it.
 func join(t *testing.T, ctx context.Context, n *Node, role record.Role, change ...func(*Node)) (*Node, Config, func()) {
 	t.Helper()
+	return joinWith(t, ctx, n, role, nil, change...)
+}
+
+// joinWith is join for a node with labels.
+func joinWith(t *testing.T, ctx context.Context, n *Node, role record.Role, labels map[string]string, change ...func(*Node)) (*Node, Config, func()) {
+	t.Helper()
 	tok, err := n.token(asRoot(ctx, n), 0, 0, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	cfg := config(t)
-	cfg.Role = role
+	cfg.Role, cfg.Labels = role, labels
 	if err := Join(ctx, cfg, n.cfg.Addr, tok); err != nil {
 		t.Fatal(err)
 	}

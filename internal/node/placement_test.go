@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -37,16 +38,7 @@ func TestGuest(t *testing.T) {
 	n1, _ := founded(t)
 	n2, _, stop2 := join(t, ctx, n1, record.RoleStore)
 	settled(t, n2, 2)
-	tok, err := n1.token(asRoot(ctx, n1), 0, 0, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg := config(t)
-	cfg.Labels = record.AsGuest(nil)
-	if err := Join(ctx, cfg, n1.cfg.Addr, tok); err != nil {
-		t.Fatal(err)
-	}
-	g, stop := start(t, cfg)
+	g, _, stop := joinWith(t, ctx, n1, record.RoleStore, record.AsGuest(nil))
 	settled(t, g, 3)
 	voters(t, g, 1, 2, 3)
 	put(t, ctx, g, 0, "from the guest", strings.Repeat("x", 100<<10))
@@ -130,6 +122,63 @@ func TestVolumeCopies(t *testing.T) {
 	stop3()
 	delete(nodes, 3)
 	await(t, "the two that are left have each block", copies(2))
+}
+
+// Two copies are in two failure domains. When a node is lost the other one of its domain takes its part; so
+// every block is left when the whole domain is lost.
+func TestFailureDomains(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+	in := func(domain string) map[string]string { return map[string]string{"failure-domain": domain} }
+	hasty := func(n *Node) { n.grace = 2 * time.Second }
+	cfg := config(t)
+	cfg.Labels = in("attic")
+	if err := Found(cfg); err != nil {
+		t.Fatal(err)
+	}
+	n1, _ := start(t, cfg, hasty)
+	settled(t, n1, 1)
+	n2, _, _ := joinWith(t, ctx, n1, record.RoleStore, in("attic"), hasty)
+	n3, _, _ := joinWith(t, ctx, n1, record.RoleStore, in("cellar"), hasty)
+	n4, _, stop4 := joinWith(t, ctx, n1, record.RoleStore, in("cellar"), hasty)
+	all := []*Node{n1, n2, n3, n4}
+	for _, n := range all {
+		settled(t, n, 4)
+	}
+	if err := n1.setVolume(asRoot(ctx, n1), 0, func(s *volumeSet) { s.Copies = 2 }); err != nil {
+		t.Fatal(err)
+	}
+	await(t, "all nodes know the placement", func() bool {
+		return !slices.ContainsFunc(all, func(n *Node) bool {
+			return n.tabled.Load() == nil || n.placement().Copies(0) != 2 || len(n.placement().Keepers()) != 4
+		})
+	})
+	const blocks = 40 // by chance each third one would have both copies in one domain
+	for i := range blocks {
+		put(t, ctx, n1, 0, fmt.Sprint(i), strings.Repeat(fmt.Sprintf("%4d", i), 25<<10))
+	}
+	each := func(nodes ...*Node) func() bool { // block is on one of these
+		return func() bool {
+			kept := 0
+			if err := n1.walkBlocks(func(_ ids.Volume, b volume.BlockName) bool {
+				if slices.ContainsFunc(nodes, func(n *Node) bool { return n.segs.Has(b) }) {
+					kept++
+				}
+				return true
+			}); err != nil {
+				t.Fatal(err)
+			}
+			return kept == blocks
+		}
+	}
+	await(t, "each block is in the attic", each(n1, n2))
+	await(t, "each block is in the cellar", each(n3, n4))
+	if each(n3)() {
+		t.Fatal("n4 keeps nothing of its own")
+	}
+	stop4()
+	await(t, "each block is in the cellar again", each(n3))
 }
 
 // What was set for a volume survives what others set at the same time, and goes with the volume.
