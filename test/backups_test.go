@@ -70,6 +70,28 @@ func TestBackups(t *testing.T) {
 		t.Errorf("the other volume has %q", got)
 	}
 
+	// A volume is put back by one command, and that is undone by the same; the root too, with the volumes in it left alone.
+	tree := func(dir string) string { return sh("n2", "cd "+dir+" && "+list) }
+	sh("n2", "cd /unum/v && mv a/b b && rm new && echo later > b/f && mkdir d")
+	later := tree("/unum/v")
+	refused("UNUM volume restore v none", "no snapshot none")
+	refused("UNUM volume restore none two", "no such volume")
+	said := strings.Fields(sh("n1", "UNUM volume restore v two 2>&1")) // unum: snapshot NAME has ...
+	if got, want := tree("/unum/v"), tree("/unum/v/.snapshot/two"); got != want {
+		t.Errorf("put back:\n%s, want\n%s", got, want)
+	}
+	sh("n1", "UNUM volume restore v "+said[2])
+	sh("n1", "echo one > /unum/f && UNUM volume snapshot root one && rm /unum/f && mkdir /unum/g && UNUM volume create u && UNUM volume restore root one")
+	if got := sh("n2", "cat /unum/f && ls /unum"); got != "one\nf\nu\nv\nw\n" {
+		t.Errorf("the root, put back: %q", got)
+	}
+	if got := tree("/unum/v"); got != later {
+		t.Errorf("undone:\n%s, want\n%s", got, later)
+	}
+	if got := sh("n1", "UNUM volume list"); strings.Count(got, " 1 loss\n") != 5 {
+		t.Errorf("on two nodes each volume bears one loss:\n%s", got)
+	}
+
 	// Who reads it goes away: no snapshot is left.
 	sh("n1", "UNUM volume send w 2>/dev/null | head -c 10 > /dev/null; test $(ls /unum/w/.snapshot | wc -l) = 2") // one and two
 }

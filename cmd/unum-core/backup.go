@@ -258,23 +258,31 @@ func (r *receiver) all() error {
 	}
 }
 
-func (r *receiver) one(h *backup.Head) error {
+// look finds the volume, if it is there, and returns all volumes and this one's snapshots.
+func (r *receiver) look() (all []*api.Volume, snapshots []*api.Snapshot, there bool, err error) {
 	vs, err := r.c.Volumes.List(r.ctx, &api.ListVolumesRequest{})
 	if err != nil {
-		return err
+		return nil, nil, false, err
 	}
-	var snapshots []*api.Snapshot
 	i := slices.IndexFunc(vs.Volumes, func(v *api.Volume) bool { return v.Name == r.volume })
-	if i >= 0 {
-		l, err := r.c.Volumes.ListSnapshots(r.ctx, &api.ListSnapshotsRequest{Volume: r.volume})
-		if err != nil {
-			return err
-		}
-		snapshots = l.Snapshots
-		r.id = ids.Volume(vs.Volumes[i].Id)
-		if r.path = string(vs.Volumes[i].Mount); r.path == "" {
-			return errs.E(errs.Unavailable, "", "", "where the volume is mounted cannot be found out now").WithRemedy("unum volume list")
-		}
+	if i < 0 {
+		return vs.Volumes, nil, false, nil
+	}
+	l, err := r.c.Volumes.ListSnapshots(r.ctx, &api.ListSnapshotsRequest{Volume: r.volume})
+	if err != nil {
+		return nil, nil, false, err
+	}
+	r.id = ids.Volume(vs.Volumes[i].Id)
+	if r.path = string(vs.Volumes[i].Mount); r.path == "" {
+		return nil, nil, false, errs.E(errs.Unavailable, "", "", "where the volume is mounted cannot be found out now").WithRemedy("unum volume list")
+	}
+	return vs.Volumes, l.Snapshots, true, nil
+}
+
+func (r *receiver) one(h *backup.Head) error {
+	all, snapshots, there, err := r.look()
+	if err != nil {
+		return err
 	}
 	find := func(s backup.Snapshot) (same, other bool) {
 		for _, x := range snapshots {
@@ -294,9 +302,9 @@ func (r *receiver) one(h *backup.Head) error {
 			WithRemedy("unum volume snapshot --delete %s %s, or receive into another volume", r.volume, h.Snapshot.Name)
 	}
 	if h.Since == nil {
-		return r.whole(h, vs.Volumes, i < 0)
+		return r.whole(h, all, !there)
 	}
-	if i < 0 {
+	if !there {
 		return errs.E(errs.NotFound, "", "", "there is no such volume, and the backup has only what has changed since snapshot %s", h.Since.Name).
 			WithRemedy("first receive the whole backup, then those after it in their order")
 	}
@@ -451,18 +459,21 @@ func (r *receiver) unchanged(since string) error {
 // back makes the volume what it was in a snapshot, also when the command is told to end.
 func (r *receiver) back(to string) error {
 	ctx := context.WithoutCancel(r.ctx)
-	return r.now(ctx, func(name string) error {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel() // ends the stream, wherever it is
-		in := backup.NewReader(backupOf(r.c.Volumes.Send(ctx, &api.SendRequest{Volume: r.volume, Snapshot: to, Since: name, Back: true})))
-		h, err := in.Next()
-		if err != nil {
-			return err
-		}
-		t, err := backup.Open(r.path, r.id)
-		if err != nil {
-			return err
-		}
-		return errors.Join(t.Apply(ctx, in, h), t.Close())
-	})
+	return r.now(ctx, func(name string) error { return r.backFrom(ctx, name, to) })
+}
+
+// backFrom makes the volume, which is as it was in one snapshot, what it was in an earlier one.
+func (r *receiver) backFrom(ctx context.Context, from, to string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // ends the stream, wherever it is
+	in := backup.NewReader(backupOf(r.c.Volumes.Send(ctx, &api.SendRequest{Volume: r.volume, Snapshot: to, Since: from, Back: true})))
+	h, err := in.Next()
+	if err != nil {
+		return err
+	}
+	t, err := backup.Open(r.path, r.id)
+	if err != nil {
+		return err
+	}
+	return errors.Join(t.Apply(ctx, in, h), t.Close())
 }

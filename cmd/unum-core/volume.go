@@ -34,7 +34,7 @@ copying (mv does that), and hard links do not lead from one to the other. A snap
 keeps a volume as it was at a moment.`,
 		Example: "  unum volume create src\n  unum volume list\n  unum volume snapshot src\n  unum volume delete src",
 	}
-	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeSnapshot(), volumeSnapshots(), volumeSend(), volumeReceive())
+	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeSnapshot(), volumeSnapshots(), volumeRestore(), volumeSend(), volumeReceive())
 	return root
 }
 
@@ -43,7 +43,9 @@ func volumeList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the volumes", Args: cobra.NoArgs, Example: "  unum volume list\n  unum volume list --json",
 		Long: `List the volumes. STATE is mounted; or making or deleting, where unum volume create or
-delete was cut off: the same command again brings it to its end.`,
+delete was cut off: the same command again brings it to its end. BEARS is how many
+machines may be lost for good at once, and no file with them: all copies but one. What was
+synced a moment ago may still lack some: it bears one loss, or two from five machines on.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
@@ -53,7 +55,7 @@ delete was cut off: the same command again brings it to its end.`,
 				list := []cli.VolumeJSON{}
 				yes := map[bool]string{true: "yes", false: "no"}
 				w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
-				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tBYTES\tQUOTA\tCOPIES\tCOMPRESSED")
+				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tBYTES\tQUOTA\tCOPIES\tCOMPRESSED\tBEARS")
 				for _, v := range r.Volumes {
 					j := cli.ToVolumeJSON(v)
 					list = append(list, j)
@@ -68,7 +70,7 @@ delete was cut off: the same command again brings it to its end.`,
 					if j.Quota > 0 {
 						quota = fmt.Sprint(j.Quota)
 					}
-					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%d\t%s\t%d\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, j.Bytes, quota, j.Copies, yes[j.Compressed])
+					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%d\t%s\t%d\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, j.Bytes, quota, j.Copies, yes[j.Compressed], losses(int(j.Copies)))
 				}
 				if asJSON {
 					return printJSON(list)
@@ -79,6 +81,17 @@ delete was cut off: the same command again brings it to its end.`,
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
+}
+
+// losses says how many machines may be lost of those that keep so many copies.
+func losses(copies int) string {
+	switch {
+	case copies < 2:
+		return "no loss"
+	case copies == 2:
+		return "1 loss"
+	}
+	return fmt.Sprintf("%d losses", copies-1)
 }
 
 // asksLong is asks for what takes an election.

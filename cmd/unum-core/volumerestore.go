@@ -1,0 +1,56 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/errs"
+)
+
+func volumeRestore() *cobra.Command {
+	return &cobra.Command{
+		Use: "restore VOLUME SNAPSHOT", Short: "Put a volume back as it was in a snapshot", Args: cobra.ExactArgs(2),
+		Long: `Put a volume back as it was in a snapshot. Nothing is lost: first a snapshot is made of
+the volume as it is, which stays, and to which the same command leads back. Only what differs
+is written, file by file: nobody should work in the volume meanwhile. Volumes that stand in this
+one stay as they are. Cut off, it can be said again. That takes root on a storing node.`,
+		Example: "  sudo unum volume restore src 2026-12-21T18:50:00",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if os.Geteuid() != 0 {
+				return errs.E(errs.Permission, "restore volume", args[0], "only root can give files to their owners").WithRemedy("sudo unum %s", typed(os.Args[1:]))
+			}
+			return errs.Wrap(askOn(cmd.Context(), func(c *api.Client) error {
+				r := receiver{ctx: cmd.Context(), c: c, volume: args[0]}
+				return r.restore(args[1])
+			}), "restore volume", args[0])
+		},
+	}
+}
+
+// restore receives the way back from the volume as it is to one of its snapshots.
+func (r *receiver) restore(to string) error {
+	_, snapshots, there, err := r.look()
+	switch {
+	case err != nil:
+		return err
+	case !there:
+		return errs.E(errs.NotFound, "", "", "there is no such volume").WithRemedy("unum volume list")
+	case !slices.ContainsFunc(snapshots, func(s *api.Snapshot) bool { return s.Name == to }):
+		return errs.E(errs.NotFound, "", "", "it has no snapshot %s", to).WithRemedy("unum volume snapshots %s", r.volume)
+	}
+	before, err := takeSnapshot(r.ctx, r.c, &api.SnapshotRequest{Volume: r.volume, Name: time.Now().Format(snapshotTime), Unique: true})
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(os.Stderr, "unum: snapshot %s has volume %s as it was until now, and stays\n", before.Name, r.volume)
+	if err := r.backFrom(context.WithoutCancel(r.ctx), before.Name, to); err != nil {
+		return errs.E(errs.ClassOf(err), "", "", "%w", err).WithRemedy("the same command again, or unum volume restore %s %s", r.volume, before.Name)
+	}
+	return nil
+}
