@@ -22,13 +22,14 @@ import (
 // because many kernels have no netem. The node's port pK leaves the bridge; a tap
 // dK takes its place; the relay carries frames between the two and loses, queues
 // and holds them. Frames move with their offload header, so that large segments
-// stay whole, except where frames are counted: with loss or a rate no frame is
-// larger than the network's.
+// stay whole, except where frames are counted: with loss or a rate below wholeRate
+// no frame is larger than the network's.
 
 const (
 	maxDelay  = time.Minute     // of a link, each way
 	minRate   = 8_000           // bits a second of a link; less takes seconds for a frame
 	maxRate   = 100_000_000_000 // bits a second of a link: more than a relay carries, so no limit at all
+	wholeRate = 500_000_000     // bits a second from which segments stay whole: one takes a millisecond, and a relay could not carry so many single frames
 	relayHold = 8192            // frames held per direction; beyond it they are lost, as in a full router
 	relayRoom = 64 << 20        // and bytes held, which large segments come to first
 	maxFrame  = 96 << 10        // bytes of a frame: a 64 KiB segment with its headers
@@ -50,7 +51,7 @@ type Link struct {
 }
 
 // framed reports whether frames count one by one.
-func (k Link) framed() bool { return k.Loss > 0 || k.Rate > 0 }
+func (k Link) framed() bool { return k.Loss > 0 || k.Rate > 0 && k.Rate < wholeRate }
 
 // String returns the link's faults as people say them.
 func (k Link) String() string {
