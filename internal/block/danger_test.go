@@ -153,3 +153,64 @@ func TestMostEndangeredOfMany(t *testing.T) {
 		t.Errorf("after a death it went over %d names only", walked)
 	}
 }
+
+// Two nodes are lost for good while a new one fetches its part and the others give up what it has got. Every block
+// can be read at once, and comes to have three copies again.
+func TestTwoLostWhileOneRepairs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const blocks = 120
+		c := newCluster(t, 6)
+		all := c.replicas
+		c.copies, c.replicas = 3, all[:5]
+		content := map[volume.BlockName][]byte{}
+		for i := range blocks {
+			name := c.put(100, data(i, 100))
+			content[name], c.named[name] = data(i, 100), true
+		}
+		synctest.Wait()
+		for _, n := range all {
+			c.delay[n] = time.Second
+			c.nodes[n].cfg.Settled = func(context.Context) error { return nil }
+			c.nodes[n].times.collect, c.nodes[n].times.again = time.Second, time.Second
+		}
+		c.replicas = all
+		defer c.run()()
+		collected := func() (bytes uint64) {
+			for _, n := range all {
+				bytes += c.nodes[n].count.collected.Load()
+			}
+			return bytes
+		}
+		for began := time.Now(); collected() == 0; time.Sleep(100 * time.Millisecond) {
+			if time.Since(began) > time.Minute {
+				t.Fatal("nothing is given up")
+			}
+		}
+		if c.nodes[6].Missing() == 0 {
+			t.Fatal("the new node has all already")
+		}
+		set(c, c.dead, 1, true)
+		set(c, c.dead, 2, true)
+		var wg sync.WaitGroup
+		for name, want := range content {
+			wg.Go(func() {
+				if got, err := c.nodes[100].Get(t.Context(), name); err != nil || !slices.Equal(got, want) {
+					t.Errorf("%s: %v", short(name), err)
+				}
+			})
+		}
+		wg.Wait()
+		c.mu.Lock()
+		c.replicas = all[2:]
+		c.mu.Unlock()
+		time.Sleep(3 * time.Minute)
+		synctest.Wait()
+		for name := range content {
+			for _, n := range c.placement().Of(0, name) {
+				if !c.nodes[n].store.Has(segment.Name(name)) {
+					t.Errorf("%v is to keep %s, which is at %v", n, short(name), c.has(name))
+				}
+			}
+		}
+	})
+}

@@ -1,0 +1,60 @@
+package node
+
+import (
+	"context"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// A file that is written over again and again in small pieces, each synced, as a database's log is, names no more
+// in the end than a few times its size: all else is the collector's.
+func TestRewritingDoesNotGrow(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+	n, _ := founded(t)
+	const size, rounds = 1 << 20, 12
+	e, o, err := n.venus.Create(ctx, fusefs.Caller{}, ids.Volume(0).Root(), "log", 0o644, 2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ino := e.Attr.Ino
+	defer n.venus.Release(ino, o.Handle, 0, false)
+	random := rand.NewChaCha8([32]byte{})
+	rng := rand.New(random)
+	for round := range rounds {
+		for off := 0; off < size; {
+			piece := make([]byte, min(512<<rng.IntN(8)+rng.IntN(512), size-off)) // some travel in the log, some in blocks
+			random.Read(piece)
+			if _, err := n.venus.Write(ctx, ino, o.Handle, uint64(off), piece, fusefs.WriteInfo{}); err != nil {
+				t.Fatal(err)
+			}
+			n.venus.Replied(fusefs.OpWrite, ino)
+			if err := n.venus.Fsync(ctx, ino, o.Handle, true); err != nil {
+				t.Fatal(err)
+			}
+			off += len(piece)
+		}
+		named, seen := 0, map[volume.BlockName]bool{}
+		if err := n.walkBlocks(func(_ ids.Volume, name volume.BlockName) bool {
+			b, err := n.blocks.Get(ctx, name)
+			if err != nil {
+				t.Error(err)
+			}
+			if !seen[name] {
+				seen[name], named = true, named+len(b)
+			}
+			return true
+		}); err != nil {
+			t.Fatal(err)
+		}
+		if named == 0 || named > 3*size {
+			t.Fatalf("round %d: a file of %d bytes names %d in %d blocks", round, size, named, len(seen))
+		}
+	}
+}
