@@ -47,6 +47,10 @@ type Config struct {
 	// Packed reports whether a volume's blocks are to take less room on the disks, for some work. Nil: none's are.
 	Packed func(ids.Volume) bool
 
+	// Changes returns a number that grows while files are changed, on whichever node: repair makes way
+	// then. It may not block. Nil: only this node's own gets and puts tell that programs work.
+	Changes func() uint64
+
 	// Leaving reports whether this node is to take no blocks any more, because it
 	// leaves and others have its place. Nil: it never is.
 	Leaving func() bool
@@ -75,6 +79,7 @@ type Client struct {
 	log    *slog.Logger
 	cache  cache
 	repair repair
+	pace   pace
 	walked atomic.Pointer[placement.Map] // by which every block that the metadata named was looked for; nil: they were not
 	times  times
 	count  counters
@@ -184,7 +189,7 @@ type Stats struct {
 
 type counters struct {
 	cacheHits, localReads, peerReads, badLocal, badPeer, degraded, repaired, walks atomic.Uint64
-	puts, putBytes, collected, repairedBytes                                       atomic.Uint64
+	gets, puts, putBytes, collected, repairedBytes                                 atomic.Uint64
 
 	read, damaged atomic.Uint64 // by the scrub: bytes, places
 	scrubbed      atomic.Int64  // when it ended last, in Unix seconds; 0: not yet

@@ -214,3 +214,52 @@ func TestTwoLostWhileOneRepairs(t *testing.T) {
 		}
 	})
 }
+
+// Repair is slower while programs work, here or elsewhere, but not for a block's last copy; and it ends all the same.
+func TestRepairYields(t *testing.T) {
+	const blocks, each = 400, 50 * time.Millisecond
+	const alone, beside = blocks * each / repairers, blocks * each * 100 / repairShare
+	for _, tt := range []struct {
+		what          string
+		at            []ids.Node
+		changes, read bool
+		want          time.Duration
+	}{
+		{what: "nobody works", at: []ids.Node{1, 2}, want: alone},
+		{what: "files change", at: []ids.Node{1, 2}, changes: true, want: beside},
+		{what: "files are read here", at: []ids.Node{1, 2}, read: true, want: beside},
+		{what: "last copies", at: []ids.Node{1}, changes: true, want: alone},
+	} {
+		t.Run(tt.what, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t, len(tt.at)+1)
+				n := c.nodes[ids.Node(len(tt.at)+1)]
+				here := c.put(n.id, data(blocks, 100))
+				var all []segment.Block
+				for i := range blocks {
+					name := NameOf([32]byte{42}, data(i, 100))
+					all, c.named[name] = append(all, segment.Block{Name: name, Data: data(i, 100)}), true
+				}
+				for _, p := range tt.at {
+					if err := c.nodes[p].store.PutBatch(all); err != nil {
+						t.Fatal(err)
+					}
+					set(c, c.delay, p, each)
+				}
+				began := time.Now()
+				if tt.changes {
+					n.cfg.Changes = func() uint64 { return uint64(time.Since(began)) }
+				}
+				defer c.run()()
+				for ; !n.Whole() && time.Since(began) < 2*beside; time.Sleep(each) {
+					if tt.read {
+						c.wantGet(n.id, here, data(blocks, 100))
+					}
+				}
+				if took := time.Since(began) - n.times.settle; took < tt.want*9/10 || took > tt.want*11/10 {
+					t.Errorf("it took %v, want about %v", took, tt.want)
+				}
+			})
+		})
+	}
+}

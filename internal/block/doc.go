@@ -6,7 +6,8 @@
 // node of the volume. Need is how many replicas must have a block before it
 // counts as durable: more than half of all, so that a majority of the metadata
 // group and the holders of a block always meet. Repair is getting a copy that
-// this node should have and has not.
+// this node should have and has not: those first of which the fewest are left
+// (danger.go), and more slowly while programs work (pace.go).
 //
 // Client is a node's side: Put, Get, and on a storing node the handlers
 // "block.put", "block.get" and "block.has", and repair.
@@ -18,7 +19,7 @@
 //   - Memory is bounded: the cache by bytes, repair by names, copies still on
 //     their way to slow replicas by bytes.
 //
-// Lock order: Client.mu, then tasks.mu or cache.mu; repair.mu alone. None is held
+// Lock order: Client.mu, then tasks.mu or cache.mu; repair.mu alone; pace.mu alone. None is held
 // over a call or the disk.
 //
 // Failures. A dead replica costs a put nothing once Need others have the block:

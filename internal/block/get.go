@@ -57,6 +57,7 @@ func (c *Client) Near(ctx context.Context, name volume.BlockName) (data []byte, 
 
 // get returns the block, used once for the caller. keep says that others may want it soon.
 func (c *Client) get(ctx context.Context, name volume.BlockName, keep bool) (*held, error) {
+	c.count.gets.Add(1)
 	if h := c.cache.get(name); h != nil {
 		c.count.cacheHits.Add(1)
 		return h, nil

@@ -22,7 +22,7 @@ const (
 	maxWanted = 1 << 16
 	// walkPart is the part of the time that walks may take, as 1 of so many.
 	walkPart = 20
-	// repairers is how many copies are fetched at a time: work goes first.
+	// repairers is how many copies are fetched at a time at most; see pace.go.
 	repairers = 4
 )
 
@@ -205,18 +205,22 @@ func (c *Client) Run(ctx context.Context) error {
 // repairs fetches one block after the other, the most endangered first, until ctx ends.
 func (c *Client) repairs(ctx context.Context) {
 	for ctx.Err() == nil {
-		w, of := c.repair.takeReady()
+		w, of, last := c.repair.takeReady()
 		switch {
 		case w == nil:
 			select {
 			case <-ctx.Done():
 			case <-c.repair.work:
 			}
-		case c.lacks(w):
-			none, err := c.bring(ctx, of, w.name)
-			c.done(w, none, err)
-		default:
+		case !c.lacks(w):
 			c.done(w, false, nil)
+		case last || c.turn(ctx):
+			began := time.Now()
+			none, err := c.bring(ctx, of, w.name)
+			if err == nil {
+				c.pace.note(time.Since(began))
+			}
+			c.done(w, none, err)
 		}
 	}
 }
@@ -255,18 +259,19 @@ func (r *repair) takeDue(now time.Time) (due []*wanted, wait time.Duration) {
 	return due, time.Hour // wake comes before
 }
 
-// takeReady takes the name that is to be fetched next, if there is one, and says of which volume it is.
-func (r *repair) takeReady() (*wanted, ids.Volume) {
+// takeReady takes the name that is to be fetched next, if there is one, and says of which volume it is
+// and whether only one copy of it is left.
+func (r *repair) takeReady() (w *wanted, of ids.Volume, last bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ready.Len() == 0 {
-		return nil, 0
+		return nil, 0, false
 	}
-	w := heap.Pop(&r.ready).(*wanted)
+	w = heap.Pop(&r.ready).(*wanted)
 	if r.ready.Len() > 0 {
 		poke(r.work) // for the next repairer
 	}
-	return w, w.of
+	return w, w.of, w.copies == 1
 }
 
 // miss notes that w is known to be missing.

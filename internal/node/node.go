@@ -299,7 +299,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	*undo = append(*undo, n.segs.Close)
 	n.blocks = block.New(block.Config{Self: n.id, RPC: n.ep, Local: n.segs, Key: n.volumeKey,
 		Placement: n.placement, Votes: func() int { return len(n.storing()) }, Holders: n.holders, Alive: n.members.IsAlive, Witnessed: n.witnessed, Walk: n.walkBlocks, Log: n.part("block"),
-		Leaving: func() bool { return n.unseated.Load() != nil }, Settled: n.settled, Kept: n.neededHere, Packed: func(v ids.Volume) bool { return n.setOf(v).Packed }})
+		Leaving: func() bool { return n.unseated.Load() != nil }, Settled: n.settled, Kept: n.neededHere, Changes: n.applied, Packed: func(v ids.Volume) bool { return n.setOf(v).Packed }})
 	// A leaving node that starts may have lost its place while it was off. Until the
 	// leaders have said (settleSeat, a second later) it takes no blocks: a writer to
 	// whom it matters asks it anew for longer than that, and whatever is written now

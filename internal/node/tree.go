@@ -148,3 +148,13 @@ func (n *Node) stored() uint64 {
 	}
 	return uint64(n.segs.Stats().Disk)
 }
+
+// applied counts the entries of all volumes' logs that this node has applied.
+func (n *Node) applied() (entries uint64) {
+	for _, g := range n.groups() {
+		if _, is := g.ID().Volume(); is {
+			entries += g.Status().Applied
+		}
+	}
+	return entries
+}
