@@ -23,6 +23,7 @@ func (s *Store) Collectors() []prometheus.Collector {
 			return float64(n)
 		}),
 		metric.Gauge("unum_segment_files", "Number of the newest segment.", of(func(t Stats) float64 { return float64(t.Segments) })),
+		metric.Gauge("unum_segment_recovery_seconds", "How long it took at the start to find what is stored.", of(func(t Stats) float64 { return t.Recovery.Seconds() })),
 		metric.CounterFunc("unum_segment_puts_total", "Blocks written.", of(func(t Stats) float64 { return float64(t.Puts) })),
 		metric.CounterFunc("unum_segment_syncs_total", "Syncs of a segment, each for all blocks that waited.", of(func(t Stats) float64 { return float64(t.Syncs) })),
 		metric.CounterFunc("unum_segment_damaged_total", "Places found damaged.", of(func(t Stats) float64 { return float64(t.Damaged) })),

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"sync"
+	"time"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/disk"
@@ -89,6 +90,8 @@ type Stats struct {
 	Puts     uint64 // blocks written
 	Syncs    uint64 // of segments, for puts
 	Damaged  uint64 // places found damaged
+
+	Recovery time.Duration // that Open took to find what is stored
 }
 
 const (
@@ -133,6 +136,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	s.changed.L = &s.mu
 	s.files = newFiles(cfg.MaxOpen, func(n uint32) (disk.File, error) { return s.fs.Open(s.segmentPath(n)) })
+	began := time.Now()
 	if err := s.recover(); err != nil {
 		s.files.close()
 		if s.lock != nil {
@@ -140,6 +144,7 @@ func Open(cfg Config) (*Store, error) {
 		}
 		return nil, errs.Wrap(err, "open block store", cfg.Dir)
 	}
+	s.stats.Recovery = time.Since(began)
 	return s, nil
 }
 
