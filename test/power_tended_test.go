@@ -3,6 +3,7 @@ package test
 import (
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -13,7 +14,24 @@ import (
 // blocks are given back and segments cleaned; snapshots are made and deleted; and who went first lacks copies.
 type tended struct {
 	c    *cluster
-	made []int // snapshots that there are, by their round
+	made []int          // snapshots that there are, by their round
+	did  map[string]int // of tendedWork: in how many rounds
+}
+
+// tendedWork are the metrics that show that collector, cleaner and repair were at work.
+var tendedWork = []string{"unum_block_collected_bytes_total", "unum_segment_moved_bytes_total", "unum_block_repaired_total"}
+
+// note looks what the nodes have done since their start.
+func (k *tended) note() {
+	var all string
+	for _, n := range []string{"n1", "n2", "n3"} {
+		all += k.c.must(n, `bash -c 'exec 3<>/dev/tcp/127.0.0.1/7401; printf "GET /metrics HTTP/1.0\r\n\r\n" >&3; cat <&3'`)
+	}
+	for _, name := range tendedWork {
+		if regexp.MustCompile(`(?m)^` + name + ` [1-9]`).MatchString(all) {
+			k.did[name]++
+		}
+	}
 }
 
 // begin makes this round's snapshot, and lets files come and go until the power goes; then the caller calls end.
@@ -40,6 +58,7 @@ func (k *tended) begin(t *testing.T, round int, rng *rand.Rand) (end func()) {
 	if round%4 == 3 {
 		time.Sleep(time.Duration(25+rng.IntN(40)) * time.Second) // a collection begins after 20 s, and lasts some 30
 	}
+	k.note()
 	return func() { close(stop); wg.Wait() }
 }
 
@@ -54,6 +73,15 @@ func (k *tended) check(t *testing.T, round int, on string, last bool) {
 	if round%10 == 9 || last {
 		if out, code := k.c.sh(on, "UNUM fsck"); code != 0 {
 			t.Errorf("round %d: unum fsck ends with %d: %s", round, code, out)
+		}
+	}
+	if !last {
+		return
+	}
+	t.Logf("rounds in which the store was at work: %v", k.did)
+	for _, name := range tendedWork {
+		if k.did[name] == 0 && round >= 30 { // a few rounds may pass without
+			t.Errorf("%s was 0 in every round: the power went at no moment that tells anything of that", name)
 		}
 	}
 }

@@ -211,7 +211,7 @@ func TestPowerLosses(t *testing.T) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	size := "2G"
 	if long { // in most rounds there is no time to give anything back
-		size = "4G"
+		size = "8G"
 	}
 	c := up(t, 3, "--disk-size", size)
 	nodes := []string{"n1", "n2", "n3"}
@@ -231,7 +231,7 @@ func TestPowerLosses(t *testing.T) {
 		state[f] = found{File: f}
 	}
 	total, did, kept, unsynced := 0, 0, 0, 0
-	store := tended{c: c}
+	store := tended{c: c, did: map[string]int{}}
 	for round := range rounds {
 		doers := map[string]*doer{}
 		var dirs []string
@@ -361,6 +361,12 @@ func TestPowerLosses(t *testing.T) {
 		}
 		if long {
 			store.check(t, round, on, round == rounds-1)
+			for _, f := range all { // a long journal begins anew: the disks would be full before the end
+				if dir := filepath.Dir(f); filepath.Base(dir) == "journal" && state[f].Last > 4000 {
+					c.must(on, "rm "+f+" && sync "+dir)
+					state[f] = found{File: f}
+				}
+			}
 		}
 		if t.Failed() {
 			return

@@ -22,13 +22,13 @@ func (c *cluster) room(node, path string) (r room) {
 
 // TestSpaceComesBack writes and removes more than the disks hold, in turns. Each time the room comes
 // back within two minutes, on every disk; what was kept, and what others write and change meanwhile, is
-// whole, also when all lose their power while blocks are given back. With UNUM_TORTURE it goes on for
-// forty times the size of a disk, as df of 4 GiB disks would have it.
+// whole, also when all lose their power while blocks are given back. With UNUM_TORTURE more than
+// 40 GiB go through disks of 4 GiB.
 func TestSpaceComesBack(t *testing.T) {
 	t.Parallel()
 	size, turns, each := "1G", 1, 400
 	if os.Getenv("UNUM_TORTURE") != "" {
-		size, turns, each = "4G", 16, 2500
+		size, turns, each = "4G", 17, 2500
 	}
 	c := up(t, 3, "--disk-size", size)
 	c.must("n1", `mkdir /unum/kept && cd /unum/kept && for i in 1 2 3 4 5 6 7 8; do head -c 3000000 /dev/urandom > $i; done && sha256sum * > /unum/sums && sync sums . 2> /dev/null; sync /unum/sums`)
@@ -56,22 +56,24 @@ func TestSpaceComesBack(t *testing.T) {
 			c.lab("kill", "n1", "n2", "n3")
 			c.lab("start", "n1", "n2", "n3")
 		}
-		const live = 24 // MiB: what is kept
+		const live = 24e6                         // bytes that are kept
+		const allowed = int(live*1.2+300e6) >> 20 // MiB
+		most := 0
 		for step := 1; ; step++ {
 			c.must(n, fmt.Sprintf(`f=/unum/kept/%d; head -c 200000 /dev/urandom | dd of=$f bs=100000 seek=%d conv=notrunc status=none &&
 				cd /unum/kept && sha256sum * > /unum/sums.new && sync /unum/sums.new $f && mv /unum/sums.new /unum/sums`, step%8+1, step%25))
-			most := 0
+			most = 0
 			for _, m := range nodes {
 				most = max(most, c.room(m, "/var/lib/unum").Used)
 			}
-			if most < live*6/5+300 {
+			if took := time.Since(removed); took > 2*time.Minute {
+				t.Fatalf("turn %d: a disk has %d MiB in use after %v; %d are allowed after two minutes", turn, most, took, allowed)
+			}
+			if most <= allowed {
 				break
 			}
-			if time.Since(removed) > 2*time.Minute {
-				t.Fatalf("turn %d: a disk still has %d MiB in use, two minutes after", turn, most)
-			}
 		}
-		t.Logf("turn %d: the room is back after %v", turn, time.Since(removed).Round(time.Second))
+		t.Logf("turn %d: the room is back after %v, %d MiB are in use", turn, time.Since(removed).Round(time.Second), most)
 		for _, m := range nodes {
 			whole(m)
 		}

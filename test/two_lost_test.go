@@ -23,7 +23,7 @@ func TestTwoOfFiveLost(t *testing.T) {
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {
 		rounds = n
 	}
-	c := up(t, 5, "--disk-size", "2G")
+	c := up(t, 5, "--disk-size", "4G") // in the end three have 1.2 GB each, and what they gave up before
 	nodes := []string{"n1", "n2", "n3", "n4", "n5"}
 	ls := map[string]*ledger{}
 	for _, n := range nodes {
