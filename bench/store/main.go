@@ -1,5 +1,5 @@
-// Store writes what nobody has stored before, as fast as the tree takes it, and times small
-// operations; bench/store/run asks it to.
+// Store writes what nobody has stored before, as fast as the tree takes it, times small
+// operations, and draws what cleaning costs; bench/store/run asks it to.
 package main
 
 import (
@@ -11,15 +11,24 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"time"
 )
 
 const usage = `usage: store write DIR FILES MIB   FILES files of MIB each, synced; prints MB/s
        store fill DIR MIB            files of MIB until there is no room; prints how many GiB they are
        store check DIR               reads what fill wrote; fails if a byte is wrong
-       store small DIR SECONDS       makes, syncs and reads small files for so long; prints the median in ms`
+       store small DIR               makes, syncs and reads small files until its input ends; prints the median in ms
+       store await METRIC VALUE      waits until this node's metric has reached the value
+       store sink PORT               takes one TCP connection; prints the MB/s that came
+       store pour ADDR SECONDS       sends to a sink for so long
+       store plot                    makes an SVG of what BenchmarkClean of internal/segment prints`
 
 func main() {
+	if len(os.Args) == 2 && os.Args[1] == "plot" {
+		fail(plot(os.Stdout, os.Stdin))
+		return
+	}
 	if len(os.Args) < 3 {
 		fail(fmt.Errorf("%s", usage))
 	}
@@ -53,7 +62,13 @@ func main() {
 	case "check":
 		fail(check(dir))
 	case "small":
-		fail(small(dir, time.Duration(arg(3))*time.Second))
+		fail(small(dir))
+	case "await":
+		fail(await(os.Args[2], float64(arg(3))))
+	case "sink":
+		fail(sink(arg(2)))
+	case "pour":
+		fail(pour(os.Args[2], time.Duration(arg(3))*time.Second))
 	default:
 		fail(fmt.Errorf("%s", usage))
 	}
@@ -131,10 +146,15 @@ func check(dir string) error {
 	return nil
 }
 
-func small(dir string, long time.Duration) error {
+func small(dir string) error {
+	var over atomic.Bool
+	go func() {
+		io.Copy(io.Discard, os.Stdin)
+		over.Store(true)
+	}()
 	var took []time.Duration
 	data := make([]byte, 4096)
-	for began := time.Now(); time.Since(began) < long; {
+	for len(took) == 0 || !over.Load() {
 		at := time.Now()
 		path := filepath.Join(dir, fmt.Sprint("small", len(took)%100))
 		f, err := os.Create(path)

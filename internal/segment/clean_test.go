@@ -475,7 +475,7 @@ func TestCleanEnds(t *testing.T) {
 // parts, and says how much cleaning adds to what is written. read+written/put is the write cost of Rosenblum and
 // Ousterhout (1992), but that only live blocks are read.
 func BenchmarkClean(b *testing.B) {
-	for _, full := range []int64{20, 40, 60, 80, 90} {
+	for _, full := range []int64{20, 40, 60, 70, 80, 85} { // not 90: deadShare stays, for this store does not know that its disk is full
 		b.Run(fmt.Sprint(full), func(b *testing.B) { benchmarkClean(b, full) })
 	}
 }
