@@ -44,7 +44,8 @@ print(n, round(worst, 1))
 
 // TestUpgrade has a cluster of the release before, with files of all kinds, volumes and
 // jobs, and replaces its daemons by this version one after the other, while programs write.
-// The majority moves over: nothing is lost and nothing differs, and the disks shrink.
+// The majority moves over: nothing is lost and nothing differs, and the disks shrink. Of one file only the
+// last node of the old release has a good copy: it cannot be read until that node follows, and is whole then.
 func TestUpgrade(t *testing.T) {
 	if !torture() {
 		t.Skip("builds a release and upgrades it: with UNUM_TORTURE=1")
@@ -86,9 +87,10 @@ func TestUpgrade(t *testing.T) {
 
 	// replace starts this version on a node, and returns when it is healthy: not the first,
 	// which has to wait for a majority.
-	replace := func(node string, healthy bool) {
+	replace := func(node string, healthy bool, meanwhile string) {
 		t.Helper()
 		on(node, "unum", "down")
+		on(node, "sh", "-c", meanwhile)
 		up := fmt.Sprintf("%s up -d --config '' --share 0.34 --wait 1m", now)
 		if !healthy {
 			up = strings.Replace(up, "1m", "1s || [ $? = 1 ]", 1)
@@ -97,19 +99,27 @@ func TestUpgrade(t *testing.T) {
 	}
 	wrote := make(chan string, 1)
 	go func() { wrote <- on("n1", "python3", "-c", write, "1", "20") }() // with the old majority
-	replace("n3", false)
+	replace("n3", false, "")
 	t.Logf("beside the first: %s lines and the longest wait in s", <-wrote)
-	replace("n2", true)
+	// n3 does not get this file, and n2's copy is damaged.
+	alone := on("n1", "sh", "-c", "{ echo only on n1; head -c 3000000 /dev/urandom; } | tee /unum/log-alone | sha256sum && sync /unum/log-alone")
+	replace("n2", true, `cd /var/lib/unum/blocks && grep -Hboa 'only on n1' *.seg | { IFS=: read seg at _ && printf X | dd of=$seg bs=1 seek=$at conv=notrunc; }`)
+	if got := on("n3", "sh", "-c", "timeout 60 head -c 10 /unum/log-alone 2>&1 || true"); !strings.Contains(got, "Input/output error") {
+		t.Errorf("what only the old release has reads as %q", got)
+	}
 	go func() { wrote <- on("n2", "python3", "-c", write, "2", "20") }() // with the new one
 	if s := on("n2", now, "nodes"); !strings.Contains(s, "n1") {
 		t.Errorf("the node that is still to come is not told:\n%s", s)
 	}
-	replace("n1", true)
+	replace("n1", true, "")
 	second := <-wrote
 	t.Logf("beside the last: %s", second)
 	for _, n := range []string{"n1", "n2", "n3"} {
 		if after := on(n, "python3", "-c", tell); after != before {
 			t.Errorf("%s has another tree:\n%s\nwas\n%s", n, after, before)
+		}
+		if got := on(n, "sh", "-c", "sha256sum < /unum/log-alone"); got != alone {
+			t.Errorf("%s reads what only n1 had as %s, was %s", n, got, alone)
 		}
 		if lines := on(n, "sh", "-c", "wc -l < /unum/log2"); lines != strings.Fields(second)[0] {
 			t.Errorf("%s has %s lines of %s", n, lines, second)
@@ -121,7 +131,7 @@ func TestUpgrade(t *testing.T) {
 			return on(n, "sh", "-c", "[ $(du -sm /var/lib/unum/blocks | cut -f1) -gt 100 ] || echo small") == "small"
 		})
 	}
-	on("n2", now, "fsck")
+	on("n2", now, "fsck", "--read")
 	size := on("n1", "sh", "-c", "wc -l < /unum/log-job")
 	for end := time.Now().Add(time.Minute); on("n1", "sh", "-c", "wc -l < /unum/log-job") == size; time.Sleep(time.Second) {
 		if time.Now().After(end) {
