@@ -74,10 +74,18 @@ func put(shape, file string, n uint64) (err error) {
 	if err := f.Sync(); err != nil {
 		return err
 	}
-	if shape == "replaced" {
-		return os.Rename(name, file)
+	if shape != "replaced" {
+		return nil
 	}
-	return nil
+	if err := os.Rename(name, file); err != nil {
+		return err
+	}
+	// The new name is pending, like content, if this node has the directory to itself at the moment.
+	dir, err := os.Open(filepath.Dir(file))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
 }
 
 // found is a file as an audit finds it.
@@ -188,8 +196,8 @@ func others(nodes []string, but string) []string {
 }
 
 // Ten times (a hundred with UNUM_TORTURE, or UNUM_ROUNDS times) all nodes lose
-// power while programs on each of them write: nothing that fsync (or, for the new
-// name, rename after it) acknowledged is missing, and nothing is there that was not
+// power while programs on each of them write: nothing that fsync (for a new
+// name, of its directory) acknowledged is missing, and nothing is there that was not
 // written. What each node did to several files and names without a sync is there
 // up to a moment, and not beyond it. Every other time one node goes first. With UNUM_TORTURE the store is tended
 // meanwhile: see tended.

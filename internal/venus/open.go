@@ -265,8 +265,7 @@ func (c *Client) Fsync(ctx context.Context, ino ids.Inode, fh uint64, _ bool) er
 	return cmp.Or(c.ship(ctx), in.told(), h.check()) // all are asked, and one error is told
 }
 
-// FsyncDir is Fsync: names are durable when their operation returns, what they
-// lead to may be pending.
+// FsyncDir is Fsync: names may be pending, and so may what they lead to.
 func (c *Client) FsyncDir(ctx context.Context, ino ids.Inode, fh uint64, _ bool) error {
 	return c.Fsync(ctx, ino, 0, false)
 }
