@@ -200,7 +200,6 @@ func Decide(in Input) []Condition {
 		d.voters(g)
 		d.log(g)
 	}
-	d.unreplaced()
 	d.files()
 	d.lost()
 	d.members()
@@ -338,25 +337,13 @@ func (d *decision) voters(g Group) {
 		}
 		d.say(FewVoters, g.subject(), "", "%s (%s) has %d of %d voters: %s", g.subject(), g.Name, len(g.Voters), in.Wanted, strings.Join(why, "; "))
 	}
-}
-
-// unreplaced is about dead voters whose seats nobody can take: once for each, however many volumes there are.
-func (d *decision) unreplaced() {
-	seats := map[ids.Node][]Group{}
-	for _, g := range d.in.Groups {
-		for _, v := range g.Unreplaced {
-			if len(g.Voters) > 2 && !d.alive(v) { // of two the survivor can change nothing: that is no-quorum
-				seats[v] = append(seats[v], g)
-			}
-		}
+	if len(g.Voters) < 3 { // of two the survivor can change nothing: said above
+		return
 	}
-	for v, gs := range seats {
-		in := fmt.Sprintf("%d groups", len(gs))
-		if len(gs) == 1 {
-			in = fmt.Sprintf("%s (%s)", gs[0].subject(), gs[0].Name)
+	for _, v := range g.Unreplaced {
+		if !d.alive(v) {
+			d.say(NoReplacement, g.subject(), "", "%s votes in %s (%s) and is %s; there is no other storing node to take its place", d.member(v).name(), g.subject(), g.Name, d.member(v).silence())
 		}
-		m := d.member(v)
-		d.say(NoReplacement, v.String(), "", "%s votes in %s and is %s; there is no other storing node to take its place", m.name(), in, m.silence())
 	}
 }
 

@@ -77,15 +77,7 @@ func TestDecide(t *testing.T) {
 		{"two nodes", func(in *Input) { in.shrink(2) }, []string{"two-nodes cluster;the death of either;unum token"}},
 		{"two nodes and a witness", func(in *Input) { in.Members[2].Stores, in.Members[2].Witness = false, true }, nil},
 		{"one of three is dead", func(in *Input) { in.die(3, 14*time.Second); in.bury() },
-			[]string{"member-dead n3;n3 (c) is silent for 14s;unum up on n3 (c)", "no-replacement n3;n3 (c) votes in 2 groups;add a storing node"}},
-		{"a guest is off, and there are many volumes", func(in *Input) {
-			in.Members[2].Stores, in.Members[2].Guest = false, true
-			for g := ids.Group(3); g <= 5; g++ {
-				in.Groups = append(in.Groups, Group{ID: g, Leader: 1, Voters: []ids.Node{1, 2, 3}})
-			}
-			in.die(3, time.Hour)
-			in.bury()
-		}, []string{"no-replacement n3;n3 (c) votes in 5 groups and is silent for 1h"}},
+			[]string{"member-dead n3;n3 (c) is silent for 14s;unum up on n3 (c)", "no-replacement group 1;n3 (c) votes in group 1;add a storing node", "no-replacement group 2;"}},
 		{"one of three is dead and another could vote", func(in *Input) { in.die(3, time.Minute); in.grow() }, []string{"member-dead n3;"}},
 		{"another is in its place", func(in *Input) { in.die(3, time.Second); in.Members[2].Displaced = 4; in.grow() },
 			[]string{"member-dead n3;n3 (c) is gone: n4 (hostn4) answers at its address;unum remove n3"}},
@@ -132,7 +124,7 @@ func TestDecide(t *testing.T) {
 			in.Groups[1].Leader, in.Leader, in.Session = 0, 0, false
 			in.bury()
 		}, []string{"no-quorum group 2;1 of its 3 voters are alive; n2 (b) silent for 7s; n3 (c) silent for 14s;unum up on n2 (b), or unum up on n3 (c), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others), or see why the network does not reach them; 2 of 3 voters must be up",
-			"no-session n1;no leader;", "member-dead n2;", "member-dead n3;", "no-replacement n2;", "no-replacement n3;"}},
+			"no-session n1;no leader;", "member-dead n2;", "member-dead n3;", "no-replacement group 1;", "no-replacement group 1;", "no-replacement group 2;", "no-replacement group 2;"}},
 		{"two of four have found each other", func(in *Input) {
 			in.grow()
 			in.Groups[0].Voters, in.Groups[0].Leader = []ids.Node{1, 2, 3, 4}, 0
@@ -147,7 +139,7 @@ func TestDecide(t *testing.T) {
 			in.Groups[0].Leader = 0
 			in.bury()
 		},
-			[]string{"no-quorum group 1;n9;", "no-replacement n9;n9 votes in group 1 (the record)", "two-nodes cluster;"}},
+			[]string{"no-quorum group 1;n9;", "no-replacement group 1;n9;", "two-nodes cluster;"}},
 		{"an election", func(in *Input) { in.Groups[1].Leader = 0 }, []string{"no-quorum group 2;electing;wait"}},
 		{"an election without end", func(in *Input) { in.Groups[1].Leader, in.Groups[1].Leaderless = 0, time.Minute },
 			[]string{"no-quorum group 2;elected none for 1m0s;reach each other both ways"}},
