@@ -152,7 +152,11 @@ func (c *Client) admit(ctx context.Context, found []*wanted) (least int) {
 	}
 	var by [noCopy + 1][]*wanted // those that a walk finds again
 	for _, w := range slices.Concat(r.ready.dueHeap, r.due) {
-		if !w.own && !w.damaged {
+		switch {
+		case w.own || w.damaged:
+		case w.lost: // not counted while it waits for the next attempt
+			by[noCopy] = append(by[noCopy], w)
+		default:
 			by[w.copies] = append(by[w.copies], w)
 		}
 	}

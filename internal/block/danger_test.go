@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/segment"
 	"github.com/unum-os/unum/internal/volume"
@@ -151,6 +152,25 @@ func TestMostEndangeredOfMany(t *testing.T) {
 	n3.repair.uncount()
 	if n3.walk(t.Context()); walked < safe {
 		t.Errorf("after a death it went over %d names only", walked)
+	}
+
+	// Blocks that nobody has fill the list, and wait for their next attempt. They make room.
+	r := &n3.repair
+	for _, w := range r.wanted {
+		r.forget(w)
+	}
+	r.prune()
+	for i := range maxWanted {
+		w := &wanted{name: name(safe + endangered + i)}
+		r.wanted[w.name] = w
+		n3.done(w, true, errs.IO.Err())
+	}
+	r.uncount()
+	n3.walk(t.Context())
+	for i := range endangered {
+		if _, is := r.lists(name(safe + i)); !is {
+			t.Fatalf("block %d of those with one copy is not in the list, beside %d that are lost", i, r.lost)
+		}
 	}
 }
 

@@ -42,6 +42,7 @@ type repair struct {
 	lostAt  clock.Instant // when lost became more than none
 	mended  atomic.Uint64 // damage that the scrub has found, and that is no more
 	walk    bool          // names may be missing that are not in the list
+	news    bool          // of which the last walk knew nothing
 	beyond  volume.Sample // all that is missing, when it is more than the list has room for
 	sweeps  int           // that have begun: see useless
 	deaths  int           // how often copies may have gone: see uncount
@@ -103,7 +104,7 @@ func (c *Client) Recheck() {
 	c.Freed(collectBytes)
 	c.repair.mu.Lock()
 	defer c.repair.mu.Unlock()
-	c.repair.walk = true
+	c.repair.walk, c.repair.news = true, true
 }
 
 // want puts a name on the list, to be looked at after a while; it reports whether
@@ -120,7 +121,7 @@ func (c *Client) list(w *wanted) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.wanted) >= maxWanted && r.wanted[w.name] == nil {
-		r.walk = true
+		r.walk, r.news = true, true
 		return false
 	}
 	r.add(w)
@@ -260,7 +261,7 @@ func (r *repair) takeDue(now time.Time) (due []*wanted, wait time.Duration) {
 }
 
 // takeReady takes the name that is to be fetched next, if there is one, and says of which volume it is
-// and whether only one copy of it is left.
+// and whether it may be its last copy that is left.
 func (r *repair) takeReady() (w *wanted, of ids.Volume, last bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -271,7 +272,7 @@ func (r *repair) takeReady() (w *wanted, of ids.Volume, last bool) {
 	if r.ready.Len() > 0 {
 		poke(r.work) // for the next repairer
 	}
-	return w, w.of, w.copies == 1
+	return w, w.of, w.copies <= 1
 }
 
 // miss notes that w is known to be missing.
@@ -417,10 +418,13 @@ func (c *Client) watch(ctx context.Context) {
 			stale = true
 		}
 		r.mu.Lock()
-		r.walk = r.walk || back || now != was
-		walk := r.walk && slices.Contains(now.Keepers(), c.cfg.Self) && (stale || len(r.wanted) < maxWanted/2) && time.Since(last) >= min(c.times.rewalk, walkPart*took)
+		r.walk, r.news = r.walk || back || now != was, r.news || back
+		walk := r.walk && slices.Contains(now.Keepers(), c.cfg.Self) && (stale || len(r.wanted)-r.lost < maxWanted/2) && time.Since(last) >= min(c.times.rewalk, walkPart*took)
 		if walk {
-			r.walk, stale = false, false
+			if r.news {
+				r.least = 0
+			}
+			r.walk, r.news, stale = false, false, false
 			c.walked.Store(nil)
 		}
 		r.mu.Unlock()
