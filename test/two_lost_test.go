@@ -72,8 +72,10 @@ func TestTwoOfFiveLost(t *testing.T) {
 		for _, l := range ls {
 			l.whole(t, what, on)
 		}
-		if out, code := c.sh(on, "cd /unum/much && sha256sum --quiet -c sums"); code != 0 {
-			t.Errorf("%s: %s", what, out)
+		for made := range round + 1 { // one round's at a time: each command has a minute
+			if out, code := c.sh(on, fmt.Sprintf("cd /unum/much && grep ' %d-' sums | sha256sum --quiet -c", made)); code != 0 {
+				t.Errorf("%s: %s", what, out)
+			}
 		}
 		for _, m := range c.members(on) {
 			if !m.Alive && m.State == "member" {
