@@ -88,6 +88,19 @@ func TestBackups(t *testing.T) {
 	if got := tree("/unum/v"); got != later {
 		t.Errorf("undone:\n%s, want\n%s", got, later)
 	}
+	// What would stop halfway is refused, and nothing is changed: a volume in a directory that is to go, one in
+	// the place of a file, and a snapshot of work that was cut off.
+	sh("n1", "mkdir /unum/d && mv /unum/u /unum/d/u && echo two > /unum/f")
+	snapshots := sh("n1", "ls /unum/.snapshot")
+	refused("UNUM volume restore root one", `"d/u": another volume stands there`)
+	sh("n1", "mv /unum/f /unum/d/f && mv /unum/d/u /unum/f")
+	refused("UNUM volume restore root one", `"f": another volume stands there`)
+	if got := sh("n2", "cat /unum/d/f && ls /unum/.snapshot"); got != "two\n"+snapshots {
+		t.Errorf("refused, and there is %q", got)
+	}
+	sh("n1", "mv /unum/f /unum/u && cd /unum/u && mkdir unum-receive.unfinished && UNUM volume snapshot u half && rmdir unum* && echo new > new")
+	refused("UNUM volume restore u half", "not complete")
+	sh("n2", "test -f /unum/u/new")
 	if got := sh("n1", "UNUM volume list"); strings.Count(got, " 1 loss\n") != 5 {
 		t.Errorf("on two nodes each volume bears one loss:\n%s", got)
 	}

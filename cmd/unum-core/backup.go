@@ -459,11 +459,12 @@ func (r *receiver) unchanged(since string) error {
 // back makes the volume what it was in a snapshot, also when the command is told to end.
 func (r *receiver) back(to string) error {
 	ctx := context.WithoutCancel(r.ctx)
-	return r.now(ctx, func(name string) error { return r.backFrom(ctx, name, to) })
+	return r.now(ctx, func(name string) error { return r.backFrom(ctx, name, to, func(bool) {}) })
 }
 
-// backFrom makes the volume, which is as it was in one snapshot, what it was in an earlier one.
-func (r *receiver) backFrom(ctx context.Context, from, to string) error {
+// backFrom makes the volume, which is as it was in one snapshot, what it was in an earlier one. begin is
+// called before anything is changed, and told whether an earlier attempt was cut off.
+func (r *receiver) backFrom(ctx context.Context, from, to string, begin func(cut bool)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream, wherever it is
 	in := backup.NewReader(backupOf(r.c.Volumes.Send(ctx, &api.SendRequest{Volume: r.volume, Snapshot: to, Since: from, Back: true})))
@@ -475,5 +476,6 @@ func (r *receiver) backFrom(ctx context.Context, from, to string) error {
 	if err != nil {
 		return err
 	}
+	begin(t.Cut())
 	return errors.Join(t.Apply(ctx, in, h), t.Close())
 }

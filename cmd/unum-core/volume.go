@@ -44,13 +44,19 @@ func volumeList() *cobra.Command {
 		Use: "list", Short: "List the volumes", Args: cobra.NoArgs, Example: "  unum volume list\n  unum volume list --json",
 		Long: `List the volumes. STATE is mounted; or making or deleting, where unum volume create or
 delete was cut off: the same command again brings it to its end. BEARS is how many
-machines may be lost for good at once, and no file with them: all copies but one. What was
-synced a moment ago may still lack some: it bears one loss, or two from five machines on.`,
+machines may be lost for good at once, and no file with them: all copies but one; but no more
+than one, or two from five storing machines on, for most of those that have the names must be left.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
 				if err != nil {
 					return err
+				}
+				storing := 0
+				if !asJSON {
+					if storing, err = storingMembers(ctx, c); err != nil {
+						return err
+					}
 				}
 				list := []cli.VolumeJSON{}
 				yes := map[bool]string{true: "yes", false: "no"}
@@ -70,7 +76,7 @@ synced a moment ago may still lack some: it bears one loss, or two from five mac
 					if j.Quota > 0 {
 						quota = fmt.Sprint(j.Quota)
 					}
-					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%d\t%s\t%d\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, j.Bytes, quota, j.Copies, yes[j.Compressed], losses(int(j.Copies)))
+					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%d\t%s\t%d\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, j.Bytes, quota, j.Copies, yes[j.Compressed], losses(int(j.Copies), storing))
 				}
 				if asJSON {
 					return printJSON(list)
@@ -83,15 +89,26 @@ synced a moment ago may still lack some: it bears one loss, or two from five mac
 	return cmd
 }
 
-// losses says how many machines may be lost of those that keep so many copies.
-func losses(copies int) string {
+// storingMembers returns how many members keep files.
+func storingMembers(ctx context.Context, c *api.Client) (n int, err error) {
+	st, err := c.Node.Status(ctx, &api.StatusRequest{})
+	for _, m := range st.GetMembers() {
+		if m.Role == "store" && m.State == "member" && !m.Guest {
+			n++
+		}
+	}
+	return n, err
+}
+
+// losses says how many machines may be lost at once, of so many that store, with so many copies.
+func losses(copies, storing int) string {
 	switch {
-	case copies < 2:
+	case copies < 2 || storing < 2:
 		return "no loss"
-	case copies == 2:
+	case copies == 2 || storing < 5:
 		return "1 loss"
 	}
-	return fmt.Sprintf("%d losses", copies-1)
+	return "2 losses"
 }
 
 // asksLong is asks for what takes an election.

@@ -1,7 +1,7 @@
 package main
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -48,9 +48,24 @@ func (r *receiver) restore(to string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(os.Stderr, "unum: snapshot %s has volume %s as it was until now, and stays\n", before.Name, r.volume)
-	if err := r.backFrom(context.WithoutCancel(r.ctx), before.Name, to); err != nil {
-		return errs.E(errs.ClassOf(err), "", "", "%w", err).WithRemedy("the same command again, or unum volume restore %s %s", r.volume, before.Name)
+	begun := false
+	err = r.backFrom(r.ctx, before.Name, to, func(cut bool) {
+		begun = true
+		how := "as it was until now, and stays"
+		if cut {
+			how = "as it was left half done: files can be copied from it, but it cannot be restored"
+		}
+		fmt.Fprintf(os.Stderr, "unum: snapshot %s has volume %s %s\n", before.Name, r.volume, how)
+	})
+	switch {
+	case err != nil && !begun:
+		return errors.Join(err, dropSnapshot(r.ctx, r.c, r.volume, before.Name))
+	case err != nil:
+		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("the same command again")
 	}
-	return nil
+	root, err := os.Open(r.path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(root.Sync(), root.Close()) // which makes all of it durable
 }

@@ -49,7 +49,10 @@ func Send(ctx context.Context, w io.Writer, src Source, now volume.Snapshot, sin
 	if since != nil {
 		head.Since = &Snapshot{since.Name, since.Time}
 	}
-	err := s.out.note(note{Head: head})
+	err := s.possible()
+	if err == nil {
+		err = s.out.note(note{Head: head})
+	}
 	if err == nil {
 		err = s.all()
 	}
@@ -98,13 +101,49 @@ func (s *sender) look(f func(then, now volume.View) error) error {
 	})
 }
 
+// possible finds what may differ, and refuses what a receiver would have to give up halfway.
+func (s *sender) possible() error {
+	root := s.src.Volume.Root()
+	err := s.look(func(_, now volume.View) error {
+		ents, err := now.ReadDir(root, Unfinished[:len(Unfinished)-1], pageNames)
+		for _, e := range ents {
+			if strings.HasPrefix(e.Name, Unfinished) {
+				return errs.E(errs.Invalid, "", "", "the volume is not complete in snapshot %s: it has %s, so it was being received or restored", s.now.Name, e.Name).
+					WithRemedy("another snapshot; or the same unum volume receive or restore again, and a new one")
+			}
+		}
+		return err
+	})
+	if err != nil || s.since == nil {
+		return err
+	}
+	if err := s.compared(); err != nil || s.since.ID < s.now.ID {
+		return err
+	}
+	trial := *s // the way back is gone in this very volume, in which others may stand
+	trial.out = newWriter(io.Discard)
+	return trial.leave(root, "")
+}
+
+// inTheWay is an error if another volume stands at a name, on the way back to a snapshot that lacks its
+// directory, or has something else by that name.
+func (s *sender) inTheWay(now volume.View, dir ids.Inode, name, path string, there bool) error {
+	if s.since.ID < s.now.ID {
+		return nil
+	}
+	if there {
+		if a, is, err := named(now, dir, name); err != nil || !is || a.Volume != 0 {
+			return err
+		}
+	}
+	return errs.E(errs.Busy, "", strconv.Quote(join(path, name)), "another volume stands there, and snapshot %s has no place for it", s.now.Name).
+		WithRemedy("move that elsewhere, or delete it: unum volume list")
+}
+
 // all goes over the whole volume.
 func (s *sender) all() error {
 	root := s.src.Volume.Root()
 	if s.since != nil {
-		if err := s.compared(); err != nil {
-			return err
-		}
 		if err := s.leave(root, ""); err != nil {
 			return err
 		}
@@ -194,6 +233,9 @@ func (s *sender) leave(dir ids.Inode, path string) error {
 					return err
 				}
 				if was.Volume != 0 { // another one stands there
+					if err := s.inTheWay(now, dir, e.Name, path, there); err != nil {
+						return err
+					}
 					continue
 				}
 				is, lives, err := attr(now, e.Ino)
@@ -330,10 +372,6 @@ func (s *sender) arrive(e *entry, path string) error {
 		}
 		for i := range names {
 			n := &names[i]
-			if path == "" && strings.HasPrefix(n.Name, Unfinished) {
-				return errs.E(errs.Invalid, "", "", "the volume is not complete: it has %s, so a backup was being received there", n.Name).
-					WithRemedy("the same unum volume receive again")
-			}
 			if err := s.arrive(n, join(path, n.Name)); err != nil {
 				return err
 			}
