@@ -29,10 +29,12 @@ const (
 	// request comes within that time.
 	maxMisses = 4
 	// crowdedFrom: if the processor was away for so long while it looked, others have work for it.
-	// It sleeps between requests for crowdedFor then: the kernel runs a thread that wakes
-	// sooner than one that has given way.
-	crowdedFrom = time.Millisecond
-	crowdedFor  = 10 * time.Millisecond
+	// The kernel runs a thread that wakes sooner than one that has given way. So it sleeps between
+	// requests for crowdedTimes as long then, and crowdedMost at most: on a busy machine the
+	// next try costs a few percent.
+	crowdedFrom  = time.Millisecond
+	crowdedTimes = 30
+	crowdedMost  = 5 * time.Second
 )
 
 // post is the listener's place. Each request that is read there is a turn.
@@ -41,6 +43,7 @@ type post struct {
 	held    atomic.Uint64 // the turn that the listener is carrying out; 0: none
 	watched atomic.Bool   // look is due
 	seen    atomic.Uint64 // turns, when it looked last
+	vigil   vigil         // the listener's, who hands it on with the place
 }
 
 // spawn starts the listener.
@@ -61,7 +64,7 @@ func (m *Mount) listen(relief bool) {
 	m.workers.Add(1) // for its relief, which may be started when this one has ended
 	w := m.pool.Get().(*worker)
 	defer m.pool.Put(w)
-	var v vigil
+	v := &m.post.vigil
 	if relief {
 		v.misses = maxMisses // the program that has asked last is waiting
 		runtime.Gosched()    // for what it waits, before this thread sleeps in the kernel
@@ -143,8 +146,8 @@ func (v *vigil) await(fd int, began time.Time) {
 		}
 		syscall.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
 		now := time.Now()
-		if now.Sub(last) > crowdedFrom {
-			v.crowded = now.Add(crowdedFor)
+		if away := now.Sub(last); away > crowdedFrom {
+			v.crowded = now.Add(min(crowdedTimes*away, crowdedMost))
 		}
 		last = now
 	}
