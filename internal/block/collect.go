@@ -78,6 +78,7 @@ func (c *Client) scarce() bool {
 // collect is one collection. took is set to how long it was at work.
 func (c *Client) collect(ctx context.Context, took *time.Duration) error {
 	sweep, number := c.cfg.Local.Sweep(), c.repair.begin()
+	repaired := c.count.repairedBytes.Load()
 	named, err := c.named(ctx, took)
 	began := time.Now()
 	if err != nil {
@@ -88,6 +89,9 @@ func (c *Client) collect(ctx context.Context, took *time.Duration) error {
 		return err
 	}
 	c.repair.useless(number, named)
+	// What repair has brought meanwhile stays, though nothing may name it: after a power loss the log
+	// names removed files once more. The next collection looks at it.
+	c.Freed(c.count.repairedBytes.Load() - repaired)
 	*took += time.Since(began) // cleaning rests by itself
 	freed, err := c.cfg.Local.Clean(ctx)
 	c.count.collected.Add(uint64(bytes))
