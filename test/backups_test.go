@@ -100,6 +100,8 @@ func TestBackups(t *testing.T) {
 	}
 	sh("n1", "mv /unum/f /unum/u && cd /unum/u && mkdir unum-receive.unfinished && UNUM volume snapshot u half && rmdir unum* && echo new > new")
 	refused("UNUM volume restore u half", "not complete")
+	sh("n1", "head -c 2M /dev/urandom > /unum/u/big && UNUM volume snapshot u big && rm /unum/u/big && UNUM volume set u --quota 1MiB")
+	refused("UNUM volume restore u /unum/u/.snapshot/big", "the quota is 1MiB")
 	sh("n2", "test -f /unum/u/new")
 	if got := sh("n1", "UNUM volume list"); strings.Count(got, " 1 loss\n") != 5 {
 		t.Errorf("on two nodes each volume bears one loss:\n%s", got)

@@ -1,11 +1,12 @@
 // Command small is what bench/small/run does on the nodes of its lab:
 //
 //	small make DIR FILES BYTES    files of so many random bytes
+//	small trickle DIR FILES BYTES the same, synced so often that their content travels in the log
 //	small read DIR FILES          reads so many of them
 //	small sync DIR SECONDS        writes 4 KiB files and syncs each, as often as it can
 //	small metric NAME             what this node's metrics say
 //
-// Make and read print seconds, sync how many files a second.
+// Make, trickle and read print seconds, sync how many files a second.
 package main
 
 import (
@@ -46,7 +47,7 @@ func run(args []string) error {
 	}
 	began := time.Now()
 	switch dir := args[1]; {
-	case args[0] == "make" && len(args) == 4:
+	case (args[0] == "make" || args[0] == "trickle") && len(args) == 4:
 		size, err := strconv.Atoi(args[3])
 		if err != nil {
 			return err
@@ -61,6 +62,11 @@ func run(args []string) error {
 			random.Read(data)
 			if err := os.WriteFile(path(dir, i), data, 0o644); err != nil {
 				return err
+			}
+			if args[0] == "trickle" && i%max(64<<10/size, 1) == 0 {
+				if err := writeSynced(filepath.Join(dir, "synced")); err != nil { // and with it all that is pending
+					return err
+				}
 			}
 		}
 	case args[0] == "read":

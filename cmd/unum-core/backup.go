@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/backup"
+	"github.com/unum-os/unum/internal/config"
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/cli"
@@ -205,6 +206,7 @@ the volume has the same snapshot. If something is wrong with the backup, or this
 volume is put back as it was. That takes root on a storing node.`,
 		Example: "  sudo unum volume receive src < src.backup\n  sudo unum volume receive src < src.2.backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			r := receiver{ctx: cmd.Context(), volume: args[0], force: force}
 			err := func() error {
 				if os.Geteuid() != 0 {
 					return errs.E(errs.Permission, "", "", "only root can give files to their owners").WithRemedy("sudo unum %s", typed(os.Args[1:]))
@@ -212,14 +214,14 @@ volume is put back as it was. That takes root on a storing node.`,
 				if term.IsTerminal(0) {
 					return errs.E(errs.Invalid, "", "", "a backup does not come from a terminal").WithRemedy("unum %s < FILE", typed(os.Args[1:]))
 				}
-				r := receiver{ctx: cmd.Context(), volume: args[0], force: force, in: backup.NewReader(readAhead(cmd.Context(), os.Stdin))}
+				r.in = backup.NewReader(readAhead(cmd.Context(), os.Stdin))
 				return askOn(cmd.Context(), func(c *api.Client) error {
 					r.c = c
 					return r.all()
 				})
 			}()
 			if errs.Has(err, errs.NoSpace) {
-				return errs.E(errs.NoSpace, "receive volume", args[0], "%w", err).WithRemedy("df /unum; make room, then the same command again")
+				return errs.E(errs.NoSpace, "receive volume", args[0], "%w", err).WithRemedy("%s", r.moreRoom())
 			}
 			return errs.Wrap(err, "receive volume", args[0])
 		},
@@ -240,6 +242,15 @@ type receiver struct {
 	force  bool
 	path   string // of the volume's root
 	id     ids.Volume
+	quota  uint64 // in bytes; 0: there is none
+}
+
+// moreRoom is what to do when the volume takes no more.
+func (r *receiver) moreRoom() string {
+	if r.quota > 0 {
+		return fmt.Sprintf("unum df; unum volume set %s --quota with more than %s, then the same command again", r.volume, config.Size(r.quota))
+	}
+	return "df /unum; make room, then the same command again"
 }
 
 // all receives one backup after the other.
@@ -272,7 +283,7 @@ func (r *receiver) look() (all []*api.Volume, snapshots []*api.Snapshot, there b
 	if err != nil {
 		return nil, nil, false, err
 	}
-	r.id = ids.Volume(vs.Volumes[i].Id)
+	r.id, r.quota = ids.Volume(vs.Volumes[i].Id), vs.Volumes[i].Quota
 	if r.path = string(vs.Volumes[i].Mount); r.path == "" {
 		return nil, nil, false, errs.E(errs.Unavailable, "", "", "where the volume is mounted cannot be found out now").WithRemedy("unum volume list")
 	}
@@ -296,6 +307,9 @@ func (r *receiver) one(h *backup.Head) error {
 	switch same, other := find(h.Snapshot); {
 	case same:
 		fmt.Fprintf(os.Stderr, "unum: volume %s has snapshot %s already: nothing is changed\n", r.volume, h.Snapshot.Name)
+		if r.force {
+			fmt.Fprintf(os.Stderr, "unum: to give up what was changed since: unum volume restore %s %s\n", r.volume, h.Snapshot.Name)
+		}
 		return r.in.Skip()
 	case other:
 		return errs.E(errs.Exists, "", "", "it has another snapshot %s than the one in the backup", h.Snapshot.Name).
@@ -334,8 +348,11 @@ func (r *receiver) whole(h *backup.Head, all []*api.Volume, make bool) (err erro
 		return slices.ContainsFunc(all, func(v *api.Volume) bool { return string(v.Mount) == filepath.Join(r.path, name) })
 	})
 	if err == nil && !empty {
-		err = errs.E(errs.NotEmpty, "", "", "the backup is a whole one, and the volume has files").
-			WithRemedy("receive it into a volume that there is not yet, or first unum volume delete --force %s", r.volume)
+		remedy := "receive it into a volume that there is not yet"
+		if r.id != 0 { // the root cannot be deleted
+			remedy += ", or first unum volume delete --force " + r.volume
+		}
+		err = errs.E(errs.NotEmpty, "", "", "the backup is a whole one, and the volume has files").WithRemedy("%s", remedy)
 		return errors.Join(err, t.Close())
 	}
 	if err == nil {

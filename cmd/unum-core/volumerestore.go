@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/config"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/errs"
 )
@@ -36,14 +38,18 @@ one stay as they are. Cut off, it can be said again. That takes root on a storin
 // restore receives the way back from the volume as it is to one of its snapshots.
 func (r *receiver) restore(to string) error {
 	_, snapshots, there, err := r.look()
+	i := slices.IndexFunc(snapshots, func(s *api.Snapshot) bool { return s.Name == to || string(s.Path) == filepath.Clean(to) })
 	switch {
 	case err != nil:
 		return err
 	case !there:
 		return errs.E(errs.NotFound, "", "", "there is no such volume").WithRemedy("unum volume list")
-	case !slices.ContainsFunc(snapshots, func(s *api.Snapshot) bool { return s.Name == to }):
+	case i < 0:
 		return errs.E(errs.NotFound, "", "", "it has no snapshot %s", to).WithRemedy("unum volume snapshots %s", r.volume)
+	case r.quota > 0 && snapshots[i].Bytes > r.quota:
+		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d bytes, and the quota is %s", to, snapshots[i].Bytes, config.Size(r.quota)).WithRemedy("%s", r.moreRoom())
 	}
+	to = snapshots[i].Name
 	before, err := takeSnapshot(r.ctx, r.c, &api.SnapshotRequest{Volume: r.volume, Name: time.Now().Format(snapshotTime), Unique: true})
 	if err != nil {
 		return err
@@ -60,6 +66,8 @@ func (r *receiver) restore(to string) error {
 	switch {
 	case err != nil && !begun:
 		return errors.Join(err, dropSnapshot(r.ctx, r.c, r.volume, before.Name))
+	case errs.Has(err, errs.NoSpace):
+		return errs.E(errs.NoSpace, "", "", "it is half done: %w", err).WithRemedy("%s", r.moreRoom())
 	case err != nil:
 		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("the same command again")
 	}

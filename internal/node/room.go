@@ -252,11 +252,11 @@ func (n *Node) counted(p string) (string, error) {
 	rest, in := strings.CutPrefix(path.Clean(p)+"/", path.Clean(n.cfg.Mount)+"/")
 	switch {
 	case !in:
-		return "", errs.E(errs.Invalid, "", "", "it is not in the tree, which is at %s: du counts it", n.cfg.Mount)
+		return "", errs.E(errs.Invalid, "", "", "it is not in the tree, which is at %s: plain du counts it", n.cfg.Mount)
 	case strings.HasPrefix(rest, procfs.Name+"/"):
 		return "", errs.E(errs.Invalid, "", "", "it stands for the computer itself, and takes nothing")
 	case strings.Contains("/"+rest, "/"+past.Name+"/"):
-		return "", errs.E(errs.Invalid, "", "", "it is in a snapshot: du counts it, and unum df says what snapshots take")
+		return "", errs.E(errs.Invalid, "", "", "it is in a snapshot: plain du counts it, and unum df says what snapshots take")
 	}
 	return rest, nil
 }

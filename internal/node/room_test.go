@@ -70,7 +70,7 @@ func TestRoom(t *testing.T) {
 	voters(t, n1, 1, 2)
 	await(t, "n2 counts both, and the other copy", func() bool {
 		return counted(t, ctx, cfg2, &api.UsageRequest{Depth: 1, All: true}, "/unum", "/unum/v/g", "/unum/x", "/tmp") ==
-			"0:f 1 1000 2000; 0:v 2 100 200; 0: 4 1100 2200; 1: 1 100 200; 2: 0 0 0 no such file or directory; 3: 0 0 0 it is not in the tree, which is at "+cfg2.Mount+": du counts it"
+			"0:f 1 1000 2000; 0:v 2 100 200; 0: 4 1100 2200; 1: 1 100 200; 2: 0 0 0 no such file or directory; 3: 0 0 0 it is not in the tree, which is at "+cfg2.Mount+": plain du counts it"
 	})
 
 	room := func() *api.RoomResponse {
