@@ -56,6 +56,26 @@ func TestCollect(t *testing.T) {
 	c.wantGet(2, useless[0], data(6, 10_000)) // others have not looked yet
 }
 
+// A block that repair brings during a collection outlives it, though nothing names it: so the next one is due.
+func TestRepairedInACollection(t *testing.T) {
+	c := newCluster(t, 3)
+	n := c.nodes[3]
+	set(c, c.dead, 3, true)
+	name := c.put(1, data(1, 10_000))
+	set(c, c.dead, 3, false)
+	n.cfg.Settled = func(ctx context.Context) error {
+		_, err := n.bring(ctx, 0, name)
+		return err
+	}
+	var took time.Duration
+	if err := n.collect(t.Context(), &took); err != nil {
+		t.Fatal(err)
+	}
+	if at, due := c.has(name), n.freed.Load(); !slices.Contains(at, 3) || due < 10_000 {
+		t.Errorf("it is at %v, and %d bytes wait for a collection", at, due)
+	}
+}
+
 // What is put again is sent to those only who have it no more, and stays where it is.
 func TestPutAgain(t *testing.T) {
 	c := newCluster(t, 3)
