@@ -2,10 +2,10 @@ package venus
 
 import (
 	"context"
-	"sync"
-	"time"
-	"sync/atomic"
 	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
