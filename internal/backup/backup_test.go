@@ -3,7 +3,6 @@ package backup
 import (
 	"bytes"
 	"context"
-
 	"fmt"
 	"io"
 	"maps"
@@ -384,7 +383,7 @@ func plain(t testing.TB) string {
 }
 
 // Whatever is done to a volume: a whole backup and those of what has changed make it again, step by
-// step; and a step back gives what was there before.
+// step; and a step back gives what was there before, or is refused if another volume is in its way.
 func TestBackupsAgainstSnapshots(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -422,7 +421,11 @@ func TestBackupsAgainstSnapshots(t *testing.T) {
 				}
 				steps := []volume.Snapshot{s}
 				if r.IntN(3) == 0 {
-					steps = []volume.Snapshot{s, at, s}
+					if !w.blocked(s, at, vol.Root()) {
+						steps = []volume.Snapshot{s, at, s}
+					} else if err := Send(t.Context(), io.Discard, w.source(), at, &s); err == nil || !strings.Contains(err.Error(), "another volume stands there") {
+						t.Fatalf("round %d, back over another volume: %v", round, err)
+					}
 				}
 				for _, to := range steps {
 					if err := receive(t.Context(), bytes.NewReader(w.send(to, &at)), dir); err != nil {
@@ -437,6 +440,26 @@ func TestBackupsAgainstSnapshots(t *testing.T) {
 			}
 		})
 	}
+}
+
+// blocked reports whether a volume below dir has no place in the earlier snapshot: its directory was not
+// there, or its name was that of something else.
+func (w *world) blocked(late, early volume.Snapshot, dir ids.Inode) bool {
+	now, then := w.view().At(late), w.view().At(early)
+	es, err := now.ReadDir(dir, "", volume.MaxListing)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return slices.ContainsFunc(es, func(e volume.Dirent) bool {
+		if a, _ := now.GetAttr(e.Ino); a.Volume == 0 {
+			return e.Mode == unix.S_IFDIR && w.blocked(late, early, e.Ino)
+		}
+		if _, err := then.GetAttr(dir); err != nil {
+			return true
+		}
+		a, was, _ := named(then, dir, e.Name)
+		return was && a.Volume == 0
+	})
 }
 
 // equal reports whether nothing differs but times of directories.
