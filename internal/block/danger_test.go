@@ -75,8 +75,10 @@ func TestMostEndangeredFirst(t *testing.T) {
 					}
 				}
 				ctx, stop := context.WithCancel(t.Context())
+				var run sync.WaitGroup
+				defer run.Wait() // it writes into its directory as it ends
 				defer stop()
-				go n4.Run(ctx) // the others do not repair
+				run.Go(func() { _ = n4.Run(ctx) }) // the others do not repair
 				before := 0
 				if tt.dies != 0 {
 					time.Sleep(3500 * time.Millisecond)
