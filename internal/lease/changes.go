@@ -12,8 +12,8 @@ import (
 // would have to recall it first, for an answer that is asked for once. So caching
 // ends where several write and comes back when it is quiet (Sprite does so for
 // files: Nelson, Welch, Ousterhout, "Caching in the Sprite Network File System",
-// 1988), and a directory costs each session one recall a Quiet at most. Like Table
-// it is rules only, and not safe for concurrent use.
+// 1988). Only who asks far more often than it is changed gets one all the same. Like
+// Table it is rules only, and not safe for concurrent use.
 type Changes struct {
 	Quiet time.Duration // after the last change by another session there is a lease again
 	dirs  map[ids.Inode]change
@@ -27,6 +27,8 @@ type change struct {
 	others clock.Instant // the last of any other session, if there was one
 	shared bool          // there was
 
+	asked map[ids.Session]int // how often each has been answered without a lease since
+
 	since      clock.Instant // n are counted from
 	n, earlier int           // by all sessions; and in the time before
 }
@@ -34,6 +36,10 @@ type change struct {
 // busyFrom is from how many changes in a quarter of Quiet on a directory is busy: three sessions make
 // about 100 in 250 ms if each change is an entry of the log.
 const busyFrom = 40
+
+// askedFrom is from how many questions between two changes on a lease is worth its recall. To change a
+// name a session asks up to four times.
+const askedFrom = 8
 
 // Note says that session by changes dir now.
 func (c *Changes) Note(now clock.Instant, by ids.Session, dir ids.Inode) {
@@ -52,7 +58,7 @@ func (c *Changes) Note(now clock.Instant, by ids.Session, dir ids.Inode) {
 	if ok && d.by != by {
 		d.others, d.shared = d.at, true
 	}
-	d.by, d.at = by, now
+	d.by, d.at, d.asked = by, now, nil
 	d.count(now, c.Quiet/4)
 	d.n++
 	c.dirs[dir] = d
@@ -74,6 +80,21 @@ func (c *Changes) Busy(now clock.Instant, dir ids.Inode) bool {
 	d := c.dirs[dir]
 	d.count(now, c.Quiet/4)
 	return max(d.n, d.earlier) >= busyFrom
+}
+
+// Asks notes that s wants to read a directory that is shared, and reports whether it has so often since the
+// last change that it is to have a lease.
+func (c *Changes) Asks(s ids.Session, dir ids.Inode) bool {
+	d, ok := c.dirs[dir]
+	if !ok {
+		return true
+	}
+	if d.asked == nil {
+		d.asked = map[ids.Session]int{}
+		c.dirs[dir] = d
+	}
+	d.asked[s]++
+	return d.asked[s] >= askedFrom
 }
 
 // Shared reports whether another session than s has changed dir within the last

@@ -61,3 +61,18 @@ func TestBusyDirectory(t *testing.T) {
 		t.Error("another is busy")
 	}
 }
+
+func TestWhoAsksOftenGetsALease(t *testing.T) {
+	c := Changes{Quiet: time.Second}
+	for range 2 {
+		c.Note(0, 1, 9)
+		for i := 1; i <= askedFrom; i++ {
+			if got := c.Asks(2, 9); got != (i == askedFrom) {
+				t.Errorf("question %d after a change: %v", i, got)
+			}
+		}
+		if c.Asks(3, 9) {
+			t.Error("another's questions count")
+		}
+	}
+}

@@ -115,7 +115,7 @@ func (c *Client) strip(ctx context.Context, in *inode, s session) error {
 	}
 	in.mu.Lock()
 	in.caps, in.xattrs, in.names = false, nil, nil
-	if a := attrOf(&r.Results[0], in.ino); a != nil {
+	if a := r.Results[0].AttrOf(in.ino); a != nil {
 		in.attr.Version = a.Version
 	}
 	in.mu.Unlock()

@@ -337,7 +337,7 @@ func (c *Client) Fallocate(ctx context.Context, caller fusefs.Caller, ino ids.In
 	} else if in.loaded {
 		in.base = in.base.Without(off, end)
 	}
-	if a := attrOf(&r.Results[0], ino); a != nil && a.Version > in.attr.Version {
+	if a := r.Results[0].AttrOf(ino); a != nil && a.Version > in.attr.Version {
 		in.attr.Mtime, in.attr.Ctime, in.attr.Alloc, in.attr.Version = max(in.attr.Mtime, a.Mtime), max(in.attr.Ctime, a.Ctime), a.Alloc, a.Version
 	}
 	return nil

@@ -161,6 +161,7 @@ func (c *Client) known(ctx context.Context, d *inode, ent volume.Dirent) *fusefs
 // or from the leader, in one state if it can be had. Version is that state's; 0: it is
 // not one.
 func (c *Client) listing(ctx context.Context, d *inode) (list []volume.Dirent, version uint64, err error) {
+	c.catchUp(ctx, d)
 	d.mu.Lock()
 	if c.holds(d, vice.Read) && d.complete {
 		defer d.mu.Unlock()

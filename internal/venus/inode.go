@@ -58,6 +58,7 @@ type inode struct {
 	complete bool              // entries are all
 	missing  int               // how many entries, at most, are of missing names
 	wanted   int               // names that the leader was asked for under this lease
+	former   *former           // names that were known under an earlier lease
 	ahead    ahead             //
 	looks    looks             //
 	alone    clock.Instant     // since when nobody else can have changed names here

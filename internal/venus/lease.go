@@ -79,6 +79,9 @@ func (c *Client) install(in *inode, g vice.Grant, attr *volume.Attr, s session) 
 		in.sized = in.sized && attr.Size == in.attr.Size
 		in.update(attr)
 	}
+	if out == hold.First {
+		in.takeUp()
+	}
 	in.caps = g.Caps
 	if g.Bare && out != hold.Again { // else some may have been set here
 		in.xattrs, in.names = noXattrs, nil

@@ -59,6 +59,9 @@ func (c *Client) lookup(ctx context.Context, d *inode, name string) (fusefs.Entr
 				}
 				return ent, err
 			}
+			if c.catchUp(ctx, d) {
+				continue
+			}
 			d.mu.Lock()
 			d.wanted++
 			worth := uint64(d.wanted-1)*listPer >= d.attr.Size && d.wanted > 1 && !d.complete

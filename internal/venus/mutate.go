@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/vice"
 	"github.com/unum-os/unum/internal/volume"
 )
@@ -53,7 +52,7 @@ func (c *Client) mutateOnce(ctx context.Context, op volume.Op, m mutation, once 
 		return nil, err
 	}
 	defer dirs.end()
-	a := attempt{mutation: m, under: under, park: make([]parked, len(m.dirs)), alone: dirs}
+	a := attempt{mutation: m, under: under, alone: dirs}
 	for _, in := range m.files {
 		in.mu.Lock()
 		if in.opens > 0 { // the leader hears of it with op, and of the last close after that
@@ -118,15 +117,7 @@ type attempt struct {
 	under session     // in which the leases on files were given up
 	held  []vice.Held // those
 	alone *alone      // the directories
-	park  []parked    // of dirs
 	once  again       // how it was sent before
-}
-
-// parked is a directory's cache while a change of it is on its way.
-type parked struct {
-	version  uint64
-	entries  map[string]dentry
-	complete bool
 }
 
 // send has the leader do ops, the last of which is the mutation, and returns all
@@ -136,28 +127,25 @@ func (c *Client) send(ctx context.Context, under session, ops []volume.Op, a *at
 	if under == a.under { // else the leases are of another term, and void
 		t.relinquish = slices.Clone(a.held)
 	}
-	give := func(d *inode, p *parked) {
+	give := func(d *inode) {
 		d.mu.Lock()
 		if a.alone.kept {
 			t.keep = append(t.keep, d.ino)
 		} else if c.holds(d, vice.Read) {
 			t.relinquish = append(t.relinquish, d.givenUp(d.hold.Seq()))
-			if p != nil {
-				*p = parked{d.attr.Version, d.entries, d.complete}
-			}
-			d.entries = nil
+			d.putBy()
 			d.forget()
 		}
 		d.hold.Expect()
 		d.mu.Unlock()
 	}
-	for i, d := range a.dirs {
-		if give(d, &a.park[i]); !a.alone.kept {
+	for _, d := range a.dirs {
+		if give(d); !a.alone.kept {
 			t.want = append(t.want, d.ino)
 		}
 	}
 	for _, d := range a.others {
-		give(d, nil)
+		give(d)
 	}
 	if a.alone.kept && !prompt {
 		t.busy = &a.once
@@ -173,11 +161,11 @@ func (c *Client) send(ctx context.Context, under session, ops []volume.Op, a *at
 	if a.opened != nil && (own == nil || own.Err != 0) {
 		(*a.opened)() // there is nothing to be kept
 	}
-	for i, d := range a.dirs {
+	for _, d := range a.dirs {
 		d.mu.Lock()
 		d.hold.Arrived()
 		if own != nil && fresh {
-			c.unpark(d, &a.park[i], &r, s, a.delta)
+			c.regain(d, &r, s, a.delta)
 		}
 		d.changed()
 		d.mu.Unlock()
@@ -234,7 +222,7 @@ func (c *Client) asIsNow(d *inode, done *volume.Result, delta func(*inode, *volu
 		d.hold.Outdated()
 		return
 	}
-	if a := attrOf(done, d.ino); a != nil {
+	if a := done.AttrOf(d.ino); a != nil {
 		d.attr = *a
 	} else { // it is removed
 		d.hold.Outdated()
@@ -248,38 +236,25 @@ func (c *Client) asIsNow(d *inode, done *volume.Result, delta func(*inode, *volu
 	}
 }
 
-// unpark takes a directory's cache up again if nobody else changed it since. The
+// regain takes the lease on a directory again, and its names if nobody else changed any since. The
 // caller holds d.mu.
-func (c *Client) unpark(d *inode, p *parked, r *vice.ApplyReply, s session, delta func(*inode, *volume.Result)) {
+func (c *Client) regain(d *inode, r *vice.ApplyReply, s session, delta func(*inode, *volume.Result)) {
 	for i, g := range r.Grants {
 		if g.Ino != d.ino || i >= len(r.Attrs) || d.hold.Mode() != vice.None || !c.install(d, g, &r.Attrs[i], s) {
 			continue
 		}
-		done := &r.Results[0]
-		steps := uint64(1)
-		if done.Err != 0 {
-			steps = 0
+		f, done := d.former, &r.Results[0]
+		if a := done.AttrOf(d.ino); f == nil || a == nil || a.Version != f.version+1 || a.Version != d.attr.Version {
+			continue
 		}
-		if p.entries != nil && d.attr.Version == p.version+steps {
-			d.entries, d.complete = p.entries, p.complete
-			if done.Err == 0 && delta != nil {
-				delta(d, done)
-			}
+		d.former, d.entries, d.complete = nil, f.entries, f.complete
+		if delta != nil {
+			delta(d, done)
 		}
 	}
 }
 
-// attrOf returns the attributes of an inode among a result's.
-func attrOf(r *volume.Result, ino ids.Inode) *volume.Attr {
-	for i := range r.Attrs {
-		if r.Attrs[i].Ino == ino {
-			return &r.Attrs[i]
-		}
-	}
-	return nil
-}
-
-// sort puts an inode that an operation changes where mutate wants it.
+// touch puts an inode that an operation changes where mutate wants it.
 func (m *mutation) touch(in *inode) {
 	if in == nil {
 		return

@@ -35,7 +35,7 @@ func (c *Client) create(ctx context.Context, caller fusefs.Caller, op volume.Op,
 		defer in.mu.Unlock()
 		c.named(in)
 		in.parent, in.name = op.Parent, op.Name
-		if at := attrOf(res, res.Ino); at != nil {
+		if at := res.AttrOf(res.Ino); at != nil {
 			a = *at
 			in.seen(at)
 		}
@@ -270,7 +270,7 @@ func (c *Client) Link(ctx context.Context, _ fusefs.Caller, ino, parent ids.Inod
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	c.named(in)
-	if a := attrOf(r, ino); a != nil {
+	if a := r.AttrOf(ino); a != nil {
 		in.seen(a)
 		return fusefs.Entry{Attr: *a}, nil
 	}

@@ -51,6 +51,7 @@ func (c *Client) revoke(ctx context.Context, in *inode) (vice.Held, error) {
 	}
 	var h vice.Held
 	if err == nil {
+		in.putBy()
 		in.forget()
 		h = in.givenUp(in.hold.Seq())
 	}

@@ -114,7 +114,7 @@ func (c *Client) shipWith(ctx context.Context, first session, last *rider) (went
 	if err == nil {
 		after := make(map[ids.Inode]*volume.Attr, len(parcels))
 		for i := range results {
-			if a := attrOf(&results[i], ops[i].Ino); a != nil {
+			if a := results[i].AttrOf(ops[i].Ino); a != nil {
 				after[a.Ino] = a
 			}
 			err = cmp.Or(err, c.refused(&ops[i], &results[i]))

@@ -116,6 +116,9 @@ func (c *Client) sweep(ctx context.Context, in *inode, idle time.Duration) (h vi
 			return vice.Held{}, false
 		}
 	}
+	in.mu.Lock()
+	in.former = nil
+	in.mu.Unlock()
 	return h, true
 }
 

@@ -113,14 +113,10 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 	l.mu.Lock()
 	l.answer(l.table.Unclaim(clock.Now(), claim))
 	claim = 0
+	l.changed(q.Session, all, res.Ops)
 	now := clock.Now()
 	for i := range res.Ops {
 		op, rs := &all[i], &res.Ops[i]
-		if rs.Err == 0 {
-			for _, dir := range op.Dirs() {
-				l.changes.Note(now, q.Session, dir)
-			}
-		}
 		if q.Open && op.Kind == volume.OpCreate && rs.Err == 0 {
 			l.born[rs.Ino] = &birth{by: q.Session, seq: q.Seq}
 		}

@@ -162,7 +162,13 @@ func (l *leadership) leaseOrNone(ctx context.Context, s ids.Session, ino ids.Ino
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		now := clock.Now()
-		return l.changes.Shared(now, s, ino) && !(m == Write && l.changes.Busy(now, ino))
+		switch {
+		case !l.changes.Shared(now, s, ino):
+			return false
+		case m == Write:
+			return !l.changes.Busy(now, ino)
+		}
+		return !l.changes.Asks(s, ino)
 	}
 	l.mu.Lock()
 	own := slices.ContainsFunc(l.table.Holders(ino), func(h lease.Holder) bool { return h.Mode == Write && h.Session != s })

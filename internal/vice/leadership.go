@@ -29,6 +29,7 @@ type leadership struct {
 	over     bool // requests start nothing more
 	table    *lease.Table
 	changes  lease.Changes
+	trail    lease.Trail
 	ticket   uint64
 	waits    map[uint64]chan lease.Effect
 	sessions map[ids.Session]*session

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/volume"
@@ -46,10 +45,8 @@ func (s *Server) applyOwn(ctx context.Context, l *leadership, q *ApplyRequest) (
 		if q.Ops[i].Kind == volume.OpSetLock {
 			wake(l.locks, q.Ops[i].Ino)
 		}
-		for _, dir := range q.Ops[i].Dirs() {
-			l.changes.Note(clock.Now(), q.Session, dir)
-		}
 	}
+	l.changed(q.Session, q.Ops, res.Ops)
 	return r, nil
 }
 

@@ -26,6 +26,7 @@ const (
 	MethodAcquire = "vice.acquire" // AcquireRequest -> AcquireReply
 	MethodLookup  = "vice.lookup"  // LookupRequest -> LookupReply
 	MethodReadDir = "vice.readdir" // ReadDirRequest -> ReadDirReply
+	MethodSince   = "vice.since"   // SinceRequest -> SinceReply
 	MethodAttrs   = "vice.attrs"   // AttrsRequest -> AttrsReply
 	MethodExtents = "vice.extents" // ExtentsRequest -> ExtentsReply
 	MethodXattrs  = "vice.xattrs"  // XattrsRequest -> XattrsReply
@@ -182,6 +183,22 @@ type ReadDirReply struct {
 	More    bool            `cbor:"2,keyasint,omitempty"`
 	Attr    volume.Attr     `cbor:"3,keyasint"`
 	Dir     Grant           `cbor:"4,keyasint"`
+}
+
+// MaxSince is how many changes of a directory a SinceReply tells at most.
+const MaxSince = 2048
+
+// SinceRequest asks which names of a directory have changed since it had a version.
+type SinceRequest struct {
+	Caller
+	Dir     ids.Inode `cbor:"3,keyasint"`
+	Version uint64    `cbor:"4,keyasint"`
+}
+
+// SinceReply tells where they lead at a later version; inode 0: nowhere. No lease comes with it.
+type SinceReply struct {
+	Version uint64          `cbor:"1,keyasint,omitempty"` // 0: it is not known, or too much
+	Entries []volume.Dirent `cbor:"2,keyasint,omitempty"`
 }
 
 // AttrsRequest asks for leases for reading on inodes, MaxAttrs at most, where nobody is in

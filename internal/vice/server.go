@@ -118,6 +118,7 @@ func Serve(p Peers, of func(ids.Group) *Server) {
 	handle(p, of, MethodAcquire, (*Server).acquire)
 	handle(p, of, MethodLookup, (*Server).lookup)
 	handle(p, of, MethodReadDir, (*Server).readdir)
+	handle(p, of, MethodSince, (*Server).since)
 	handle(p, of, MethodAttrs, (*Server).attrs)
 	handle(p, of, MethodExtents, (*Server).extents)
 	handle(p, of, MethodXattrs, (*Server).xattrs)

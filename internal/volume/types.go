@@ -225,6 +225,16 @@ type Result struct {
 	Lock  *Lock       `cbor:"6,keyasint,omitempty"` // SetLock refused: the lock in the way
 }
 
+// AttrOf returns the attributes of an inode among the result's; nil if they are not.
+func (r *Result) AttrOf(ino ids.Inode) *Attr {
+	for i := range r.Attrs {
+		if r.Attrs[i].Ino == ino {
+			return &r.Attrs[i]
+		}
+	}
+	return nil
+}
+
 // Command is one entry of a volume's log. Exactly one of Open, End, Ops, Barrier, Reach,
 // Away, Back, Collect, Snapshot, DropSnapshot, Fold.
 type Command struct {
