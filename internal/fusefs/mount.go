@@ -95,6 +95,7 @@ type Mount struct {
 	own     own
 
 	absences    atomic.Bool   // see tryAbsence
+	explained   atomic.Int64  // clock.Instant at which an EIO was logged last
 	absentAsked atomic.Int32  //
 	tried       chan struct{} // closed when that is over
 

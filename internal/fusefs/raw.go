@@ -12,6 +12,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/volume"
@@ -51,7 +52,21 @@ func (w *worker) status(err error) fuse.Status {
 	if en >= 512 {
 		en = syscall.EIO // the kernel refuses a reply with such a number
 	}
+	if en == syscall.EIO {
+		w.explain(err)
+	}
 	return fuse.Status(en)
+}
+
+// explainEvery is how often the log says why a program got EIO, at most.
+const explainEvery = 5 * time.Second
+
+// explain logs the cause of an EIO: the program has only the number.
+func (w *worker) explain(err error) {
+	now, last := clock.Now(), w.m.explained.Load()
+	if now.Sub(clock.Instant(last)) >= explainEvery && w.m.explained.CompareAndSwap(last, int64(now)) {
+		w.m.log.Warn("a program gets an input/output error", "pid", w.req.pid, "inode", uint64(inode(w.req.node)), "err", err)
+	}
 }
 
 // found is status for a call on an inode that a program has found by name. If that is

@@ -169,6 +169,7 @@ type Client struct {
 	gone      atomic.Bool   // the volume is
 	resuming  atomic.Bool   // the session is an earlier process's, and may be over
 	users     atomic.Int64  // operations under way, if it rests at times
+	blocks    atomic.Uint64 // stored by ships
 	steps     atomic.Uint64 // blocks stored and commands answered: see vice.RenewRequest
 	collected atomic.Uint64 // number of the volume's last collection, as the leader said last
 	stored    atomic.Uint64 // and as it was when the ship under way began to store blocks: see volume.Command.Stored

@@ -39,6 +39,9 @@ type patience struct {
 	last  time.Time
 	timer *time.Timer // nil before the first wait, and when it is over
 	over  bool
+
+	steps *atomic.Uint64 // while it grows the time begins anew; nil: see whileStoring
+	seen  uint64
 }
 
 // running is the context that a patience is from its first wait on.
@@ -69,6 +72,26 @@ func steady(ctx context.Context) (context.Context, context.CancelFunc) {
 // callerKey is where a steady context has the caller's.
 type callerKey struct{}
 
+// patienceKey is where a context has the nearest patience.
+type patienceKey struct{}
+
+// whileStoring has the time of an operation begin anew with each block that a ship stores, until end is
+// called. What is pending was measured for the disks as they were: they may be far slower now, and not broken.
+func (c *Client) whileStoring(ctx context.Context) (end func()) {
+	p, ok := ctx.Value(patienceKey{}).(*patience)
+	if !ok {
+		return func() {}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.steps, p.seen = &c.blocks, c.blocks.Load()
+	return func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.steps = nil
+	}
+}
+
 // Done begins the count.
 func (p *patience) Done() <-chan struct{} { return p.run().Done() }
 
@@ -87,6 +110,9 @@ func (p *patience) Deadline() (time.Time, bool) {
 func (p *patience) Value(key any) any {
 	if p.steady && key == (callerKey{}) {
 		return p.Context
+	}
+	if key == (patienceKey{}) {
+		return p
 	}
 	if r := p.running.Load(); r != nil {
 		return r.Value(key)
@@ -128,6 +154,9 @@ func (p *patience) look() {
 		return
 	}
 	did, now := ran(p.last)
+	if p.steps != nil && p.steps.Load() != p.seen {
+		p.seen, p.left, did = p.steps.Load(), opLimit, 0
+	}
 	if p.left, p.last = p.left-did, now; p.left <= 0 {
 		p.running.Load().cancel(context.DeadlineExceeded)
 		return

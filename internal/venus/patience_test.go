@@ -102,3 +102,18 @@ func TestLookingIsNotWaiting(t *testing.T) {
 	w.ok(<-made)
 	w.until(func() bool { return tree.root.missed.Load() == 0 })
 }
+
+// The disks get so slow that what is pending takes longer than an operation may. No program gets an error.
+func TestSlowDisksAreWaitedFor(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	const rate = 2 << 20
+	c := w.client(1)
+	c.cfg.Blocks = &line{blocks: w.b, rate: rate}
+	ino, fh := w.file(c, "f")
+	c.most.Store(maxDirty) // as measured before
+	w.write(c, ino, fh, 0, make([]byte, (opLimit/time.Second+2)*rate))
+	c.hurry()
+	w.until(func() bool { return len(c.ships) == 1 })
+	w.ok(c.Fsync(w.ctx, ino, fh, false))
+}

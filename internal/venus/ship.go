@@ -53,6 +53,7 @@ type rider struct {
 // lost before its turn comes, for what was pending is lost with it. It reports whether the
 // rider went along: not if nothing was pending either.
 func (c *Client) shipWith(ctx context.Context, first session, last *rider) (went bool, err error) {
+	defer c.whileStoring(ctx)()
 	select {
 	case c.ships <- struct{}{}:
 	case <-ctx.Done():
@@ -88,6 +89,7 @@ func (c *Client) shipWith(ctx context.Context, first session, last *rider) (went
 	// From here on it is not given up because one caller is: others rely on it.
 	ctx, cancel := steady(ctx)
 	defer cancel()
+	defer c.whileStoring(ctx)()
 	ops, err := c.pack(ctx, s, parcels)
 	ops = append(ops, atimes...)
 	own := len(ops)
@@ -215,6 +217,7 @@ func (c *Client) store(ctx context.Context, s session, put func(context.Context,
 		name, err := put(ctx, data)
 		if err == nil {
 			c.steps.Add(1)
+			c.blocks.Add(1)
 		}
 		if err != nil && c.epoch() != s.epoch {
 			return name, lostErr()

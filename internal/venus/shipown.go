@@ -113,6 +113,7 @@ func (c *Client) resend(ctx context.Context, first session) error {
 	}
 	ctx, cancel := steady(ctx)
 	defer cancel()
+	defer c.whileStoring(ctx)()
 	if sh.ops == nil {
 		if err := c.packOwn(ctx, sh); err != nil {
 			if sh.number == 0 { // it can go with what comes later
