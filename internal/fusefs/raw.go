@@ -258,6 +258,9 @@ func (w *worker) opened(ino ids.Inode, out *fuse.OpenOut, o Opened, n note) {
 	if o.KeepCache {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
+	if o.Listing {
+		out.OpenFlags |= fuse.FOPEN_CACHE_DIR
+	}
 	n.ino, n.opened, n.handle = ino, true, o.Handle
 	w.note(n)
 }

@@ -93,6 +93,9 @@ type Opened struct {
 	// KeepCache keeps the pages the kernel has of the inode; else they are
 	// dropped at this open.
 	KeepCache bool
+	// Listing has the handle of a directory read from the listing that the kernel keeps
+	// in such pages, and fill it. ReadDir may then get cookies that it gave another.
+	Listing bool
 }
 
 // SetAttr is a change of attributes. Mask holds volume.Set* bits and

@@ -11,7 +11,7 @@ func (h *Inode) OpenWriter() { h.writers++ }
 // CloseWriter ends what OpenWriter has begun.
 func (h *Inode) CloseWriter() { h.writers-- }
 
-// Paged reports whether the kernel may have pages of the file.
+// Paged reports whether the kernel may have pages of the file, or a listing of the directory.
 func (h *Inode) Paged() bool { return h.paged }
 
 // SetPaged says whether it may from now on.

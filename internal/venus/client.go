@@ -162,6 +162,7 @@ type Client struct {
 	expires   atomic.Int64  // clock.Instant at which the session ends here
 	lapsed    atomic.Int64  // clock.Instant at which names were given up that could not be expired
 	inherited clock.Instant // when what an earlier process had was taken up, if it was
+	listings  atomic.Uint64 // cookies that were given to listings which the kernel may keep
 	overdue   atomic.Int64  // bytes in inode.late, of all
 	parted    atomic.Int64  // clock.Instant since when a session has been wanted in vain; 0: it is not
 	missed    atomic.Int64  // for how long of that this process ran, in ns; see patience.go

@@ -21,7 +21,9 @@ func (c *Client) OpenDir(ctx context.Context, _ fusefs.Caller, ino ids.Inode, fl
 	in.mu.Lock()
 	in.opens++ // so that it stays for the program when it is removed
 	in.mu.Unlock()
-	return fusefs.Opened{Handle: c.newHandle(ctx, in, flags&^accMode, handleDir).Handle}, nil
+	fh := c.newHandle(ctx, in, flags&^accMode, handleDir).Handle
+	shares, anew := c.share(ctx, c.handle(fh))
+	return fusefs.Opened{Handle: fh, Listing: shares, KeepCache: !anew}, nil
 }
 
 // lists notes in which listing the handle's cookies are places. The caller holds h.mu.
@@ -38,13 +40,14 @@ func (c *Client) ReleaseDir(ino ids.Inode, fh uint64) {
 	delete(c.handles, fh)
 	c.mu.Unlock()
 	if h != nil {
+		h.unshare()
 		h.close()
 		c.closeInode(h.in, false, h.slot)
 	}
 }
 
 // ReadDir emits entries of the listing taken when it was last read from the
-// start: a cookie is a place in it.
+// start: a cookie stands for a place in it.
 func (c *Client) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, plus bool, emit func(volume.Dirent, uint64, *fusefs.Entry) bool) error {
 	ctx, cancel := limit(ctx)
 	defer cancel()
@@ -54,10 +57,11 @@ func (c *Client) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, 
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	from := h.place(cookie)
 	if cookie == 0 || !h.read {
 		began := h.slot[handleListed].Load()
-		if cookie != 0 && began == cookie+1 {
-			return nil // an earlier process had come to the end
+		if cookie != 0 && began == from+1 {
+			return c.listed(h) // an earlier process had come to the end
 		}
 		list, version, err := c.listing(ctx, h.in)
 		if err != nil {
@@ -66,6 +70,10 @@ func (c *Client) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, 
 		if cookie != 0 && began != 0 && (version == 0 || version != h.slot[handleVersion].Load()) {
 			return errs.E(errs.IO, "list", "", "the daemon was killed, and the directory has changed since: where the listing goes on is not known")
 		}
+		if cookie == 0 && h.base != 0 {
+			h.base = c.cookies(len(list))
+			h.slot[handleBase].Store(h.base)
+		}
 		h.lists(list, version)
 		h.in.mu.Lock()
 		h.in.ahead.last = ""
@@ -73,14 +81,17 @@ func (c *Client) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, 
 		h.in.mu.Unlock()
 		c.accessed(h.in, h.flags)
 	}
-	for i := cookie; i < uint64(len(h.list)); {
+	if from >= uint64(len(h.list)) {
+		return c.listed(h)
+	}
+	for i := from; i < uint64(len(h.list)); {
 		part := h.list[i:min(i+listedAtOnce, uint64(len(h.list)))]
 		at := make([]*fusefs.Entry, len(part))
 		if plus {
 			c.atHand(ctx, h.in, part, at)
 		}
 		for j, ent := range part {
-			if i++; emit(ent, i, at[j]) {
+			if i++; emit(ent, h.base+i, at[j]) {
 				continue
 			}
 			for _, e := range at[j:] {
@@ -120,7 +131,7 @@ func (c *Client) atHand(ctx context.Context, d *inode, list []volume.Dirent, at 
 	d.mu.Lock()
 	still := c.tells(d)
 	now := clock.Now()
-	until := c.term(now)
+	until := c.term(d, now)
 	for i, e := range at {
 		if still && e != nil && e.Attr.Volume == 0 {
 			e.Named = until

@@ -64,7 +64,7 @@ func (c *Client) emptyPages(in *inode) {
 	for in.hold.Revoking() { // that may be given up, and leave the pages
 		in.wait(context.Background())
 	}
-	if k == nil || in.lookups == 0 || in.isDir() {
+	if k == nil || in.lookups == 0 {
 		in.hold.SetPaged(false)
 	}
 	if !in.hold.Paged() {

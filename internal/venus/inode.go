@@ -60,6 +60,7 @@ type inode struct {
 	wanted   int               // names that the leader was asked for under this lease
 	former   *former           // names that were known under an earlier lease
 	ahead    ahead             //
+	kept     kept              //
 	looks    looks             //
 	alone    clock.Instant     // since when nobody else can have changed names here
 	promised promises          // names by which the kernel may go
@@ -105,8 +106,9 @@ type handle struct {
 	mu    sync.Mutex
 	lost  bool // a change made through it was dropped
 	list  []volume.Dirent
-	read  bool // list is filled
-	over  bool // closed: the slot may be another's by now
+	read  bool   // list is filled
+	base  uint64 // of its cookies, if it shares the kernel's listing; else 0
+	over  bool   // closed: the slot may be another's by now
 	slot  *fusefs.Slot
 
 	// Guarded by in.mu.

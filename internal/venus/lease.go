@@ -48,7 +48,7 @@ func (in *inode) uncache() {
 	in.base, in.loaded = nil, false
 	in.loads++
 	in.entries, in.complete, in.wanted = nil, false, 0
-	in.ahead.next, in.ahead.order = 0, nil
+	in.ahead.next, in.ahead.order, in.kept.list = 0, nil, nil
 	in.xattrs, in.names = nil, nil
 	in.target = ""
 	in.lockedHere, in.locks = false, nil

@@ -451,7 +451,7 @@ func (c *Client) renameOwn(ctx context.Context, op volume.Op, judged *vice.Judge
 			to.dir.entriesChanged(op.Time, -1, -old.subdirs())
 			old.unnamed(op.Time)
 		}
-		from.dir.promised.moved(op.Name, &to.dir.promised, op.ToName, clock.Now())
+		from.dir.moved(op.Name, to.dir, op.ToName, clock.Now())
 		from.dir.lacks(op.Name)
 		to.dir.entries[op.ToName] = dentry{in.ino, in.attr.Mode & syscall.S_IFMT}
 		in.attr.Changed(op.Time)

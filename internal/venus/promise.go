@@ -21,6 +21,10 @@ import (
 const (
 	// nameTerm is how long the kernel may use a name without asking.
 	nameTerm = time.Second
+	// longTerm is that in a directory whose lease has been left here for longFrom. A recall may have to
+	// wait for as long, and is to be answered within a vice.Term.
+	longTerm = 3 * time.Second
+	longFrom = 5 * time.Second
 	// aloneAgain is how long no names are promised in a directory that another node has asked
 	// for: it would wait each time.
 	aloneAgain = 5 * time.Second
@@ -32,6 +36,7 @@ type promises struct {
 	names, before map[string]uint64 // since turned, and in the term before
 	turned        clock.Instant
 	count         uint64
+	long          bool          // some of them for longTerm
 	last          clock.Instant // when the latest answer had been given
 	answers       int           // that are on their way
 	asked         clock.Instant // when the latest of them was worked out
@@ -41,9 +46,34 @@ type promises struct {
 	ended         clock.Instant // when the names were expired last
 }
 
+// lasts is for how long they are promised at most.
+func (t *promises) lasts() time.Duration {
+	if t.long {
+		return longTerm
+	}
+	return nameTerm
+}
+
 // overlap is how long after an answer the kernel may still go by it: what it has asked for
 // again it believes from the moment that the program runs which asked.
-const overlap = nameTerm + 2*fusefs.Slack
+func (t *promises) overlap() time.Duration { return t.lasts() + 2*fusefs.Slack }
+
+// lengthen comes before a name is promised for longTerm. The caller holds d.mu.
+func (d *inode) lengthen() {
+	if !d.promised.long {
+		d.promised.long = true
+		d.keep()
+	}
+}
+
+// unpromise forgets the names, by which the kernel goes no more. The caller holds d.mu.
+func (d *inode) unpromise() {
+	d.promised.names, d.promised.before = nil, nil
+	if d.promised.long {
+		d.promised.long = false
+		d.keep()
+	}
+}
 
 // answer notes that a thread has been promised the directory's attributes.
 func (t *promises) answer(thread uint32, now clock.Instant) {
@@ -63,8 +93,8 @@ func (t *promises) late(thread uint32, now clock.Instant) bool {
 }
 
 func (t *promises) add(name string, now clock.Instant) {
-	if now.Sub(t.turned) > overlap {
-		if t.before = t.names; now.Sub(t.turned) > 2*overlap {
+	if now.Sub(t.turned) > t.overlap() {
+		if t.before = t.names; now.Sub(t.turned) > 2*t.overlap() {
 			t.before = nil
 		}
 		t.names, t.turned = nil, now
@@ -99,17 +129,22 @@ func (t *promises) expired(names map[string]uint64) {
 
 // hold reports whether the kernel may go by any.
 func (t *promises) hold() bool {
-	return t.answers > 0 || len(t.names)+len(t.before) > 0 && clock.Now().Before(t.last.Add(overlap))
+	return t.answers > 0 || len(t.names)+len(t.before) > 0 && clock.Now().Before(t.last.Add(t.overlap()))
 }
 
-// moved notes that the kernel has taken a name along to another, with its promise.
-func (t *promises) moved(name string, to *promises, newName string, now clock.Instant) {
-	_, is := t.names[name]
-	_, was := t.before[name]
-	if is || was {
-		to.add(newName, now)
-		to.last = now // the answer that has promised it may be on its way
+// moved notes that the kernel has taken a name along to another, with its promise. The caller holds
+// the locks of both directories.
+func (d *inode) moved(name string, to *inode, newName string, now clock.Instant) {
+	_, is := d.promised.names[name]
+	_, was := d.promised.before[name]
+	if !is && !was {
+		return
 	}
+	if d.promised.long {
+		to.lengthen()
+	}
+	to.promised.add(newName, now)
+	to.promised.last = now // the answer that has promised it may be on its way
 }
 
 // movedAlong notes that the kernel takes names with it in a rename that the leader does.
@@ -125,9 +160,9 @@ func (c *Client) movedAlong(d *inode, name string, nd *inode, newName string, fl
 		second.mu.Lock()
 		defer second.mu.Unlock()
 	}
-	d.promised.moved(name, &nd.promised, newName, now)
+	d.moved(name, nd, newName, now)
 	if flags&volume.RenameExchange != 0 {
-		nd.promised.moved(newName, &d.promised, name, now)
+		nd.moved(newName, d, name, now)
 	}
 }
 
@@ -197,14 +232,20 @@ func (c *Client) tellAbsent(ctx context.Context, d *inode, name string) clock.In
 // caller holds d.mu, and calls answering when it has let go of it.
 func (c *Client) promise(d *inode, name string) clock.Instant {
 	now := clock.Now()
+	until := c.term(d, now)
 	d.promised.add(name, now)
 	d.promised.answering(now)
-	return c.term(now)
+	return until
 }
 
-// term is until when a name may be promised.
-func (c *Client) term(now clock.Instant) clock.Instant {
-	return min(now.Add(nameTerm+fusefs.Slack), clock.Instant(c.expires.Load()))
+// term is until when a name in d may be promised. The caller holds d.mu.
+func (c *Client) term(d *inode, now clock.Instant) clock.Instant {
+	term := nameTerm
+	if now.Sub(d.alone) > longFrom {
+		term = longTerm
+		d.lengthen()
+	}
+	return min(now.Add(term+fusefs.Slack), clock.Instant(c.expires.Load()))
 }
 
 // answering notes that an answer is on its way which promises names.
@@ -224,20 +265,20 @@ func (c *Client) answering(ctx context.Context, d *inode) {
 	})
 }
 
-// expire has the kernel ask for the names of a directory again. No more are promised: the
+// expire has the kernel ask for the names of a directory, and its listing, again. No more are promised: the
 // caller has seen to that, and holds d.mu.
 func (c *Client) expire(ctx context.Context, d *inode) error {
 	k := c.kernel.Load()
 	if k == nil || !(*k).ExpiresNames() || d.lookups == 0 { // the kernel has none of it
 		return nil
 	}
-	if left := c.inherited.Add(overlap).Sub(clock.Now()); c.inherited != 0 && d.hold.Epoch() == 0 && left > 0 {
+	if left := c.inherited.Add(d.promised.overlap()).Sub(clock.Now()); c.inherited != 0 && d.hold.Epoch() == 0 && left > 0 {
 		d.mu.Unlock()
 		pause(ctx, left) // what an earlier process has told is not known
 		d.mu.Lock()
 	}
 	for d.promised.answers > 0 { // one that is later than its promise says nothing
-		left := d.promised.asked.Add(overlap).Sub(clock.Now())
+		left := d.promised.asked.Add(d.promised.overlap()).Sub(clock.Now())
 		if left <= 0 {
 			d.promised.last = clock.Now()
 			break
@@ -249,22 +290,24 @@ func (c *Client) expire(ctx context.Context, d *inode) error {
 			return gaveUp(ctx, "the kernel's names could not be expired")
 		}
 	}
+	from := int64(-1)
+	if d.hold.Paged() { // with the listing that it has kept
+		from = 0
+	}
 	d.mu.Unlock()
-	err := c.withdraw(ctx, d, -1)
+	err := c.withdraw(ctx, d, from)
 	d.mu.Lock()
 	if err != nil {
 		return err
 	}
+	d.hold.SetPaged(false)
 	for pass := 0; ; pass++ {
 		if pass == 2 {
 			d.hold.StopNames()
 		}
-		names, over := d.promised.all(), d.promised.last.Add(overlap)
-		if !clock.Now().Before(over) {
-			d.promised.names, d.promised.before = nil, nil
-			return nil
-		}
-		if len(names) == 0 {
+		names, over := d.promised.all(), d.promised.last.Add(d.promised.overlap())
+		if len(names) == 0 || !clock.Now().Before(over) {
+			d.unpromise()
 			return nil
 		}
 		settled := d.promised.last.Add(fusefs.Slack)

@@ -15,6 +15,9 @@ import (
 	"github.com/unum-os/unum/internal/volume"
 )
 
+// overlap is that of names which are not promised for long.
+var overlap = new(promises).overlap()
+
 // naming is a kernel that goes by promised names.
 type naming struct {
 	kern
@@ -262,12 +265,26 @@ func TestPromisesAreKeptForTheirTime(t *testing.T) {
 // What the process before has promised is not known to the next one: it is waited out.
 func TestNextProcessWaitsOutPromises(t *testing.T) {
 	t.Parallel()
+	for _, p := range []promises{{}, {long: true}} {
+		t.Run(p.lasts().String(), func(t *testing.T) {
+			t.Parallel()
+			waitsOut(t, p)
+		})
+	}
+}
+
+func waitsOut(t *testing.T, p promises) {
 	w := newWoods(t)
 	first := w.first(2)
 	d, err := first.Mkdir(w.ctx, who, ids.RootInode, "d", 0o755)
 	w.ok(err)
 	_, err = first.Mkdir(w.ctx, who, d.Attr.Ino, "f", 0o755)
 	w.ok(err)
+	if in := first.at(d.Attr.Ino).inode(d.Attr.Ino); p.long {
+		in.mu.Lock()
+		in.lengthen()
+		in.mu.Unlock()
+	}
 	next := w.born(2, w.kill(first))
 	next.SetKernel(&naming{kern: kern{func(ids.Inode) {}}})
 	began := clock.Now()
@@ -276,7 +293,7 @@ func TestNextProcessWaitsOutPromises(t *testing.T) {
 	other := w.tree(3)
 	w.look(other, "/d/f")
 	w.ok(other.Rmdir(w.ctx, who, d.Attr.Ino, "f"))
-	if took := clock.Now().Sub(began); took < overlap {
+	if took := clock.Now().Sub(began); took < p.overlap() {
 		t.Errorf("it took %v: the kernel may find the name that is gone", took)
 	}
 }
@@ -355,5 +372,40 @@ func TestCreateOfWhatIsThere(t *testing.T) {
 		if err != nil || took > time.Second {
 			t.Errorf("it took %v, %v", took, err)
 		}
+	}
+}
+
+// Where a node has been left alone for a while names are promised for longer. They are expired for all of
+// that time, also where a rename has taken them.
+func TestTermsFollowUse(t *testing.T) {
+	t.Parallel()
+	w, a, b, k, d := told(t)
+	other, err := a.Mkdir(w.ctx, who, ids.RootInode, "other", 0o755)
+	w.ok(err)
+	in := a.inode(d)
+	term := func(alone time.Duration) time.Duration {
+		in.mu.Lock()
+		in.alone = clock.Now().Add(-alone)
+		in.mu.Unlock()
+		e, err := a.Lookup(w.ctx, who, d, "f")
+		w.ok(err)
+		if over := clock.Instant(a.expires.Load()); e.Named > over {
+			t.Errorf("promised for %v beyond the session", e.Named.Sub(over))
+		}
+		return e.Named.Sub(clock.Now())
+	}
+	if got := term(0); got > nameTerm+fusefs.Slack {
+		t.Errorf("under a new lease a name is promised for %v", got)
+	}
+	w.until(func() bool { return term(2*longFrom) > 2*nameTerm }) // unless the session is about to be renewed
+	w.ok(a.Rename(w.ctx, who, d, "f", other.Attr.Ino, "g", 0))
+	to := a.inode(other.Attr.Ino)
+	to.mu.Lock()
+	to.promised.last = to.promised.last.Add(-overlap) // a short promise would be over
+	to.mu.Unlock()
+	_, err = b.Lookup(w.ctx, who, ids.RootInode, "other")
+	w.ok(err)
+	if w.ok(b.Unlink(w.ctx, who, other.Attr.Ino, "g")); !k.has("g") {
+		t.Error("the kernel goes by a name that another node has removed")
 	}
 }

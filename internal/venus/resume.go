@@ -39,7 +39,7 @@ const (
 
 	inodeNumber  = 1
 	inodeLookups = 2
-	inodeLease   = 3 // its mode; with inodeLocked if there may be locks, inodeSpoilt if inode.spoilt
+	inodeLease   = 3 // its mode; with inodeLocked if there may be locks, inodeSpoilt if inode.spoilt, inodeLong if names are promised for longTerm
 	inodeSeq     = 4 // of the lease
 	inodeMode    = 5 // the file's, as seen last; 0: not known
 
@@ -49,6 +49,7 @@ const (
 	handleRequest = 4 // by which it was opened
 	handleListed  = 5 // of a directory's listing, its length and 1; 0: there is none
 	handleVersion = 6 // and the directory's version then
+	handleBase    = 7 // handle.base
 
 	shipGroup   = 1
 	shipSession = 2
@@ -63,6 +64,7 @@ const (
 
 	inodeLocked = 1 << 8
 	inodeSpoilt = 1 << 9
+	inodeLong   = 1 << 10
 
 	handleDir    = 1 << 32
 	handleLost   = 1 << 33
@@ -86,6 +88,9 @@ func (in *inode) keep() {
 	}
 	if in.spoilt {
 		lease |= inodeSpoilt
+	}
+	if in.promised.long {
+		lease |= inodeLong
 	}
 	in.slot[inodeSeq].Store(in.hold.Seq())
 	in.slot[inodeMode].Store(uint64(in.attr.Mode))
@@ -361,7 +366,7 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 		}
 		in, lease := c.inode(ids.Inode(s[inodeNumber].Load())), s[inodeLease].Load()
 		in.slot, in.lookups = s, s[inodeLookups].Load()
-		in.locked, in.spoilt = lease&inodeLocked != 0, lease&inodeSpoilt != 0
+		in.locked, in.spoilt, in.promised.long = lease&inodeLocked != 0, lease&inodeSpoilt != 0, lease&inodeLong != 0
 		in.attr.Ino, in.attr.Mode = in.ino, uint32(s[inodeMode].Load())
 		mode := vice.Mode(lease)
 		switch {
@@ -378,7 +383,7 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 			continue
 		}
 		fh, flags := s[handleNumber].Load(), s[handleFlags].Load()
-		h := &handle{in: c.inode(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0}
+		h := &handle{in: c.inode(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0, base: s[handleBase].Load()}
 		c.nextFh = max(c.nextFh, fh)
 		h.in.opens++
 		h.in.hold.SetPaged(true)
@@ -390,6 +395,9 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 		if flags&handleClosed != 0 {
 			over = append(over, func() { c.closeInode(h.in, h.writes(), s) })
 			continue
+		}
+		if h.base != 0 {
+			h.in.kept.handles++
 		}
 		c.handles[fh] = h
 	}

@@ -33,6 +33,7 @@ func TestMain(m *testing.M) {
 // mounted is a client behind a real mount, whose answers to questions for
 // attributes are crossed by invalidations.
 type mounted struct {
+	listings atomic.Int64 // requests for a part of one
 	*Client
 	mount *fusefs.Mount
 	dir   string
@@ -46,6 +47,11 @@ type mounted struct {
 func (x *mounted) Read(ctx context.Context, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {
 	x.reads.Add(1)
 	return x.Client.Read(ctx, ino, fh, off, buf)
+}
+
+func (x *mounted) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, plus bool, emit func(volume.Dirent, uint64, *fusefs.Entry) bool) error {
+	x.listings.Add(1)
+	return x.Client.ReadDir(ctx, dir, fh, cookie, plus, emit)
 }
 
 func (x *mounted) Lookup(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string) (fusefs.Entry, error) {

@@ -99,8 +99,8 @@ func (c *Client) sweep(ctx context.Context, in *inode, idle time.Duration) (h vi
 	in.mu.Lock()
 	busy := !in.idle() || !in.dead && clock.Now().Sub(in.used) < idle
 	held := in.hold.Mode() != vice.None
-	if !in.promised.hold() {
-		in.promised.names, in.promised.before = nil, nil
+	if !in.promised.hold() && clock.Now().Sub(c.inherited) > in.promised.overlap() {
+		in.unpromise()
 	}
 	s, _ := c.current()
 	stale := in.hold.Epoch() != s.epoch

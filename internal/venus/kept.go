@@ -1,0 +1,116 @@
+package venus
+
+import (
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// The kernel can keep a directory's listing: then to list it again costs one request, not four.
+// It keeps one for all handles that share it, fills it from whichever of them reads on where that
+// ends, and uses it from the answer on which says that there is no more. So:
+//
+//   - each listing has cookies of its own, and no two are mixed;
+//   - that last answer is preceded by emptying what the kernel has, unless a lease covers the listing;
+//   - handles share a listing only if it is the same for all, for each may have to go on here
+//     from a cookie that another was given.
+
+const (
+	// keptBelow is from how many entries on no listing is kept: a request brings thousands.
+	keptBelow = 1 << 12
+	// keptCookies is where the cookies of such listings begin. They end at twice that, for 32-bit programs.
+	keptCookies = 1 << 30
+)
+
+// kept is the listing that the kernel may have.
+type kept struct {
+	list    []volume.Dirent // nil: there is none to be shared
+	version uint64
+	at      clock.Instant // when it was given, with the attributes of what is in it
+	handles int           // that share it
+}
+
+// share decides whether a new handle of a directory goes through the kernel's listing, and whether that is
+// to be made anew.
+func (c *Client) share(ctx context.Context, h *handle) (shares, anew bool) {
+	d, k := h.in, &h.in.kept
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if fusefs.Own(ctx) || d.attr.Size >= keptBelow || !c.tells(d) {
+		return false, false
+	}
+	same := k.list != nil && k.version == d.attr.Version
+	anew = !same || !d.namesFresh() || h.flags&syscall.O_NOATIME == 0 && d.stale(now())
+	if anew && k.handles > 0 {
+		return false, false
+	}
+	k.handles++
+	h.base = c.cookies(0)
+	h.slot[handleBase].Store(h.base)
+	if same {
+		h.lists(k.list, k.version)
+	}
+	if anew {
+		k.list = nil
+	}
+	return true, anew
+}
+
+// namesFresh reports whether the kernel has most names of the directory: else it had better be told them all
+// with a listing, than ask for each. The caller holds d.mu.
+func (d *inode) namesFresh() bool {
+	now := clock.Now()
+	return now.Sub(d.kept.at) < d.promised.lasts()/2 || now.Sub(d.looks.since) < warmAgain && 2*uint64(d.looks.n) >= d.attr.Size
+}
+
+// cookies returns where those of a new listing of so many entries begin.
+func (c *Client) cookies(entries int) uint64 {
+	n := uint64(entries/keptBelow+1) * keptBelow
+	return keptCookies + (c.listings.Add(n)-n)%keptCookies
+}
+
+// place returns how many entries of the handle's listing come before a cookie. The caller holds h.mu.
+func (h *handle) place(cookie uint64) uint64 {
+	if cookie < keptCookies {
+		return cookie
+	}
+	if own := cookie - h.base; h.base != 0 && own < h.slot[handleListed].Load() {
+		return own
+	}
+	return cookie % keptBelow
+}
+
+// listed comes before the answer that a handle's listing is at its end. The caller holds h.mu.
+func (c *Client) listed(h *handle) error {
+	if h.base == 0 {
+		return nil
+	}
+	d, k, version := h.in, &h.in.kept, h.slot[handleVersion].Load()
+	d.mu.Lock()
+	keeps := h.read && len(h.list) < keptBelow && c.tells(d) && version == d.attr.Version && (k.handles == 1 || version == k.version)
+	if keeps {
+		k.list, k.version, k.at = h.list, version, clock.Now()
+		d.hold.SetPaged(true)
+	}
+	d.mu.Unlock()
+	if keeps {
+		return nil
+	}
+	return c.empty(d, 0, 0)
+}
+
+// unshare ends what share has begun.
+func (h *handle) unshare() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.base != 0 {
+		h.in.mu.Lock()
+		h.in.kept.handles--
+		h.in.mu.Unlock()
+	}
+}
