@@ -7,12 +7,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/control/api"
 )
 
@@ -49,29 +47,10 @@ func TestOffers(t *testing.T) {
 	if got := offered("kill "); got != "" {
 		t.Errorf("without a daemon: %q", got)
 	}
-	s, calls := control.New(control.Config{Path: sock}), api.NewServer(0)
-	s.HandleHTTP2(calls.Serve)
-	api.RegisterNodeServer(calls, two{})
-	api.RegisterJobsServer(calls, two{})
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- s.Run(ctx) }()
-	defer func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	}()
-	for { // it listens soon
-		if c, err := control.Connect(t.Context(), sock); err == nil {
-			c.Close()
-			break
-		}
-		if t.Context().Err() != nil || len(done) > 0 {
-			t.Fatal("the daemon does not listen")
-		}
-		time.Sleep(time.Millisecond)
-	}
+	listenAt(t, sock, func(calls *api.Server) {
+		api.RegisterNodeServer(calls, two{})
+		api.RegisterJobsServer(calls, two{})
+	})
 	const nodes, jobs = "n1\talpha; alpha\tn1; n2\tn2", "12\tsleep; 7\tmake \"a b\""
 	for typed, want := range map[string]string{
 		"kill ": jobs, "kill 7 ": jobs, "logs ": jobs, "logs 7 ": "", "why ": jobs, "ps --forget ": jobs, "ps ": "",

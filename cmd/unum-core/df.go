@@ -46,7 +46,14 @@ Volumes with other copies have other room: df says how much, in them.`,
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	humanFlag(cmd)
 	return cmd
+}
+
+// humanFlag takes -h from the help: people type df -h and du -sh by habit.
+func humanFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolP("human-readable", "h", false, "sizes with units, as without it")
+	cmd.Flags().Bool("help", false, "help for "+cmd.Name())
 }
 
 func showRoom(out io.Writer, r cli.RoomJSON) error {

@@ -1,8 +1,11 @@
 package main
 
 import (
+	"context"
 	"strings"
 	"testing"
+
+	"google.golang.org/grpc"
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/cli"
@@ -39,5 +42,30 @@ room for 1 GiB more of files; 3 nodes keep a copy of each; nodes that do not ans
 `
 	if err := showRoom(&out, r); err != nil || out.String() != want {
 		t.Errorf("%v\n%s\nwant\n%s", err, out.String(), want)
+	}
+}
+
+// roomy is a daemon with room for 1 GiB, and a directory below each path.
+type roomy struct{ api.UnimplementedVolumesServer }
+
+func (roomy) Room(context.Context, *api.RoomRequest) (*api.RoomResponse, error) {
+	return &api.RoomResponse{Free: 1 << 30}, nil
+}
+
+func (roomy) Usage(req *api.UsageRequest, s grpc.ServerStreamingServer[api.UsageResponse]) error {
+	r := &api.UsageResponse{Entries: []*api.UsageEntry{{Bytes: 2 << 20}}}
+	if req.Depth > 0 {
+		r.Entries = append(r.Entries, &api.UsageEntry{Path: []byte("below")})
+	}
+	return s.Send(r)
+}
+
+// TestHumanSizes: -h changes nothing in df and du.
+func TestHumanSizes(t *testing.T) {
+	for _, c := range []struct{ line, plain, want string }{{"df -h", "df", "room for 1 GiB"}, {"du -sh .", "du -d 0 .", "2 MiB"}, {"du -h", "du", "below"}} {
+		plain, _, _ := answered(t, roomy{}, c.plain)
+		if out, said, exit := answered(t, roomy{}, c.line); exit != 0 || out != plain || !strings.Contains(out, c.want) {
+			t.Errorf("unum %s: code %d\n%s%swant %q, as in\n%s", c.line, exit, out, said, c.want, plain)
+		}
 	}
 }

@@ -82,6 +82,7 @@ Exit code 1: something could not be counted. It is said what, and the rest is sh
 	f.BoolVarP(&req.One, "one-file-system", "x", false, "not other volumes that stand below")
 	f.BoolVar(&sorted, "sort", false, "the largest first")
 	f.BoolVar(&asJSON, "json", false, "as JSON")
+	humanFlag(cmd)
 	f.Lookup("max-depth").DefValue = "0" // which is not shown
 	return cmd
 }

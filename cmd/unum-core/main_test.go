@@ -28,8 +28,8 @@ func walk(c *cobra.Command, f func(*cobra.Command)) {
 // path is what is typed after unum.
 func path(c *cobra.Command) []string { return strings.Fields(c.CommandPath())[1:] }
 
-// TestEveryCommandExplainsItself: each has a line, an example of its own, and -h,
-// which ends well.
+// TestEveryCommandExplainsItself: each has a line, an example of its own, and --help,
+// which ends well. So does -h, but for df and du.
 func TestEveryCommandExplainsItself(t *testing.T) {
 	n := 0
 	root := rootCommand()
@@ -52,13 +52,18 @@ func TestEveryCommandExplainsItself(t *testing.T) {
 		if c.DisableFlagParsing {
 			return // the light face's; test asks the binary
 		}
-		r := rootCommand()
-		var out bytes.Buffer
-		r.SetOut(&out)
-		r.SetErr(&out)
-		r.SetArgs(append(path(c), "-h"))
-		if err := r.ExecuteContext(context.Background()); err != nil || !strings.Contains(out.String(), "Usage:") {
-			t.Errorf("%s -h: %v, %.100q", name, err, out.String())
+		for _, flag := range []string{"--help", "-h"} {
+			if flag == "-h" && (name == "unum df" || name == "unum du") {
+				continue
+			}
+			r := rootCommand()
+			var out bytes.Buffer
+			r.SetOut(&out)
+			r.SetErr(&out)
+			r.SetArgs(append(path(c), flag))
+			if err := r.ExecuteContext(context.Background()); err != nil || !strings.Contains(out.String(), "Usage:") {
+				t.Errorf("%s %s: %v, %.100q", name, flag, err, out.String())
+			}
 		}
 	})
 	if n < 25 {
