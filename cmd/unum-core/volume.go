@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/cli"
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/health"
 	"github.com/unum-os/unum/internal/proc/face"
 )
 
@@ -61,7 +62,7 @@ than one, or two from five storing machines on, for most of those that have the 
 				list := []cli.VolumeJSON{}
 				yes := map[bool]string{true: "yes", false: "no"}
 				w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
-				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tBYTES\tQUOTA\tCOPIES\tCOMPRESSED\tBEARS")
+				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tSIZE\tQUOTA\tCOPIES\tCOMPRESSED\tBEARS")
 				for _, v := range r.Volumes {
 					j := cli.ToVolumeJSON(v)
 					list = append(list, j)
@@ -74,9 +75,9 @@ than one, or two from five storing machines on, for most of those that have the 
 					}
 					quota := "-"
 					if j.Quota > 0 {
-						quota = fmt.Sprint(j.Quota)
+						quota = health.Bytes(j.Quota)
 					}
-					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%d\t%s\t%d\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, j.Bytes, quota, j.Copies, yes[j.Compressed], losses(int(j.Copies), storing))
+					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%d\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, health.Bytes(j.Bytes), quota, j.Copies, yes[j.Compressed], losses(int(j.Copies), storing))
 				}
 				if asJSON {
 					return printJSON(list)

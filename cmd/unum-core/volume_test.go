@@ -1,0 +1,36 @@
+package main
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/control/api"
+)
+
+// pair is a daemon with two storing nodes, and a volume of 3 MiB.
+type pair struct {
+	api.UnimplementedNodeServer
+	api.UnimplementedVolumesServer
+}
+
+func (pair) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, error) {
+	return &api.StatusResponse{Members: []*api.Member{{Id: 1, Role: "store", State: "member"}, {Id: 2, Role: "store", State: "member"}}}, nil
+}
+
+func (pair) List(context.Context, *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
+	return &api.ListVolumesResponse{Volumes: []*api.Volume{{Id: 1, Name: "src", State: "mounted", Group: 3, Files: 7, Bytes: 3 << 20, Quota: 2 << 30, Copies: 2}}}, nil
+}
+
+// TestVolumeList: people get sizes with units, programs get bytes.
+func TestVolumeList(t *testing.T) {
+	const want = `VOLUME  NAME  STATE    MOUNT  GROUP  LEADER  FILES  SIZE   QUOTA  COPIES  COMPRESSED  BEARS
+1       src   mounted  -      3      -       7      3 MiB  2 GiB  2       no          1 loss
+`
+	if out, said, _ := answered(t, pair{}, "volume list"); out != want {
+		t.Errorf("%s%swant\n%s", out, said, want)
+	}
+	if out, said, _ := answered(t, pair{}, "volume list --json"); !strings.Contains(out, `"bytes": 3145728`) || !strings.Contains(out, `"quota": 2147483648`) {
+		t.Errorf("as JSON: %s%s", out, said)
+	}
+}
