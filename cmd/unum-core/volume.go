@@ -204,10 +204,14 @@ eighth at least. Text and programs take half the room or less, and are written m
 			}
 			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Set(ctx, req)
-				if err == nil && asJSON {
+				if err != nil {
+					return err
+				}
+				sayUnmet(req, r.Volume)
+				if asJSON {
 					return printJSON(cli.ToVolumeJSON(r.Volume))
 				}
-				return err
+				return nil
 			})
 		},
 	}
@@ -216,6 +220,16 @@ eighth at least. Text and programs take half the room or less, and are written m
 	cmd.Flags().StringVar(&quota, "quota", "", "how much its files may take, as in 50GiB; or none")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "the volume as JSON")
 	return cmd
+}
+
+// sayUnmet says what follows from a setting that the volume does not meet.
+func sayUnmet(req *api.SetVolumeRequest, v *api.Volume) {
+	if quota := req.GetQuota(); quota > 0 && v.Bytes > quota {
+		fmt.Fprintf(os.Stderr, "unum: the files of volume %s take %s more than the quota: they stay, but new content is refused until enough is removed\n", v.Name, health.Bytes(v.Bytes-quota))
+	}
+	if req.GetCopies() > v.Copies { // the daemon counts no more than there are nodes for
+		fmt.Fprintf(os.Stderr, "unum: volume %s keeps %d of %d copies, one on each storing node: the rest is made when more nodes store\n", v.Name, v.Copies, req.GetCopies())
+	}
 }
 
 func volumeDelete() *cobra.Command {

@@ -22,6 +22,26 @@ func (pair) List(context.Context, *api.ListVolumesRequest) (*api.ListVolumesResp
 	return &api.ListVolumesResponse{Volumes: []*api.Volume{{Id: 1, Name: "src", State: "mounted", Group: 3, Files: 7, Bytes: 3 << 20, Quota: 2 << 30, Copies: 2}}}, nil
 }
 
+func (pair) Set(_ context.Context, req *api.SetVolumeRequest) (*api.SetVolumeResponse, error) {
+	return &api.SetVolumeResponse{Volume: &api.Volume{Name: req.Name, Bytes: 3 << 20, Quota: req.GetQuota(), Copies: min(req.GetCopies(), 2)}}, nil
+}
+
+// TestVolumeSet: it says what follows from a setting that is not met, and nothing else.
+func TestVolumeSet(t *testing.T) {
+	const (
+		quota  = "unum: the files of volume src take 2 MiB more than the quota: they stay, but new content is refused until enough is removed\n"
+		copies = "unum: volume src keeps 2 of 3 copies, one on each storing node: the rest is made when more nodes store\n"
+	)
+	for flags, want := range map[string]string{
+		"--quota 1MiB": quota, "--copies 3": copies, "--quota 1MiB --copies 3 --json": quota + copies,
+		"--quota 3MiB --copies 2": "", "--quota none --copies 0": "", "--compress": "",
+	} {
+		if _, said, exit := answered(t, pair{}, "volume set src "+flags); said != want || exit != 0 {
+			t.Errorf("%s: code %d, %q, want %q", flags, exit, said, want)
+		}
+	}
+}
+
 // TestVolumeList: people get sizes with units, programs get bytes.
 func TestVolumeList(t *testing.T) {
 	const want = `VOLUME  NAME  STATE    MOUNT  GROUP  LEADER  FILES  SIZE   QUOTA  COPIES  COMPRESSED  BEARS
