@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/health"
 	"github.com/unum-os/unum/internal/proc/face"
+	"github.com/unum-os/unum/internal/quorum"
 )
 
 // volumeTimeout bounds the making and deleting of a volume: longer than the daemon's
@@ -103,13 +104,14 @@ func storingMembers(ctx context.Context, c *api.Client) (n int, err error) {
 
 // losses says how many machines may be lost at once, of so many that store, with so many copies.
 func losses(copies, storing int) string {
-	switch {
-	case copies < 2 || storing < 2:
+	switch n := min(copies-1, quorum.Bears(storing)); {
+	case n < 1:
 		return "no loss"
-	case copies == 2 || storing < 5:
+	case n == 1:
 		return "1 loss"
+	default:
+		return fmt.Sprintf("%d losses", n)
 	}
-	return "2 losses"
 }
 
 // asksLong is asks for what takes an election.

@@ -54,3 +54,15 @@ func TestVolumeList(t *testing.T) {
 		t.Errorf("as JSON: %s%s", out, said)
 	}
 }
+
+// TestLosses: copies and votes both bound what a volume bears.
+func TestLosses(t *testing.T) {
+	for _, c := range []struct {
+		copies, storing int
+		want            string
+	}{{0, 0, "no loss"}, {1, 5, "no loss"}, {3, 1, "no loss"}, {2, 2, "1 loss"}, {2, 5, "1 loss"}, {4, 4, "1 loss"}, {3, 5, "2 losses"}, {5, 9, "2 losses"}} {
+		if got := losses(c.copies, c.storing); got != c.want {
+			t.Errorf("%d copies on %d nodes: %s, want %s", c.copies, c.storing, got, c.want)
+		}
+	}
+}

@@ -61,6 +61,10 @@ func Seats(storing int, witness bool) int {
 	return storing
 }
 
+// Bears returns how many of so many storing members may be lost for good at once, and no
+// change with them: a majority of the seats has each. A witness adds nothing to that.
+func Bears(storing int) int { return Seats(storing, false) / 2 }
+
 // Next returns the next step for a group whose leader knows these members, all
 // that belong to the cluster and store or witness.
 func Next(g Group, members []Member) Step {

@@ -257,3 +257,11 @@ func TestAnyHistory(t *testing.T) {
 		}
 	})
 }
+
+func TestBears(t *testing.T) {
+	for storing, want := range []int{0, 0, 1, 1, 1, 2, 2, 2} {
+		if got := Bears(storing); got != want {
+			t.Errorf("%d storing members bear %d losses, want %d", storing, got, want)
+		}
+	}
+}
