@@ -49,7 +49,7 @@ func TestFsck(t *testing.T) {
 			t.Error("the programs do not get on")
 		}
 		flags := []string{"", "--read", "--repair"}[runs%3]
-		if out, code := c.sh([]string{"n1", "n3"}[runs%2], "UNUM fsck "+flags); code != 0 || strings.Count(out, " is checked: ") != 2 {
+		if out, code := c.sh([]string{"n1", "n3"}[runs%2], "UNUM fsck "+flags); code != 0 || strings.Count(out, " is checked: ") != 2 || !strings.Contains(out, "nothing is wrong") {
 			t.Errorf("nothing is wrong, and fsck %s ends with %d:\n%s", flags, code, out)
 		}
 	}
@@ -59,6 +59,6 @@ func TestFsck(t *testing.T) {
 	c.lab("kill", "n3")
 	until(t, "fsck says that n3 does not answer", time.Minute, func() bool {
 		out, code := c.sh("n1", "UNUM fsck root")
-		return code == 8 && strings.Contains(out, "what n3 has was not checked: it does not answer")
+		return code == 8 && strings.Contains(out, "what n3 has was not checked: it does not answer") && !strings.Contains(out, "nothing is wrong")
 	})
 }

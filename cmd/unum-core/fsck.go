@@ -58,8 +58,8 @@ Copies are asked for, and not read. --read reads them all, and the names in snap
 which takes as long as the disks need. A copy that is found damaged then is replaced, as
 always when one is read. --repair has the nodes fetch the copies that they lack.
 
-Ends with 0 if nothing is wrong. Otherwise the exit code is the sum of 1 if something was
-mended, 4 if something is left, and 8 if a node did not answer.`,
+If nothing is wrong it says so, and ends with 0. Otherwise the exit code is the sum of 1 if
+something was mended, 4 if something is left, and 8 if a node did not answer.`,
 		Example: "  sudo unum fsck\n  sudo unum fsck --repair src\n  sudo unum fsck --read --json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Volumes = args
@@ -117,6 +117,8 @@ mended, 4 if something is left, and 8 if a node did not answer.`,
 				if err := printJSON(out); err != nil {
 					return err
 				}
+			} else if exit == 0 && len(out.Faults) == 0 {
+				fmt.Println("nothing is wrong")
 			}
 			if exit != 0 {
 				return coded(exit)

@@ -1,0 +1,40 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"google.golang.org/grpc"
+
+	"github.com/unum-os/unum/internal/control/api"
+)
+
+// checker is a daemon whose check finds one thing.
+type checker struct {
+	api.UnimplementedVolumesServer
+	found *api.CheckResponse
+}
+
+func (c checker) Check(_ *api.CheckRequest, s grpc.ServerStreamingServer[api.CheckResponse]) error {
+	return s.Send(c.found)
+}
+
+// TestNothingIsWrong: fsck says it when it is so, and only to people.
+func TestNothingIsWrong(t *testing.T) {
+	for _, c := range []struct {
+		line  string
+		found *api.CheckResponse
+		exit  int
+		says  bool
+	}{
+		{"fsck", &api.CheckResponse{Volume: &api.CheckedVolume{Name: "root"}}, 0, true},
+		{"fsck --json", &api.CheckResponse{Volume: &api.CheckedVolume{Name: "root"}}, 0, false},
+		{"fsck", &api.CheckResponse{Volume: &api.CheckedVolume{Name: "root", More: 1}}, 4, false},
+		{"fsck", &api.CheckResponse{Fault: &api.Fault{State: "mended"}}, 1, false},
+		{"fsck", &api.CheckResponse{Fault: &api.Fault{State: "unknown"}}, 8, false},
+	} {
+		if out, said, exit := answered(t, checker{found: c.found}, c.line); exit != c.exit || strings.HasSuffix(out, "nothing is wrong\n") != c.says {
+			t.Errorf("unum %s finds %v: code %d, want %d\n%s%s", c.line, c.found, exit, c.exit, out, said)
+		}
+	}
+}
