@@ -103,7 +103,10 @@ func TestUnknown(t *testing.T) {
 	for line, want := range map[string]string{
 		"statsu": "unum: unknown verb \"statsu\": did you mean status?\ntry: unum --help\n", "vers --json": "did you mean version?",
 		"volume ls --json": "unum: volume: unknown verb \"ls\": did you mean list?\ntry: unum volume --help\n",
-		"help nosuch":      "unum: unknown verb \"nosuch\"\ntry: unum --help\n", "help lab nosuch": "unum: lab: unknown verb \"nosuch\"\n",
+		"snapshot src":     "unum: unknown verb \"snapshot\": did you mean unum volume snapshot?\ntry: unum volume snapshot --help\n",
+		"quota":            "did you mean unum volume set --quota?\ntry: unum volume set --help\n",
+		"backup":           "did you mean unum volume send?", "volume backup": "did you mean unum volume send?", "lab backup": "unknown verb \"backup\"\n",
+		"help nosuch": "unum: unknown verb \"nosuch\"\ntry: unum --help\n", "help lab nosuch": "unum: lab: unknown verb \"nosuch\"\n",
 	} {
 		if got := refused(t, line); !strings.Contains(got, want) {
 			t.Errorf("unum %s: %q, want %q", line, got, want)

@@ -39,10 +39,19 @@ func refuse(c *cobra.Command, format string, args ...any) *errs.Error {
 	return errs.E(errs.Invalid, verbs, "", format, args...).WithRemedy("%s --help", c.CommandPath())
 }
 
+// meant has the commands for words that people try as verbs.
+var meant = map[string]string{
+	"snapshot": "unum volume snapshot", "snapshots": "unum volume snapshots", "backup": "unum volume send", "quota": "unum volume set --quota",
+}
+
 // known refuses a verb that c does not have, and names those that are like it.
 func known(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
+	}
+	if line := meant[args[0]]; strings.HasPrefix(line, c.CommandPath()+" ") {
+		verbs, _, _ := strings.Cut(line, " --")
+		return refuse(c, "unknown verb %q: did you mean %s?", args[0], line).WithRemedy("%s --help", verbs)
 	}
 	c.SuggestionsMinimumDistance = 2 // letters, at most
 	if like := c.SuggestionsFor(args[0]); len(like) > 0 {
