@@ -84,7 +84,7 @@ func statusCommand() *cobra.Command {
 				if err := table(os.Stdout, st); err != nil {
 					return err
 				}
-				for _, c := range st.Conditions {
+				for _, c := range health.Brief(conditions(st)) {
 					fmt.Printf("%s %s: %s\n  try: %s\n", c.Severity, c.Code, c.Text, c.Remedy)
 				}
 			}

@@ -347,6 +347,25 @@ func (d *decision) voters(g Group) {
 	}
 }
 
+// Brief returns conditions as people are to read them: that a voter has no replacement is said
+// once, not for each group. It takes apart the text that voters makes, for only that names the node.
+func Brief(cs []Condition) []Condition {
+	var out []Condition
+	first, groups := map[string]int{}, map[string]int{}
+	for _, c := range cs {
+		who, rest, _ := strings.Cut(c.Text, " votes in ")
+		if _, how, ok := strings.Cut(rest, " and is "); ok && c.Code == NoReplacement {
+			if groups[who]++; groups[who] > 1 {
+				out[first[who]].Text = fmt.Sprintf("%s votes in %d groups and is %s", who, groups[who], how)
+				continue
+			}
+			first[who] = len(out)
+		}
+		out = append(out, c)
+	}
+	return out
+}
+
 // log is about a group's log, and who follows it.
 func (d *decision) log(g Group) {
 	if g.Contradicts != 0 {

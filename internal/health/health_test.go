@@ -318,3 +318,26 @@ func TestTableIsWhole(t *testing.T) {
 		}
 	}
 }
+
+// TestBrief: each dead voter without a replacement is named once, and the rest stays.
+func TestBrief(t *testing.T) {
+	in := three()
+	in.die(2, time.Minute)
+	in.die(3, time.Hour)
+	in.bury()
+	all := Decide(in)
+	other := func(c Condition) bool { return c.Code != NoReplacement }
+	var got []string
+	for _, c := range Brief(all) {
+		if !other(c) {
+			got = append(got, c.Text)
+		}
+	}
+	const why = "; there is no other storing node to take its place"
+	if want := []string{"n2 (b) votes in 2 groups and is silent for 1m0s" + why, "n3 (c) votes in 2 groups and is silent for 1h0m0s" + why}; !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
+	}
+	if brief := Brief(all); len(brief) != len(all)-2 || !slices.ContainsFunc(brief, other) {
+		t.Errorf("of %v is left %v", all, brief)
+	}
+}
