@@ -120,7 +120,9 @@ func (s *sender) possible() error {
 	if err := s.compared(); err != nil || s.since.ID < s.now.ID {
 		return err
 	}
-	trial := *s // the way back is gone in this very volume, in which others may stand
+	// The way back is gone in this very volume, in which others may stand. Only the walk finds them, and a
+	// receiver acts on each step as it comes: so it is tried first. To hold the steps back would take memory without bound.
+	trial := *s
 	trial.out = newWriter(io.Discard)
 	return trial.leave(root, "")
 }
