@@ -9,14 +9,14 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/unum-os/unum/internal/econ"
+	"github.com/unum-os/unum/internal/chart"
 )
 
 // plot draws what BenchmarkClean of internal/segment has printed, beside the write costs that Rosenblum and
 // Ousterhout (1992) compare with.
 func plot(w io.Writer, r io.Reader) error {
-	written := econ.Curve{Name: "Unum: written", Measured: true}
-	cost := econ.Curve{Name: "Unum: read and written (write cost)", Measured: true}
+	written := chart.Curve{Name: "Unum: written", Measured: true}
+	cost := chart.Curve{Name: "Unum: read and written (write cost)", Measured: true}
 	lines := bufio.NewScanner(r)
 	for lines.Scan() {
 		var full float64
@@ -24,7 +24,7 @@ func plot(w io.Writer, r io.Reader) error {
 			continue
 		}
 		words := strings.Fields(lines.Text())
-		for unit, c := range map[string]*econ.Curve{"written/put": &written, "read+written/put": &cost} {
+		for unit, c := range map[string]*chart.Curve{"written/put": &written, "read+written/put": &cost} {
 			i := slices.Index(words, unit)
 			if i < 1 {
 				return fmt.Errorf("no %s in %q", unit, lines.Text())
@@ -39,10 +39,10 @@ func plot(w io.Writer, r io.Reader) error {
 	if len(cost.X) == 0 || lines.Err() != nil {
 		return errors.Join(errors.New("no results of BenchmarkClean on standard input"), lines.Err())
 	}
-	even := econ.Curve{Name: "LFS, all segments equally full: 2/(1-u)"}
+	even := chart.Curve{Name: "LFS, all segments equally full: 2/(1-u)"}
 	for u := 0.0; u <= 80; u += 2 {
 		even.X, even.Y = append(even.X, u), append(even.Y, 2/(1-u/100))
 	}
-	ffs := econ.Curve{Name: "the LFS paper's improved FFS", X: []float64{0, slices.Max(cost.X)}, Y: []float64{4, 4}}
-	return econ.PlotCurves(w, "Bytes moved for each new byte; 90 % of the writes to 10 % of the blocks", "disk in use, u, in %", []econ.Curve{written, cost, even, ffs})
+	ffs := chart.Curve{Name: "the LFS paper's improved FFS", X: []float64{0, slices.Max(cost.X)}, Y: []float64{4, 4}}
+	return chart.Curves(w, "Bytes moved for each new byte; 90 % of the writes to 10 % of the blocks", "disk in use, u, in %", []chart.Curve{written, cost, even, ffs})
 }

@@ -8,25 +8,12 @@ import (
 	"math"
 	"path/filepath"
 
+	"github.com/unum-os/unum/internal/chart"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/sched"
 )
 
-const (
-	figureWidth  = 1200 // pixels: three panels beside each other, with their names
-	figureHeight = 380  // pixels
-	panelWidth   = 240  // pixels between its axes
-	panelHeight  = 280  // pixels between its axes
-	panelTop     = 50   // pixels above a panel, for title and heading
-)
-
-var (
-	black = color.RGBA{0, 0, 0, 255}
-	grey  = color.RGBA{200, 200, 200, 255}
-	blue  = color.RGBA{31, 91, 166, 255}
-	red   = color.RGBA{200, 60, 40, 255}
-	green = color.RGBA{40, 140, 70, 255}
-)
+const figureWidth = 1200 // pixels: three panels beside each other, with their names
 
 // CanPlot returns an error unless name ends in a format that Plot knows.
 func CanPlot(name string) error {
@@ -43,102 +30,34 @@ func Plot(ctx context.Context, w io.Writer, name, title string, out []Outcome, s
 	if err := CanPlot(name); err != nil {
 		return err
 	}
-	var c canvas = &svg{width: figureWidth, height: figureHeight}
+	c := chart.NewSVG(figureWidth, chart.Height)
 	if filepath.Ext(name) == ".png" {
-		c = newBitmap(figureWidth, figureHeight)
+		c = chart.NewPNG(figureWidth, chart.Height)
 	}
-	c.text(10, 15, 0, title)
+	c.Text(10, 15, 0, title)
 	bars(c, 150, out)
 	scatter(c, 520, out)
 	course(ctx, c, 880, sc, out[0].Policy)
-	return c.write(w)
+	return c.Encode(w)
 }
 
-// axis maps values to pixels, by their logarithm if they lie far apart.
-type axis struct {
-	min, max, from, to float64
-	log                bool
-}
-
-func newAxis(least, most, from, to float64) axis {
-	a := axis{min: 0, max: most * 1.05, from: from, to: to}
-	if least > 0 && most/least > 8 {
-		a.log, a.min = true, least*0.9
-	}
-	if a.max <= a.min {
-		a.max = a.min + 1
-	}
-	return a
-}
-
-func (a axis) at(x float64) float64 {
-	part := (x - a.min) / (a.max - a.min)
-	if a.log {
-		part = math.Log(max(x, a.min)/a.min) / math.Log(a.max/a.min)
-	}
-	return a.from + part*(a.to-a.from)
-}
-
-// ticks returns round values on the axis: 1, 2 and 5 times powers of ten.
-func (a axis) ticks() (ts []float64) {
-	if a.log {
-		for p := math.Pow(10, math.Floor(math.Log10(a.min))); p <= a.max; p *= 10 {
-			for _, k := range []float64{1, 2, 5} {
-				if k*p >= a.min && k*p <= a.max && (k == 1 || a.max/a.min < 200) {
-					ts = append(ts, k*p)
-				}
-			}
-		}
-		return ts
-	}
-	step := math.Pow(10, math.Floor(math.Log10(a.max-a.min)))
-	for _, k := range []float64{0.1, 0.2, 0.5, 1} {
-		if (a.max-a.min)/(k*step) <= 6 {
-			step *= k
-			break
-		}
-	}
-	for i := math.Ceil(a.min / step); i*step <= a.max; i++ {
-		ts = append(ts, i*step)
-	}
-	return ts
-}
-
-// frame draws the axes of a panel whose left edge is at x. ys is nil if the panel has no
-// scale of its own there.
-func frame(c canvas, x float64, xs axis, ys *axis, what string) {
-	const bottom = panelTop + panelHeight
-	c.text(x+panelWidth/2, panelTop-14, 0.5, what)
-	for _, t := range xs.ticks() {
-		c.line(grey, 1, xs.at(t), panelTop, xs.at(t), bottom)
-		c.text(xs.at(t), bottom+12, 0.5, fmt.Sprintf("%g", t))
-	}
-	if ys != nil {
-		for _, t := range ys.ticks() {
-			c.line(grey, 1, x, ys.at(t), x+panelWidth, ys.at(t))
-			c.text(x-5, ys.at(t), 1, fmt.Sprintf("%.3g", t))
-		}
-	}
-	c.line(black, 1, x, panelTop, x, bottom, x+panelWidth, bottom)
-}
-
-func bars(c canvas, x float64, out []Outcome) {
+func bars(c chart.Canvas, x float64, out []Outcome) {
 	least, most := math.Inf(1), 0.0
 	for _, o := range out {
 		least, most = min(least, o.Mean), max(most, o.Mean+o.CI95)
 	}
-	xs := newAxis(least, most, x, x+panelWidth)
-	frame(c, x, xs, nil, "mean slowdown")
-	step := panelHeight / float64(len(out))
+	xs := chart.NewAxis(least, most, x, x+chart.PanelWidth)
+	chart.Frame(c, x, xs, nil, "mean slowdown")
+	step := chart.PanelHeight / float64(len(out))
 	for i, o := range out {
-		y := panelTop + (float64(i)+0.5)*step
-		c.text(x-5, y, 1, string(o.Policy))
-		c.line(blue, min(step*0.6, 14), x, y, xs.at(o.Mean), y)
-		c.line(black, 1.5, xs.at(max(o.Mean-o.CI95, xs.min)), y, xs.at(o.Mean+o.CI95), y)
+		y := chart.PanelTop + (float64(i)+0.5)*step
+		c.Text(x-5, y, 1, string(o.Policy))
+		c.Line(chart.Blue, min(step*0.6, 14), x, y, xs.At(o.Mean), y)
+		c.Line(chart.Black, 1.5, xs.At(max(o.Mean-o.CI95, xs.Min)), y, xs.At(o.Mean+o.CI95), y)
 	}
 }
 
-func scatter(c canvas, x float64, out []Outcome) {
+func scatter(c chart.Canvas, x float64, out []Outcome) {
 	if len(out) < 2 {
 		return
 	}
@@ -154,17 +73,17 @@ func scatter(c canvas, x float64, out []Outcome) {
 	for i := range a.Slowdowns {
 		least, most = min(least, a.Slowdowns[i], b.Slowdowns[i]), max(most, a.Slowdowns[i], b.Slowdowns[i])
 	}
-	xs, ys := newAxis(least, most, x, x+panelWidth), newAxis(least, most, panelTop+panelHeight, panelTop)
-	frame(c, x, xs, &ys, fmt.Sprintf("%s (up) against %s", b.Policy, a.Policy))
-	c.line(black, 1, xs.at(xs.min), ys.at(ys.min), xs.at(xs.max), ys.at(ys.max))
+	xs, ys := chart.NewAxis(least, most, x, x+chart.PanelWidth), chart.NewAxis(least, most, chart.PanelTop+chart.PanelHeight, chart.PanelTop)
+	chart.Frame(c, x, xs, &ys, fmt.Sprintf("%s (up) against %s", b.Policy, a.Policy))
+	c.Line(chart.Black, 1, xs.At(xs.Min), ys.At(ys.Min), xs.At(xs.Max), ys.At(ys.Max))
 	for i := range min(len(a.Slowdowns), 300) { // more would hide each other
-		c.dot(blue, xs.at(a.Slowdowns[i]), ys.at(b.Slowdowns[i]), 1.5)
+		c.Dot(chart.Blue, xs.At(a.Slowdowns[i]), ys.At(b.Slowdowns[i]), 1.5)
 	}
 }
 
 // course draws the busy part of the CPUs, the used part of the memory and the
 // price that new jobs paid, as a part of the dearest.
-func course(ctx context.Context, c canvas, x float64, sc *Scenario, p sched.Policy) {
+func course(ctx context.Context, c chart.Canvas, x float64, sc *Scenario, p sched.Policy) {
 	if p == Known {
 		return
 	}
@@ -201,25 +120,25 @@ func course(ctx context.Context, c canvas, x float64, sc *Scenario, p sched.Poli
 		end = e.At
 		points = append(points, point{e.At, cpu / speed, memory / total, price})
 	})
-	xs, ys := newAxis(0, end, x, x+panelWidth), axis{min: 0, max: 1.05, from: panelTop + panelHeight, to: panelTop}
-	frame(c, x, xs, &ys, "one scenario under "+string(p)+", seconds")
+	xs, ys := chart.NewAxis(0, end, x, x+chart.PanelWidth), chart.Axis{Min: 0, Max: 1.05, From: chart.PanelTop + chart.PanelHeight, To: chart.PanelTop}
+	chart.Frame(c, x, xs, &ys, "one scenario under "+string(p)+", seconds")
 	draw := func(colour color.RGBA, i int, label string, until float64, of func(point) float64) {
-		line := []float64{x, ys.at(0)}
+		line := []float64{x, ys.At(0)}
 		for _, q := range points {
-			if at := xs.at(q.at); q.at <= until && at-line[len(line)-2] >= 0.5 { // half a pixel
-				line = append(line, at, line[len(line)-1], at, ys.at(of(q)))
+			if at := xs.At(q.at); q.at <= until && at-line[len(line)-2] >= 0.5 { // half a pixel
+				line = append(line, at, line[len(line)-1], at, ys.At(of(q)))
 			}
 		}
-		c.line(colour, 1.5, line...)
-		y := panelTop + panelHeight + 28.0
-		c.line(colour, 3, x+float64(i)*84-30, y, x+float64(i)*84-18, y)
-		c.text(x+float64(i)*84-14, y, 0, label)
+		c.Line(colour, 1.5, line...)
+		y := chart.PanelTop + chart.PanelHeight + 28.0
+		c.Line(colour, 3, x+float64(i)*84-30, y, x+float64(i)*84-18, y)
+		c.Text(x+float64(i)*84-14, y, 0, label)
 	}
-	draw(blue, 0, "CPUs busy", end, func(p point) float64 { return p.cpu })
-	draw(green, 1, "memory", end, func(p point) float64 { return p.memory })
+	draw(chart.Blue, 0, "CPUs busy", end, func(p point) float64 { return p.cpu })
+	draw(chart.Green, 1, "memory", end, func(p point) float64 { return p.memory })
 	unit := "" // only unum's prices have one
 	if p == sched.Unum {
 		unit = " CPUs"
 	}
-	draw(red, 2, fmt.Sprintf("price (1 = %.3g%s)", dearest, unit), last, func(p point) float64 { return p.price / max(dearest, 1e-9) })
+	draw(chart.Red, 2, fmt.Sprintf("price (1 = %.3g%s)", dearest, unit), last, func(p point) float64 { return p.price / max(dearest, 1e-9) })
 }

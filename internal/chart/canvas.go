@@ -1,4 +1,4 @@
-package econ
+package chart
 
 import (
 	"fmt"
@@ -17,15 +17,17 @@ import (
 	"golang.org/x/image/vector"
 )
 
-// canvas is what a figure is drawn on. Lengths are in pixels from the upper left corner.
-type canvas interface {
-	// line joins the points (x0, y0, x1, y1, ...).
-	line(c color.RGBA, width float64, points ...float64)
-	dot(c color.RGBA, x, y, radius float64)
-	// text writes s beside x: to its right, around it or to its left, as align is 0, 0.5 or 1. y
+// Canvas is what a figure is drawn on. Lengths are in pixels from the upper left corner.
+type Canvas interface {
+	// Line joins the points (x0, y0, x1, y1, ...).
+	Line(c color.RGBA, width float64, points ...float64)
+	// Dot fills a circle.
+	Dot(c color.RGBA, x, y, radius float64)
+	// Text writes s beside x: to its right, around it or to its left, as align is 0, 0.5 or 1. y
 	// is the middle of its height.
-	text(x, y, align float64, s string)
-	write(w io.Writer) error
+	Text(x, y, align float64, s string)
+	// Encode writes what has been drawn, in the format of the canvas.
+	Encode(w io.Writer) error
 }
 
 // glyph is the width of a character, in pixels: of the font of pictures.
@@ -37,7 +39,10 @@ type svg struct {
 	width, height int
 }
 
-func (v *svg) line(c color.RGBA, width float64, points ...float64) {
+// NewSVG returns a white canvas that becomes an SVG.
+func NewSVG(width, height int) Canvas { return &svg{width: width, height: height} }
+
+func (v *svg) Line(c color.RGBA, width float64, points ...float64) {
 	v.WriteString(`<polyline points="`)
 	for i, p := range points {
 		if i > 0 {
@@ -48,16 +53,16 @@ func (v *svg) line(c color.RGBA, width float64, points ...float64) {
 	fmt.Fprintf(v, `" fill="none" stroke="%s" stroke-width="%g"/>`+"\n", hex(c), width)
 }
 
-func (v *svg) dot(c color.RGBA, x, y, radius float64) {
+func (v *svg) Dot(c color.RGBA, x, y, radius float64) {
 	fmt.Fprintf(v, `<circle cx="%.1f" cy="%.1f" r="%g" fill="%s"/>`+"\n", x, y, radius, hex(c))
 }
 
-func (v *svg) text(x, y, align float64, s string) {
+func (v *svg) Text(x, y, align float64, s string) {
 	anchor := [...]string{"start", "middle", "end"}[int(2*align)]
 	fmt.Fprintf(v, `<text x="%.1f" y="%.1f" text-anchor="%s">%s</text>`+"\n", x, y+4, anchor, html.EscapeString(s))
 }
 
-func (v *svg) write(w io.Writer) error {
+func (v *svg) Encode(w io.Writer) error {
 	_, err := fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" font-family="monospace" font-size="12">
 <rect width="100%%" height="100%%" fill="white"/>
 %s</svg>
@@ -70,7 +75,8 @@ func hex(c color.RGBA) string { return fmt.Sprintf("#%02x%02x%02x", c.R, c.G, c.
 // bitmap is a canvas that becomes a PNG.
 type bitmap struct{ *image.RGBA }
 
-func newBitmap(width, height int) bitmap {
+// NewPNG returns a white canvas that becomes a PNG.
+func NewPNG(width, height int) Canvas {
 	b := bitmap{image.NewRGBA(image.Rect(0, 0, width, height))}
 	draw.Draw(b, b.Bounds(), image.White, image.Point{}, draw.Src)
 	return b
@@ -97,7 +103,7 @@ func (b bitmap) fill(c color.RGBA, points ...float64) {
 	r.Draw(b, box, image.NewUniform(c), image.Point{})
 }
 
-func (b bitmap) line(c color.RGBA, width float64, points ...float64) {
+func (b bitmap) Line(c color.RGBA, width float64, points ...float64) {
 	for i := 2; i < len(points); i += 2 {
 		x, y, u, v := points[i-2], points[i-1], points[i], points[i+1]
 		length := math.Hypot(u-x, v-y)
@@ -109,7 +115,7 @@ func (b bitmap) line(c color.RGBA, width float64, points ...float64) {
 	}
 }
 
-func (b bitmap) dot(c color.RGBA, x, y, radius float64) {
+func (b bitmap) Dot(c color.RGBA, x, y, radius float64) {
 	var points []float64
 	for i := range 12 {
 		s, t := math.Sincos(float64(i) * math.Pi / 6)
@@ -118,10 +124,10 @@ func (b bitmap) dot(c color.RGBA, x, y, radius float64) {
 	b.fill(c, points...)
 }
 
-func (b bitmap) text(x, y, align float64, s string) {
+func (b bitmap) Text(x, y, align float64, s string) {
 	x -= align * float64(glyph*len(s))
 	d := font.Drawer{Dst: b, Src: image.Black, Face: basicfont.Face7x13, Dot: fixed.P(int(x), int(y)+4)}
 	d.DrawString(s)
 }
 
-func (b bitmap) write(w io.Writer) error { return png.Encode(w, b) }
+func (b bitmap) Encode(w io.Writer) error { return png.Encode(w, b) }
