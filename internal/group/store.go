@@ -26,11 +26,22 @@ const (
 	maxOpenFiles = 256 // files that each database keeps open
 )
 
-// openDB opens or creates one database. fatal is told of errors after which the
+// logRemover has a database remove its old write-ahead logs. By itself it keeps five to write over, 90 MiB,
+// which pays only where each write is synced. It keeps none for a cleaner that archives them: this
+// one passes for such, and deletes.
+type logRemover struct {
+	pebble.DeleteCleaner
+	archiver
+}
+
+type archiver struct{ pebble.ArchiveCleaner }
+
+// openDB opens or creates one database; cleaner may be nil. fatal is told of errors after which the
 // database can no longer be trusted.
-func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, log *slog.Logger, fatal func(error)) (*pebble.DB, *pebble.Options, error) {
+func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner, log *slog.Logger, fatal func(error)) (*pebble.DB, *pebble.Options, error) {
 	o := &pebble.Options{
 		FS:                          fsys,
+		Cleaner:                     cleaner,
 		Cache:                       cache,
 		FormatMajorVersion:          pebble.FormatNewest,
 		MemTableSize:                memtableBytes,
@@ -75,7 +86,7 @@ func createDB(fsys vfs.FS, dir string, cache *pebble.Cache, log *slog.Logger, fa
 	if err := fsys.RemoveAll(draft); err != nil {
 		return errs.Wrap(err, "remove", draft)
 	}
-	db, _, err := openDB(fsys, draft, cache, log, fatal)
+	db, _, err := openDB(fsys, draft, cache, nil, log, fatal)
 	if err != nil {
 		return err
 	}
