@@ -35,7 +35,8 @@ func (c *Client) load(ctx context.Context, in *inode) (err error) {
 		in.mu.Unlock()
 		base, err := c.fetchExtents(ctx, in.ino, epoch)
 		in.mu.Lock()
-		in.loading = false
+		base = base.After(in.during) // to do them twice changes nothing
+		in.loading, in.during = false, nil
 		in.changed()
 		if err != nil {
 			return err

@@ -50,6 +50,7 @@ type inode struct {
 	loads    uint64            // grows when what a load in progress sees is outdated
 	loading  bool              //
 	foldIn   int               // after so many more bytes inside the metadata fold looks at it; guarded by Client.ships
+	during   []volume.Op       // committed while it is loading: that may have seen any part of them
 	pending  *journal.Pending  // nil: nothing
 	shipping *journal.Pending  // being committed
 	late     *journal.Pending  // written back when the session was over: see Client.late

@@ -303,7 +303,9 @@ func (c *Client) shipped(parcels []*parcel, after map[ids.Inode]*volume.Attr) {
 				in.attr.Alloc, in.attr.Version = a.Alloc, a.Version+in.since
 			}
 			c.dirty.Add(-int64(pc.Bytes()))
-			in.loads++ // a load in progress may or may not have seen this
+			if in.loading {
+				in.during = append(in.during, pc.Ops...)
+			}
 			if in.loaded {
 				in.base = in.base.After(pc.Ops)
 			}
