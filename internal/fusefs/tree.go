@@ -160,8 +160,7 @@ const (
 // ReadDir took, counts one; Forget takes counts back. Forget is also called
 // when the kernel did not take a reply any more, so the counts balance.
 //
-// The kernel uses a name without a Lookup while it is promised (Entry.Named); that there is
-// no such name it asks each time.
+// The kernel uses a name, or its absence, without a Lookup while that is promised (Entry.Named).
 type Tree interface {
 	// Lookup of "." and ".." comes for file handles that were kept longer than the
 	// kernel kept the inode: parent is that inode, or a directory whose parent is

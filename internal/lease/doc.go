@@ -16,6 +16,7 @@
 // A claim is the leader's own hold on a set of inodes while a mutation of them
 // runs. Claims may overlap each other but no session's lease.
 // A ticket is the caller's number for one request, unique in the table's life.
+// The trail is which names were changed last, for sessions that had their directories.
 // An opener is a session known to have an inode open though it holds no lease.
 //
 // # Invariants
