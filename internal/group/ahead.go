@@ -10,6 +10,9 @@ const (
 	logSmall = 64 << 10
 )
 
+// engineLog is what the engine says that its write-ahead logs are.
+const engineLog vfs.DiskWriteCategory = "pebble-wal"
+
 // aheadFS fills the engine's log with zeros before it gets there. A sync of what lies in a file, and
 // where something was written before, is one write to the disk. One that moves the file's end
 // is a write of the file system's journal too, and takes two to three times as long.
@@ -20,7 +23,7 @@ type aheadFS struct{ vfs.FS }
 // Create implements vfs.FS.
 func (d aheadFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := d.FS.Create(name, c)
-	if err != nil || c != "pebble-wal" {
+	if err != nil || c != engineLog {
 		return f, err
 	}
 	return &aheadFile{File: f}, nil

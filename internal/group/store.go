@@ -26,16 +26,6 @@ const (
 	maxOpenFiles = 256 // files that each database keeps open
 )
 
-// logRemover has a database remove its old write-ahead logs. By itself it keeps five to write over, 90 MiB,
-// which pays only where each write is synced. It keeps none for a cleaner that archives them: this
-// one passes for such, and deletes.
-type logRemover struct {
-	pebble.DeleteCleaner
-	archiver
-}
-
-type archiver struct{ pebble.ArchiveCleaner }
-
 // openDB opens or creates one database; cleaner may be nil. fatal is told of errors after which the
 // database can no longer be trusted.
 func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner, log *slog.Logger, fatal func(error)) (*pebble.DB, *pebble.Options, error) {

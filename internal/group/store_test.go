@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -71,5 +73,33 @@ func TestOldLogsAreRemoved(t *testing.T) {
 	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".log") && name != "archive" })
 	if len(names) != 1 {
 		t.Errorf("beside the present log there is more: %v", names)
+	}
+}
+
+// A host whose databases have begun many logs takes little more of the disk than it has written.
+func TestYoungLogsAreSmall(t *testing.T) {
+	dir := t.TempDir()
+	h, err := New(Config{Self: 1, Dir: dir, Transport: config(newNetwork(), 1, nil, nil).Transport})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer h.Close()
+	for _, db := range []*pebble.DB{h.logDB, h.stateDB} {
+		for i := range 40 {
+			if err := db.Set(fmt.Append(nil, "x", i), make([]byte, 64<<10), pebble.Sync); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	logs, _ := filepath.Glob(filepath.Join(dir, "*", "*.log"))
+	var taken int64
+	for _, name := range logs {
+		var st syscall.Stat_t
+		if syscall.Stat(name, &st) == nil { // else it was removed just now
+			taken += st.Blocks * 512
+		}
+	}
+	if len(logs) < 4 || taken > 2*memtableBytes {
+		t.Errorf("%d logs take %d MiB for 5 that were written", len(logs), taken>>20)
 	}
 }
