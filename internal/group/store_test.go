@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -52,21 +53,21 @@ func TestBlocksAreCached(t *testing.T) {
 }
 
 func TestOldLogsAreRemoved(t *testing.T) {
-	cache, fs := pebble.NewCache(cacheBytes), vfs.NewMem()
-	defer cache.Unref()
-	db, _, err := openDB(fs, "state", cache, logRemover{}, slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
+	fs := vfs.NewMem()
+	h, err := New(config(newNetwork(), 1, fs, &atomic.Bool{}))
 	if err != nil {
 		t.Fatal(err)
 	}
+	db := h.stateDB
 	for i := range 8 {
 		if err := errors.Join(db.Set(fmt.Append(nil, i), nil, pebble.NoSync), db.Flush()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := db.Close(); err != nil { // it waits for what is being removed
+	if err := h.Close(); err != nil { // it waits for what is being removed
 		t.Fatal(err)
 	}
-	names, err := fs.List("state")
+	names, err := fs.List("/d/state")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// opLimit bounds every operation of a program on the tree (P7): a leader's
-	// death costs an election and up to one session term, with room.
+	// opLimit bounds an operation of a program on the tree that makes no progress (P7): a leader's
+	// death costs an election and up to one session term, with room. See also whileStoring.
 	opLimit = 20 * time.Second
 	// How much may be pending before writers ship themselves is what was last stored
 	// in shipWithin, at least minDirty and at most maxDirty: who recalls a lease waits
@@ -162,7 +162,6 @@ type Client struct {
 	expires   atomic.Int64  // clock.Instant at which the session ends here
 	lapsed    atomic.Int64  // clock.Instant at which names were given up that could not be expired
 	inherited clock.Instant // when what an earlier process had was taken up, if it was
-	listings  atomic.Uint64 // cookies that were given to listings which the kernel may keep
 	overdue   atomic.Int64  // bytes in inode.late, of all
 	parted    atomic.Int64  // clock.Instant since when a session has been wanted in vain; 0: it is not
 	missed    atomic.Int64  // for how long of that this process ran, in ns; see patience.go
@@ -171,6 +170,7 @@ type Client struct {
 	resuming  atomic.Bool   // the session is an earlier process's, and may be over
 	users     atomic.Int64  // operations under way, if it rests at times
 	blocks    atomic.Uint64 // stored by ships
+	slow      atomic.Bool   // an operation has waited long for them since the last sweep
 	steps     atomic.Uint64 // blocks stored and commands answered: see vice.RenewRequest
 	collected atomic.Uint64 // number of the volume's last collection, as the leader said last
 	stored    atomic.Uint64 // and as it was when the ship under way began to store blocks: see volume.Command.Stored

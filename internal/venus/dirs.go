@@ -27,8 +27,8 @@ func (c *Client) OpenDir(ctx context.Context, _ fusefs.Caller, ino ids.Inode, fl
 }
 
 // lists notes in which listing the handle's cookies are places. The caller holds h.mu.
-func (h *handle) lists(list []volume.Dirent, version uint64) {
-	h.list, h.read = list, true
+func (h *handle) lists(list []volume.Dirent, version, epoch uint64) {
+	h.list, h.read, h.epoch = list, true, epoch
 	h.slot[handleListed].Store(uint64(len(list)) + 1)
 	h.slot[handleVersion].Store(version)
 }
@@ -63,6 +63,7 @@ func (c *Client) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, 
 		if cookie != 0 && began == from+1 {
 			return c.listed(h) // an earlier process had come to the end
 		}
+		epoch := c.epoch()
 		list, version, err := c.listing(ctx, h.in)
 		if err != nil {
 			return err
@@ -70,11 +71,7 @@ func (c *Client) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, 
 		if cookie != 0 && began != 0 && (version == 0 || version != h.slot[handleVersion].Load()) {
 			return errs.E(errs.IO, "list", "", "the daemon was killed, and the directory has changed since: where the listing goes on is not known")
 		}
-		if cookie == 0 && h.base != 0 {
-			h.base = c.cookies(len(list))
-			h.slot[handleBase].Store(h.base)
-		}
-		h.lists(list, version)
+		h.lists(list, version, epoch)
 		h.in.mu.Lock()
 		h.in.ahead.last = ""
 		h.in.ahead.next = max(h.in.ahead.next, aheadFirst) // who lists it may well look at all of it
@@ -91,7 +88,7 @@ func (c *Client) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, 
 			c.atHand(ctx, h.in, part, at)
 		}
 		for j, ent := range part {
-			if i++; emit(ent, h.base+i, at[j]) {
+			if i++; emit(ent, h.cookie(i), at[j]) {
 				continue
 			}
 			for _, e := range at[j:] {

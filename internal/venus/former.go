@@ -19,7 +19,7 @@ type former struct {
 
 // putBy keeps the names of a directory whose lease is about to end. The caller holds d.mu.
 func (d *inode) putBy() {
-	if len(d.entries) == 0 || !d.hold.Has(vice.Read) || d.uncommitted() {
+	if len(d.entries) == 0 || !d.hold.Has(vice.Read) || d.uncommitted() || d.hold.Purging() { // its version may be lost with the session
 		return
 	}
 	if d.former == nil || d.complete { // else this lease was too short to take those up

@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
@@ -119,5 +120,47 @@ func TestFormerNamesAgainstModel(t *testing.T) {
 	}
 	if n := w.hub.calls(vice.MethodSince).Load(); n < 20 {
 		t.Errorf("only %d times was asked what has changed", n)
+	}
+}
+
+// A session is lost with a name that it has made, while the directory is being given up. The version that
+// the name had made is given again, to another node's.
+func TestLostNamesAreNotPutBy(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	a, b := w.client(1), w.client(2)
+	d, _ := w.many(a, "d", 400)
+	w.ok(a.Settle(w.ctx))
+	_, err := b.Lookup(w.ctx, who, ids.RootInode, "d")
+	w.ok(err)
+	begun, lost, over := make(chan struct{}, 9), make(chan struct{}), make(chan struct{})
+	a.SetKernel(&naming{kern: kern{func(ino ids.Inode) {
+		if ino != d {
+			<-over // the files hold the purge up
+			return
+		}
+		begun <- struct{}{}
+		<-lost
+	}}})
+	a.ships <- struct{}{} // none gets through
+	in := a.inode(d)
+	in.mu.Lock()
+	in.promised.ended = clock.Now() // so that nothing is promised, and the revocation alone tells the kernel
+	in.mu.Unlock()
+	_, err = a.Mknod(w.ctx, who, d, "lost", syscall.S_IFIFO|0o644, 0)
+	w.ok(err)
+	revoked := make(chan struct{})
+	go func() { a.revoke(w.ctx, in); close(revoked) }()
+	<-begun
+	a.lose(a.epoch(), "a test")
+	close(lost)
+	<-revoked
+	<-a.ships
+	close(over)
+	_, err = b.Mknod(w.ctx, who, d, "real", syscall.S_IFIFO|0o644, 0)
+	w.ok(err)
+	w.insist(a, d)
+	if got := w.names(a, d); slices.Contains(got, "lost") || !slices.Contains(got, "real") {
+		t.Errorf("listed: %v", got[400:])
 	}
 }

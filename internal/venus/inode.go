@@ -102,15 +102,16 @@ func rightsOf(a *volume.Attr) rights { return rights{a.Mode, a.Uid, a.Gid} }
 
 // handle is an open file or directory.
 type handle struct {
-	in    *inode
-	flags uint32
-	mu    sync.Mutex
-	lost  bool // a change made through it was dropped
-	list  []volume.Dirent
-	read  bool   // list is filled
-	base  uint64 // of its cookies, if it shares the kernel's listing; else 0
-	over  bool   // closed: the slot may be another's by now
-	slot  *fusefs.Slot
+	in     *inode
+	flags  uint32
+	mu     sync.Mutex
+	lost   bool // a change made through it was dropped
+	list   []volume.Dirent
+	read   bool   // list is filled
+	epoch  uint64 // in which it was: a version that was lost with a session is given again
+	shares bool   // it goes through the kernel's listing
+	over   bool   // closed: the slot may be another's by now
+	slot   *fusefs.Slot
 
 	// Guarded by in.mu.
 	flock   uint64        // owner of the flock that was taken through it, if any was

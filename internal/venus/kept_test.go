@@ -1,8 +1,10 @@
 package venus
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -170,6 +172,49 @@ func TestListingGoesOnInAnotherHandle(t *testing.T) {
 	}
 	if len(slices.Compact(got)) != 50 {
 		t.Errorf("listed: %v", got)
+	}
+}
+
+// A program goes on from a cookie that the kernel's listing does not have. It is not told that there is
+// no more, also where that listing would end with a page.
+func TestUnknownCookieIsNoEnd(t *testing.T) {
+	t.Parallel()
+	files := os.Getpagesize()/32 - 2 // with "." and ".."
+	w, _, _, _, path := keeping(t, files-1)
+	r := w.reader(path)
+	got := r.next(200)
+	at := r.seek(0, unix.SEEK_CUR)
+	r.close()
+	w.ok(unix.Mknod(filepath.Join(path, "last"), syscall.S_IFREG|0o644, 0))
+	for range 3 {
+		r = w.reader(path)
+		r.rest(4096)
+		r.close()
+	}
+	r = w.reader(path)
+	defer r.close()
+	r.seek(at, unix.SEEK_SET)
+	if got = append(got, r.rest(4096)...); len(got) != files {
+		t.Errorf("%d of %d names", len(got), files)
+	}
+}
+
+func TestKeptListingOfAMovedDirectory(t *testing.T) {
+	t.Parallel()
+	w, a, _, d, path := keeping(t, 5)
+	to := filepath.Join(a.dir, "to")
+	w.ok(unix.Mkdir(to, 0o755))
+	w.kept(a, d, path)
+	r := w.reader(path)
+	defer r.close()
+	var st unix.Stat_t
+	w.ok(unix.Stat(to, &st))
+	w.ok(unix.Rename(path, filepath.Join(to, "d")))
+	buf := make([]byte, 4096)
+	_, err := unix.Getdents(r.fd, buf)
+	const second = 24 // bytes that "." takes
+	if w.ok(err); binary.NativeEndian.Uint64(buf[second:]) != st.Ino {
+		t.Errorf(`".." is %d, want %d`, binary.NativeEndian.Uint64(buf[second:]), st.Ino)
 	}
 }
 

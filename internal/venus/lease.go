@@ -238,15 +238,16 @@ func (c *Client) acquire(ctx context.Context, in *inode, n need, start uint64, i
 func (c *Client) askLease(ctx context.Context, in *inode, q vice.AcquireRequest, n need, epoch uint64) (vice.AcquireReply, session, error) {
 	in.hold.Ask()
 	in.mu.Unlock()
-	ctx, cancel := context.WithCancel(ctx)
 	if n.content { // purge waits for this request
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		defer cancel()
 		c.while(ctx, epoch, cancel)
 	}
 	r, s, err := ask[vice.AcquireReply](c, ctx, vice.MethodAcquire, func(k vice.Caller) any {
 		q.Caller = k
 		return q
 	})
-	cancel()
 	in.mu.Lock()
 	in.hold.Answered()
 	in.changed()

@@ -184,6 +184,7 @@ func (c *Client) send(ctx context.Context, under session, ops []volume.Op, a *at
 			delta := a.delta
 			if !slices.Contains(a.dirs, d) {
 				delta = nil
+				c.unlist(d)
 			}
 			c.asIsNow(d, own, delta)
 		}

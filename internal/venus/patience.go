@@ -40,8 +40,9 @@ type patience struct {
 	timer *time.Timer // nil before the first wait, and when it is over
 	over  bool
 
-	steps *atomic.Uint64 // while it grows the time begins anew; nil: see whileStoring
-	seen  uint64
+	storing *Client       // with whose blocks the time begins anew; nil: see whileStoring
+	seen    uint64        // of them
+	spent   time.Duration // in all
 }
 
 // running is the context that a patience is from its first wait on.
@@ -84,11 +85,11 @@ func (c *Client) whileStoring(ctx context.Context) (end func()) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.steps, p.seen = &c.blocks, c.blocks.Load()
+	p.storing, p.seen = c, c.blocks.Load()
 	return func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.steps = nil
+		p.storing = nil
 	}
 }
 
@@ -154,8 +155,12 @@ func (p *patience) look() {
 		return
 	}
 	did, now := ran(p.last)
-	if p.steps != nil && p.steps.Load() != p.seen {
-		p.seen, p.left, did = p.steps.Load(), opLimit, 0
+	p.spent += did
+	if c := p.storing; c != nil && c.blocks.Load() != p.seen {
+		p.seen, p.left, did = c.blocks.Load(), opLimit, 0
+		if p.spent > opLimit/4 {
+			c.slow.Store(true)
+		}
 	}
 	if p.left, p.last = p.left-did, now; p.left <= 0 {
 		p.running.Load().cancel(context.DeadlineExceeded)

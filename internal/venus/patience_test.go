@@ -116,4 +116,9 @@ func TestSlowDisksAreWaitedFor(t *testing.T) {
 	c.hurry()
 	w.until(func() bool { return len(c.ships) == 1 })
 	w.ok(c.Fsync(w.ctx, ino, fh, false))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sweeps != 0 {
+		t.Errorf("%d sweeps have counted, and may drop an inode that a waiting operation has", c.sweeps)
+	}
 }

@@ -24,6 +24,7 @@ const (
 	// longTerm is that in a directory whose lease has been left here for longFrom. A recall may have to
 	// wait for as long, and is to be answered within a vice.Term.
 	longTerm = 3 * time.Second
+	// longFrom is for how long a lease has been left here before names are promised for longTerm.
 	longFrom = 5 * time.Second
 	// aloneAgain is how long no names are promised in a directory that another node has asked
 	// for: it would wait each time.

@@ -49,7 +49,6 @@ const (
 	handleRequest = 4 // by which it was opened
 	handleListed  = 5 // of a directory's listing, its length and 1; 0: there is none
 	handleVersion = 6 // and the directory's version then
-	handleBase    = 7 // handle.base
 
 	shipGroup   = 1
 	shipSession = 2
@@ -69,6 +68,7 @@ const (
 	handleDir    = 1 << 32
 	handleLost   = 1 << 33
 	handleClosed = 1 << 34 // but the leader may not know yet
+	handleShares = 1 << 35
 
 	// noteChange says that the other word of a request's note is where its change is
 	// in the log; else it is the session, and how the request was sent: see again.
@@ -383,7 +383,7 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 			continue
 		}
 		fh, flags := s[handleNumber].Load(), s[handleFlags].Load()
-		h := &handle{in: c.inode(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0, base: s[handleBase].Load()}
+		h := &handle{in: c.inode(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0, shares: flags&handleShares != 0}
 		c.nextFh = max(c.nextFh, fh)
 		h.in.opens++
 		h.in.hold.SetPaged(true)
@@ -396,7 +396,7 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 			over = append(over, func() { c.closeInode(h.in, h.writes(), s) })
 			continue
 		}
-		if h.base != 0 {
+		if h.shares {
 			h.in.kept.handles++
 		}
 		c.handles[fh] = h

@@ -217,7 +217,6 @@ func (c *Client) store(ctx context.Context, s session, put func(context.Context,
 		name, err := put(ctx, data)
 		if err == nil {
 			c.steps.Add(1)
-			c.blocks.Add(1)
 		}
 		if err != nil && c.epoch() != s.epoch {
 			return name, lostErr()
@@ -261,6 +260,7 @@ func (c *Client) pack(ctx context.Context, s session, parcels []*parcel) ([]volu
 				return
 			}
 			b.Stored(name)
+			c.blocks.Add(1)
 			mu.Lock()
 			c.packed[name] = b.Data
 			mu.Unlock()

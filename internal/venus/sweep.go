@@ -19,7 +19,8 @@ const (
 	contentsUpTo = 16 << 20
 	contentIdle  = 10 * time.Second
 	// sweepsKept is in how many sweeps an inode is kept that somebody was given: he may be about to use it, and
-	// would have another one than the next who asks. No operation takes longer (opLimit).
+	// would have another one than the next who asks. No operation takes longer (opLimit); sweeps do not count while one
+	// waits for slow disks.
 	sweepsKept = 4
 	// releasesAtOnce is how many idle leases are given back with one message.
 	releasesAtOnce = 1024
@@ -35,7 +36,9 @@ func (c *Client) sweepRegularly(ctx context.Context) {
 		}
 		idle := idleFor
 		c.mu.Lock()
-		c.sweeps++
+		if !c.slow.Swap(false) {
+			c.sweeps++
+		}
 		if len(c.inodes) > keepInodes {
 			idle = idleForFull
 		}
