@@ -1,10 +1,10 @@
-// Command files times what programs do with files on /unum, beside the same on ext4.
+// Command files times what programs do with files on /unum, beside the same on ext4 and on bench/floor.
 // bench/files/run makes the lab for it and calls it so:
 //
-//	files input DIR                    makes what is copied: a source tree, its archive, its repository
-//	files turns DIR TIME EXT4 UNUM     all workloads, three times if that fits into TIME
-//	files cold EXT4 UNUM               reads the large files that turns left, once
-//	files table                        the table
+//	files input DIR                        makes what is copied: a source tree, its archive, its repository
+//	files turns DIR TIME EXT4 UNUM FLOOR   all workloads, three times if that fits into TIME
+//	files cold EXT4 UNUM                   reads the large files that turns left, once
+//	files table                            the table
 //
 // Turns and cold print a line for each time taken: workload, file system, seconds.
 // The table is made of such lines.
@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -31,15 +32,15 @@ func run(args []string) error {
 	switch {
 	case len(args) == 2 && args[0] == "input":
 		return makeInput(args[1])
-	case len(args) == 5 && args[0] == "turns":
+	case len(args) == 6 && args[0] == "turns":
 		limit, err := time.ParseDuration(args[2])
 		if err != nil {
 			return err
 		}
-		b := bench{input: args[1], sides: [2]side{{"ext4", args[3]}, {"unum", args[4]}}}
+		b := bench{input: args[1], sides: []side{{"ext4", args[3]}, {"unum", args[4]}, {"floor", args[5]}}}
 		return b.turns(limit)
 	case len(args) == 3 && args[0] == "cold":
-		b := bench{sides: [2]side{{"ext4", args[1]}, {"unum", args[2]}}}
+		b := bench{sides: []side{{"ext4", args[1]}, {"unum", args[2]}}}
 		b.time("read-cold", readLarge)
 		return b.err
 	case len(args) == 1 && args[0] == "table":
@@ -48,12 +49,12 @@ func run(args []string) error {
 	return errors.New("bench/files/run calls this")
 }
 
-// side is one of the two directories that are compared.
+// side is one of the directories that are compared.
 type side struct{ name, dir string }
 
 type bench struct {
 	input string
-	sides [2]side
+	sides []side
 	turn  int
 	err   error // the first; nothing is done after it
 }
@@ -108,6 +109,8 @@ func (b *bench) all() {
 	b.time("tar", sh("tar", "tar", "xf", in("source.tar")))
 	b.untimed(sh("", "rm", "-r", "many", "listed", "read", "copy", "tar", "clone"))
 
+	defer func(all []side) { b.sides = all }(b.sides)
+	b.sides = b.sides[:2] // the floor has no disk
 	b.untimed(makeSynced)
 	b.time("synced", writeSynced)
 	b.time("sqlite", b.transactions)
@@ -116,12 +119,10 @@ func (b *bench) all() {
 	b.again("read-large", readLarge)
 }
 
-// order is the two sides, the one that begins being another in each turn.
-func (b *bench) order() [2]side {
-	if b.turn%2 == 1 {
-		return [2]side{b.sides[1], b.sides[0]}
-	}
-	return b.sides
+// order is the sides, the one that begins being another in each turn.
+func (b *bench) order() []side {
+	first := b.turn % len(b.sides)
+	return slices.Concat(b.sides[first:], b.sides[:first])
 }
 
 func (b *bench) untimed(do func(dir string) error) {
@@ -139,7 +140,7 @@ func (b *bench) time(workload string, do func(dir string) error) { b.last(worklo
 func (b *bench) again(workload string, do func(dir string) error) { b.last(workload, 3, do) }
 
 // last prints how long the last of so many takes, on each side. They begin when
-// nothing that was done before is left to be written, on neither side.
+// nothing that was done before is left to be written, on any side.
 func (b *bench) last(workload string, times int, do func(dir string) error) {
 	for _, s := range b.order() {
 		b.untimed(settle)

@@ -74,7 +74,7 @@ func table(from io.Reader, to io.Writer) error {
 		times[[2]string{key, side}] = append(times[[2]string{key, side}], seconds)
 	}
 	w := tabwriter.NewWriter(to, 0, 0, 1, ' ', 0)
-	fmt.Fprint(w, "| workload\t| ext4\t| /unum\t| speed\t| at least\t| \t|\n|---\t|---\t|---\t|---\t|---\t|---\t|\n")
+	fmt.Fprint(w, "| workload\t| ext4\t| /unum\t| speed\t| FUSE at best\t| at least\t| \t|\n|---\t|---\t|---\t|---\t|---\t|---\t|---\t|\n")
 	for _, r := range rows {
 		ext4, unum := median(times[[2]string{r.key, "ext4"}]), median(times[[2]string{r.key, "unum"}])
 		first, second, speed, goal, mark := "", "", "", r.goal, ""
@@ -83,6 +83,10 @@ func table(from io.Reader, to io.Writer) error {
 		}
 		if ext4 > 0 {
 			first = r.show(ext4)
+		}
+		best := ""
+		if floor := median(times[[2]string{r.key, "floor"}]); floor > 0 {
+			best = fmt.Sprintf("%.2f", ext4/floor)
 		}
 		if r.least > 0 {
 			goal = fmt.Sprint(r.least)
@@ -98,7 +102,7 @@ func table(from io.Reader, to io.Writer) error {
 		case unum > r.most:
 			mark = "missed"
 		}
-		fmt.Fprintf(w, "| %s\t| %s\t| %s\t| %s\t| %s\t| %s\t|\n", r.title, first, second, speed, goal, mark)
+		fmt.Fprintf(w, "| %s\t| %s\t| %s\t| %s\t| %s\t| %s\t| %s\t|\n", r.title, first, second, speed, best, goal, mark)
 	}
 	return w.Flush()
 }
