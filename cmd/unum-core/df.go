@@ -100,8 +100,36 @@ func showRoom(out io.Writer, r cli.RoomJSON) error {
 	if silent > 0 {
 		away = fmt.Sprintf("; nodes that do not answer: %d", silent)
 	}
-	fmt.Fprintf(w, "\nroom for %s more of files; %s%s\n", health.Bytes(r.Free), copies, away)
+	fmt.Fprintln(w)
+	if rest := removed(r); rest > 0 {
+		fmt.Fprintf(w, "about %s of all CONTENT is what was removed: it is given back within ten minutes, but a node's last 64 MiB only when more is written\n", health.Bytes(rest))
+	}
+	fmt.Fprintf(w, "room for %s more of files; %s%s\n", health.Bytes(r.Free), copies, away)
 	return w.Flush()
+}
+
+// removedLeast is how many bytes a node may hold beyond what is needed before df explains them: a
+// segment takes its room 4 MiB at a time.
+const removedLeast = 8 << 20
+
+// removed returns how much more the nodes hold than files and snapshots need; 0 if that is little, or not known.
+func removed(r cli.RoomJSON) uint64 {
+	var nodes, held, needed uint64
+	for _, d := range r.Nodes {
+		if d.Size > 0 {
+			nodes, held = nodes+1, held+d.Content
+		}
+	}
+	for _, v := range r.Volumes {
+		if v.More {
+			return 0
+		}
+		needed += (v.Bytes + v.Snapshots) * min(uint64(v.Copies), nodes)
+	}
+	if held <= needed+max(needed/4, nodes*removedLeast) { // a fifth more may stay for good
+		return 0
+	}
+	return held - needed
 }
 
 // roomLimit bounds the waiting for what a node that has just joined hears of the others' disks.

@@ -69,3 +69,27 @@ func TestHumanSizes(t *testing.T) {
 		}
 	}
 }
+
+// TestRemovedContent: df explains what the nodes hold beyond files and snapshots, if it is much.
+func TestRemovedContent(t *testing.T) {
+	const mib = 1 << 20
+	for _, c := range []struct {
+		content, files, snapshots uint64 // in MiB
+		dead, more                bool
+		want                      string
+	}{
+		{content: 29, files: 2, want: "81 MiB"}, {content: 29, files: 2, dead: true, want: "54 MiB"},
+		{content: 29, files: 2, snapshots: 27}, {content: 29, files: 2, more: true}, {content: 4}, {content: 1200, files: 1000}, {content: 10, files: 100},
+	} {
+		d := cli.DiskJSON{Size: 4 << 30, Content: c.content * mib}
+		r := cli.RoomJSON{Nodes: []cli.DiskJSON{d, d, d},
+			Volumes: []cli.VolumeRoomJSON{{VolumeJSON: cli.VolumeJSON{Bytes: c.files * mib, Copies: 3}, Snapshots: c.snapshots * mib, More: c.more}}}
+		if c.dead {
+			r.Nodes[2] = cli.DiskJSON{}
+		}
+		var out strings.Builder
+		if err := showRoom(&out, r); err != nil || strings.Contains(out.String(), c.want+" of all CONTENT is what was removed") != (c.want != "") {
+			t.Errorf("%+v: %v\n%s", c, err, out.String())
+		}
+	}
+}
