@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -49,6 +50,25 @@ func conditions(st *api.StatusResponse) []health.Condition {
 	return out
 }
 
+// rootVoters returns how many voters the root volume has, and how many of them are up, as its
+// leader says; none if no leader answers.
+func rootVoters(st *api.StatusResponse) (up, voters int) {
+	for _, leader := range st.Members {
+		for _, g := range leader.GetSelf().GetGroups() {
+			if ids.Group(g.Id) != ids.Volume(0).Group() || g.Leader != leader.Id {
+				continue
+			}
+			for _, m := range st.Members {
+				if m.Alive && slices.Contains(g.Voters, m.Id) {
+					up++
+				}
+			}
+			return up, len(g.Voters)
+		}
+	}
+	return 0, 0
+}
+
 func statusCommand() *cobra.Command {
 	var asJSON, healthy bool
 	cmd := &cobra.Command{
@@ -86,6 +106,9 @@ func statusCommand() *cobra.Command {
 				}
 				for _, c := range health.Brief(conditions(st)) {
 					fmt.Printf("%s %s: %s\n  try: %s\n", c.Severity, c.Code, c.Text, c.Remedy)
+				}
+				if up, voters := rootVoters(st); st.Problem == "" && up < voters && up == voters/2+1 {
+					fmt.Printf("the tree works, with %d of its %d voters: one more death among them stops it\n", up, voters)
 				}
 			}
 			if st.Problem != "" {

@@ -27,3 +27,31 @@ func TestStatusSaysOnce(t *testing.T) {
 		}
 	}
 }
+
+// voting is a daemon whose root volume has so many voters, of which the first ones are up.
+type voting struct {
+	api.UnimplementedNodeServer
+	up, voters uint64
+	problem    string
+}
+
+func (v voting) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, error) {
+	st, g := &api.StatusResponse{Node: 1, Problem: v.problem}, &api.Group{Id: 2, Leader: 1}
+	for n := uint64(1); n <= v.voters; n++ {
+		st.Members, g.Voters = append(st.Members, &api.Member{Id: n, Alive: n <= v.up}), append(g.Voters, n)
+	}
+	st.Members[0].Self = &api.Self{Groups: []*api.Group{g}}
+	return st, nil
+}
+
+// TestOneMoreDeath: status says when the tree works and has no voter to spare any more.
+func TestOneMoreDeath(t *testing.T) {
+	for v, want := range map[voting]bool{
+		{up: 2, voters: 3}: true, {up: 3, voters: 5}: true,
+		{up: 1, voters: 1}: false, {up: 3, voters: 3}: false, {up: 4, voters: 5}: false, {up: 1, voters: 3}: false, {up: 2, voters: 3, problem: "not mounted"}: false,
+	} {
+		if out, said, _ := answered(t, v, "status"); strings.Contains(out, "one more death") != want {
+			t.Errorf("%+v:\n%s%s", v, out, said)
+		}
+	}
+}

@@ -47,16 +47,18 @@ func volumeList() *cobra.Command {
 		Long: `List the volumes. STATE is mounted; or making or deleting, where unum volume create or
 delete was cut off: the same command again brings it to its end. BEARS is how many
 machines may be lost for good at once, and no file with them: all copies but one; but no more
-than one, or two from five storing machines on, for most of those that have the names must be left.`,
+than one, or two from five storing machines on, for most of those that have the names must be left.
+While storing machines are dead it also says how many more may be lost now, at least:
+a dead one counts until it is back or removed.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
 				if err != nil {
 					return err
 				}
-				storing := 0
+				storing, dead := 0, 0
 				if !asJSON {
-					if storing, err = storingMembers(ctx, c); err != nil {
+					if storing, dead, err = storingMembers(ctx, c); err != nil {
 						return err
 					}
 				}
@@ -78,7 +80,7 @@ than one, or two from five storing machines on, for most of those that have the 
 					if j.Quota > 0 {
 						quota = health.Bytes(j.Quota)
 					}
-					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%d\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, health.Bytes(j.Bytes), quota, j.Copies, yes[j.Compressed], losses(int(j.Copies), storing))
+					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%d\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, health.Bytes(j.Bytes), quota, j.Copies, yes[j.Compressed], losses(int(j.Copies), storing, dead))
 				}
 				if asJSON {
 					return printJSON(list)
@@ -91,27 +93,39 @@ than one, or two from five storing machines on, for most of those that have the 
 	return cmd
 }
 
-// storingMembers returns how many members keep files.
-func storingMembers(ctx context.Context, c *api.Client) (n int, err error) {
+// storingMembers returns how many members keep files, and how many of them are dead.
+func storingMembers(ctx context.Context, c *api.Client) (n, dead int, err error) {
 	st, err := c.Node.Status(ctx, &api.StatusRequest{})
 	for _, m := range st.GetMembers() {
 		if m.Role == "store" && m.State == "member" && !m.Guest {
-			n++
+			if n++; !m.Alive {
+				dead++
+			}
 		}
 	}
-	return n, err
+	return n, dead, err
 }
 
-// losses says how many machines may be lost at once, of so many that store, with so many copies.
-func losses(copies, storing int) string {
-	switch n := min(copies-1, quorum.Bears(storing)); {
-	case n < 1:
+// losses says how many machines may be lost at once, of so many that store, with so many copies;
+// and how many are left of that when some are dead.
+func losses(copies, storing, dead int) string {
+	n := min(copies-1, quorum.Bears(storing))
+	if n < 1 {
 		return "no loss"
-	case n == 1:
-		return "1 loss"
-	default:
-		return fmt.Sprintf("%d losses", n)
 	}
+	text := many(n, "loss", "losses")
+	if dead > 0 {
+		text += fmt.Sprintf(", %d now", max(n-dead, 0))
+	}
+	return text
+}
+
+// many is how many there are of something.
+func many[N int | uint64](n N, one, more string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, more)
 }
 
 // asksLong is asks for what takes an election.

@@ -15,7 +15,7 @@ type pair struct {
 }
 
 func (pair) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, error) {
-	return &api.StatusResponse{Members: []*api.Member{{Id: 1, Role: "store", State: "member"}, {Id: 2, Role: "store", State: "member"}}}, nil
+	return &api.StatusResponse{Members: []*api.Member{{Id: 1, Role: "store", State: "member", Alive: true}, {Id: 2, Role: "store", State: "member", Alive: true}}}, nil
 }
 
 func (pair) List(context.Context, *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
@@ -61,8 +61,29 @@ func TestLosses(t *testing.T) {
 		copies, storing int
 		want            string
 	}{{0, 0, "no loss"}, {1, 5, "no loss"}, {3, 1, "no loss"}, {2, 2, "1 loss"}, {2, 5, "1 loss"}, {4, 4, "1 loss"}, {3, 5, "2 losses"}, {5, 9, "2 losses"}} {
-		if got := losses(c.copies, c.storing); got != c.want {
+		if got := losses(c.copies, c.storing, 0); got != c.want {
 			t.Errorf("%d copies on %d nodes: %s, want %s", c.copies, c.storing, got, c.want)
+		}
+	}
+}
+
+// widowed is pair with a third node, which is dead.
+type widowed struct{ pair }
+
+func (w widowed) Status(ctx context.Context, req *api.StatusRequest) (*api.StatusResponse, error) {
+	st, err := w.pair.Status(ctx, req)
+	st.Members = append(st.Members, &api.Member{Id: 3, Role: "store", State: "member"})
+	return st, err
+}
+
+// TestLossesNow: the dead are taken off what a volume bears.
+func TestLossesNow(t *testing.T) {
+	if out, said, _ := answered(t, widowed{}, "volume list"); !strings.HasSuffix(out, " 1 loss, 0 now\n") {
+		t.Errorf("%s%s", out, said)
+	}
+	for dead, want := range []string{"2 losses", "2 losses, 1 now", "2 losses, 0 now", "2 losses, 0 now"} {
+		if got := losses(3, 7, dead); got != want {
+			t.Errorf("%d dead: %s, want %s", dead, got, want)
 		}
 	}
 }
