@@ -61,7 +61,9 @@ func TestBackups(t *testing.T) {
 		t.Errorf("the same again says %q", got)
 	}
 	same("n2", "two")
-	sh("n1", "UNUM volume receive w < DIR/2") // once more changes nothing
+	if got := sh("n1", "UNUM volume receive w < DIR/2 2>&1"); !strings.Contains(got, "nothing is changed") || !strings.Contains(got, "unum volume restore w two\n") {
+		t.Errorf("once more says %q", got)
+	}
 
 	sh("n2", "cd /unum/v && rm -r c && UNUM volume snapshot v three && UNUM volume send v --snapshot three --since two > DIR/3")
 	sh("n1", "UNUM volume create inner --at /unum/w/c/inner && echo precious > /unum/w/c/inner/file")

@@ -307,9 +307,7 @@ func (r *receiver) one(h *backup.Head) error {
 	switch same, other := find(h.Snapshot); {
 	case same:
 		fmt.Fprintf(os.Stderr, "unum: volume %s has snapshot %s already: nothing is changed\n", r.volume, h.Snapshot.Name)
-		if r.force {
-			fmt.Fprintf(os.Stderr, "unum: to give up what was changed since: unum volume restore %s %s\n", r.volume, h.Snapshot.Name)
-		}
+		fmt.Fprintf(os.Stderr, "unum: to have the files back as they were then: unum volume restore %s %s\n", r.volume, h.Snapshot.Name)
 		return r.in.Skip()
 	case other:
 		return errs.E(errs.Exists, "", "", "it has another snapshot %s than the one in the backup", h.Snapshot.Name).
