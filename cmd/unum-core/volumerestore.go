@@ -75,5 +75,9 @@ func (r *receiver) restore(to string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(root.Sync(), root.Close()) // which makes all of it durable
+	if err := errors.Join(root.Sync(), root.Close()); err != nil { // which makes all of it durable
+		return err
+	}
+	fmt.Printf("volume %s is restored as it was in snapshot %s\n", r.volume, seen(to))
+	return nil
 }
