@@ -138,6 +138,8 @@ func TestFlags(t *testing.T) {
 	for line, want := range map[string]string{
 		"token --uses -1":                    "unum: token: --uses \"-1\": want a whole number from 0 to 4294967295\ntry: unum token --help\n",
 		"volume create a --at /nosuch/dir/a": "unum: create volume a: /nosuch: no such file or directory\n",
+		"volume create a --copies 2":         "--copies is a flag of unum volume set: make the volume first, then set it\ntry: unum volume set --help\n",
+		"volume create a --nosuch":           "unknown flag: --nosuch\ntry: unum volume create --help\n",
 		"up --wait 10":                       "has no unit",
 		"lab delay --nosuch":                 "unum: lab delay: unknown flag: --nosuch\ntry: unum lab delay --help\n",
 	} {

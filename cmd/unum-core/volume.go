@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/control/api"
@@ -143,7 +144,8 @@ func volumeCreate() *cobra.Command {
 		Long: `Make a volume and mount it: at the path that --at says, where nothing may be yet, or
 under its name in the root of the tree. Its root belongs to who makes it. That takes
 an administrator on a storing node, and a second or two. Cut off, it can be said
-again and goes on; so can unum volume delete, which then removes what there is.`,
+again and goes on; so can unum volume delete, which then removes what there is.
+Its copies, quota and compression are for unum volume set.`,
 		Example: "  unum volume create src\n  unum volume create ana --at /unum/home/ana",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if at != "" { // as the caller sees it, who may have come by a symbolic link
@@ -174,6 +176,12 @@ again and goes on; so can unum volume delete, which then removes what there is.`
 		},
 	}
 	cmd.Flags().StringVar(&at, "at", "", "the path where it is to stand (default: NAME in the root of the tree)")
+	cmd.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		if unknown := (*pflag.NotExistError)(nil); errors.As(err, &unknown) && volumeSet().Flags().Lookup(unknown.GetSpecifiedName()) != nil {
+			return refuse(c, "--%s is a flag of unum volume set: make the volume first, then set it", unknown.GetSpecifiedName()).WithRemedy("unum volume set --help")
+		}
+		return misset(c, err)
+	})
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }
