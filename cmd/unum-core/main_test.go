@@ -122,10 +122,11 @@ func TestUnknown(t *testing.T) {
 // TestArguments: who types too few or too many is told what is wanted.
 func TestArguments(t *testing.T) {
 	for line, want := range map[string]string{
-		"volume create":     "unum: volume create: want NAME, as in unum volume create src\ntry: unum volume create --help\n",
-		"volume create a b": "want NAME, as in",
-		"whoami extra":      "unum: whoami: want no argument, got \"extra\"\ntry: unum whoami --help\n",
-		"lab cut":           "unum: lab cut: want NODES [NODES], as in unum lab cut n1 n2,n3\ntry: unum lab cut --help\n",
+		"volume create":               "unum: volume create: want NAME, as in unum volume create src\ntry: unum volume create --help\n",
+		"volume create a b":           "want NAME, as in",
+		"volume set a --compress off": "--compress=false",
+		"whoami extra":                "unum: whoami: want no argument, got \"extra\"\ntry: unum whoami --help\n",
+		"lab cut":                     "unum: lab cut: want NODES [NODES], as in unum lab cut n1 n2,n3\ntry: unum lab cut --help\n",
 	} {
 		if got := refused(t, line); !strings.Contains(got, want) {
 			t.Errorf("unum %s: %q, want %q", line, got, want)

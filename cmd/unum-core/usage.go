@@ -62,6 +62,9 @@ func known(c *cobra.Command, args []string) error {
 
 // unfit says what c takes, by its usage line and its first example.
 func unfit(c *cobra.Command, args []string) error {
+	if f := c.Flags().Lookup("compress"); f != nil && f.Changed && len(args) > 1 { // the parser takes "off" for an argument
+		return refuse(c, "want one volume, and no word after --compress: --compress turns it on, --compress=false off")
+	}
 	_, want, takes := strings.Cut(c.Use, " ")
 	if !takes {
 		return refuse(c, "want no argument, got %q", strings.Join(args, " "))
