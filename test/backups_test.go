@@ -82,7 +82,7 @@ func TestBackups(t *testing.T) {
 	if got, want := tree("/unum/v"), tree("/unum/v/.snapshot/two"); got != want {
 		t.Errorf("put back:\n%s, want\n%s", got, want)
 	}
-	if got := sh("n1", "UNUM volume restore v "+said[2]); got != "volume v is restored as it was in snapshot "+said[2]+"\n" {
+	if got := sh("n1", "UNUM volume restore /unum/v "+said[2]); got != "volume v is restored as it was in snapshot "+said[2]+"\n" {
 		t.Errorf("restore says %q", got)
 	}
 	sh("n1", "echo one > /unum/f && UNUM volume snapshot root one && rm /unum/f && mkdir /unum/g && UNUM volume create u && UNUM volume restore root one")

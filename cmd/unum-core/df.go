@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"text/tabwriter"
 	"time"
 
@@ -12,13 +13,14 @@ import (
 
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/cli"
+	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/health"
 )
 
 func dfCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "df", Short: "Show how much room there is for files, and what takes the rest", Args: cobra.NoArgs, Example: "  unum df\n  unum df --json",
+		Use: "df [VOLUME...]", Short: "Show how much room there is for files, and what takes the rest", Example: "  unum df\n  unum df /unum/src\n  unum df --json",
 		Long: `Show how much room there is for files, and what takes the rest.
 
 Of each node that stores: the size of its disk, what of it is the CONTENT of files (the
@@ -26,22 +28,30 @@ copies that it keeps, with what was removed and is not given back yet), what is 
 (Unum's own logs and the names of files included), and what is FREE. Of a node that is not
 alive nothing is known.
 
-Of each volume: its FILES and directories, their SIZE, each byte counted once, and the
-QUOTA for it, how many COPIES are kept, what these take ON DISKS together (less, with a <,
-where the volume is compressed), and what only its SNAPSHOTS have.
+Of each volume, or of those that are named: its FILES and directories, their SIZE, each
+byte counted once, and the QUOTA for it, how many COPIES are kept, what these take ON DISKS
+together (at most, with a <, where the volume is compressed), and what only its SNAPSHOTS have.
 
 The last line says how much more fits, each byte counted once: df /unum says the same.
 Volumes with other copies have other room: df says how much, in them.`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Room(ctx, &api.RoomRequest{})
 				if err != nil {
 					return err
 				}
-				if asJSON {
-					return printJSON(cli.ToRoomJSON(r))
+				room := cli.ToRoomJSON(r)
+				rest := removed(room) // by all volumes
+				for _, name := range args {
+					if !slices.ContainsFunc(room.Volumes, func(v cli.VolumeRoomJSON) bool { return v.Name == name }) {
+						return errs.E(errs.NotFound, "df", name, "there is no such volume").WithRemedy("unum volume list")
+					}
 				}
-				return showRoom(os.Stdout, cli.ToRoomJSON(r))
+				room.Volumes = slices.DeleteFunc(room.Volumes, func(v cli.VolumeRoomJSON) bool { return len(args) > 0 && !slices.Contains(args, v.Name) })
+				if asJSON {
+					return printJSON(room)
+				}
+				return showRoom(os.Stdout, room, rest)
 			})
 		},
 	}
@@ -56,7 +66,8 @@ func humanFlag(cmd *cobra.Command) {
 	cmd.Flags().Bool("help", false, "help for "+cmd.Name())
 }
 
-func showRoom(out io.Writer, r cli.RoomJSON) error {
+// showRoom prints the tables; rest is what removed has found.
+func showRoom(out io.Writer, r cli.RoomJSON, rest uint64) error {
 	w := tabwriter.NewWriter(out, 2, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NODE\tHOST\tALIVE\tDISK\tCONTENT\tOTHER\tFREE")
 	silent := 0
@@ -101,7 +112,7 @@ func showRoom(out io.Writer, r cli.RoomJSON) error {
 		away = fmt.Sprintf("; nodes that do not answer: %d", silent)
 	}
 	fmt.Fprintln(w)
-	if rest := removed(r); rest > 0 {
+	if rest > 0 {
 		fmt.Fprintf(w, "about %s of all CONTENT is what was removed: it is given back within ten minutes, but a node's last 64 MiB only when more is written\n", health.Bytes(rest))
 	}
 	fmt.Fprintf(w, "room for %s more of files; %s%s\n", health.Bytes(r.Free), copies, away)

@@ -40,7 +40,7 @@ src     -      0      0 B    3 GiB  1       <0 B      0 B
 
 room for 1 GiB more of files; 3 nodes keep a copy of each; nodes that do not answer: 1
 `
-	if err := showRoom(&out, r); err != nil || out.String() != want {
+	if err := showRoom(&out, r, removed(r)); err != nil || out.String() != want {
 		t.Errorf("%v\n%s\nwant\n%s", err, out.String(), want)
 	}
 }
@@ -88,7 +88,7 @@ func TestRemovedContent(t *testing.T) {
 			r.Nodes[2] = cli.DiskJSON{}
 		}
 		var out strings.Builder
-		if err := showRoom(&out, r); err != nil || strings.Contains(out.String(), c.want+" of all CONTENT is what was removed") != (c.want != "") {
+		if err := showRoom(&out, r, removed(r)); err != nil || strings.Contains(out.String(), c.want+" of all CONTENT is what was removed") != (c.want != "") {
 			t.Errorf("%+v: %v\n%s", c, err, out.String())
 		}
 	}

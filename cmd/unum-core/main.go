@@ -77,6 +77,7 @@ one process table.`,
 	root.AddCommand(lightCommands()...)
 	root.InitDefaultCompletionCmd()
 	offer(root)
+	byPath(root)
 	strict(root)
 	root.SetFlagErrorFunc(misset)
 	root.InitDefaultHelpCmd()

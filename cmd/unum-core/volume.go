@@ -34,7 +34,8 @@ func volumeCommand() *cobra.Command {
 wait for another. The root volume is always there; further ones stand in the tree
 where they were made, like mounted file systems. Files are moved between them by
 copying (mv does that), and hard links do not lead from one to the other. A snapshot
-keeps a volume as it was at a moment.`,
+keeps a volume as it was at a moment. Where a command takes a VOLUME, that is its name
+or the path of its root.`,
 		Example: "  unum volume create src\n  unum volume list\n  unum volume snapshot src\n  unum volume delete src",
 	}
 	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeSnapshot(), volumeSnapshots(), volumeRestore(), volumeSend(), volumeReceive())
@@ -191,7 +192,7 @@ func volumeSet() *cobra.Command {
 	var quota string
 	var compress, asJSON bool
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change how a volume is kept", Args: cobra.ExactArgs(1),
+		Use: "set VOLUME", Short: "Change how a volume is kept", Args: cobra.ExactArgs(1),
 		Long: `Change how a volume is kept. What is not named stays as it is.
 
 Of so many copies of a file all but one may be lost. More copies than before are made
@@ -259,7 +260,7 @@ func sayUnmet(req *api.SetVolumeRequest, v *api.Volume) {
 func volumeDelete() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: "delete NAME", Short: "Delete a volume", Args: cobra.ExactArgs(1),
+		Use: "delete VOLUME", Short: "Delete a volume", Args: cobra.ExactArgs(1),
 		Long: `Delete a volume, with its mount entry. One with files in it, or with snapshots, is
 refused, unless --force is said: they are lost then. One of which programs have files open, or in which
 another volume stands, is refused in any case.`,
