@@ -32,6 +32,7 @@ func TestBackups(t *testing.T) {
 	}
 
 	sh("n1", "UNUM volume create v && cd /unum/v && mkdir -p a/b && seq 100000 > a/b/f && ln a/b/f same && chown 7:8 same && mkfifo a/p && truncate -s 1T a/holes && UNUM volume snapshot v one")
+	refused("UNUM volume snapshot v one", "make snapshot of volume v: it has a snapshot one already")
 	sh("n2", "UNUM volume send v --snapshot one > DIR/1 && UNUM volume receive w < DIR/1")
 	same("n1", "one")
 	sh("n2", "cd /unum/v && mv a c && mkdir a && mv c/b a && rm same && printf x | dd of=a/b/f bs=1 seek=5 conv=notrunc 2>/dev/null && head -c 3M /dev/urandom > new && UNUM volume snapshot v two && UNUM volume send v --snapshot two --since one > DIR/2")

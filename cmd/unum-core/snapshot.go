@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/cli"
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/health"
 )
 
 // snapshotTime is how a snapshot is named that is given no name: a time as people read it, which
@@ -63,7 +64,7 @@ func volumeSnapshots() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "snapshots [VOLUME]", Short: "List the snapshots of a volume, or of all", Args: cobra.MaximumNArgs(1),
-		Long: `List the snapshots of a volume, or of all. FILES and BYTES are what the volume had then;
+		Long: `List the snapshots of a volume, or of all. FILES and SIZE are what the volume had then;
 a snapshot takes room for what has been changed or removed since.`,
 		Example: "  unum volume snapshots\n  unum volume snapshots root --json",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -74,11 +75,11 @@ a snapshot takes room for what has been changed or removed since.`,
 				}
 				list := []cli.SnapshotJSON{}
 				w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
-				fmt.Fprintln(w, "VOLUME\tSNAPSHOT\tTAKEN\tFILES\tBYTES")
+				fmt.Fprintln(w, "VOLUME\tSNAPSHOT\tTAKEN\tFILES\tSIZE")
 				for _, s := range r.Snapshots {
 					j := cli.ToSnapshotJSON(s)
 					list = append(list, j)
-					fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\n", j.Volume, seen(j.Name), j.Taken.Local().Format(time.DateTime), j.Files, j.Bytes)
+					fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\n", j.Volume, seen(j.Name), j.Taken.Local().Format(time.DateTime), j.Files, health.Bytes(j.Bytes))
 				}
 				if asJSON {
 					return printJSON(list)

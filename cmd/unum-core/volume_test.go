@@ -87,3 +87,16 @@ func TestLossesNow(t *testing.T) {
 		}
 	}
 }
+
+func (pair) ListSnapshots(context.Context, *api.ListSnapshotsRequest) (*api.ListSnapshotsResponse, error) {
+	return &api.ListSnapshotsResponse{Snapshots: []*api.Snapshot{{Volume: "src", Name: "s1", Files: 7, Bytes: 3 << 20}}}, nil
+}
+
+// TestSnapshotSizes: people get units, programs get bytes.
+func TestSnapshotSizes(t *testing.T) {
+	for line, want := range map[string]string{"volume snapshots": " 3 MiB\n", "volume snapshots --json": "3145728"} {
+		if out, said, _ := answered(t, pair{}, line); !strings.Contains(out, want) {
+			t.Errorf("unum %s: %s%swant %q", line, out, said, want)
+		}
+	}
+}

@@ -153,9 +153,9 @@ func (a *volumesAPI) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*a
 	}
 	switch errs.ClassOf(err) {
 	case errs.Exists:
-		err = errs.E(errs.Exists, "", "", "%w", err).WithRemedy("unum volume snapshots %s, and another name; or unum volume snapshot --delete %s %s", v.Name, v.Name, req.Name)
+		err = errs.E(errs.Exists, "", "", "it has a snapshot %s already, or is still deleting one of that name", req.Name).WithRemedy("unum volume snapshots %s, and another name; or unum volume snapshot --delete %s %s", v.Name, v.Name, req.Name)
 	case errs.TooLarge:
-		err = errs.E(errs.TooLarge, "", "", "%w", err).WithRemedy("unum volume snapshots %s; unum volume snapshot --delete %s SNAPSHOT", v.Name, v.Name)
+		err = errs.E(errs.TooLarge, "", "", "it has %d snapshots already", volume.MaxSnapshots).WithRemedy("unum volume snapshots %s; unum volume snapshot --delete %s SNAPSHOT", v.Name, v.Name)
 	}
 	if err != nil {
 		return fail(err)
