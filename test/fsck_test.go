@@ -56,6 +56,10 @@ func TestFsck(t *testing.T) {
 	close(stop)
 	wg.Wait()
 
+	if out := c.must("n1", "echo small > /unum/v/f && sync /unum/v/f && UNUM fsck /unum/v"); !strings.Contains(out, "volume v is checked: 1 file or directory") {
+		t.Errorf("the root is not counted, as in df: %s", out)
+	}
+
 	c.lab("kill", "n3")
 	until(t, "fsck says that n3 does not answer", time.Minute, func() bool {
 		out, code := c.sh("n1", "UNUM fsck root")

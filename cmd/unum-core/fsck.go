@@ -52,7 +52,8 @@ func fsckCommand() *cobra.Command {
 whether names and files fit together, and whether each piece of content, that of
 snapshots too, is on all nodes that are to keep it. Says what is wrong, with which file,
 and what to do. What is just being written or copied is not called wrong. It takes an
-administrator.
+administrator. Content lies in blocks, whose copies are counted; that of small files may
+lie with the names, on every storing node.
 
 Copies are asked for, and not read. --read reads them all, and the names in snapshots,
 which takes as long as the disks need. A copy that is found damaged then is replaced, as
@@ -134,7 +135,10 @@ something was mended, 4 if something is left, and 8 if a node did not answer.`,
 
 // String is what people read when a volume is checked.
 func (v fsckVolume) String() string {
-	s := fmt.Sprintf("volume %s is checked: %d files and directories, %d copies of their content", v.Name, v.Files, v.Copies)
+	s := fmt.Sprintf("volume %s is checked: %s", v.Name, many(v.Files, "file or directory", "files and directories"))
+	if v.Copies > 0 || v.Coming > 0 { // small files lie with the names, and have no blocks
+		s += ", " + many(v.Copies, "copy of a block", "copies of blocks")
+	}
 	if v.Coming > 0 {
 		s += fmt.Sprintf("; %d more are being fetched", v.Coming)
 	}

@@ -38,3 +38,16 @@ func TestNothingIsWrong(t *testing.T) {
 		}
 	}
 }
+
+// TestChecked: one is not many, and a volume without blocks lacks nothing.
+func TestChecked(t *testing.T) {
+	for want, v := range map[string]fsckVolume{
+		"10 files and directories":                    {Files: 10},
+		"1 file or directory, 1 copy of a block":      {Files: 1, Copies: 1},
+		"2 files and directories, 6 copies of blocks": {Files: 2, Copies: 6},
+	} {
+		if v.Name = "v"; v.String() != "volume v is checked: "+want {
+			t.Errorf("%s, want %s", v, want)
+		}
+	}
+}

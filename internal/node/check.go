@@ -220,7 +220,7 @@ func (c *check) volume(ctx context.Context, v record.Volume) error {
 	}
 	if err := c.n.lookAt(v.ID, func(now volume.View) error {
 		u, err := now.Stat()
-		done.Files = u.Inodes
+		done.Files = u.Inodes - min(u.Inodes, 1) // without the root, as in unum df
 		return err
 	}); err != nil {
 		return err

@@ -131,7 +131,7 @@ func (c *check) page(ctx context.Context, v record.Volume, page []volume.Use, fi
 				open = append(open, d)
 			}
 		}
-		if err := c.doing("volume %s: %d copies found", v.Name, done.Copies); err != nil {
+		if err := c.doing("volume %s: copies found: %d", v.Name, done.Copies); err != nil {
 			return err
 		}
 	}
@@ -143,7 +143,7 @@ func (c *check) page(ctx context.Context, v record.Volume, page []volume.Use, fi
 func (c *check) settle(ctx context.Context, v record.Volume, open []*doubt, files map[fileID]*damagedFile, done *api.CheckedVolume) error {
 	last := time.Now() // when something came
 	for len(open) > 0 {
-		if err := c.doing("volume %s: %d copies found, asking again about %d blocks", v.Name, done.Copies, len(open)); err != nil {
+		if err := c.doing("volume %s: copies found: %d, blocks asked about again: %d", v.Name, done.Copies, len(open)); err != nil {
 			return err
 		}
 		pause(ctx, checkPause)
