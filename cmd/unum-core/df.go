@@ -66,6 +66,14 @@ func humanFlag(cmd *cobra.Command) {
 	cmd.Flags().Bool("help", false, "help for "+cmd.Name())
 }
 
+// onDisks is the column ON DISKS. What compression saves is not known, so it is a bound then.
+func onDisks(bytes uint64, compressed bool) string {
+	if compressed && bytes > 0 {
+		return "<" + health.Bytes(bytes)
+	}
+	return health.Bytes(bytes)
+}
+
 // showRoom prints the tables; rest is what removed has found.
 func showRoom(out io.Writer, r cli.RoomJSON, rest uint64) error {
 	w := tabwriter.NewWriter(out, 2, 8, 2, ' ', 0)
@@ -87,16 +95,13 @@ func showRoom(out io.Writer, r cli.RoomJSON, rest uint64) error {
 	}
 	fmt.Fprintln(w, "\nVOLUME\tMOUNT\tFILES\tSIZE\tQUOTA\tCOPIES\tON DISKS\tSNAPSHOTS")
 	for _, v := range r.Volumes {
-		mount, disk, past := seen(v.Mount), health.Bytes(v.Disk), health.Bytes(v.Snapshots)
+		mount, disk, past := seen(v.Mount), onDisks(v.Disk, v.Compressed), health.Bytes(v.Snapshots)
 		if mount == "" {
 			mount = "-"
 		}
 		quota := "-"
 		if v.Quota > 0 {
 			quota = health.Bytes(v.Quota)
-		}
-		if v.Compressed {
-			disk = "<" + disk
 		}
 		if v.More {
 			past = ">" + past

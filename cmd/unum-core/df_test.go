@@ -29,14 +29,14 @@ func TestShowRoom(t *testing.T) {
 	r := cli.RoomJSON{Free: 1 << 30, Copies: 3,
 		Nodes: []cli.DiskJSON{{ID: "n1", Hostname: "alpha", Alive: true, Size: 4 << 30, Content: 2 << 30, Other: 1 << 30, Free: 1 << 30}, {ID: "n2", Hostname: "beta"}},
 		Volumes: []cli.VolumeRoomJSON{{VolumeJSON: cli.VolumeJSON{Name: "root", Mount: "/unum", Files: 7, Bytes: 2 << 30, Copies: 3}, Disk: 6 << 30, Snapshots: 5 << 20, More: true},
-			{VolumeJSON: cli.VolumeJSON{Name: "src", Quota: 3 << 30, Copies: 1, Compressed: true}}}}
+			{VolumeJSON: cli.VolumeJSON{Name: "src", Quota: 3 << 30, Bytes: 1 << 20, Copies: 1, Compressed: true}, Disk: 1 << 20}}}
 	want := `NODE  HOST   ALIVE  DISK   CONTENT  OTHER  FREE
 n1    alpha  yes    4 GiB  2 GiB    1 GiB  1 GiB
 n2    beta   no     -      -        -      -
 
 VOLUME  MOUNT  FILES  SIZE   QUOTA  COPIES  ON DISKS  SNAPSHOTS
 root    /unum  7      2 GiB  -      3       6 GiB     >5 MiB
-src     -      0      0 B    3 GiB  1       <0 B      0 B
+src     -      0      1 MiB  3 GiB  1       <1 MiB    0 B
 
 room for 1 GiB more of files; 3 nodes keep a copy of each; nodes that do not answer: 1
 `
@@ -53,7 +53,7 @@ func (roomy) Room(context.Context, *api.RoomRequest) (*api.RoomResponse, error) 
 }
 
 func (roomy) Usage(req *api.UsageRequest, s grpc.ServerStreamingServer[api.UsageResponse]) error {
-	r := &api.UsageResponse{Entries: []*api.UsageEntry{{Bytes: 2 << 20}}}
+	r := &api.UsageResponse{Entries: []*api.UsageEntry{{Bytes: 2 << 20, DiskBytes: 6 << 20, Compressed: true}}}
 	if req.Depth > 0 {
 		r.Entries = append(r.Entries, &api.UsageEntry{Path: []byte("below")})
 	}
@@ -91,5 +91,12 @@ func TestRemovedContent(t *testing.T) {
 		if err := showRoom(&out, r, removed(r)); err != nil || strings.Contains(out.String(), c.want+" of all CONTENT is what was removed") != (c.want != "") {
 			t.Errorf("%+v: %v\n%s", c, err, out.String())
 		}
+	}
+}
+
+// TestCompressedUsage: du marks what is only a bound, as df does.
+func TestCompressedUsage(t *testing.T) {
+	if out, said, _ := answered(t, roomy{}, "du"); !strings.Contains(out, " <6 MiB ") || strings.Count(out, "<") != 1 {
+		t.Errorf("%s%s", out, said)
 	}
 }

@@ -30,8 +30,8 @@ func duCommand() *cobra.Command {
 are counted in seconds. Without a path it is this directory.
 
 SIZE is what was written of the files, each byte counted once (du rounds each file up
-to half a KiB). ON DISKS is what that takes on all disks together, with its copies; less where the volume is
-compressed. FILES counts directories, too.
+to half a KiB). ON DISKS is what that takes on all disks together, with its copies: at most,
+with a <, where a volume is compressed. FILES counts directories, too.
 A file with several names counts once. Other volumes that stand below are counted, unless
 -x is said. What other nodes have written in the last two seconds may be missing.
 
@@ -90,7 +90,7 @@ Exit code 1: something could not be counted. It is said what, and the rest is sh
 const usageLine = "%-9s  %-9s  %-9v  %s\n"
 
 func showUsage(out io.Writer, u cli.UsageJSON) {
-	fmt.Fprintf(out, usageLine, health.Bytes(u.Bytes), health.Bytes(u.Disk), u.Files, seen(u.Path))
+	fmt.Fprintf(out, usageLine, health.Bytes(u.Bytes), onDisks(u.Disk, u.Compressed), u.Files, seen(u.Path))
 }
 
 // count asks for what is at some paths, and says on standard error what could not be counted.
@@ -128,7 +128,7 @@ func count(ctx context.Context, req *api.UsageRequest, paths []string, tell func
 				if int(e.Asked) >= len(asked) {
 					return errs.E(errs.Corrupt, "du", "", "the daemon answers what was not asked")
 				}
-				u := cli.UsageJSON{Path: filepath.Join(asked[e.Asked], string(e.Path)), Files: e.Files, Bytes: e.Bytes, Disk: e.DiskBytes, Problem: e.Problem}
+				u := cli.UsageJSON{Path: filepath.Join(asked[e.Asked], string(e.Path)), Files: e.Files, Bytes: e.Bytes, Disk: e.DiskBytes, Compressed: e.Compressed, Problem: e.Problem}
 				if e.Problem != "" {
 					problem(u.Path, e.Problem)
 				}

@@ -206,6 +206,7 @@ func (a *volumesAPI) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer
 	}
 	asked := 0
 	w := &usage.Walk{UID: who.UID, Groups: append([]uint32{who.GID}, who.Groups...), Depth: int(req.Depth), All: req.All, One: req.One, Copies: n.copiesOf,
+		Compressed: func(v ids.Volume) bool { return n.setOf(v).Packed },
 		Look: func(v ids.Volume, f func(volume.View) error) error {
 			if err := within(func(ctx context.Context) error { return n.upToDate(ctx, v) }); err != nil {
 				return err
@@ -213,7 +214,7 @@ func (a *volumesAPI) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer
 			return n.lookAt(v, f)
 		},
 		Tell: func(e usage.Entry) error {
-			x := &api.UsageEntry{Asked: uint32(asked), Path: []byte(e.Path), Files: e.Files, Bytes: e.Bytes, DiskBytes: e.Disk}
+			x := &api.UsageEntry{Asked: uint32(asked), Path: []byte(e.Path), Files: e.Files, Bytes: e.Bytes, DiskBytes: e.Disk, Compressed: e.Compressed}
 			if e.Problem != nil {
 				x.Problem = uncounted(e.Problem)
 			}

@@ -26,10 +26,13 @@ type Sum struct {
 	Files uint64 // directories and all else included
 	Bytes uint64 // that were written: holes take nothing
 	Disk  uint64 // what the content takes on all disks together, with its copies
+	// Compressed says that some of it is in a volume that is compressed: it takes Disk at most.
+	Compressed bool
 }
 
 func (s *Sum) add(o Sum) {
 	s.Files, s.Bytes, s.Disk = s.Files+o.Files, s.Bytes+o.Bytes, s.Disk+o.Disk
+	s.Compressed = s.Compressed || o.Compressed
 }
 
 // Entry is a file or a directory with all below it.
@@ -45,6 +48,8 @@ type Walk struct {
 	Look func(v ids.Volume, f func(volume.View) error) error
 	// Copies says how many nodes keep each block of a volume.
 	Copies func(ids.Volume) int
+	// Compressed says whether a volume is; nil: none is.
+	Compressed func(ids.Volume) bool
 
 	UID    uint32
 	Groups []uint32
@@ -103,6 +108,7 @@ type reader struct {
 	view   volume.View
 	attrs  *volume.Attrs
 	copies uint64
+	packed bool
 }
 
 func (w *Walk) in(v ids.Volume, f func(*reader) error) error {
@@ -112,7 +118,7 @@ func (w *Walk) in(v ids.Volume, f func(*reader) error) error {
 			return err
 		}
 		defer attrs.Close() // its errors were seen when it was read
-		return f(&reader{w, view, attrs, uint64(w.Copies(v))})
+		return f(&reader{w, view, attrs, uint64(w.Copies(v)), w.Compressed != nil && w.Compressed(v)})
 	})
 }
 
@@ -142,7 +148,7 @@ func (d *reader) sum(a *volume.Attr) Sum {
 		}
 		d.seen[a.Ino] = true
 	}
-	return Sum{1, a.Alloc, a.Alloc * d.copies}
+	return Sum{1, a.Alloc, a.Alloc * d.copies, d.packed && a.Alloc > 0}
 }
 
 // dir counts a directory, and tells what of it is to be told.

@@ -100,6 +100,9 @@ func (w *world) walk(change func(*Walk), paths ...string) (string, error) {
 	var out []string
 	k := &Walk{Look: w.look, Copies: func(v ids.Volume) int { return 3 - int(v) }, Depth: Whole, Tell: func(e Entry) error {
 		line := fmt.Sprintf("%s %d %d %d", e.Path, e.Files, e.Bytes, e.Disk)
+		if e.Compressed {
+			line += " at most"
+		}
 		if e.Problem != nil {
 			line += " " + errs.ClassOf(e.Problem).String()
 		}
@@ -147,6 +150,8 @@ func TestWalk(t *testing.T) {
 		want   string
 		class  errs.Class
 	}{
+		{"a compressed volume", func(k *Walk) { k.Depth, k.Compressed = 1, func(v ids.Volume) bool { return v == 1 } }, []string{"/"},
+			"home 6 1070 3210; src 2 5 10 at most; young 0 0 0 unavailable;  9 1075 3220 at most", 0},
 		{"everything", root, []string{"/"}, "home/ana 2 0 0; home/ben 2 70 210; home 6 1070 3210; src 2 5 10; young 0 0 0 unavailable;  9 1075 3220", 0},
 		{"in all", depth(0), []string{"/"}, "young 0 0 0 unavailable;  9 1075 3220", 0},
 		{"the first directories of one volume", func(k *Walk) { depth(1)(k); one(k) }, []string{""}, "home 6 1070 3210;  7 1070 3210", 0},

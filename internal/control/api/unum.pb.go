@@ -5970,6 +5970,7 @@ type UsageEntry struct {
 	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`                          // that were written of them
 	DiskBytes     uint64                 `protobuf:"varint,5,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"` // that these take on all disks together
 	Problem       string                 `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`                       // why it is not counted; "" if it is
+	Compressed    bool                   `protobuf:"varint,7,opt,name=compressed,proto3" json:"compressed,omitempty"`                // some are in a volume that is: they take disk_bytes at most
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6044,6 +6045,13 @@ func (x *UsageEntry) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *UsageEntry) GetCompressed() bool {
+	if x != nil {
+		return x.Compressed
+	}
+	return false
 }
 
 type Snapshot struct {
@@ -7589,7 +7597,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x03all\x18\x03 \x01(\bR\x03all\x12\x10\n" +
 	"\x03one\x18\x04 \x01(\bR\x03one\">\n" +
 	"\rUsageResponse\x12-\n" +
-	"\aentries\x18\x01 \x03(\v2\x13.unum.v1.UsageEntryR\aentries\"\x9b\x01\n" +
+	"\aentries\x18\x01 \x03(\v2\x13.unum.v1.UsageEntryR\aentries\"\xbb\x01\n" +
 	"\n" +
 	"UsageEntry\x12\x14\n" +
 	"\x05asked\x18\x01 \x01(\rR\x05asked\x12\x12\n" +
@@ -7598,7 +7606,10 @@ const file_unum_proto_rawDesc = "" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x05 \x01(\x04R\tdiskBytes\x12\x18\n" +
-	"\aproblem\x18\x06 \x01(\tR\aproblem\"\xa8\x01\n" +
+	"\aproblem\x18\x06 \x01(\tR\aproblem\x12\x1e\n" +
+	"\n" +
+	"compressed\x18\a \x01(\bR\n" +
+	"compressed\"\xa8\x01\n" +
 	"\bSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +

@@ -196,9 +196,10 @@ func ToRoomJSON(r *api.RoomResponse) RoomJSON {
 
 // UsageJSON is a file or directory as `unum du --json` shows it.
 type UsageJSON struct {
-	Path    string `json:"path"`
-	Files   uint64 `json:"files"`      // and directories, itself included
-	Bytes   uint64 `json:"bytes"`      // that were written of them
-	Disk    uint64 `json:"disk_bytes"` // that these take on all disks together
-	Problem string `json:"problem,omitempty"`
+	Path       string `json:"path"`
+	Files      uint64 `json:"files"`                // and directories, itself included
+	Bytes      uint64 `json:"bytes"`                // that were written of them
+	Disk       uint64 `json:"disk_bytes"`           // that these take on all disks together
+	Compressed bool   `json:"compressed,omitempty"` // some are in a volume that is: they take Disk at most
+	Problem    string `json:"problem,omitempty"`
 }
