@@ -488,6 +488,9 @@ func (h *linHistory) check() (illegal, unknown []string) {
 			room <- struct{}{}
 			defer func() { <-room }()
 			r := porcupine.CheckOperationsTimeout(modelOf(key), part, linPatience)
+			if r == porcupine.Illegal && h.lostNamesExplain(key, part) {
+				r = porcupine.Ok
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			switch r {
