@@ -57,6 +57,21 @@ func TestRestOfADirectoryStaysCached(t *testing.T) {
 	}
 }
 
+// A lease on a directory that another node is changing is soon recalled: the kernel is promised nothing under it.
+func TestNoPromisesWhereOthersWork(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	a, b := w.client(1), w.client(2)
+	b.SetKernel(&naming{kern: kern{func(ids.Inode) {}}})
+	d, _ := w.many(a, "d", 1)
+	_, err := b.Lookup(w.ctx, who, ids.RootInode, "d")
+	w.ok(err)
+	w.insist(b, d)
+	if e, err := b.Lookup(w.ctx, who, d, "f000"); err != nil || e.Named != 0 {
+		t.Errorf("%+v, %v", e, err)
+	}
+}
+
 // Three nodes change one directory in every way, by themselves and through the leader, and keep what they
 // knew of it: each finds and lists what a model has.
 func TestFormerNamesAgainstModel(t *testing.T) {

@@ -58,6 +58,7 @@ func (in *inode) uncache() {
 // It reports whether the lease is in force. The caller holds in.mu.
 func (c *Client) install(in *inode, g vice.Grant, attr *volume.Attr, s session) bool {
 	if g.Mode == vice.None {
+		in.promised.ended = clock.Now() // others are at work there
 		return false
 	}
 	if now, ok := c.current(); !ok || now != s {
