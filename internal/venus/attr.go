@@ -19,6 +19,9 @@ func (c *Client) GetAttr(ctx context.Context, ino ids.Inode) (fusefs.Entry, erro
 	ctx, cancel := limit(ctx)
 	defer cancel()
 	e, err := c.getAttr(ctx, ino)
+	if err == nil && fusefs.Own(ctx) {
+		c.counted(&e)
+	}
 	if err == nil && e.Attr.Mode&syscall.S_IFMT == syscall.S_IFREG && !fusefs.Own(ctx) {
 		in := c.inode(ino)
 		c.settle(ctx, in)

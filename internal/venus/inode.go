@@ -20,15 +20,16 @@ type inode struct {
 	pins int // guarded by Client.mu
 	had  int // in which of Client.sweeps somebody was given it last; likewise
 
-	mu      sync.Mutex
-	wake    chan struct{} // closed when something below changed that is waited for
-	used    clock.Instant
-	slot    *fusefs.Slot // while the kernel knows it
-	lookups uint64       // the kernel's
-	linked  bool         // others may have given it names, or taken some, since the kernel was told how many it has
-	sized   bool         // the kernel goes by attr.Size, whatever it has dropped of what it was told: see settle
-	judged  rights       // and by these
-	keeps   uint64       // so many more answers about attributes are not to cost the kernel its pages: see keepPages
+	mu        sync.Mutex
+	wake      chan struct{} // closed when something below changed that is waited for
+	used      clock.Instant
+	slot      *fusefs.Slot // while the kernel knows it
+	lookups   uint64       // the kernel's
+	linked    bool         // others may have given it names, or taken some, since the kernel was told how many it has
+	uncounted uint32       // names that are gone, and that the kernel is about to count down: see recount
+	sized     bool         // the kernel goes by attr.Size, whatever it has dropped of what it was told: see settle
+	judged    rights       // and by these
+	keeps     uint64       // so many more answers about attributes are not to cost the kernel its pages: see keepPages
 
 	// Where it was found last, for people; a name may have gone since.
 	parent ids.Inode

@@ -336,31 +336,15 @@ func (c *Client) remove(ctx context.Context, op volume.Op) error {
 		return err
 	}
 	in := c.behind(ctx, d, op.Name)
-	c.countLinks(ctx, in)
 	if done, err := c.removeOwn(ctx, op, m.judged); done || err != nil {
 		return err
 	}
 	m.touch(in)
-	_, err := c.mutate(ctx, op, m)
+	r, err := c.mutate(ctx, op, m)
+	if err == nil {
+		c.recountDone(ctx, &op, r)
+	}
 	return err
-}
-
-// countLinks has the kernel know how many names a file has, before it counts one down: it
-// refuses to link a file that has none. Another node may have made some.
-func (c *Client) countLinks(ctx context.Context, in *inode) {
-	k := c.kernel.Load()
-	if in == nil || k == nil {
-		return
-	}
-	in.mu.Lock()
-	ask := in.linked && in.lookups > 0 && in.attr.Mode&syscall.S_IFMT == syscall.S_IFREG
-	in.mu.Unlock()
-	if !ask {
-		return
-	}
-	if _, err := (*k).Refresh(ctx, in.ino); err != nil {
-		c.cfg.Log.Debug("the kernel may have the wrong number of names", "inode", uint64(in.ino), "err", err)
-	}
 }
 
 // sticky reports whether each may remove only what is his own from a directory. The kernel
@@ -433,6 +417,7 @@ func (c *Client) Rename(ctx context.Context, caller fusefs.Caller, parent ids.In
 		in.parent, in.name = newParent, newName
 		in.mu.Unlock()
 		unpin()
+		c.recountDone(ctx, &op, r)
 	}
 	return err
 }

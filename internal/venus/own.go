@@ -114,6 +114,7 @@ func (c *Client) doOwn(ctx context.Context, op *volume.Op, at []*place, file, ch
 		if done, leader, err := c.turn(ctx, op, at, ins, child, check, do); done || leader || err != nil {
 			if done {
 				c.changedHere(ctx, ins)
+				c.recountOwn(ctx, op)
 			}
 			return done, err
 		}

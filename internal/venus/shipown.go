@@ -75,14 +75,7 @@ func (c *Client) packOwn(ctx context.Context, sh *shipment) error {
 func (c *Client) judgeRemoved(s session, names []ownOp) {
 	for i := range names {
 		op := &names[i]
-		ino := op.Ino
-		switch op.Kind {
-		case volume.OpUnlink, volume.OpRmdir:
-		case volume.OpRename:
-			ino = op.ToIno
-		default:
-			continue
-		}
+		ino := op.Unnames()
 		if ino == 0 {
 			continue
 		}

@@ -33,7 +33,8 @@ func TestMain(m *testing.M) {
 // mounted is a client behind a real mount, whose answers to questions for
 // attributes are crossed by invalidations.
 type mounted struct {
-	listings atomic.Int64 // requests for a part of one
+	unnaming atomic.Pointer[func()] // called when the kernel has looked, and asks for a name to go
+	listings atomic.Int64           // requests for a part of one
 	*Client
 	mount *fusefs.Mount
 	dir   string
@@ -52,6 +53,20 @@ func (x *mounted) Read(ctx context.Context, ino ids.Inode, fh, off uint64, buf [
 func (x *mounted) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, plus bool, emit func(volume.Dirent, uint64, *fusefs.Entry) bool) error {
 	x.listings.Add(1)
 	return x.Client.ReadDir(ctx, dir, fh, cookie, plus, emit)
+}
+
+func (x *mounted) Unlink(ctx context.Context, who fusefs.Caller, dir ids.Inode, name string) error {
+	if f := x.unnaming.Swap(nil); f != nil {
+		(*f)()
+	}
+	return x.Client.Unlink(ctx, who, dir, name)
+}
+
+func (x *mounted) Rename(ctx context.Context, who fusefs.Caller, dir ids.Inode, name string, to ids.Inode, newName string, flags uint32) error {
+	if f := x.unnaming.Swap(nil); f != nil {
+		(*f)()
+	}
+	return x.Client.Rename(ctx, who, dir, name, to, newName, flags)
 }
 
 func (x *mounted) Lookup(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string) (fusefs.Entry, error) {

@@ -284,14 +284,7 @@ func (s *Server) keep(l *leadership, q *ApplyRequest) (removed func()) {
 	defer l.mu.Unlock()
 	for i := range q.Ops {
 		op := &q.Ops[i]
-		ino := op.Ino
-		switch op.Kind {
-		case volume.OpUnlink, volume.OpRmdir:
-		case volume.OpRename:
-			ino = op.ToIno
-		default:
-			continue
-		}
+		ino := op.Unnames()
 		if ino == 0 || ino == volume.NoInode {
 			continue
 		}

@@ -195,6 +195,17 @@ func (op *Op) Dirs() []ids.Inode {
 	return nil
 }
 
+// Unnames returns the inode from which the operation takes a name, as far as it says; else 0.
+func (op *Op) Unnames() ids.Inode {
+	switch op.Kind {
+	case OpUnlink, OpRmdir:
+		return op.Ino
+	case OpRename:
+		return op.ToIno
+	}
+	return 0
+}
+
 // LockKind tells the two name spaces of locks apart.
 type LockKind uint8
 
