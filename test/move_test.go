@@ -16,9 +16,9 @@ all() {
 }
 until all; do sleep 0.2; done`
 
-// addressesChange gives the three nodes of c new addresses, twice. The first time they know
+// addressesChange gives the three nodes of c new addresses, three times. The first time they know
 // each other by numbers only, and one is off meanwhile: each that finds nobody is told once
-// where another is. That was by name: the second time they find each other by themselves.
+// where another is. That was by name: later they find each other by themselves, also when all were off.
 func addressesChange(t *testing.T, c *cluster) {
 	t.Helper()
 	sum := c.must("n1", "head -c 3000000 /dev/urandom > /unum/moved && sync /unum/moved && sha256sum < /unum/moved")
@@ -26,6 +26,7 @@ func addressesChange(t *testing.T, c *cluster) {
 	c.lab("move", "n1", "n2", "n3")
 	c.must("n1", "UNUM up --peer n2")
 	c.lab("start", "--no-wait", "n3")
+	c.must("n3", "while UNUM status; [ $? = 125 ]; do sleep 0.2; done") // where no daemon answers, up becomes one
 	c.must("n3", "until UNUM up --peer n1; do sleep 0.2; done")
 	for _, n := range []string{"n1", "n2", "n3"} {
 		c.must(n, findAll)
@@ -43,6 +44,12 @@ func addressesChange(t *testing.T, c *cluster) {
 	}
 	if got := c.must("n3", "sha256sum < /unum/moved"); got != sum {
 		t.Errorf("after the second time: %s, want %s", got, sum)
+	}
+	c.lab("kill", "n1", "n2", "n3")
+	c.lab("move", "n1", "n2", "n3")
+	c.lab("start", "--no-wait", "n1", "n2", "n3")
+	for _, n := range []string{"n1", "n2", "n3"} {
+		c.must(n, findAll)
 	}
 }
 

@@ -509,15 +509,17 @@ func (n *Node) followClock(ctx context.Context) error {
 	return n.cfg.shift.Follow(ctx, n.cfg.ClockFile, n.cfg.Log.With("part", "clock"))
 }
 
-// seek looks for the others that are known, finishes what founding left, looks for those
-// that the record names besides, and then, whenever it finds nobody, where
-// one was said to be.
+// seek looks for the others that are known, finishes what founding left, and looks for those
+// that the record names besides. Whenever it finds nobody it looks where one was said to be.
 func (n *Node) seek(ctx context.Context) error {
 	if n.members != nil {
 		if err := n.members.Join(ctx); err != nil && ctx.Err() == nil {
 			n.cfg.Log.Warn("no other node answers yet", "err", err)
 		}
 	}
+	var doors sync.WaitGroup
+	defer doors.Wait()
+	doors.Go(func() { n.tryDoors(ctx) }) // what follows waits for the record, whose voters may be behind them
 	for n.disk.snapshot().Founding && ctx.Err() == nil {
 		if err := n.finishFounding(ctx); err != nil && ctx.Err() == nil {
 			n.cfg.Log.Warn("the cluster's record is not written yet", "err", err)
@@ -531,7 +533,6 @@ func (n *Node) seek(ctx context.Context) error {
 			n.members.Join(ctx) // who does not answer is tried again
 		}
 	}
-	n.tryDoors(ctx)
 	return nil
 }
 
