@@ -44,7 +44,7 @@ type promises struct {
 	attrs         clock.Instant // when the kernel was last promised the directory's attributes under this lease; 0: never
 	thread        uint32        // for which thread
 	others        clock.Instant // and when for another one
-	ended         clock.Instant // when the names were expired last
+	ended         clock.Instant // when the names were expired last, or another node was found at work there
 }
 
 // lasts is for how long they are promised at most.
