@@ -13,6 +13,7 @@ import (
 var layers = [][]string{
 	{"ids", "errs", "health", "wire", "clock", "disk", "plain", "metric", "need"},
 	{"signals", "comm"},
+	{"heir"},
 	{"lease", "hold", "sched", "quorum", "placement"},
 	{"chart"},
 	{"econ"},
