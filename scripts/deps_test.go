@@ -2,6 +2,7 @@
 package scripts
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,7 +15,7 @@ import (
 func TestDeps(t *testing.T) {
 	for _, c := range []struct {
 		name, args, has, require, uid string
-		broken                        bool
+		broken, noCRIU                bool
 		want, not                     string
 		ok                            bool
 	}{
@@ -24,10 +25,21 @@ func TestDeps(t *testing.T) {
 		{name: "the same in CI", args: "test", has: "all", require: "1", uid: "0", broken: true, want: "ctdb"},
 		{name: "no network, to build", uid: "0", broken: true, want: "iproute2"},
 		{name: "a user, only tests lack something", args: "test", has: "all", uid: "1000", not: "ctdb", ok: true},
+		{name: "no CRIU", args: "test", uid: "0", noCRIU: true, want: "CRIU ctdb", ok: true},
+		{name: "no CRIU, to build", uid: "0", noCRIU: true, not: "CRIU", ok: true},
+		{name: "CRIU is there", args: "test", uid: "0", not: "CRIU", ok: true},
+		{name: "no CRIU, no network", args: "test", has: "all", uid: "0", noCRIU: true, broken: true, want: "CRIU ctdb", ok: true},
+		{name: "no CRIU, no network, in CI", args: "test", require: "1", uid: "0", noCRIU: true, broken: true, want: "CRIU", not: "ctdb"},
+		{name: "no CRIU, a user", args: "test", has: "all", uid: "1000", noCRIU: true, not: "CRIU", ok: true},
 		{name: "a user, to build", uid: "1000", not: "iproute2"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			bin, asked := t.TempDir(), filepath.Join(t.TempDir(), "asked")
+			// A tree of its own, in which the script meets a stand-in for CRIU's installer.
+			tree := t.TempDir()
+			bin, asked := filepath.Join(tree, "bin"), filepath.Join(tree, "asked")
+			if err := errors.Join(os.Mkdir(bin, 0o755), os.MkdirAll(tree+"/internal/criu", 0o755), os.CopyFS(tree+"/scripts", os.DirFS("."))); err != nil {
+				t.Fatal(err)
+			}
 			program := func(name, text string) {
 				if err := os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+text+"\n"), 0o755); err != nil {
 					t.Fatal(err)
@@ -36,12 +48,13 @@ func TestDeps(t *testing.T) {
 			program("id", "echo "+c.uid)
 			code := map[bool]string{true: "exit 100"}[c.broken]
 			program("apt-get", `echo "$@" >> `+asked+"\n"+`[ "$1" = update ] || `+"{ :; "+code+"\n}")
+			program("../internal/criu/install.sh", `[ "$1" = --found ] && exit `+map[bool]string{false: "0", true: "1"}[c.noCRIU]+"\necho CRIU >> "+asked+"\n"+code)
 			if c.has != "" {
 				for _, p := range strings.Fields("ip tc mkfs.ext4 nsenter python3 pgrep setfacl vi less") {
 					program(p, "")
 				}
 			}
-			cmd := exec.Command("/bin/sh", append([]string{"deps"}, strings.Fields(c.args)...)...)
+			cmd := exec.Command("/bin/sh", append([]string{tree + "/scripts/deps"}, strings.Fields(c.args)...)...)
 			cmd.Env = []string{"PATH=" + bin, "UNUM_TEST_REQUIRE=" + c.require}
 			out, err := cmd.CombinedOutput()
 			if (err == nil) != c.ok {

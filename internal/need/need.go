@@ -40,6 +40,18 @@ func Program(t testing.TB, name string) {
 	}
 }
 
+// CRIU ends a test that cannot use CRIU, and else returns it: need.CRIU(t, criu.Find). It is
+// given find because the tests of package criu import this one.
+func CRIU[Tool any](t testing.TB, find func() (Tool, error)) Tool {
+	t.Helper()
+	Root(t, "for CRIU")
+	tool, err := find()
+	if err != nil {
+		Missing(t, "needs CRIU, which scripts/deps test installs: %v", err)
+	}
+	return tool
+}
+
 // claims keeps what Address holds: a listener that nobody knows is closed by the
 // garbage collector.
 var claims sync.Map

@@ -1,6 +1,7 @@
 package need
 
 import (
+	"errors"
 	"testing"
 )
 
@@ -21,6 +22,10 @@ func TestMissing(t *testing.T) {
 		var o outcome
 		if Program(&o, "unum-no-such-program"); o.skipped != want.skipped || o.failed != want.failed {
 			t.Errorf("UNUM_TEST_REQUIRE=%q: skipped %v, failed %v", required, o.skipped, o.failed)
+		}
+		o = outcome{}
+		if CRIU(&o, func() (int, error) { return 0, errors.New("none") }); o.skipped != want.skipped || o.failed != want.failed {
+			t.Errorf("UNUM_TEST_REQUIRE=%q, no CRIU: skipped %v, failed %v", required, o.skipped, o.failed)
 		}
 		o = outcome{}
 		if Program(&o, "go"); o.skipped || o.failed {
