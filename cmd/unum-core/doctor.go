@@ -89,8 +89,9 @@ func doctorCommand() *cobra.Command {
 needed, no node runs without; what is wanted, something does not work without.
 
 With --fix, what is safe is done: the FUSE module is loaded, control groups are
-mounted, Debian packages of the lab are installed, directories are made, updatedb leaves
-the tree out. Each command is printed before it is run; then everything is looked at again.
+mounted, Debian packages of the lab are installed, a private copy of CRIU is fetched
+from Debian, directories are made, updatedb leaves the tree out. Each step is printed
+before it is taken; then everything is looked at again.
 
 Exit code 1 if something needed is missing, or the daemon that runs here is not
 healthy; else 0.`,
@@ -137,7 +138,7 @@ func printFindings(fs []doctor.Finding) {
 		if f.Remedy != "" {
 			fmt.Printf("        try: %s\n", f.Remedy)
 		}
-		fixable = fixable || len(f.Fix) > 0
+		fixable = fixable || f.Fixable()
 	}
 	if fixable {
 		fmt.Println("unum doctor --fix does what is safe of this")

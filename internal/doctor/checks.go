@@ -245,28 +245,6 @@ func judge(v1 []string, v2 string, controllers []string) (bool, string) {
 	return false, "control groups version 2 at " + v2 + " lack " + strings.Join(l2, ", ")
 }
 
-var criuVersion = regexp.MustCompile(`Version:\s*(\S+)`)
-
-func (m *Machine) criu(ctx context.Context) Finding {
-	f := Finding{Code: "criu", Severity: Info, Effect: "nothing in this version; a later one moves running jobs with it",
-		Remedy: "install criu 4.2 or newer, from source where the distribution has an older one"}
-	path, err := exec.LookPath("criu")
-	if err != nil {
-		f.Text = "criu is not installed"
-		return f
-	}
-	ctx, cancel := context.WithTimeout(ctx, tryLimit)
-	defer cancel()
-	out, err := exec.CommandContext(ctx, path, "--version").CombinedOutput()
-	v := criuVersion.FindSubmatch(out)
-	if err != nil || v == nil {
-		f.Text = fmt.Sprintf("%s does not say its version: %v", path, err)
-		return f
-	}
-	f.OK, f.Text = atLeast(string(v[1]), 4, 2), "criu "+string(v[1])
-	return f
-}
-
 // maxOffset is how far clocks may be apart. Nothing decides by the time of day
 // but certificates, which have a day of grace, and what people read: times of
 // files and make.

@@ -6,8 +6,9 @@
 // work), info (good to know). A fix is a command that changes the machine so
 // that the finding becomes good, and harms nothing if it does not.
 //
-// Invariants: checks change nothing, leave nothing behind, and have an end. A
-// fix is printed before it is run, exactly as it is run.
+// Invariants: checks change nothing, leave nothing behind but CRIU's own notes
+// in /run, and have an end. A fix is printed before it is run, exactly as it is
+// run; one that is a function says itself what it does.
 //
 // On failure: what cannot be looked at is a finding that says so, never a good
 // one.
@@ -17,6 +18,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"regexp"
@@ -46,7 +48,12 @@ type Finding struct {
 	Effect   string     `json:"effect,omitempty"` // what does not work; only if not OK
 	Remedy   string     `json:"remedy,omitempty"` // what to type; only if not OK
 	Fix      [][]string `json:"fix,omitempty"`    // commands that are safe to run; only if not OK
+	// Mend is a fix that is no command; it tells out what it does. Only if not OK.
+	Mend func(ctx context.Context, out io.Writer) error `json:"-"`
 }
+
+// Fixable reports whether Fix does something about it.
+func (f Finding) Fixable() bool { return !f.OK && (len(f.Fix) > 0 || f.Mend != nil) }
 
 // Machine says what to look at.
 type Machine struct {
@@ -73,12 +80,12 @@ type Machine struct {
 func (m *Machine) Examine(ctx context.Context) []Finding {
 	var out []Finding
 	for _, check := range []func(context.Context) []Finding{
-		one(m.settings), one(m.root), one(m.kernel), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), one(m.criu), m.clock,
+		one(m.settings), one(m.root), one(m.kernel), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), m.criu, m.clock,
 		one(m.directory), m.disk, one(m.port), one(m.files), one(m.updatedb), m.tools, one(m.daemon),
 	} {
 		for _, f := range check(ctx) {
 			if f.OK {
-				f.Effect, f.Remedy, f.Fix = "", "", nil
+				f.Effect, f.Remedy, f.Fix, f.Mend = "", "", nil, nil
 			} else if f.Remedy == "" && len(f.Fix) > 0 {
 				f.Remedy = Words(f.Fix...)
 			}
@@ -124,11 +131,19 @@ const fixTime = 10 * time.Minute
 func Fix(ctx context.Context, fs []Finding, tell func(string)) error {
 	var done []string
 	for _, f := range fs {
-		if f.OK || len(f.Fix) == 0 {
+		if !f.Fixable() {
 			continue
 		}
 		if os.Geteuid() != 0 {
 			return errs.E(errs.Permission, "fix "+f.Code, "", "root is needed").WithRemedy("sudo unum doctor --fix")
+		}
+		if f.Mend != nil {
+			if err := f.Mend(ctx, &lines{tell: tell}); err != nil {
+				if ctx.Err() != nil {
+					return context.Cause(ctx)
+				}
+				tell("failed: " + err.Error())
+			}
 		}
 		for _, argv := range f.Fix {
 			words := Words(argv)
@@ -147,6 +162,21 @@ func Fix(ctx context.Context, fs []Finding, tell func(string)) error {
 		}
 	}
 	return nil
+}
+
+// lines tells each whole line that is written to it.
+type lines struct {
+	tell func(string)
+	rest string
+}
+
+func (l *lines) Write(b []byte) (int, error) {
+	all := strings.Split(l.rest+string(b), "\n")
+	l.rest = all[len(all)-1]
+	for _, line := range all[:len(all)-1] {
+		l.tell(line)
+	}
+	return len(b), nil
 }
 
 func run(ctx context.Context, argv []string) error {

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/criu"
 	"github.com/unum-os/unum/internal/errs"
 )
 
@@ -187,6 +188,7 @@ func TestWhatIsWrong(t *testing.T) {
 	}
 	// Without a PATH no tool is found.
 	t.Setenv("PATH", t.TempDir())
+	t.Setenv(criu.Env, "criu")
 	fs = m.Examine(t.Context())
 	for _, code := range []string{"lab-ip", "lab-tc", "lab-mkfs.ext4", "lab-nsenter", "criu"} {
 		if f := find(t, fs, code); f.OK || !strings.Contains(f.Text, "not installed") {
@@ -204,9 +206,6 @@ func TestVersions(t *testing.T) {
 	conf := "# CONFIG_A is not set\nCONFIG_FUSE_FS=m\nCONFIG_FUSE_PASSTHROUGH=y\n"
 	if option(conf, "CONFIG_FUSE_PASSTHROUGH") != "y" || option(conf, "CONFIG_FUSE_FS") != "m" || option(conf, "CONFIG_A") != "n" || option(conf, "CONFIG_FUSE") != "n" {
 		t.Error("options")
-	}
-	if v := criuVersion.FindStringSubmatch("Version: 4.2\nGitID: v4.2\n"); v == nil || v[1] != "4.2" || !atLeast(v[1], 4, 2) {
-		t.Errorf("%v", v)
 	}
 }
 
