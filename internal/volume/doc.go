@@ -51,6 +51,7 @@
 //   - Attr.Size of a directory is the number of its entries, Attr.Nlink is 2
 //     plus its subdirectories, Attr.Parent the one directory that names it.
 //   - An inode has a name or a keeper.
+//   - Locks of two owners conflict only where one was inherited from the other (pass.go).
 //   - A snapshot has of each key 'i', 'e', 'x' and 'a' what it keeps itself; else what
 //     the first later one keeps, also one that is being dropped; else what the key says.
 //     So whatever changes one of them first keeps it for the newest snapshot, unless no

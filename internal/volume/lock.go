@@ -36,6 +36,22 @@ func conflict(locks []Lock, want *Lock) *Lock {
 	return nil
 }
 
+// covers reports whether l is of want's owner, and gives all that want would.
+func covers(l, want *Lock) bool {
+	return sameOwner(l, want) && l.Start <= want.Start && want.End <= l.End && (l.Type == want.Type || l.Type == unix.F_WRLCK)
+}
+
+// obstacle is conflict for who sets a lock. A process that asks for no more than it has is not refused:
+// after a move that failed, its copy's lock may stand beside its own for a while. The number of the
+// process is compared because the kernel gives the owner of a file that is just closed to the next one.
+func obstacle(locks []Lock, want *Lock) *Lock {
+	held := conflict(locks, want)
+	if held != nil && slices.ContainsFunc(locks, func(l Lock) bool { return covers(&l, want) && l.Pid == want.Pid }) {
+		return nil
+	}
+	return held
+}
+
 // relock returns locks after want's owner has changed its range to want's type,
 // sorted. Ranges of one owner and type that touch become one.
 func relock(locks []Lock, want Lock) []Lock {
@@ -78,7 +94,7 @@ func WithLock(locks []Lock, want Lock) (now []Lock, held *Lock, ok bool) {
 		return nil, nil, false
 	}
 	if want.Type != unix.F_UNLCK {
-		if held = conflict(locks, &want); held != nil {
+		if held = obstacle(locks, &want); held != nil {
 			return nil, held, false
 		}
 	}
@@ -138,22 +154,26 @@ func (t *txn) saveLocks(ino ids.Inode, locks []Lock) {
 	}
 }
 
+// heldBy refuses a lock because l is in its way.
+func heldBy(l Lock) refusal {
+	r := no(errs.LockHeld, "session %d holds it", l.Session)
+	r.lock = &l
+	return r
+}
+
 func (t *txn) setLock(op *Op) refusal {
 	if r := checkLock(op.Lock); r.refused() {
 		return r
 	}
 	want := *op.Lock
-	want.Session = t.session
+	want.Session, want.Heir = t.session, 0
 	locks := t.locks(op.Ino)
 	if want.Type != unix.F_UNLCK {
 		if t.node(op.Ino) == nil {
 			return no(errs.NotFound, "inode %d is gone", op.Ino)
 		}
-		if l := conflict(locks, &want); l != nil {
-			r := no(errs.LockHeld, "session %d holds it", l.Session)
-			held := *l
-			r.lock = &held
-			return r
+		if l := obstacle(locks, &want); l != nil {
+			return heldBy(*l)
 		}
 	}
 	now := relock(locks, want)

@@ -430,6 +430,12 @@ func (t *txn) do(op *Op) Result {
 			ino, r = op.Ino, t.access(op)
 		case OpReserve:
 			ino, r = t.reserve(op)
+		case OpInherit:
+			ino, r = op.Ino, t.inheritLock(op)
+		case OpSucceed:
+			ino, r = op.Ino, t.succeed(op)
+		case OpKeep:
+			ino, r = op.Ino, t.keepToo(op)
 		}
 	}
 	if r.refused() {

@@ -43,7 +43,8 @@ type replica struct {
 	seq     map[ids.Session]uint64
 	log     [][]byte
 	session ids.Session
-	again   int // commands that had to be sent again
+	again   int  // commands that had to be sent again
+	passing bool // locks are inherited, and may conflict
 }
 
 func openDB(t fataler) *pebble.DB {
@@ -336,7 +337,7 @@ func (r *replica) check() {
 		}
 		for _, l := range locks {
 			held[[2]uint64{uint64(l.Session), ino}] = true
-			if conflict(locks, &l) != nil {
+			if !r.passing && conflict(locks, &l) != nil {
 				r.t.Fatalf("locks conflict: %+v", locks)
 			}
 		}

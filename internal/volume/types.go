@@ -94,6 +94,9 @@ const (
 	OpRetire      OpKind = 13 // the volume takes no new files any more, for it is being deleted
 	OpAccess      OpKind = 14 // a program has read Ino at Atime: no change of it
 	OpReserve     OpKind = 15 // Len numbers, from the result's Ino on, are for inodes that this session makes
+	OpInherit     OpKind = 16 // this session takes the lock of its one Pass, beside the predecessor
+	OpSucceed     OpKind = 17 // the predecessors of Passes lose the locks that this session has inherited
+	OpKeep        OpKind = 18 // this session has opened an inode that may have no name: it keeps it too
 )
 
 // SetAttr's mask.
@@ -176,6 +179,9 @@ type Op struct {
 
 	// Create: what the mode is to lose if the directory has no default access list.
 	Umask uint32 `cbor:"26,keyasint,omitempty"`
+
+	// Inherit, Succeed
+	Passes []Pass `cbor:"27,keyasint,omitempty"`
 }
 
 // Dirs returns the directories whose entries the operation changes.
@@ -224,6 +230,14 @@ type Lock struct {
 	End     uint64      `cbor:"5,keyasint"` // inclusive; 1<<63-1 to the end of the file
 	Type    uint32      `cbor:"6,keyasint"` // F_RDLCK, F_WRLCK, F_UNLCK
 	Pid     uint32      `cbor:"7,keyasint,omitempty"`
+	Heir    ids.Session `cbor:"8,keyasint,omitempty"` // the last that took this very lock beside it; filled in by apply
+}
+
+// Pass is a lock on its way to the copy of a process that moves to another node.
+type Pass struct {
+	From  Lock   `cbor:"1,keyasint"` // the predecessor's, as the volume has it; Pid and Heir do not count
+	Owner uint64 `cbor:"2,keyasint"` // the successor, in the session of the command
+	Pid   uint32 `cbor:"3,keyasint,omitempty"`
 }
 
 // Result is what one operation did. Err zero means it was done.
