@@ -258,6 +258,9 @@ func (w *worker) opened(ino ids.Inode, out *fuse.OpenOut, o Opened, n note) {
 	if o.KeepCache {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
+	if o.NoFlush {
+		out.OpenFlags |= fuse.FOPEN_NOFLUSH
+	}
 	if o.Listing {
 		out.OpenFlags |= fuse.FOPEN_CACHE_DIR
 	}
@@ -388,6 +391,7 @@ func lock(in *fuse.LkIn) volume.Lock {
 }
 
 func (w *worker) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
+	w.req.through = in.Fh
 	l, err := w.m.cfg.Tree.GetLock(w.req, inode(in.NodeId), lock(in))
 	out.Lk = fuse.FileLock{Start: l.Start, End: l.End, Typ: l.Type, Pid: l.Pid}
 	return w.status(err)

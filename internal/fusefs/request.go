@@ -14,6 +14,7 @@ type request struct {
 	turn            uint64      // of the worker that carries it out
 	timer           *time.Timer // cancels it when patience ends; guarded by Mount.mu
 	own             bool        // it comes of Refresh
+	through         uint64      // of a GetLock: the handle
 	before          lookups     // of the same thread, just before
 
 	memory *Memory
@@ -74,6 +75,14 @@ func Request(ctx context.Context) (unique uint64, again bool) {
 func Thread(ctx context.Context) uint32 {
 	if r := requestOf(ctx); r != nil {
 		return r.pid
+	}
+	return 0
+}
+
+// Through returns the handle through which the GetLock that ctx comes of was asked for; else 0.
+func Through(ctx context.Context) uint64 {
+	if r := requestOf(ctx); r != nil {
+		return r.through
 	}
 	return 0
 }

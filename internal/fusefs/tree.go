@@ -96,6 +96,9 @@ type Opened struct {
 	// Listing has the handle of a directory read from the listing that the kernel keeps
 	// in such pages, and fill it. ReadDir may then get cookies that it gave another.
 	Listing bool
+	// NoFlush spares close(2) the call of Flush (since Linux 5.16). It is for handles of this
+	// process, which could not answer while it is being killed, or forks.
+	NoFlush bool
 }
 
 // SetAttr is a change of attributes. Mask holds volume.Set* bits and

@@ -116,6 +116,7 @@ type handle struct {
 
 	// Guarded by in.mu.
 	flock   uint64        // owner of the flock that was taken through it, if any was
+	locker  uint32        // the process that last asked for a lock through it; anybody: that is not known
 	flushed clock.Instant // when a descriptor of it was closed last
 }
 

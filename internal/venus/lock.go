@@ -71,7 +71,12 @@ const lockTurn = 5 * time.Second
 const closesWithin = 50 * time.Millisecond
 
 // SetLock takes, changes or releases a lock.
-func (c *Client) SetLock(ctx context.Context, ino ids.Inode, fh uint64, l volume.Lock, wait bool) (err error) {
+func (c *Client) SetLock(ctx context.Context, ino ids.Inode, fh uint64, l volume.Lock, wait bool) error {
+	return c.setLock(ctx, ino, fh, l, wait, nil)
+}
+
+// setLock is SetLock; the lock is inherited from a predecessor, if that is not nil.
+func (c *Client) setLock(ctx context.Context, ino ids.Inode, fh uint64, l volume.Lock, wait bool, from *volume.Lock) (err error) {
 	in := c.inode(ino)
 	in.mu.Lock()
 	// The kernel may give a new open file the owner of one that is closed, and tell of the
@@ -91,6 +96,9 @@ func (c *Client) SetLock(ctx context.Context, ino ids.Inode, fh uint64, l volume
 			in.mu.Unlock()
 		}
 	}()
+	if from != nil {
+		return c.pass(ctx, in, vice.LockRequest{Passes: []volume.Pass{{From: *from, Owner: l.Owner, Pid: l.Pid}}})
+	}
 	if done, err := c.lockOwn(ctx, in, l, wait); done || err != nil {
 		return err
 	}
@@ -163,8 +171,11 @@ func (c *Client) locker(in *inode, fh uint64, l *volume.Lock) {
 	}
 	in.locked = true
 	in.keep()
-	if h := c.handle(fh); l.Kind == volume.LockFlock && h != nil {
-		h.flock = l.Owner
+	if h := c.handle(fh); h != nil {
+		h.locker = l.Pid
+		if l.Kind == volume.LockFlock {
+			h.flock = l.Owner
+		}
 	}
 	if l.Kind == volume.LockPosix {
 		if in.owners == nil {

@@ -383,7 +383,7 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 			continue
 		}
 		fh, flags := s[handleNumber].Load(), s[handleFlags].Load()
-		h := &handle{in: c.inode(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0, shares: flags&handleShares != 0}
+		h := &handle{in: c.inode(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0, shares: flags&handleShares != 0, locker: anybody}
 		c.nextFh = max(c.nextFh, fh)
 		h.in.opens++
 		h.in.hold.SetPaged(true)

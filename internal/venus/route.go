@@ -2,6 +2,7 @@ package venus
 
 import (
 	"context"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
@@ -43,6 +44,9 @@ type made struct {
 
 // Lookup resolves one name; of a mount entry it returns the root that stands there.
 func (t *Tree) Lookup(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string) (fusefs.Entry, error) {
+	if e := t.errands.of(ctx); e != nil && parent == ids.RootInode && name == e.name {
+		return t.lookupNameless(ctx, e)
+	}
 	return looked(t, ctx, parent, func(ctx context.Context, c *Client) (fusefs.Entry, error) {
 		e, err := c.Lookup(ctx, who, parent, name)
 		if err != nil || e.Attr.Volume == 0 {
@@ -147,7 +151,9 @@ func (t *Tree) Readlink(ctx context.Context, ino ids.Inode) (string, error) {
 
 // Open opens a file.
 func (t *Tree) Open(ctx context.Context, who fusefs.Caller, ino ids.Inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
-	return on(t, ctx, ino, func(c *Client) (fusefs.Opened, error) { return c.Open(ctx, who, ino, flags, killPriv) })
+	o, err := on(t, ctx, ino, func(c *Client) (fusefs.Opened, error) { return c.Open(ctx, who, ino, flags, killPriv) })
+	o.NoFlush = t.errands.of(ctx) != nil
+	return o, err
 }
 
 // Read reads content.
@@ -162,6 +168,9 @@ func (t *Tree) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []
 
 // Flush is close.
 func (t *Tree) Flush(ctx context.Context, ino ids.Inode, fh, owner uint64) error {
+	if t.spared(ctx, ino, fh, owner) {
+		return nil
+	}
 	return t.do(ctx, ino, func(c *Client) error { return c.Flush(ctx, ino, fh, owner) })
 }
 
@@ -263,11 +272,19 @@ func (t *Tree) RemoveXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode
 
 // GetLock returns the first lock in the way of l, or l as an unlock.
 func (t *Tree) GetLock(ctx context.Context, ino ids.Inode, l volume.Lock) (volume.Lock, error) {
+	if e := t.errands.of(ctx); e != nil {
+		e.file.Store(&openFile{ino: ino, fh: fusefs.Through(ctx), owner: l.Owner})
+		l.Type = syscall.F_UNLCK
+		return l, nil
+	}
 	return on(t, ctx, ino, func(c *Client) (volume.Lock, error) { return c.GetLock(ctx, ino, l) })
 }
 
 // SetLock takes, changes or releases a lock.
 func (t *Tree) SetLock(ctx context.Context, ino ids.Inode, fh uint64, l volume.Lock, wait bool) error {
+	if e := t.estateOf(ctx, ino, &l); e != nil {
+		return t.do(ctx, ino, func(c *Client) error { return e.take(ctx, c, ino, fh, l) })
+	}
 	return t.do(ctx, ino, func(c *Client) error { return c.SetLock(ctx, ino, fh, l, wait) })
 }
 

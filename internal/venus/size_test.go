@@ -23,6 +23,7 @@ import (
 
 func TestMain(m *testing.M) {
 	fusefs.GuardMain()
+	puppetMain()
 	flag.Parse()
 	if err := flag.Set("test.parallel", "8"); err != nil { // those that are parallel wait for time-outs
 		panic(err)

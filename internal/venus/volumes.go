@@ -30,6 +30,9 @@ type Tree struct {
 	root  *Client
 	known known // patience.go
 
+	errands errands                   // reopen.go
+	estates atomic.Pointer[[]*estate] // inherit.go; never changed in place, and only under mu
+
 	kernel Kernel
 	by     atomic.Pointer[map[ids.Volume]*Client] // never changed in place
 

@@ -42,6 +42,9 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 	if ctx.Err() != nil { // the client may have asked again, and been told the locks
 		return LockReply{}, ctx.Err()
 	}
+	if len(q.Passes) > 0 {
+		return l.pass(ctx, q)
+	}
 	if q.Test {
 		if !l.awayWith(q.Ino) { // who only looks takes nothing from a silent session
 			claim, err := l.untellLocks(ctx, q.Session, q.Ino)
@@ -241,10 +244,15 @@ func (l *leadership) untellLocks(ctx context.Context, s ids.Session, ino ids.Ino
 
 // setLock has the log take, change or release a lock, and returns what is in its way.
 func (l *leadership) setLock(ino ids.Inode, k volume.Lock) (conflict *volume.Lock, err error) {
-	op := volume.Op{Kind: volume.OpSetLock, Ino: ino, Lock: &k, Time: time.Now().UnixNano()}
+	return l.changeLocks(k.Session, volume.Op{Kind: volume.OpSetLock, Ino: ino, Lock: &k})
+}
+
+// changeLocks has the log do an operation on locks, and returns the lock that is in its way.
+func (l *leadership) changeLocks(s ids.Session, op volume.Op) (conflict *volume.Lock, err error) {
+	op.Time = time.Now().UnixNano()
 	// Not remembered (sequence number 0): the same owner may ask twice. Not given up with the caller: who is
 	// told of all locks must hear of this one.
-	res, err := l.propose(l.ctx, &volume.Command{Session: k.Session, Ops: []volume.Op{op}})
+	res, err := l.propose(l.ctx, &volume.Command{Session: s, Ops: []volume.Op{op}})
 	if err != nil {
 		return nil, err
 	}
@@ -254,7 +262,7 @@ func (l *leadership) setLock(ino ids.Inode, k volume.Lock) (conflict *volume.Loc
 	switch r := &res.Ops[0]; errs.Class(r.Err) {
 	case 0:
 		l.mu.Lock()
-		wake(l.locks, ino) // somebody may wait for what it gave up
+		wake(l.locks, op.Ino) // somebody may wait for what it gave up
 		l.mu.Unlock()
 		return nil, nil
 	case errs.LockHeld:

@@ -35,6 +35,8 @@ const (
 	MethodClosed  = "vice.closed"  // ClosedRequest -> Empty
 	MethodLock    = "vice.lock"    // LockRequest -> LockReply
 	MethodAwait   = "vice.await"   // the same with Wait: of these there may be many, and others do not queue behind them
+	MethodLocks   = "vice.locks"   // InodeRequest -> LocksReply
+	MethodKeep    = "vice.keep"    // InodeRequest -> Empty: the client has it open, and it may have no name
 	MethodStat    = "vice.stat"    // StatRequest -> StatReply
 	MethodWhere   = "vice.where"   // Caller -> WhereReply; any replica answers
 	MethodFence   = "vice.fence"   // FenceRequest -> Empty
@@ -313,6 +315,22 @@ type LockRequest struct {
 	Lock volume.Lock `cbor:"4,keyasint"`
 	Wait bool        `cbor:"5,keyasint,omitempty"`
 	Test bool        `cbor:"6,keyasint,omitempty"`
+	// With Passes, Lock does not count and no lock is waited for: the one of them is inherited, or
+	// with Succeed all are taken from their predecessors. An error of class NotFound says that a lock
+	// which this presumes is not held.
+	Passes  []volume.Pass `cbor:"7,keyasint,omitempty"`
+	Succeed bool          `cbor:"8,keyasint,omitempty"`
+}
+
+// InodeRequest names an inode.
+type InodeRequest struct {
+	Caller
+	Ino ids.Inode `cbor:"3,keyasint"`
+}
+
+// LocksReply has the locks that the log has of the caller's session on an inode.
+type LocksReply struct {
+	Locks []volume.Lock `cbor:"1,keyasint,omitempty"`
 }
 
 // LockReply: nil Conflict means held (or, for Test, free).

@@ -127,6 +127,8 @@ func Serve(p Peers, of func(ids.Group) *Server) {
 	handle(p, of, MethodClosed, (*Server).closed)
 	handle(p, of, MethodLock, (*Server).lock)
 	handle(p, of, MethodAwait, (*Server).lock)
+	handle(p, of, MethodLocks, (*Server).ownLocks)
+	handle(p, of, MethodKeep, (*Server).keepOpen)
 	handle(p, of, MethodStat, (*Server).stat)
 	handle(p, of, MethodWhere, (*Server).where)
 	handle(p, of, MethodFence, (*Server).fence)
