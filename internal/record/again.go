@@ -54,6 +54,7 @@ func (j *Job) follow(was *Job, launch bool) Refusal {
 			j.Before = append(j.Before, was.Node)
 		}
 		j.Node, j.Receipt, j.Ended, j.CPU, j.Differs = 0, nil, 0, 0, ""
+		j.Move, j.Came = 0, ""
 	}
 	return done
 }

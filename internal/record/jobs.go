@@ -45,7 +45,7 @@ func (t *txn) checkJob(j *Job) Refusal {
 		return no(errs.Invalid, "job state %d", j.State)
 	case len(j.Again) > MaxAgain:
 		return no(errs.TooLarge, "job %d: arguments, environment and the like of %d bytes, limit %d for one that is to run again", j.ID, len(j.Again), MaxAgain)
-	case argv > MaxArgv || len(j.Cwd) > MaxPath || len(j.Receipt) > MaxReceipt || max(len(j.User), len(j.Name), len(j.Text), len(j.Differs), len(j.Declined)) > MaxText:
+	case argv > MaxArgv || len(j.Cwd) > MaxPath || len(j.Receipt) > MaxReceipt || max(len(j.User), len(j.Name), len(j.Text), len(j.Differs), len(j.Declined), len(j.Came)) > MaxText:
 		return no(errs.TooLarge, "job %d: argv of %d bytes, directory of %d, receipt of %d, user of %d, name of %d, text of %d; limits %d, %d, %d, and %d for each of the rest",
 			j.ID, argv, len(j.Cwd), len(j.Receipt), len(j.User), len(j.Name), len(j.Text), MaxArgv, MaxPath, MaxReceipt, MaxText)
 	}
@@ -67,7 +67,11 @@ func (t *txn) putJob(j Job) Refusal {
 	}
 	launch := j.Again
 	j.Again = nil
-	if r := j.follow(&was, len(launch) > 0); r.refused() {
+	taken, r := j.move(&was, t.rights.who.Node)
+	if !taken && !r.refused() {
+		r = j.follow(&was, len(launch) > 0)
+	}
+	if r.refused() {
 		return r
 	}
 	if known {

@@ -209,6 +209,12 @@ type Job struct {
 	Differs string `cbor:"24,keyasint,omitempty"` // that its program is another file than at home, if it is
 
 	Declined string `cbor:"25,keyasint,omitempty"` // which nodes did not take it, and why
+
+	// Of a job that moves (move.go).
+	Move  uint64 `cbor:"26,keyasint,omitempty"` // that of the offer by which this incarnation came to its node; 0: it began there
+	Moves uint64 `cbor:"27,keyasint,omitempty"` // how many of its incarnations came so; apply sets it
+	Offer *Offer `cbor:"28,keyasint,omitempty"`
+	Came  string `cbor:"29,keyasint,omitempty"` // from where, how and why
 }
 
 // Command is one entry of the record's log: one thing asked for, from Init on,
