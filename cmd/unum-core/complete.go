@@ -63,7 +63,7 @@ func jobNames(all bool) cobra.CompletionFunc {
 func offer(root *cobra.Command) {
 	for path, f := range map[string]cobra.CompletionFunc{
 		"remove": nodeNames, "kill": jobNames(false), "attach": jobNames(false), "wait": jobNames(true), "logs": jobNames(true), "why": jobNames(true),
-		"ps": jobNames(true), "run": ofRun,
+		"ps": jobNames(true), "run": ofRun, "migrate": ofMigrate,
 	} {
 		c, _, _ := root.Find([]string{path})
 		c.ValidArgsFunction = f
@@ -74,6 +74,14 @@ func offer(root *cobra.Command) {
 			panic(err) // there is no such flag
 		}
 	}
+}
+
+// ofMigrate completes unum migrate: a job, then a node.
+func ofMigrate(cmd *cobra.Command, args []string, word string) ([]cobra.Completion, cobra.ShellCompDirective) {
+	if len(args) == 0 {
+		return jobNames(false)(cmd, args, word)
+	}
+	return nodeNames(cmd, args, word)
 }
 
 // ofRun completes unum run, whose flags the light face reads: nodes after --on and --not-on,

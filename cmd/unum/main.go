@@ -33,6 +33,8 @@ func main() {
 			os.Exit(face.Sh(os.Args[2:]))
 		case shim.Arg:
 			shim.Main()
+		case shim.ToolArg:
+			shim.ToolMain(os.Args[2:])
 		}
 	}
 	os.Exit(core())

@@ -327,7 +327,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 		SetAside: n.setAside, Evict: func(why string) { n.manager.Evict(why) }}, n.findVolume)
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
-		Numbers: n.jobs.numbers})
+		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Reach: cfg.holder()})
 	if err != nil {
 		return err
 	}

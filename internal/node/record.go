@@ -412,7 +412,11 @@ func toRecord(r *proc.JobRecord) record.Job {
 	j := record.Job{ID: r.Job, Incarnation: r.Incarnation, Home: r.Home, Node: r.Node, Uid: r.UID, Argv: proc.CutArgv(r.Argv, argvTold), Cwd: cut(string(r.Cwd), record.MaxPath),
 		State: jobStates[r.State], ExitCode: int32(r.Code), Signal: uint32(r.Signal), Detached: r.Detached, Started: r.Start, Ended: r.End,
 		Receipt: r.Receipt, Name: cut(r.Name, record.MaxText), CPU: r.CPU, Text: cut(r.Text, record.MaxText),
-		Restart: r.Restart, Again: r.Again, Differs: cut(r.Differs, record.MaxText), Declined: cut(r.Declined, record.MaxText)}
+		Restart: r.Restart, Again: r.Again, Differs: cut(r.Differs, record.MaxText), Declined: cut(r.Declined, record.MaxText),
+		Move: r.Move, Came: cut(r.Came, record.MaxText)}
+	if o := r.Offer; o != nil {
+		j.Offer = &record.Offer{To: o.To, Move: o.Move}
+	}
 	if len(j.Receipt) > record.MaxReceipt { // a part of it says nothing
 		j.Receipt = nil
 	}
@@ -433,7 +437,8 @@ func cut(s string, n int) string {
 func fromRecord(j *record.Job) proc.JobRecord {
 	r := proc.JobRecord{Job: j.ID, Incarnation: j.Incarnation, Home: j.Home, Node: j.Node, UID: j.Uid, Argv: j.Argv, Cwd: []byte(j.Cwd),
 		Code: int(j.ExitCode), Signal: int(j.Signal), Detached: j.Detached, Start: j.Started, End: j.Ended,
-		Receipt: j.Receipt, Name: j.Name, CPU: j.CPU, Text: j.Text, Restart: j.Restart, Past: j.Past, Before: j.Before, Again: j.Again, Differs: j.Differs, Declined: j.Declined}
+		Receipt: j.Receipt, Name: j.Name, CPU: j.CPU, Text: j.Text, Restart: j.Restart, Past: j.Past, Before: j.Before, Again: j.Again, Differs: j.Differs, Declined: j.Declined,
+		Move: j.Move, Moves: j.Moves, Came: j.Came}
 	for s, w := range jobStates {
 		if w == j.State {
 			r.State = s

@@ -240,6 +240,7 @@ func (m *Manager) adoptAll(ctx context.Context) {
 				if nums := m.nums.holderOf(mt.Shim); nums != nil {
 					defer nums.Close()
 				}
+				go j.inquire(ctx)
 				stop := j.limit()
 				if mt.Record.Restart {
 					done := make(chan struct{})
@@ -297,11 +298,8 @@ func (m *Manager) takeBack(ctx context.Context, c *control.Conn, req []byte) err
 	m.cfg.Registry.Put(j.record()) // the daemon before may have had no time to
 	go func() {
 		defer leave()
-		defer j.letGo()
-		defer j.endWith(base)()
-		if j.attend(base) {
-			j.end()
-		}
+		go j.inquire(base)
+		j.attendAgain(base)
 	}()
 	return nil
 }
@@ -361,7 +359,7 @@ func (m *Manager) orphans(ctx context.Context, began int64) {
 		if err == nil {
 			for _, r := range rs {
 				j, end, known := m.find(r.Job)
-				if r.Node != m.cfg.Self || r.State != Running || r.Start >= began || j != nil {
+				if r.Node != m.cfg.Self || r.State != Running || r.Start >= began || j != nil || m.arrives(r.Job) {
 					continue
 				}
 				if known {
@@ -430,6 +428,9 @@ func (j *job) settle(mt meta) {
 		j.proc.Wait() // a child only if this process itself let it go before
 	}
 	close(j.dead)
+	if !j.gone() {
+		j.leaveScratch()
+	}
 	var unsafe error
 	if e.State == Exited {
 		unsafe = j.secure()
@@ -438,6 +439,11 @@ func (j *job) settle(mt meta) {
 		j.m.cfg.Log.Warn("control group cannot be removed", "job", j.l.Job, "err", err)
 	}
 	j.mu.Lock()
+	if closed(j.over) { // it has moved
+		j.mu.Unlock()
+		os.RemoveAll(dir)
+		return
+	}
 	if j.why != nil && (j.why.Code == codeTimeout || e.State == Killed) {
 		e = j.why
 	}

@@ -87,7 +87,7 @@ func (h *Home) Give(ctx context.Context, r JobRecord) error {
 // due returns when the incarnation that waits may begin, by how the one before began.
 func (r *JobRecord) due() time.Time {
 	rest := restFirst
-	for n := ids.Incarnation(2); n < r.Incarnation && rest < restMost; n++ {
+	for n := ids.Incarnation(2); n < r.Runs() && rest < restMost; n++ {
 		rest *= 2
 	}
 	return time.Unix(0, r.Start).Add(min(rest, restMost))
@@ -120,7 +120,7 @@ func (m *Manager) Again(r JobRecord) error {
 		return err
 	}
 	j := m.newJob(l, r.Home)
-	j.rec.State, j.rec.Past = Waiting, r.Past
+	j.rec.State, j.rec.Past, j.rec.Moves = Waiting, r.Past, r.Moves
 	base, leave, err := m.enter(j)
 	if err != nil {
 		return err
@@ -255,7 +255,7 @@ func (j *job) hold(ctx context.Context, done <-chan struct{}) {
 	mine, last := j.adopted == nil, j.lease
 	j.mu.Unlock()
 	for {
-		if until := j.m.cfg.Session(); until > clock.Now() { // read before the record is asked
+		if until := j.m.cfg.Session(); until > clock.Now() && j.here() { // read before the record is asked
 			if mine = mine && clock.Now() < last; !mine { // else it is the same session
 				err := j.begin(ctx)
 				if mine = err == nil; errs.Has(err, errs.Stale) {

@@ -2,6 +2,7 @@ package proc
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"google.golang.org/grpc"
@@ -25,7 +26,7 @@ type jobsAPI struct {
 }
 
 func (a *jobsAPI) List(req *api.ListJobsRequest, out grpc.ServerStreamingServer[api.ListJobsResponse]) error {
-	ps := a.h.PS(out.Context(), req.All)
+	ps := a.h.ps(out.Context(), req.All, listReq{Moves: req.Moves})
 	part, size := &api.ListJobsResponse{}, 0
 	for i := range ps.Jobs {
 		j := ToAPI(&ps.Jobs[i])
@@ -80,6 +81,33 @@ func (a *jobsAPI) Why(ctx context.Context, req *api.WhyRequest) (*api.WhyRespons
 	return &api.WhyResponse{Text: api.Text(text)}, err
 }
 
+func (a *jobsAPI) Migrate(ctx context.Context, req *api.MigrateRequest) (*api.MigrateResponse, error) {
+	w := Wish{Job: ids.Job(req.Job), UID: api.Peer(ctx).UID, Method: Method(req.Method)}
+	if w.Reason = fmt.Sprintf("user %d asked for that", w.UID); w.UID == 0 {
+		w.Reason = "root asked for that"
+	}
+	if w.Method != "" && w.Method != Straight && w.Method != Lazy {
+		return nil, errs.E(errs.Invalid, "", "", "method %q: want %s or %s", req.Method[:min(len(req.Method), 32)], Straight, Lazy)
+	}
+	var err error
+	if req.To != "" {
+		if w.To, err = a.h.cfg.Resolve(req.To); err != nil {
+			return nil, err
+		}
+	}
+	m, err := a.h.Migrate(ctx, w)
+	if err != nil {
+		return nil, err
+	}
+	return m.ToAPI(), nil
+}
+
+// ToAPI returns a move as the API shows it.
+func (m *Moved) ToAPI() *api.MigrateResponse {
+	return &api.MigrateResponse{From: uint64(m.From), To: uint64(m.To), Incarnation: uint64(m.Incarnation), Method: string(m.Method), Why: m.Why,
+		Freeze: durationpb.New(m.Freeze), Total: durationpb.New(m.Total), Bytes: m.Bytes}
+}
+
 // ToAPI returns a job as the API shows it.
 func ToAPI(j *JobInfo) *api.Job {
 	r := &j.Record
@@ -88,6 +116,7 @@ func ToAPI(j *JobInfo) *api.Job {
 		Uid: r.UID, Argv: r.Argv, Cwd: r.Cwd, State: api.Job_State(r.State), Code: int32(r.Code), Signal: int32(r.Signal),
 		Detached: r.Detached, Name: api.Text(r.Name), Start: timestamppb.New(time.Unix(0, r.Start)),
 		Cpu: durationpb.New(time.Duration(j.CPU)), RssBytes: j.RSS, Text: api.Text(r.Text), Parent: uint64(r.Parent), Past: api.Text(r.Past), Stopped: j.Stopped,
+		Moves: r.Moves, Moving: j.Moving, Movable: j.Movable, Obstacle: api.Text(j.Obstacle),
 	}
 	if r.End != 0 {
 		p.End = timestamppb.New(time.Unix(0, r.End))
@@ -100,7 +129,7 @@ func RecordOf(p *api.Job) JobRecord {
 	r := JobRecord{
 		Job: ids.Job(p.Id), Incarnation: ids.Incarnation(p.Incarnation), Home: ids.Node(p.Home), Node: ids.Node(p.Node),
 		UID: p.Uid, Argv: p.Argv, Cwd: p.Cwd, State: State(p.State), Code: int(p.Code), Signal: int(p.Signal),
-		Detached: p.Detached, Name: p.Name, CPU: int64(p.Cpu.AsDuration()), Text: p.Text, Parent: ids.Job(p.Parent), Past: p.Past,
+		Detached: p.Detached, Name: p.Name, CPU: int64(p.Cpu.AsDuration()), Text: p.Text, Parent: ids.Job(p.Parent), Past: p.Past, Moves: p.Moves,
 	}
 	if p.Start != nil {
 		r.Start = p.Start.AsTime().UnixNano()

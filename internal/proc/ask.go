@@ -3,6 +3,7 @@ package proc
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"sort"
@@ -26,10 +27,10 @@ type PSResp struct {
 }
 
 // PS collects the jobs of all live nodes and what the record knows beside them.
-func (h *Home) PS(ctx context.Context, all bool) PSResp { return h.ps(ctx, all, 0) }
+func (h *Home) PS(ctx context.Context, all bool) PSResp { return h.ps(ctx, all, listReq{}) }
 
 // ps is PS, or with a job asks the nodes for that one, also if it has ended.
-func (h *Home) ps(ctx context.Context, all bool, job ids.Job) PSResp {
+func (h *Home) ps(ctx context.Context, all bool, req listReq) PSResp {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var (
@@ -45,7 +46,7 @@ func (h *Home) ps(ctx context.Context, all bool, job ids.Job) PSResp {
 		go func() {
 			defer wg.Done()
 			var r listResp
-			_, err := h.cfg.RPC.Call(ctx, n, methodList, listReq{job}, nil, &r)
+			_, err := h.cfg.RPC.Call(ctx, n, methodList, req, nil, &r)
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -70,11 +71,11 @@ func (h *Home) ps(ctx context.Context, all bool, job ids.Job) PSResp {
 		switch {
 		case seen[r.Job] != 0 && seen[r.Job] >= r.Incarnation:
 		case r.State.Finished() && !all:
-		case r.State == Running && live[r.Node]:
+		case r.State == Running && live[r.Node] && r.Moves == 0: // else it may be about to run there
 			// It ended between the two answers; the record will hear.
 		default:
 			resp.Jobs = append(resp.Jobs, JobInfo{Record: r, CPU: r.CPU})
-			if r.State == Running && !slices.Contains(resp.Silent, r.Node) { // it is dead, and the record cannot be told
+			if r.State == Running && !live[r.Node] && !slices.Contains(resp.Silent, r.Node) { // it is dead, and the record cannot be told
 				resp.Silent = append(resp.Silent, r.Node)
 			}
 		}
@@ -101,7 +102,7 @@ func (h *Home) locate(ctx context.Context, id ids.Job) (JobRecord, error) {
 		if r, err = h.cfg.Registry.Get(ctx, id); err == nil {
 			return r, nil
 		}
-		now := h.ps(ctx, true, id)
+		now := h.ps(ctx, true, listReq{Job: id})
 		for _, j := range now.Jobs {
 			if j.Record.Job == id {
 				return j.Record, nil
@@ -126,6 +127,11 @@ var lethal = []syscall.Signal{unix.SIGKILL, unix.SIGTERM, unix.SIGINT, unix.SIGH
 
 // Job returns a job: while it runs, as its node sees it now, if that answers.
 func (h *Home) Job(ctx context.Context, id ids.Job) (JobInfo, error) {
+	return h.job(ctx, listReq{Job: id})
+}
+
+func (h *Home) job(ctx context.Context, req listReq) (JobInfo, error) {
+	id := req.Job
 	ctx, cancel := context.WithTimeout(ctx, locateFor+askTimeout)
 	defer cancel()
 	rec, err := h.locate(ctx, id)
@@ -134,7 +140,7 @@ func (h *Home) Job(ctx context.Context, id ids.Job) (JobInfo, error) {
 	}
 	if rec.State == Running {
 		var r listResp
-		if _, err := h.cfg.RPC.Call(ctx, rec.Node, methodList, listReq{id}, nil, &r); err == nil {
+		if _, err := h.cfg.RPC.Call(ctx, rec.Node, methodList, req, nil, &r); err == nil {
 			for _, j := range r.Jobs {
 				if j.Record.Job == id && j.Record.Incarnation >= rec.Incarnation {
 					return j, nil
@@ -149,10 +155,11 @@ func (h *Home) Job(ctx context.Context, id ids.Job) (JobInfo, error) {
 func (h *Home) Kill(ctx context.Context, id ids.Job, signal int, uid uint32) error {
 	ctx, cancel := context.WithTimeout(ctx, locateFor+askTimeout)
 	defer cancel()
-	rec, err := h.locate(ctx, id)
-	if err != nil {
-		return err
-	}
+	return h.at(ctx, id, func(rec *JobRecord) error { return h.kill(ctx, *rec, signal, uid) })
+}
+
+func (h *Home) kill(ctx context.Context, rec JobRecord, signal int, uid uint32) error {
+	id := rec.Job
 	// A lost one may live: its node was perhaps only cut off.
 	if rec.State.Finished() && rec.State != Lost {
 		return errs.E(errs.NotFound, "", "", "job %d has ended (%v)", id, rec.State)
@@ -170,7 +177,7 @@ func (h *Home) Kill(ctx context.Context, id ids.Job, signal int, uid uint32) err
 		rec.State, rec.End, rec.Text = Killed, h.cfg.Clock.Wall().UnixNano(), "it was killed while it waited to run again"
 		return h.cfg.Registry.Commit(ctx, rec)
 	}
-	_, err = h.cfg.RPC.Call(ctx, rec.Node, methodKill, killReq{id, signal, uid}, nil, nil)
+	_, err := h.cfg.RPC.Call(ctx, rec.Node, methodKill, killReq{id, signal, uid}, nil, nil)
 	return errs.Wrap(err, "", "")
 }
 
@@ -207,9 +214,13 @@ func (h *Home) Wait(ctx context.Context, id ids.Job) (JobRecord, error) {
 		switch {
 		case ctx.Err() != nil:
 			return rec, ctx.Err()
-		case err == nil && w.Known && w.Record.State.Finished() && !rec.Restart:
+		case err != nil || !w.Known || w.Record.Incarnation < rec.Incarnation: // what it remembers is of before a move
+		case w.Record.Node != rec.Node:
+			rec = w.Record
+			continue
+		case w.Record.State.Finished() && !rec.Restart:
 			return w.Record, nil
-		case err == nil && w.Known && !w.Record.State.Finished():
+		case !w.Record.State.Finished():
 			pause = waitFirst
 			continue // it asked long enough by itself
 		}
@@ -293,8 +304,8 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 		case rec.Node == 0:
 			err = errs.E(errs.Unavailable, "", "", "%s", rec.Text)
 		default:
-			if has.incarnation != rec.Incarnation {
-				*has = seen{incarnation: rec.Incarnation}
+			if has.incarnation != rec.Runs() {
+				*has = seen{incarnation: rec.Runs()}
 				if rec.Past != "" {
 					if err := out(0, fmt.Appendf(nil, "job %d was started again, on node %s, and what it wrote before is not here: %s", id, h.nodeName(rec.Node), rec.Past)); err != nil {
 						return err
@@ -302,6 +313,13 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 				}
 			}
 			err = h.logs(ctx, &rec, uid, follow, has, out)
+		}
+		if errs.Has(err, errs.Stale) { // it has moved, and its output with it
+			time.Sleep(waitFirst)
+			if rec, err = h.locate(ctx, id); err != nil {
+				return err
+			}
+			continue
 		}
 		away := errs.Has(err, errs.Unavailable) || rec.Restart && errs.Has(err, errs.NotFound) // it is said to run before it has a directory
 		switch {
@@ -408,6 +426,14 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 	if rec.Past != "" && !asJSON {
 		again = fmt.Sprintf("job %d is in incarnation %d: %s.\n", id, rec.Incarnation, rec.Past)
 	}
+	if rec.State == Running && !asJSON {
+		if now, err := h.job(ctx, listReq{Job: id, Moves: true}); err == nil && now.Obstacle != "" {
+			again += fmt.Sprintf("cannot move %d: %s.\n", id, now.Obstacle)
+		}
+	}
+	if rec.Came != "" && !asJSON {
+		again += fmt.Sprintf("job %d has moved to %s; %s.\n", id, h.nodeName(rec.Node), rec.Came)
+	}
 	if rec.Differs != "" && !asJSON {
 		again += rec.Differs + ".\n"
 	}
@@ -418,6 +444,11 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 	case len(rec.Receipt) > 0:
 		text, err := h.cfg.Explain(rec.Receipt, asJSON)
 		return again + text, err
+	case rec.Came != "" && asJSON:
+		b, err := json.Marshal(map[string]any{"job": id, "chosen": rec.Node.String(), "reason": rec.Came})
+		return string(b) + "\n", err
+	case rec.Came != "":
+		return again, nil
 	case rec.State == Waiting && asJSON:
 		return fmt.Sprintf("{\"job\": %d, \"reason\": \"waits to run again\"}\n", id), nil
 	case rec.State == Waiting:

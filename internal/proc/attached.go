@@ -30,7 +30,7 @@ func (j *job) runAttached(base context.Context) {
 	spare := false
 	if j.start(nil) == nil {
 		t := time.AfterFunc(tellAfter, func() {
-			if !closed(j.over) {
+			if !closed(j.over) && !j.moves() { // else the record has it, with more
 				j.m.cfg.Registry.Put(j.record())
 				j.m.refill() // its shim is not back soon
 			}
@@ -42,6 +42,15 @@ func (j *job) runAttached(base context.Context) {
 	j.letGo()
 	if spare {
 		j.rest(base)
+	}
+}
+
+// attendAgain is runAttached for a job that this daemon has not started.
+func (j *job) attendAgain(base context.Context) {
+	defer j.letGo()
+	defer j.endWith(base)()
+	if j.attend(base) {
+		j.end()
 	}
 }
 
@@ -59,6 +68,14 @@ func (j *job) endWith(base context.Context) func() bool {
 func (j *job) attend(base context.Context) (spare bool) {
 	close(j.begun)
 	j.await()
+	if j.fate.Moved != nil { // its home may have said something more before it heard so
+		j.end()
+		select {
+		case <-j.done:
+		case <-time.After(leaseBeat):
+		}
+		return false
+	}
 	if !j.reaped {
 		j.kept = make(chan error, 1)
 		go func(link *net.UnixConn) { j.kept <- shim.Read(link, &shim.FromShim{}) }(j.link)
@@ -162,7 +179,7 @@ func (j *job) flow(ctx context.Context, stream uint8, conn net.Conn) {
 		<-before.done
 	}
 	if stream == 0 {
-		if receive(ctx, set.Rings[0], conn) == ring.ErrGone {
+		if receive(ctx, set.Rings[0], keeping{conn, j, ctx}) == ring.ErrGone {
 			<-ctx.Done() // the home hears of it by the control stream
 		}
 		return
@@ -240,6 +257,9 @@ func (j *job) serve(ctx context.Context, t *talk) {
 		case <-tick.C:
 			say(toHome{Time: int64(clock.Now())})
 		case <-gone:
+			if over == nil && j.fate.Moved != nil {
+				j.obey(toNode{Done: true})
+			}
 			return
 		}
 	}
@@ -263,7 +283,7 @@ func (j *job) obey(msg toNode) {
 			j.stopped = nil
 			j.mu.Unlock()
 		}
-		j.tell(shim.ToShim{Signal: msg.Signal, Window: msg.Window, Front: msg.Front, Turn: msg.Turn})
+		j.pass(shim.ToShim{Signal: msg.Signal, Window: msg.Window, Front: msg.Front, Turn: msg.Turn})
 	case msg.Gone == 1 || msg.Gone == 2:
 		j.streams(func(s *ring.Set) { s.Rings[msg.Gone].Refuse() })
 	case msg.Fin != nil && msg.Fin.Stream == 0:

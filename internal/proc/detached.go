@@ -92,9 +92,19 @@ func (j *job) runDetached(ctx context.Context, res chan<- *ending) {
 		j.m.cfg.Registry.Put(j.record())
 	}
 	res <- nil
+	j.attendDetached(ctx, done)
+}
+
+// attendDetached waits until a detached job or the daemon ends, and closes done.
+func (j *job) attendDetached(ctx context.Context, done chan struct{}) {
+	dir := j.m.jobDir(j.l.Job)
 	go func() {
 		defer close(done)
-		if j.await() != nil {
+		switch e := j.await(); {
+		case e == nil:
+		case e.Moved != nil:
+			os.RemoveAll(dir)
+		default:
 			if err := writeMeta(dir, j); err != nil {
 				j.m.cfg.Log.Warn("the end of a job cannot be noted in its directory", "job", j.l.Job, "err", err)
 			}

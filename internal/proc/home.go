@@ -169,8 +169,12 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 		}
 		d.NotOn = append(d.NotOn, n)
 	}
+	wants := &Demand{NotOn: d.NotOn, CPUs: d.CPUs, Memory: d.Memory, Labels: d.Labels}
 	if r.ask.Restart {
-		r.l.Restart = &Demand{NotOn: d.NotOn, CPUs: d.CPUs, Memory: d.Memory, Labels: d.Labels}
+		r.l.Restart = wants
+	}
+	if len(d.NotOn)+len(d.Labels) > 0 || d.CPUs > 0 || d.Memory > 0 {
+		r.l.Wants = wants
 	}
 	var last error
 	var lack []ids.Node // those that do not seem to have what the command needs
@@ -246,17 +250,20 @@ const goOn = 50 * time.Millisecond
 // error means that the node has certainly not started it: another may be asked.
 func (r *run) on(ctx context.Context, node ids.Node) (jobapi.Event, error) {
 	r.node, r.good = node, clock.Awake()
-	goes := toNode{Again: &again{r.l.Job, r.l.Incarnation, r.l.UID}}
+	goes := func() toNode { return toNode{Again: &again{r.l.Job, r.l.Incarnation, r.l.UID}} }
 	first := toNode{Launch: &r.l}
 	if r.ask.Again != nil {
-		first = goes
+		first = goes()
 	}
 	for {
-		ev, err := r.offer(ctx, node, first)
+		ev, err := r.offer(ctx, r.node, first)
 		broke := err == errBroken || err == errTorn
 		switch {
 		case err == nil:
 			return ev, nil
+		case err == errGone, (broke || first.Again != nil) && !r.ask.Detach && r.found(ctx):
+			first = goes()
+			continue
 		case first.Launch != nil && !broke:
 			return ev, err
 		case errs.Has(err, errs.NotFound), errs.Has(err, errs.Permission):
@@ -264,7 +271,7 @@ func (r *run) on(ctx context.Context, node ids.Node) (jobapi.Event, error) {
 		case r.ask.Detach, clock.Awake().Sub(r.good) > silence:
 			return r.lost(err), nil
 		}
-		first = goes
+		first = goes()
 		select {
 		case <-time.After(goOn):
 		case <-ctx.Done():
@@ -454,6 +461,11 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 			case m.Fin != nil && r.set != nil && m.Fin.Stream > 0 && m.Fin.Stream < ring.Streams:
 				fins[m.Fin.Stream] = true
 				r.set.Rings[m.Fin.Stream].End(m.Fin.Length)
+			case m.End != nil && m.End.Moved != nil:
+				if r.follows(m.End.Moved) {
+					return jobapi.Event{}, errGone
+				}
+				return jobapi.Event{}, errBroken
 			case m.End != nil && m.End.Lacks:
 				return jobapi.Event{}, lacking(c.event(m.End).Text)
 			case m.End != nil:
@@ -477,6 +489,9 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 			if clock.Awake().Sub(heard) < silence {
 				quiet = 0
 			} else if quiet++; quiet > 1 {
+				if r.found(ctx) {
+					return jobapi.Event{}, errGone
+				}
 				return r.lost(errBroken), nil
 			}
 		case <-ctx.Done():

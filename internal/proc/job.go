@@ -63,13 +63,20 @@ type job struct {
 	talk    *talk         // to the home of an attached job
 	set     *ring.Set     // an attached job's streams; nil before its start, and when they are gone
 	flows   [ring.Streams]*flow
+
+	// While it moves (owner.go).
+	moving    string // how far that has come, in words; "": it does not
+	arriving  bool   // it does not run here yet
+	departure *departure
+	waiting   *waiting
 }
 
 func (m *Manager) newJob(l launch, home ids.Node) *job {
 	return &job{m: m, l: l, home: home, cg: &cgroup{}, from: clock.Now(),
 		begun: make(chan struct{}), over: make(chan struct{}), dead: make(chan struct{}), done: make(chan struct{}), left: make(chan struct{}),
 		rec: JobRecord{Job: l.Job, Incarnation: l.Incarnation, Home: home, Node: m.cfg.Self, UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd,
-			Detached: l.Detach, Name: l.Name, Receipt: l.Receipt, Parent: l.Parent, Start: m.cfg.Clock.Wall().UnixNano(), Restart: l.Restart != nil, Declined: l.Declined}}
+			Detached: l.Detach, Name: l.Name, Receipt: l.Receipt, Parent: l.Parent, Start: m.cfg.Clock.Wall().UnixNano(), Restart: l.Restart != nil, Declined: l.Declined,
+			Wants: l.Wants, Named: l.Pinned && !l.Blind}}
 }
 
 // serveJob runs one job for the home at the other end, or goes on with one whose
@@ -87,6 +94,10 @@ func (m *Manager) serveJob(ctx context.Context, from ids.Node, conn net.Conn) {
 		j, err := m.attached(from, a.Job, a.Incarnation)
 		if err == nil && a.UID != 0 && a.UID != j.record().UID {
 			err = errs.E(errs.Permission, "", "", "job %d belongs to another user", a.Job)
+		}
+		if _, r, _ := m.find(a.Job); errs.Has(err, errs.Stale) {
+			t.send(toHome{End: &ending{Moved: &whereabouts{r.Node, r.Incarnation}}})
+			return
 		}
 		if err != nil {
 			t.send(toHome{Refused: refuse(err)})
@@ -182,6 +193,11 @@ func (j *job) await() *ending {
 		close(j.dead) // the shim has seen to that
 	} else {
 		j.reap()
+	}
+	if j.gone() {
+		return j.fate
+	}
+	if j.leaveScratch(); j.reaped {
 		// Nobody else will say where the output ends.
 		j.streams(func(s *ring.Set) {
 			for _, r := range s.Rings[1:] {
@@ -194,13 +210,16 @@ func (j *job) await() *ending {
 	unsafe := j.secure()
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	if closed(j.over) { // it has moved after all
+		return j.fate
+	}
 	e := j.why
 	switch {
 	case exited:
 		if e == nil || e.Code != codeTimeout {
 			e = &ending{State: Exited, Code: m.Exited.Code, Signal: m.Exited.Signal}
 		}
-		j.rec.CPU = m.Exited.CPU
+		j.rec.CPU = j.rec.CPUBefore + m.Exited.CPU
 		if unsafe != nil {
 			e = j.unsafe(e, unsafe)
 		}
@@ -328,6 +347,10 @@ func (j *job) limit() (stop func() bool) {
 // two seconds, as under timeout -k 2.
 func (j *job) expire(limit time.Duration) {
 	j.mu.Lock()
+	if closed(j.over) { // it has moved, and its limit with it
+		j.mu.Unlock()
+		return
+	}
 	if j.why == nil {
 		j.why = &ending{State: Killed, Code: codeTimeout, Text: fmt.Sprintf("the time limit of %v is over", limit)}
 	}
@@ -351,12 +374,7 @@ func (j *job) expire(limit time.Duration) {
 }
 
 // signal sends sig to the program's process group.
-func (j *job) signal(sig int) error {
-	if j.adopted != nil {
-		return j.adopted.signal(sig)
-	}
-	return j.tell(shim.ToShim{Signal: sig})
-}
+func (j *job) signal(sig int) error { return j.pass(shim.ToShim{Signal: sig}) }
 
 // tell passes a message on to the shim. One for the program waits here until that exists:
 // the shim would read nothing after it, renewals neither.
@@ -393,7 +411,7 @@ func (j *job) record() JobRecord {
 
 func (j *job) info() JobInfo {
 	j.mu.Lock()
-	i, cg, p := JobInfo{Record: j.rec}, j.cg, j.proc
+	i, cg, p := JobInfo{Record: j.rec, Moving: j.moving}, j.cg, j.proc
 	j.mu.Unlock()
 	i.CPU = i.Record.CPU
 	if p != nil && !i.Record.State.Finished() {

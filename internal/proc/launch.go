@@ -30,26 +30,18 @@ func (j *job) start(dir *os.File) *ending {
 	if err != nil {
 		return j.notStarted("cannot start the shim: "+err.Error(), jobapi.CodeFailed)
 	}
-	spec := shim.Spec{Program: j.l.Program, UID: j.l.UID, GID: j.l.GID, Groups: j.l.Groups, Socket: j.m.cfg.Socket, Numbers: nums, Output: j.m.cfg.Output,
-		Look: !j.l.Pinned && !j.l.Blind, Away: j.home != j.m.cfg.Self}
+	spec := j.spec(nums)
+	spec.Look, spec.Away = !j.l.Pinned && !j.l.Blind, j.home != j.m.cfg.Self
 	spec.Program.Env = j.environment()
 	if j.home == j.m.cfg.Self {
 		spec.Program.Size = 0 // it is the same file
 	}
 	j.mu.Lock()
 	j.proc, j.cg, j.set, j.nums = v.proc, v.cg, v.set, v.nums
-	gone, rec := j.why, j.rec
+	gone := j.why
 	spec.Deadline = deadline(j.lease)
 	j.mu.Unlock()
-	if dir == nil {
-		rec.State = Running
-		mt := meta{Record: rec, From: int64(j.from), Limit: j.l.Timeout, Past: int64(v.cg.past), Size: j.l.Program.Size}
-		mt.Record.Argv = nil // the shim has it
-		if mt.Limit > 0 {
-			mt.Until = int64(clock.Now().Add(time.Duration(mt.Limit)))
-		}
-		spec.Note = wire.MustMarshal(mt)
-	}
+	spec.Note = j.shimNote()
 	if gone != nil {
 		v.proc.Kill()
 	}
@@ -64,7 +56,7 @@ func (j *job) start(dir *os.File) *ending {
 	}
 	var from shim.FromShim
 	v.link.SetDeadline(time.Now().Add(startTimeout))
-	err = shim.Give(v.link, shim.ToShim{Spec: &spec}, files)
+	err = shim.Give(v.link, shim.ToShim{Spec: spec}, files)
 	j.connect(v.link)
 	if err == nil {
 		err = shim.Read(v.link, &from)
@@ -105,6 +97,26 @@ func (j *job) start(dir *os.File) *ending {
 		return j.neverBegan(why)
 	}
 	return j.notStarted(fmt.Sprintf("the program could not be started on node %v: %v", j.m.cfg.Self, err), jobapi.CodeFailed)
+}
+
+// spec returns what the shim of any job is told.
+func (j *job) spec(nums shim.Numbers) *shim.Spec {
+	return &shim.Spec{Job: uint64(j.l.Job), Program: j.l.Program, UID: j.l.UID, GID: j.l.GID, Groups: j.l.Groups, Socket: j.m.cfg.Socket, Numbers: nums, Output: j.m.cfg.Output}
+}
+
+// shimNote returns what the shim of an attached job keeps for the next daemon.
+func (j *job) shimNote() []byte {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.l.Detach {
+		return nil
+	}
+	mt := meta{Record: j.rec, From: int64(j.from), Until: int64(j.until), Limit: j.l.Timeout, Past: int64(j.cg.past), Size: j.l.Program.Size}
+	mt.Record.State, mt.Record.Argv = Running, nil // the shim has it
+	if mt.Limit > 0 && mt.Until == 0 {
+		mt.Until = int64(clock.Now().Add(time.Duration(mt.Limit)))
+	}
+	return wire.MustMarshal(mt)
 }
 
 // fits asks a shim whether this node has what a job needs, and returns why not.

@@ -15,8 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/criu"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc/held"
 	"github.com/unum-os/unum/internal/proc/output"
 	"github.com/unum-os/unum/internal/proc/ring"
 	"github.com/unum-os/unum/internal/wire"
@@ -61,6 +63,11 @@ type ManagerConfig struct {
 	// below the one given, and returns all that it owns; they may be fewer. Nil: it never
 	// has any.
 	Numbers func(ctx context.Context, pages, below uint32) ([]uint32, error)
+	// Tree is the file tree, for jobs that move, and Mount where it is. Nil: there is none.
+	Tree  Tree
+	Mount string
+	// Reach, if it is set, is called at each step of a move, which waits for it.
+	Reach func(Step)
 }
 
 // maxJobs bounds the jobs of one node: each costs a shim and some ten
@@ -104,6 +111,8 @@ type Manager struct {
 	exe   int // O_PATH descriptor of the light binary
 	cg    *cgroups
 	nums  numbers
+	criu  criu.Machine
+	sums  held.Sums
 
 	ready chan *vessel  // shims that wait for jobs
 	late  chan struct{} // closed evictTimeout after Run was told to end
@@ -137,10 +146,14 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 		return nil, errs.Wrap(err, "open the program that starts jobs", cfg.Exe)
 	}
 	m := &Manager{cfg: cfg, count: newCounts(), exe: high, cg: &cgroups{}, ready: make(chan *vessel, maxReady), late: make(chan struct{}), jobs: map[ids.Job]*job{}, users: map[uint32]int{}, ended: map[ids.Job]JobRecord{}, looks: map[ids.Job]bool{}}
-	m.nums = numbers{grant: cfg.Numbers, log: cfg.Log, wg: &m.wg}
+	m.nums = numbers{grant: cfg.Numbers, log: cfg.Log, wg: &m.wg, lent: map[ids.Job]*os.File{}}
 	cfg.RPC.HandleStream(streamJob, m.serveJob)
 	cfg.RPC.HandleStream(streamIO, m.serveIO)
 	cfg.RPC.HandleStream(streamLogs, m.serveLogs)
+	cfg.RPC.HandleStream(streamMove, m.serveMove)
+	cfg.RPC.HandleStream(streamPages, m.servePages)
+	cfg.RPC.Handle(methodMigrate, m.handleMigrate)
+	cfg.RPC.Handle(methodTell, m.handleTell)
 	cfg.RPC.Handle(methodList, m.handleList)
 	cfg.RPC.Handle(methodKill, m.handleKill)
 	cfg.RPC.Handle(methodWait, m.handleWait)
@@ -169,7 +182,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	if err := m.nums.open(filepath.Join(m.cfg.Dir, numbersFile)); err != nil {
 		return err
 	}
-	defer m.nums.file.Close()
+	defer m.nums.close()
 	m.adoptAll(ctx)
 	m.cg.sweep()
 	began := m.cfg.Clock.Wall().UnixNano()
@@ -185,6 +198,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		defer t.Stop()
 		for {
 			m.tidy()
+			m.nums.reclaim(ctx, m.cfg.Registry)
 			select {
 			case <-t.C:
 			case <-ctx.Done():
@@ -295,7 +309,9 @@ func (m *Manager) Jobs() []JobInfo {
 	m.mu.Lock()
 	js := make([]*job, 0, len(m.jobs))
 	for _, j := range m.jobs {
-		js = append(js, j)
+		if j.here() {
+			js = append(js, j)
+		}
 	}
 	m.mu.Unlock()
 	out := make([]JobInfo, 0, len(js))
@@ -339,7 +355,7 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 	}
 	return func() {
 		r := j.record()
-		if r.State.Finished() && !j.declined() {
+		if r.State.Finished() && !j.declined() || r.Node != m.cfg.Self {
 			m.remember(r)
 		}
 		m.mu.Lock()
@@ -410,25 +426,36 @@ func (m *Manager) tidy() {
 	}
 }
 
-// find returns a running job, or what is remembered of an ended one.
+// find returns a running job, or what is remembered of one that has ended or moved on. One
+// that is on its way here is not known yet.
 func (m *Manager) find(id ids.Job) (*job, JobRecord, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if j := m.jobs[id]; j != nil {
+	j := m.jobs[id]
+	if j != nil && !j.arrives() {
 		return j, JobRecord{}, true
 	}
 	r, ok := m.ended[id]
-	return nil, r, ok
+	return nil, r, ok && j == nil
+}
+
+// arrives reports whether a job is on its way to this node.
+func (m *Manager) arrives(id ids.Job) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.jobs[id] != nil
 }
 
 // attached returns a running attached job of that home; the error is of class
-// NotFound if it is over, of class Unavailable if it may still turn up.
+// NotFound if it is over, of class Stale if it has moved, of class Unavailable if it may still turn up.
 func (m *Manager) attached(from ids.Node, id ids.Job, inc ids.Incarnation) (*job, error) {
 	j, rec, known := m.find(id)
 	switch {
-	case j != nil && j.home == from && j.l.Incarnation == inc && !j.l.Detach:
+	case j != nil && j.home == from && !j.l.Detach:
 		return j, nil
-	case known && j == nil && rec.Home == from && rec.Incarnation == inc:
+	case known && j == nil && rec.Node != m.cfg.Self:
+		return nil, errMoved(&rec)
+	case known && j == nil && rec.Home == from && rec.Incarnation >= inc:
 		why := rec.Text
 		if why == "" {
 			why = fmt.Sprintf("its home was silent for %v", leaseTerm)
@@ -453,6 +480,23 @@ func (m *Manager) serveIO(ctx context.Context, from ids.Node, conn net.Conn) {
 	}
 }
 
+// obstacleTime is for how long a node looks whether its jobs can move, for one list: well within
+// askTimeout. Of the rest it is not said.
+const obstacleTime = 500 * time.Millisecond
+
+// obstacles says of jobs whether they can move.
+func (m *Manager) obstacles(ctx context.Context, js []JobInfo) {
+	ctx, cancel := context.WithTimeout(ctx, obstacleTime)
+	defer cancel()
+	for i := range js {
+		info := &js[i]
+		if j, _, _ := m.find(info.Record.Job); j != nil && info.Record.State == Running && ctx.Err() == nil {
+			why, tied := j.obstacle()
+			info.Movable, info.Obstacle, info.Tied = why == "", why[:min(len(why), maxDeclined)], tied[:min(len(tied), maxDeclined)]
+		}
+	}
+}
+
 // handleList answers with the jobs that run here, or with one, also if it has ended. An
 // answer is small, whatever their command lines are: no user can have it refused.
 func (m *Manager) handleList(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
@@ -466,10 +510,13 @@ func (m *Manager) handleList(ctx context.Context, from ids.Node, req, data []byt
 		for i := range js {
 			js[i].Record.Receipt = nil
 		}
-	} else if j, ended, known := m.find(r.Job); j != nil {
+	} else if j, ended, known := m.find(r.Job); j != nil && j.here() {
 		js = append(js, j.info())
-	} else if known {
+	} else if known && ended.Node == m.cfg.Self {
 		js = append(js, JobInfo{Record: ended, CPU: ended.CPU})
+	}
+	if r.Moves {
+		m.obstacles(ctx, js)
 	}
 	for i := range js {
 		r, most := &js[i].Record, listArgv/len(js)

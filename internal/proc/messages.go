@@ -43,6 +43,7 @@ type launch struct {
 	Restart     *Demand         `cbor:"14,keyasint,omitempty"` // it is to run again where its node is lost: what the next must have
 	Declined    string          `cbor:"15,keyasint,omitempty"` // who was asked before, and why they did not take it
 	Blind       bool            `cbor:"16,keyasint,omitempty"` // no node seemed to have what it needs: none looks for that, the start shows it
+	Wants       *Demand         `cbor:"17,keyasint,omitempty"` // what a node must have to which it moves
 }
 
 // toNode is a message of the home. One field is set, but for those of a jobapi.Tell.
@@ -97,6 +98,14 @@ type ending struct {
 	Signal int    `cbor:"3,keyasint,omitempty"`
 	Text   string `cbor:"4,keyasint,omitempty"`
 	Lacks  bool   `cbor:"5,keyasint,omitempty"` // it did not begin: this node does not have what it needs, another may
+
+	Moved *whereabouts `cbor:"6,keyasint,omitempty"` // it has not ended, and goes on there
+}
+
+// whereabouts says where a job is that has moved.
+type whereabouts struct {
+	Node        ids.Node        `cbor:"1,keyasint"`
+	Incarnation ids.Incarnation `cbor:"2,keyasint"`
 }
 
 // ioHello is the first message of an input or output stream.
@@ -162,11 +171,18 @@ type JobInfo struct {
 	RSS    int64     `cbor:"3,keyasint,omitempty"` // bytes
 
 	Stopped bool `cbor:"4,keyasint,omitempty"` // all its processes are, as by Ctrl-Z
+
+	Moving string `cbor:"5,keyasint,omitempty"` // how far a move has come; "": it is in none
+	// If that was asked for: whether it can move, else why not; and why it should not unasked.
+	Movable  bool   `cbor:"6,keyasint,omitempty"`
+	Obstacle string `cbor:"7,keyasint,omitempty"`
+	Tied     string `cbor:"8,keyasint,omitempty"`
 }
 
 // listReq asks for the jobs that run on a node, or for one that may have ended there.
 type listReq struct {
-	Job ids.Job `cbor:"1,keyasint,omitempty"`
+	Job   ids.Job `cbor:"1,keyasint,omitempty"`
+	Moves bool    `cbor:"2,keyasint,omitempty"` // look whether they can move
 }
 
 type listResp struct {

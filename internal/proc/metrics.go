@@ -12,10 +12,13 @@ import (
 type counts struct {
 	failed, exited, killed atomic.Uint64 // jobs ended here
 	starts                 prometheus.Histogram
+	moves                  prometheus.Histogram
+	stays                  atomic.Uint64
 }
 
 func newCounts() *counts {
-	return &counts{starts: metric.Durations("unum_proc_start_seconds", "Time to start a command on this node, from the manager's decision to the program's exec.")}
+	return &counts{starts: metric.Durations("unum_proc_start_seconds", "Time to start a command on this node, from the manager's decision to the program's exec."),
+		moves: metric.Durations("unum_proc_move_freeze_seconds", "Time for which a job stood still that has moved away from this node.")}
 }
 
 // ended counts the end of a job that had started.
@@ -37,6 +40,8 @@ func (m *Manager) Collectors() []prometheus.Collector {
 			return float64(len(m.jobs))
 		}),
 		c.starts, // its count is the number of jobs started
+		c.moves,
+		metric.Counter("unum_proc_moves_failed_total", "Moves away from this node that were refused or went wrong.", &c.stays),
 		metric.Counters("unum_proc_ended_total", "Jobs ended here, by state: exited, killed (by Unum), failed (not started).", "state", func(yield func(string, float64)) {
 			yield("exited", float64(c.exited.Load()))
 			yield("killed", float64(c.killed.Load()))

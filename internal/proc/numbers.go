@@ -3,7 +3,9 @@ package proc
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc/shim"
 )
 
@@ -31,6 +34,8 @@ type numbers struct {
 	asked  time.Time     // when the record was asked for more last
 	heard  chan struct{} // closed when it has answered; nil: it was not asked, or has
 	scarce time.Time     // when it had fewer than wanted
+
+	lent map[ids.Job]*os.File // what keeps the numbers of jobs that have moved away
 }
 
 // numbersFile is its name in the data directory.
@@ -91,6 +96,48 @@ func (n *numbers) holderOf(pid int) *os.File {
 	}
 	f.Close() // one of before there were any
 	return nil
+}
+
+// lend keeps the ranges taken in which a job that has left has processes: they have their numbers still.
+func (n *numbers) lend(job ids.Job, pids []int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.lent[job].Close()
+	delete(n.lent, job)
+	for _, pid := range pids {
+		if !slices.Contains(n.pages, uint32(pid/shim.PageSize)) {
+			continue
+		}
+		if n.lent[job] == nil {
+			f, err := n.holder()
+			if err != nil {
+				return
+			}
+			n.lent[job] = f
+		}
+		unix.FcntlFlock(n.lent[job].Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(pid - pid%shim.RangeSize), Len: shim.RangeSize})
+	}
+}
+
+// reclaim takes back those of the jobs that have ended.
+func (n *numbers) reclaim(ctx context.Context, record Registry) {
+	n.mu.Lock()
+	jobs := slices.Collect(maps.Keys(n.lent))
+	n.mu.Unlock()
+	for _, job := range jobs {
+		if r, err := record.Get(ctx, job); errs.Has(err, errs.NotFound) || err == nil && r.State != Running {
+			n.lend(job, nil)
+		}
+	}
+}
+
+func (n *numbers) close() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, f := range n.lent {
+		f.Close()
+	}
+	n.file.Close()
 }
 
 // next returns where a job finds its numbers. So many run here, with it.

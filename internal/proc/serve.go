@@ -53,18 +53,11 @@ func (m *Manager) handleKill(ctx context.Context, from ids.Node, req, data []byt
 	if err := wire.Unmarshal(req, &r); err != nil {
 		return nil, nil, err
 	}
-	j, ended, known := m.find(r.Job)
-	switch {
-	case !known:
-		return nil, nil, errs.E(errs.NotFound, "", "", "no job %d on node %v", r.Job, m.cfg.Self)
-	case j == nil, closed(j.over):
-		if j != nil {
-			ended = j.record()
-		}
-		return nil, nil, errs.E(errs.NotFound, "", "", "job %d has ended (%v)", r.Job, ended.State)
-	case r.UID != 0 && r.UID != j.record().UID:
-		return nil, nil, errs.E(errs.Permission, "", "", "job %d belongs to another user", r.Job)
-	case r.Signal < 0 || r.Signal > 64:
+	j, err := m.running(r.Job, r.UID)
+	if err != nil {
+		return nil, nil, err
+	}
+	if r.Signal < 0 || r.Signal > 64 {
 		return nil, nil, errs.E(errs.Invalid, "", "", "signal %d", r.Signal)
 	}
 	if r.Signal == 0 {
@@ -155,7 +148,11 @@ func (m *Manager) serveLogs(ctx context.Context, from ids.Node, conn net.Conn) {
 		return
 	}
 	conn.SetReadDeadline(time.Time{})
-	if err := m.logs(ctx, conn, r); err != nil {
+	err := m.logs(ctx, conn, r)
+	if _, moved := m.running(r.Job, 0); errs.Has(moved, errs.Stale) { // the rest is there
+		err = moved
+	}
+	if err != nil {
 		wire.WriteFrame(conn, logBad, wire.MustMarshal(refuse(err)), nil)
 		return
 	}
@@ -172,6 +169,9 @@ func (m *Manager) logs(ctx context.Context, conn net.Conn, r logsReq) error {
 		conn.Read(b[:])
 		cancel()
 	}()
+	if _, err := m.running(r.Job, 0); errs.Has(err, errs.Stale) {
+		return err
+	}
 	meta, err := readMeta(m.jobDir(r.Job))
 	if err != nil {
 		if j, ended, known := m.find(r.Job); j == nil && ended.Detached {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc/jobapi"
+	"github.com/unum-os/unum/internal/proc/scratch"
 )
 
 // RPC is what this package uses of the node's endpoint (package rpc).
@@ -100,7 +101,22 @@ type JobRecord struct {
 	Differs string `cbor:"23,keyasint,omitempty"` // that its program is another file than at home, if it is
 
 	Declined string `cbor:"24,keyasint,omitempty"` // who was asked before, and why they did not take it
+
+	// Of a job that moves, as in the record (move.go).
+	Move  uint64 `cbor:"25,keyasint,omitempty"`
+	Moves uint64 `cbor:"26,keyasint,omitempty"`
+	Offer *Offer `cbor:"27,keyasint,omitempty"` // only in what the record is told
+	Came  string `cbor:"28,keyasint,omitempty"`
+
+	// What only its node knows.
+	Wants     *Demand     `cbor:"29,keyasint,omitempty"` // of a node, by its user's word
+	Named     bool        `cbor:"30,keyasint,omitempty"` // its user has named the node where it began
+	Scratch   scratch.Own `cbor:"31,keyasint,omitempty"`
+	CPUBefore int64       `cbor:"32,keyasint,omitempty"` // nanoseconds that it has used on other nodes
 }
+
+// Runs returns how often the job has been started from its beginning: a move makes an incarnation too.
+func (r *JobRecord) Runs() ids.Incarnation { return r.Incarnation - ids.Incarnation(r.Moves) }
 
 // Supersedes reports whether r says more than old about the same job: a later
 // incarnation, or within one a later state. The word of the node that ran the

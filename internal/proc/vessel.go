@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 
@@ -152,6 +153,13 @@ func (m *Manager) spawn() (*vessel, error) {
 		return nil, err
 	}
 	defer ring.Close(streams)
+	door, err := shim.NewDoor()
+	if err != nil {
+		link.Close()
+		set.Close()
+		return nil, err
+	}
+	defer ring.Close(door)
 	nums, err := m.nums.holder()
 	if err != nil {
 		link.Close()
@@ -160,7 +168,7 @@ func (m *Manager) spawn() (*vessel, error) {
 	}
 	p, err := os.StartProcess(fmt.Sprintf("/proc/self/fd/%d", m.exe), []string{"unum-job", shim.Arg}, &os.ProcAttr{
 		// One waits for the program's end, one is enough for all else, and few start sooner.
-		Dir: "/", Env: []string{"GOMAXPROCS=2"}, Files: append(append([]*os.File{null, null, null, theirs}, streams...), nums),
+		Dir: "/", Env: []string{"GOMAXPROCS=2"}, Files: slices.Concat([]*os.File{null, null, null, theirs}, streams, []*os.File{nums}, door),
 		Sys: &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID},
 	})
 	if err != nil {

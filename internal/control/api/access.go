@@ -61,12 +61,13 @@ var access = map[string]rule{
 	Volumes_Send_FullMethodName:           everyone,
 	Volumes_Compare_FullMethodName:        everyone,
 
-	Jobs_List_FullMethodName:   everyone,
-	Jobs_Kill_FullMethodName:   everyone, // the job's node asks whose it is
-	Jobs_Forget_FullMethodName: everyone, // the record knows whose it is
-	Jobs_Wait_FullMethodName:   everyone,
-	Jobs_Logs_FullMethodName:   everyone, // as Kill
-	Jobs_Why_FullMethodName:    everyone,
+	Jobs_List_FullMethodName:    everyone,
+	Jobs_Kill_FullMethodName:    everyone, // the job's node asks whose it is
+	Jobs_Forget_FullMethodName:  everyone, // the record knows whose it is
+	Jobs_Wait_FullMethodName:    everyone,
+	Jobs_Logs_FullMethodName:    everyone, // as Kill
+	Jobs_Why_FullMethodName:     everyone,
+	Jobs_Migrate_FullMethodName: everyone, // as Kill
 
 	Lost_List_FullMethodName: everyone, // each sees his own
 	Lost_Read_FullMethodName: everyone,

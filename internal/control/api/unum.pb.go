@@ -2369,27 +2369,32 @@ func (x *Setting) GetSource() string {
 
 // Job is one job. Its caller's exit code follows from state, code and signal.
 type Job struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Incarnation   uint64                 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Home          uint64                 `protobuf:"varint,3,opt,name=home,proto3" json:"home,omitempty"`
-	Node          uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
-	Uid           uint32                 `protobuf:"varint,5,opt,name=uid,proto3" json:"uid,omitempty"`
-	Argv          [][]byte               `protobuf:"bytes,6,rep,name=argv,proto3" json:"argv,omitempty"`
-	Cwd           []byte                 `protobuf:"bytes,7,opt,name=cwd,proto3" json:"cwd,omitempty"`
-	State         Job_State              `protobuf:"varint,8,opt,name=state,proto3,enum=unum.v1.Job_State" json:"state,omitempty"`
-	Code          int32                  `protobuf:"varint,9,opt,name=code,proto3" json:"code,omitempty"`      // when it has ended and signal is 0
-	Signal        int32                  `protobuf:"varint,10,opt,name=signal,proto3" json:"signal,omitempty"` // that ended it
-	Detached      bool                   `protobuf:"varint,11,opt,name=detached,proto3" json:"detached,omitempty"`
-	Name          string                 `protobuf:"bytes,12,opt,name=name,proto3" json:"name,omitempty"`
-	Start         *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=start,proto3" json:"start,omitempty"`
-	End           *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=end,proto3" json:"end,omitempty"` // missing while it runs
-	Cpu           *durationpb.Duration   `protobuf:"bytes,15,opt,name=cpu,proto3" json:"cpu,omitempty"`
-	RssBytes      int64                  `protobuf:"varint,16,opt,name=rss_bytes,json=rssBytes,proto3" json:"rss_bytes,omitempty"`
-	Text          string                 `protobuf:"bytes,17,opt,name=text,proto3" json:"text,omitempty"`        // why it ended so, when that needs a sentence
-	Parent        uint64                 `protobuf:"varint,18,opt,name=parent,proto3" json:"parent,omitempty"`   // the job that started it, if one did; known while it runs
-	Past          string                 `protobuf:"bytes,19,opt,name=past,proto3" json:"past,omitempty"`        // what became of the incarnation before this one
-	Stopped       bool                   `protobuf:"varint,20,opt,name=stopped,proto3" json:"stopped,omitempty"` // it runs, and is stopped, as by Ctrl-Z
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Id          uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Home        uint64                 `protobuf:"varint,3,opt,name=home,proto3" json:"home,omitempty"`
+	Node        uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
+	Uid         uint32                 `protobuf:"varint,5,opt,name=uid,proto3" json:"uid,omitempty"`
+	Argv        [][]byte               `protobuf:"bytes,6,rep,name=argv,proto3" json:"argv,omitempty"`
+	Cwd         []byte                 `protobuf:"bytes,7,opt,name=cwd,proto3" json:"cwd,omitempty"`
+	State       Job_State              `protobuf:"varint,8,opt,name=state,proto3,enum=unum.v1.Job_State" json:"state,omitempty"`
+	Code        int32                  `protobuf:"varint,9,opt,name=code,proto3" json:"code,omitempty"`      // when it has ended and signal is 0
+	Signal      int32                  `protobuf:"varint,10,opt,name=signal,proto3" json:"signal,omitempty"` // that ended it
+	Detached    bool                   `protobuf:"varint,11,opt,name=detached,proto3" json:"detached,omitempty"`
+	Name        string                 `protobuf:"bytes,12,opt,name=name,proto3" json:"name,omitempty"`
+	Start       *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=start,proto3" json:"start,omitempty"`
+	End         *timestamppb.Timestamp `protobuf:"bytes,14,opt,name=end,proto3" json:"end,omitempty"` // missing while it runs
+	Cpu         *durationpb.Duration   `protobuf:"bytes,15,opt,name=cpu,proto3" json:"cpu,omitempty"`
+	RssBytes    int64                  `protobuf:"varint,16,opt,name=rss_bytes,json=rssBytes,proto3" json:"rss_bytes,omitempty"`
+	Text        string                 `protobuf:"bytes,17,opt,name=text,proto3" json:"text,omitempty"`        // why it ended so, when that needs a sentence
+	Parent      uint64                 `protobuf:"varint,18,opt,name=parent,proto3" json:"parent,omitempty"`   // the job that started it, if one did; known while it runs
+	Past        string                 `protobuf:"bytes,19,opt,name=past,proto3" json:"past,omitempty"`        // what became of the incarnation before this one
+	Stopped     bool                   `protobuf:"varint,20,opt,name=stopped,proto3" json:"stopped,omitempty"` // it runs, and is stopped, as by Ctrl-Z
+	Moves       uint64                 `protobuf:"varint,21,opt,name=moves,proto3" json:"moves,omitempty"`     // how many of its incarnations came by a move
+	Moving      string                 `protobuf:"bytes,22,opt,name=moving,proto3" json:"moving,omitempty"`    // how far a move has come, in words; empty: it is in none
+	// Where the list was asked with moves, and its node has had the time to look:
+	Movable       bool   `protobuf:"varint,23,opt,name=movable,proto3" json:"movable,omitempty"`
+	Obstacle      string `protobuf:"bytes,24,opt,name=obstacle,proto3" json:"obstacle,omitempty"` // why it cannot move
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2564,9 +2569,38 @@ func (x *Job) GetStopped() bool {
 	return false
 }
 
+func (x *Job) GetMoves() uint64 {
+	if x != nil {
+		return x.Moves
+	}
+	return 0
+}
+
+func (x *Job) GetMoving() string {
+	if x != nil {
+		return x.Moving
+	}
+	return ""
+}
+
+func (x *Job) GetMovable() bool {
+	if x != nil {
+		return x.Movable
+	}
+	return false
+}
+
+func (x *Job) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
+}
+
 type ListJobsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	All           bool                   `protobuf:"varint,1,opt,name=all,proto3" json:"all,omitempty"` // also those that have ended
+	All           bool                   `protobuf:"varint,1,opt,name=all,proto3" json:"all,omitempty"`     // also those that have ended
+	Moves         bool                   `protobuf:"varint,2,opt,name=moves,proto3" json:"moves,omitempty"` // look whether they can move
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2604,6 +2638,13 @@ func (*ListJobsRequest) Descriptor() ([]byte, []int) {
 func (x *ListJobsRequest) GetAll() bool {
 	if x != nil {
 		return x.All
+	}
+	return false
+}
+
+func (x *ListJobsRequest) GetMoves() bool {
+	if x != nil {
+		return x.Moves
 	}
 	return false
 }
@@ -2758,6 +2799,166 @@ func (*KillResponse) Descriptor() ([]byte, []int) {
 	return file_unum_proto_rawDescGZIP(), []int{41}
 }
 
+type MigrateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
+	To            string                 `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`         // a node's number or host name; empty: the cheapest other node
+	Method        string                 `protobuf:"bytes,3,opt,name=method,proto3" json:"method,omitempty"` // "straight" or "lazy"; empty: by the size of its memory
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MigrateRequest) Reset() {
+	*x = MigrateRequest{}
+	mi := &file_unum_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MigrateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MigrateRequest) ProtoMessage() {}
+
+func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MigrateRequest.ProtoReflect.Descriptor instead.
+func (*MigrateRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *MigrateRequest) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *MigrateRequest) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *MigrateRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+type MigrateResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            uint64                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
+	Incarnation   uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Method        string                 `protobuf:"bytes,4,opt,name=method,proto3" json:"method,omitempty"` // "none": it was there already
+	Why           string                 `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`       // that method
+	Freeze        *durationpb.Duration   `protobuf:"bytes,6,opt,name=freeze,proto3" json:"freeze,omitempty"` // it stood still for no longer
+	Total         *durationpb.Duration   `protobuf:"bytes,7,opt,name=total,proto3" json:"total,omitempty"`
+	Bytes         int64                  `protobuf:"varint,8,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MigrateResponse) Reset() {
+	*x = MigrateResponse{}
+	mi := &file_unum_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MigrateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MigrateResponse) ProtoMessage() {}
+
+func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MigrateResponse.ProtoReflect.Descriptor instead.
+func (*MigrateResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *MigrateResponse) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *MigrateResponse) GetTo() uint64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *MigrateResponse) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *MigrateResponse) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *MigrateResponse) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
+func (x *MigrateResponse) GetFreeze() *durationpb.Duration {
+	if x != nil {
+		return x.Freeze
+	}
+	return nil
+}
+
+func (x *MigrateResponse) GetTotal() *durationpb.Duration {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *MigrateResponse) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
 type ForgetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
@@ -2767,7 +2968,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2779,7 +2980,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2792,7 +2993,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{42}
+	return file_unum_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ForgetRequest) GetJob() uint64 {
@@ -2810,7 +3011,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2822,7 +3023,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2835,7 +3036,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{43}
+	return file_unum_proto_rawDescGZIP(), []int{45}
 }
 
 type WaitRequest struct {
@@ -2847,7 +3048,7 @@ type WaitRequest struct {
 
 func (x *WaitRequest) Reset() {
 	*x = WaitRequest{}
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +3060,7 @@ func (x *WaitRequest) String() string {
 func (*WaitRequest) ProtoMessage() {}
 
 func (x *WaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +3073,7 @@ func (x *WaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitRequest.ProtoReflect.Descriptor instead.
 func (*WaitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{44}
+	return file_unum_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *WaitRequest) GetJob() uint64 {
@@ -2891,7 +3092,7 @@ type WaitResponse struct {
 
 func (x *WaitResponse) Reset() {
 	*x = WaitResponse{}
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2903,7 +3104,7 @@ func (x *WaitResponse) String() string {
 func (*WaitResponse) ProtoMessage() {}
 
 func (x *WaitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2916,7 +3117,7 @@ func (x *WaitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitResponse.ProtoReflect.Descriptor instead.
 func (*WaitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{45}
+	return file_unum_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *WaitResponse) GetJob() *Job {
@@ -2940,7 +3141,7 @@ type LogsRequest struct {
 
 func (x *LogsRequest) Reset() {
 	*x = LogsRequest{}
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2952,7 +3153,7 @@ func (x *LogsRequest) String() string {
 func (*LogsRequest) ProtoMessage() {}
 
 func (x *LogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2965,7 +3166,7 @@ func (x *LogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsRequest.ProtoReflect.Descriptor instead.
 func (*LogsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{46}
+	return file_unum_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *LogsRequest) GetJob() uint64 {
@@ -3008,7 +3209,7 @@ type LogsResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Fd          int32                  `protobuf:"varint,1,opt,name=fd,proto3" json:"fd,omitempty"` // 1 or 2; 0: data is a sentence about the output
 	Data        []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // of the job that wrote it
+	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // of the job that wrote it, not counting moves
 	// With fd 0: how much of stdout and of stderr the caller has now. What is not kept any
 	// more counts too.
 	Stdout        uint64 `protobuf:"varint,4,opt,name=stdout,proto3" json:"stdout,omitempty"`
@@ -3019,7 +3220,7 @@ type LogsResponse struct {
 
 func (x *LogsResponse) Reset() {
 	*x = LogsResponse{}
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3232,7 @@ func (x *LogsResponse) String() string {
 func (*LogsResponse) ProtoMessage() {}
 
 func (x *LogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3245,7 @@ func (x *LogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsResponse.ProtoReflect.Descriptor instead.
 func (*LogsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{47}
+	return file_unum_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *LogsResponse) GetFd() int32 {
@@ -3092,7 +3293,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3305,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3318,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{48}
+	return file_unum_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WhyRequest) GetJob() uint64 {
@@ -3143,7 +3344,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3155,7 +3356,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3168,7 +3369,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{49}
+	return file_unum_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WhyResponse) GetText() string {
@@ -3193,7 +3394,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3205,7 +3406,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3218,7 +3419,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{50}
+	return file_unum_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Key) GetKey() string {
@@ -3273,7 +3474,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3486,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3499,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{51}
+	return file_unum_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -3325,7 +3526,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3337,7 +3538,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3350,7 +3551,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{52}
+	return file_unum_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetResponse) GetKey() *Key {
@@ -3378,7 +3579,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3591,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3604,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{53}
+	return file_unum_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PutRequest) GetKey() string {
@@ -3436,7 +3637,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3448,7 +3649,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3461,7 +3662,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{54}
+	return file_unum_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PutResponse) GetMod() uint64 {
@@ -3481,7 +3682,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3493,7 +3694,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3506,7 +3707,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{55}
+	return file_unum_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DeleteRequest) GetKey() string {
@@ -3532,7 +3733,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3544,7 +3745,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3557,7 +3758,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{56}
+	return file_unum_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeleteResponse) GetRevision() uint64 {
@@ -3579,7 +3780,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3792,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3805,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{57}
+	return file_unum_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -3646,7 +3847,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3658,7 +3859,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3671,7 +3872,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{58}
+	return file_unum_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListResponse) GetKeys() []*Key {
@@ -3706,7 +3907,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3718,7 +3919,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3731,7 +3932,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{59}
+	return file_unum_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -3767,7 +3968,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +3980,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +3993,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{60}
+	return file_unum_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WatchResponse) GetRevision() uint64 {
@@ -3820,7 +4021,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3832,7 +4033,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3845,7 +4046,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{61}
+	return file_unum_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Event) GetKind() string {
@@ -3880,7 +4081,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3892,7 +4093,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3905,7 +4106,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{62}
+	return file_unum_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AuditRequest) GetAfter() uint64 {
@@ -3938,7 +4139,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3950,7 +4151,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3963,7 +4164,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{63}
+	return file_unum_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AuditResponse) GetEntries() []*AuditEntry {
@@ -3989,7 +4190,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4001,7 +4202,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4014,7 +4215,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{64}
+	return file_unum_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *AuditEntry) GetSeq() uint64 {
@@ -4087,7 +4288,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4099,7 +4300,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4112,7 +4313,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{65}
+	return file_unum_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *User) GetName() string {
@@ -4165,7 +4366,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4177,7 +4378,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4190,7 +4391,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{66}
+	return file_unum_proto_rawDescGZIP(), []int{68}
 }
 
 type ListUsersResponse struct {
@@ -4202,7 +4403,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4214,7 +4415,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4227,7 +4428,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{67}
+	return file_unum_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -4246,7 +4447,7 @@ type PutUserRequest struct {
 
 func (x *PutUserRequest) Reset() {
 	*x = PutUserRequest{}
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4258,7 +4459,7 @@ func (x *PutUserRequest) String() string {
 func (*PutUserRequest) ProtoMessage() {}
 
 func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4271,7 +4472,7 @@ func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserRequest.ProtoReflect.Descriptor instead.
 func (*PutUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{68}
+	return file_unum_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PutUserRequest) GetUser() *User {
@@ -4289,7 +4490,7 @@ type PutUserResponse struct {
 
 func (x *PutUserResponse) Reset() {
 	*x = PutUserResponse{}
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4301,7 +4502,7 @@ func (x *PutUserResponse) String() string {
 func (*PutUserResponse) ProtoMessage() {}
 
 func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4314,7 +4515,7 @@ func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserResponse.ProtoReflect.Descriptor instead.
 func (*PutUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{69}
+	return file_unum_proto_rawDescGZIP(), []int{71}
 }
 
 type DropUserRequest struct {
@@ -4326,7 +4527,7 @@ type DropUserRequest struct {
 
 func (x *DropUserRequest) Reset() {
 	*x = DropUserRequest{}
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4338,7 +4539,7 @@ func (x *DropUserRequest) String() string {
 func (*DropUserRequest) ProtoMessage() {}
 
 func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4351,7 +4552,7 @@ func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserRequest.ProtoReflect.Descriptor instead.
 func (*DropUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{70}
+	return file_unum_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DropUserRequest) GetName() string {
@@ -4369,7 +4570,7 @@ type DropUserResponse struct {
 
 func (x *DropUserResponse) Reset() {
 	*x = DropUserResponse{}
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4582,7 @@ func (x *DropUserResponse) String() string {
 func (*DropUserResponse) ProtoMessage() {}
 
 func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4595,7 @@ func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserResponse.ProtoReflect.Descriptor instead.
 func (*DropUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{71}
+	return file_unum_proto_rawDescGZIP(), []int{73}
 }
 
 type InviteRequest struct {
@@ -4407,7 +4608,7 @@ type InviteRequest struct {
 
 func (x *InviteRequest) Reset() {
 	*x = InviteRequest{}
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4419,7 +4620,7 @@ func (x *InviteRequest) String() string {
 func (*InviteRequest) ProtoMessage() {}
 
 func (x *InviteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4432,7 +4633,7 @@ func (x *InviteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteRequest.ProtoReflect.Descriptor instead.
 func (*InviteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{72}
+	return file_unum_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *InviteRequest) GetUser() string {
@@ -4458,7 +4659,7 @@ type InviteResponse struct {
 
 func (x *InviteResponse) Reset() {
 	*x = InviteResponse{}
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4470,7 +4671,7 @@ func (x *InviteResponse) String() string {
 func (*InviteResponse) ProtoMessage() {}
 
 func (x *InviteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4483,7 +4684,7 @@ func (x *InviteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteResponse.ProtoReflect.Descriptor instead.
 func (*InviteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{73}
+	return file_unum_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *InviteResponse) GetToken() string {
@@ -4502,7 +4703,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4514,7 +4715,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4527,7 +4728,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{74}
+	return file_unum_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LoginRequest) GetToken() string {
@@ -4547,7 +4748,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4559,7 +4760,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4572,7 +4773,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{75}
+	return file_unum_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -4597,7 +4798,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4609,7 +4810,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4622,7 +4823,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{76}
+	return file_unum_proto_rawDescGZIP(), []int{78}
 }
 
 type LogoutResponse struct {
@@ -4633,7 +4834,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4645,7 +4846,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4658,7 +4859,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{77}
+	return file_unum_proto_rawDescGZIP(), []int{79}
 }
 
 type WhoamiRequest struct {
@@ -4669,7 +4870,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4681,7 +4882,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4694,7 +4895,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{78}
+	return file_unum_proto_rawDescGZIP(), []int{80}
 }
 
 type WhoamiResponse struct {
@@ -4709,7 +4910,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4721,7 +4922,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4734,7 +4935,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{79}
+	return file_unum_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -4773,7 +4974,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4785,7 +4986,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4798,7 +4999,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{80}
+	return file_unum_proto_rawDescGZIP(), []int{82}
 }
 
 type ListLostResponse struct {
@@ -4810,7 +5011,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4822,7 +5023,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4835,7 +5036,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{81}
+	return file_unum_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -4862,7 +5063,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4874,7 +5075,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4887,7 +5088,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{82}
+	return file_unum_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -4956,7 +5157,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5169,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5182,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{83}
+	return file_unum_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -5011,7 +5212,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5023,7 +5224,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5036,7 +5237,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{84}
+	return file_unum_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -5090,7 +5291,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5102,7 +5303,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5115,7 +5316,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{85}
+	return file_unum_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -5204,7 +5405,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5216,7 +5417,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5229,7 +5430,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{86}
+	return file_unum_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -5247,7 +5448,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5259,7 +5460,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5272,7 +5473,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{87}
+	return file_unum_proto_rawDescGZIP(), []int{89}
 }
 
 type CheckRequest struct {
@@ -5286,7 +5487,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5499,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5512,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{88}
+	return file_unum_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -5347,7 +5548,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5359,7 +5560,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5372,7 +5573,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{89}
+	return file_unum_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -5412,7 +5613,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5424,7 +5625,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5437,7 +5638,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{90}
+	return file_unum_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Fault) GetVolume() string {
@@ -5502,7 +5703,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5514,7 +5715,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5527,7 +5728,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{91}
+	return file_unum_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -5573,7 +5774,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5585,7 +5786,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5598,7 +5799,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{92}
+	return file_unum_proto_rawDescGZIP(), []int{94}
 }
 
 type RoomResponse struct {
@@ -5617,7 +5818,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5629,7 +5830,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5642,7 +5843,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{93}
+	return file_unum_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -5709,7 +5910,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5721,7 +5922,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5734,7 +5935,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{94}
+	return file_unum_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -5792,7 +5993,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5804,7 +6005,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5817,7 +6018,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{95}
+	return file_unum_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -5860,7 +6061,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5872,7 +6073,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5885,7 +6086,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{96}
+	return file_unum_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -5926,7 +6127,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5938,7 +6139,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5951,7 +6152,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{97}
+	return file_unum_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -5977,7 +6178,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5989,7 +6190,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6002,7 +6203,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -6068,7 +6269,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6080,7 +6281,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6093,7 +6294,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -6151,7 +6352,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6163,7 +6364,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6176,7 +6377,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -6218,7 +6419,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6230,7 +6431,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6243,7 +6444,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -6269,7 +6470,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6281,7 +6482,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6294,7 +6495,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -6313,7 +6514,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6325,7 +6526,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6338,7 +6539,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -6358,7 +6559,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6370,7 +6571,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6383,7 +6584,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -6408,7 +6609,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6420,7 +6621,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6433,7 +6634,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 type SendRequest struct {
@@ -6448,7 +6649,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6460,7 +6661,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6473,7 +6674,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -6513,7 +6714,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6525,7 +6726,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6538,7 +6739,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -6559,7 +6760,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6571,7 +6772,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6584,7 +6785,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -6618,7 +6819,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6630,7 +6831,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6643,7 +6844,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -6681,7 +6882,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6693,7 +6894,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6706,7 +6907,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -6808,7 +7009,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6820,7 +7021,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6833,7 +7034,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 type ListVolumesResponse struct {
@@ -6845,7 +7046,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6857,7 +7058,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6870,7 +7071,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -6890,7 +7091,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6902,7 +7103,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6915,7 +7116,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -6945,7 +7146,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6957,7 +7158,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6970,7 +7171,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -7010,7 +7211,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7022,7 +7223,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7035,7 +7236,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -7054,7 +7255,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7066,7 +7267,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7079,7 +7280,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -7099,7 +7300,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7111,7 +7312,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7124,7 +7325,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -7149,7 +7350,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7161,7 +7362,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7174,7 +7375,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 var File_unum_proto protoreflect.FileDescriptor
@@ -7343,7 +7544,7 @@ const file_unum_proto_rawDesc = "" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x16\n" +
-	"\x06source\x18\x03 \x01(\tR\x06source\"\xf3\x04\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source\"\xd7\x05\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -7365,7 +7566,11 @@ const file_unum_proto_rawDesc = "" +
 	"\x04text\x18\x11 \x01(\tR\x04text\x12\x16\n" +
 	"\x06parent\x18\x12 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04past\x18\x13 \x01(\tR\x04past\x12\x18\n" +
-	"\astopped\x18\x14 \x01(\bR\astopped\"P\n" +
+	"\astopped\x18\x14 \x01(\bR\astopped\x12\x14\n" +
+	"\x05moves\x18\x15 \x01(\x04R\x05moves\x12\x16\n" +
+	"\x06moving\x18\x16 \x01(\tR\x06moving\x12\x18\n" +
+	"\amovable\x18\x17 \x01(\bR\amovable\x12\x1a\n" +
+	"\bobstacle\x18\x18 \x01(\tR\bobstacle\"P\n" +
 	"\x05State\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
 	"\aRUNNING\x10\x01\x12\b\n" +
@@ -7374,9 +7579,10 @@ const file_unum_proto_rawDesc = "" +
 	"\x06EXITED\x10\x03\x12\n" +
 	"\n" +
 	"\x06KILLED\x10\x04\x12\v\n" +
-	"\aWAITING\x10\x05\"#\n" +
+	"\aWAITING\x10\x05\"9\n" +
 	"\x0fListJobsRequest\x12\x10\n" +
-	"\x03all\x18\x01 \x01(\bR\x03all\"s\n" +
+	"\x03all\x18\x01 \x01(\bR\x03all\x12\x14\n" +
+	"\x05moves\x18\x02 \x01(\bR\x05moves\"s\n" +
 	"\x10ListJobsResponse\x12 \n" +
 	"\x04jobs\x18\x01 \x03(\v2\f.unum.v1.JobR\x04jobs\x12\x16\n" +
 	"\x06silent\x18\x02 \x03(\x04R\x06silent\x12%\n" +
@@ -7384,7 +7590,20 @@ const file_unum_proto_rawDesc = "" +
 	"\vKillRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x16\n" +
 	"\x06signal\x18\x02 \x01(\x05R\x06signal\"\x0e\n" +
-	"\fKillResponse\"!\n" +
+	"\fKillResponse\"J\n" +
+	"\x0eMigrateRequest\x12\x10\n" +
+	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\tR\x02to\x12\x16\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\"\xfb\x01\n" +
+	"\x0fMigrateResponse\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\x04R\x02to\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12\x16\n" +
+	"\x06method\x18\x04 \x01(\tR\x06method\x12\x10\n" +
+	"\x03why\x18\x05 \x01(\tR\x03why\x121\n" +
+	"\x06freeze\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x06freeze\x12/\n" +
+	"\x05total\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05total\x12\x14\n" +
+	"\x05bytes\x18\b \x01(\x03R\x05bytes\"!\n" +
 	"\rForgetRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\"\x10\n" +
 	"\x0eForgetResponse\"\x1f\n" +
@@ -7706,14 +7925,15 @@ const file_unum_proto_rawDesc = "" +
 	"\bHandOver\x12\x18.unum.v1.HandOverRequest\x1a\x19.unum.v1.HandOverResponse\x126\n" +
 	"\x05Loads\x12\x15.unum.v1.LoadsRequest\x1a\x16.unum.v1.LoadsResponse\x12<\n" +
 	"\aResolve\x12\x17.unum.v1.ResolveRequest\x1a\x18.unum.v1.ResolveResponse\x129\n" +
-	"\x06Digest\x12\x16.unum.v1.DigestRequest\x1a\x17.unum.v1.DigestResponse2\xd3\x02\n" +
+	"\x06Digest\x12\x16.unum.v1.DigestRequest\x1a\x17.unum.v1.DigestResponse2\x91\x03\n" +
 	"\x04Jobs\x12=\n" +
 	"\x04List\x12\x18.unum.v1.ListJobsRequest\x1a\x19.unum.v1.ListJobsResponse0\x01\x123\n" +
 	"\x04Kill\x12\x14.unum.v1.KillRequest\x1a\x15.unum.v1.KillResponse\x129\n" +
 	"\x06Forget\x12\x16.unum.v1.ForgetRequest\x1a\x17.unum.v1.ForgetResponse\x123\n" +
 	"\x04Wait\x12\x14.unum.v1.WaitRequest\x1a\x15.unum.v1.WaitResponse\x125\n" +
 	"\x04Logs\x12\x14.unum.v1.LogsRequest\x1a\x15.unum.v1.LogsResponse0\x01\x120\n" +
-	"\x03Why\x12\x13.unum.v1.WhyRequest\x1a\x14.unum.v1.WhyResponse2\xce\x02\n" +
+	"\x03Why\x12\x13.unum.v1.WhyRequest\x1a\x14.unum.v1.WhyResponse\x12<\n" +
+	"\aMigrate\x12\x17.unum.v1.MigrateRequest\x1a\x18.unum.v1.MigrateResponse2\xce\x02\n" +
 	"\x06Record\x120\n" +
 	"\x03Get\x12\x13.unum.v1.GetRequest\x1a\x14.unum.v1.GetResponse\x120\n" +
 	"\x03Put\x12\x13.unum.v1.PutRequest\x1a\x14.unum.v1.PutResponse\x129\n" +
@@ -7760,7 +7980,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 120)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 122)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                      // 0: unum.v1.Role
 	(Job_State)(0),                 // 1: unum.v1.Job.State
@@ -7806,246 +8026,252 @@ var file_unum_proto_goTypes = []any{
 	(*ListJobsResponse)(nil),       // 41: unum.v1.ListJobsResponse
 	(*KillRequest)(nil),            // 42: unum.v1.KillRequest
 	(*KillResponse)(nil),           // 43: unum.v1.KillResponse
-	(*ForgetRequest)(nil),          // 44: unum.v1.ForgetRequest
-	(*ForgetResponse)(nil),         // 45: unum.v1.ForgetResponse
-	(*WaitRequest)(nil),            // 46: unum.v1.WaitRequest
-	(*WaitResponse)(nil),           // 47: unum.v1.WaitResponse
-	(*LogsRequest)(nil),            // 48: unum.v1.LogsRequest
-	(*LogsResponse)(nil),           // 49: unum.v1.LogsResponse
-	(*WhyRequest)(nil),             // 50: unum.v1.WhyRequest
-	(*WhyResponse)(nil),            // 51: unum.v1.WhyResponse
-	(*Key)(nil),                    // 52: unum.v1.Key
-	(*GetRequest)(nil),             // 53: unum.v1.GetRequest
-	(*GetResponse)(nil),            // 54: unum.v1.GetResponse
-	(*PutRequest)(nil),             // 55: unum.v1.PutRequest
-	(*PutResponse)(nil),            // 56: unum.v1.PutResponse
-	(*DeleteRequest)(nil),          // 57: unum.v1.DeleteRequest
-	(*DeleteResponse)(nil),         // 58: unum.v1.DeleteResponse
-	(*ListRequest)(nil),            // 59: unum.v1.ListRequest
-	(*ListResponse)(nil),           // 60: unum.v1.ListResponse
-	(*WatchRequest)(nil),           // 61: unum.v1.WatchRequest
-	(*WatchResponse)(nil),          // 62: unum.v1.WatchResponse
-	(*Event)(nil),                  // 63: unum.v1.Event
-	(*AuditRequest)(nil),           // 64: unum.v1.AuditRequest
-	(*AuditResponse)(nil),          // 65: unum.v1.AuditResponse
-	(*AuditEntry)(nil),             // 66: unum.v1.AuditEntry
-	(*User)(nil),                   // 67: unum.v1.User
-	(*ListUsersRequest)(nil),       // 68: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),      // 69: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),         // 70: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),        // 71: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),        // 72: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),       // 73: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),          // 74: unum.v1.InviteRequest
-	(*InviteResponse)(nil),         // 75: unum.v1.InviteResponse
-	(*LoginRequest)(nil),           // 76: unum.v1.LoginRequest
-	(*LoginResponse)(nil),          // 77: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),          // 78: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),         // 79: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),          // 80: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),         // 81: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),        // 82: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),       // 83: unum.v1.ListLostResponse
-	(*LostRest)(nil),               // 84: unum.v1.LostRest
-	(*ReadLostRequest)(nil),        // 85: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),       // 86: unum.v1.ReadLostResponse
-	(*LostFile)(nil),               // 87: unum.v1.LostFile
-	(*DropLostRequest)(nil),        // 88: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),       // 89: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),           // 90: unum.v1.CheckRequest
-	(*CheckResponse)(nil),          // 91: unum.v1.CheckResponse
-	(*Fault)(nil),                  // 92: unum.v1.Fault
-	(*CheckedVolume)(nil),          // 93: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),            // 94: unum.v1.RoomRequest
-	(*RoomResponse)(nil),           // 95: unum.v1.RoomResponse
-	(*Disk)(nil),                   // 96: unum.v1.Disk
-	(*VolumeRoom)(nil),             // 97: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),           // 98: unum.v1.UsageRequest
-	(*UsageResponse)(nil),          // 99: unum.v1.UsageResponse
-	(*UsageEntry)(nil),             // 100: unum.v1.UsageEntry
-	(*Snapshot)(nil),               // 101: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),        // 102: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),       // 103: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),   // 104: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),  // 105: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),  // 106: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil), // 107: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),            // 108: unum.v1.SendRequest
-	(*SendResponse)(nil),           // 109: unum.v1.SendResponse
-	(*CompareRequest)(nil),         // 110: unum.v1.CompareRequest
-	(*CompareResponse)(nil),        // 111: unum.v1.CompareResponse
-	(*Volume)(nil),                 // 112: unum.v1.Volume
-	(*ListVolumesRequest)(nil),     // 113: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),    // 114: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),    // 115: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),       // 116: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),      // 117: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),   // 118: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),    // 119: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),   // 120: unum.v1.DeleteVolumeResponse
-	nil,                            // 121: unum.v1.Member.LabelsEntry
-	(*durationpb.Duration)(nil),    // 122: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),  // 123: google.protobuf.Timestamp
+	(*MigrateRequest)(nil),         // 44: unum.v1.MigrateRequest
+	(*MigrateResponse)(nil),        // 45: unum.v1.MigrateResponse
+	(*ForgetRequest)(nil),          // 46: unum.v1.ForgetRequest
+	(*ForgetResponse)(nil),         // 47: unum.v1.ForgetResponse
+	(*WaitRequest)(nil),            // 48: unum.v1.WaitRequest
+	(*WaitResponse)(nil),           // 49: unum.v1.WaitResponse
+	(*LogsRequest)(nil),            // 50: unum.v1.LogsRequest
+	(*LogsResponse)(nil),           // 51: unum.v1.LogsResponse
+	(*WhyRequest)(nil),             // 52: unum.v1.WhyRequest
+	(*WhyResponse)(nil),            // 53: unum.v1.WhyResponse
+	(*Key)(nil),                    // 54: unum.v1.Key
+	(*GetRequest)(nil),             // 55: unum.v1.GetRequest
+	(*GetResponse)(nil),            // 56: unum.v1.GetResponse
+	(*PutRequest)(nil),             // 57: unum.v1.PutRequest
+	(*PutResponse)(nil),            // 58: unum.v1.PutResponse
+	(*DeleteRequest)(nil),          // 59: unum.v1.DeleteRequest
+	(*DeleteResponse)(nil),         // 60: unum.v1.DeleteResponse
+	(*ListRequest)(nil),            // 61: unum.v1.ListRequest
+	(*ListResponse)(nil),           // 62: unum.v1.ListResponse
+	(*WatchRequest)(nil),           // 63: unum.v1.WatchRequest
+	(*WatchResponse)(nil),          // 64: unum.v1.WatchResponse
+	(*Event)(nil),                  // 65: unum.v1.Event
+	(*AuditRequest)(nil),           // 66: unum.v1.AuditRequest
+	(*AuditResponse)(nil),          // 67: unum.v1.AuditResponse
+	(*AuditEntry)(nil),             // 68: unum.v1.AuditEntry
+	(*User)(nil),                   // 69: unum.v1.User
+	(*ListUsersRequest)(nil),       // 70: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),      // 71: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),         // 72: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),        // 73: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),        // 74: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),       // 75: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),          // 76: unum.v1.InviteRequest
+	(*InviteResponse)(nil),         // 77: unum.v1.InviteResponse
+	(*LoginRequest)(nil),           // 78: unum.v1.LoginRequest
+	(*LoginResponse)(nil),          // 79: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),          // 80: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),         // 81: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),          // 82: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),         // 83: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),        // 84: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),       // 85: unum.v1.ListLostResponse
+	(*LostRest)(nil),               // 86: unum.v1.LostRest
+	(*ReadLostRequest)(nil),        // 87: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),       // 88: unum.v1.ReadLostResponse
+	(*LostFile)(nil),               // 89: unum.v1.LostFile
+	(*DropLostRequest)(nil),        // 90: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),       // 91: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),           // 92: unum.v1.CheckRequest
+	(*CheckResponse)(nil),          // 93: unum.v1.CheckResponse
+	(*Fault)(nil),                  // 94: unum.v1.Fault
+	(*CheckedVolume)(nil),          // 95: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),            // 96: unum.v1.RoomRequest
+	(*RoomResponse)(nil),           // 97: unum.v1.RoomResponse
+	(*Disk)(nil),                   // 98: unum.v1.Disk
+	(*VolumeRoom)(nil),             // 99: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),           // 100: unum.v1.UsageRequest
+	(*UsageResponse)(nil),          // 101: unum.v1.UsageResponse
+	(*UsageEntry)(nil),             // 102: unum.v1.UsageEntry
+	(*Snapshot)(nil),               // 103: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),        // 104: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),       // 105: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),   // 106: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),  // 107: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),  // 108: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil), // 109: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),            // 110: unum.v1.SendRequest
+	(*SendResponse)(nil),           // 111: unum.v1.SendResponse
+	(*CompareRequest)(nil),         // 112: unum.v1.CompareRequest
+	(*CompareResponse)(nil),        // 113: unum.v1.CompareResponse
+	(*Volume)(nil),                 // 114: unum.v1.Volume
+	(*ListVolumesRequest)(nil),     // 115: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),    // 116: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),    // 117: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),       // 118: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),      // 119: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),   // 120: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),    // 121: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),   // 122: unum.v1.DeleteVolumeResponse
+	nil,                            // 123: unum.v1.Member.LabelsEntry
+	(*durationpb.Duration)(nil),    // 124: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),  // 125: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
 	15,  // 0: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	122, // 1: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	124, // 1: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	21,  // 2: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	20,  // 3: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	22,  // 4: unum.v1.Member.self:type_name -> unum.v1.Self
-	122, // 5: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	121, // 6: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	124, // 5: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	123, // 6: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	24,  // 7: unum.v1.Self.groups:type_name -> unum.v1.Group
-	122, // 8: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	123, // 9: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	124, // 8: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	125, // 9: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	23,  // 10: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	122, // 11: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	122, // 12: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	122, // 13: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	122, // 14: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	124, // 11: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	124, // 12: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	124, // 13: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	124, // 14: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 15: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	31,  // 16: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 17: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	123, // 18: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	125, // 18: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	38,  // 19: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 20: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	123, // 21: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	123, // 22: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	122, // 23: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	125, // 21: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	125, // 22: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	124, // 23: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	39,  // 24: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	39,  // 25: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
-	52,  // 26: unum.v1.GetResponse.key:type_name -> unum.v1.Key
-	52,  // 27: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
-	63,  // 28: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
-	66,  // 29: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	123, // 30: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	67,  // 31: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	67,  // 32: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	122, // 33: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	67,  // 34: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	123, // 35: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	67,  // 36: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	123, // 37: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	84,  // 38: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	123, // 39: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	87,  // 40: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	123, // 41: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	123, // 42: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	92,  // 43: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	93,  // 44: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	96,  // 45: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	97,  // 46: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	112, // 47: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	100, // 48: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	123, // 49: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	123, // 50: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	101, // 51: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	101, // 52: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	123, // 53: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	112, // 54: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	112, // 55: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	112, // 56: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	18,  // 57: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	25,  // 58: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	27,  // 59: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	29,  // 60: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	32,  // 61: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	34,  // 62: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	36,  // 63: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	3,   // 64: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	5,   // 65: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	7,   // 66: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	9,   // 67: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	11,  // 68: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	13,  // 69: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	16,  // 70: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	40,  // 71: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	42,  // 72: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	44,  // 73: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	46,  // 74: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	48,  // 75: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	50,  // 76: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	53,  // 77: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	55,  // 78: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	57,  // 79: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	59,  // 80: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	61,  // 81: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	64,  // 82: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	68,  // 83: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	70,  // 84: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	72,  // 85: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	74,  // 86: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	76,  // 87: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	78,  // 88: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	80,  // 89: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	82,  // 90: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	85,  // 91: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	88,  // 92: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	113, // 93: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	115, // 94: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	119, // 95: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	116, // 96: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	102, // 97: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	104, // 98: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	106, // 99: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	90,  // 100: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	94,  // 101: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	98,  // 102: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	108, // 103: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	110, // 104: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	19,  // 105: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	26,  // 106: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	28,  // 107: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	30,  // 108: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	33,  // 109: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	35,  // 110: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	37,  // 111: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	4,   // 112: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	6,   // 113: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	8,   // 114: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	10,  // 115: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	12,  // 116: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	14,  // 117: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	17,  // 118: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	41,  // 119: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	43,  // 120: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	45,  // 121: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	47,  // 122: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	49,  // 123: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	51,  // 124: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	54,  // 125: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	56,  // 126: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	58,  // 127: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	60,  // 128: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	62,  // 129: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	65,  // 130: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	69,  // 131: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	71,  // 132: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	73,  // 133: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	75,  // 134: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	77,  // 135: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	79,  // 136: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	81,  // 137: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	83,  // 138: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	86,  // 139: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	89,  // 140: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	114, // 141: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	118, // 142: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	120, // 143: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	117, // 144: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	103, // 145: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	105, // 146: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	107, // 147: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	91,  // 148: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	95,  // 149: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	99,  // 150: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	109, // 151: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	111, // 152: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	105, // [105:153] is the sub-list for method output_type
-	57,  // [57:105] is the sub-list for method input_type
-	57,  // [57:57] is the sub-list for extension type_name
-	57,  // [57:57] is the sub-list for extension extendee
-	0,   // [0:57] is the sub-list for field type_name
+	124, // 25: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	124, // 26: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	39,  // 27: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
+	54,  // 28: unum.v1.GetResponse.key:type_name -> unum.v1.Key
+	54,  // 29: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
+	65,  // 30: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
+	68,  // 31: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
+	125, // 32: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	69,  // 33: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	69,  // 34: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	124, // 35: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	69,  // 36: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	125, // 37: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	69,  // 38: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	125, // 39: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	86,  // 40: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	125, // 41: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	89,  // 42: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	125, // 43: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	125, // 44: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	94,  // 45: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	95,  // 46: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	98,  // 47: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	99,  // 48: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	114, // 49: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	102, // 50: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	125, // 51: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	125, // 52: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	103, // 53: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	103, // 54: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	125, // 55: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	114, // 56: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	114, // 57: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	114, // 58: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	18,  // 59: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	25,  // 60: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	27,  // 61: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	29,  // 62: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	32,  // 63: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	34,  // 64: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	36,  // 65: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	3,   // 66: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	5,   // 67: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	7,   // 68: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	9,   // 69: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	11,  // 70: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	13,  // 71: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	16,  // 72: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	40,  // 73: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	42,  // 74: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	46,  // 75: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	48,  // 76: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	50,  // 77: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	52,  // 78: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	44,  // 79: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	55,  // 80: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	57,  // 81: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	59,  // 82: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	61,  // 83: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	63,  // 84: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	66,  // 85: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	70,  // 86: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	72,  // 87: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	74,  // 88: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	76,  // 89: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	78,  // 90: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	80,  // 91: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	82,  // 92: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	84,  // 93: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	87,  // 94: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	90,  // 95: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	115, // 96: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	117, // 97: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	121, // 98: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	118, // 99: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	104, // 100: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	106, // 101: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	108, // 102: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	92,  // 103: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	96,  // 104: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	100, // 105: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	110, // 106: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	112, // 107: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	19,  // 108: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	26,  // 109: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	28,  // 110: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	30,  // 111: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	33,  // 112: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	35,  // 113: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	37,  // 114: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	4,   // 115: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	6,   // 116: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	8,   // 117: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	10,  // 118: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	12,  // 119: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	14,  // 120: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	17,  // 121: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	41,  // 122: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	43,  // 123: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	47,  // 124: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	49,  // 125: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	51,  // 126: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	53,  // 127: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	45,  // 128: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	56,  // 129: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	58,  // 130: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	60,  // 131: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	62,  // 132: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	64,  // 133: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	67,  // 134: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	71,  // 135: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	73,  // 136: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	75,  // 137: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	77,  // 138: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	79,  // 139: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	81,  // 140: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	83,  // 141: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	85,  // 142: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	88,  // 143: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	91,  // 144: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	116, // 145: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	120, // 146: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	122, // 147: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	119, // 148: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	105, // 149: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	107, // 150: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	109, // 151: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	93,  // 152: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	97,  // 153: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	101, // 154: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	111, // 155: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	113, // 156: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	108, // [108:157] is the sub-list for method output_type
+	59,  // [59:108] is the sub-list for method input_type
+	59,  // [59:59] is the sub-list for extension type_name
+	59,  // [59:59] is the sub-list for extension extendee
+	0,   // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -8053,16 +8279,16 @@ func file_unum_proto_init() {
 	if File_unum_proto != nil {
 		return
 	}
-	file_unum_proto_msgTypes[53].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[55].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[114].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[57].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[116].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   120,
+			NumMessages:   122,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

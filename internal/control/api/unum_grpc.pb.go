@@ -672,12 +672,13 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Jobs_List_FullMethodName   = "/unum.v1.Jobs/List"
-	Jobs_Kill_FullMethodName   = "/unum.v1.Jobs/Kill"
-	Jobs_Forget_FullMethodName = "/unum.v1.Jobs/Forget"
-	Jobs_Wait_FullMethodName   = "/unum.v1.Jobs/Wait"
-	Jobs_Logs_FullMethodName   = "/unum.v1.Jobs/Logs"
-	Jobs_Why_FullMethodName    = "/unum.v1.Jobs/Why"
+	Jobs_List_FullMethodName    = "/unum.v1.Jobs/List"
+	Jobs_Kill_FullMethodName    = "/unum.v1.Jobs/Kill"
+	Jobs_Forget_FullMethodName  = "/unum.v1.Jobs/Forget"
+	Jobs_Wait_FullMethodName    = "/unum.v1.Jobs/Wait"
+	Jobs_Logs_FullMethodName    = "/unum.v1.Jobs/Logs"
+	Jobs_Why_FullMethodName     = "/unum.v1.Jobs/Why"
+	Jobs_Migrate_FullMethodName = "/unum.v1.Jobs/Migrate"
 )
 
 // JobsClient is the client API for Jobs service.
@@ -700,6 +701,9 @@ type JobsClient interface {
 	Logs(ctx context.Context, in *LogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LogsResponse], error)
 	// Why explains a placement.
 	Why(ctx context.Context, in *WhyRequest, opts ...grpc.CallOption) (*WhyResponse, error)
+	// Migrate moves a job of the caller's own to another node; root's any. It answers when
+	// nothing of the job is left on the old one. A move goes on without its caller.
+	Migrate(ctx context.Context, in *MigrateRequest, opts ...grpc.CallOption) (*MigrateResponse, error)
 }
 
 type jobsClient struct {
@@ -788,6 +792,16 @@ func (c *jobsClient) Why(ctx context.Context, in *WhyRequest, opts ...grpc.CallO
 	return out, nil
 }
 
+func (c *jobsClient) Migrate(ctx context.Context, in *MigrateRequest, opts ...grpc.CallOption) (*MigrateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MigrateResponse)
+	err := c.cc.Invoke(ctx, Jobs_Migrate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobsServer is the server API for Jobs service.
 // All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
@@ -808,6 +822,9 @@ type JobsServer interface {
 	Logs(*LogsRequest, grpc.ServerStreamingServer[LogsResponse]) error
 	// Why explains a placement.
 	Why(context.Context, *WhyRequest) (*WhyResponse, error)
+	// Migrate moves a job of the caller's own to another node; root's any. It answers when
+	// nothing of the job is left on the old one. A move goes on without its caller.
+	Migrate(context.Context, *MigrateRequest) (*MigrateResponse, error)
 	mustEmbedUnimplementedJobsServer()
 }
 
@@ -835,6 +852,9 @@ func (UnimplementedJobsServer) Logs(*LogsRequest, grpc.ServerStreamingServer[Log
 }
 func (UnimplementedJobsServer) Why(context.Context, *WhyRequest) (*WhyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Why not implemented")
+}
+func (UnimplementedJobsServer) Migrate(context.Context, *MigrateRequest) (*MigrateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Migrate not implemented")
 }
 func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
 func (UnimplementedJobsServer) testEmbeddedByValue()              {}
@@ -951,6 +971,24 @@ func _Jobs_Why_Handler(srv interface{}, ctx context.Context, dec func(interface{
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_Migrate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MigrateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Migrate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Migrate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Migrate(ctx, req.(*MigrateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -973,6 +1011,10 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Why",
 			Handler:    _Jobs_Why_Handler,
+		},
+		{
+			MethodName: "Migrate",
+			Handler:    _Jobs_Migrate_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -106,7 +106,11 @@ func ParseJob(s string) (ids.Job, error) {
 // Jobs returns the jobs of the whole cluster, those that a job has started behind it,
 // with how deep they are below the first; and the last part of the answer.
 func Jobs(ctx context.Context, c *api.Client, all bool) (jobs []*api.Job, depth []int, last *api.ListJobsResponse, err error) {
-	parts, err := c.Jobs.List(ctx, &api.ListJobsRequest{All: all})
+	return list(ctx, c, &api.ListJobsRequest{All: all})
+}
+
+func list(ctx context.Context, c *api.Client, req *api.ListJobsRequest) (jobs []*api.Job, depth []int, last *api.ListJobsResponse, err error) {
+	parts, err := c.Jobs.List(ctx, req)
 	for err == nil {
 		var p *api.ListJobsResponse
 		if p, err = parts.Recv(); err == nil {
@@ -198,7 +202,7 @@ func PS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all boo
 	var depth []int
 	var last *api.ListJobsResponse
 	err := Ask(ctx, sock, func(c *api.Client) (err error) {
-		jobs, depth, last, err = Jobs(ctx, c, all)
+		jobs, depth, last, err = list(ctx, c, &api.ListJobsRequest{All: all, Moves: true})
 		return err
 	})
 	if err != nil {
@@ -227,7 +231,7 @@ func PS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all boo
 		return 0
 	}
 	tw := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(tw, "ID\tNODE\tHOME\tSTATE\tUSER\tCPU\tRSS\tSTARTED\tCOMMAND")
+	fmt.Fprintln(tw, "ID\tNODE\tHOME\tSTATE\tUSER\tCPU\tRSS\tSTARTED\tMOVABLE\tCOMMAND")
 	for i, w := range rows {
 		if depth[i] > 0 {
 			w.Command = strings.Repeat("  ", depth[i]-1) + `\_ ` + w.Command
@@ -235,20 +239,33 @@ func PS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all boo
 		if w.Stopped {
 			w.State = "stopped"
 		}
-		if w.Incarnation > 1 {
-			w.State += fmt.Sprintf("(%d)", w.Incarnation)
+		if w.Moving != "" {
+			w.State = "moving"
+		}
+		if runs := w.Incarnation - w.Moves; runs > 1 {
+			w.State += fmt.Sprintf("(%d)", runs)
 		}
 		w.State += ending(jobs[i])
 		if w.Node == "" {
 			w.Node = "-"
 		}
-		fmt.Fprintf(tw, "%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", w.ID, w.Node, w.Home, w.State, w.User,
-			cpuTime(w.CPU), Size(w.RSS), since(jobs[i].Start.AsTime()), short(w.Command))
+		fmt.Fprintf(tw, "%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", w.ID, w.Node, w.Home, w.State, w.User,
+			cpuTime(w.CPU), Size(w.RSS), since(jobs[i].Start.AsTime()), movable(&w), short(w.Command))
 	}
 	if err := tw.Flush(); err != nil {
 		return Fail(errOut, "ps", err)
 	}
 	return 0
+}
+
+func movable(j *JobJSON) string {
+	switch {
+	case j.Movable == nil || j.Moving != "":
+		return "-"
+	case *j.Movable:
+		return "yes"
+	}
+	return "no"
 }
 
 // ending is what stands behind the state of a job that did not end well: the signal that

@@ -71,10 +71,22 @@ type Writer struct {
 	debt  int64 // bytes written by then, less what rate has allowed since
 }
 
-// NewWriter begins a stream.
+// NewWriter begins a stream, or goes on with what another node has kept of it.
 func NewWriter(dir int, name string, b Bound) *Writer {
 	w := &Writer{dir: dir, name: name, bound: b, f: -1}
+	if fd, err := unix.Openat(dir, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err == nil {
+		d := os.NewFile(uintptr(fd), "output")
+		names, _ := d.Readdirnames(-1)
+		d.Close()
+		if w.from = starts(names, name); len(w.from) > 0 {
+			w.at = w.from[len(w.from)-1]
+		}
+	}
 	w.next()
+	var st unix.Stat_t
+	if unix.Fstat(w.f, &st) == nil {
+		w.at += st.Size
+	}
 	return w
 }
 
@@ -296,20 +308,41 @@ func (r *Reader) Read(p []byte) (n int, gone int64, err error) {
 
 // pieces returns where the pieces begin, in order.
 func (r *Reader) pieces() ([]int64, error) {
-	es, err := os.ReadDir(r.dir)
+	names, err := list(r.dir)
+	return starts(names, r.name), err
+}
+
+func list(dir string) ([]string, error) {
+	d, err := os.Open(dir)
 	if err != nil {
 		return nil, err
 	}
-	var all []int64
-	for _, e := range es {
-		if e.Name() == r.name {
+	defer d.Close()
+	return d.Readdirnames(-1)
+}
+
+// starts returns where those files begin that are pieces of a stream, in order.
+func starts(files []string, stream string) (all []int64) {
+	for _, name := range files {
+		if name == stream {
 			all = append(all, 0)
-		} else if n, ok := strings.CutPrefix(e.Name(), r.name+"."); ok {
+		} else if n, ok := strings.CutPrefix(name, stream+"."); ok {
 			if from, err := strconv.ParseInt(n, 10, 64); err == nil && from > 0 {
 				all = append(all, from)
 			}
 		}
 	}
 	slices.Sort(all)
-	return all, nil
+	return all
+}
+
+// IsPiece reports whether a file of a job's directory has some of its output.
+func IsPiece(name string) bool {
+	return slices.ContainsFunc(Streams[:], func(s string) bool { return starts([]string{name}, s) != nil })
+}
+
+// Pieces returns the names of all such files.
+func Pieces(dir string) ([]string, error) {
+	names, err := list(dir)
+	return slices.DeleteFunc(names, func(name string) bool { return !IsPiece(name) }), err
 }

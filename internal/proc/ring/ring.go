@@ -417,15 +417,22 @@ func (r *Ring) Gone() <-chan struct{} { return r.gone }
 
 // Fill is a keeper's: it puts in what f gives. Whatever ends f ends the stream;
 // ErrGone means that nobody wants the rest.
-func (r *Ring) Fill(f io.Reader) error {
+func (r *Ring) Fill(f io.Reader) error { return r.FillUntil(context.Background(), f) }
+
+// FillUntil is Fill that can be broken off, and begun again: when ctx has ended, an error of f
+// is not the stream's end.
+func (r *Ring) FillUntil(ctx context.Context, f io.Reader) error {
 	for {
-		p, err := r.Room(context.Background())
+		p, err := r.Room(ctx)
 		if err != nil {
 			return err
 		}
 		n, err := f.Read(p)
 		if n > 0 {
 			r.Put(n)
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
 		}
 		if err != nil {
 			r.End(r.At())
@@ -439,11 +446,14 @@ func (r *Ring) Fill(f io.Reader) error {
 
 // Drain is a keeper's: it writes to f what comes, until the stream ends, or f does,
 // which the other side is then told.
-func (r *Ring) Drain(f io.Writer) error {
+func (r *Ring) Drain(f io.Writer) error { return r.DrainUntil(context.Background(), f) }
+
+// DrainUntil is to Drain what FillUntil is to Fill.
+func (r *Ring) DrainUntil(ctx context.Context, f io.Writer) error {
 	var at uint64
 	r.read(func(h *head) { at = h.taken.Load() })
 	for {
-		p, err := r.Next(context.Background(), at)
+		p, err := r.Next(ctx, at)
 		if err == io.EOF {
 			return nil
 		}
@@ -455,9 +465,39 @@ func (r *Ring) Drain(f io.Writer) error {
 		if terr := r.Take(at); terr != nil {
 			return terr
 		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
 		if err != nil {
 			r.Refuse()
 			return err
 		}
 	}
+}
+
+// Rest is a keeper's who neither puts nor takes just now: it returns what is in the ring, and at
+// which offset that begins.
+func (r *Ring) Rest() (at uint64, rest []byte) {
+	var put uint64
+	r.read(func(h *head) { at, put = h.taken.Load(), h.put.Load() })
+	for n := min(put-at, Size); uint64(len(rest)) < n; {
+		rest = append(rest, r.lend(at+uint64(len(rest)), n-uint64(len(rest)))...)
+	}
+	return at, rest
+}
+
+// Seed is a keeper's who has used the ring no more than the daemon: it goes on where another
+// node's was, with the Rest of that.
+func (r *Ring) Seed(at uint64, rest []byte) error {
+	if len(rest) > Size {
+		return ErrBroken
+	}
+	for n := 0; n < len(rest); {
+		n += copy(r.lend(at+uint64(n), uint64(len(rest)-n)), rest[n:])
+	}
+	r.change(func(h *head) {
+		h.taken.Store(at)
+		h.put.Store(at + uint64(len(rest)))
+	})
+	return nil
 }

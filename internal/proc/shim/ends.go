@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"context"
 	"errors"
 	"io"
 	"os"
@@ -30,17 +31,25 @@ const reopen = 20 * time.Millisecond
 
 // ends are the shim's ends of a job's streams.
 type ends struct {
-	files  [ring.Streams]*os.File // of its pipes; nil where it has none
-	master *os.File               // of its terminal
-	screen *outlet                // what that shows
-	given  chan struct{}          // told when a process group gets the terminal
-	dead   chan struct{}          // closed when nothing of the job runs any more
-	over   chan struct{}          // closed when nobody needs the streams any more
-	wg     sync.WaitGroup         // who carries them
+	files   [ring.Streams]*os.File // of its pipes; nil where it has none
+	pipes   [ring.Streams]uint64   // their inodes
+	master  *os.File               // of its terminal
+	outlets [ring.Streams]*outlet  // what it writes; its terminal is 1
+	kept    [2]io.Writer           // where that goes if it is detached
+	first   []byte                 // input that it gets before the ring's, after a move
+	typed   []byte                 // what was taken out of its terminal, for a move
+	given   chan struct{}          // told when a process group gets the terminal
+	dead    chan struct{}          // closed when nothing of the job runs any more
+	over    chan struct{}          // closed when nobody needs the streams any more
+	wg      sync.WaitGroup         // who carries them
+
+	carried context.Context // ends when they are to be held (halt)
+	stop    context.CancelFunc
+	pumps   sync.WaitGroup // those of wg that return then
 }
 
 // lay makes the pipes and the terminal that the program needs, and puts its ends of
-// them where it will find them. /dev/null is there already.
+// them where it will find them.
 func (e *ends) lay(sp *Spec) error {
 	e.given, e.dead, e.over = make(chan struct{}, 1), make(chan struct{}), make(chan struct{})
 	p := &sp.Program
@@ -51,9 +60,17 @@ func (e *ends) lay(sp *Spec) error {
 			return err
 		}
 		defer unix.Close(slave)
+		e.outlets[1] = &outlet{f: e.master, dead: e.dead, empty: make(chan struct{})}
 	}
 	for fd, kind := range p.Stdio {
 		switch kind {
+		case jobapi.Null: // opened among the job's mounts, or it could not move
+			null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+			if err != nil {
+				return &os.PathError{Op: "open", Path: os.DevNull, Err: err}
+			}
+			unix.Dup3(null, fd, 0)
+			unix.Close(null)
 		case jobapi.TTY:
 			unix.Dup3(slave, fd, 0)
 		case jobapi.Same:
@@ -66,9 +83,13 @@ func (e *ends) lay(sp *Spec) error {
 			if err := unix.Fchown(theirs, int(sp.UID), int(sp.GID)); err != nil { // it may open it anew, as /dev/stdout
 				return &os.SyscallError{Syscall: "fchown", Err: err}
 			}
+			var st unix.Stat_t
+			unix.Fstat(theirs, &st)
 			unix.Dup3(theirs, fd, 0)
 			unix.Close(theirs)
-			e.files[fd] = mine
+			if e.files[fd], e.pipes[fd] = mine, st.Ino; fd > 0 {
+				e.outlets[fd] = &outlet{f: mine, dead: e.dead}
+			}
 		}
 	}
 	return nil
@@ -162,25 +183,24 @@ func (e *ends) control(f func(fd int)) {
 
 // shown returns how much the terminal has shown so far, when all of that is in its ring.
 func (e *ends) shown(set *ring.Set) uint64 {
-	if e.screen == nil {
+	if e.master == nil {
 		return 0
 	}
-	e.screen.settle()
+	e.outlets[1].settle()
 	return set.Rings[1].At()
 }
 
-// flow carries the streams between the program and their rings.
-func (e *ends) flow(set *ring.Set) {
+// flow carries the streams between the program and their rings, until ctx ends.
+func (e *ends) flow(ctx context.Context, set *ring.Set) {
 	if e.master != nil {
-		e.screen = &outlet{f: e.master, dead: e.dead, empty: make(chan struct{})}
-		e.wg.Go(func() { // what is typed
-			if set.Rings[0].Drain(keys{e}) == nil {
-				e.finish()
+		e.pump(func() { // what is typed
+			if e.feed(ctx, set.Rings[0], keys{e}) == nil {
+				e.finish(ctx)
 			}
 		})
-		e.wg.Go(func() {
-			if set.Rings[1].Fill(e.screen) == ring.ErrGone {
-				io.Copy(io.Discard, e.screen) // as a terminal whose window was closed
+		e.pump(func() {
+			if set.Rings[1].FillUntil(ctx, e.outlets[1]) == ring.ErrGone {
+				io.Copy(io.Discard, e.outlets[1]) // as a terminal whose window was closed
 			}
 		})
 	}
@@ -189,24 +209,41 @@ func (e *ends) flow(set *ring.Set) {
 		switch {
 		case f == nil:
 		case fd == 0:
-			e.wg.Go(func() {
-				r.Drain(f)
-				f.Close()
+			e.pump(func() {
+				if e.feed(ctx, r, f); ctx.Err() == nil {
+					f.Close()
+				}
 			})
 		default:
-			e.wg.Go(func() {
-				r.Fill(&outlet{f: f, dead: e.dead})
-				f.Close()
+			e.pump(func() {
+				if r.FillUntil(ctx, e.outlets[fd]); ctx.Err() == nil {
+					f.Close()
+				}
 			})
-			e.wg.Go(func() {
+			e.pump(func() {
 				select {
 				case <-r.Gone():
 					f.Close() // the program meets a pipe without a reader, as it would have where it was typed
 				case <-e.over:
+				case <-ctx.Done():
 				}
 			})
 		}
 	}
+}
+
+// feed gives the program its input.
+func (e *ends) feed(ctx context.Context, r *ring.Ring, w io.Writer) error {
+	if len(e.first) > 0 {
+		n, err := w.Write(e.first)
+		if e.first = e.first[n:]; err != nil {
+			if ctx.Err() == nil {
+				r.Refuse()
+			}
+			return err
+		}
+	}
+	return r.DrainUntil(ctx, w)
 }
 
 // keys types at the program's terminal. A key is for the program: while the shim itself
@@ -220,6 +257,8 @@ func (k keys) Write(p []byte) (int, error) {
 		case <-time.After(typeAgain): // a program can take the terminal by itself
 		case <-k.e.dead:
 			return 0, os.ErrClosed
+		case <-k.e.carried.Done():
+			return 0, os.ErrDeadlineExceeded
 		case <-k.e.over:
 			return 0, os.ErrClosed
 		}
@@ -227,13 +266,20 @@ func (k keys) Write(p []byte) (int, error) {
 	return k.e.master.Write(p)
 }
 
-// keep writes what the program of a detached job prints to the job's directory.
-func (e *ends) keep(dir int, b output.Bound) {
+// keepIn has what the program of a detached job prints written to the job's directory.
+func (e *ends) keepIn(dir int, b output.Bound) {
 	for i, name := range output.Streams {
-		f := e.files[1+i]
-		e.wg.Go(func() {
-			io.CopyBuffer(output.NewWriter(dir, name, b), &outlet{f: f, dead: e.dead}, make([]byte, copyBuf))
-			f.Close()
+		e.kept[i] = output.NewWriter(dir, name, b)
+	}
+}
+
+// keep writes it there, until the streams are held.
+func (e *ends) keep() {
+	for i, w := range e.kept {
+		e.pump(func() {
+			if io.CopyBuffer(w, e.outlets[1+i], make([]byte, copyBuf)); e.carried.Err() == nil {
+				e.files[1+i].Close()
+			}
 		})
 	}
 }
@@ -244,7 +290,7 @@ const typeAgain = 200 * time.Millisecond
 
 // finish types the end of input, as a person does at a program that goes on to read: once
 // for a line that was begun, once for the end, and again for whoever reads next.
-func (e *ends) finish() {
+func (e *ends) finish(ctx context.Context) {
 	for {
 		key := byte(4) // Ctrl-D
 		e.control(func(fd int) {
@@ -256,6 +302,8 @@ func (e *ends) finish() {
 		select {
 		case <-e.dead:
 			return
+		case <-ctx.Done():
+			return
 		case <-time.After(typeAgain):
 		}
 	}
@@ -264,11 +312,7 @@ func (e *ends) finish() {
 // free returns when nobody carries the streams any more.
 func (e *ends) free(set *ring.Set) {
 	close(e.over)
-	for _, f := range append(e.files[:], e.master) {
-		if f != nil {
-			f.Close()
-		}
-	}
+	ring.Close(e.all())
 	set.Rings[0].End(set.Rings[0].At())
 	for _, out := range set.Rings[1:] {
 		out.Refuse()
@@ -279,6 +323,11 @@ func (e *ends) free(set *ring.Set) {
 // close is told that no process of the job is left.
 func (e *ends) close() {
 	close(e.dead)
+	e.hurry()
+}
+
+// hurry has output end soon.
+func (e *ends) hurry() {
 	for _, f := range append(e.files[1:], e.master) {
 		if f != nil {
 			f.SetReadDeadline(time.Now().Add(stray))
@@ -293,7 +342,9 @@ const mostHeld = 64 << 10
 type outlet struct {
 	f    *os.File
 	dead <-chan struct{}
+	halt <-chan struct{} // closed while the streams are held
 
+	first []byte        // what was taken out of it for a move
 	late  int           // bytes read since somebody settles; for who reads
 	one   sync.Mutex    // settles at a time
 	empty chan struct{} // for settle: it holds nothing, and all before is in the ring
@@ -307,6 +358,7 @@ func (o *outlet) settle() {
 	select {
 	case <-o.empty:
 	case <-o.dead:
+	case <-o.halt:
 	}
 }
 
@@ -317,6 +369,7 @@ func (o *outlet) settled() {
 	select {
 	case o.empty <- struct{}{}:
 	case <-o.dead:
+	case <-o.halt:
 	}
 	select {
 	case <-o.dead: // close may have set that time before
@@ -326,12 +379,18 @@ func (o *outlet) settled() {
 }
 
 func (o *outlet) Read(p []byte) (n int, err error) {
+	if len(o.first) > 0 {
+		n = copy(p, o.first)
+		o.first = o.first[n:]
+		return n, nil
+	}
 	if o.late >= mostHeld { // all that was there is in the ring, and more comes all the time
 		o.settled()
 	}
-	for {
+	for !o.halted() {
 		n, err = o.f.Read(p)
 		switch {
+		case err != nil && o.halted():
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			n, err = o.rest(p)
 			select {
@@ -350,11 +409,22 @@ func (o *outlet) Read(p []byte) (n int, err error) {
 			select {
 			case <-o.dead:
 				return o.rest(p) // of who opened it meanwhile
+			case <-o.halt:
 			case <-time.After(reopen):
 			}
 		default:
 			return n, err
 		}
+	}
+	return 0, os.ErrDeadlineExceeded
+}
+
+func (o *outlet) halted() bool {
+	select {
+	case <-o.halt:
+		return true
+	default:
+		return false
 	}
 }
 

@@ -86,13 +86,20 @@ func (p procs) running() (pids []int) {
 		if err != nil {
 			continue
 		}
-		state := stat[strings.LastIndexByte(stat, ')')+1:]
-		if !strings.HasPrefix(state, " T") && !strings.HasPrefix(state, " Z") {
+		if s := state(stat); s != 'T' && s != 'Z' {
 			pids = append(pids, pid)
 		}
 	}
 	slices.Sort(pids)
 	return pids
+}
+
+// state returns the letter that a process's stat has for it.
+func state(stat string) byte {
+	if i := strings.LastIndexByte(stat, ')') + 2; i < len(stat) {
+		return stat[i]
+	}
+	return 0
 }
 
 func (p procs) read(name string) (string, error) {

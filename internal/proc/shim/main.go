@@ -41,6 +41,7 @@ func Main() {
 		streams = append(streams, os.NewFile(uintptr(ringFD+i), "streams"))
 	}
 	warm()
+	go openDoor()
 	for first := true; ; first = false {
 		next := make(chan []*os.File)
 		go func() {
@@ -68,6 +69,9 @@ type shim struct {
 	nums  *numbers
 	next  chan []*os.File // the streams of the next job
 
+	thread int         // that has the job's mounts
+	renew  func(int64) // moves the end of the lease
+
 	mu      sync.Mutex // guards what follows, and writes on link
 	program int        // its pid
 	size    int64      // of its file, if it is known
@@ -77,6 +81,8 @@ type shim struct {
 	halts   int        // counts its stops and continues
 	stopped *jobapi.Stopped
 	frozen  bool // by freeze
+	ending  bool // the program has ended
+	leaving *leaving
 }
 
 // main waits for a job, with all done that can be done before, and runs it. It returns
@@ -115,19 +121,32 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	if err := s.ends.lay(&s.spec); err != nil {
 		s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: err.Error()})
 	}
+	s.thread, s.renew = unix.Gettid(), func(int64) {}
+	arrived, over := make(chan struct{}), make(chan struct{})
+	if s.spec.Arrives {
+		// Until now the numbers were low, and none of the job's.
+		run := s.arrive(arrived)
+		s.program, s.turn, s.spec.Deadline, s.spec.Note = run.Program, run.Streams.Turn, run.Deadline, run.Note
+	} else {
+		close(arrived)
+	}
 	s.nums = number(s.spec.Numbers, s.procs)
 	s.mu.Lock() // until the program exists
 	if s.spec.Deadline != 0 {
-		renew, err := s.timer.watch(s.spec.Deadline, s.noted, s.freeze)
-		if err != nil {
+		if s.renew, err = s.timer.watch(s.spec.Deadline, s.noted, s.freeze); err != nil {
 			s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: "lease timer: " + err.Error()})
 		}
-		go s.listen(renew)
-	} else {
-		go s.listen(func(int64) {})
 	}
+	go s.listen()
+	var host sync.WaitGroup
+	host.Go(func() {
+		<-arrived
+		s.host(over)
+	})
 	s.run()
 	streams = <-s.next // the streams are kept until the manager has no more need of them, or the lease ends
+	close(over)
+	host.Wait()
 	s.timer.close()
 	s.procs.dir.Close()
 	s.ends.free(s.set)
@@ -184,6 +203,14 @@ type receiver struct {
 	link  *os.File
 	still bool // the thread itself waits: the program starts sooner than by way of the poller
 	fds   []int
+}
+
+// files returns the descriptors that have come.
+func (r *receiver) files() (fs []*os.File) {
+	for _, fd := range r.fds {
+		fs = append(fs, os.NewFile(uintptr(fd), "given"))
+	}
+	return fs
 }
 
 func (r *receiver) Read(p []byte) (n int, err error) {
@@ -323,7 +350,7 @@ func (t *timer) watch(deadline int64, noted func() int64, freeze func() (thaw fu
 			over := now >= clock.Instant(last)
 			switch {
 			case err != nil, over && !stood, over && thaw != nil && now >= end:
-				os.Exit(125)
+				quit()
 			case over && thaw == nil:
 				thaw, end = freeze(), now.Add(frozenFor)
 			case !over && thaw != nil:
@@ -358,7 +385,7 @@ func firstLook(deadline int64) int64 {
 
 // listen obeys the manager, and after the death of a daemon the next one's. Signals come
 // when the program exists.
-func (s *shim) listen(renew func(int64)) {
+func (s *shim) listen() {
 	for {
 		var m ToShim
 		r := &receiver{link: s.link}
@@ -370,15 +397,11 @@ func (s *shim) listen(renew func(int64)) {
 			continue
 		}
 		if m.Next {
-			var streams []*os.File
-			for _, fd := range r.fds {
-				streams = append(streams, os.NewFile(uintptr(fd), "streams"))
-			}
-			s.next <- streams
+			s.next <- r.files()
 			return
 		}
 		if m.Deadline != 0 {
-			renew(m.Deadline)
+			s.renew(m.Deadline)
 		}
 		if m.Window != nil {
 			s.ends.resize(m.Window)
@@ -477,7 +500,7 @@ func (s *shim) halted(sig syscall.Signal) {
 	s.ends.give(unix.Getpgrp())
 	s.halts++
 	now, m := s.halts, &jobapi.Stopped{Signal: int(sig), Turn: s.turn}
-	s.ends.wg.Go(func() {
+	s.ends.pump(func() {
 		m.Shown = s.ends.shown(s.set)
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -489,14 +512,16 @@ func (s *shim) halted(sig syscall.Signal) {
 }
 
 func (s *shim) run() {
-	pid, size, failed := start(&s.spec, s.share)
-	if failed != nil {
-		s.mu.Unlock()
-		s.fail(failed)
+	pid, size := s.program, int64(0)
+	if !s.spec.Arrives {
+		var failed *Failed
+		if pid, size, failed = start(&s.spec, s.share); failed != nil {
+			s.mu.Unlock()
+			s.fail(failed)
+		}
 	}
 	s.program, s.pgid, s.size = pid, pid, size
 	Write(s.link, FromShim{Started: pid, Size: size, Crowded: s.nums.crowded()})
-	s.mu.Unlock()
 	debug.SetGCPercent(100)
 
 	// From here on the program alone holds its descriptors, so that their ends
@@ -505,11 +530,11 @@ func (s *shim) run() {
 		os.Exit(125) // cannot be: nothing new is opened
 	}
 	unix.Close(s.null)
-	if s.dir < 0 {
-		s.ends.flow(s.set)
-	} else {
-		s.ends.keep(s.dir, s.spec.Output)
+	if s.dir >= 0 {
+		s.ends.keepIn(s.dir, s.spec.Output)
 	}
+	s.ends.resume(s.set)
+	s.mu.Unlock()
 	for {
 		var ws syscall.WaitStatus
 		var ru syscall.Rusage
@@ -517,8 +542,15 @@ func (s *shim) run() {
 		p := 0
 		if err == nil {
 			s.mu.Lock() // a stop that a signal of ours has ended is none
-			if p, err = syscall.Wait4(-1, &ws, unix.WNOHANG|unix.WUNTRACED, &ru); p == pid && ws.Stopped() && s.dir < 0 && !s.frozen {
+			switch p, err = syscall.Wait4(-1, &ws, unix.WNOHANG|unix.WUNTRACED, &ru); {
+			case p != pid:
+			case !ws.Stopped():
+				s.ending = true
+			case s.dir >= 0 || s.frozen:
+			case s.leaving == nil:
 				s.halted(ws.StopSignal())
+			case !s.leaving.yielded:
+				s.leaving.missed = ws.StopSignal()
 			}
 			s.mu.Unlock()
 		}

@@ -19,12 +19,12 @@ const Arg = "__shim"
 // linkFD is the link: a stream socket that carries frames of wire. With the spec of
 // a detached job comes one of its directory.
 // From ringFD on the shim is born with the descriptors of a ring.Set, and with that of
-// the file in which it locks process numbers (Numbers).
+// the file in which it locks process numbers (Numbers); after these come those of its door.
 const (
 	linkFD    = 3
 	ringFD    = 4
 	NumbersFD = ringFD + ring.Files
-	maxFiles  = 4 // descriptors that come with a message
+	maxFiles  = toolFiles + MaxGiven // descriptors that come with a message
 )
 
 // Verb is the verb of the control socket by which a shim gives its job to the next
@@ -63,6 +63,9 @@ type Spec struct {
 	Look bool `cbor:"9,keyasint,omitempty"`  // see first whether the node has what it needs: another may
 	Away bool `cbor:"10,keyasint,omitempty"` // it was typed on another node
 	Only bool `cbor:"11,keyasint,omitempty"` // look, and start nothing
+
+	Job     uint64 `cbor:"13,keyasint,omitempty"` // its number, for who comes through the door
+	Arrives bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count
 }
 
 // ToShim is a message of the manager: a jobapi.Tell, or one of the other fields.

@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc"
+	"github.com/unum-os/unum/internal/proc/jobapi"
+)
+
+// MovedJSON is a move as `unum migrate --json` prints it.
+type MovedJSON struct {
+	Job         uint64  `json:"job"`
+	From        string  `json:"from"`
+	To          string  `json:"to"`
+	Incarnation uint64  `json:"incarnation"`
+	Method      string  `json:"method"`
+	Why         string  `json:"why"` // that method
+	Freeze      float64 `json:"freeze_ms"`
+	Total       float64 `json:"total_ms"`
+	Bytes       int64   `json:"bytes"`
+}
+
+// Migrate is `unum migrate JOB NODE`. Its code is 1 when the job is as it was, 125 when that is not known.
+func Migrate(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool, job, to, method string) int {
+	id, err := ParseJob(job)
+	if err != nil {
+		return Fail(errOut, "migrate", err)
+	}
+	if to == "cheapest" {
+		to = ""
+	}
+	var m *api.MigrateResponse
+	err = Ask(ctx, sock, func(c *api.Client) (err error) {
+		m, err = c.Jobs.Migrate(ctx, &api.MigrateRequest{Job: uint64(id), To: to, Method: method})
+		return err
+	})
+	switch class := errs.ClassOf(err); {
+	case ctx.Err() != nil:
+		fmt.Fprintf(errOut, "unum: migrate: a move that has begun goes on; unum ps shows where job %d is\n", id)
+		return jobapi.CodeFailed
+	case class == errs.NotSupported, class == errs.Busy, class == errs.NotFound, class == errs.Permission, class == errs.NoSpace:
+		Fail(errOut, "migrate", err)
+		return 1
+	case err != nil:
+		return Fail(errOut, "migrate", err)
+	}
+	if asJSON {
+		ms := func(d time.Duration) float64 { return float64(d.Microseconds()/100) / 10 }
+		e := json.NewEncoder(out)
+		e.SetIndent("", "  ")
+		err = e.Encode(MovedJSON{uint64(id), ids.Node(m.From).String(), ids.Node(m.To).String(), m.Incarnation, m.Method, m.Why,
+			ms(m.Freeze.AsDuration()), ms(m.Total.AsDuration()), m.Bytes})
+	} else {
+		_, err = fmt.Fprintln(out, Moved(id, m))
+	}
+	if err != nil {
+		return Fail(errOut, "migrate", err)
+	}
+	return 0
+}
+
+// Moved says in a line how a job has moved.
+func Moved(id ids.Job, m *api.MigrateResponse) string {
+	if m.Method == string(proc.Unmoved) {
+		return fmt.Sprintf("job %d runs on %v already", id, ids.Node(m.To))
+	}
+	line := fmt.Sprintf("job %d moved from %v to %v: it stood still for %v", id, ids.Node(m.From), ids.Node(m.To), m.Freeze.AsDuration().Round(time.Millisecond))
+	if m.Method == string(proc.Lazy) {
+		return fmt.Sprintf("%s, and its memory (%s) had followed after %v", line, Size(m.Bytes), m.Total.AsDuration().Round(10*time.Millisecond))
+	}
+	return fmt.Sprintf("%s, in which %s went over", line, Size(m.Bytes))
+}

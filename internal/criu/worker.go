@@ -1,0 +1,177 @@
+package criu
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/checkpoint-restore/go-criu/v8/rpc"
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/errs"
+)
+
+// A worker is started as `criu swrk 3`, with its socket and its Images as these descriptors.
+const (
+	SocketFD = 3
+	ImagesFD = 4
+)
+
+// Stage is a point of a worker's work, by CRIU's name for it.
+type Stage string
+
+// The stages that matter here.
+const (
+	Frozen   Stage = "query-ext-files" // of a dump: the processes stand still, nothing is written yet
+	Dumped   Stage = "post-dump"       // the images are complete
+	Restored Stage = "post-restore"    // the processes are there, with their files; they die with the worker
+	Complete Stage = "pre-resume"      // and have their users and timers: nothing more can fail
+	End      Stage = ""
+)
+
+// seizeLimit is how long a process may take to stand still, in seconds: it may sit in the
+// kernel, and the others stand meanwhile.
+const seizeLimit = 3
+
+// ErrDied says that a worker ended without saying how far it had come.
+var ErrDied = errs.E(errs.IO, "", "", "CRIU has died")
+
+// Worker is the daemon's end of one.
+type Worker struct {
+	sock   *os.File
+	images *Images
+	waits  bool     // at a stage
+	extern []string // to be said when it goes on
+}
+
+// NewWorker returns one, and the socket with which its process is to be started.
+func NewWorker(images *Images) (w *Worker, theirs *os.File, err error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, &os.SyscallError{Syscall: "socketpair", Err: err}
+	}
+	unix.SetNonblock(pair[0], true)
+	return &Worker{sock: os.NewFile(uintptr(pair[0]), "criu"), images: images}, os.NewFile(uintptr(pair[1]), "criu"), nil
+}
+
+// Socket returns this end, for who is to keep it open beyond the daemon's death.
+func (w *Worker) Socket() *os.File { return w.sock }
+
+// Close closes this end.
+func (w *Worker) Close() { w.sock.Close() }
+
+func options(lazy bool) *rpc.CriuOpts {
+	return &rpc.CriuOpts{
+		ImagesDirFd: new(int32(-1)), ImagesDir: new(fmt.Sprintf("/proc/self/fd/%d", ImagesFD)), LogFile: new(logFile), LogLevel: new(int32(1)),
+		NotifyScripts: new(true), LazyPages: &lazy, FileLocks: new(true),
+		ShellJob:          new(true),                  // session and terminal are those of who starts the worker
+		ManageCgroupsMode: new(rpc.CriuCgMode_IGNORE), // and so are the control groups
+		// Connections end within the tree, where nobody sends. A lock would stay in the machine's firewall.
+		TcpEstablished: new(true), NetworkLock: new(rpc.CriuNetworkLockMethod_SKIP),
+	}
+}
+
+// Dump asks for the images of a process and those below it. With lazy they lack most of the
+// memory (Images.Lazy).
+func (w *Worker) Dump(pid int, lazy bool) error {
+	o := options(lazy)
+	o.Pid, o.Timeout, o.LeaveRunning = new(int32(pid)), new(uint32(seizeLimit)), new(true)
+	return w.send(&rpc.CriuReq{Type: new(rpc.CriuReqType_DUMP), Opts: o})
+}
+
+// FileKey names a file that is not dumped, and is given to the restore: by its mount and inode.
+func FileKey(mount, ino uint64) string { return fmt.Sprintf("file[%x:%x]", mount, ino) }
+
+// PipeKey names a pipe of which one end is outside the tree.
+func PipeKey(ino uint64) string { return fmt.Sprintf("pipe:[%d]", ino) }
+
+// Leave has a worker that waits at Frozen leave out the files with these keys.
+func (w *Worker) Leave(keys []string) { w.extern = keys }
+
+// Restore asks for the processes, as children of the worker's parent. given are the worker's
+// descriptors that stand for files and pipes, by their keys.
+func (w *Worker) Restore(given map[string]int, lazy bool) error {
+	o := options(lazy)
+	o.RstSibling = new(true)
+	for key, fd := range given {
+		o.InheritFd = append(o.InheritFd, &rpc.InheritFd{Key: &key, Fd: new(int32(fd))})
+	}
+	return w.send(&rpc.CriuReq{Type: new(rpc.CriuReqType_RESTORE), Opts: o})
+}
+
+func (w *Worker) send(req *rpc.CriuReq) error {
+	b, err := req.MarshalVT()
+	if err != nil {
+		return err
+	}
+	if _, err := w.sock.Write(b); err != nil {
+		return ErrDied
+	}
+	return nil
+}
+
+// Waits reports whether the worker still waits at the stage that it has reached.
+func (w *Worker) Waits() bool {
+	if rc, err := w.sock.SyscallConn(); err == nil && w.waits {
+		rc.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), make([]byte, 1), unix.MSG_PEEK|unix.MSG_DONTWAIT) })
+		return err == unix.EAGAIN
+	}
+	return false
+}
+
+// Until lets the worker go on, and returns when it waits at the stage.
+func (w *Worker) Until(ctx context.Context, stage Stage) error {
+	defer context.AfterFunc(ctx, func() { w.sock.SetDeadline(time.Unix(1, 0)) })()
+	buf := make([]byte, 8<<10)
+	for {
+		if w.waits {
+			req := &rpc.CriuReq{Type: new(rpc.CriuReqType_NOTIFY), NotifySuccess: new(true)}
+			if len(w.extern) > 0 {
+				req.Opts = &rpc.CriuOpts{ImagesDirFd: new(int32(-1)), External: w.extern}
+			}
+			w.waits, w.extern = false, nil
+			if err := w.send(req); err != nil {
+				return err
+			}
+		}
+		n, err := w.sock.Read(buf)
+		var resp rpc.CriuResp
+		switch {
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			return context.Cause(ctx)
+		case err != nil, resp.UnmarshalVT(buf[:n]) != nil:
+			return ErrDied
+		case !resp.GetSuccess():
+			return errs.E(errs.Busy, "", "", "CRIU says: %s", w.images.complaint())
+		case resp.GetType() != rpc.CriuReqType_NOTIFY && stage == End:
+			return nil
+		case resp.GetType() != rpc.CriuReqType_NOTIFY:
+			return errs.E(errs.NotSupported, "", "", "this CRIU does not wait at %s", stage)
+		}
+		w.waits = true
+		if Stage(resp.GetNotify().GetScript()) == stage {
+			return nil
+		}
+	}
+}
+
+// complaint returns the first thing that a worker has failed at.
+func (im *Images) complaint() string {
+	b, _ := os.ReadFile(im.Path(logFile))
+	return firstError(string(b), "it has failed")
+}
+
+// firstError returns the first that CRIU has logged, or else what is given.
+func firstError(log, otherwise string) string {
+	for line := range strings.Lines(log) {
+		_, what, is := strings.Cut(line, "Error (")
+		_, what, _ = strings.Cut(what, "): ")
+		if is && !strings.HasPrefix(what, "rlimit:") { // it asks for more descriptors than it needs
+			return strings.TrimSpace(what)
+		}
+	}
+	return otherwise
+}

@@ -1,0 +1,330 @@
+package scratch
+
+import (
+	"archive/tar"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/errs"
+)
+
+// Choice says what may be a job's.
+type Choice struct {
+	Own   Own
+	Held  []string  // paths of what it has open, or works in
+	Temp  string    // its TMPDIR, which is looked through as the areas are
+	UID   uint32    // its user
+	Since time.Time // its beginning on this node
+}
+
+// Size returns how many bytes would go along now, or that they are too many.
+func (c Choice) Size() (int64, error) {
+	p := &packer{Choice: c}
+	err := p.all()
+	return p.size, err
+}
+
+// Pack writes the bundle.
+func (c Choice) Pack(w io.Writer) error {
+	p := &packer{Choice: c, tar: tar.NewWriter(w)}
+	return errors.Join(p.all(), p.tar.Close())
+}
+
+type packer struct {
+	Choice
+	tar   *tar.Writer // nil: it only counts
+	size  int64
+	done  map[string]bool   // paths that are in the bundle
+	names map[uint64]string // of the files with several
+	area  string
+	root  int // a descriptor of it, or of what stands for it
+}
+
+// entryCost is what a name counts for, in bytes, so that their number has a bound too.
+const entryCost = 8 << 10
+
+func (p *packer) all() error {
+	p.done = map[string]bool{}
+	for _, p.area = range Areas {
+		dir, own := p.area, p.Own.has(p.area)
+		if own {
+			dir = p.Own.dir(p.area)
+		}
+		var err error
+		if p.root, err = unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err != nil {
+			continue // a machine need not have both
+		}
+		p.names = map[uint64]string{}
+		if own {
+			err = errors.Join(p.add(".", false), p.below(".", func(*unix.Statx_t) bool { return true }))
+		} else {
+			err = p.choose()
+		}
+		unix.Close(p.root)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// choose adds what may be the job's of a machine's area.
+func (p *packer) choose() error {
+	recent := func(st *unix.Statx_t) bool {
+		at := st.Ctime
+		if st.Mode&unix.S_IFMT == unix.S_IFDIR && st.Mask&unix.STATX_BTIME != 0 {
+			at = st.Btime // others' directories change all the time
+		}
+		return st.Uid == p.UID && !time.Unix(at.Sec, int64(at.Nsec)).Before(p.Since)
+	}
+	if err := p.below(".", recent); err != nil {
+		return err
+	}
+	for _, path := range append([]string{filepath.Clean(p.Temp)}, p.Held...) {
+		if area(path) != p.area || path == p.area {
+			continue
+		}
+		name := path[len(p.area)+1:]
+		if err := errors.Join(p.add(name, false), p.below(name, recent)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// open opens a name of the area; it is nil where that is gone or leads elsewhere.
+func (p *packer) open(name string, flags uint64) (*os.File, error) {
+	fd, err := unix.Openat2(p.root, name, &unix.OpenHow{Flags: flags | unix.O_NOFOLLOW | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV})
+	switch err {
+	case nil:
+		return os.NewFile(uintptr(fd), name), nil
+	case unix.ENOENT, unix.ENOTDIR, unix.ELOOP, unix.EXDEV:
+		return nil, nil
+	}
+	return nil, &os.PathError{Op: "open", Path: filepath.Join(p.area, name), Err: err}
+}
+
+func statAt(dir *os.File, name string) (*unix.Statx_t, error) {
+	var st unix.Statx_t
+	return &st, unix.Statx(int(dir.Fd()), name, unix.AT_EMPTY_PATH|unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &st)
+}
+
+// below adds the entries of a directory that are wanted, each with all that is in it.
+func (p *packer) below(name string, wanted func(*unix.Statx_t) bool) error {
+	dir, err := p.open(name, unix.O_RDONLY|unix.O_DIRECTORY)
+	if dir == nil {
+		return err
+	}
+	defer dir.Close()
+	names, err := dir.Readdirnames(-1)
+	for _, n := range names {
+		if st, gone := statAt(dir, n); err == nil && gone == nil && wanted(st) && !(name == "." && strings.HasPrefix(n, Prefix)) {
+			err = p.add(filepath.Join(name, n), true)
+		}
+	}
+	return err
+}
+
+// add adds a name, after the directories above it.
+func (p *packer) add(name string, whole bool) error {
+	path := filepath.Join(p.area, name)
+	if !p.done[path] {
+		if up := filepath.Dir(name); up != "." {
+			if err := p.add(up, false); err != nil {
+				return err
+			}
+		}
+		if err := p.entry(name, path); err != nil {
+			return err
+		}
+	}
+	if whole {
+		return p.below(name, func(*unix.Statx_t) bool { return true })
+	}
+	return nil
+}
+
+func (p *packer) entry(name, path string) error {
+	f, err := p.open(name, unix.O_PATH)
+	if f == nil {
+		return err
+	}
+	defer f.Close()
+	st, err := statAt(f, "")
+	if err != nil {
+		return err
+	}
+	h := &tar.Header{Name: path, Mode: int64(st.Mode &^ unix.S_IFMT), Uid: int(st.Uid), Gid: int(st.Gid), ModTime: time.Unix(st.Mtime.Sec, int64(st.Mtime.Nsec)), Format: tar.FormatPAX}
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFDIR:
+		h.Typeflag = tar.TypeDir
+	case unix.S_IFIFO:
+		h.Typeflag = tar.TypeFifo
+	case unix.S_IFLNK:
+		b := make([]byte, unix.PathMax)
+		n, err := unix.Readlinkat(int(f.Fd()), "", b)
+		if err != nil {
+			return err
+		}
+		h.Typeflag, h.Linkname = tar.TypeSymlink, string(b[:n])
+	case unix.S_IFREG:
+		if h.Linkname = p.names[st.Ino]; h.Linkname != "" {
+			h.Typeflag = tar.TypeLink
+		} else {
+			h.Typeflag, h.Size, p.names[st.Ino] = tar.TypeReg, int64(st.Size), path
+		}
+	default: // a socket is bound anew
+		return nil
+	}
+	p.done[path] = true
+	if p.size += h.Size + entryCost; p.size > Most {
+		return errs.E(errs.NotSupported, "", "", "more than %d MiB in %s may be its own, %s among them", Most>>20, p.area, path)
+	}
+	if p.tar == nil {
+		return nil
+	}
+	if err := p.tar.WriteHeader(h); err != nil || h.Size == 0 {
+		return err
+	}
+	data, err := os.Open("/proc/self/fd/" + strconv.Itoa(int(f.Fd())))
+	if err != nil {
+		return err
+	}
+	defer data.Close()
+	// One that gets shorter meanwhile is not the job's, which stands still.
+	_, err = io.CopyN(p.tar, io.MultiReader(data, zeros{}), h.Size)
+	return err
+}
+
+type zeros struct{}
+
+func (zeros) Read(p []byte) (int, error) {
+	clear(p)
+	return len(p), nil
+}
+
+// Unpack makes the job's own areas of a bundle, and sees that the paths which it holds are there.
+func (o Own) Unpack(r io.Reader, held []string) error {
+	var dirs []*tar.Header
+	for t := tar.NewReader(r); ; {
+		h, err := t.Next()
+		if err == io.EOF {
+			break
+		}
+		if err == nil {
+			err = o.place(h, t)
+		}
+		if err != nil {
+			return errs.Wrap(err, "copy the job's temporary files", "")
+		}
+		if h.Typeflag == tar.TypeDir {
+			dirs = append(dirs, h)
+		}
+	}
+	for _, h := range dirs { // what was put into them has changed their times
+		if path, err := o.path(h.Name); err == nil {
+			touch(path, h.ModTime)
+		}
+	}
+	for _, name := range held {
+		if path, err := o.path(name); name != area(name) && (err != nil || !plain(path)) {
+			return errs.E(errs.Busy, "", "", "%s has just been replaced", name)
+		}
+	}
+	return nil
+}
+
+// plain reports whether a path leads to something, and through no link.
+func plain(path string) bool {
+	fd, err := unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	if err == nil {
+		unix.Close(fd)
+	}
+	return err == nil
+}
+
+// path returns where a path of the job lies in its own area, in a directory that is there.
+func (o Own) path(name string) (string, error) {
+	a := area(name)
+	if a == "" || filepath.Clean(name) != name {
+		return "", errs.E(errs.Corrupt, "", "", "%q is no temporary file", name)
+	}
+	dir, err := o.make(a)
+	if err == nil {
+		dir, err = filepath.EvalSymlinks(dir) // the machine's area may be a link
+	}
+	path := filepath.Join(dir, name[len(a):])
+	if err == nil && !plain(filepath.Dir(path)) {
+		err = errs.E(errs.Corrupt, "", "", "%q is in no directory", name)
+	}
+	return path, err
+}
+
+// place makes one entry of a bundle.
+func (o Own) place(h *tar.Header, data io.Reader) error {
+	path, err := o.path(h.Name)
+	if err != nil || h.Name == area(h.Name) {
+		return err
+	}
+	switch h.Typeflag {
+	case tar.TypeDir:
+		err = os.Mkdir(path, 0o700)
+	case tar.TypeFifo:
+		err = unix.Mkfifo(path, 0o600)
+	case tar.TypeSymlink:
+		err = os.Symlink(h.Linkname, path)
+	case tar.TypeLink:
+		first, err := o.path(h.Linkname)
+		if err != nil {
+			return err
+		}
+		return os.Link(first, path)
+	case tar.TypeReg:
+		var f *os.File
+		if f, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err == nil {
+			_, err = io.Copy(f, data)
+			err = errors.Join(err, f.Close())
+		}
+	default:
+		err = errs.E(errs.Corrupt, "", "", "%q is of an unknown kind", h.Name)
+	}
+	if err == nil {
+		err = os.Lchown(path, h.Uid, h.Gid)
+	}
+	if err == nil && h.Typeflag != tar.TypeSymlink {
+		err = unix.Chmod(path, uint32(h.Mode))
+	}
+	if err == nil {
+		touch(path, h.ModTime)
+	}
+	return err
+}
+
+func touch(path string, at time.Time) {
+	t := unix.NsecToTimespec(at.UnixNano())
+	unix.UtimesNanoAt(unix.AT_FDCWD, path, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
+}
+
+// Nameless returns a new file in /tmp that has no name, with these contents, mode and owner.
+func Nameless(data io.Reader, mode, uid, gid uint32) (*os.File, error) {
+	f, err := os.CreateTemp(Areas[0], Prefix)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	if err = os.Remove(f.Name()); err == nil {
+		_, err = io.Copy(f, data)
+	}
+	if err = errors.Join(err, f.Chown(int(uid), int(gid)), unix.Fchmod(int(f.Fd()), mode&^unix.S_IFMT)); err != nil {
+		return nil, err
+	}
+	return os.Open("/proc/self/fd/" + strconv.Itoa(int(f.Fd()))) // a program cannot be run from a file that is open for writing
+}

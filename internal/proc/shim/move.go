@@ -1,0 +1,246 @@
+package shim
+
+import (
+	"errors"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/proc/ring"
+)
+
+// leaving is a job from the order Dump until it stays or is killed.
+type leaving struct {
+	tool    *tool
+	images  *os.File
+	halted  []int          // processes that were stopped before
+	stopped []int          // and those that were for Yield
+	yielded bool           // it may run elsewhere
+	gone    bool           // it does
+	missed  syscall.Signal // that stopped the program meanwhile, of which nobody was told
+}
+
+// host serves the daemons that come through the door, one after the other, until the job is over.
+func (s *shim) host(over <-chan struct{}) {
+	for {
+		select {
+		case conn := <-visits:
+			s.visit(conn, s.leave)
+			s.left()
+		case <-over:
+			return
+		}
+	}
+}
+
+// visit carries out the orders that come on conn, until it closes.
+func (s *shim) visit(conn *os.File, do func(*Order, []*os.File, *Answer) error) {
+	defer conn.Close()
+	for err := Write(conn, s.greeting()); err == nil; {
+		var o Order
+		var a Answer
+		r := &receiver{link: conn}
+		if err = Read(r, &o); err != nil {
+			return
+		}
+		if err := do(&o, r.files(), &a); err != nil {
+			a.Problem = err.Error()
+		}
+		if o.Keep == 0 && o.Drop == 0 {
+			err = Write(conn, a)
+		}
+	}
+}
+
+var (
+	errEnding = errors.New("it is ending")
+	errOrder  = errors.New("its shim is told to do things out of their order")
+)
+
+// leave does a step where the job leaves. Only its goroutine changes s.leaving.
+func (s *shim) leave(o *Order, files []*os.File, a *Answer) (err error) {
+	l := s.leaving
+	switch {
+	case o.Dump != nil && l == nil && len(files) == toolFiles:
+		if l, err = s.hold(files[2]); err != nil {
+			ring.Close(files)
+			return err
+		}
+		if l.tool, err = s.startTool(o.Dump, files, false); err == nil {
+			a.Tool = l.tool.pid
+		}
+		return err
+	case o.Stay != nil:
+		s.stay(o.Stay.Note)
+		return nil
+	case l == nil || l.tool == nil:
+	case o.Pack:
+		a.Streams, err = s.ends.pack(s.set, l.images)
+		s.mu.Lock()
+		a.Streams.Turn = s.turn
+		s.mu.Unlock()
+		return err
+	case o.Yield:
+		return s.yield(l)
+	case o.Gone:
+		l.gone = true
+		s.renew(math.MaxInt64)
+		return nil
+	}
+	ring.Close(files)
+	return errOrder
+}
+
+// hold holds the streams. The job's end waits until they flow again.
+func (s *shim) hold(images *os.File) (*leaving, error) {
+	l := &leaving{images: images}
+	s.mu.Lock()
+	if s.ending {
+		s.mu.Unlock()
+		return nil, errEnding
+	}
+	s.leaving = l
+	s.ends.wg.Add(1)
+	s.mu.Unlock()
+	s.ends.halt()
+	running := s.procs.running()
+	l.halted = slices.DeleteFunc(s.procs.live(), func(pid int) bool { return slices.Contains(running, pid) })
+	return l, nil
+}
+
+// yield sees to it that no process runs if CRIU lets go of it: the first thing that each meets
+// then is a signal to stop.
+func (s *shim) yield(l *leaving) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l.yielded = true
+	for _, pid := range s.procs.live() {
+		if pid != 1 && pid != l.tool.pid && !slices.Contains(l.halted, pid) && unix.Kill(pid, unix.SIGSTOP) == nil {
+			l.stopped = append(l.stopped, pid)
+		}
+	}
+	if s.ending || !s.procs.traced(s.program) {
+		return errors.New("CRIU has let go of it too soon")
+	}
+	return nil
+}
+
+// left does what is safe when the daemon has gone.
+func (s *shim) left() {
+	switch l := s.leaving; {
+	case l == nil:
+	case l.gone:
+		quit()
+	case !l.yielded:
+		s.stay(nil)
+	}
+}
+
+// stay has the job go on as if nothing had been.
+func (s *shim) stay(note []byte) {
+	l := s.leaving
+	if l == nil {
+		return
+	}
+	// Before CRIU lets go: then the signal to stop is taken back, and nobody has seen a stop.
+	// Children first, for the case that it has.
+	slices.SortFunc(l.stopped, func(a, b int) int { return b - a })
+	for _, pid := range l.stopped {
+		unix.Kill(pid, unix.SIGCONT)
+	}
+	s.ends.unread()
+	if l.tool != nil {
+		l.tool.end()
+	}
+	l.images.Close()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.leaving = nil
+	if note != nil {
+		s.spec.Note = note
+	}
+	s.ends.resume(s.set)
+	if l.missed != 0 && !s.ending && s.dir < 0 {
+		s.halted(l.missed)
+	}
+	s.ends.wg.Done()
+}
+
+// quit ends the shim, after the job: no process of it runs without the descriptors kept for it.
+func quit() {
+	unix.Kill(-1, unix.SIGKILL)
+	os.Exit(125)
+}
+
+// knockLimit is how long a shim that is to get a job from another node waits for its daemon.
+const knockLimit = 20 * time.Second
+
+// arrival is a job that comes from another node, until it is whole.
+type arrival struct {
+	s      *shim
+	tool   *tool
+	images *os.File
+	kept   map[int][]*os.File
+	run    chan *Run
+	whole  bool
+}
+
+// arrive returns when the job has been restored and is this node's. It closes done when that
+// needs nothing more of its old node.
+func (s *shim) arrive(done chan<- struct{}) *Run {
+	a := &arrival{s: s, kept: map[int][]*os.File{}, run: make(chan *Run)}
+	go func() {
+		defer close(done)
+		select {
+		case conn := <-visits:
+			s.visit(conn, a.do)
+		case <-time.After(knockLimit):
+		}
+		if !a.whole {
+			quit()
+		}
+	}()
+	return <-a.run
+}
+
+func (a *arrival) do(o *Order, files []*os.File, answer *Answer) (err error) {
+	switch {
+	case o.Restore != nil && a.images == nil && len(files) >= toolFiles:
+		a.images = files[2]
+		if a.tool, err = a.s.startTool(o.Restore, files, true); err == nil {
+			answer.Tool = a.tool.pid
+		}
+	case a.tool == nil:
+		err = errOrder
+	case o.Keep != 0 && len(files) == 0: // there was no room for it
+		quit()
+	case o.Keep != 0:
+		a.kept[o.Keep] = files
+	case o.Drop != 0:
+		ring.Close(a.kept[o.Drop])
+		delete(a.kept, o.Drop)
+	case o.Run != nil:
+		if err = a.s.ends.unpack(a.s.set, a.images, &o.Run.Streams); err == nil {
+			a.run <- o.Run
+		}
+	case o.Whole:
+		for _, files := range a.kept {
+			ring.Close(files)
+		}
+		a.tool.end()
+		a.images.Close()
+		a.whole = true
+	}
+	return err
+}
+
+// traced reports whether a process is.
+func (p procs) traced(pid int) bool {
+	stat, err := p.read(strconv.Itoa(pid) + "/stat")
+	return err == nil && state(stat) == 't'
+}
