@@ -146,12 +146,24 @@ func (im *Images) Refile(where func(path string) (now string, shared bool)) erro
 				r.Size, r.Mode = nil, nil
 			}
 		}
+		mend(f)
 		image, e.err = appendEntry(image, f)
 	}
 	if e.err != nil {
 		return e.err
 	}
 	return os.WriteFile(im.Path(name), image, 0o600)
+}
+
+// mend sets right what CRIU would restore wrongly.
+func mend(f *fdinfo.FileEntry) {
+	if r := f.GetReg(); r.GetExt() { // it is opened by a link in /proc
+		r.Flags = new(r.GetFlags() &^ unix.O_NOFOLLOW)
+	}
+	// A periodic timer that is due shows no time until it is read, and would never be due again.
+	if t := f.GetTfd(); t.GetTicks() > 0 && t.GetVsec() == 0 && t.GetVnsec() == 0 {
+		t.Vsec, t.Vnsec = t.Isec, t.Insec
+	}
 }
 
 // lockKinds are CRIU's numbers for them.

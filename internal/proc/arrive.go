@@ -283,6 +283,9 @@ func (a *arrival) unpack(ctx context.Context) (map[string]int, error) {
 	}
 	groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", a.job.Shim))
 	return keys, a.images.Refile(func(path string) (string, bool) {
+		if path == holds.Terminal {
+			return held.Terminal(a.job.Shim), true
+		}
 		if strings.HasPrefix(path, "/sys/") {
 			return holds.Regroup(path, strings.Fields(string(groups))), true
 		}

@@ -54,6 +54,8 @@ type Survey struct {
 	Groups  []string `cbor:"4,keyasint,omitempty"` // its control groups: lines of /proc/PID/cgroup
 	Memory  int64    `cbor:"5,keyasint"`           // bytes that are in no file
 
+	Terminal string `cbor:"6,keyasint,omitempty"` // its path
+
 	// What means something on this node only.
 	Here map[int]int       `cbor:"-"` // the processes' numbers on the node, by PIDs
 	Open []heir.Descriptor `cbor:"-"` // of files in the tree
@@ -76,12 +78,13 @@ func cannot(format string, args ...any) error {
 // surveyor takes one survey.
 type surveyor struct {
 	Survey
-	treePath string
-	tree     uint64            // its device
-	mounts   map[uint64]bool   // of the job
-	spaces   map[string]string // the namespaces that each process is to be in
-	seen     map[fileKey]int   // in Files
-	sockets  sockets
+	treePath  string
+	tree      uint64            // its device
+	mounts    map[uint64]bool   // of the job
+	spaces    map[string]string // the namespaces that each process is to be in
+	seen      map[fileKey]int   // in Files
+	sockets   sockets
+	terminals terminals
 }
 
 type fileKey struct {
@@ -167,6 +170,10 @@ func Take(j Job, still bool) (*Survey, error) {
 		ps = append(ps, children(p.pid)...)
 	}
 	if err := s.sockets.judge(&s.Survey, still); err != nil {
+		return nil, err
+	}
+	s.Terminal = Terminal(j.Shim)
+	if err := s.terminals.judge(s.Terminal); err != nil {
 		return nil, err
 	}
 	return &s.Survey, nil
@@ -306,6 +313,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		return nil
 	case format == unix.S_IFCHR && (slices.Contains(plainDevices, path) || hasPrefix(path, "/dev/pts/")), hasPrefix(path+"/", "/proc/", "/sys/"):
 		f.Place, f.Nameless = Kernel, false
+		s.terminals.add(p, fd, path, has(path))
 	case format == unix.S_IFCHR, format == unix.S_IFBLK, inTree && hasPrefix(path+"/", s.treePath+"/@/"):
 		return cannot("%s", has(path))
 	case f.Nameless && format != unix.S_IFREG:

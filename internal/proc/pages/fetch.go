@@ -212,7 +212,9 @@ func (f *Fetcher) receive() error {
 // Guard returns a context that ends also when no more memory will come.
 func (f *Fetcher) Guard(ctx context.Context) (context.Context, func() bool) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(f.ctx, func() { cancel(errs.E(errs.Busy, "", "", "its memory does not come: %s", context.Cause(f.ctx).Error())) })
+	stop := context.AfterFunc(f.ctx, func() {
+		cancel(errs.E(errs.Busy, "", "", "its memory does not come: %s", context.Cause(f.ctx).Error()))
+	})
 	return ctx, stop
 }
 
