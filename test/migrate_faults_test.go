@@ -1,0 +1,180 @@
+package test
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// moveSteps are those of a move from n2 to n3 (proc.Step), each with the node that can be held there.
+var moveSteps = [][2]string{{"fits", "n3"}, {"offered", "n2"}, {"frozen", "n2"}, {"dumped", "n2"}, {"received", "n3"}, {"restored", "n3"},
+	{"yielded", "n2"}, {"yours", "n3"}, {"taken", "n3"}, {"complete", "n3"}, {"runs", "n3"}}
+
+// moveFault is something that happens to the old node of a move, or to the new.
+type moveFault struct {
+	what, node string
+}
+
+var moveFaults = []moveFault{{"criu", "n2"}, {"criu", "n3"}, {"daemon", "n2"}, {"daemon", "n3"}, {"cut", "n2"}, {"cut", "n3"}, {"power", "n2"}, {"power", "n3"}}
+
+// moveCase is a fault at a step. A lazy move is of an attached job, a straight one of a detached.
+type moveCase struct {
+	step string
+	moveFault
+	lazy bool
+}
+
+func (k moveCase) String() string {
+	return fmt.Sprintf("%s-%s-at-%s-%s", k.what, k.node, k.step, map[bool]string{false: "straight", true: "lazy"}[k.lazy])
+}
+
+func (k moveCase) from(step string) bool {
+	at := func(s string) int { return slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == s }) }
+	return at(k.step) >= at(step)
+}
+
+// mayCost reports whether the job may be lost by it: docs/migration.md has the table.
+func (k moveCase) mayCost() bool {
+	switch {
+	case k.what == "criu":
+		return false
+	case k.node == "n3": // it is the job's node by then, or may be
+		return k.from("taken") || k.from("yours") && k.what == "cut"
+	case k.lazy: // its lease is short, and its memory there
+		return true
+	}
+	return k.what != "daemon" && !k.from("yours") // it is the job's node still
+}
+
+// TestMovesUnderFaults holds a move at a step, has something happen there, and lets it go on. Then the job
+// runs once, with all its output, or it is said to be lost and runs nowhere. UNUM_TORTURE: each fault at each step.
+func TestMovesUnderFaults(t *testing.T) {
+	t.Parallel()
+	c := upForMoves(t)
+	cases := []moveCase{
+		{"frozen", moveFault{"criu", "n2"}, true}, {"yielded", moveFault{"criu", "n2"}, true}, {"taken", moveFault{"criu", "n3"}, true},
+		{"yielded", moveFault{"daemon", "n2"}, false}, {"yours", moveFault{"daemon", "n3"}, false}, {"taken", moveFault{"power", "n2"}, false},
+		{"runs", moveFault{"power", "n2"}, true},
+	}
+	if torture() {
+		cases = nil
+		for _, f := range moveFaults {
+			for _, s := range moveSteps {
+				cases = append(cases, moveCase{s[0], f, false}, moveCase{s[0], f, true})
+			}
+		}
+	}
+	for _, k := range cases {
+		t.Run(k.String(), func(t *testing.T) { c.within(t).fault(k) })
+	}
+	t.Run("full-disk", func(t *testing.T) { c.within(t).fullDisk() })
+}
+
+func (c moves) fault(k moveCase) {
+	t, dir := c.t, k.String()
+	const counter = " /unum/bin/counter ready 8"
+	var job string
+	var attached func() (string, int)
+	if k.lazy {
+		cmd, _, out, errOut := c.caller(fmt.Sprintf("mkdir /unum/%s && cd /unum/%[1]s && exec UNUM run --name %[1]s --on n2%s", dir, counter))
+		read := make(chan []byte)
+		go func() { b, _ := io.ReadAll(out); read <- b }()
+		attached = func() (string, int) {
+			b := <-read
+			if cmd.Wait(); errOut.Len() > 0 {
+				t.Logf("its caller hears: %s", errOut)
+			}
+			return string(b), cmd.ProcessState.ExitCode()
+		}
+		job = c.named(dir)
+		until(t, "it counts", moveMends, func() bool { _, code := c.sh("n1", "test -s /unum/"+dir+"/ready"); return code == 0 })
+	} else {
+		job = c.begin(dir, "RUN"+counter)
+	}
+
+	holder := moveSteps[slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == k.step })][1]
+	clock := fmt.Sprintf("/var/lib/unum-lab/%s/%s/clock", c.name, holder)
+	os.Remove(clock + ".held")
+	if err := os.WriteFile(clock+".hold", []byte(k.step), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	defer os.Remove(clock + ".hold")
+	type answer struct {
+		text string
+		code int
+	}
+	said := make(chan answer, 1)
+	go func() {
+		out, code := c.sh("n1", fmt.Sprintf("UNUM migrate --method %s %s n3", map[bool]string{false: "straight", true: "lazy"}[k.lazy], job))
+		said <- answer{out, code}
+	}()
+	until(t, "the move is held", moveMends, func() bool { _, err := os.Stat(clock + ".held"); return err == nil })
+	switch k.what {
+	case "criu":
+		c.sh(k.node, "pkill -KILL -o -f 'cri[u]'")
+	case "daemon":
+		c.lab("restart", k.node)
+	case "cut":
+		c.lab("cut", k.node, map[string]string{"n2": "n1,n3", "n3": "n1,n2"}[k.node])
+	case "power":
+		c.lab("kill", k.node)
+	}
+	os.Remove(clock + ".hold")
+	migrate := <-said
+	switch k.what {
+	case "cut":
+		c.lab("heal")
+	case "power":
+		c.lab("start", k.node)
+		c.ownTemp(k.node)
+	}
+	c.healthyOn(t, "after the fault", three...)
+
+	var out string
+	var code int
+	until(t, "its fate is known", moveMends, func() bool { // a node that was cut off may have yet to say that it lives
+		c.must("n1", "touch /unum/"+dir+"/stop")
+		_, code = c.sh("n1", "UNUM wait "+job)
+		return code != 125 || k.mayCost()
+	})
+	if k.lazy {
+		out, code = attached()
+	} else {
+		out, _ = c.sh("n1", "UNUM logs "+job)
+	}
+	c.nothingLeft()
+	file := c.must("n1", "cat /unum/"+dir+"/ready || true")
+	t.Logf("migrate ends with %d, the job with %d: %s", migrate.code, code, migrate.text)
+	switch want := string(numbers(1, strings.Count(file, "\n"))); {
+	case file != want:
+		t.Errorf("it has not counted once: %q", file)
+	case code == 7 && out != want:
+		t.Errorf("its output is %q, its file has %d lines", out, strings.Count(file, "\n"))
+	case code != 7 && (code != 125 || !k.mayCost()):
+		t.Errorf("it has ended with %d", code)
+	case code != 7 && migrate.code == 1 && k.node == "n3":
+		t.Errorf("it was said to be as before")
+	case k.lazy && !strings.HasPrefix(string(numbers(1, strings.Count(out, "\n")+1)), out):
+		t.Errorf("its output is %q", out)
+	}
+}
+
+// fullDisk has no room at the new node for what a job has printed, then none for what it has in /tmp.
+func (c moves) fullDisk() {
+	job := c.begin("full", "RUN sh -c 'seq 200000 | tee /tmp/mine; touch ready; until [ -e stop ]; do sleep 0.1; done; cksum < /tmp/mine; rm /tmp/mine; exit 7'")
+	for _, dir := range []string{"/var/lib/unum/jobs", "/tmp"} {
+		c.must("n3", "mount -t tmpfs -o size=512k small "+dir)
+		if out, code := c.sh("n1", "UNUM migrate "+job+" n3"); code != 1 || !strings.Contains(out, "no space left") {
+			c.t.Errorf("%s is full: code %d: %s", dir, code, out)
+		}
+		c.must("n3", "test -z \"$(ls "+dir+")\" && umount "+dir)
+	}
+	c.move(job, "n3")
+	if got, want := c.end("full", job), string(numbers(1, 200000))+c.must("n1", "seq 200000 | cksum")+"code 7\n"; got != want {
+		c.t.Errorf("%d bytes, want %d: %q", len(got), len(want), got[max(0, len(got)-100):])
+	}
+	c.nothingLeft()
+}

@@ -1,0 +1,488 @@
+package test
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/need"
+)
+
+// moveMends is how long anything about a move may take on a slow machine.
+const moveMends = 90 * time.Second
+
+// asWorker begins a command that runs the test's binary as a worker. In a script UNUM is the program.
+const asWorker = `env UNU""M_TEST_WORKER=`
+
+var three = []string{"n1", "n2", "n3"}
+
+// moves is a lab in which jobs move, with the programs of testdata/migrate in /unum/bin.
+type moves struct{ *cluster }
+
+func upForMoves(t *testing.T) moves {
+	t.Helper()
+	need.CRIU(t, criu.Find)
+	c := moves{up(t, 3)}
+	c.ownTemp(three...)
+	src, err := filepath.Abs("testdata/migrate")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.must("n1", "cp -r "+src+" /unum/bin && cd /unum/bin && for c in *.c; do gcc -O1 -pthread -o ${c%.c} $c || exit; done")
+	return c
+}
+
+// ownTemp gives nodes a /tmp of their own, as machines have. What the tests run from there stays.
+func (c moves) ownTemp(nodes ...string) {
+	self, _ := os.Executable()
+	keep := ""
+	for _, path := range []string{self, c.bin, filepath.Join(filepath.Dir(c.bin), "../test/testdata")} {
+		if strings.HasPrefix(path, "/tmp/") {
+			keep += fmt.Sprintf(" && mkdir -p %s && mount --bind /run/tmp%s %[1]s", filepath.Dir(path), strings.TrimPrefix(filepath.Dir(path), "/tmp"))
+		}
+	}
+	for _, n := range nodes {
+		c.must(n, "mkdir /run/tmp && mount --bind /tmp /run/tmp && mount -t tmpfs tmp /tmp"+keep)
+	}
+}
+
+// within is the lab for a subtest.
+func (c moves) within(t *testing.T) moves { return moves{&cluster{t, c.bin, c.name}} }
+
+// moved is what unum migrate --json says.
+type moved struct {
+	From, To, Method string
+	Incarnation      uint64
+	Bytes            int64
+	Freeze           float64 `json:"freeze_ms"`
+}
+
+// move moves a job, which must work.
+func (c moves) move(job, to string, flags ...string) (m moved) {
+	c.t.Helper()
+	out := c.must("n1", fmt.Sprintf("UNUM migrate --json %s %s %s", strings.Join(flags, " "), job, to))
+	if err := json.Unmarshal([]byte(out), &m); err != nil || m.To != to && to != "" || m.From == m.To || m.Freeze <= 0 || m.Bytes <= 0 {
+		c.t.Fatalf("job %s to %s: %s (%v)", job, to, out, err)
+	}
+	return m
+}
+
+// round moves a job that runs on n2 from node to node.
+func (c moves) round(job string, times int, flags ...string) {
+	c.t.Helper()
+	for i := range times {
+		c.move(job, three[(i+2)%3], flags...)
+	}
+}
+
+// begin starts a detached job on n2 in a new directory, and returns when it has made a file "ready" there.
+func (c moves) begin(dir, command string) (job string) {
+	c.t.Helper()
+	job = strings.TrimSpace(c.must("n1", fmt.Sprintf("mkdir -m 777 /unum/%s && cd /unum/%[1]s && %s", dir, strings.Replace(command, "RUN", "UNUM run --detach --on n2", 1))))
+	until(c.t, "job "+job+" is ready", moveMends, func() bool { _, code := c.sh("n1", "test -e /unum/"+dir+"/ready"); return code == 0 })
+	return job
+}
+
+// end has such a job end, and returns its output and its code.
+func (c moves) end(dir, job string) string {
+	c.t.Helper()
+	return c.must("n1", fmt.Sprintf("touch /unum/%s/stop; UNUM wait %s 2>&1; code=$?; UNUM logs %[2]s 2>&1; echo code $code", dir, job))
+}
+
+// named returns the number of the running job with that name.
+func (c moves) named(name string) (job string) {
+	c.t.Helper()
+	until(c.t, "job "+name+" runs", moveMends, func() bool {
+		var jobs []struct {
+			ID          uint64
+			Name, State string
+		}
+		out, _ := c.sh("n1", "UNUM ps --json")
+		json.Unmarshal([]byte(out), &jobs)
+		for _, j := range jobs {
+			if j.Name == name && j.State == "running" {
+				job = fmt.Sprint(j.ID)
+			}
+		}
+		return job != ""
+	})
+	return job
+}
+
+// nothingLeft waits until the nodes have neither a process nor a file of any job or move.
+func (c moves) nothingLeft() {
+	c.t.Helper()
+	const left = `pgrep -fa 'cri[u]|/unum/bi[n]'; ls -d /tmp/unum-job-* /dev/shm/unum-job-* 2>/dev/null
+		find /proc/[0-9]*/fd -lname '*userfaultfd*' -print -o -lname / -exec test -e {}/inventory.img \; -print 2>/dev/null; true`
+	for _, n := range three {
+		var out string
+		for began := time.Now(); time.Since(began) < moveMends; time.Sleep(100 * time.Millisecond) {
+			if out = c.must(n, left); out == "" {
+				break
+			}
+		}
+		if out != "" {
+			c.t.Errorf("left on %s:\n%s", n, out)
+		}
+	}
+}
+
+// hops is how often each program is moved.
+func hops(few, many int) int {
+	if torture() {
+		return many
+	}
+	return few
+}
+
+// TestJobsMove has programs that are rich in state go round three nodes, and end as if they had not.
+// UNUM_TORTURE: 30 times each.
+func TestJobsMove(t *testing.T) {
+	t.Parallel()
+	c := upForMoves(t)
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range []struct{ name, command, want string }{
+		{"c", "RUN /unum/bin/state", "child 3, pending 1\n"},
+		{"user", "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --groups 55 /proc/self/fd/9 run --detach --on n2 sh -c '/unum/bin/state; id -u; id -G; exit 7'", "child 3, pending 1\n1234\n1234 55\n"},
+		{"go", "RUN " + asWorker + "echoes " + self, "all came back\n"},
+		{"python", "RUN /usr/bin/python3 /unum/bin/pool.py", "328350\n"},
+		{"pipeline", "RUN bash /unum/bin/pipeline.sh", "0\n"},
+		{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},
+		{"build", "RUN bash /unum/bin/build.sh", "1234 1\n"},
+		{"node", "RUN node /unum/bin/chain.js", "in step\n"},
+	} {
+		t.Run(p.name, func(t *testing.T) {
+			c, want := c.within(t), p.want+"code 7\n"
+			if torture() {
+				if got := c.end("still-"+p.name, c.begin("still-"+p.name, p.command)); got != want {
+					t.Fatalf("without a move: %q, want %q", got, want)
+				}
+			}
+			job := c.begin(p.name, p.command)
+			c.round(job, hops(3, 90))
+			if got := c.end(p.name, job); got != want {
+				t.Errorf("%q, want %q", got, want)
+			}
+		})
+	}
+	for name, f := range map[string]func(moves){"streams": streamsMove, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves} {
+		t.Run(name, func(t *testing.T) { f(c.within(t)) })
+	}
+	c.nothingLeft()
+}
+
+func init() { workers["echoes"] = echoesWorker }
+
+// echoesWorker is a TCP server with its clients, whose connections are never idle for long.
+func echoesWorker([]string) int {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		panic(err)
+	}
+	const clients = 4
+	done := make(chan error)
+	for range clients {
+		near, err := net.Dial("tcp", l.Addr().String())
+		if err != nil {
+			panic(err)
+		}
+		far, err := l.Accept()
+		if err != nil {
+			panic(err)
+		}
+		go io.Copy(struct{ io.Writer }{far}, struct{ io.Reader }{far})
+		go func() {
+			tick := time.NewTicker(20 * time.Millisecond)
+			for n, back := 0, bufio.NewReader(near); ; n++ {
+				<-tick.C
+				line := strings.Repeat(fmt.Sprint(n), 1000) + "\n"
+				io.WriteString(near, line)
+				if got, err := back.ReadString('\n'); got != line {
+					done <- fmt.Errorf("line %d: %.20q, %v", n, got, err)
+					return
+				}
+				if _, err := os.Stat("stop"); err == nil {
+					done <- nil
+					return
+				}
+			}
+		}()
+	}
+	os.WriteFile("ready", nil, 0o644)
+	for range clients {
+		if err := <-done; err != nil {
+			fmt.Println(err)
+			return 1
+		}
+	}
+	fmt.Println("all came back")
+	return 7
+}
+
+// caller starts a command on n1 whose streams are the test's.
+func (c moves) caller(script string) (cmd *exec.Cmd, in io.WriteCloser, out io.Reader, errOut *bytes.Buffer) {
+	cmd = exec.Command(c.bin, "lab", "exec", "--name", c.name, "n1", "--", "sh", "-c", strings.ReplaceAll(script, "UNUM", c.bin))
+	in, _ = cmd.StdinPipe()
+	out, _ = cmd.StdoutPipe()
+	errOut = &bytes.Buffer{}
+	cmd.Stderr = errOut
+	if err := cmd.Start(); err != nil {
+		c.t.Fatal(err)
+	}
+	late := time.AfterFunc(hopsTime(), func() { cmd.Process.Kill() })
+	c.t.Cleanup(func() {
+		late.Stop()
+		cmd.Process.Kill()
+		cmd.Wait()
+	})
+	return cmd, in, out, errOut
+}
+
+func hopsTime() time.Duration { return time.Duration(hops(3, 20)) * moveMends }
+
+// streamsMove moves a command whose pipes and rings are all full, then while they flow, and after the
+// end of its input: each byte arrives once.
+func streamsMove(c moves) {
+	t := c.t
+	cmd, in, out, errOut := c.caller(`cd /unum && exec UNUM run --name streams --on n2 sh -c 'echo begun >&2; cat; until [ -e streams-stop ]; do sleep 0.1; done; echo over >&2; exit 7'`)
+	times := hops(3, 99)
+	sent := numbers(1, 1_500_000+times*100_000)
+	go func() {
+		in.Write(sent)
+		in.Close()
+	}()
+	job := c.named("streams")
+	c.round(job, 3) // nobody reads
+	var got bytes.Buffer
+	for i := range times {
+		read := make(chan struct{})
+		go func() {
+			io.CopyN(&got, out, 600_000)
+			close(read)
+		}()
+		c.move(job, three[(i+2)%3])
+		<-read
+	}
+	io.CopyN(&got, out, int64(len(sent)-got.Len()))
+	c.move(job, "n3")
+	c.must("n1", "touch /unum/streams-stop")
+	io.Copy(&got, out)
+	if cmd.Wait(); !bytes.Equal(got.Bytes(), sent) || errOut.String() != "begun\nover\n" || cmd.ProcessState.ExitCode() != 7 {
+		t.Errorf("%d of %d bytes, the same: %v; %q; %v", got.Len(), len(sent), bytes.Equal(got.Bytes(), sent), errOut, cmd.ProcessState)
+	}
+}
+
+// terminalMoves types into a shell while it moves.
+func terminalMoves(c moves) {
+	t := c.t
+	c.must("n1", "mkdir -p /unum/term")
+	s := c.sit(t, "n1", "UNUM run --name term --on n2 ")
+	s.begin("RUN bash --norc --noprofile --noediting -i")
+	s.code()
+	job := c.named("term")
+	s.do("x=kept; sleep 1000 &")
+
+	// Keys come all the time, and lines wait unread behind a command that sleeps.
+	s.begin("until [ -e go ]; do sleep 0.1; done; cat > typed")
+	var typed strings.Builder
+	stop, stopped := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for i, tick := 0, time.NewTicker(10*time.Millisecond); ; i++ {
+			key := "abcdefghijklmnopqrstuvw\n"[i%24:][:1]
+			s.say(key)
+			typed.WriteString(key)
+			select {
+			case <-tick.C:
+			case <-stop:
+				return
+			}
+		}
+	}()
+	c.round(job, 3)
+	c.must("n1", "touch /unum/term/go")
+	c.round(job, hops(3, 90))
+	close(stop)
+	<-stopped
+	s.say("\n\x04")
+	shown := strings.ReplaceAll(s.find(prompt)[0], "\r\n", "\n")
+	if got, want := c.must("n1", "cat /unum/term/typed"), typed.String()+"\n"; got != want || shown != want {
+		t.Errorf("typed %q\nread  %q\nshown %q", want, got, shown)
+	}
+
+	// Half a line can still be mended, and Ctrl-Z, fg and Ctrl-C are the shell's there.
+	s.say("echo $x wrong")
+	s.see("wrong")
+	c.move(job, "n3")
+	s.say("\x17right\n")
+	s.see("kept right\r\n")
+	s.code()
+	s.begin("sh -c 'echo up; exec sleep 999'")
+	s.see("up\r\n")
+	s.say("\x1a")
+	s.see("Stopped")
+	s.code()
+	c.move(job, "n1")
+	s.resize(30, 100)
+	if got := s.do("jobs"); !regexp.MustCompile(`Running +sleep 1000(.|\n)*Stopped`).MatchString(got) {
+		t.Errorf("jobs: %q", got)
+	}
+	until(t, "the window has its size", moveMends, func() bool { return strings.Contains(s.do("stty size"), "30 100") })
+	s.begin("kill -9 %1 %2; sh -c 'echo up; exec sleep 999'")
+	s.see("up\r\n")
+	c.move(job, "n2")
+	s.say("\x03")
+	if got := s.code(); got != "130" {
+		t.Errorf("after Ctrl-C: %s", got)
+	}
+	s.begin("exit 5")
+	if got := s.code(); got != "5" {
+		t.Errorf("exit 5: %s", got)
+	}
+
+	// A command that is itself stopped moves so, and goes on by fg.
+	s.begin("RUN sh -c 'echo up; read line; echo got $line; exit 4'")
+	s.see("up\r\n")
+	job = c.named("term")
+	s.say("\x1a")
+	s.see("Stopped")
+	s.code()
+	c.move(job, "n3")
+	until(t, "it is stopped there", moveMends, func() bool { return regexp.MustCompile(`n3 +n1 +stopped`).MatchString(c.must("n1", "UNUM ps")) })
+	s.fg()
+	s.say("it\n")
+	s.see("got it")
+	if got := s.code(); got != "4" {
+		t.Errorf("after fg: %s", got)
+	}
+}
+
+// viMoves writes a line on each node.
+func viMoves(c moves) {
+	c.must("n1", "mkdir -p /unum/term")
+	s := c.sit(c.t, "n1", "UNUM run --name vi --on n2 ")
+	s.begin("RUN vi text")
+	s.see(`"text"`)
+	job, want := c.named("vi"), ""
+	s.say("i")
+	for i := range hops(3, 90) {
+		line := fmt.Sprintf("line%d.\n", i)
+		s.say(line)
+		want += line
+		c.move(job, three[(i+2)%3])
+	}
+	s.say("\x1b:wq\n")
+	if code, got := s.code(), c.must("n1", "cat /unum/term/text"); code != "0" || got != want+"\n" {
+		c.t.Errorf("code %s, text %q", code, got)
+	}
+}
+
+// movesAreRefused has jobs that cannot move. They are told why, and go on.
+func movesAreRefused(c moves) {
+	c.must("n2", "echo one > /run/mine; echo one > /run/differs; chmod 666 /run/mine")
+	c.must("n3", "echo two > /run/differs")
+	for i, r := range []struct {
+		script, says string
+		anywhere     bool
+	}{
+		{"exec 9</dev/fuse", `it has /dev/fuse open \(pid \d+, fd 9\)`, true},
+		{"exec 9>>/run/mine", `it has /run/mine open \(pid \d+, fd 9\) for writing`, true},
+		{"exec 9<>/dev/tcp/127.0.0.1/7401", `it is connected to 127.0.0.1:7401, which is not in the job`, true},
+		{"(sleep 999 &)", `a process has outlived its parent`, true},
+		{"unshare -m sh -c \"touch own; exec sleep 999\" & until [ -e own ]; do sleep 0.1; done", `a mnt namespace of its own`, true},
+		{"exec 9</run/mine", `node n3: it needs /run/mine, which is not there`, false},
+		{"exec 9</run/differs", `node n3: it needs /run/differs, which is another file there`, false},
+	} {
+		dir := fmt.Sprint("refused", i)
+		job := c.begin(dir, "RUN bash -c '"+r.script+"; touch ready; until [ -e stop ]; do sleep 0.1; done; exit 7'")
+		says := regexp.MustCompile("cannot move " + job + ": .*" + r.says)
+		if out, code := c.sh("n1", "UNUM migrate "+job+" n3"); code != 1 || !says.MatchString(out) {
+			c.t.Errorf("%s: code %d: %s", r.script, code, out)
+		}
+		ps, why := c.must("n3", "UNUM ps | grep '^"+job+" '"), c.must("n3", "UNUM why "+job)
+		if says.MatchString(why) != r.anywhere || strings.Contains(ps, " no ") != r.anywhere || strings.Contains(ps, " yes ") == r.anywhere {
+			c.t.Errorf("%s:\n%s%s", r.script, ps, why)
+		}
+		if got := c.end(dir, job); got != "code 7\n" {
+			c.t.Errorf("%s: %q", r.script, got)
+		}
+	}
+	job := c.begin("asked", "RUN sh -c 'touch ready; until [ -e stop ]; do sleep 0.1; done; echo $$ > /tmp/result; exit 7'")
+	for script, says := range map[string]string{
+		"UNUM migrate 99999 n3":                  "no job 99999",
+		"UNUM migrate " + job + " n9":            "n9",
+		"UNUM migrate " + job:                    "--to cheapest",
+		"UNUM migrate --method x " + job + " n3": "want straight or lazy",
+		"exec 9<UNUM; setpriv --reuid 1234 /proc/self/fd/9 migrate " + job + " n3": "another user",
+	} {
+		if out, code := c.sh("n1", script); code == 0 || !strings.Contains(out, says) {
+			c.t.Errorf("%s: code %d: %s", script, code, out)
+		}
+	}
+	if out := c.must("n1", "UNUM migrate "+job+" n2"); !strings.Contains(out, "already") {
+		c.t.Errorf("to where it is: %s", out)
+	}
+	m := c.move(job, "", "--to cheapest")
+	if why := c.must("n1", "UNUM why "+job); !strings.Contains(why, "it came from node n2: root asked for that") || !strings.Contains(why, "cpu") {
+		c.t.Errorf("why: %s", why)
+	}
+	// Of two moves against each other one at least is done, and the job is where the last has put it.
+	out := c.must("n1", fmt.Sprintf("for n in n1 n2 n3; do [ $n = %s ] || UNUM migrate %s $n 2>&1 & done; wait", m.To, job))
+	if !strings.Contains(out, "moved from") {
+		c.t.Errorf("against each other: %s", out)
+	}
+	at := strings.TrimSpace(c.must("n1", "UNUM ps | awk '$1 == "+job+" { print $2 }'"))
+	if got := c.end("asked", job); got != "code 7\n" {
+		c.t.Errorf("%q", got)
+	}
+	c.must(at, "rm /tmp/result")
+	if out, code := c.sh("n1", "UNUM migrate "+job+" n1"); code != 1 || !regexp.MustCompile("exited|ended").MatchString(out) {
+		c.t.Errorf("after its end: code %d: %s", code, out)
+	}
+}
+
+// limitsMove: what Unum knows of a job goes along too, and a daemon that has not started it moves it.
+func limitsMove(c moves) {
+	t := c.t
+	job := c.begin("timed", "RUN --timeout 8s sh -c 'touch ready; exec sleep 999'")
+	c.sh("n1", "UNUM migrate "+job+" n3") // on a slow machine its time may be over
+	if _, code := c.sh("n1", "UNUM wait "+job); code != 124 {
+		t.Errorf("its time is up with code %d", code)
+	}
+
+	job = c.begin("again", "UNUM run --detach --restart --not-on n1 --not-on n3 sh -c 'echo begun; touch ready; exec /unum/bin/counter file 1'")
+	follower, _, followed, _ := c.caller("exec UNUM logs -f " + job)
+	c.lab("restart", "n2")
+	c.healthyOn(t, "after the restart", three...)
+	c.round(job, 2)
+	got := c.end("again", job)
+	all, _ := io.ReadAll(followed)
+	if follower.Wait(); !strings.Contains(got, "incarnation") { // else the machine was too slow for its session, and it began anew
+		want := "begun\n" + c.must("n1", "cat /unum/again/file")
+		if got != want+"code 7\n" || string(all) != want {
+			t.Errorf("logs: %.100q\nfollowed: %.100q\nwant %d bytes, have %d and %d", got, all, len(want), len(got), len(all))
+		}
+	}
+}
+
+func crowdMoves(c moves) {
+	job := c.begin("crowd", "RUN /unum/bin/crowd")
+	c.round(job, hops(1, 3))
+	if got := c.end("crowd", job); got != "6000\ncode 7\n" {
+		c.t.Errorf("%q", got)
+	}
+}
