@@ -35,6 +35,7 @@ type departure struct {
 	refusal *toOld // the new node's, when ctx has ended by it
 
 	offered bool // the record may have the offer
+	left    bool // the job does not go on here, or may not
 	images  *criu.Images
 	worker  *criu.Worker
 	holds   *held.Survey // while it stands still
@@ -67,7 +68,11 @@ func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []
 	if err != nil {
 		m.count.stays.Add(1)
 		m.cfg.Log.Info("a job did not move", "job", r.Job, "to", r.To, "err", err)
-		if errors.As(err, new(elsewhere)) {
+		there := errors.As(err, new(elsewhere))
+		if class := errs.ClassOf(err); !d.left && class != errs.NotSupported && class != errs.NotFound {
+			err = errs.E(errs.Busy, "", "", "%s; it goes on at %v", plainly(err), m.cfg.Self)
+		}
+		if there {
 			return migrateResp{Refused: refuse(err)}, nil, nil
 		}
 		return nil, nil, err
@@ -430,7 +435,7 @@ func copyFrom(w io.Writer, path string) error {
 // finish ends a move whose job runs at the new node as r says, and returns when nothing of it is here.
 func (d *departure) finish(ctx context.Context, r *JobRecord) error {
 	j := d.j
-	d.result.Incarnation = r.Incarnation
+	d.result.Incarnation, d.left = r.Incarnation, true
 	var err error
 	if d.layout != nil {
 		_, err = d.door.Do(shim.Order{Gone: true})
@@ -467,7 +472,7 @@ func (d *departure) fail(base, ctx context.Context, why error) error {
 	}
 	unspent := ctx.Err() != nil && errors.As(context.Cause(ctx), new(elsewhere)) && d.refusal != nil && !d.refusal.Spent
 	now, err := j.resolve(base, d.door, d.move, unspent)
-	switch {
+	switch d.left = err != nil || now != nil; {
 	case err != nil:
 		return errs.E(errs.Unavailable, "", "", "%s; where it goes on is not decided yet", why.Error())
 	case now == nil:

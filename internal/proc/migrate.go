@@ -84,7 +84,11 @@ func (h *Home) cheapest(ctx context.Context, w Wish) (Moved, error) {
 func (h *Home) migrate(ctx context.Context, from ids.Node, w Wish) (Moved, error) {
 	var resp migrateResp
 	req := migrateReq{Job: w.Job, To: w.To, UID: w.UID, Method: w.Method, Receipt: w.Receipt, Reason: w.Reason, Unasked: w.Unasked}
-	if _, err := h.cfg.RPC.Call(ctx, from, methodMigrate, req, nil, &resp); err != nil {
+	_, err := h.cfg.RPC.Call(ctx, from, methodMigrate, req, nil, &resp)
+	if errs.Has(err, errs.Unavailable) {
+		return Moved{}, errs.E(errs.Unavailable, "", "", "whether it has left node %s is not known (%s)", h.nodeName(from), plainly(err)).WithRemedy("unum ps")
+	}
+	if err != nil {
 		return Moved{}, err
 	}
 	if resp.Refused != nil {

@@ -45,7 +45,7 @@ func Migrate(ctx context.Context, sock string, out, errOut io.Writer, asJSON boo
 	case ctx.Err() != nil:
 		fmt.Fprintf(errOut, "unum: migrate: a move that has begun goes on; unum ps shows where job %d is\n", id)
 		return jobapi.CodeFailed
-	case class == errs.NotSupported, class == errs.Busy, class == errs.NotFound, class == errs.Permission, class == errs.NoSpace:
+	case class == errs.NotSupported, class == errs.Busy, class == errs.NotFound, class == errs.Permission:
 		Fail(errOut, "migrate", err)
 		return 1
 	case err != nil:
