@@ -14,7 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/criu"
 )
 
-const withoutCRIU = "jobs cannot be moved, a node that is drained must wait for its jobs, and there are no checkpoints"
+const withoutCRIU = "jobs cannot be moved, and a node that is drained must wait for its jobs"
 
 // criu is advice: a node runs without.
 func (m *Machine) criu(ctx context.Context) []Finding {

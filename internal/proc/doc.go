@@ -12,7 +12,7 @@
 //   - A job has at most one live incarnation: once its start was sent to a node
 //     and not refused, no other node is ever offered it. Where it is to run again
 //     the record says which incarnation there is, and the next waits until the one
-//     before is over (again.go).
+//     before is over (again.go). Where it moves the record says whose it is (move.go).
 //   - An attached job lives on a lease: the manager sends its own time, the home
 //     returns it, and the job may live three seconds from that time. A pause of
 //     either side therefore never prolongs it, and the shim enforces it even

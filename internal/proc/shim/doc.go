@@ -28,6 +28,9 @@
 // The program and what it starts have process numbers that no other live process of the
 // cluster's jobs has (Numbers).
 //
+// A job can leave for another node, and a shim can get one from there: CRIU then runs as its child,
+// and a daemon leads both through the shim's door (door.go).
+//
 // Invariants: a stop is told after all that the terminal showed before is in its ring,
 // and not if the program was continued since; Exited is sent once to each manager, after
 // the program was reaped; an attached job never outlives its lease, whatever became of
