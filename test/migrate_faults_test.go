@@ -61,8 +61,8 @@ func TestMovesUnderFaults(t *testing.T) {
 	}
 	if torture() {
 		cases = nil
-		for _, f := range moveFaults {
-			for _, s := range moveSteps {
+		for _, s := range moveSteps { // and so a node boots before its daemon has died ten times in a row, which is its mount's limit
+			for _, f := range moveFaults {
 				cases = append(cases, moveCase{s[0], f, false}, moveCase{s[0], f, true})
 			}
 		}
