@@ -179,7 +179,7 @@ func TestInterruptJoin(t *testing.T) {
 func TestInterruptLeave(t *testing.T) {
 	t.Parallel()
 	c := up(t, 2)
-	job := strings.TrimSpace(c.must("n1", "UNUM run -d --on n2 sleep 7654322"))
+	job := strings.TrimSpace(c.must("n1", "UNUM run -d --on n2 sh -c 'exec sleep 7654322 3</dev/fuse'")) // which keeps it from moving
 	cmd := exec.Command(c.bin, "lab", "exec", "--name", c.name, "n2", "--", c.bin, "leave")
 	out := &lines{}
 	cmd.Stdout, cmd.Stderr = out, out
@@ -201,7 +201,7 @@ func TestInterruptLeave(t *testing.T) {
 		t.Errorf("after that: %s", got)
 	}
 	c.must("n1", "UNUM kill "+job)
-	job = strings.TrimSpace(c.must("n1", "UNUM run -d --restart sh -c 'echo up; exec sleep 7654322'"))
+	job = strings.TrimSpace(c.must("n1", "UNUM run -d --restart sh -c 'exec 3</dev/fuse; echo up; exec sleep 7654322'"))
 	leaver, stays := "n1", "n2"
 	if strings.Contains(c.must("n1", "UNUM ps --json"), `"node": "n2"`) {
 		leaver, stays = stays, leaver

@@ -24,11 +24,11 @@ func leaveCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "leave",
 		Short: "Take this machine out of its cluster in good order",
-		Long: `Take this machine out of its cluster in good order. It gets no more commands; when
-those that run here have ended (those with --restart are killed, and begin again
-elsewhere), others have its votes, and every block that it has is on the others, the
-daemon ends and the machine is no node any more. Says what is waited for. Ctrl-C
-before the end: the node stays, and it is said whether it does.
+		Long: `Take this machine out of its cluster in good order. Its jobs move to other nodes if
+they can, and it gets no more; when the others have ended (those with --restart are
+killed, and begin again elsewhere), others have its votes, and every block that it has
+is on the others, the daemon ends and the machine is no node any more. Says what is
+waited for. Ctrl-C before the end: the node stays, and it is said whether it does.
 
 From then on unum up is refused here; unum join makes the machine a node again. What
 detached commands have printed here is on this machine only.

@@ -54,6 +54,9 @@ func table(out io.Writer, st *api.StatusResponse) error {
 				tree, jobs, free = yes[j.Mounted], fmt.Sprint(j.Jobs), fmt.Sprintf("%.1f GiB", float64(j.Free)/(1<<30))
 			}
 		}
+		if j.Drained {
+			j.State += ",drained"
+		}
 		role := j.Role
 		if j.Guest {
 			role = "guest"
@@ -74,7 +77,7 @@ func nodesCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "nodes", Short: "List the nodes",
-		Long:    "List the nodes. Those of role store keep the cluster's data; a guest has the files and runs commands, and keeps nothing for others. SILENT is for how long a node that is not alive has not been heard of;\nwith > since before this node started. A client node that is off is no fault: this is\nwhere it is seen. VERSION is that of the program that runs there; older or newer: than\nthis node's, and the two do not speak with each other.",
+		Long:    "List the nodes. Those of role store keep the cluster's data; a guest has the files and runs commands, and keeps nothing for others.\nA drained one takes no jobs (unum drain). SILENT is for how long a node that is not alive has not been heard of;\nwith > since before this node started. A client node that is off is no fault: this is\nwhere it is seen. VERSION is that of the program that runs there; older or newer: than\nthis node's, and the two do not speak with each other.",
 		Example: "  unum nodes\n  unum nodes --json", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			st, err := getStatus(cmd.Context())

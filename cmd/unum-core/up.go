@@ -186,7 +186,13 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 		select {
 		case <-replace:
 		case <-ctx.Done():
-			if !errors.Is(context.Cause(ctx), signals.Signal(syscall.SIGTERM)) || !daemon.Restarting(run) {
+			term := errors.Is(context.Cause(ctx), signals.Signal(syscall.SIGTERM))
+			if !term || !daemon.Restarting(run) {
+				if term && daemon.ShuttingDown(run) {
+					if err := n.ShutDown(run); err != nil {
+						c.Log.Warn("not all jobs have moved before the machine shuts down", "err", err)
+					}
+				}
 				end()
 				return
 			}

@@ -42,7 +42,7 @@ func refuse(c *cobra.Command, format string, args ...any) *errs.Error {
 // meant has the commands for words that people try as verbs.
 var meant = map[string]string{
 	"snapshot": "unum volume snapshot", "snapshots": "unum volume snapshots", "backup": "unum volume send", "quota": "unum volume set --quota",
-	"move": "unum migrate",
+	"move": "unum migrate", "cordon": "unum drain", "uncordon": "unum undrain",
 }
 
 // known refuses a verb that c does not have, and names those that are like it.

@@ -113,6 +113,20 @@ func Restarting(ctx context.Context) bool {
 	return err == nil && restarts(string(b), unit)
 }
 
+// ShuttingDown reports whether systemd ends this process because the machine goes down.
+func ShuttingDown(ctx context.Context) bool {
+	if unitOf(os.Getpid()) == "" {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, shutdownAsk)
+	defer cancel()
+	b, _ := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // it fails for all states but "running"
+	return strings.TrimSpace(string(b)) == "stopping"
+}
+
+// shutdownAsk bounds the question to systemd whether the machine goes down: it has much to do then.
+const shutdownAsk = 3 * time.Second
+
 // restarts looks for a unit's job in what systemctl list-jobs says.
 func restarts(jobs, unit string) bool {
 	for line := range strings.Lines(jobs) {

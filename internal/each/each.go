@@ -186,7 +186,7 @@ func (s *run) dismiss() {
 	for len(s.workers) > 0 {
 		select {
 		case e := <-s.events:
-			if e.gone {
+			if e.gone && s.workers[e.w.node] == e.w {
 				delete(s.workers, e.w.node)
 			}
 		case <-t.C:
@@ -283,6 +283,9 @@ func (s *run) ask(ctx context.Context, c *api.Client) error {
 	if err != nil {
 		return err
 	}
+	if len(on.Nodes) > 0 && !slices.ContainsFunc(on.Nodes, func(n uint64) bool { return !slices.Contains(r.Drained, n) }) {
+		return errs.E(errs.Busy, "", "", "all nodes that may run the commands are drained").WithRemedy("sudo unum undrain %v", ids.Node(on.Nodes[0]))
+	}
 	s.allowed = func(n ids.Node) bool {
 		return (len(on.Nodes) == 0 || slices.Contains(on.Nodes, uint64(n))) && !slices.Contains(not.Nodes, uint64(n))
 	}
@@ -298,8 +301,14 @@ func (s *run) take(r *api.LoadsResponse) {
 		s.table.Put(now.Add(-l.Age), l)
 	}
 	for _, l := range s.table.Snapshot(now) {
-		if !seen[l.Node] { // dead, or leaving
+		if !seen[l.Node] { // dead, leaving, or drained
 			s.table.Remove(l.Node)
+		}
+	}
+	for n, w := range s.workers {
+		if !seen[n] && len(w.tasks) == 0 { // its node may be waiting for it to end
+			w.close()
+			delete(s.workers, n)
 		}
 	}
 }
@@ -559,7 +568,7 @@ func (s *run) hear(e event) error {
 		}
 		s.pace = max((7*s.pace+t.res.Took)/8, 1)
 		return s.finish(t)
-	case e.gone:
+	case e.gone && s.workers[w.node] == w: // else it was sent away, and had nothing
 		return s.lose(w, e.err)
 	}
 	return nil

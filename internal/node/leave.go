@@ -140,6 +140,7 @@ func (n *Node) Leave(ctx context.Context, progress func(string)) error {
 }
 
 func (n *Node) leave(ctx context.Context, say func(string)) error {
+	n.shed(ctx, say)
 	if err := n.setState(ctx, record.Leaving); err != nil {
 		if ctx.Err() != nil { // it may have been done
 			return n.stay(ctx, interrupted("to be heard"))

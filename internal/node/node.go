@@ -96,6 +96,8 @@ type Node struct {
 	volumes    atomic.Pointer[record.Volumes]             // the record's; set with known
 	known      atomic.Pointer[map[ids.Node]record.Member] // the record's members
 	policy     atomic.Pointer[sched.Policy]               // of placement; set with known
+	drains     atomic.Pointer[[]ids.Node]                 // the nodes that are drained; set with known
+	shutsDown  atomic.Bool                                // this one's machine does: see ShutDown
 	roster     sync.Mutex                                 // over changes of known
 	revision   uint64                                     // of the record at which known is true; by roster
 	behind     sync.Map                                   // string to ids.Node: who was last behind a door
@@ -326,7 +328,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 		Members: n.askFirst, Used: func() uint64 { return n.space(0).used }, Storing: n.canStore, Log: n.part("venus"),
 		SetAside: n.setAside, Evict: func(why string) { n.manager.Evict(why) }}, n.findVolume)
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
-		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
+		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
 		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Reach: cfg.holder()})
 	if err != nil {
 		return err
@@ -418,7 +420,7 @@ func (n *Node) parts() []part {
 	return append(ps, part{"blocks", n.blocks.Run}, part{"vice", n.vice.Run}, part{"lost", n.runLost}, part{"company", n.keepCompany}, part{"venus", n.venus.Run},
 		part{"leftovers", n.leftovers}, part{"tidy", n.tidy}, part{"seek", n.seek}, part{"steward", n.steward}, part{"knocks", n.tellKnocks}, part{"jobs", n.jobs.out.Run},
 		part{"load", func(ctx context.Context) error { return n.meter.Run(ctx, n.publish) }},
-		part{"control", n.ctl.Run}, part{"tree", n.runMount}, part{"manager", n.manager.Run}, part{"again", n.again})
+		part{"control", n.ctl.Run}, part{"tree", n.runMount}, part{"manager", n.manager.Run}, part{"again", n.again}, part{"back", n.comeBack})
 }
 
 // Run starts the parts in order and stops them in reverse when ctx ends or one of

@@ -32,6 +32,7 @@ type memberList struct {
 	Policy   sched.Policy    `cbor:"5,keyasint,omitempty"` // by which jobs are placed, as it was set
 	Blocks   placement.Table `cbor:"6,keyasint,omitzero"`  // who keeps which
 	Sets     []volumeSet     `cbor:"7,keyasint,omitempty"`
+	Drained  []ids.Node      `cbor:"8,keyasint,omitempty"`
 }
 
 // servePeers registers what every node answers.
@@ -47,6 +48,8 @@ func (n *Node) servePeers() {
 		return
 	}
 	n.ep.HandleJoin(n.serveDoor)
+	n.ep.Handle(methodHeed, n.serveHeed)
+	n.ep.Handle(methodYield, n.serveYield)
 	n.ep.Handle(methodBusy, n.serveBusy)
 	n.ep.Handle(methodNames, n.serveNames)
 	n.ep.Handle(methodCurrent, n.serveCurrent)

@@ -42,6 +42,9 @@ const minMemory = 64 << 20
 
 // accept decides by this node's own numbers whether a job may start here.
 func (n *Node) accept(d proc.Demand) error {
+	if n.drained(n.id) {
+		return proc.ErrDrained(n.id)
+	}
 	for _, l := range n.loads.Snapshot(clock.Now()) {
 		if l.Node != n.id || l.MemTotal == 0 {
 			continue
@@ -78,7 +81,7 @@ func (c *Config) output() output.Bound {
 func (n *Node) takers(now clock.Instant) []sched.Load {
 	known := *n.known.Load()
 	return slices.DeleteFunc(n.loads.Snapshot(now), func(l sched.Load) bool {
-		return !n.members.IsAlive(l.Node) || known[l.Node].State == record.Leaving
+		return !n.members.IsAlive(l.Node) || known[l.Node].State == record.Leaving || n.drained(l.Node)
 	})
 }
 
@@ -102,6 +105,11 @@ func (n *Node) place(ctx context.Context, d proc.Demand) (ids.Node, []byte, erro
 		var why []string
 		for _, c := range dec.Candidates {
 			why = append(why, fmt.Sprintf("%v: %s", c.Node, c.Refused))
+		}
+		for _, m := range n.current() {
+			if n.drained(m.ID) {
+				why = append(why, fmt.Sprintf("%v: it is drained, until unum undrain %[1]v", m.ID))
+			}
 		}
 		if len(why) == 0 {
 			why = append(why, "no node's load is known yet")

@@ -40,6 +40,9 @@ func (n *Node) memberList() (l memberList, err error) {
 	if err == nil {
 		l.Sets, _, err = volumeSets(v.Get)
 	}
+	if err == nil {
+		l.Drained, err = drainedNodes(v)
+	}
 	if err != nil {
 		return l, err
 	}
@@ -78,6 +81,7 @@ func (n *Node) setMembers(l memberList) bool {
 	n.known.Store(&m)
 	n.volumes.Store(&l.Volumes)
 	n.policy.Store(&l.Policy)
+	n.drains.Store(&l.Drained)
 	n.volumeSets.Store(&l.Sets)
 	n.setPlacement(l.Blocks)
 	n.nudge()

@@ -120,7 +120,13 @@ func (a *nodeAPI) Loads(context.Context, *api.LoadsRequest) (*api.LoadsResponse,
 	if a.n.disk.Role != record.RoleStore {
 		return nil, errs.E(errs.NotSupported, "", "", "this node runs no commands and knows no loads").WithRemedy("unum nodes, and ask a storing node")
 	}
-	return &api.LoadsResponse{Node: uint64(a.n.id), Limit: a.n.loads.Limit(), Loads: load.ToAPI(a.n.takers(clock.Now())), Policy: string(*a.n.policy.Load())}, nil
+	r := &api.LoadsResponse{Node: uint64(a.n.id), Limit: a.n.loads.Limit(), Loads: load.ToAPI(a.n.takers(clock.Now())), Policy: string(*a.n.policy.Load())}
+	if nodes := a.n.drains.Load(); nodes != nil {
+		for _, p := range *nodes {
+			r.Drained = append(r.Drained, uint64(p))
+		}
+	}
+	return r, nil
 }
 
 func (a *nodeAPI) Resolve(_ context.Context, req *api.ResolveRequest) (*api.ResolveResponse, error) {
@@ -187,7 +193,7 @@ func (n *Node) status(ctx context.Context) *api.StatusResponse {
 // member is a member as the control API shows it, but for what askSelf and judge add.
 func (n *Node) member(m record.Member) *api.Member {
 	p := &api.Member{Id: uint64(m.ID), Hostname: api.Text(m.Hostname), Addr: api.Text(m.Addr), State: m.State.String(), Role: m.Role.String(), Guest: m.Guest(),
-		Alive: n.alive(m.ID), Labels: map[string]string{}}
+		Alive: n.alive(m.ID), Drained: n.drained(m.ID), Labels: map[string]string{}}
 	for k, v := range m.Labels {
 		p.Labels[api.Text(k)] = api.Text(v)
 	}

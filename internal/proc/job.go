@@ -111,6 +111,10 @@ func (m *Manager) serveJob(ctx context.Context, from ids.Node, conn net.Conn) {
 		t.send(toHome{Refused: refuse(errs.E(errs.Invalid, "", "", "no command"))})
 		return
 	}
+	if err := m.shut(&l); err != nil {
+		t.send(toHome{Refused: refuse(err)})
+		return
+	}
 	j := m.newJob(l, from)
 	if !l.Detach {
 		j.lease = j.from.Add(leaseTerm)

@@ -44,6 +44,8 @@ type ManagerConfig struct {
 	// Accept decides by this node's own fresh numbers whether a job may start
 	// here: nil, or an error of class Busy. Nil accepts all.
 	Accept func(Demand) error
+	// Drained reports whether this node starts only what root names it for. Nil: it never is.
+	Drained func() bool
 	// Socket, when set, becomes UNUM_SOCKET of the programs started here.
 	Socket string
 	// Secure makes safe what programs here have written to the tree since an

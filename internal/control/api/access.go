@@ -30,6 +30,9 @@ var access = map[string]rule{
 	Node_Remove_FullMethodName:   admin("sudo unum remove NODE"),
 	Node_Meet_FullMethodName:     admin("sudo unum up --peer ADDR"),
 	Node_HandOver_FullMethodName: admin("sudo unum down --keep"),
+	Node_Drain_FullMethodName:    admin("sudo unum drain NODE"),
+	Node_Undrain_FullMethodName:  admin("sudo unum undrain NODE"),
+	Node_Balance_FullMethodName:  admin("sudo unum balance once"),
 	Node_Digest_FullMethodName:   admin("ask as root"),
 
 	Record_Get_FullMethodName:    everyone, // of these and of Users the record judges who may do what

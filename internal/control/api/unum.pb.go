@@ -138,7 +138,7 @@ func (x Job_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Job_State.Descriptor instead.
 func (Job_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{37, 0}
+	return file_unum_proto_rawDescGZIP(), []int{43, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -220,6 +220,327 @@ func (x *Failure) GetRemedy() string {
 	return ""
 }
 
+type DrainRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`       // its number or host name, or "." for this one
+	Timeout       *durationpb.Duration   `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"` // none: no end; with kill, until all that can move has
+	Kill          bool                   `protobuf:"varint,3,opt,name=kill,proto3" json:"kill,omitempty"`      // what is left then is ended
+	Spare         uint64                 `protobuf:"varint,4,opt,name=spare,proto3" json:"spare,omitempty"`    // the job in which the caller runs: it is left alone
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainRequest) Reset() {
+	*x = DrainRequest{}
+	mi := &file_unum_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainRequest) ProtoMessage() {}
+
+func (x *DrainRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
+func (*DrainRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DrainRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *DrainRequest) GetTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.Timeout
+	}
+	return nil
+}
+
+func (x *DrainRequest) GetKill() bool {
+	if x != nil {
+		return x.Kill
+	}
+	return false
+}
+
+func (x *DrainRequest) GetSpare() uint64 {
+	if x != nil {
+		return x.Spare
+	}
+	return 0
+}
+
+type DrainResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`         // a line for people
+	Left          []uint64               `protobuf:"varint,2,rep,packed,name=left,proto3" json:"left,omitempty"` // in the last one, if the time is up: the jobs that are still there
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainResponse) Reset() {
+	*x = DrainResponse{}
+	mi := &file_unum_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainResponse) ProtoMessage() {}
+
+func (x *DrainResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainResponse.ProtoReflect.Descriptor instead.
+func (*DrainResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *DrainResponse) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *DrainResponse) GetLeft() []uint64 {
+	if x != nil {
+		return x.Left
+	}
+	return nil
+}
+
+type UndrainRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UndrainRequest) Reset() {
+	*x = UndrainRequest{}
+	mi := &file_unum_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UndrainRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UndrainRequest) ProtoMessage() {}
+
+func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UndrainRequest.ProtoReflect.Descriptor instead.
+func (*UndrainRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *UndrainRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+type UndrainResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	WasDrained    bool                   `protobuf:"varint,2,opt,name=was_drained,json=wasDrained,proto3" json:"was_drained,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UndrainResponse) Reset() {
+	*x = UndrainResponse{}
+	mi := &file_unum_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UndrainResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UndrainResponse) ProtoMessage() {}
+
+func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UndrainResponse.ProtoReflect.Descriptor instead.
+func (*UndrainResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *UndrainResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *UndrainResponse) GetWasDrained() bool {
+	if x != nil {
+		return x.WasDrained
+	}
+	return false
+}
+
+type BalanceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	DryRun        bool                   `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // only say what would move
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BalanceRequest) Reset() {
+	*x = BalanceRequest{}
+	mi := &file_unum_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BalanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BalanceRequest) ProtoMessage() {}
+
+func (x *BalanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BalanceRequest.ProtoReflect.Descriptor instead.
+func (*BalanceRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *BalanceRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// BalanceResponse is about one node.
+type BalanceResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`      // what it has done, or why nothing
+	Failed        bool                   `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"` // it did not answer, or a move went wrong
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BalanceResponse) Reset() {
+	*x = BalanceResponse{}
+	mi := &file_unum_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BalanceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BalanceResponse) ProtoMessage() {}
+
+func (x *BalanceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BalanceResponse.ProtoReflect.Descriptor instead.
+func (*BalanceResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *BalanceResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *BalanceResponse) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *BalanceResponse) GetFailed() bool {
+	if x != nil {
+		return x.Failed
+	}
+	return false
+}
+
 type LeaveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Force         bool                   `protobuf:"varint,1,opt,name=force,proto3" json:"force,omitempty"` // also where what is stored seems not to fit on the nodes that stay
@@ -229,7 +550,7 @@ type LeaveRequest struct {
 
 func (x *LeaveRequest) Reset() {
 	*x = LeaveRequest{}
-	mi := &file_unum_proto_msgTypes[1]
+	mi := &file_unum_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -241,7 +562,7 @@ func (x *LeaveRequest) String() string {
 func (*LeaveRequest) ProtoMessage() {}
 
 func (x *LeaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[1]
+	mi := &file_unum_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -254,7 +575,7 @@ func (x *LeaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveRequest.ProtoReflect.Descriptor instead.
 func (*LeaveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{1}
+	return file_unum_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LeaveRequest) GetForce() bool {
@@ -273,7 +594,7 @@ type LeaveResponse struct {
 
 func (x *LeaveResponse) Reset() {
 	*x = LeaveResponse{}
-	mi := &file_unum_proto_msgTypes[2]
+	mi := &file_unum_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -285,7 +606,7 @@ func (x *LeaveResponse) String() string {
 func (*LeaveResponse) ProtoMessage() {}
 
 func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[2]
+	mi := &file_unum_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -298,7 +619,7 @@ func (x *LeaveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaveResponse.ProtoReflect.Descriptor instead.
 func (*LeaveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{2}
+	return file_unum_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LeaveResponse) GetText() string {
@@ -318,7 +639,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_unum_proto_msgTypes[3]
+	mi := &file_unum_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -330,7 +651,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[3]
+	mi := &file_unum_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -343,7 +664,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{3}
+	return file_unum_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RemoveRequest) GetNode() uint64 {
@@ -369,7 +690,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_unum_proto_msgTypes[4]
+	mi := &file_unum_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +702,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[4]
+	mi := &file_unum_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +715,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{4}
+	return file_unum_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RemoveResponse) GetWarning() string {
@@ -413,7 +734,7 @@ type MeetRequest struct {
 
 func (x *MeetRequest) Reset() {
 	*x = MeetRequest{}
-	mi := &file_unum_proto_msgTypes[5]
+	mi := &file_unum_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +746,7 @@ func (x *MeetRequest) String() string {
 func (*MeetRequest) ProtoMessage() {}
 
 func (x *MeetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[5]
+	mi := &file_unum_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +759,7 @@ func (x *MeetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetRequest.ProtoReflect.Descriptor instead.
 func (*MeetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{5}
+	return file_unum_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MeetRequest) GetAddr() string {
@@ -458,7 +779,7 @@ type MeetResponse struct {
 
 func (x *MeetResponse) Reset() {
 	*x = MeetResponse{}
-	mi := &file_unum_proto_msgTypes[6]
+	mi := &file_unum_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -470,7 +791,7 @@ func (x *MeetResponse) String() string {
 func (*MeetResponse) ProtoMessage() {}
 
 func (x *MeetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[6]
+	mi := &file_unum_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -483,7 +804,7 @@ func (x *MeetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetResponse.ProtoReflect.Descriptor instead.
 func (*MeetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{6}
+	return file_unum_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MeetResponse) GetNode() uint64 {
@@ -508,7 +829,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_unum_proto_msgTypes[7]
+	mi := &file_unum_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -520,7 +841,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[7]
+	mi := &file_unum_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -533,7 +854,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{7}
+	return file_unum_proto_rawDescGZIP(), []int{13}
 }
 
 type HandOverResponse struct {
@@ -544,7 +865,7 @@ type HandOverResponse struct {
 
 func (x *HandOverResponse) Reset() {
 	*x = HandOverResponse{}
-	mi := &file_unum_proto_msgTypes[8]
+	mi := &file_unum_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -556,7 +877,7 @@ func (x *HandOverResponse) String() string {
 func (*HandOverResponse) ProtoMessage() {}
 
 func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[8]
+	mi := &file_unum_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -569,7 +890,7 @@ func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverResponse.ProtoReflect.Descriptor instead.
 func (*HandOverResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{8}
+	return file_unum_proto_rawDescGZIP(), []int{14}
 }
 
 type LoadsRequest struct {
@@ -580,7 +901,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_unum_proto_msgTypes[9]
+	mi := &file_unum_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -592,7 +913,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[9]
+	mi := &file_unum_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -605,7 +926,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{9}
+	return file_unum_proto_rawDescGZIP(), []int{15}
 }
 
 type LoadsResponse struct {
@@ -613,14 +934,15 @@ type LoadsResponse struct {
 	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`    // the one that answers: home of what is asked of it
 	Limit         float64                `protobuf:"fixed64,2,opt,name=limit,proto3" json:"limit,omitempty"` // of the load of a CPU, that prices are made with
 	Loads         []*Load                `protobuf:"bytes,3,rep,name=loads,proto3" json:"loads,omitempty"`
-	Policy        string                 `protobuf:"bytes,4,opt,name=policy,proto3" json:"policy,omitempty"` // the cluster's, that chooses by them
+	Policy        string                 `protobuf:"bytes,4,opt,name=policy,proto3" json:"policy,omitempty"`           // the cluster's, that chooses by them
+	Drained       []uint64               `protobuf:"varint,5,rep,packed,name=drained,proto3" json:"drained,omitempty"` // nodes that are not among them for that reason
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_unum_proto_msgTypes[10]
+	mi := &file_unum_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -632,7 +954,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[10]
+	mi := &file_unum_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -645,7 +967,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{10}
+	return file_unum_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LoadsResponse) GetNode() uint64 {
@@ -676,6 +998,13 @@ func (x *LoadsResponse) GetPolicy() string {
 	return ""
 }
 
+func (x *LoadsResponse) GetDrained() []uint64 {
+	if x != nil {
+		return x.Drained
+	}
+	return nil
+}
+
 type ResolveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
@@ -685,7 +1014,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_unum_proto_msgTypes[11]
+	mi := &file_unum_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -697,7 +1026,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[11]
+	mi := &file_unum_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -710,7 +1039,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{11}
+	return file_unum_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ResolveRequest) GetNames() []string {
@@ -729,7 +1058,7 @@ type ResolveResponse struct {
 
 func (x *ResolveResponse) Reset() {
 	*x = ResolveResponse{}
-	mi := &file_unum_proto_msgTypes[12]
+	mi := &file_unum_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -741,7 +1070,7 @@ func (x *ResolveResponse) String() string {
 func (*ResolveResponse) ProtoMessage() {}
 
 func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[12]
+	mi := &file_unum_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -754,7 +1083,7 @@ func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveResponse.ProtoReflect.Descriptor instead.
 func (*ResolveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{12}
+	return file_unum_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResolveResponse) GetNodes() []uint64 {
@@ -786,7 +1115,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_unum_proto_msgTypes[13]
+	mi := &file_unum_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -798,7 +1127,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[13]
+	mi := &file_unum_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -811,7 +1140,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{13}
+	return file_unum_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Load) GetNode() uint64 {
@@ -914,7 +1243,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_unum_proto_msgTypes[14]
+	mi := &file_unum_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -926,7 +1255,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[14]
+	mi := &file_unum_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -939,7 +1268,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{14}
+	return file_unum_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DigestRequest) GetGroup() uint64 {
@@ -959,7 +1288,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_unum_proto_msgTypes[15]
+	mi := &file_unum_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1300,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[15]
+	mi := &file_unum_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1313,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{15}
+	return file_unum_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DigestResponse) GetIndex() uint64 {
@@ -1009,7 +1338,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_unum_proto_msgTypes[16]
+	mi := &file_unum_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1350,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[16]
+	mi := &file_unum_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1363,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{16}
+	return file_unum_proto_rawDescGZIP(), []int{22}
 }
 
 type StatusResponse struct {
@@ -1053,7 +1382,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +1394,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +1407,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{17}
+	return file_unum_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StatusResponse) GetNode() uint64 {
@@ -1152,7 +1481,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1164,7 +1493,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1177,7 +1506,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{18}
+	return file_unum_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Condition) GetCode() string {
@@ -1230,15 +1559,16 @@ type Member struct {
 	Silent        *durationpb.Duration   `protobuf:"bytes,10,opt,name=silent,proto3" json:"silent,omitempty"`    // how long it has been dead; missing if it is alive
 	Unheard       bool                   `protobuf:"varint,11,opt,name=unheard,proto3" json:"unheard,omitempty"` // the asked node has not heard of it since its start, that long ago
 	Labels        map[string]string      `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	Guest         bool                   `protobuf:"varint,14,opt,name=guest,proto3" json:"guest,omitempty"`    // of role store, and keeps no contents of files
-	Version       string                 `protobuf:"bytes,13,opt,name=version,proto3" json:"version,omitempty"` // of the program that it runs; "older" or "newer" if that and the asked node's do not speak with each other
+	Guest         bool                   `protobuf:"varint,14,opt,name=guest,proto3" json:"guest,omitempty"`     // of role store, and keeps no contents of files
+	Drained       bool                   `protobuf:"varint,15,opt,name=drained,proto3" json:"drained,omitempty"` // it takes no jobs
+	Version       string                 `protobuf:"bytes,13,opt,name=version,proto3" json:"version,omitempty"`  // of the program that it runs; "older" or "newer" if that and the asked node's do not speak with each other
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1580,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1593,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{19}
+	return file_unum_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Member) GetId() uint64 {
@@ -1357,6 +1687,13 @@ func (x *Member) GetGuest() bool {
 	return false
 }
 
+func (x *Member) GetDrained() bool {
+	if x != nil {
+		return x.Drained
+	}
+	return false
+}
+
 func (x *Member) GetVersion() string {
 	if x != nil {
 		return x.Version
@@ -1386,7 +1723,7 @@ type Self struct {
 
 func (x *Self) Reset() {
 	*x = Self{}
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1735,7 @@ func (x *Self) String() string {
 func (*Self) ProtoMessage() {}
 
 func (x *Self) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1748,7 @@ func (x *Self) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Self.ProtoReflect.Descriptor instead.
 func (*Self) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{20}
+	return file_unum_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Self) GetMounted() bool {
@@ -1524,7 +1861,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1873,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1886,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{21}
+	return file_unum_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Restore) GetBlocks() uint64 {
@@ -1625,7 +1962,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1637,7 +1974,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1650,7 +1987,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{22}
+	return file_unum_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Group) GetId() uint64 {
@@ -1717,7 +2054,7 @@ type HealthyRequest struct {
 
 func (x *HealthyRequest) Reset() {
 	*x = HealthyRequest{}
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +2066,7 @@ func (x *HealthyRequest) String() string {
 func (*HealthyRequest) ProtoMessage() {}
 
 func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +2079,7 @@ func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyRequest.ProtoReflect.Descriptor instead.
 func (*HealthyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{23}
+	return file_unum_proto_rawDescGZIP(), []int{29}
 }
 
 type HealthyResponse struct {
@@ -1753,7 +2090,7 @@ type HealthyResponse struct {
 
 func (x *HealthyResponse) Reset() {
 	*x = HealthyResponse{}
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1765,7 +2102,7 @@ func (x *HealthyResponse) String() string {
 func (*HealthyResponse) ProtoMessage() {}
 
 func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1778,7 +2115,7 @@ func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyResponse.ProtoReflect.Descriptor instead.
 func (*HealthyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{24}
+	return file_unum_proto_rawDescGZIP(), []int{30}
 }
 
 type TokenRequest struct {
@@ -1792,7 +2129,7 @@ type TokenRequest struct {
 
 func (x *TokenRequest) Reset() {
 	*x = TokenRequest{}
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1804,7 +2141,7 @@ func (x *TokenRequest) String() string {
 func (*TokenRequest) ProtoMessage() {}
 
 func (x *TokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1817,7 +2154,7 @@ func (x *TokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRequest.ProtoReflect.Descriptor instead.
 func (*TokenRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{25}
+	return file_unum_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TokenRequest) GetUses() uint32 {
@@ -1851,7 +2188,7 @@ type TokenResponse struct {
 
 func (x *TokenResponse) Reset() {
 	*x = TokenResponse{}
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1863,7 +2200,7 @@ func (x *TokenResponse) String() string {
 func (*TokenResponse) ProtoMessage() {}
 
 func (x *TokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1876,7 +2213,7 @@ func (x *TokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenResponse.ProtoReflect.Descriptor instead.
 func (*TokenResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{26}
+	return file_unum_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TokenResponse) GetToken() string {
@@ -1901,7 +2238,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1913,7 +2250,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1926,7 +2263,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{27}
+	return file_unum_proto_rawDescGZIP(), []int{33}
 }
 
 type TokensResponse struct {
@@ -1938,7 +2275,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2287,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2300,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{28}
+	return file_unum_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *TokensResponse) GetTokens() []*JoinToken {
@@ -1986,7 +2323,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1998,7 +2335,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2011,7 +2348,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{29}
+	return file_unum_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *JoinToken) GetId() string {
@@ -2051,7 +2388,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2063,7 +2400,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2076,7 +2413,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{30}
+	return file_unum_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RevokeRequest) GetToken() string {
@@ -2094,7 +2431,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2106,7 +2443,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2119,7 +2456,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{31}
+	return file_unum_proto_rawDescGZIP(), []int{37}
 }
 
 type VersionRequest struct {
@@ -2130,7 +2467,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2479,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2492,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{32}
+	return file_unum_proto_rawDescGZIP(), []int{38}
 }
 
 type VersionResponse struct {
@@ -2170,7 +2507,7 @@ type VersionResponse struct {
 
 func (x *VersionResponse) Reset() {
 	*x = VersionResponse{}
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2182,7 +2519,7 @@ func (x *VersionResponse) String() string {
 func (*VersionResponse) ProtoMessage() {}
 
 func (x *VersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2195,7 +2532,7 @@ func (x *VersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionResponse.ProtoReflect.Descriptor instead.
 func (*VersionResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{33}
+	return file_unum_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *VersionResponse) GetMajor() uint32 {
@@ -2234,7 +2571,7 @@ type ConfigRequest struct {
 
 func (x *ConfigRequest) Reset() {
 	*x = ConfigRequest{}
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2246,7 +2583,7 @@ func (x *ConfigRequest) String() string {
 func (*ConfigRequest) ProtoMessage() {}
 
 func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2259,7 +2596,7 @@ func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigRequest.ProtoReflect.Descriptor instead.
 func (*ConfigRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{34}
+	return file_unum_proto_rawDescGZIP(), []int{40}
 }
 
 type ConfigResponse struct {
@@ -2271,7 +2608,7 @@ type ConfigResponse struct {
 
 func (x *ConfigResponse) Reset() {
 	*x = ConfigResponse{}
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2283,7 +2620,7 @@ func (x *ConfigResponse) String() string {
 func (*ConfigResponse) ProtoMessage() {}
 
 func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2296,7 +2633,7 @@ func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigResponse.ProtoReflect.Descriptor instead.
 func (*ConfigResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{35}
+	return file_unum_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ConfigResponse) GetSettings() []*Setting {
@@ -2318,7 +2655,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2330,7 +2667,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2343,7 +2680,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{36}
+	return file_unum_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Setting) GetName() string {
@@ -2401,7 +2738,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +2750,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +2763,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{37}
+	return file_unum_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Job) GetId() uint64 {
@@ -2607,7 +2944,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2956,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2969,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{38}
+	return file_unum_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListJobsRequest) GetAll() bool {
@@ -2662,7 +2999,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2674,7 +3011,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2687,7 +3024,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{39}
+	return file_unum_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListJobsResponse) GetJobs() []*Job {
@@ -2721,7 +3058,7 @@ type KillRequest struct {
 
 func (x *KillRequest) Reset() {
 	*x = KillRequest{}
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +3070,7 @@ func (x *KillRequest) String() string {
 func (*KillRequest) ProtoMessage() {}
 
 func (x *KillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +3083,7 @@ func (x *KillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillRequest.ProtoReflect.Descriptor instead.
 func (*KillRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{40}
+	return file_unum_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *KillRequest) GetJob() uint64 {
@@ -2771,7 +3108,7 @@ type KillResponse struct {
 
 func (x *KillResponse) Reset() {
 	*x = KillResponse{}
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +3120,7 @@ func (x *KillResponse) String() string {
 func (*KillResponse) ProtoMessage() {}
 
 func (x *KillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +3133,7 @@ func (x *KillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillResponse.ProtoReflect.Descriptor instead.
 func (*KillResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{41}
+	return file_unum_proto_rawDescGZIP(), []int{47}
 }
 
 type MigrateRequest struct {
@@ -2810,7 +3147,7 @@ type MigrateRequest struct {
 
 func (x *MigrateRequest) Reset() {
 	*x = MigrateRequest{}
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2822,7 +3159,7 @@ func (x *MigrateRequest) String() string {
 func (*MigrateRequest) ProtoMessage() {}
 
 func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2835,7 +3172,7 @@ func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateRequest.ProtoReflect.Descriptor instead.
 func (*MigrateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{42}
+	return file_unum_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *MigrateRequest) GetJob() uint64 {
@@ -2875,7 +3212,7 @@ type MigrateResponse struct {
 
 func (x *MigrateResponse) Reset() {
 	*x = MigrateResponse{}
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2887,7 +3224,7 @@ func (x *MigrateResponse) String() string {
 func (*MigrateResponse) ProtoMessage() {}
 
 func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2900,7 +3237,7 @@ func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateResponse.ProtoReflect.Descriptor instead.
 func (*MigrateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{43}
+	return file_unum_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *MigrateResponse) GetFrom() uint64 {
@@ -2968,7 +3305,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2980,7 +3317,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2993,7 +3330,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{44}
+	return file_unum_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ForgetRequest) GetJob() uint64 {
@@ -3011,7 +3348,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3023,7 +3360,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3036,7 +3373,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{45}
+	return file_unum_proto_rawDescGZIP(), []int{51}
 }
 
 type WaitRequest struct {
@@ -3048,7 +3385,7 @@ type WaitRequest struct {
 
 func (x *WaitRequest) Reset() {
 	*x = WaitRequest{}
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3397,7 @@ func (x *WaitRequest) String() string {
 func (*WaitRequest) ProtoMessage() {}
 
 func (x *WaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3410,7 @@ func (x *WaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitRequest.ProtoReflect.Descriptor instead.
 func (*WaitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{46}
+	return file_unum_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *WaitRequest) GetJob() uint64 {
@@ -3092,7 +3429,7 @@ type WaitResponse struct {
 
 func (x *WaitResponse) Reset() {
 	*x = WaitResponse{}
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3104,7 +3441,7 @@ func (x *WaitResponse) String() string {
 func (*WaitResponse) ProtoMessage() {}
 
 func (x *WaitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3117,7 +3454,7 @@ func (x *WaitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitResponse.ProtoReflect.Descriptor instead.
 func (*WaitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{47}
+	return file_unum_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WaitResponse) GetJob() *Job {
@@ -3141,7 +3478,7 @@ type LogsRequest struct {
 
 func (x *LogsRequest) Reset() {
 	*x = LogsRequest{}
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3153,7 +3490,7 @@ func (x *LogsRequest) String() string {
 func (*LogsRequest) ProtoMessage() {}
 
 func (x *LogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3166,7 +3503,7 @@ func (x *LogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsRequest.ProtoReflect.Descriptor instead.
 func (*LogsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{48}
+	return file_unum_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LogsRequest) GetJob() uint64 {
@@ -3220,7 +3557,7 @@ type LogsResponse struct {
 
 func (x *LogsResponse) Reset() {
 	*x = LogsResponse{}
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3569,7 @@ func (x *LogsResponse) String() string {
 func (*LogsResponse) ProtoMessage() {}
 
 func (x *LogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3582,7 @@ func (x *LogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsResponse.ProtoReflect.Descriptor instead.
 func (*LogsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{49}
+	return file_unum_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LogsResponse) GetFd() int32 {
@@ -3293,7 +3630,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3305,7 +3642,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3318,7 +3655,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{50}
+	return file_unum_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WhyRequest) GetJob() uint64 {
@@ -3344,7 +3681,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3356,7 +3693,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3369,7 +3706,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{51}
+	return file_unum_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WhyResponse) GetText() string {
@@ -3394,7 +3731,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3406,7 +3743,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3419,7 +3756,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{52}
+	return file_unum_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Key) GetKey() string {
@@ -3474,7 +3811,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3486,7 +3823,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3499,7 +3836,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{53}
+	return file_unum_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -3526,7 +3863,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +3875,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +3888,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{54}
+	return file_unum_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetResponse) GetKey() *Key {
@@ -3579,7 +3916,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3928,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3941,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{55}
+	return file_unum_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PutRequest) GetKey() string {
@@ -3637,7 +3974,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3986,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3999,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{56}
+	return file_unum_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PutResponse) GetMod() uint64 {
@@ -3682,7 +4019,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +4031,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +4044,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{57}
+	return file_unum_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeleteRequest) GetKey() string {
@@ -3733,7 +4070,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3745,7 +4082,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3758,7 +4095,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{58}
+	return file_unum_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeleteResponse) GetRevision() uint64 {
@@ -3780,7 +4117,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3792,7 +4129,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3805,7 +4142,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{59}
+	return file_unum_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -3847,7 +4184,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3859,7 +4196,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3872,7 +4209,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{60}
+	return file_unum_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListResponse) GetKeys() []*Key {
@@ -3907,7 +4244,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3919,7 +4256,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3932,7 +4269,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{61}
+	return file_unum_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -3968,7 +4305,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3980,7 +4317,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3993,7 +4330,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{62}
+	return file_unum_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WatchResponse) GetRevision() uint64 {
@@ -4021,7 +4358,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4033,7 +4370,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4046,7 +4383,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{63}
+	return file_unum_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Event) GetKind() string {
@@ -4081,7 +4418,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4093,7 +4430,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4106,7 +4443,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{64}
+	return file_unum_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *AuditRequest) GetAfter() uint64 {
@@ -4139,7 +4476,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4151,7 +4488,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4164,7 +4501,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{65}
+	return file_unum_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *AuditResponse) GetEntries() []*AuditEntry {
@@ -4190,7 +4527,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4202,7 +4539,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4215,7 +4552,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{66}
+	return file_unum_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AuditEntry) GetSeq() uint64 {
@@ -4288,7 +4625,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4300,7 +4637,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4313,7 +4650,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{67}
+	return file_unum_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *User) GetName() string {
@@ -4366,7 +4703,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4378,7 +4715,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4391,7 +4728,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{68}
+	return file_unum_proto_rawDescGZIP(), []int{74}
 }
 
 type ListUsersResponse struct {
@@ -4403,7 +4740,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4752,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4765,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{69}
+	return file_unum_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -4447,7 +4784,7 @@ type PutUserRequest struct {
 
 func (x *PutUserRequest) Reset() {
 	*x = PutUserRequest{}
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4459,7 +4796,7 @@ func (x *PutUserRequest) String() string {
 func (*PutUserRequest) ProtoMessage() {}
 
 func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4472,7 +4809,7 @@ func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserRequest.ProtoReflect.Descriptor instead.
 func (*PutUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{70}
+	return file_unum_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *PutUserRequest) GetUser() *User {
@@ -4490,7 +4827,7 @@ type PutUserResponse struct {
 
 func (x *PutUserResponse) Reset() {
 	*x = PutUserResponse{}
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4839,7 @@ func (x *PutUserResponse) String() string {
 func (*PutUserResponse) ProtoMessage() {}
 
 func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4852,7 @@ func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserResponse.ProtoReflect.Descriptor instead.
 func (*PutUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{71}
+	return file_unum_proto_rawDescGZIP(), []int{77}
 }
 
 type DropUserRequest struct {
@@ -4527,7 +4864,7 @@ type DropUserRequest struct {
 
 func (x *DropUserRequest) Reset() {
 	*x = DropUserRequest{}
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4876,7 @@ func (x *DropUserRequest) String() string {
 func (*DropUserRequest) ProtoMessage() {}
 
 func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4889,7 @@ func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserRequest.ProtoReflect.Descriptor instead.
 func (*DropUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{72}
+	return file_unum_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DropUserRequest) GetName() string {
@@ -4570,7 +4907,7 @@ type DropUserResponse struct {
 
 func (x *DropUserResponse) Reset() {
 	*x = DropUserResponse{}
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4582,7 +4919,7 @@ func (x *DropUserResponse) String() string {
 func (*DropUserResponse) ProtoMessage() {}
 
 func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4595,7 +4932,7 @@ func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserResponse.ProtoReflect.Descriptor instead.
 func (*DropUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{73}
+	return file_unum_proto_rawDescGZIP(), []int{79}
 }
 
 type InviteRequest struct {
@@ -4608,7 +4945,7 @@ type InviteRequest struct {
 
 func (x *InviteRequest) Reset() {
 	*x = InviteRequest{}
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4620,7 +4957,7 @@ func (x *InviteRequest) String() string {
 func (*InviteRequest) ProtoMessage() {}
 
 func (x *InviteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4633,7 +4970,7 @@ func (x *InviteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteRequest.ProtoReflect.Descriptor instead.
 func (*InviteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{74}
+	return file_unum_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *InviteRequest) GetUser() string {
@@ -4659,7 +4996,7 @@ type InviteResponse struct {
 
 func (x *InviteResponse) Reset() {
 	*x = InviteResponse{}
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4671,7 +5008,7 @@ func (x *InviteResponse) String() string {
 func (*InviteResponse) ProtoMessage() {}
 
 func (x *InviteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4684,7 +5021,7 @@ func (x *InviteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteResponse.ProtoReflect.Descriptor instead.
 func (*InviteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{75}
+	return file_unum_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *InviteResponse) GetToken() string {
@@ -4703,7 +5040,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4715,7 +5052,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4728,7 +5065,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{76}
+	return file_unum_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *LoginRequest) GetToken() string {
@@ -4748,7 +5085,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +5097,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +5110,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{77}
+	return file_unum_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -4798,7 +5135,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4810,7 +5147,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4823,7 +5160,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{78}
+	return file_unum_proto_rawDescGZIP(), []int{84}
 }
 
 type LogoutResponse struct {
@@ -4834,7 +5171,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4846,7 +5183,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4859,7 +5196,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{79}
+	return file_unum_proto_rawDescGZIP(), []int{85}
 }
 
 type WhoamiRequest struct {
@@ -4870,7 +5207,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4882,7 +5219,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4895,7 +5232,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{80}
+	return file_unum_proto_rawDescGZIP(), []int{86}
 }
 
 type WhoamiResponse struct {
@@ -4910,7 +5247,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4922,7 +5259,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4935,7 +5272,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{81}
+	return file_unum_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -4974,7 +5311,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4986,7 +5323,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4999,7 +5336,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{82}
+	return file_unum_proto_rawDescGZIP(), []int{88}
 }
 
 type ListLostResponse struct {
@@ -5011,7 +5348,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5023,7 +5360,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5036,7 +5373,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{83}
+	return file_unum_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -5063,7 +5400,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5075,7 +5412,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5088,7 +5425,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{84}
+	return file_unum_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -5157,7 +5494,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5169,7 +5506,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5182,7 +5519,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{85}
+	return file_unum_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -5212,7 +5549,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5224,7 +5561,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5237,7 +5574,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{86}
+	return file_unum_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -5291,7 +5628,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5640,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5653,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{87}
+	return file_unum_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -5405,7 +5742,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5417,7 +5754,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5430,7 +5767,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{88}
+	return file_unum_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -5448,7 +5785,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5460,7 +5797,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5473,7 +5810,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{89}
+	return file_unum_proto_rawDescGZIP(), []int{95}
 }
 
 type CheckRequest struct {
@@ -5487,7 +5824,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5499,7 +5836,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5512,7 +5849,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{90}
+	return file_unum_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -5548,7 +5885,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5560,7 +5897,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5573,7 +5910,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{91}
+	return file_unum_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -5613,7 +5950,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5625,7 +5962,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5638,7 +5975,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{92}
+	return file_unum_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Fault) GetVolume() string {
@@ -5703,7 +6040,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5715,7 +6052,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5728,7 +6065,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{93}
+	return file_unum_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -5774,7 +6111,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5786,7 +6123,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5799,7 +6136,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{94}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 type RoomResponse struct {
@@ -5818,7 +6155,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5830,7 +6167,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5843,7 +6180,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{95}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -5910,7 +6247,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5922,7 +6259,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5935,7 +6272,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{96}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -5993,7 +6330,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6005,7 +6342,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6018,7 +6355,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{97}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -6061,7 +6398,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6073,7 +6410,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6086,7 +6423,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -6127,7 +6464,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6139,7 +6476,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6152,7 +6489,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -6178,7 +6515,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6190,7 +6527,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6203,7 +6540,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -6269,7 +6606,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6281,7 +6618,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6294,7 +6631,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -6352,7 +6689,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6364,7 +6701,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6377,7 +6714,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -6419,7 +6756,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6431,7 +6768,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6444,7 +6781,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -6470,7 +6807,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6482,7 +6819,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6495,7 +6832,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -6514,7 +6851,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6526,7 +6863,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6539,7 +6876,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -6559,7 +6896,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6571,7 +6908,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6584,7 +6921,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -6609,7 +6946,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6621,7 +6958,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6634,7 +6971,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 type SendRequest struct {
@@ -6649,7 +6986,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6661,7 +6998,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6674,7 +7011,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -6714,7 +7051,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6726,7 +7063,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6739,7 +7076,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -6760,7 +7097,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6772,7 +7109,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6785,7 +7122,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -6819,7 +7156,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6831,7 +7168,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6844,7 +7181,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -6882,7 +7219,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6894,7 +7231,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6907,7 +7244,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -7009,7 +7346,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7021,7 +7358,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7034,7 +7371,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 type ListVolumesResponse struct {
@@ -7046,7 +7383,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7058,7 +7395,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7071,7 +7408,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -7091,7 +7428,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7103,7 +7440,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7116,7 +7453,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -7146,7 +7483,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7158,7 +7495,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7171,7 +7508,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -7211,7 +7548,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7223,7 +7560,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7236,7 +7573,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -7255,7 +7592,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7267,7 +7604,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7280,7 +7617,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -7300,7 +7637,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7312,7 +7649,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7325,7 +7662,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{119}
+	return file_unum_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -7350,7 +7687,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7362,7 +7699,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7375,7 +7712,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 var File_unum_proto protoreflect.FileDescriptor
@@ -7389,7 +7726,27 @@ const file_unum_proto_rawDesc = "" +
 	"\x02op\x18\x02 \x01(\tR\x02op\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"$\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x81\x01\n" +
+	"\fDrainRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x123\n" +
+	"\atimeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x12\n" +
+	"\x04kill\x18\x03 \x01(\bR\x04kill\x12\x14\n" +
+	"\x05spare\x18\x04 \x01(\x04R\x05spare\"7\n" +
+	"\rDrainResponse\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12\x12\n" +
+	"\x04left\x18\x02 \x03(\x04R\x04left\"$\n" +
+	"\x0eUndrainRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\"F\n" +
+	"\x0fUndrainResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1f\n" +
+	"\vwas_drained\x18\x02 \x01(\bR\n" +
+	"wasDrained\")\n" +
+	"\x0eBalanceRequest\x12\x17\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"Q\n" +
+	"\x0fBalanceResponse\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
+	"\x06failed\x18\x03 \x01(\bR\x06failed\"$\n" +
 	"\fLeaveRequest\x12\x14\n" +
 	"\x05force\x18\x01 \x01(\bR\x05force\"#\n" +
 	"\rLeaveResponse\x12\x12\n" +
@@ -7406,12 +7763,13 @@ const file_unum_proto_rawDesc = "" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\"\x11\n" +
 	"\x0fHandOverRequest\"\x12\n" +
 	"\x10HandOverResponse\"\x0e\n" +
-	"\fLoadsRequest\"v\n" +
+	"\fLoadsRequest\"\x90\x01\n" +
 	"\rLoadsResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x01R\x05limit\x12#\n" +
 	"\x05loads\x18\x03 \x03(\v2\r.unum.v1.LoadR\x05loads\x12\x16\n" +
-	"\x06policy\x18\x04 \x01(\tR\x06policy\"&\n" +
+	"\x06policy\x18\x04 \x01(\tR\x06policy\x12\x18\n" +
+	"\adrained\x18\x05 \x03(\x04R\adrained\"&\n" +
 	"\x0eResolveRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"'\n" +
 	"\x0fResolveResponse\x12\x14\n" +
@@ -7456,7 +7814,7 @@ const file_unum_proto_rawDesc = "" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xce\x03\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xe8\x03\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\x12\x12\n" +
@@ -7473,6 +7831,7 @@ const file_unum_proto_rawDesc = "" +
 	"\aunheard\x18\v \x01(\bR\aunheard\x123\n" +
 	"\x06labels\x18\f \x03(\v2\x1b.unum.v1.Member.LabelsEntryR\x06labels\x12\x14\n" +
 	"\x05guest\x18\x0e \x01(\bR\x05guest\x12\x18\n" +
+	"\adrained\x18\x0f \x01(\bR\adrained\x12\x18\n" +
 	"\aversion\x18\r \x01(\tR\aversion\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -7910,7 +8269,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05STORE\x10\x01\x12\n" +
 	"\n" +
 	"\x06CLIENT\x10\x02\x12\v\n" +
-	"\aWITNESS\x10\x032\xc2\x06\n" +
+	"\aWITNESS\x10\x032\xfa\a\n" +
 	"\x04Node\x129\n" +
 	"\x06Status\x12\x16.unum.v1.StatusRequest\x1a\x17.unum.v1.StatusResponse\x12<\n" +
 	"\aHealthy\x12\x17.unum.v1.HealthyRequest\x1a\x18.unum.v1.HealthyResponse\x126\n" +
@@ -7925,7 +8284,10 @@ const file_unum_proto_rawDesc = "" +
 	"\bHandOver\x12\x18.unum.v1.HandOverRequest\x1a\x19.unum.v1.HandOverResponse\x126\n" +
 	"\x05Loads\x12\x15.unum.v1.LoadsRequest\x1a\x16.unum.v1.LoadsResponse\x12<\n" +
 	"\aResolve\x12\x17.unum.v1.ResolveRequest\x1a\x18.unum.v1.ResolveResponse\x129\n" +
-	"\x06Digest\x12\x16.unum.v1.DigestRequest\x1a\x17.unum.v1.DigestResponse2\x91\x03\n" +
+	"\x06Digest\x12\x16.unum.v1.DigestRequest\x1a\x17.unum.v1.DigestResponse\x128\n" +
+	"\x05Drain\x12\x15.unum.v1.DrainRequest\x1a\x16.unum.v1.DrainResponse0\x01\x12<\n" +
+	"\aUndrain\x12\x17.unum.v1.UndrainRequest\x1a\x18.unum.v1.UndrainResponse\x12>\n" +
+	"\aBalance\x12\x17.unum.v1.BalanceRequest\x1a\x18.unum.v1.BalanceResponse0\x012\x91\x03\n" +
 	"\x04Jobs\x12=\n" +
 	"\x04List\x12\x18.unum.v1.ListJobsRequest\x1a\x19.unum.v1.ListJobsResponse0\x01\x123\n" +
 	"\x04Kill\x12\x14.unum.v1.KillRequest\x1a\x15.unum.v1.KillResponse\x129\n" +
@@ -7980,298 +8342,311 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 122)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 128)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                      // 0: unum.v1.Role
 	(Job_State)(0),                 // 1: unum.v1.Job.State
 	(*Failure)(nil),                // 2: unum.v1.Failure
-	(*LeaveRequest)(nil),           // 3: unum.v1.LeaveRequest
-	(*LeaveResponse)(nil),          // 4: unum.v1.LeaveResponse
-	(*RemoveRequest)(nil),          // 5: unum.v1.RemoveRequest
-	(*RemoveResponse)(nil),         // 6: unum.v1.RemoveResponse
-	(*MeetRequest)(nil),            // 7: unum.v1.MeetRequest
-	(*MeetResponse)(nil),           // 8: unum.v1.MeetResponse
-	(*HandOverRequest)(nil),        // 9: unum.v1.HandOverRequest
-	(*HandOverResponse)(nil),       // 10: unum.v1.HandOverResponse
-	(*LoadsRequest)(nil),           // 11: unum.v1.LoadsRequest
-	(*LoadsResponse)(nil),          // 12: unum.v1.LoadsResponse
-	(*ResolveRequest)(nil),         // 13: unum.v1.ResolveRequest
-	(*ResolveResponse)(nil),        // 14: unum.v1.ResolveResponse
-	(*Load)(nil),                   // 15: unum.v1.Load
-	(*DigestRequest)(nil),          // 16: unum.v1.DigestRequest
-	(*DigestResponse)(nil),         // 17: unum.v1.DigestResponse
-	(*StatusRequest)(nil),          // 18: unum.v1.StatusRequest
-	(*StatusResponse)(nil),         // 19: unum.v1.StatusResponse
-	(*Condition)(nil),              // 20: unum.v1.Condition
-	(*Member)(nil),                 // 21: unum.v1.Member
-	(*Self)(nil),                   // 22: unum.v1.Self
-	(*Restore)(nil),                // 23: unum.v1.Restore
-	(*Group)(nil),                  // 24: unum.v1.Group
-	(*HealthyRequest)(nil),         // 25: unum.v1.HealthyRequest
-	(*HealthyResponse)(nil),        // 26: unum.v1.HealthyResponse
-	(*TokenRequest)(nil),           // 27: unum.v1.TokenRequest
-	(*TokenResponse)(nil),          // 28: unum.v1.TokenResponse
-	(*TokensRequest)(nil),          // 29: unum.v1.TokensRequest
-	(*TokensResponse)(nil),         // 30: unum.v1.TokensResponse
-	(*JoinToken)(nil),              // 31: unum.v1.JoinToken
-	(*RevokeRequest)(nil),          // 32: unum.v1.RevokeRequest
-	(*RevokeResponse)(nil),         // 33: unum.v1.RevokeResponse
-	(*VersionRequest)(nil),         // 34: unum.v1.VersionRequest
-	(*VersionResponse)(nil),        // 35: unum.v1.VersionResponse
-	(*ConfigRequest)(nil),          // 36: unum.v1.ConfigRequest
-	(*ConfigResponse)(nil),         // 37: unum.v1.ConfigResponse
-	(*Setting)(nil),                // 38: unum.v1.Setting
-	(*Job)(nil),                    // 39: unum.v1.Job
-	(*ListJobsRequest)(nil),        // 40: unum.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),       // 41: unum.v1.ListJobsResponse
-	(*KillRequest)(nil),            // 42: unum.v1.KillRequest
-	(*KillResponse)(nil),           // 43: unum.v1.KillResponse
-	(*MigrateRequest)(nil),         // 44: unum.v1.MigrateRequest
-	(*MigrateResponse)(nil),        // 45: unum.v1.MigrateResponse
-	(*ForgetRequest)(nil),          // 46: unum.v1.ForgetRequest
-	(*ForgetResponse)(nil),         // 47: unum.v1.ForgetResponse
-	(*WaitRequest)(nil),            // 48: unum.v1.WaitRequest
-	(*WaitResponse)(nil),           // 49: unum.v1.WaitResponse
-	(*LogsRequest)(nil),            // 50: unum.v1.LogsRequest
-	(*LogsResponse)(nil),           // 51: unum.v1.LogsResponse
-	(*WhyRequest)(nil),             // 52: unum.v1.WhyRequest
-	(*WhyResponse)(nil),            // 53: unum.v1.WhyResponse
-	(*Key)(nil),                    // 54: unum.v1.Key
-	(*GetRequest)(nil),             // 55: unum.v1.GetRequest
-	(*GetResponse)(nil),            // 56: unum.v1.GetResponse
-	(*PutRequest)(nil),             // 57: unum.v1.PutRequest
-	(*PutResponse)(nil),            // 58: unum.v1.PutResponse
-	(*DeleteRequest)(nil),          // 59: unum.v1.DeleteRequest
-	(*DeleteResponse)(nil),         // 60: unum.v1.DeleteResponse
-	(*ListRequest)(nil),            // 61: unum.v1.ListRequest
-	(*ListResponse)(nil),           // 62: unum.v1.ListResponse
-	(*WatchRequest)(nil),           // 63: unum.v1.WatchRequest
-	(*WatchResponse)(nil),          // 64: unum.v1.WatchResponse
-	(*Event)(nil),                  // 65: unum.v1.Event
-	(*AuditRequest)(nil),           // 66: unum.v1.AuditRequest
-	(*AuditResponse)(nil),          // 67: unum.v1.AuditResponse
-	(*AuditEntry)(nil),             // 68: unum.v1.AuditEntry
-	(*User)(nil),                   // 69: unum.v1.User
-	(*ListUsersRequest)(nil),       // 70: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),      // 71: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),         // 72: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),        // 73: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),        // 74: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),       // 75: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),          // 76: unum.v1.InviteRequest
-	(*InviteResponse)(nil),         // 77: unum.v1.InviteResponse
-	(*LoginRequest)(nil),           // 78: unum.v1.LoginRequest
-	(*LoginResponse)(nil),          // 79: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),          // 80: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),         // 81: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),          // 82: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),         // 83: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),        // 84: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),       // 85: unum.v1.ListLostResponse
-	(*LostRest)(nil),               // 86: unum.v1.LostRest
-	(*ReadLostRequest)(nil),        // 87: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),       // 88: unum.v1.ReadLostResponse
-	(*LostFile)(nil),               // 89: unum.v1.LostFile
-	(*DropLostRequest)(nil),        // 90: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),       // 91: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),           // 92: unum.v1.CheckRequest
-	(*CheckResponse)(nil),          // 93: unum.v1.CheckResponse
-	(*Fault)(nil),                  // 94: unum.v1.Fault
-	(*CheckedVolume)(nil),          // 95: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),            // 96: unum.v1.RoomRequest
-	(*RoomResponse)(nil),           // 97: unum.v1.RoomResponse
-	(*Disk)(nil),                   // 98: unum.v1.Disk
-	(*VolumeRoom)(nil),             // 99: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),           // 100: unum.v1.UsageRequest
-	(*UsageResponse)(nil),          // 101: unum.v1.UsageResponse
-	(*UsageEntry)(nil),             // 102: unum.v1.UsageEntry
-	(*Snapshot)(nil),               // 103: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),        // 104: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),       // 105: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),   // 106: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),  // 107: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),  // 108: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil), // 109: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),            // 110: unum.v1.SendRequest
-	(*SendResponse)(nil),           // 111: unum.v1.SendResponse
-	(*CompareRequest)(nil),         // 112: unum.v1.CompareRequest
-	(*CompareResponse)(nil),        // 113: unum.v1.CompareResponse
-	(*Volume)(nil),                 // 114: unum.v1.Volume
-	(*ListVolumesRequest)(nil),     // 115: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),    // 116: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),    // 117: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),       // 118: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),      // 119: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),   // 120: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),    // 121: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),   // 122: unum.v1.DeleteVolumeResponse
-	nil,                            // 123: unum.v1.Member.LabelsEntry
-	(*durationpb.Duration)(nil),    // 124: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),  // 125: google.protobuf.Timestamp
+	(*DrainRequest)(nil),           // 3: unum.v1.DrainRequest
+	(*DrainResponse)(nil),          // 4: unum.v1.DrainResponse
+	(*UndrainRequest)(nil),         // 5: unum.v1.UndrainRequest
+	(*UndrainResponse)(nil),        // 6: unum.v1.UndrainResponse
+	(*BalanceRequest)(nil),         // 7: unum.v1.BalanceRequest
+	(*BalanceResponse)(nil),        // 8: unum.v1.BalanceResponse
+	(*LeaveRequest)(nil),           // 9: unum.v1.LeaveRequest
+	(*LeaveResponse)(nil),          // 10: unum.v1.LeaveResponse
+	(*RemoveRequest)(nil),          // 11: unum.v1.RemoveRequest
+	(*RemoveResponse)(nil),         // 12: unum.v1.RemoveResponse
+	(*MeetRequest)(nil),            // 13: unum.v1.MeetRequest
+	(*MeetResponse)(nil),           // 14: unum.v1.MeetResponse
+	(*HandOverRequest)(nil),        // 15: unum.v1.HandOverRequest
+	(*HandOverResponse)(nil),       // 16: unum.v1.HandOverResponse
+	(*LoadsRequest)(nil),           // 17: unum.v1.LoadsRequest
+	(*LoadsResponse)(nil),          // 18: unum.v1.LoadsResponse
+	(*ResolveRequest)(nil),         // 19: unum.v1.ResolveRequest
+	(*ResolveResponse)(nil),        // 20: unum.v1.ResolveResponse
+	(*Load)(nil),                   // 21: unum.v1.Load
+	(*DigestRequest)(nil),          // 22: unum.v1.DigestRequest
+	(*DigestResponse)(nil),         // 23: unum.v1.DigestResponse
+	(*StatusRequest)(nil),          // 24: unum.v1.StatusRequest
+	(*StatusResponse)(nil),         // 25: unum.v1.StatusResponse
+	(*Condition)(nil),              // 26: unum.v1.Condition
+	(*Member)(nil),                 // 27: unum.v1.Member
+	(*Self)(nil),                   // 28: unum.v1.Self
+	(*Restore)(nil),                // 29: unum.v1.Restore
+	(*Group)(nil),                  // 30: unum.v1.Group
+	(*HealthyRequest)(nil),         // 31: unum.v1.HealthyRequest
+	(*HealthyResponse)(nil),        // 32: unum.v1.HealthyResponse
+	(*TokenRequest)(nil),           // 33: unum.v1.TokenRequest
+	(*TokenResponse)(nil),          // 34: unum.v1.TokenResponse
+	(*TokensRequest)(nil),          // 35: unum.v1.TokensRequest
+	(*TokensResponse)(nil),         // 36: unum.v1.TokensResponse
+	(*JoinToken)(nil),              // 37: unum.v1.JoinToken
+	(*RevokeRequest)(nil),          // 38: unum.v1.RevokeRequest
+	(*RevokeResponse)(nil),         // 39: unum.v1.RevokeResponse
+	(*VersionRequest)(nil),         // 40: unum.v1.VersionRequest
+	(*VersionResponse)(nil),        // 41: unum.v1.VersionResponse
+	(*ConfigRequest)(nil),          // 42: unum.v1.ConfigRequest
+	(*ConfigResponse)(nil),         // 43: unum.v1.ConfigResponse
+	(*Setting)(nil),                // 44: unum.v1.Setting
+	(*Job)(nil),                    // 45: unum.v1.Job
+	(*ListJobsRequest)(nil),        // 46: unum.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),       // 47: unum.v1.ListJobsResponse
+	(*KillRequest)(nil),            // 48: unum.v1.KillRequest
+	(*KillResponse)(nil),           // 49: unum.v1.KillResponse
+	(*MigrateRequest)(nil),         // 50: unum.v1.MigrateRequest
+	(*MigrateResponse)(nil),        // 51: unum.v1.MigrateResponse
+	(*ForgetRequest)(nil),          // 52: unum.v1.ForgetRequest
+	(*ForgetResponse)(nil),         // 53: unum.v1.ForgetResponse
+	(*WaitRequest)(nil),            // 54: unum.v1.WaitRequest
+	(*WaitResponse)(nil),           // 55: unum.v1.WaitResponse
+	(*LogsRequest)(nil),            // 56: unum.v1.LogsRequest
+	(*LogsResponse)(nil),           // 57: unum.v1.LogsResponse
+	(*WhyRequest)(nil),             // 58: unum.v1.WhyRequest
+	(*WhyResponse)(nil),            // 59: unum.v1.WhyResponse
+	(*Key)(nil),                    // 60: unum.v1.Key
+	(*GetRequest)(nil),             // 61: unum.v1.GetRequest
+	(*GetResponse)(nil),            // 62: unum.v1.GetResponse
+	(*PutRequest)(nil),             // 63: unum.v1.PutRequest
+	(*PutResponse)(nil),            // 64: unum.v1.PutResponse
+	(*DeleteRequest)(nil),          // 65: unum.v1.DeleteRequest
+	(*DeleteResponse)(nil),         // 66: unum.v1.DeleteResponse
+	(*ListRequest)(nil),            // 67: unum.v1.ListRequest
+	(*ListResponse)(nil),           // 68: unum.v1.ListResponse
+	(*WatchRequest)(nil),           // 69: unum.v1.WatchRequest
+	(*WatchResponse)(nil),          // 70: unum.v1.WatchResponse
+	(*Event)(nil),                  // 71: unum.v1.Event
+	(*AuditRequest)(nil),           // 72: unum.v1.AuditRequest
+	(*AuditResponse)(nil),          // 73: unum.v1.AuditResponse
+	(*AuditEntry)(nil),             // 74: unum.v1.AuditEntry
+	(*User)(nil),                   // 75: unum.v1.User
+	(*ListUsersRequest)(nil),       // 76: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),      // 77: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),         // 78: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),        // 79: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),        // 80: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),       // 81: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),          // 82: unum.v1.InviteRequest
+	(*InviteResponse)(nil),         // 83: unum.v1.InviteResponse
+	(*LoginRequest)(nil),           // 84: unum.v1.LoginRequest
+	(*LoginResponse)(nil),          // 85: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),          // 86: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),         // 87: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),          // 88: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),         // 89: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),        // 90: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),       // 91: unum.v1.ListLostResponse
+	(*LostRest)(nil),               // 92: unum.v1.LostRest
+	(*ReadLostRequest)(nil),        // 93: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),       // 94: unum.v1.ReadLostResponse
+	(*LostFile)(nil),               // 95: unum.v1.LostFile
+	(*DropLostRequest)(nil),        // 96: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),       // 97: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),           // 98: unum.v1.CheckRequest
+	(*CheckResponse)(nil),          // 99: unum.v1.CheckResponse
+	(*Fault)(nil),                  // 100: unum.v1.Fault
+	(*CheckedVolume)(nil),          // 101: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),            // 102: unum.v1.RoomRequest
+	(*RoomResponse)(nil),           // 103: unum.v1.RoomResponse
+	(*Disk)(nil),                   // 104: unum.v1.Disk
+	(*VolumeRoom)(nil),             // 105: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),           // 106: unum.v1.UsageRequest
+	(*UsageResponse)(nil),          // 107: unum.v1.UsageResponse
+	(*UsageEntry)(nil),             // 108: unum.v1.UsageEntry
+	(*Snapshot)(nil),               // 109: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),        // 110: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),       // 111: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),   // 112: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),  // 113: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),  // 114: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil), // 115: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),            // 116: unum.v1.SendRequest
+	(*SendResponse)(nil),           // 117: unum.v1.SendResponse
+	(*CompareRequest)(nil),         // 118: unum.v1.CompareRequest
+	(*CompareResponse)(nil),        // 119: unum.v1.CompareResponse
+	(*Volume)(nil),                 // 120: unum.v1.Volume
+	(*ListVolumesRequest)(nil),     // 121: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),    // 122: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),    // 123: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),       // 124: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),      // 125: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),   // 126: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),    // 127: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),   // 128: unum.v1.DeleteVolumeResponse
+	nil,                            // 129: unum.v1.Member.LabelsEntry
+	(*durationpb.Duration)(nil),    // 130: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),  // 131: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	15,  // 0: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	124, // 1: unum.v1.Load.age:type_name -> google.protobuf.Duration
-	21,  // 2: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
-	20,  // 3: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
-	22,  // 4: unum.v1.Member.self:type_name -> unum.v1.Self
-	124, // 5: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	123, // 6: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
-	24,  // 7: unum.v1.Self.groups:type_name -> unum.v1.Group
-	124, // 8: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	125, // 9: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
-	23,  // 10: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	124, // 11: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	124, // 12: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	124, // 13: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	124, // 14: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
-	0,   // 15: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
-	31,  // 16: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
-	0,   // 17: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	125, // 18: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
-	38,  // 19: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
-	1,   // 20: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	125, // 21: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	125, // 22: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	124, // 23: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
-	39,  // 24: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	124, // 25: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	124, // 26: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	39,  // 27: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
-	54,  // 28: unum.v1.GetResponse.key:type_name -> unum.v1.Key
-	54,  // 29: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
-	65,  // 30: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
-	68,  // 31: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	125, // 32: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	69,  // 33: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	69,  // 34: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	124, // 35: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	69,  // 36: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	125, // 37: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	69,  // 38: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	125, // 39: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	86,  // 40: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	125, // 41: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	89,  // 42: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	125, // 43: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	125, // 44: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	94,  // 45: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	95,  // 46: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	98,  // 47: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	99,  // 48: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	114, // 49: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	102, // 50: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	125, // 51: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	125, // 52: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	103, // 53: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	103, // 54: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	125, // 55: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	114, // 56: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	114, // 57: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	114, // 58: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	18,  // 59: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	25,  // 60: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	27,  // 61: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	29,  // 62: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	32,  // 63: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	34,  // 64: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	36,  // 65: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	3,   // 66: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	5,   // 67: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	7,   // 68: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	9,   // 69: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	11,  // 70: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	13,  // 71: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	16,  // 72: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	40,  // 73: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	42,  // 74: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	46,  // 75: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	48,  // 76: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	50,  // 77: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	52,  // 78: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	44,  // 79: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	55,  // 80: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	57,  // 81: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	59,  // 82: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	61,  // 83: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	63,  // 84: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	66,  // 85: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	70,  // 86: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	72,  // 87: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	74,  // 88: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	76,  // 89: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	78,  // 90: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	80,  // 91: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	82,  // 92: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	84,  // 93: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	87,  // 94: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	90,  // 95: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	115, // 96: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	117, // 97: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	121, // 98: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	118, // 99: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	104, // 100: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	106, // 101: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	108, // 102: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	92,  // 103: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	96,  // 104: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	100, // 105: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	110, // 106: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	112, // 107: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	19,  // 108: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	26,  // 109: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	28,  // 110: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	30,  // 111: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	33,  // 112: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	35,  // 113: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	37,  // 114: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	4,   // 115: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	6,   // 116: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	8,   // 117: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	10,  // 118: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	12,  // 119: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	14,  // 120: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	17,  // 121: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	41,  // 122: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	43,  // 123: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	47,  // 124: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	49,  // 125: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	51,  // 126: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	53,  // 127: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	45,  // 128: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	56,  // 129: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	58,  // 130: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	60,  // 131: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	62,  // 132: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	64,  // 133: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	67,  // 134: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	71,  // 135: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	73,  // 136: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	75,  // 137: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	77,  // 138: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	79,  // 139: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	81,  // 140: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	83,  // 141: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	85,  // 142: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	88,  // 143: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	91,  // 144: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	116, // 145: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	120, // 146: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	122, // 147: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	119, // 148: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	105, // 149: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	107, // 150: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	109, // 151: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	93,  // 152: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	97,  // 153: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	101, // 154: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	111, // 155: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	113, // 156: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	108, // [108:157] is the sub-list for method output_type
-	59,  // [59:108] is the sub-list for method input_type
-	59,  // [59:59] is the sub-list for extension type_name
-	59,  // [59:59] is the sub-list for extension extendee
-	0,   // [0:59] is the sub-list for field type_name
+	130, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	21,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
+	130, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	27,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
+	26,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
+	28,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
+	130, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	129, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	30,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
+	130, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	131, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	29,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
+	130, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	130, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	130, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	130, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
+	37,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
+	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
+	131, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	44,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
+	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
+	131, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	131, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	130, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	45,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
+	130, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	130, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	45,  // 28: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
+	60,  // 29: unum.v1.GetResponse.key:type_name -> unum.v1.Key
+	60,  // 30: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
+	71,  // 31: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
+	74,  // 32: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
+	131, // 33: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	75,  // 34: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	75,  // 35: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	130, // 36: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	75,  // 37: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	131, // 38: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	75,  // 39: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	131, // 40: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	92,  // 41: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	131, // 42: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	95,  // 43: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	131, // 44: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	131, // 45: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	100, // 46: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	101, // 47: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	104, // 48: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	105, // 49: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	120, // 50: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	108, // 51: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	131, // 52: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	131, // 53: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	109, // 54: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	109, // 55: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	131, // 56: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	120, // 57: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	120, // 58: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	120, // 59: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	24,  // 60: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	31,  // 61: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	33,  // 62: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	35,  // 63: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	38,  // 64: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	40,  // 65: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	42,  // 66: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	9,   // 67: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	11,  // 68: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	13,  // 69: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	15,  // 70: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	17,  // 71: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	19,  // 72: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	22,  // 73: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	3,   // 74: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	5,   // 75: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	7,   // 76: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	46,  // 77: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	48,  // 78: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	52,  // 79: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	54,  // 80: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	56,  // 81: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	58,  // 82: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	50,  // 83: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	61,  // 84: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	63,  // 85: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	65,  // 86: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	67,  // 87: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	69,  // 88: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	72,  // 89: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	76,  // 90: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	78,  // 91: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	80,  // 92: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	82,  // 93: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	84,  // 94: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	86,  // 95: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	88,  // 96: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	90,  // 97: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	93,  // 98: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	96,  // 99: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	121, // 100: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	123, // 101: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	127, // 102: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	124, // 103: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	110, // 104: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	112, // 105: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	114, // 106: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	98,  // 107: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	102, // 108: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	106, // 109: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	116, // 110: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	118, // 111: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	25,  // 112: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	32,  // 113: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	34,  // 114: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	36,  // 115: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	39,  // 116: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	41,  // 117: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	43,  // 118: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	10,  // 119: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	12,  // 120: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	14,  // 121: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	16,  // 122: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	18,  // 123: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	20,  // 124: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	23,  // 125: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	4,   // 126: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	6,   // 127: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	8,   // 128: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	47,  // 129: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	49,  // 130: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	53,  // 131: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	55,  // 132: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	57,  // 133: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	59,  // 134: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	51,  // 135: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	62,  // 136: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	64,  // 137: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	66,  // 138: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	68,  // 139: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	70,  // 140: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	73,  // 141: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	77,  // 142: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	79,  // 143: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	81,  // 144: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	83,  // 145: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	85,  // 146: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	87,  // 147: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	89,  // 148: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	91,  // 149: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	94,  // 150: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	97,  // 151: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	122, // 152: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	126, // 153: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	128, // 154: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	125, // 155: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	111, // 156: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	113, // 157: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	115, // 158: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	99,  // 159: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	103, // 160: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	107, // 161: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	117, // 162: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	119, // 163: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	112, // [112:164] is the sub-list for method output_type
+	60,  // [60:112] is the sub-list for method input_type
+	60,  // [60:60] is the sub-list for extension type_name
+	60,  // [60:60] is the sub-list for extension extendee
+	0,   // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -8279,16 +8654,16 @@ func file_unum_proto_init() {
 	if File_unum_proto != nil {
 		return
 	}
-	file_unum_proto_msgTypes[55].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[57].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[116].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[61].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[63].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[122].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   122,
+			NumMessages:   128,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

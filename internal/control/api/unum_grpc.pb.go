@@ -40,6 +40,9 @@ const (
 	Node_Loads_FullMethodName    = "/unum.v1.Node/Loads"
 	Node_Resolve_FullMethodName  = "/unum.v1.Node/Resolve"
 	Node_Digest_FullMethodName   = "/unum.v1.Node/Digest"
+	Node_Drain_FullMethodName    = "/unum.v1.Node/Drain"
+	Node_Undrain_FullMethodName  = "/unum.v1.Node/Undrain"
+	Node_Balance_FullMethodName  = "/unum.v1.Node/Balance"
 )
 
 // NodeClient is the client API for Node service.
@@ -83,6 +86,15 @@ type NodeClient interface {
 	// Digest hashes this node's replica of a group; a test compares nodes by it.
 	// Root only.
 	Digest(ctx context.Context, in *DigestRequest, opts ...grpc.CallOption) (*DigestResponse, error)
+	// Drain has a node take no more jobs and moves those that it has, saying what becomes of
+	// each; the stream ends when none is left, or the time is up. The node stays drained
+	// whatever becomes of the caller. Root only, on a storing node.
+	Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainResponse], error)
+	// Undrain has it take jobs again. Root only, on a storing node.
+	Undrain(ctx context.Context, in *UndrainRequest, opts ...grpc.CallOption) (*UndrainResponse, error)
+	// Balance has each node in turn move the job that gains most by that, if one does, whether
+	// or not the balancer is on. Root only, on a storing node.
+	Balance(ctx context.Context, in *BalanceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BalanceResponse], error)
 }
 
 type nodeClient struct {
@@ -242,6 +254,54 @@ func (c *nodeClient) Digest(ctx context.Context, in *DigestRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *nodeClient) Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Node_ServiceDesc.Streams[1], Node_Drain_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[DrainRequest, DrainResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Node_DrainClient = grpc.ServerStreamingClient[DrainResponse]
+
+func (c *nodeClient) Undrain(ctx context.Context, in *UndrainRequest, opts ...grpc.CallOption) (*UndrainResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UndrainResponse)
+	err := c.cc.Invoke(ctx, Node_Undrain_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *nodeClient) Balance(ctx context.Context, in *BalanceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BalanceResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Node_ServiceDesc.Streams[2], Node_Balance_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[BalanceRequest, BalanceResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Node_BalanceClient = grpc.ServerStreamingClient[BalanceResponse]
+
 // NodeServer is the server API for Node service.
 // All implementations must embed UnimplementedNodeServer
 // for forward compatibility.
@@ -283,6 +343,15 @@ type NodeServer interface {
 	// Digest hashes this node's replica of a group; a test compares nodes by it.
 	// Root only.
 	Digest(context.Context, *DigestRequest) (*DigestResponse, error)
+	// Drain has a node take no more jobs and moves those that it has, saying what becomes of
+	// each; the stream ends when none is left, or the time is up. The node stays drained
+	// whatever becomes of the caller. Root only, on a storing node.
+	Drain(*DrainRequest, grpc.ServerStreamingServer[DrainResponse]) error
+	// Undrain has it take jobs again. Root only, on a storing node.
+	Undrain(context.Context, *UndrainRequest) (*UndrainResponse, error)
+	// Balance has each node in turn move the job that gains most by that, if one does, whether
+	// or not the balancer is on. Root only, on a storing node.
+	Balance(*BalanceRequest, grpc.ServerStreamingServer[BalanceResponse]) error
 	mustEmbedUnimplementedNodeServer()
 }
 
@@ -334,6 +403,15 @@ func (UnimplementedNodeServer) Resolve(context.Context, *ResolveRequest) (*Resol
 }
 func (UnimplementedNodeServer) Digest(context.Context, *DigestRequest) (*DigestResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Digest not implemented")
+}
+func (UnimplementedNodeServer) Drain(*DrainRequest, grpc.ServerStreamingServer[DrainResponse]) error {
+	return status.Error(codes.Unimplemented, "method Drain not implemented")
+}
+func (UnimplementedNodeServer) Undrain(context.Context, *UndrainRequest) (*UndrainResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Undrain not implemented")
+}
+func (UnimplementedNodeServer) Balance(*BalanceRequest, grpc.ServerStreamingServer[BalanceResponse]) error {
+	return status.Error(codes.Unimplemented, "method Balance not implemented")
 }
 func (UnimplementedNodeServer) mustEmbedUnimplementedNodeServer() {}
 func (UnimplementedNodeServer) testEmbeddedByValue()              {}
@@ -601,6 +679,46 @@ func _Node_Digest_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Node_Drain_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(DrainRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(NodeServer).Drain(m, &grpc.GenericServerStream[DrainRequest, DrainResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Node_DrainServer = grpc.ServerStreamingServer[DrainResponse]
+
+func _Node_Undrain_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UndrainRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServer).Undrain(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Node_Undrain_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServer).Undrain(ctx, req.(*UndrainRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Node_Balance_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(BalanceRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(NodeServer).Balance(m, &grpc.GenericServerStream[BalanceRequest, BalanceResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Node_BalanceServer = grpc.ServerStreamingServer[BalanceResponse]
+
 // Node_ServiceDesc is the grpc.ServiceDesc for Node service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -660,11 +778,25 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "Digest",
 			Handler:    _Node_Digest_Handler,
 		},
+		{
+			MethodName: "Undrain",
+			Handler:    _Node_Undrain_Handler,
+		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "Leave",
 			Handler:       _Node_Leave_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Drain",
+			Handler:       _Node_Drain_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Balance",
+			Handler:       _Node_Balance_Handler,
 			ServerStreams: true,
 		},
 	},

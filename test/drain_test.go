@@ -1,0 +1,148 @@
+package test
+
+import (
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/need"
+)
+
+// TestDrainAndBalance drains a node that has jobs of all kinds, and switches it off and on: no job
+// is lost, and no line of theirs. Then the balancer brings work back to it.
+func TestDrainAndBalance(t *testing.T) {
+	t.Parallel()
+	need.CRIU(t, criu.Find)
+	const slow = time.Minute
+	c := up(t, 3)
+	// A job takes along what its user has lately written to /tmp, which the nodes share with all tests.
+	ownTemp := "mount -t tmpfs tmp /tmp"
+	if dir, is := strings.CutPrefix(filepath.Dir(c.bin), "/tmp/"); is {
+		ownTemp = fmt.Sprintf("mkdir -p /run/tmp && mount --bind /tmp /run/tmp && %s && mkdir -p /tmp/%s && mount --bind /run/tmp/%[2]s /tmp/%[2]s", ownTemp, dir)
+	}
+	for _, n := range []string{"n1", "n2", "n3"} {
+		c.must(n, ownTemp)
+	}
+	c.must("n1", `mkdir -m 777 /unum/d && cd /unum/d && echo 'i=0; : > ready-$1
+		until [ -e stop ]; do echo $i; echo $i >> file-$1; i=$((i+1)); sleep 0.1; done; echo end $i' > count`)
+	begin := func(script string) (*exec.Cmd, *lines) {
+		cmd := exec.CommandContext(t.Context(), c.bin, "lab", "exec", "--name", c.name, "n1", "--", "sh", "-c", "cd /unum/d; "+strings.ReplaceAll(script, "UNUM", c.bin))
+		out := &lines{}
+		cmd.Stdout, cmd.Stderr, cmd.WaitDelay = out, out, time.Second
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		return cmd, out
+	}
+	detach := func(args string) string { return strings.TrimSpace(c.must("n1", "cd /unum/d; UNUM run -d "+args)) }
+	want := func(node, script string, code int, words ...string) string {
+		t.Helper()
+		out, got := c.sh(node, "cd /unum/d; "+script)
+		for _, w := range words {
+			if !strings.Contains(out, w) {
+				t.Fatalf("%s: no %q in:\n%s", script, w, out)
+			}
+		}
+		if got != code {
+			t.Fatalf("%s: code %d, want %d:\n%s", script, got, code, out)
+		}
+		return out
+	}
+	drained := func(node string) (nodes string) {
+		var all []struct {
+			ID      string
+			Drained bool
+		}
+		if err := json.Unmarshal([]byte(c.must(node, "UNUM nodes --json")), &all); err != nil {
+			t.Fatal(err)
+		}
+		for _, n := range all {
+			if n.Drained {
+				nodes += n.ID
+			}
+		}
+		return nodes
+	}
+	const user = "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --clear-groups /proc/self/fd/9 "
+
+	detached := map[string]string{"a": detach("--on n2 sh count a"), "b": detach("--on n2 sh count b")}
+	fixed := detach("--on n2 sh -c 'exec 3</dev/fuse; : > ready-fixed; exec sleep 1000'")
+	attached, printed := begin("UNUM run --on n2 sh count attached")
+	sweep, swept := begin(`seq 100 | UNUM each -k --retries 0 sh -c ': > ready-$(hostname); until [ -e stop ] || [ -e go -a $(hostname) = n2 ]; do sleep 0.2; done; echo {}'`)
+	defer func() {
+		if t.Failed() {
+			out, _ := c.sh("n1", "UNUM ps --all; ls /unum/d")
+			t.Logf("%s\nthe sweep: %s", out, swept)
+		}
+	}()
+	until(t, "all run on n2", slow, func() bool {
+		_, code := c.sh("n1", "cd /unum/d; ls ready-a ready-b ready-fixed ready-attached ready-n2")
+		return code == 0
+	})
+
+	want("n1", user+"drain n2", 125, "sudo unum drain")
+	want("n1", "UNUM drain n9", 125, "no such node")
+	drain, said := begin("UNUM drain n2")
+	defer func() { t.Logf("unum drain n2:\n%s", said) }()
+	until(t, "it is said what stays", slow, func() bool {
+		s := said.String()
+		return strings.Count(s, " moved to ") == 3 && strings.Contains(s, "job "+fixed+" (sh) stays: it has /dev/fuse open") && strings.Contains(s, "worker of unum each")
+	})
+	c.must("n1", "touch /unum/d/go")
+	until(t, "the worker ends, though its sweep goes on", slow, func() bool { return strings.Contains(said.String(), "(unum-each) is not there any more") })
+	want("n3", "UNUM drain n2 --timeout 100ms", 1, "still on n2: "+fixed+"\n")
+	want("n1", user+"run --on n2 true", 125, "unum undrain n2")
+	want("n1", "echo 1 | UNUM each --on n2 true", 125, "unum undrain n2")
+	want("n1", "UNUM migrate "+detached["a"]+" n2", 1, "unum undrain n2")
+	want("n1", "UNUM run --on n2 hostname", 0, "n2")
+	want("n1", "UNUM why "+detached["a"], 0, "that node was drained")
+	if out := want("n2", "UNUM run hostname", 0); out == "n2\n" {
+		t.Error("a command was placed on the drained node")
+	}
+	want("n2", "UNUM drain --kill", 0, "job "+fixed+" (sh) is sent SIGTERM", "n2 is drained")
+	if err := drain.Wait(); err != nil || !strings.HasSuffix(said.String(), "n2 is drained\n") {
+		t.Fatalf("the drain that waited: %v:\n%s", err, said)
+	}
+
+	c.lab("kill", "n2")
+	c.lab("start", "n2")
+	c.must("n2", ownTemp)
+	if got := drained("n2"); got != "n2" {
+		t.Errorf("drained after the start: %q", got)
+	}
+	want("n1", "UNUM nodes", 0, ",drained")
+	c.must("n1", "touch /unum/d/stop")
+	whole := func(name, got string) {
+		file := c.must("n2", "cat /unum/d/file-"+name)
+		n, all := strings.Count(file, "\n"), ""
+		for i := range n {
+			all += fmt.Sprintln(i)
+		}
+		if n == 0 || file != all || got != fmt.Sprintf("%send %d\n", all, n) {
+			t.Errorf("job %s wrote %q and printed %q", name, file, got)
+		}
+	}
+	for name, job := range detached {
+		whole(name, c.must("n1", "UNUM wait "+job+" && UNUM logs "+job))
+	}
+	if err := attached.Wait(); err != nil {
+		t.Errorf("the attached job: %v", err)
+	}
+	whole("attached", printed.String())
+	if err := sweep.Wait(); err != nil || strings.Join(strings.Fields(swept.String()), " ") != strings.Join(strings.Fields(c.must("n1", "seq 100")), " ") {
+		t.Errorf("the sweep: %v: %s", err, swept)
+	}
+
+	want("n1", "UNUM undrain n2", 0, "n2 takes jobs again")
+	want("n1", "UNUM undrain n2", 0, "n2 was not drained")
+	want("n1", user+"run --on n2 true", 0)
+
+	// The mark that a machine leaves when it shuts down goes when its node runs.
+	c.must("n1", "UNUM record put settings/drained/n3 'until it is back'")
+	until(t, "n3 takes its mark back", slow, func() bool { _, code := c.sh("n1", "UNUM record get settings/drained/n3"); return code != 0 })
+}
