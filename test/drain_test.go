@@ -145,4 +145,35 @@ func TestDrainAndBalance(t *testing.T) {
 	// The mark that a machine leaves when it shuts down goes when its node runs.
 	c.must("n1", "UNUM record put settings/drained/n3 'until it is back'")
 	until(t, "n3 takes its mark back", slow, func() bool { _, code := c.sh("n1", "UNUM record get settings/drained/n3"); return code != 0 })
+
+	// Four busy jobs on n1: one whose user named the node, and three that may go to n2 but began while
+	// there was no other node.
+	want("n1", "UNUM drain n2", 0)
+	busy := " sh -c 'until [ -e enough ]; do i=0; while [ $((i+=1)) -lt 10000 ]; do :; done; done'"
+	jobs := []string{detach("--on n1" + busy), detach("--not-on n3" + busy), detach("--not-on n3" + busy), detach("--not-on n3" + busy)}
+	want("n1", "UNUM undrain n2", 0)
+	want("n3", "UNUM balance", 0, "off\n")
+	want("n3", user+"balance on", 125, "sudo unum balance on")
+	until(t, "a job would move", 3*slow, func() bool { return strings.Contains(want("n3", "UNUM balance once --dry-run", 0), "would move to n2") })
+	want("n3", "UNUM ps --json | grep -c '\"node\": \"n1\"'", 0, "4\n")
+	var moved string
+	until(t, "a job moves", slow, func() bool {
+		_, rest, _ := strings.Cut(want("n3", "UNUM balance once", 0), "n1: job ")
+		var did bool
+		moved, _, did = strings.Cut(rest, " moved to n2")
+		return did
+	})
+	want("n3", "UNUM why "+moved, 0, "the balancer found it cheaper", "the job moves from n1 to n2")
+	want("n3", "UNUM balance on && UNUM balance", 0, "on\n")
+	until(t, "another moves by itself", 3*slow, func() bool {
+		out, _ := c.sh("n3", "UNUM ps --json | grep -c '\"node\": \"n2\"'")
+		return out == "2\n"
+	})
+	c.must("n1", "UNUM balance off && touch /unum/d/enough")
+	for i, job := range jobs {
+		want("n1", "UNUM wait "+job, 0)
+		if out := want("n1", "UNUM why "+job, 0); i == 0 && strings.Contains(out, "has moved") {
+			t.Errorf("the job whose node was named: %s", out)
+		}
+	}
 }

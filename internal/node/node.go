@@ -86,6 +86,7 @@ type Node struct {
 	told      sched.Load // last, of publish only
 	toldAt    clock.Instant
 
+	balancer   balancer
 	metrics    *metric.Server
 	clocks     clocks
 	clockEvery time.Duration
@@ -420,7 +421,7 @@ func (n *Node) parts() []part {
 	return append(ps, part{"blocks", n.blocks.Run}, part{"vice", n.vice.Run}, part{"lost", n.runLost}, part{"company", n.keepCompany}, part{"venus", n.venus.Run},
 		part{"leftovers", n.leftovers}, part{"tidy", n.tidy}, part{"seek", n.seek}, part{"steward", n.steward}, part{"knocks", n.tellKnocks}, part{"jobs", n.jobs.out.Run},
 		part{"load", func(ctx context.Context) error { return n.meter.Run(ctx, n.publish) }},
-		part{"control", n.ctl.Run}, part{"tree", n.runMount}, part{"manager", n.manager.Run}, part{"again", n.again}, part{"back", n.comeBack})
+		part{"control", n.ctl.Run}, part{"tree", n.runMount}, part{"manager", n.manager.Run}, part{"again", n.again}, part{"back", n.comeBack}, part{"balance", n.balance})
 }
 
 // Run starts the parts in order and stops them in reverse when ctx ends or one of

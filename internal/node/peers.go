@@ -50,6 +50,8 @@ func (n *Node) servePeers() {
 	n.ep.HandleJoin(n.serveDoor)
 	n.ep.Handle(methodHeed, n.serveHeed)
 	n.ep.Handle(methodYield, n.serveYield)
+	n.ep.Handle(methodBalance, n.serveBalance)
+	n.ep.Handle(methodGate, n.serveGate)
 	n.ep.Handle(methodBusy, n.serveBusy)
 	n.ep.Handle(methodNames, n.serveNames)
 	n.ep.Handle(methodCurrent, n.serveCurrent)

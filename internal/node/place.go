@@ -26,6 +26,9 @@ const wordLoad = 'l' // sched.Load of the sender
 func (n *Node) publish(l sched.Load) {
 	now := clock.Now()
 	l.Stored = n.stored()
+	if u := n.balancer.used.Load(); u != nil {
+		l.Ages, l.Ended = u.ages, u.ended
+	}
 	n.loads.Put(now, l)
 	if now.Sub(n.toldAt) < load.TellEvery-load.Every/2 && !load.Changed(n.told, l) {
 		return
@@ -85,14 +88,17 @@ func (n *Node) takers(now clock.Instant) []sched.Load {
 	})
 }
 
+// lacksLabel reports whether a member does not have all of these.
+func lacksLabel(m record.Member, labels []jobapi.Label) bool {
+	return slices.ContainsFunc(labels, func(w jobapi.Label) bool { return m.Labels[w.Key] != w.Value })
+}
+
 // place chooses a node for a command.
 func (n *Node) place(ctx context.Context, d proc.Demand) (ids.Node, []byte, error) {
 	now := clock.Now()
 	loads := n.takers(now)
 	if known := *n.known.Load(); len(d.Labels) > 0 {
-		loads = slices.DeleteFunc(loads, func(l sched.Load) bool {
-			return slices.ContainsFunc(d.Labels, func(w jobapi.Label) bool { return known[l.Node].Labels[w.Key] != w.Value })
-		})
+		loads = slices.DeleteFunc(loads, func(l sched.Load) bool { return lacksLabel(known[l.Node], d.Labels) })
 		if len(loads) == 0 {
 			return 0, nil, errs.E(errs.Busy, "place the command", "", "no node that runs commands has these labels").WithRemedy("unum nodes --json")
 		}

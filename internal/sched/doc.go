@@ -29,7 +29,8 @@
 // within Tie count as equal, and with more than Few nodes only some, drawn by the
 // seed, are looked at; home always is. Among equals the node where the job runs
 // wins, then home, then a hash of seed and node, so that many homes with the same
-// view spread out. Choose and Move decide as Decide does.
+// view spread out. Choose and Move decide as Decide does, and so does a Balancer, which
+// adds when a real node acts on that.
 //
 // # Failure
 //
