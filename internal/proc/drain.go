@@ -43,8 +43,8 @@ type Drain struct {
 	Timeout time.Duration
 	// Kill ends what is left after Timeout, or without one when all that can move has.
 	Kill bool
-	// Going says that the node is about to go. Nobody waits for what cannot move, and what was
-	// typed there and is attached stays: it would end with its home.
+	// Going says that the node is about to go. Nobody waits for what cannot move or comes later,
+	// and what was typed there and is attached stays: it would end with its home.
 	Going bool
 	// Tied has jobs move too that may miss their machine: it is that or their end.
 	Tied bool
@@ -162,7 +162,8 @@ func (d *draining) look(ctx context.Context) error {
 		i, known := slices.BinarySearchFunc(d.jobs, r.Job, func(e *evacuee, id ids.Job) int { return cmp.Compare(e.rec.Job, id) })
 		if !known {
 			// What root starts there from now on is meant to be there.
-			d.jobs = slices.Insert(d.jobs, i, &evacuee{spared: r.Job == d.Spare || d.looked && r.Named && r.UID == 0 && r.Moves == 0 && !r.IsWorker()})
+			roots := r.Named && r.UID == 0 && r.Moves == 0 && !r.IsWorker()
+			d.jobs = slices.Insert(d.jobs, i, &evacuee{spared: r.Job == d.Spare || d.looked && (roots || d.Going)})
 		}
 		e := d.jobs[i]
 		e.rec, e.present, e.moved = r, true, false
