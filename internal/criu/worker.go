@@ -14,10 +14,10 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 )
 
-// A worker is started as `criu swrk 3`, with its socket and its Images as these descriptors.
+// A worker is started as `criu swrk 3`.
 const (
-	SocketFD = 3
-	ImagesFD = 4
+	SocketFD = 3 // the descriptor of its socket
+	ImagesFD = 4 // and that of its Images
 )
 
 // Stage is a point of a worker's work, by CRIU's name for it.

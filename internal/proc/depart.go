@@ -168,6 +168,9 @@ func (d *departure) expect(ctx context.Context, limit <-chan time.Time, is func(
 // propose finds out what can be while the job runs.
 func (d *departure) propose(ctx context.Context) (*proposal, error) {
 	j, m := d.j, d.j.m
+	if r := j.record(); r.IsWorker() {
+		return nil, errWorker
+	}
 	can, err := m.criu.Abilities(ctx)
 	if err != nil {
 		return nil, errs.Wrap(err, "", "node "+m.cfg.Self.String())

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/sweep"
 )
 
@@ -57,6 +58,12 @@ type Drain struct {
 // IsWorker reports whether the job is a worker of unum each. That never moves: its sweep counts
 // on where it is, and gives a drained node no more tasks.
 func (r *JobRecord) IsWorker() bool { return len(r.Argv) > 0 && string(r.Argv[0]) == sweep.Name }
+
+// administers reports whether the job looks like root's work on one machine, which it must not go on
+// with on another.
+func (r *JobRecord) administers() bool {
+	return r.Named && r.UID == 0 && r.Moves == 0 && !(&jobapi.Program{Cwd: r.Cwd}).InTree()
+}
 
 // ErrDrained is the refusal of a node that is drained.
 func ErrDrained(n ids.Node) error {
@@ -174,6 +181,8 @@ func (d *draining) look(ctx context.Context) error {
 		case known, e.spared:
 		case r.IsWorker():
 			d.stay(e, "it is a worker of unum each, which gets no more tasks")
+		case r.administers():
+			d.stay(e, "root has started it for this machine; unum migrate moves it all the same")
 		case d.Going && d.bound(e):
 			d.stay(e, "it was typed on this node, and ends with it wherever it runs")
 		}
@@ -230,7 +239,7 @@ func (d *draining) stay(e *evacuee, why string) {
 // begin begins the moves that are due, those of jobs that were tried least first.
 func (d *draining) begin(ctx context.Context) {
 	due := slices.DeleteFunc(slices.Clone(d.jobs), func(e *evacuee) bool {
-		return e.moving || e.spared || e.rec.IsWorker() || d.Going && d.bound(e) || !e.termed.IsZero() || time.Now().Before(e.next)
+		return e.moving || e.spared || e.rec.IsWorker() || e.rec.administers() || d.Going && d.bound(e) || !e.termed.IsZero() || time.Now().Before(e.next)
 	})
 	slices.SortStableFunc(due, func(a, b *evacuee) int { return a.tries - b.tries })
 	for _, e := range due[:min(len(due), drainMoves-d.moves)] {

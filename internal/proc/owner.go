@@ -33,6 +33,8 @@ type waiting struct {
 // resolveAgain is the pause before the record is asked again whose a job is.
 const resolveAgain = 100 * time.Millisecond
 
+var errWorker = errs.E(errs.NotSupported, "", "", "it is a worker of unum each, which gives each node its own tasks")
+
 // errMoved says that a job is another node's by now.
 func errMoved(r *JobRecord) error {
 	return errs.E(errs.Stale, "", "", "job %d has moved to node %v", r.Job, r.Node)
@@ -416,6 +418,9 @@ func (j *job) obstacle() (why, tied string) {
 	j.mu.Unlock()
 	if moving != "" || p == nil {
 		return moving, ""
+	}
+	if r := j.record(); r.IsWorker() {
+		return plainly(errWorker), ""
 	}
 	if _, err := criu.Find(); err != nil {
 		return fmt.Sprintf("node %v: %s", j.m.cfg.Self, plainly(err)), ""

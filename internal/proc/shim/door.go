@@ -50,9 +50,10 @@ type Tool struct {
 	Mounts map[string]string `cbor:"2,keyasint,omitempty"` // directories that stand for others in the job, by those
 }
 
-// A restore has the job's descriptors 0, 1 and 2 from FirstStream on.
 const (
+	// FirstStream is the descriptor from which on a restore has the job's 0, 1 and 2.
 	FirstStream = 6
+	// FirstGiven is that from which on it has the files that it was given.
 	FirstGiven  = FirstStream + ring.Streams
 	// MaxGiven is how many files it can be given: the kernel passes 253 descriptors at a time.
 	MaxGiven = 250
