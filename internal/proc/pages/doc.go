@@ -13,5 +13,11 @@
 //     munmap, madvise) is noted in its spans, one at a time. While a change is not noted the kernel
 //     takes no page.
 //
+// What the kernel does not tell, and so is wrong if it happens while memory is still to come:
+//   - MADV_WIPEONFORK that is given after the restore: a child gets what had not come, not zeros.
+//   - The order of two threads' changes at the same addresses. It is made out where an mremap goes
+//     to the place of a span, and the next news of that place is of that span; else it is taken
+//     to be the order in which they are heard.
+//
 // On failure: Fetcher.Wait says why, and the processes wait for their pages until they are killed.
 package pages

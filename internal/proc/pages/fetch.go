@@ -52,12 +52,13 @@ type Fetcher struct {
 	mu      sync.Mutex // guards what follows, and is held while pages are filled and events are noted
 	chunks  []state
 	spaces  []*space
-	made    int  // counts spaces
-	flying  int  // chunks that are asked for
-	next    int  // the chunk that is asked for when nobody waits
-	running bool // the processes are: all chunks are to come
+	made    int          // counts spaces
+	unmet   map[int]bool // the processes that lack memory, and whose userfaultfds have not come
+	flying  int          // chunks that are asked for
+	next    int          // the chunk that is asked for when nobody waits
+	running bool         // the processes are: all chunks are to come
 	waited  time.Time
-	landed  *sync.Cond // a chunk has, or ctx has ended
+	landed  *sync.Cond // a chunk or a userfaultfd has, or ctx has ended
 }
 
 // Fetch begins to serve the restore that connects at l, with chunks from conn. Both are the
@@ -65,6 +66,12 @@ type Fetcher struct {
 func Fetch(layout *Layout, l *net.UnixListener, conn net.Conn, keeper Keeper) *Fetcher {
 	n := layout.chunks()
 	f := &Fetcher{layout: layout, conn: conn, keeper: keeper, wanted: make(chan int, n), coming: make(chan int, n), chunks: make([]state, n)}
+	f.unmet = map[int]bool{}
+	for _, p := range layout.procs {
+		if p.size > 0 {
+			f.unmet[p.pid] = true
+		}
+	}
 	f.landed = sync.NewCond(&f.mu)
 	f.ctx, f.end = context.WithCancelCause(context.Background())
 	for _, part := range []func() error{func() error { return f.meet(l) }, f.ask, f.receive} {
@@ -127,7 +134,12 @@ func (f *Fetcher) adopt(pid, fd int) error {
 	defer f.mu.Unlock()
 	for _, p := range f.layout.procs {
 		if p.pid == pid {
-			return f.open(fd, p.spans, false)
+			if err := f.open(fd, p.spans, false); err != nil {
+				return err
+			}
+			delete(f.unmet, pid)
+			f.landed.Broadcast()
+			return nil
 		}
 	}
 	unix.Close(fd)
@@ -218,10 +230,24 @@ func (f *Fetcher) Guard(ctx context.Context) (context.Context, func() bool) {
 	return ctx, stop
 }
 
+// awaitAll returns when each process has its space: a chunk that came before would never be put
+// into it. f.mu is held.
+func (f *Fetcher) awaitAll() {
+	if len(f.unmet) == 0 {
+		return
+	}
+	late := time.AfterFunc(chunkLimit, func() { f.end(errs.E(errs.Timeout, "", "", "CRIU has not given all userfaultfds in %v", chunkLimit)) })
+	defer late.Stop()
+	for len(f.unmet) > 0 && f.ctx.Err() == nil {
+		f.landed.Wait()
+	}
+}
+
 // Ready is called when the processes are restored. It returns when they may run: what must not come later is there.
 func (f *Fetcher) Ready() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.awaitAll()
 	for _, p := range f.layout.procs {
 		for _, w := range p.wiped { // before there can be a child, which must not get it
 			p.spans.split(w.Addr, w.Size, func(s *span) bool {
@@ -243,6 +269,7 @@ func (f *Fetcher) Ready() error {
 func (f *Fetcher) Wait(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() { f.end(context.Cause(ctx)) })()
 	f.mu.Lock()
+	f.awaitAll()
 	f.running, f.waited = true, time.Now()
 	f.more()
 	f.mu.Unlock()

@@ -39,6 +39,11 @@ func (ss spans) find(addr uint64) (at uint64, ok bool) {
 	return 0, false
 }
 
+// touch reports whether any of them reaches into a range of addresses.
+func (ss spans) touch(addr, size uint64) bool {
+	return slices.ContainsFunc(ss, func(s span) bool { return s.addr < addr+size && addr < s.addr+s.size })
+}
+
 // split returns them so that none reaches across an end of a range of addresses, and calls f with
 // each that lies in it; false takes it out.
 func (ss spans) split(addr, size uint64, f func(*span) bool) spans {

@@ -20,11 +20,15 @@ type space struct {
 	file    *os.File
 	fd      uffd
 	spans   spans
-	missing uint64          // bytes of them whose chunks are not there
-	child   bool            // it came by fork, and may lack what its parent kept for itself
-	moved   map[uint64]bool // where memory was before an mremap that has yet to say that it is unmapped
-	over    bool            // closed, or about to be
+	missing uint64            // bytes of them whose chunks are not there
+	child   bool              // it came by fork, and may lack what its parent kept for itself
+	moved   map[[2]uint64]int // from where to where memory was before each mremap that has yet to say that it is unmapped
+	early   []remap           // that have overtaken the news of what became of the memory in their place
+	over    bool              // closed, or about to be
 }
+
+// remap says that memory has got other addresses.
+type remap struct{ from, to, size uint64 }
 
 // open begins to serve a space. f.mu is held.
 func (f *Fetcher) open(fd int, ss spans, child bool) error {
@@ -34,7 +38,7 @@ func (f *Fetcher) open(fd int, ss spans, child bool) error {
 	}
 	unix.SetNonblock(fd, true)
 	f.made++
-	s := &space{id: f.made, file: os.NewFile(uintptr(fd), "userfaultfd"), fd: uffd(fd), child: child, moved: map[uint64]bool{}}
+	s := &space{id: f.made, file: os.NewFile(uintptr(fd), "userfaultfd"), fd: uffd(fd), child: child, moved: map[[2]uint64]int{}}
 	f.change(s, ss)
 	f.spaces = append(f.spaces, s)
 	rc, err := s.file.SyscallConn()
@@ -104,28 +108,62 @@ func (f *Fetcher) hear(s *space) error {
 		case eventFault:
 			f.fault(s, b&^(pageSize-1))
 		case eventFork:
-			if err := f.open(int(a), s.spans, true); err != nil {
+			ss := s.spans
+			for _, r := range s.early {
+				ss = ss.move(r.from, r.to, r.size)
+			}
+			if err := f.open(int(a), ss, true); err != nil {
 				return err
 			}
 		case eventRemap:
 			if a != b {
-				f.change(s, s.spans.move(a, b, e.words[2]))
-				s.moved[a] = true
-				s.fd.wake(a, e.words[2])
+				s.early = append(s.early, remap{a, b, e.words[2]})
+				s.moved[[2]uint64{a, a + e.words[2]}]++
 			}
 		case eventUnmap, eventRemove:
-			if e.kind == eventUnmap && s.moved[a] { // old news: another thread may have moved memory there since
-				delete(s.moved, a)
+			if was := [2]uint64{a, b}; e.kind == eventUnmap && s.moved[was] > 0 { // old news: another thread may have moved memory there since
+				if s.moved[was]--; s.moved[was] == 0 {
+					delete(s.moved, was)
+				}
 				continue
 			}
 			f.change(s, s.spans.cut(a, b-a))
 			s.fd.wake(a, b-a)
 		}
+		f.remap(s, false)
 	}
+}
+
+// remap notes the mremaps whose place is free, or all. A thread tells of its change only after
+// it has let others make theirs, so news of a place that is taken has come too early.
+func (f *Fetcher) remap(s *space, all bool) {
+	for {
+		i := slices.IndexFunc(s.early, func(r remap) bool { return all || !s.spans.touch(r.to, r.size) })
+		if i < 0 {
+			return
+		}
+		r := s.early[i]
+		s.early = slices.Delete(s.early, i, i+1)
+		f.change(s, s.spans.move(r.from, r.to, r.size))
+		s.fd.wake(r.from, r.size)
+		s.fd.wake(r.to, r.size)
+	}
+}
+
+// settled reports whether all that was heard of a space is in its spans.
+func (f *Fetcher) settled(s *space) bool {
+	if len(s.early) > 0 && !s.fd.changing() { // no news is to come: the place was of memory that a child never got
+		f.remap(s, true)
+	}
+	return len(s.early) == 0
 }
 
 // fault answers a process that has touched a page which is not there.
 func (f *Fetcher) fault(s *space, addr uint64) {
+	if !f.settled(s) {
+		s.fd.wake(addr, pageSize)
+		return
+	}
 	if at, ok := s.spans.find(addr); ok && f.chunks[at/chunkSize] != there {
 		i := int(at / chunkSize)
 		f.want(i)
@@ -164,13 +202,17 @@ func (f *Fetcher) land(i int, b []byte) error {
 func (f *Fetcher) fill(s *space, at uint64, b []byte) error {
 	end, most, refused := at+uint64(len(b)), uint64(len(b)), false
 	for from := at; from < end; {
+		settled := f.settled(s)
 		parts := s.spans.within(from, min(most, end-from))
 		if len(parts) == 0 {
 			from += most
 			continue
 		}
 		p := parts[0]
-		n, err := s.fd.copy(p.addr, b[p.at-at:][:p.size])
+		n, err := uint64(0), error(unix.EAGAIN)
+		if settled {
+			n, err = s.fd.copy(p.addr, b[p.at-at:][:p.size])
+		}
 		switch {
 		case n > 0:
 			from, refused = p.at+n, false

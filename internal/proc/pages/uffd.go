@@ -67,5 +67,9 @@ func (u uffd) copy(addr uint64, b []byte) (uint64, error) {
 // zero fills pages with zeros.
 func (u uffd) zero(addr, size uint64) error { return u.ioctl(ioctlZero, &[5]uint64{addr, size}) }
 
+// changing reports whether the process has changed its memory and is yet to be heard. The kernel
+// looks at that before it looks at what is asked.
+func (u uffd) changing() bool { return u.zero(0, 0) == unix.EAGAIN }
+
 // wake has who waits for these pages try again.
 func (u uffd) wake(addr, size uint64) { u.ioctl(ioctlWake, &[5]uint64{addr, size}) }

@@ -1,0 +1,236 @@
+package pages
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/need"
+)
+
+// As in testdata/job.c.
+const (
+	jobBase  = 0x2000000000
+	jobPID   = 7
+	jobPages = 4096
+	patience = time.Minute
+)
+
+func jobLayout() *Layout {
+	run := func(from, to uint64) criu.Run {
+		return criu.Run{Addr: jobBase + from*pageSize, Size: (to - from) * pageSize}
+	}
+	return lay([]process{newProcess(jobPID, []criu.Run{run(0, 45), run(45, jobPages)}, []criu.Run{run(992, 1024)})})
+}
+
+// player is a run of testdata/job.c.
+type player struct {
+	t    *testing.T
+	cmd  *exec.Cmd
+	in   io.Writer
+	out  io.Reader
+	said strings.Builder
+}
+
+func play(t *testing.T, exe string, args ...string) *player {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	p := &player{t: t, cmd: exec.CommandContext(ctx, exe, args...)}
+	p.cmd.SysProcAttr, p.cmd.Stderr = &syscall.SysProcAttr{Setpgid: true}, &p.said
+	p.cmd.Cancel = func() error { return unix.Kill(-p.cmd.Process.Pid, unix.SIGKILL) }
+	p.in, _ = p.cmd.StdinPipe()
+	p.out, _ = p.cmd.StdoutPipe()
+	if err := p.cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		cancel()
+		p.cmd.Wait()
+	})
+	p.hear()
+	return p
+}
+
+func (p *player) tell() { p.in.Write([]byte{0}) }
+
+func (p *player) hear() {
+	p.t.Helper()
+	if _, err := p.out.Read(make([]byte, 1)); err != nil {
+		if err = p.cmd.Wait(); p.cmd.ProcessState.ExitCode() == 77 {
+			need.Missing(p.t, "a kernel with userfaultfd")
+		}
+		p.t.Fatalf("%v: %s", err, &p.said)
+	}
+}
+
+// end has it check all of its memory.
+func (p *player) end() {
+	p.t.Helper()
+	if p.tell(); p.cmd.Wait() != nil {
+		p.t.Fatalf("%v: %s", p.cmd.ProcessState, &p.said)
+	}
+}
+
+// keeper does what the shim does.
+type keeper struct {
+	mu   sync.Mutex
+	kept map[int]int
+	all  int
+}
+
+func (k *keeper) Keep(id int, f *os.File) (err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.all++
+	k.kept[id], err = unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	return err
+}
+
+func (k *keeper) Drop(id int) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	unix.Close(k.kept[id])
+	delete(k.kept, id)
+}
+
+// slow is a link that takes its time for each chunk.
+type slow struct {
+	net.Conn
+	each time.Duration
+}
+
+func (s slow) Write(b []byte) (int, error) {
+	time.Sleep(s.each)
+	return s.Conn.Write(b)
+}
+
+// move is both nodes' sides of one.
+type move struct {
+	*Fetcher
+	keeper *keeper
+	socket string
+	link   net.Conn // the old node's end
+}
+
+func begin(t *testing.T, source *player, each time.Duration) *move {
+	m := &move{keeper: &keeper{kept: map[int]int{}}, socket: filepath.Join(t.TempDir(), "s")}
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: m.socket})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var conn net.Conn
+	conn, m.link = net.Pipe()
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer m.link.Close()
+		jobLayout().Serve(slow{m.link, each}, map[int]int{jobPID: source.cmd.Process.Pid})
+	})
+	m.Fetcher = Fetch(jobLayout(), l, conn, m.keeper)
+	t.Cleanup(func() {
+		m.Close()
+		wg.Wait()
+		for id := range m.keeper.kept {
+			m.keeper.Drop(id)
+		}
+	})
+	return m
+}
+
+func (m *move) wait() <-chan error {
+	done := make(chan error, 1)
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		defer cancel()
+		done <- m.Wait(ctx)
+	}()
+	return done
+}
+
+func TestFetch(t *testing.T) {
+	need.Root(t, "a userfaultfd that tells of forks")
+	need.Program(t, "gcc")
+	exe := filepath.Join(t.TempDir(), "job")
+	if out, err := exec.Command("gcc", "-O1", "-pthread", "-o", exe, "testdata/job.c").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	source := play(t, exe, "source")
+
+	// With seed 0 only that comes which is waited for, so that each change meets memory that has
+	// not come. With the others the rest comes meanwhile.
+	for i, what := range []string{"change", "change", "change", "change", "allocate", "allocate"} {
+		seed := i % 4
+		t.Run(fmt.Sprint(what, " ", seed), func(t *testing.T) {
+			m := begin(t, source, time.Duration(seed)*time.Millisecond)
+			p := play(t, exe, what, fmt.Sprint(seed), m.socket)
+			if err := m.Ready(); err != nil {
+				t.Fatal(err)
+			}
+			var done <-chan error
+			if p.tell(); seed > 0 {
+				done = m.wait()
+			}
+			if p.hear(); seed == 0 {
+				done = m.wait()
+			}
+			if err := <-done; err != nil {
+				t.Fatal(err)
+			}
+			if m.Close(); len(m.keeper.kept) > 0 || i == 0 && m.keeper.all < 3 {
+				t.Fatalf("of %d userfaultfds %d are still kept", m.keeper.all, len(m.keeper.kept))
+			}
+			p.end()
+		})
+	}
+
+	t.Run("late userfaultfd", func(t *testing.T) {
+		m := begin(t, source, 0)
+		done := m.wait()
+		p := play(t, exe, "read", "0", m.socket)
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+		for range 2 {
+			p.tell()
+			p.hear()
+		}
+		p.end()
+	})
+
+	t.Run("lost source", func(t *testing.T) {
+		m := begin(t, source, 0)
+		p := play(t, exe, "read", "0", m.socket)
+		p.tell()
+		p.hear()
+		m.link.Close()
+		if err := <-m.wait(); err == nil {
+			t.Fatal("all has come from a source that is lost")
+		}
+		m.Close() // as when the daemon dies: only the keeper is left
+		p.tell()
+		// It waits for its last page, which shows as a fault that nobody has heard.
+		fds := []unix.PollFd{{Fd: int32(m.keeper.kept[1]), Events: unix.POLLIN}}
+		n, err := 0, error(unix.EINTR)
+		for err == unix.EINTR {
+			n, err = unix.Poll(fds, int(patience.Milliseconds()))
+		}
+		e, err := uffd(fds[0].Fd).event()
+		if n != 1 || err != nil || e.kind != eventFault || e.words[1] != jobBase+(jobPages-1)*pageSize {
+			t.Errorf("it does not wait: %+v, %v", e, err)
+		}
+		p.cmd.Process.Kill()
+		if p.cmd.Wait(); p.cmd.ProcessState.Exited() {
+			t.Errorf("%v: %s", p.cmd.ProcessState, &p.said)
+		}
+	})
+}
