@@ -44,11 +44,15 @@ type packer struct {
 	done  map[string]bool   // paths that are in the bundle
 	names map[uint64]string // of the files with several
 	area  string
-	root  int // a descriptor of it, or of what stands for it
+	own   bool // the job has its own
+	root  int  // a descriptor of it, or of what stands for it
 }
 
 // entryCost is what a name counts for, in bytes, so that their number has a bound too.
 const entryCost = 8 << 10
+
+// cost returns what an entry counts for. A file with holes may have any size, and no sum is to overflow.
+func cost(h *tar.Header) int64 { return min(max(h.Size, 0), Most) + entryCost }
 
 func (p *packer) all() error {
 	p.done = map[string]bool{}
@@ -59,9 +63,12 @@ func (p *packer) all() error {
 		}
 		var err error
 		if p.root, err = unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err != nil {
-			continue // a machine need not have both
+			if err == unix.ENOENT && !own { // a machine need not have both
+				continue
+			}
+			return &os.PathError{Op: "open", Path: dir, Err: err}
 		}
-		p.names = map[uint64]string{}
+		p.own, p.names = own, map[uint64]string{}
 		if own {
 			err = errors.Join(p.add(".", false), p.below(".", func(*unix.Statx_t) bool { return true }))
 		} else {
@@ -126,7 +133,7 @@ func (p *packer) below(name string, wanted func(*unix.Statx_t) bool) error {
 	defer dir.Close()
 	names, err := dir.Readdirnames(-1)
 	for _, n := range names {
-		if st, gone := statAt(dir, n); err == nil && gone == nil && wanted(st) && !(name == "." && strings.HasPrefix(n, Prefix)) {
+		if st, gone := statAt(dir, n); err == nil && gone == nil && wanted(st) && !(name == "." && !p.own && strings.HasPrefix(n, Prefix)) {
 			err = p.add(filepath.Join(name, n), true)
 		}
 	}
@@ -176,6 +183,13 @@ func (p *packer) entry(name, path string) error {
 		}
 		h.Typeflag, h.Linkname = tar.TypeSymlink, string(b[:n])
 	case unix.S_IFREG:
+		// A copy is to lend nobody's rights but the user's: its contents are read later than its
+		// mode, and the mount here may not heed that.
+		if p.UID != 0 {
+			if h.Mode &^= unix.S_ISGID; st.Uid != p.UID {
+				h.Mode &^= unix.S_ISUID
+			}
+		}
 		if h.Linkname = p.names[st.Ino]; h.Linkname != "" {
 			h.Typeflag = tar.TypeLink
 		} else {
@@ -185,7 +199,7 @@ func (p *packer) entry(name, path string) error {
 		return nil
 	}
 	p.done[path] = true
-	if p.size += h.Size + entryCost; p.size > Most {
+	if p.size += cost(h); p.size > Most {
 		return errs.E(errs.NotSupported, "", "", "more than %d MiB in %s may be its own, %s among them", Most>>20, p.area, path)
 	}
 	if p.tar == nil {
@@ -214,12 +228,16 @@ func (zeros) Read(p []byte) (int, error) {
 // Unpack makes the job's own areas of a bundle, and sees that the paths which it holds are there.
 func (o Own) Unpack(r io.Reader, held []string) error {
 	var dirs []*tar.Header
+	var size int64
 	for t := tar.NewReader(r); ; {
 		h, err := t.Next()
 		if err == io.EOF {
 			break
 		}
 		if err == nil {
+			if size += cost(h); size > Most {
+				return errs.E(errs.Corrupt, "", "", "the job's temporary files are more than %d MiB", Most>>20)
+			}
 			err = o.place(h, t)
 		}
 		if err != nil {
@@ -313,7 +331,8 @@ func touch(path string, at time.Time) {
 	unix.UtimesNanoAt(unix.AT_FDCWD, path, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
 }
 
-// Nameless returns a new file in /tmp that has no name, with these contents, mode and owner.
+// Nameless returns a new file in /tmp that has no name, with these contents, mode and owner. It
+// lends nobody's rights: the original may have been of a mount that does not heed set-id bits.
 func Nameless(data io.Reader, mode, uid, gid uint32) (*os.File, error) {
 	f, err := os.CreateTemp(Areas[0], Prefix)
 	if err != nil {
@@ -323,7 +342,7 @@ func Nameless(data io.Reader, mode, uid, gid uint32) (*os.File, error) {
 	if err = os.Remove(f.Name()); err == nil {
 		_, err = io.Copy(f, data)
 	}
-	if err = errors.Join(err, f.Chown(int(uid), int(gid)), unix.Fchmod(int(f.Fd()), mode&^unix.S_IFMT)); err != nil {
+	if err = errors.Join(err, f.Chown(int(uid), int(gid)), unix.Fchmod(int(f.Fd()), mode&0o777)); err != nil {
 		return nil, err
 	}
 	return os.Open("/proc/self/fd/" + strconv.Itoa(int(f.Fd()))) // a program cannot be run from a file that is open for writing
