@@ -41,6 +41,7 @@ type File struct {
 	Size     int64  `cbor:"10,keyasint,omitempty"`
 	Sum      []byte `cbor:"11,keyasint,omitempty"` // of the contents of a Machine's file, after Sums.Add
 	Device   uint64 `cbor:"12,keyasint"`
+	Read     bool   `cbor:"13,keyasint,omitempty"` // it is open for reading, or mapped
 
 	Via     string `cbor:"-"` // a link in /proc that leads to it
 	version version
@@ -306,7 +307,8 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	f := File{Device: device(st), Ino: st.Ino, Mount: st.Mnt_id, Mode: uint32(st.Mode), UID: st.Uid, GID: st.Gid, Size: int64(st.Size), Via: via, version: versionOf(st)}
 	inTree := device(st) == s.tree
 	path, f.Nameless = strings.CutSuffix(path, " (deleted)")
-	f.Path, f.Write = []byte(path), writes(p, link, fd)
+	f.Path = []byte(path)
+	f.Read, f.Write = access(p, link, fd)
 	format := st.Mode & unix.S_IFMT
 	switch {
 	case f.Nameless && !s.mounts[f.Mount] && hasPrefix(path, plainMemory...):
@@ -340,6 +342,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	}
 	key := fileKey{path, f.Mount, f.Ino}
 	if i, ok := s.seen[key]; ok {
+		s.Files[i].Read = s.Files[i].Read || f.Read
 		s.Files[i].Write = s.Files[i].Write || f.Write
 		return nil
 	}
@@ -348,13 +351,16 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	return nil
 }
 
-// writes reports whether a file was opened for writing, which the mode of its link tells.
-func writes(p *process, link string, fd int) bool {
+// access returns what a file was opened for, which the mode of its link tells.
+func access(p *process, link string, fd int) (read, write bool) {
 	if fd < 0 && !strings.HasPrefix(link, "map_files/") {
-		return false
+		return false, false
 	}
 	var st unix.Stat_t
-	return unix.Lstat(p.path(link), &st) == nil && st.Mode&unix.S_IWUSR != 0
+	if unix.Lstat(p.path(link), &st) != nil {
+		return false, false
+	}
+	return st.Mode&unix.S_IRUSR != 0, st.Mode&unix.S_IWUSR != 0
 }
 
 // Scratch returns the paths in /tmp and the like that the job needs as they are.
@@ -391,22 +397,40 @@ func (s *Survey) Regroup(path string, groups []string) string {
 }
 
 // Same returns nil if restored processes hold no other files than those that were dumped, and
-// that Sums.Alike has seen here. CRIU opens them as root and by name, and a name may have been
-// given to another file meanwhile.
+// that Sums.Alike has seen here, and none for more than before. CRIU opens them as root and by
+// name, and a name may have been given to another file meanwhile, or to a link that leads anywhere.
 func (s *Survey) Same(dumped *Survey) error {
 	was := map[string][]*File{}
 	for i := range dumped.Files {
 		f := &dumped.Files[i]
-		was[f.name()] = append(was[f.name()], f)
+		name := f.name()
+		if f.Place == Kernel {
+			name = dumped.Regroup(name, s.Groups)
+		}
+		was[name] = append(was[name], f)
 	}
 	for _, f := range s.Files {
-		if f.Place != Kernel && !slices.ContainsFunc(was[f.name()], func(o *File) bool {
-			return o.Place == f.Place && (f.Place == Copied || f.Place == Tree && o.Ino == f.Ino || f.Place == Machine && o.version == f.version)
-		}) {
+		// Terminals have other numbers here; Take has seen that they are the job's.
+		free := f.Place == Kernel && (slices.Contains(plainDevices, f.name()) || hasPrefix(f.name(), "/dev/pts/"))
+		if !free && !slices.ContainsFunc(was[f.name()], f.standsFor) {
 			return errs.E(errs.Busy, "", "", "%s has just been replaced", f.Path)
 		}
 	}
 	return nil
+}
+
+// standsFor reports whether a restored file is a dumped one of its name.
+func (f *File) standsFor(o *File) bool {
+	if o.Place != f.Place || f.Read && !o.Read || f.Write && !o.Write {
+		return false
+	}
+	switch f.Place {
+	case Tree:
+		return o.Ino == f.Ino
+	case Machine:
+		return o.version == f.version
+	}
+	return true
 }
 
 // name is what a file is known by on both nodes.
