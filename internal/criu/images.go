@@ -65,7 +65,7 @@ func (im *Images) Names() ([]string, error) {
 
 // An image is two numbers that say what it is, then entries, each behind its length.
 const (
-	headSize    = 8
+	headSize    = 8 // of those two numbers, in bytes
 	commonMagic = 0x54564319
 	locksMagic  = 0x54323616
 )
@@ -201,8 +201,8 @@ type Run struct {
 
 // Flags of an entry of a page map.
 const (
-	pageLazy    = 1 << 1
-	pagePresent = 1 << 2
+	pageLazy    = 1 << 1 // the pages may come later
+	pagePresent = 1 << 2 // they are in the images
 )
 
 // Lazy returns the memory of a process that a lazy dump has left out, by address.
@@ -212,7 +212,11 @@ func (im *Images) Lazy(pid int) ([]Run, error) {
 	var runs []Run
 	for p := new(pagemap.PagemapEntry); e.next(p); {
 		if p.GetFlags()&(pageLazy|pagePresent) == pageLazy {
-			runs = append(runs, Run{p.GetVaddr(), max(p.GetNrPages(), uint64(p.GetCompatNrPages())) * uint64(os.Getpagesize())})
+			pages, size := max(p.GetNrPages(), uint64(p.GetCompatNrPages())), uint64(os.Getpagesize())
+			if pages > ^p.GetVaddr()/size {
+				return nil, errs.E(errs.Corrupt, "read image", e.name, "%d pages at %#x", pages, p.GetVaddr())
+			}
+			runs = append(runs, Run{p.GetVaddr(), pages * size})
 		}
 	}
 	return slices.Clip(runs), e.err
@@ -226,6 +230,9 @@ func (im *Images) Wiped(pid int) ([]Run, error) {
 	e.next(&m)
 	for _, v := range m.GetVmas() {
 		if v.GetMadv()&(1<<unix.MADV_WIPEONFORK) != 0 {
+			if v.GetEnd() < v.GetStart() {
+				return nil, errs.E(errs.Corrupt, "read image", e.name, "a mapping from %#x to %#x", v.GetStart(), v.GetEnd())
+			}
 			runs = append(runs, Run{v.GetStart(), v.GetEnd() - v.GetStart()})
 		}
 	}
