@@ -187,3 +187,35 @@ func TestOne(t *testing.T) {
 		t.Errorf("%q, %d gone", text, gone)
 	}
 }
+
+// TestGoesOn: writers that take turns at a stream, as on the nodes to which a job moves, leave what
+// one would have left, also when its first pieces have gone.
+func TestGoesOn(t *testing.T) {
+	bound := Bound{Most: 8 * leastPiece}
+	oneDir, oneFD := open(t)
+	dir, fd := open(t)
+	NewWriter(fd, "err", bound).Write([]byte("of another stream\n"))
+	one, w := NewWriter(oneFD, "out", bound), NewWriter(fd, "out", bound)
+	for i := range 400 {
+		if i%37 == 0 {
+			unix.Close(w.f)
+			w = NewWriter(fd, "out", bound)
+		}
+		line := fmt.Appendf(nil, "line %d %s\n", i, strings.Repeat("x", i*17))
+		one.Write(line)
+		w.Write(line)
+	}
+	a, b := NewReader(oneDir, "out", 0), NewReader(dir, "out", 0)
+	defer a.Close()
+	defer b.Close()
+	want, wantGone := all(t, a)
+	if got, gone := all(t, b); got != want || gone != wantGone || gone == 0 {
+		t.Errorf("%d bytes are kept and %d gone, want %d and %d", len(got), gone, len(want), wantGone)
+	}
+	if err := os.WriteFile(dir+"/out.x", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if names, err := Pieces(dir); err != nil || len(names) != len(one.from)+1 {
+		t.Errorf("the pieces are %v, %v", names, err)
+	}
+}
