@@ -158,7 +158,7 @@ func TestJobsMove(t *testing.T) {
 	for _, p := range []struct{ name, command, want string }{
 		{"c", "RUN /unum/bin/state", "child 3, pending 1\n"},
 		{"user", "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --groups 55 /proc/self/fd/9 run --detach --on n2 sh -c '/unum/bin/state; id -u; id -G; exit 7'", "child 3, pending 1\n1234\n1234 55\n"},
-		{"go", "RUN " + asWorker + "echoes " + self, "all came back\n"},
+		{"go", "RUN " + asWorker + "echoes GODEBUG=multipathtcp=0 " + self, "all came back\n"},
 		{"python", "RUN /usr/bin/python3 /unum/bin/pool.py", "328350\n"},
 		{"pipeline", "RUN bash /unum/bin/pipeline.sh", "0\n"},
 		{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},
@@ -182,7 +182,9 @@ func TestJobsMove(t *testing.T) {
 	for name, f := range map[string]func(moves){"streams": streamsMove, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
-	c.nothingLeft()
+	if !t.Failed() {
+		c.nothingLeft()
+	}
 }
 
 func init() { workers["echoes"] = echoesWorker }
@@ -193,6 +195,7 @@ func echoesWorker([]string) int {
 	if err != nil {
 		panic(err)
 	}
+	defer l.Close()
 	const clients = 4
 	done := make(chan error)
 	for range clients {

@@ -51,6 +51,13 @@ func (im *Images) Path(name string) string {
 	return fmt.Sprintf("/proc/self/fd/%d/%s", im.Dir.Fd(), name)
 }
 
+// Device returns that of its file system.
+func (im *Images) Device() (uint64, error) {
+	var st unix.Stat_t
+	err := unix.Fstat(int(im.Dir.Fd()), &st)
+	return st.Dev, err
+}
+
 // Names returns those of the files that a restore needs, and of those that were put beside them.
 func (im *Images) Names() ([]string, error) {
 	es, err := os.ReadDir(im.Path(""))

@@ -67,9 +67,14 @@ func (m *Manager) serveMove(ctx context.Context, from ids.Node, conn net.Conn) {
 		a.t.send(toOld{Refused: refuse(err)})
 		return
 	}
-	defer context.AfterFunc(base, func() { conn.SetReadDeadline(time.Unix(1, 0)) })()
+	ctx, cancel := m.lingering()
+	defer cancel()
+	defer context.AfterFunc(ctx, func() {
+		conn.SetReadDeadline(time.Unix(1, 0))
+		conn.Close()
+	})()
 	for _, step := range []func(context.Context) error{a.prepare, a.receive, a.restore, a.take, a.resume} {
-		if err := step(base); err != nil {
+		if err := step(ctx); err != nil {
 			a.fail(base, err)
 			return
 		}
@@ -77,7 +82,7 @@ func (m *Manager) serveMove(ctx context.Context, from ids.Node, conn net.Conn) {
 	a.j.arrived(base, a.leave)
 	m.reach(StepRuns)
 	a.t.send(toOld{Runs: true})
-	if err = a.complete(base); err != nil {
+	if err = a.complete(ctx); err != nil {
 		a.t.send(toOld{Refused: refuse(err), Spent: true})
 		return
 	}
@@ -236,6 +241,20 @@ func (a *arrival) restore(ctx context.Context) error {
 		return err
 	}
 	m.reach(StepRestored)
+	// While they are still root's: their user must not get at what CRIU was led to open.
+	if a.job.Images, err = a.images.Device(); err != nil {
+		return err
+	}
+	holds, err := held.Take(a.job, true)
+	if err == nil {
+		err = holds.Same(&p.Holds)
+	}
+	if err == nil && a.pages != nil {
+		err = a.pages.Ready()
+	}
+	if err != nil {
+		return err
+	}
 	return a.t.send(toOld{Ready: true})
 }
 
@@ -371,22 +390,10 @@ func (a *arrival) resume(ctx context.Context) error {
 		defer stop()
 	}
 	if err := a.worker.Until(ctx, criu.Complete); err != nil {
-		a.spent = !errs.Has(err, errs.Busy) // else CRIU itself has killed them
+		a.spent = err == criu.ErrDied // else it has killed them, or holds them until they are
 		return err
 	}
 	m.reach(StepComplete)
-	holds, err := held.Take(a.job, true)
-	if err == nil {
-		err = holds.Same(&p.Holds)
-	}
-	if err == nil && a.pages != nil {
-		err = a.pages.Ready()
-	}
-	if err != nil {
-		a.spent = !a.worker.Waits()
-		j.kill(nil)
-		return err
-	}
 	a.spent = true
 	if a.drop != nil {
 		if err := a.drop(ctx); err != nil {
@@ -420,8 +427,17 @@ func (a *arrival) resume(ctx context.Context) error {
 	if err := a.worker.Until(ctx, criu.End); err != nil && err != criu.ErrDied { // to die is to let them go, too
 		return err
 	}
-	if a.pages == nil {
-		_, err = a.door.Do(shim.Order{Whole: true})
+	if a.pages != nil {
+		return nil
+	}
+	return a.whole()
+}
+
+// whole tells the shim that the job needs the daemon no more than any other.
+func (a *arrival) whole() error {
+	_, err := a.door.Do(shim.Order{Whole: true})
+	if errs.Has(err, errs.NotFound) { // it has ended meanwhile, which is told as ever
+		return nil
 	}
 	return err
 }
@@ -458,13 +474,10 @@ func (a *arrival) complete(ctx context.Context) error {
 	j.setMoving(fmt.Sprintf("its memory is still coming from %v", a.from))
 	err := a.pages.Wait(ctx)
 	if err == nil {
-		_, err = a.door.Do(shim.Order{Whole: true})
-		if errs.Has(err, errs.NotFound) { // it has ended meanwhile
-			return nil
-		}
+		err = a.whole()
 	}
 	if err != nil {
-		j.kill(a.m.killed(fmt.Sprintf("it had just moved there, and node %v was lost with a part of its memory", a.from)))
+		j.kill(a.m.killed(fmt.Sprintf("it had just moved there, and a part of its memory has not come from node %v", a.from)))
 		a.m.cfg.Log.Warn("the memory of a job that has moved here does not come", "job", j.l.Job, "err", err)
 		<-j.dead
 	}
@@ -501,13 +514,16 @@ func (a *arrival) fail(ctx context.Context, why error) {
 		a.t.SetReadDeadline(time.Now().Add(commitTimeout))
 		io.Copy(io.Discard, a.t.Conn)
 	}
-	if a.asked { // which the record refuses if the job is not this node's
-		ctx, cancel := context.WithTimeout(ctx, commitTimeout)
-		defer cancel()
-		if err := m.cfg.Registry.Commit(ctx, r); !errs.Has(err, errs.Stale) {
+	for a.asked && ctx.Err() == nil { // else the next daemon finds it gone
+		c, cancel := context.WithTimeout(ctx, commitTimeout)
+		err := m.cfg.Registry.Commit(c, r)
+		if cancel(); err == nil {
 			m.remember(r)
-			m.cfg.Registry.Put(r)
 		}
+		if err == nil || errs.Has(err, errs.Stale) { // it is not this node's
+			return
+		}
+		time.Sleep(resolveAgain)
 	}
 }
 

@@ -58,6 +58,9 @@ func (j *job) attendAgain(base context.Context) {
 // that.
 func (j *job) endWith(base context.Context) func() bool {
 	return context.AfterFunc(base, func() {
+		if !j.here() { // its memory may be needed yet
+			return
+		}
 		j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed: the daemon of node %v was stopped", j.m.cfg.Self)})
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/clock"
@@ -32,7 +33,7 @@ type departure struct {
 	out  sender
 
 	heard   chan toOld
-	refusal *toOld // the new node's, when ctx has ended by it
+	refusal atomic.Pointer[toOld] // the new node's, when ctx has ended by it
 
 	offered bool // the record may have the offer
 	left    bool // the job does not go on here, or may not
@@ -56,11 +57,13 @@ func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []
 	if r.To == m.cfg.Self {
 		return migrateResp{Moved: Moved{From: r.To, To: r.To, Incarnation: j.record().Incarnation, Method: Unmoved, Why: "it runs there"}}, nil, nil
 	}
-	base, done, err := j.claim(fmt.Sprintf("it is moving to %v", r.To))
+	done, err := j.claim(fmt.Sprintf("it is moving to %v", r.To))
 	if err != nil {
 		return nil, nil, err
 	}
 	defer done()
+	base, cancel := m.lingering()
+	defer cancel()
 	d := &departure{j: j, req: r, move: rand.Uint64() | 1, heard: make(chan toOld, 4), result: Moved{From: m.cfg.Self, To: r.To}}
 	began := time.Now()
 	err = d.run(base)
@@ -136,7 +139,7 @@ func (d *departure) listen() error {
 			break
 		}
 		if m.Refused != nil {
-			d.refusal = &m
+			d.refusal.Store(&m)
 			return elsewhere{m.Refused.err()}
 		}
 		select {
@@ -376,14 +379,14 @@ func nameless(holds *held.Survey) (keys []string, err error) {
 			keys = append(keys, criu.FileKey(f.Mount, f.Ino))
 		}
 		if f.Nameless && f.Place == held.Copied {
-			size += f.Size
+			size += min(f.Size, scratch.Most+1)
 		}
 	}
 	switch {
 	case len(keys) > shim.MaxGiven:
 		return nil, errs.E(errs.NotSupported, "", "", "it has %d files open that were removed, limit %d", len(keys), shim.MaxGiven)
 	case size > scratch.Most:
-		return nil, errs.E(errs.NotSupported, "", "", "it has %d MiB in files outside the tree that were removed, limit %d", size>>20, scratch.Most>>20)
+		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d MiB in files outside the tree that were removed", scratch.Most>>20)
 	}
 	return keys, nil
 }
@@ -397,7 +400,7 @@ func (d *departure) gather(ctx context.Context, p *packed) (err error) {
 		case f.Nameless && f.Place == held.Tree:
 			passed = append(passed, ids.Inode(f.Ino))
 		case f.Nameless:
-			err = errors.Join(err, d.beside(namelessFile(i), func(w io.Writer) error { return copyFrom(w, f.Via) }))
+			err = errors.Join(err, d.beside(namelessFile(i), func(w io.Writer) error { return copyFrom(w, f.Via, f.Size) }))
 		}
 	}
 	if err = errors.Join(err, m.sums.Add(d.holds), d.beside(bundleFile, d.scratch(d.holds).Pack)); err != nil || m.cfg.Tree == nil {
@@ -425,13 +428,13 @@ func (d *departure) beside(name string, write func(io.Writer) error) error {
 	return errors.Join(write(f), f.Close())
 }
 
-func copyFrom(w io.Writer, path string) error {
+func copyFrom(w io.Writer, path string, size int64) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	_, err = io.Copy(w, f)
+	_, err = io.CopyN(w, f, size)
 	return err
 }
 
@@ -473,8 +476,8 @@ func (d *departure) fail(base, ctx context.Context, why error) error {
 	case <-ctx.Done():
 	case <-time.After(silence): // for the new node's last word
 	}
-	unspent := ctx.Err() != nil && errors.As(context.Cause(ctx), new(elsewhere)) && d.refusal != nil && !d.refusal.Spent
-	now, err := j.resolve(base, d.door, d.move, unspent)
+	refusal := d.refusal.Load()
+	now, err := j.resolve(base, d.door, d.move, refusal != nil && !refusal.Spent)
 	switch d.left = err != nil || now != nil; {
 	case err != nil:
 		return errs.E(errs.Unavailable, "", "", "%s; where it goes on is not decided yet", why.Error())
@@ -482,8 +485,10 @@ func (d *departure) fail(base, ctx context.Context, why error) error {
 		return why
 	}
 	j.bury(d.holds.PIDs)
-	if now.State != Running || d.refusal != nil || d.layout != nil {
-		return errs.E(errs.IO, "", "", "it was node %v's already, and may be lost: %s", d.req.To, why.Error()).WithRemedy("unum wait %d", j.l.Job)
+	ask, cancel := context.WithTimeout(base, askTimeout)
+	defer cancel()
+	if _, silent := j.m.cfg.RPC.Call(ask, d.req.To, methodKill, killReq{Job: j.l.Job}, nil, nil); silent != nil || now.State != Running || d.layout != nil {
+		return errs.E(errs.IO, "", "", "it has left node %v, and may be lost: %s", j.m.cfg.Self, why.Error()).WithRemedy("unum wait %d", j.l.Job)
 	}
 	d.result.Incarnation, d.result.Bytes = now.Incarnation, d.out.bytes
 	return nil

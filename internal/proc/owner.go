@@ -62,25 +62,39 @@ func (m *Manager) running(id ids.Job, uid uint32) (*job, error) {
 }
 
 // claim makes a job that of one move, of which what says what others are told, until done.
-func (j *job) claim(what string) (base context.Context, done func(), err error) {
+func (j *job) claim(what string) (done func(), err error) {
 	j.m.mu.Lock()
 	defer j.m.mu.Unlock()
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	switch {
 	case j.m.base == nil:
-		return nil, nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", j.m.cfg.Self)
+		return nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", j.m.cfg.Self)
 	case j.moving != "":
-		return nil, nil, errs.E(errs.Busy, "", "", "%s", j.moving)
+		return nil, errs.E(errs.Busy, "", "", "%s", j.moving)
 	case j.rec.State != Running || j.proc == nil:
-		return nil, nil, errs.E(errs.Busy, "", "", "it does not run just now")
+		return nil, errs.E(errs.Busy, "", "", "it does not run just now")
 	}
 	j.moving = what
 	j.m.wg.Add(1)
-	return j.m.base, func() {
+	return func() {
 		j.setMoving("")
 		j.m.wg.Done()
 	}, nil
+}
+
+// lingering returns the context of a move, which has some seconds more when the manager stops: memory
+// that is still to come would cost the job.
+func (m *Manager) lingering() (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	go func() {
+		select {
+		case <-m.late:
+			cancel(errs.E(errs.Unavailable, "", "", "the daemon of node %v is stopped", m.cfg.Self))
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, func() { cancel(nil) }
 }
 
 func (j *job) moves() bool {
@@ -184,45 +198,51 @@ func (j *job) stay(door *shim.Door) {
 	if _, err := door.Do(shim.Order{Stay: &shim.Stay{Note: j.shimNote()}}); err != nil && !errs.Has(err, errs.NotFound) {
 		j.m.cfg.Log.Warn("a job that did not move does not go on yet", "job", j.l.Job, "err", err)
 	}
-	j.settled(w)
+	j.settled(w, nil)
 }
 
 // wentTo makes it known that the job is another node's, as r says.
 func (j *job) wentTo(r *JobRecord) {
 	j.mu.Lock()
 	w := j.waiting
-	if !closed(j.over) {
+	j.mu.Unlock()
+	j.settled(w, r)
+}
+
+// settled passes on what has waited, in its order and before anything later can come another way; to
+// where the job has gone, if it has.
+func (j *job) settled(w *waiting, to *JobRecord) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for len(w.tells) > 0 {
+		m := w.tells[0]
+		j.mu.Unlock()
+		var err error
+		if to != nil {
+			err = j.m.forward(to, m)
+		} else {
+			err = j.deliver(m)
+		}
+		if err != nil && !errs.Has(err, errs.NotFound) {
+			j.m.cfg.Log.Warn("a signal that came while a job moved does not reach it", "job", j.l.Job, "signal", m.Signal, "err", err)
+		}
+		j.mu.Lock()
+		if w.tells = w.tells[1:]; errs.Has(err, errs.Unavailable) {
+			w.tells = nil
+		}
+	}
+	if to != nil && !closed(j.over) {
 		own := j.rec.Scratch
-		j.rec, j.fate = *r, &ending{Moved: &whereabouts{r.Node, r.Incarnation}}
+		j.rec, j.fate = *to, &ending{Moved: &whereabouts{to.Node, to.Incarnation}}
 		j.rec.Scratch = own
 		close(j.over)
 	}
-	j.mu.Unlock()
-	j.settled(w)
+	j.waiting = nil
+	close(w.settled)
 }
 
-// settled passes on what has waited, in its order.
-func (j *job) settled(w *waiting) {
-	for {
-		j.mu.Lock()
-		tells := w.tells
-		if w.tells = nil; len(tells) == 0 {
-			j.waiting = nil
-			close(w.settled)
-			j.mu.Unlock()
-			return
-		}
-		j.mu.Unlock()
-		for _, m := range tells {
-			if err := j.deliver(m); err != nil && !errs.Has(err, errs.NotFound) {
-				j.m.cfg.Log.Warn("a signal that came while a job moved does not reach it", "job", j.l.Job, "signal", m.Signal, "err", err)
-			}
-		}
-	}
-}
-
-// gone reports whether processes that have ended here were only what a move has left behind. If that
-// is in doubt it waits for as long as a home does.
+// gone reports whether processes that have ended here were only what a move has left behind. While
+// that is in doubt it waits.
 func (j *job) gone() bool {
 	j.mu.Lock()
 	w := j.waiting
@@ -231,7 +251,7 @@ func (j *job) gone() bool {
 	if doubt {
 		select {
 		case <-w.settled:
-		case <-time.After(silence):
+		case <-j.m.late:
 		}
 	}
 	return closed(j.over)
@@ -270,7 +290,8 @@ func (j *job) resolve(ctx context.Context, door *shim.Door, move uint64, unspent
 			j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "it was given up for lost"})
 			<-j.dead
 			j.stay(door)
-			return nil, nil
+			mine.State = Lost
+			return &mine, nil
 		case err != nil:
 		case !later && now.State == Lost: // and so nobody has taken it
 			j.stay(door)
@@ -311,8 +332,17 @@ func (j *job) takeAgain(now *JobRecord) {
 // inquire asks the shim of an earlier daemon's job whether that has left it in doubt, and ends that.
 func (j *job) inquire(ctx context.Context) {
 	door, _, err := j.knock()
-	if err != nil {
-		return
+	for ; err != nil; door, _, err = j.knock() {
+		if err == shim.ErrNoDoor {
+			return
+		}
+		select {
+		case <-time.After(orphanTick):
+		case <-j.dead:
+			return
+		case <-ctx.Done():
+			return
+		}
 	}
 	defer door.Close()
 	if !door.Yielded {
@@ -356,8 +386,13 @@ func (j *job) deliver(m shim.ToShim) error {
 func (m *Manager) forward(r *JobRecord, tell shim.ToShim) error {
 	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
 	defer cancel()
-	_, err := m.cfg.RPC.Call(ctx, r.Node, methodTell, tellReq{r.Job, tell}, nil, nil)
-	return err
+	for {
+		_, err := m.cfg.RPC.Call(ctx, r.Node, methodTell, tellReq{r.Job, tell}, nil, nil)
+		if !errs.Has(err, errs.Stale) || ctx.Err() != nil { // else it is about to run there
+			return err
+		}
+		time.Sleep(waitFirst)
+	}
 }
 
 // handleTell takes what has come for a job at the node where it was before.

@@ -127,12 +127,12 @@ func TestPS(t *testing.T) {
 	start := time.Date(2024, 5, 6, 7, 8, 9, 0, time.Local)
 	path := serve(t, &jobs{list: []*api.ListJobsResponse{
 		{Jobs: []*api.Job{{Id: 7, Incarnation: 1, Home: 1, Node: 2, Argv: [][]byte{[]byte("make"), []byte("-j8"), []byte("a b")}, State: api.Job_RUNNING,
-			Start: timestamppb.New(start), Cpu: durationpb.New(1500 * time.Millisecond), RssBytes: 3 << 20}}},
+			Start: timestamppb.New(start), Cpu: durationpb.New(1500 * time.Millisecond), RssBytes: 3 << 20, Movable: true}}},
 		{Jobs: []*api.Job{{Id: 8, Incarnation: 1, Home: 1, Node: 3, Uid: 4294967, Argv: [][]byte{[]byte("x\x1b[2J\xff")}, State: api.Job_EXITED, Code: 3,
 			Start: timestamppb.New(start), End: timestamppb.New(start.Add(5))},
 			{Id: 9, Parent: 7, Home: 2, Node: 1, Argv: [][]byte{[]byte("cc")}, State: api.Job_RUNNING, Start: timestamppb.New(start)},
 			{Id: 10, Parent: 9, Home: 1, Node: 1, Argv: [][]byte{[]byte("as")}, State: api.Job_RUNNING, Start: timestamppb.New(start)},
-			{Id: 11, Parent: 11, Home: 1, Node: 1, Argv: [][]byte{[]byte("liar")}, State: api.Job_RUNNING, Start: timestamppb.New(start)},
+			{Id: 11, Parent: 11, Home: 1, Node: 1, Argv: [][]byte{[]byte("liar")}, State: api.Job_RUNNING, Incarnation: 3, Moves: 2, Obstacle: "it has /dev/kvm open", Start: timestamppb.New(start)},
 			{Id: 12, Incarnation: 2, Home: 1, Node: 1, Argv: [][]byte{[]byte("shot")}, State: api.Job_EXITED, Signal: 15, Start: timestamppb.New(start)},
 			{Id: 13, Home: 1, Node: 1, Argv: [][]byte{[]byte("slow")}, State: api.Job_KILLED, Code: 124, Start: timestamppb.New(start)},
 			{Id: 14, Home: 1, Node: 1, Argv: [][]byte{[]byte("well")}, State: api.Job_EXITED, Start: timestamppb.New(start)},
@@ -142,16 +142,16 @@ func TestPS(t *testing.T) {
 	if code := PS(context.Background(), path, &out, &errOut, false, true); code != 0 {
 		t.Error(code)
 	}
-	want := `ID  NODE  HOME  STATE              USER     CPU    RSS   STARTED       COMMAND
-7   n2    n1    running            root     1.50s  3.0M  May 06 07:08  make -j8 "a b"
-9   n1    n2    running            root     0.00s  -     May 06 07:08  \_ cc
-10  n1    n1    running            root     0.00s  -     May 06 07:08    \_ as
-8   n3    n1    exited:3           4294967  0.00s  -     May 06 07:08  "x\x1b[2J\xff"
-11  n1    n1    running            root     0.00s  -     May 06 07:08  liar
-12  n1    n1    exited(2):SIGTERM  root     0.00s  -     May 06 07:08  shot
-13  n1    n1    killed:124         root     0.00s  -     May 06 07:08  slow
-14  n1    n1    exited             root     0.00s  -     May 06 07:08  well
-15  n1    n1    stopped            root     0.00s  -     May 06 07:08  vi
+	want := `ID  NODE  HOME  STATE              USER     CPU    RSS   STARTED       MOVABLE  COMMAND
+7   n2    n1    running            root     1.50s  3.0M  May 06 07:08  yes      make -j8 "a b"
+9   n1    n2    running            root     0.00s  -     May 06 07:08  -        \_ cc
+10  n1    n1    running            root     0.00s  -     May 06 07:08  -          \_ as
+8   n3    n1    exited:3           4294967  0.00s  -     May 06 07:08  -        "x\x1b[2J\xff"
+11  n1    n1    running            root     0.00s  -     May 06 07:08  no       liar
+12  n1    n1    exited(2):SIGTERM  root     0.00s  -     May 06 07:08  -        shot
+13  n1    n1    killed:124         root     0.00s  -     May 06 07:08  -        slow
+14  n1    n1    exited             root     0.00s  -     May 06 07:08  -        well
+15  n1    n1    stopped            root     0.00s  -     May 06 07:08  -        vi
 `
 	if out.String() != want {
 		t.Errorf("got\n%swant\n%s", out.String(), want)

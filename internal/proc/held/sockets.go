@@ -67,6 +67,9 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 		}
 		return nil
 	}
+	if proto, _ := unix.GetsockoptInt(sock, unix.SOL_SOCKET, unix.SO_PROTOCOL); proto == unix.IPPROTO_MPTCP {
+		return cannot("it uses Multipath TCP %s, as servers in Go do unless they are started with GODEBUG=multipathtcp=0", who)
+	}
 	self, other := address(name), address(peer)
 	switch info, err := unix.GetsockoptTCPInfo(sock, unix.IPPROTO_TCP, unix.TCP_INFO); {
 	case !self.IsValid(): // of another family: CRIU knows

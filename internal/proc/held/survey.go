@@ -70,6 +70,10 @@ type Job struct {
 	Program int    // in the namespace; 0: the eldest child of the shim
 	Not     int    // a child of the shim that is not the job's, by its number in the namespace
 	Tree    string // where the tree is mounted; "": nowhere
+
+	// Images is set while a restore is not complete: the device of its images, of which the
+	// processes still hold something.
+	Images uint64
 }
 
 func cannot(format string, args ...any) error {
@@ -80,6 +84,7 @@ func cannot(format string, args ...any) error {
 type surveyor struct {
 	Survey
 	treePath  string
+	images    uint64
 	tree      uint64            // its device
 	mounts    map[uint64]bool   // of the job
 	spaces    map[string]string // the namespaces that each process is to be in
@@ -153,7 +158,7 @@ func Take(j Job, still bool) (*Survey, error) {
 			return nil, cannot("a process has outlived its parent and is no longer below the program (%v)", p)
 		}
 	}
-	s := &surveyor{Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
+	s := &surveyor{images: j.Images, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
 	if err := s.surroundings(j, roots[i]); err != nil {
 		return nil, err
 	}
@@ -269,6 +274,9 @@ var (
 	plainMemory  = []string{"/memfd:", "/dev/zero", "/SYSV", "/[aio]", "/anon_hugepage"}
 )
 
+// byOpener are files of the kernel that show more when root has opened them, as CRIU does.
+var byOpener = []string{"kallsyms", "modules", "pagemap", "iomem", "ioports", "mem", "stack", "syscall", "timer_list", "config"}
+
 func hasPrefix(s string, prefixes ...string) bool {
 	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(s, p) })
 }
@@ -291,7 +299,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	}
 	kind, what, _ := strings.Cut(path, ":")
 	switch what = strings.Trim(what, "[]"); {
-	case kind == "pipe", kind == "anon_inode" && slices.Contains(plainInodes, what):
+	case kind == "pipe", kind == "socket" && s.images != 0, kind == "anon_inode" && slices.Contains(plainInodes, what):
 		return nil
 	case kind == "socket" && fd >= 0:
 		return s.sockets.add(p, fd, s.spaces["pid"])
@@ -313,6 +321,10 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	switch {
 	case f.Nameless && !s.mounts[f.Mount] && hasPrefix(path, plainMemory...):
 		return nil
+	case s.images != 0 && (f.Device == s.images || path == "/" && !s.mounts[f.Mount]): // CRIU's log, and its /proc
+		return nil
+	case hasPrefix(path, "/proc/", "/sys/") && slices.Contains(byOpener, filepath.Base(path)):
+		return cannot("%s, which would show it what only root may see", has(path))
 	case format == unix.S_IFCHR && (slices.Contains(plainDevices, path) || hasPrefix(path, "/dev/pts/")), hasPrefix(path+"/", "/proc/", "/sys/"):
 		f.Place, f.Nameless = Kernel, false
 		s.terminals.add(p, fd, path, has(path))

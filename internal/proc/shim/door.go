@@ -54,7 +54,7 @@ const (
 	// FirstStream is the descriptor from which on a restore has the job's 0, 1 and 2.
 	FirstStream = 6
 	// FirstGiven is that from which on it has the files that it was given.
-	FirstGiven  = FirstStream + ring.Streams
+	FirstGiven = FirstStream + ring.Streams
 	// MaxGiven is how many files it can be given: the kernel passes 253 descriptors at a time.
 	MaxGiven = 250
 )

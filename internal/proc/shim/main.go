@@ -549,7 +549,7 @@ func (s *shim) run() {
 			case s.dir >= 0 || s.frozen:
 			case s.leaving == nil:
 				s.halted(ws.StopSignal())
-			case !s.leaving.yielded:
+			case s.leaving.stopped == nil: // else it is the shim's own
 				s.leaving.missed = ws.StopSignal()
 			}
 			s.mu.Unlock()

@@ -119,11 +119,18 @@ func (s *shim) yield(l *leaving) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l.yielded = true
-	for _, pid := range s.procs.live() {
-		if pid != 1 && pid != l.tool.pid && !slices.Contains(l.halted, pid) && unix.Kill(pid, unix.SIGSTOP) == nil {
-			l.stopped = append(l.stopped, pid)
-		}
+	stop := func() (pids []int) {
+		return slices.DeleteFunc(s.procs.live(), func(pid int) bool { return pid == 1 || pid == l.tool.pid || unix.Kill(pid, unix.SIGSTOP) != nil })
 	}
+	l.stopped = slices.DeleteFunc(stop(), func(pid int) bool { return slices.Contains(l.halted, pid) })
+	go func() { // a signal to go on takes that back, if one comes
+		<-l.tool.dead
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if l.yielded {
+			stop()
+		}
+	}()
 	if s.ending || !s.procs.traced(s.program) {
 		return errors.New("CRIU has let go of it too soon")
 	}
@@ -147,6 +154,9 @@ func (s *shim) stay(note []byte) {
 	if l == nil {
 		return
 	}
+	s.mu.Lock()
+	l.yielded = false
+	s.mu.Unlock()
 	// Before CRIU lets go: then the signal to stop is taken back, and nobody has seen a stop.
 	// Children first, for the case that it has.
 	slices.SortFunc(l.stopped, func(a, b int) int { return b - a })
