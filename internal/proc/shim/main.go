@@ -565,6 +565,9 @@ func (s *shim) run() {
 }
 
 func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
+	if quitting.Load() {
+		os.Exit(125)
+	}
 	e := Exited{CPU: ru.Utime.Nano() + ru.Stime.Nano(), End: time.Now().UnixNano()}
 	if ws.Signaled() {
 		e.Signal = int(ws.Signal())

@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -181,8 +182,12 @@ func (s *shim) stay(note []byte) {
 	s.ends.wg.Done()
 }
 
+// quitting says that the program has not ended by itself, whatever wait says.
+var quitting atomic.Bool
+
 // quit ends the shim, after the job: no process of it runs without the descriptors kept for it.
 func quit() {
+	quitting.Store(true)
 	unix.Kill(-1, unix.SIGKILL)
 	os.Exit(125)
 }
