@@ -179,7 +179,8 @@ func TestJobsMove(t *testing.T) {
 			}
 		})
 	}
-	for name, f := range map[string]func(moves){"streams": streamsMove, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves} {
+	for name, f := range map[string]func(moves){"streams": streamsMove, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves,
+		"ending": endsWhileMoved, "no-criu": nodesLackCRIU} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
 	if !t.Failed() {
@@ -479,6 +480,43 @@ func limitsMove(c moves) {
 		if got != want+"code 7\n" || string(all) != want {
 			t.Errorf("logs: %.100q\nfollowed: %.100q\nwant %d bytes, have %d and %d", got, all, len(want), len(got), len(all))
 		}
+	}
+}
+
+// endsWhileMoved has commands end at all moments of a move: each has its output and its code.
+func endsWhileMoved(c moves) {
+	for i := range hops(6, 60) {
+		name, after := fmt.Sprint("ending", i), float64(i%6)*0.04
+		cmd, _, out, errOut := c.caller(fmt.Sprintf(`cd /unum && exec UNUM run --name %s --on n2 sh -c 'until [ -e %[1]s ]; do sleep 0.01; done; sleep %v; echo last; exit 7'`, name, after))
+		said, code := c.sh("n1", fmt.Sprintf("touch /unum/%s; UNUM migrate --method %s %s n3", name, []string{"straight", "lazy"}[i/3%2], c.named(name)))
+		got, _ := io.ReadAll(out)
+		if cmd.Wait(); string(got) != "last\n" || errOut.Len() > 0 || cmd.ProcessState.ExitCode() != 7 || code > 1 {
+			c.t.Errorf("after %v s: %q, %q, %v; migrate ends with %d: %s", after, got, errOut, cmd.ProcessState, code, said)
+		}
+	}
+}
+
+// nodesLackCRIU has the new node, then the old one, without it, and with an old one.
+func nodesLackCRIU(c moves) {
+	job := c.begin("lack", "RUN sh -c 'touch ready; until [ -e stop ]; do sleep 0.1; done; exit 7'")
+	const old = `printf '#!/bin/sh\necho Version: 3.17.1\n' > /usr/local/sbin/criu && chmod +x /usr/local/sbin/criu`
+	for _, n := range []string{"n3", "n2"} {
+		c.must(n, "mount -t tmpfs none /usr/local/sbin && { [ ! -d "+criu.Private+" ] || mount -t tmpfs none "+criu.Private+"; }")
+		_, missing := c.sh(n, "command -v criu") // else the machine has one of its own, which the test leaves alone
+		for _, says := range []string{"CRIU is not installed", "CRIU 3.17.1 is too old"} {
+			if missing == 0 {
+				break
+			}
+			if out, code := c.sh("n1", "UNUM migrate "+job+" n3"); code != 1 || !strings.Contains(out, "node "+n+": "+says) || !strings.Contains(out, "unum doctor --fix") {
+				c.t.Errorf("%s: code %d: %s", n, code, out)
+			}
+			c.must(n, old)
+		}
+		c.must(n, "umount -l /usr/local/sbin && { [ ! -d "+criu.Private+" ] || umount "+criu.Private+"; }")
+	}
+	c.move(job, "n3")
+	if got := c.end("lack", job); got != "code 7\n" {
+		c.t.Errorf("%q", got)
 	}
 }
 
