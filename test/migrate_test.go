@@ -180,7 +180,7 @@ func TestJobsMove(t *testing.T) {
 		})
 	}
 	for name, f := range map[string]func(moves){"streams": streamsMove, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves,
-		"ending": endsWhileMoved, "no-criu": nodesLackCRIU} {
+		"temp": tempFilesMove, "ending": endsWhileMoved, "no-criu": nodesLackCRIU} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
 	if !t.Failed() {
@@ -480,6 +480,34 @@ func limitsMove(c moves) {
 		if got != want+"code 7\n" || string(all) != want {
 			t.Errorf("logs: %.100q\nfollowed: %.100q\nwant %d bytes, have %d and %d", got, all, len(want), len(got), len(all))
 		}
+	}
+}
+
+// tempFilesMove has two jobs of one user move with what is in /tmp. A result has its name in the end, not a
+// copy of its beginning; also on the node where that was made.
+func tempFilesMove(c moves) {
+	const waits = "touch ready; until [ -e stop ]; do sleep 0.1; done"
+	idle := c.begin("idle", "RUN sh -c '"+waits+"'")
+	writes := func(name string) string {
+		return c.begin(name, "RUN sh -c 'echo begun > /tmp/"+name+"; "+waits+"; echo done >> /tmp/"+name+"'")
+	}
+	away, back, taken := writes("away"), writes("back"), writes("taken")
+	for _, job := range []string{idle, away, back, taken} {
+		c.move(job, "n1")
+		c.move(job, "n3")
+	}
+	c.move(back, "n2")
+	c.must("n3", "echo other > /tmp/taken")
+	if got := c.end("idle", idle) + c.end("away", away) + c.end("back", back); got != "code 0\ncode 0\ncode 0\n" {
+		c.t.Errorf("%q", got)
+	}
+	where := regexp.MustCompile(`are in (/tmp/unum-job-[^/]*)/files on node n3`).FindStringSubmatch(c.end("taken", taken))
+	if where == nil {
+		c.t.Fatal("it is not said where its file is")
+	}
+	got := c.must("n3", "test ! -e /tmp/back && cat /tmp/away /tmp/taken "+where[1]+"/files/taken && rm -r "+where[1]) + c.must("n2", "cat /tmp/back")
+	if got != "begun\ndone\nother\nbegun\ndone\nbegun\ndone\n" {
+		c.t.Errorf("%q", got)
 	}
 }
 

@@ -36,7 +36,9 @@ also after a restart. It keeps its files and its votes, and root may still run c
 with --on. That takes root.
 
 Of a job that cannot move it is said why, and its end is waited for. So it is with one that
-may miss its machine; unum migrate moves that all the same, and so does --kill.
+may miss its machine, as it serves at a port or works in a directory outside /unum; unum migrate
+moves that all the same, and so does --kill. What root has started with --on outside /unum is
+moved by unum migrate alone. Nothing shows that a job will later open a file of its machine.
 
 With --kill what is left after --timeout, or without one when all that can move has, gets
 TERM, and KILL ten seconds later. Jobs with --restart, and tasks of unum each, are killed at
@@ -44,7 +46,7 @@ once and begin again elsewhere.
 
 Exit code 0 when no job is left, 1 when the time is up and some are, 125 when Unum failed.
 The node stays drained in any case, and after Ctrl-C.`,
-		Example: "  sudo unum drain n3                      # and wait for what cannot move\n  sudo unum drain --timeout 10m --kill    # this node, within ten minutes\n  sudo unum undrain n3",
+		Example: "  sudo unum drain n3   # and wait for what cannot move\n  sudo unum drain --timeout 10m --kill   # this node, within ten minutes\n  sudo unum undrain n3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			own, _ := strconv.ParseUint(os.Getenv("UNUM_JOB"), 10, 64) // 0: it is in none

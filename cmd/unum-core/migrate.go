@@ -19,8 +19,11 @@ It stands still for a moment, and goes on where it was. If the move fails it goe
 unum ps shows which jobs can move, and unum why says why one cannot.`,
 		Example: "  unum migrate 41 n3\n  unum migrate 41 --to cheapest\n  unum migrate --json 41 gamma",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if (len(args) == 2) == (to != "") {
-				return errs.E(errs.Invalid, "", "", "say once where it is to go: a node, or --to cheapest").WithRemedy("unum migrate %s --to cheapest", args[0])
+			if len(args) == 2 && to != "" {
+				return errs.E(errs.Invalid, "", "", "a node and --to are both given: say one")
+			}
+			if len(args) == 1 && to == "" {
+				return errs.E(errs.Invalid, "", "", "say where it is to go: a node, or --to cheapest").WithRemedy("unum migrate %s --to cheapest", args[0])
 			}
 			if len(args) == 2 {
 				to = args[1]

@@ -429,7 +429,9 @@ func (j *job) settle(mt meta) {
 	}
 	close(j.dead)
 	if !j.gone() {
-		j.leaveScratch()
+		if left := j.leaveScratch(); e.State == Exited {
+			e.Text = left
+		}
 	}
 	var unsafe error
 	if e.State == Exited {

@@ -429,6 +429,8 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 	if rec.State == Running && !asJSON {
 		if now, err := h.job(ctx, listReq{Job: id, Moves: true}); err == nil && now.Obstacle != "" {
 			again += fmt.Sprintf("cannot move %d: %s.\n", id, now.Obstacle)
+		} else if now.Tied != "" {
+			again += fmt.Sprintf("job %d can move, but may miss its machine, and so stays unless it is told: %s.\n", id, now.Tied)
 		}
 	}
 	if rec.Came != "" && !asJSON {

@@ -92,6 +92,7 @@ type evacuee struct {
 	stays   bool      // that was said
 	termed  time.Time // when it was told to end
 	doubt   error     // of a move after which it may be nowhere
+	why     string    // its last move has failed
 	spared  bool
 	present bool // at the last look
 }
@@ -130,6 +131,11 @@ func (h *Home) Drain(ctx context.Context, wish Drain) (left []ids.Job, err error
 			left, settled := d.left()
 			switch {
 			case len(left) == 0 && d.moves == 0, late && !d.Kill, settled && d.Going:
+				for _, e := range d.jobs {
+					if e.present && !e.spared && e.why != "" {
+						d.stay(e, e.why)
+					}
+				}
 				return left, d.lost
 			case d.Kill && (late || settled && d.Timeout == 0):
 				d.end(ctx)
@@ -272,8 +278,9 @@ func (d *draining) note(o outcome) {
 	if errs.Has(o.err, errs.IO) || errs.Has(o.err, errs.Unavailable) {
 		e.doubt = o.err
 	}
+	e.why = strings.TrimPrefix(plainly(o.err), fmt.Sprintf("cannot move %d: ", e.rec.Job))
 	if e.tries >= drainTries || e.tries >= drainTries/2 && errs.Has(o.err, errs.NotSupported) {
-		d.stay(e, strings.TrimPrefix(plainly(o.err), fmt.Sprintf("cannot move %d: ", e.rec.Job)))
+		d.stay(e, e.why)
 	}
 }
 

@@ -201,7 +201,8 @@ func (j *job) await() *ending {
 	if j.gone() {
 		return j.fate
 	}
-	if j.leaveScratch(); j.reaped {
+	left := j.leaveScratch()
+	if j.reaped {
 		// Nobody else will say where the output ends.
 		j.streams(func(s *ring.Set) {
 			for _, r := range s.Rings[1:] {
@@ -221,7 +222,7 @@ func (j *job) await() *ending {
 	switch {
 	case exited:
 		if e == nil || e.Code != codeTimeout {
-			e = &ending{State: Exited, Code: m.Exited.Code, Signal: m.Exited.Signal}
+			e = &ending{State: Exited, Code: m.Exited.Code, Signal: m.Exited.Signal, Text: left}
 		}
 		j.rec.CPU = j.rec.CPUBefore + m.Exited.CPU
 		if unsafe != nil {

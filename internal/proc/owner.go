@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -436,13 +437,18 @@ func (k keeping) Write(b []byte) (int, error) {
 	}
 }
 
-// leaveScratch puts what a job that has ended has left in its own /tmp into the machine's.
-func (j *job) leaveScratch() {
+// leaveScratch puts what a job that has ended has left in its own /tmp into the machine's. It returns
+// what its user is to be told of that, if anything.
+func (j *job) leaveScratch() string {
 	r := j.record()
 	kept, err := r.Scratch.Leave(int(r.UID))
-	if err != nil || len(kept) > 0 {
-		j.m.cfg.Log.Info("temporary files of a job stay in a directory of their own", "job", r.Job, "where", kept, "err", err)
+	if err != nil {
+		j.m.cfg.Log.Warn("temporary files of a job cannot all be put into the machine's", "job", r.Job, "err", err)
 	}
+	if len(kept) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("files that it has left are in %s on node %v: others there have their names", strings.Join(kept, " and "), j.m.cfg.Self)
 }
 
 // obstacle says why the job cannot move, whatever the other node is; "" if nothing shows. tied is

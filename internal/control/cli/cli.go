@@ -473,6 +473,8 @@ func await(ctx context.Context, sock string, errOut io.Writer, verb, job string)
 		fmt.Fprintf(errOut, "unum: %s: job %d is lost: %s\n", verb, id, r.Text)
 	case r.State == proc.Killed && r.Text != "":
 		fmt.Fprintf(errOut, "unum: %s: job %d was ended by Unum: %s\n", verb, id, r.Text)
+	case r.Text != "":
+		fmt.Fprintf(errOut, "unum: %s: job %d: %s\n", verb, id, r.Text)
 	}
 	return r.ExitCode()
 }

@@ -45,7 +45,8 @@ type packer struct {
 	names map[uint64]string // of the files with several
 	area  string
 	own   bool // the job has its own
-	root  int  // a descriptor of it, or of what stands for it
+	known origins
+	root  int // a descriptor of it, or of what stands for it
 }
 
 // entryCost is what a name counts for, in bytes, so that their number has a bound too.
@@ -70,6 +71,7 @@ func (p *packer) all() error {
 		}
 		p.own, p.names = own, map[uint64]string{}
 		if own {
+			p.known = p.Own.origins(p.area)
 			err = errors.Join(p.add(".", false), p.below(".", func(*unix.Statx_t) bool { return true }))
 		} else {
 			err = p.choose()
@@ -198,7 +200,7 @@ func (p *packer) entry(name, path string) error {
 	default: // a socket is bound anew
 		return nil
 	}
-	p.done[path] = true
+	p.done[path], h.PAXRecords = true, p.known.records(path, st, p.own)
 	if p.size += cost(h); p.size > Most {
 		return errs.E(errs.NotSupported, "", "", "more than %d MiB in %s may be its own, %s among them", Most>>20, p.area, path)
 	}
@@ -229,6 +231,7 @@ func (zeros) Read(p []byte) (int, error) {
 func (o Own) Unpack(r io.Reader, held []string) error {
 	var dirs []*tar.Header
 	var size int64
+	records := map[string]map[string]string{}
 	for t := tar.NewReader(r); ; {
 		h, err := t.Next()
 		if err == io.EOF {
@@ -246,6 +249,9 @@ func (o Own) Unpack(r io.Reader, held []string) error {
 		if h.Typeflag == tar.TypeDir {
 			dirs = append(dirs, h)
 		}
+		if of := h.PAXRecords[recordOf]; of != "" && len(of) < entryCost {
+			records[h.Name] = map[string]string{recordOf: of, recordSame: h.PAXRecords[recordSame]}
+		}
 	}
 	for _, h := range dirs { // what was put into them has changed their times
 		if path, err := o.path(h.Name); err == nil {
@@ -257,7 +263,7 @@ func (o Own) Unpack(r io.Reader, held []string) error {
 			return errs.E(errs.Busy, "", "", "%s has just been replaced", name)
 		}
 	}
-	return nil
+	return o.remember(records)
 }
 
 // plain reports whether a path leads to something, and through no link.

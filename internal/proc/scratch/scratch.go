@@ -89,9 +89,10 @@ func (o Own) Remove() (err error) {
 	return err
 }
 
-// Leave puts what a job that has ended has left in its areas into the machine's, as if it had
-// always run here. What finds its name taken stays in a directory that is then the user's; those
-// are returned.
+// Leave puts what a job that has ended has made or changed in its areas into the machine's, as if it
+// had always run here: a file also in the place of that from which it was copied, if nobody has
+// changed that. What else finds its name taken stays in a directory that is then the user's; those
+// are returned. Copies that it has not used go: they are where they came from.
 func (o Own) Leave(uid int) (kept []string, err error) {
 	for _, a := range Areas {
 		if !o.has(a) {
@@ -100,8 +101,17 @@ func (o Own) Leave(uid int) (kept []string, err error) {
 		dir, outer := o.dir(a), filepath.Join(a, string(o))
 		es, rerr := os.ReadDir(dir)
 		err = errors.Join(err, rerr)
+		known := o.origins(a)
+		os.Remove(o.originsFile(a))
+		es = slices.DeleteFunc(es, func(e os.DirEntry) bool {
+			return known.unchanged(a, dir, e.Name()) && os.RemoveAll(filepath.Join(dir, e.Name())) == nil
+		})
 		for _, e := range es {
-			unix.Renameat2(unix.AT_FDCWD, filepath.Join(dir, e.Name()), unix.AT_FDCWD, filepath.Join(a, e.Name()), unix.RENAME_NOREPLACE)
+			to, how := filepath.Join(a, e.Name()), uint(unix.RENAME_NOREPLACE)
+			if e.Type().IsRegular() && known[to].Of == stampAt(to, stamp) {
+				how = 0
+			}
+			unix.Renameat2(unix.AT_FDCWD, filepath.Join(dir, e.Name()), unix.AT_FDCWD, to, how)
 		}
 		if os.Remove(dir) == nil {
 			err = errors.Join(err, os.Remove(outer))
