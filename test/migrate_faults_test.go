@@ -143,7 +143,11 @@ func (c moves) fault(k moveCase) {
 	if k.lazy {
 		out, code = attached()
 	} else {
-		out, _ = c.sh("n1", "UNUM logs "+job)
+		until(t, "its node is reached again", moveMends, func() bool {
+			var failed int
+			out, failed = c.sh("n1", "UNUM logs "+job)
+			return failed == 0 || code != 7
+		})
 	}
 	c.nothingLeft()
 	file := c.must("n1", "cat /unum/"+dir+"/ready || true")
