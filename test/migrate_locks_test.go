@@ -88,16 +88,12 @@ func registerWorker(args []string) int {
 func TestLocksMove(t *testing.T) {
 	t.Parallel()
 	c := upForMoves(t)
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	job := c.begin("locks", "RUN "+asWorker+"register "+self+" holder")
+	job := c.begin("locks", "RUN "+asWorker+"register /unum/bin/worker holder")
 	outs := make([]string, len(three))
 	var rivals sync.WaitGroup
 	for i, n := range three {
 		rivals.Go(func() {
-			outs[i], _, _ = c.unum(hopsTime(), "lab", "exec", "--name", c.name, n, "--", "sh", "-c", "cd /unum/locks && exec "+asWorker+"register "+self+" rival")
+			outs[i], _, _ = c.unum(hopsTime(), "lab", "exec", "--name", c.name, n, "--", "sh", "-c", "cd /unum/locks && exec "+asWorker+"register /unum/bin/worker rival")
 		})
 	}
 	func() {

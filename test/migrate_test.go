@@ -27,30 +27,32 @@ const asWorker = `env UNU""M_TEST_WORKER=`
 
 var three = []string{"n1", "n2", "n3"}
 
-// moves is a lab in which jobs move, with the programs of testdata/migrate in /unum/bin.
+// moves is a lab in which jobs move, with the programs of testdata/migrate and the test itself in /unum/bin.
 type moves struct{ *cluster }
 
 func upForMoves(t *testing.T) moves {
 	t.Helper()
 	need.CRIU(t, criu.Find)
 	c := moves{up(t, 3)}
-	c.ownTemp(three...)
 	src, err := filepath.Abs("testdata/migrate")
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.must("n1", "cp -r "+src+" /unum/bin && cd /unum/bin && for c in *.c; do gcc -O1 -pthread -o ${c%.c} $c || exit; done")
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.must("n1", "cp "+self+" /unum/bin/worker")
+	c.ownTemp(three...)
 	return c
 }
 
-// ownTemp gives nodes a /tmp of their own, as machines have. What the tests run from there stays.
+// ownTemp gives nodes a /tmp of their own, as machines have. If the program is there, it stays.
 func (c moves) ownTemp(nodes ...string) {
-	self, _ := os.Executable()
 	keep := ""
-	for _, path := range []string{self, c.bin, filepath.Join(filepath.Dir(c.bin), "../test/testdata")} {
-		if strings.HasPrefix(path, "/tmp/") {
-			keep += fmt.Sprintf(" && mkdir -p %s && mount --bind /run/tmp%s %[1]s", filepath.Dir(path), strings.TrimPrefix(filepath.Dir(path), "/tmp"))
-		}
+	if below, is := strings.CutPrefix(filepath.Dir(c.bin), "/tmp/"); is {
+		keep = fmt.Sprintf(" && mkdir -p /tmp/%s && mount --bind /run/tmp/%[1]s /tmp/%[1]s", below)
 	}
 	for _, n := range nodes {
 		c.must(n, "mkdir /run/tmp && mount --bind /tmp /run/tmp && mount -t tmpfs tmp /tmp"+keep)
@@ -151,14 +153,10 @@ func hops(few, many int) int {
 func TestJobsMove(t *testing.T) {
 	t.Parallel()
 	c := upForMoves(t)
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
 	for _, p := range []struct{ name, command, want string }{
 		{"c", "RUN /unum/bin/state", "child 3, pending 1\n"},
 		{"user", "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --groups 55 /proc/self/fd/9 run --detach --on n2 sh -c '/unum/bin/state; id -u; id -G; exit 7'", "child 3, pending 1\n1234\n1234 55\n"},
-		{"go", "RUN " + asWorker + "echoes GODEBUG=multipathtcp=0 " + self, "all came back\n"},
+		{"go", "RUN " + asWorker + "echoes GODEBUG=multipathtcp=0 /unum/bin/worker", "all came back\n"},
 		{"python", "RUN /usr/bin/python3 /unum/bin/pool.py", "328350\n"},
 		{"pipeline", "RUN bash /unum/bin/pipeline.sh", "0\n"},
 		{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},

@@ -33,6 +33,23 @@ type hub struct {
 	late atomic.Pointer[func(from ids.Node, method string) error] // holds answers up, or loses them
 	mu   sync.Mutex
 	h    map[ids.Node]map[string]func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error)
+
+	over    bool           // no call is taken any more
+	serving sync.WaitGroup // the calls that were
+}
+
+// end returns when no call is served any more: not all clients are waited for, and what the leader reads
+// is about to be closed. One that a test holds up for good is left.
+func (h *hub) end() {
+	h.mu.Lock()
+	h.over = true
+	h.mu.Unlock()
+	served := make(chan struct{})
+	go func() { h.serving.Wait(); close(served) }()
+	select {
+	case <-served:
+	case <-time.After(2 * time.Second):
+	}
 }
 
 // port is one node at the hub.
@@ -56,11 +73,14 @@ func (p port) Call(ctx context.Context, to ids.Node, m string, req any, data []b
 	}
 	p.mu.Lock()
 	f := p.h[to][m]
-	p.mu.Unlock()
-	if f == nil {
+	if f == nil || p.over {
+		p.mu.Unlock()
 		return nil, errs.Unavailable.Err()
 	}
+	p.serving.Add(1)
+	p.mu.Unlock()
 	r, d, err := f(ctx, p.self, wire.MustMarshal(req), data)
+	p.serving.Done()
 	if late := p.late.Load(); late != nil && err == nil {
 		err = (*late)(to, m)
 	}
@@ -221,7 +241,7 @@ func newWorld(t testing.TB) *world {
 	w := &world{t: t, ctx: ctx, hub: &hub{h: map[ids.Node]map[string]func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error){}}, rep: &slowReplica{Group: g}, host: h, st: vice.NewState(h.State(), g.Space()), b: &blocks{}, lead: []ids.Node{1}}
 	var wg sync.WaitGroup
 	wg.Go(func() { h.Run(ctx) })
-	t.Cleanup(func() { cancel(); wg.Wait(); h.Close() })
+	t.Cleanup(func() { cancel(); wg.Wait(); w.hub.end(); h.Close() })
 	w.serve(&wg)
 	return w
 }
