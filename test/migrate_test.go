@@ -439,7 +439,8 @@ func movesAreRefused(c moves) {
 		c.t.Errorf("to where it is: %s", out)
 	}
 	m := c.move(job, "", "--to cheapest")
-	if why := c.must("n1", "UNUM why "+job); !strings.Contains(why, "it came from node n2: root asked for that") || !strings.Contains(why, "cpu") {
+	priced := regexp.MustCompile(`(?m)^` + m.To + ` +\d\.\d+ .* chosen$`)
+	if why := c.must("n1", "UNUM why "+job); !strings.Contains(why, "it came from node n2: root asked for that") || !priced.MatchString(why) {
 		c.t.Errorf("why: %s", why)
 	}
 	// Of two moves against each other one at least is done, and the job is where the last has put it.
