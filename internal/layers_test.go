@@ -32,6 +32,7 @@ var layers = [][]string{
 	{"control/api"},
 	{"fusefs"},
 	{"venus", "exportfs", "past", "usage", "backup"},
+	{"direct"},
 	{"load", "proc"},
 	{"control/cli", "each"},
 	{"procfs"},

@@ -57,6 +57,15 @@ func requestOf(ctx context.Context) *request {
 	return r
 }
 
+// Apart returns a context for what is done on the side of a request: it ends with ctx, and comes of no request.
+// So nothing that is done with it is noted as the request's, or taken for done by an earlier process.
+func Apart(ctx context.Context) context.Context {
+	if requestOf(ctx) == nil {
+		return ctx
+	}
+	return context.WithValue(ctx, requestKey{}, (*request)(nil))
+}
+
 // resentBit marks, in a request's unique number, one that was read before and has not
 // been answered.
 const resentBit = 1 << 63

@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/direct"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/exportfs"
 	"github.com/unum-os/unum/internal/fusefs"
@@ -73,6 +74,7 @@ type Node struct {
 	blocks    *block.Client
 	vice      *vice.Servers
 	venus     *venus.Tree
+	direct    *direct.Tree
 	seen      sync.Map // of ids.Volume: *spaceSeen
 	counting  turns    // of Usage
 	lost      *lost.Store
@@ -328,6 +330,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	n.venus = venus.NewTree(venus.Config{Self: n.id, Peers: n.ep, Own: n.ownOf, Memory: n.kept.Memory, Lost: n.kept.Lost,
 		Members: n.askFirst, Used: func() uint64 { return n.space(0).used }, Storing: n.canStore, Log: n.part("venus"),
 		SetAside: n.setAside, Evict: func(why string) { n.manager.Evict(why) }}, n.findVolume)
+	n.direct = direct.New(n.venus)
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
 		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Reach: cfg.holder()})
@@ -342,6 +345,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	*undo = append(*undo, n.exports.Close)
 	n.mount = fusefs.New(fusefs.Config{Dir: cfg.Mount, Tree: n.computer(), Log: n.part("fusefs"), Guard: true, Keep: n.kept})
 	n.venus.SetKernel(n.mount)
+	n.direct.SetKernel(n.mount)
 	n.home.Register(n.ctl, n.calls)
 	n.manager.Register(n.ctl)
 	api.RegisterLostServer(n.calls, &lostAPI{n: n})

@@ -392,7 +392,7 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 			h.in.hold.OpenWriter()
 			h.in.hold.SetMapped(true)
 		}
-		if flags&handleClosed != 0 {
+		if flags&(handleClosed|Briefly) != 0 {
 			over = append(over, func() { c.closeInode(h.in, h.writes(), s) })
 			continue
 		}

@@ -1,0 +1,50 @@
+package venus
+
+import (
+	"context"
+
+	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// What follows is for the daemon itself. It promises the kernel nothing, and asks it nothing.
+
+// Briefly, among the flags of Open and Create, says that the handle is the daemon's own: should
+// that be killed, the next one closes it. No flag of open(2) has this bit.
+const Briefly = 1 << 30
+
+// Stat returns an inode's attributes.
+func (t *Tree) Stat(ctx context.Context, ino ids.Inode) (volume.Attr, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	e, err := on(t, ctx, ino, func(c *Client) (fusefs.Entry, error) { return c.getAttr(ctx, ino) })
+	return e.Attr, err
+}
+
+// Find returns the attributes of what a name leads to; of a mount entry, those of the root that stands there.
+func (t *Tree) Find(ctx context.Context, dir ids.Inode, name string) (volume.Attr, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	e, err := on(t, ctx, dir, func(c *Client) (fusefs.Entry, error) {
+		e, err := c.lookup(ctx, c.inode(dir), name)
+		if err != nil || e.Attr.Volume == 0 {
+			return e, err
+		}
+		return t.cross(ctx, c, e)
+	})
+	if err == nil {
+		t.Forget(e.Attr.Ino, 1)
+	}
+	return e.Attr, err
+}
+
+// Entries lists a directory, in order of names.
+func (t *Tree) Entries(ctx context.Context, dir ids.Inode) ([]volume.Dirent, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	return on(t, ctx, dir, func(c *Client) ([]volume.Dirent, error) {
+		list, _, err := c.listing(ctx, c.inode(dir))
+		return list, err
+	})
+}
