@@ -32,7 +32,7 @@ var layers = [][]string{
 	{"control/api"},
 	{"fusefs"},
 	{"venus", "exportfs", "past", "usage", "backup"},
-	{"direct"},
+	{"direct", "undo"},
 	{"load", "proc"},
 	{"control/cli", "each"},
 	{"procfs"},

@@ -414,7 +414,7 @@ func describe(v volume.View, a *volume.Attr, path string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range names {
+	for _, n := range slices.DeleteFunc(names, volume.Private) {
 		x, err := v.GetXattr(a.Ino, n)
 		if err != nil {
 			return nil, err

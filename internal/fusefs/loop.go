@@ -60,6 +60,7 @@ type head struct {
 	unique uint64
 	node   uint64
 	pid    uint32
+	uid    uint32
 }
 
 // header reads a request's header.
@@ -72,6 +73,7 @@ func header(b []byte) (head, bool) {
 		unique: binary.NativeEndian.Uint64(b[8:]),
 		node:   binary.NativeEndian.Uint64(b[16:]),
 		pid:    binary.NativeEndian.Uint32(b[32:]),
+		uid:    binary.NativeEndian.Uint32(b[24:]),
 	}, true
 }
 

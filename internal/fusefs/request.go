@@ -88,6 +88,14 @@ func Thread(ctx context.Context) uint32 {
 	return 0
 }
 
+// Asker returns the thread and the user of the request that ctx comes of; zeros if they are not known.
+func Asker(ctx context.Context) Caller {
+	if r := requestOf(ctx); r != nil {
+		return Caller{Uid: r.uid, Pid: r.pid}
+	}
+	return Caller{}
+}
+
 // Through returns the handle through which the GetLock that ctx comes of was asked for; else 0.
 func Through(ctx context.Context) uint64 {
 	if r := requestOf(ctx); r != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -140,6 +141,41 @@ func (s *Store) Keep(r Rest, files []File) {
 	}
 	s.mu.Unlock()
 	s.write()
+}
+
+// Put is Keep for files that are still there: it keeps all of them on disk, or none. It returns the rests' numbers.
+func (s *Store) Put(r Rest, files []File) (numbers []uint64, err error) {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	owners := map[uint32][]File{}
+	for _, f := range files {
+		owners[f.Attr.Uid] = append(owners[f.Attr.Uid], f)
+	}
+	if has := s.Summary(); has.Rests+len(owners) > maxRests || has.Bytes+size(files) > maxBytes {
+		return nil, errs.E(errs.NoSpace, "set aside", s.dir, "too much is kept already").WithRemedy("unum lost list, unum lost drop")
+	}
+	var saved []*kept
+	for _, owner := range slices.Sorted(maps.Keys(owners)) {
+		k := &kept{Rest: r, files: owners[owner]}
+		k.Owner, k.Files, k.Bytes = owner, len(k.files), size(k.files)
+		s.mu.Lock()
+		k.ID = s.next
+		s.next++
+		s.mu.Unlock()
+		if err := s.save(k); err != nil {
+			for _, k := range saved {
+				err = errors.Join(err, s.fs.Remove(s.file(k.Rest)))
+			}
+			return nil, errs.Wrap(err, "set aside", s.dir)
+		}
+		k.files, saved = nil, append(saved, k)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, k := range saved {
+		s.rests[k.ID], numbers = k, append(numbers, k.ID)
+	}
+	return numbers, nil
 }
 
 // write writes what is held. What cannot be written stays held.

@@ -123,6 +123,15 @@ func (n *Node) setAside(r lost.Rest, files []lost.File) {
 	}
 }
 
+// putAside is undo.Config.SetAside.
+func (n *Node) putAside(r lost.Rest, files []lost.File) ([]uint64, error) {
+	rests, err := n.lost.Put(r, files)
+	if _, err := n.keepLost(); err != nil {
+		n.cfg.Log.Warn("lost changes cannot be read", "err", err)
+	}
+	return rests, err
+}
+
 // neededHere is block.Config.Kept.
 func (n *Node) neededHere(yield func(volume.BlockName) bool) error {
 	if err := n.venus.Bases(yield); err != nil { // first: what is lost from here on is in the other

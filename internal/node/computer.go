@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/past"
 	"github.com/unum-os/unum/internal/procfs"
 	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/undo"
 )
 
 // computer returns what the kernel is shown: the volumes, and in /unum/@ what the
@@ -20,7 +21,7 @@ func (n *Node) computer() fusefs.Tree {
 		return !n.alive(p) && !unheard // since this daemon began: it may just have
 	}})
 	snapshots := past.New(past.Config{Look: n.lookAt, Barrier: n.upToDate, Blocks: n.blocks, Memory: n.kept.Memory})
-	return procfs.New(procfs.Config{Below: n.venus, Disks: disks, Past: snapshots, Jobs: n.home, Members: n.current,
+	return procfs.New(procfs.Config{Below: n.undo, Disks: disks, Past: snapshots, Jobs: n.home, Members: n.current,
 		Volumes: func() []record.Volume { return withRoot(*n.volumes.Load()) },
 		Node: func(ctx context.Context, m record.Member) *api.Member {
 			p := n.member(m)
@@ -29,6 +30,12 @@ func (n *Node) computer() fusefs.Tree {
 			return p
 		},
 		Load: n.load, Volume: n.showVolume})
+}
+
+// newUndo returns the tree that notes what jobs with checkpoints change.
+func (n *Node) newUndo() *undo.Tree {
+	return undo.New(undo.Config{Self: n.id, Venus: n.venus, Direct: n.direct, FS: n.cfg.FS, File: n.cfg.path(fileFollowed), Mount: n.cfg.Mount,
+		Entry: func(v ids.Volume) ids.Inode { x, _ := n.volumeOf(v); return x.Mount }, SetAside: n.putAside, Log: n.part("undo")})
 }
 
 // export lets the other nodes that store use this one's disk.

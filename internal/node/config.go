@@ -112,11 +112,12 @@ const (
 	fileCSR    = "identity/node.csr"
 	fileVolume = "identity/volume.key"
 
-	dirIdentity = "identity"
-	dirGroups   = "groups"
-	dirBlocks   = "blocks"
-	dirKept     = "blocks.kept" // of a node that was set aside, for the next one here
-	dirLost     = "lost"        // changes that lost sessions left
+	dirIdentity  = "identity"
+	dirGroups    = "groups"
+	dirBlocks    = "blocks"
+	dirKept      = "blocks.kept" // of a node that was set aside, for the next one here
+	dirLost      = "lost"        // changes that lost sessions left
+	fileFollowed = "followed"    // the jobs whose changes are noted, while there are any
 )
 
 // Exists reports whether dir holds a node. What cannot be looked at is an error:

@@ -475,7 +475,7 @@ func (c *Config) forget() error {
 // node's again.
 func (c *Config) sweep() error {
 	var failed error
-	for _, p := range []string{dirBlocks, dirIdentity, dirGroups, dirLogins, fileBallast} {
+	for _, p := range []string{dirBlocks, dirIdentity, dirGroups, dirLogins, fileBallast, fileFollowed} {
 		failed = errors.Join(failed, c.FS.RemoveAll(c.path(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(c.FS, c.Dir)); failed != nil {

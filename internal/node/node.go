@@ -36,6 +36,7 @@ import (
 	"github.com/unum-os/unum/internal/rpc"
 	"github.com/unum-os/unum/internal/sched"
 	"github.com/unum-os/unum/internal/segment"
+	"github.com/unum-os/unum/internal/undo"
 	"github.com/unum-os/unum/internal/venus"
 	"github.com/unum-os/unum/internal/vice"
 	"github.com/unum-os/unum/internal/wire"
@@ -75,6 +76,7 @@ type Node struct {
 	vice      *vice.Servers
 	venus     *venus.Tree
 	direct    *direct.Tree
+	undo      *undo.Tree
 	seen      sync.Map // of ids.Volume: *spaceSeen
 	counting  turns    // of Usage
 	lost      *lost.Store
@@ -329,8 +331,9 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	*undo = append(*undo, n.kept.Close)
 	n.venus = venus.NewTree(venus.Config{Self: n.id, Peers: n.ep, Own: n.ownOf, Memory: n.kept.Memory, Lost: n.kept.Lost,
 		Members: n.askFirst, Used: func() uint64 { return n.space(0).used }, Storing: n.canStore, Log: n.part("venus"),
-		SetAside: n.setAside, Evict: func(why string) { n.manager.Evict(why) }}, n.findVolume)
+		SetAside: n.setAside, Evict: func(why string) { n.undo.Lost(); n.manager.Evict(why) }}, n.findVolume)
 	n.direct = direct.New(n.venus)
+	n.undo = n.newUndo()
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
 		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Reach: cfg.holder()})

@@ -235,7 +235,7 @@ func (t *Tree) Readlink(ctx context.Context, ino ids.Inode) (target string, err 
 
 // GetXattr returns one extended attribute.
 func (t *Tree) GetXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode, name string) (value []byte, err error) {
-	if _, p, err := t.numbers.at(ino); err != nil || p.id == 0 {
+	if _, p, err := t.numbers.at(ino); err != nil || p.id == 0 || volume.Private(name) {
 		return nil, errs.NoData.Err()
 	}
 	err = t.see(ctx, ino, func(v volume.View, own ids.Inode) (err error) {
@@ -254,7 +254,7 @@ func (t *Tree) ListXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode) (n
 		names, err = v.ListXattr(own)
 		return err
 	})
-	return names, err
+	return slices.DeleteFunc(names, volume.Private), err
 }
 
 // GetLock finds no lock: nobody can change what it would keep others from.

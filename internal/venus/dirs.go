@@ -21,7 +21,7 @@ func (c *Client) OpenDir(ctx context.Context, _ fusefs.Caller, ino ids.Inode, fl
 	in.mu.Lock()
 	in.opens++ // so that it stays for the program when it is removed
 	in.mu.Unlock()
-	fh := c.newHandle(ctx, in, flags&^accMode, handleDir).Handle
+	fh := c.newHandle(ctx, 0, in, flags&^accMode, handleDir).Handle
 	shares, anew := c.share(ctx, c.handle(fh))
 	return fusefs.Opened{Handle: fh, Listing: shares, KeepCache: !anew}, nil
 }

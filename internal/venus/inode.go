@@ -45,6 +45,7 @@ type inode struct {
 	target   string            // symbolic link, if not empty
 	xattrs   map[string][]byte // nil: not known
 	names    []string          // of xattrs, sorted
+	bare     bool              // without a lease: there were no xattrs when the last one ended, or the leader last told
 	caps     bool              // has volume.Capabilities
 	base     journal.Extents   // committed content
 	loaded   bool              // base is known

@@ -49,6 +49,7 @@ func (in *inode) uncache() {
 	in.loads++
 	in.entries, in.complete, in.wanted = nil, false, 0
 	in.ahead.next, in.ahead.order, in.kept.list = 0, nil, nil
+	in.bare = in.xattrs != nil && len(in.xattrs) == 0
 	in.xattrs, in.names = nil, nil
 	in.target = ""
 	in.lockedHere, in.locks = false, nil
@@ -218,7 +219,9 @@ func (c *Client) acquire(ctx context.Context, in *inode, n need, start uint64, i
 		}
 		return nil, false, err
 	}
-	c.installWith(in, r.Grant, &r.Attr, r.Content, s)
+	if !c.installWith(in, r.Grant, &r.Attr, r.Content, s) && !in.hold.Has(vice.Read) {
+		in.bare = r.Grant.Bare
+	}
 	if r.Noted && in.hold.Epoch() == s.epoch {
 		in.noted = true
 	}

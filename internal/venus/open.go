@@ -84,11 +84,11 @@ func (c *Client) open(ctx context.Context, who fusefs.Caller, in *inode, flags u
 			c.cfg.Log.Warn("the kernel may tell an old access time", "inode", uint64(in.ino), "err", err)
 		}
 	}
-	return c.newHandle(ctx, in, flags, 0), nil
+	return c.newHandle(ctx, who.Pid, in, flags, 0), nil
 }
 
 // newHandle makes a handle; kind is 0, or handleDir.
-func (c *Client) newHandle(ctx context.Context, in *inode, flags uint32, kind uint64) fusefs.Opened {
+func (c *Client) newHandle(ctx context.Context, opener uint32, in *inode, flags uint32, kind uint64) fusefs.Opened {
 	request, _ := fusefs.Request(ctx)
 	past := direct(flags)
 	if kind == 0 {
@@ -108,7 +108,7 @@ func (c *Client) newHandle(ctx context.Context, in *inode, flags uint32, kind ui
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.nextFh++
-	c.handles[c.nextFh] = &handle{in: in, flags: flags, slot: c.cfg.Memory.Take(slotHandle, c.nextFh, uint64(in.ino), uint64(flags)|kind, request)}
+	c.handles[c.nextFh] = &handle{in: in, flags: flags, slot: c.cfg.Memory.Take(slotHandle, c.nextFh, uint64(in.ino), uint64(flags)|kind, request, 0, 0, uint64(opener))}
 	return fusefs.Opened{Handle: c.nextFh, Direct: past, KeepCache: true}
 }
 
@@ -135,7 +135,7 @@ func (c *Client) openLost(ctx context.Context, in *inode, flags uint32) fusefs.O
 		in.hold.OpenWriter()
 	}
 	in.mu.Unlock()
-	o := c.newHandle(ctx, in, flags, 0)
+	o := c.newHandle(ctx, fusefs.Thread(ctx), in, flags, 0)
 	c.handle(o.Handle).lose()
 	return o
 }

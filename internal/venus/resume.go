@@ -49,6 +49,7 @@ const (
 	handleRequest = 4 // by which it was opened
 	handleListed  = 5 // of a directory's listing, its length and 1; 0: there is none
 	handleVersion = 6 // and the directory's version then
+	handleOpener  = 7 // of a file: see Handle
 
 	shipGroup   = 1
 	shipSession = 2

@@ -2,7 +2,9 @@ package venus
 
 import (
 	"context"
+	"slices"
 
+	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/volume"
@@ -47,4 +49,27 @@ func (t *Tree) Entries(ctx context.Context, dir ids.Inode) ([]volume.Dirent, err
 		list, _, err := c.listing(ctx, c.inode(dir))
 		return list, err
 	})
+}
+
+// Content returns a file's attributes and where its content is, with all that was pending committed.
+// Class Busy: programs here keep changing it.
+func (t *Tree) Content(ctx context.Context, ino ids.Inode) (a volume.Attr, es []volume.Extent, err error) {
+	err = t.admitted(ctx, ino, false, func(ctx context.Context, c *Client, in *inode) error {
+		for range ownTries {
+			if err := c.load(ctx, in); err != nil {
+				return err
+			}
+			settled := in.pending.Empty() && in.shipping == nil
+			a, es = in.attr, slices.Clone(in.base.Below(in.attr.Size))
+			in.mu.Unlock()
+			if settled {
+				return nil
+			}
+			if err := c.ship(ctx); err != nil {
+				return err
+			}
+		}
+		return errs.E(errs.Busy, "", "", "inode %d is being written", ino.Shown())
+	})
+	return a, es, err
 }

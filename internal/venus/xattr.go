@@ -147,14 +147,17 @@ func (c *Client) xattrOwn(ctx context.Context, op volume.Op, in *inode) (done bo
 			size += len(v)
 		}
 		return size > ownXattrs || in.caps || leaders, nil
-	}, func() {
-		in.attr.Changed(op.Time)
-		in.xattrs = maps.Clone(in.xattrs) // callers of attributes may be reading it
-		if in.xattrs[op.Name] = op.Value; op.Kind == volume.OpRemoveXattr {
-			delete(in.xattrs, op.Name)
-		}
-		in.names = slices.Sorted(maps.Keys(in.xattrs))
-	})
+	}, func() { in.setXattr(&op) })
+}
+
+// setXattr does to what is cached what op does. The caller holds in.mu.
+func (in *inode) setXattr(op *volume.Op) {
+	in.attr.Changed(op.Time)
+	in.xattrs = maps.Clone(in.xattrs) // callers of attributes may be reading it
+	if in.xattrs[op.Name] = op.Value; op.Kind == volume.OpRemoveXattr {
+		delete(in.xattrs, op.Name)
+	}
+	in.names = slices.Sorted(maps.Keys(in.xattrs))
 }
 
 // errListed says that an inode has an access list, or may have.

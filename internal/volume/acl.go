@@ -3,6 +3,7 @@ package volume
 import (
 	"encoding/binary"
 	"slices"
+	"strings"
 
 	"github.com/unum-os/unum/internal/errs"
 )
@@ -15,6 +16,12 @@ const (
 	AccessList  = "system.posix_acl_access"
 	DefaultList = "system.posix_acl_default" // of a directory: what is created in it inherits it
 )
+
+// Private reports whether an extended attribute is one of Unum's own, which no program is shown and no backup has.
+func Private(name string) bool { return strings.HasPrefix(name, PrivatePrefix) }
+
+// PrivatePrefix is how their names begin.
+const PrivatePrefix = "trusted.unum."
 
 // An access list is its version and entries of tag, rights and id.
 const (

@@ -1,0 +1,190 @@
+package undo
+
+import (
+	"context"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// before comes before j, which may be nil, changes an inode, and its content in s.
+func (t *Tree) before(ctx context.Context, j *job, ino ids.Inode, s span) error {
+	if j == nil || j.ready(ino, s) {
+		return nil
+	}
+	return t.note(ctx, j, ino, func(n *noting) error { return n.change(ino, s) })
+}
+
+// change does f, by which who changes an inode, and its content in s.
+func (t *Tree) change(ctx context.Context, who fusefs.Caller, ino ids.Inode, s span, f func() error) error {
+	j := t.jobOf(who.Pid)
+	if err := t.before(ctx, j, ino, s); err != nil {
+		return err
+	}
+	if err := f(); err != nil {
+		return err
+	}
+	return t.used(ctx, who, j, ino, wasChanged)
+}
+
+// Open opens a file.
+func (t *Tree) Open(ctx context.Context, who fusefs.Caller, ino ids.Inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
+	j := t.jobOf(who.Pid)
+	if flags&syscall.O_TRUNC != 0 {
+		if err := t.before(ctx, j, ino, from(0)); err != nil {
+			return fusefs.Opened{}, err
+		}
+	}
+	o, err := t.venus.Open(ctx, who, ino, flags, killPriv)
+	if err == nil {
+		err = t.opened(ctx, who, j, ino, o.Handle, flags)
+	}
+	return o, err
+}
+
+// opened comes when a file is open. If it fails that is closed again.
+func (t *Tree) opened(ctx context.Context, who fusefs.Caller, j *job, ino ids.Inode, fh uint64, flags uint32) error {
+	if j != nil { // the thread may end, and leave it to others of the job
+		t.venus.SetOpener(ino, fh, uint32(j.Shim))
+	}
+	how := wasOpened
+	if flags&syscall.O_TRUNC != 0 {
+		how = wasChanged
+	} else if flags&syscall.O_ACCMODE == syscall.O_RDONLY {
+		how = wasRead
+	}
+	err := t.used(ctx, who, j, ino, how)
+	if err != nil {
+		t.venus.Release(ino, fh, 0, false)
+	}
+	return err
+}
+
+// Read reads content.
+func (t *Tree) Read(ctx context.Context, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {
+	n, err := t.venus.Read(ctx, ino, fh, off, buf)
+	if mark, known := t.venus.KnownTag(ino, markName); err != nil || known && len(mark) == 0 {
+		return n, err
+	}
+	who := fusefs.Asker(ctx)
+	return n, t.used(ctx, who, t.jobOf(who.Pid), ino, wasRead)
+}
+
+// Write changes content.
+func (t *Tree) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []byte, w fusefs.WriteInfo) (n int, err error) {
+	s := span{off, off + uint64(len(data))}
+	if w.FromCache {
+		return t.writeBack(ctx, ino, fh, s, data, w)
+	}
+	if w.Append {
+		s = span{}
+	}
+	err = t.change(ctx, w.By, ino, s, func() (err error) {
+		n, err = t.venus.Write(ctx, ino, fh, off, data, w)
+		return err
+	})
+	return n, err
+}
+
+// writeBack takes pages that come back from a mapping. They are taken whatever becomes of the logs: the program could not
+// write them again.
+func (t *Tree) writeBack(ctx context.Context, ino ids.Inode, fh uint64, s span, data []byte, w fusefs.WriteInfo) (int, error) {
+	jobs := t.mappers(ino)
+	for _, j := range jobs {
+		if !j.ready(ino, s) {
+			t.notePages(ctx, j, ino, s)
+		}
+	}
+	n, err := t.venus.Write(ctx, ino, fh, s.from, data, w)
+	if err == nil && len(jobs) == 0 {
+		if err := t.used(ctx, fusefs.Caller{}, nil, ino, wasChanged); err != nil && err != errWanted {
+			t.cfg.Log.Error("a checkpoint's log is not told of a change", "inode", uint64(ino), "err", err)
+		}
+	}
+	return n, err
+}
+
+func (t *Tree) notePages(ctx context.Context, j *job, ino ids.Inode, s span) {
+	was := t.venus.Standing(ino)
+	if was.Lost || j.behind.Load() > 0 && was.Wanted { // they are set aside; or a doubt is on its way
+		return
+	}
+	err := t.beside(ctx, ino, func(ctx context.Context) error {
+		return t.noteWith(&noting{ctx: ctx, job: j, about: ino, back: true}, func(n *noting) error { return n.change(ino, s) })
+	})
+	if err == nil {
+		return
+	}
+	j.behind.Add(1)
+	go func(ctx context.Context) { // until the logs are told, or the pages lost with their session
+		defer j.behind.Add(-1)
+		for ; ctx.Err() == nil; time.Sleep(pagesLook) {
+			now := t.venus.Standing(ino)
+			if now.Epoch != was.Epoch || now.Sure && t.tell(ctx, j.Logs, t.unnoted(ino, err)) == nil || t.find(j.Job) == nil {
+				return
+			}
+		}
+	}(fusefs.Connection(ctx))
+}
+
+// SetAttr changes attributes.
+func (t *Tree) SetAttr(ctx context.Context, who fusefs.Caller, ino ids.Inode, fh uint64, a fusefs.SetAttr) (e fusefs.Entry, err error) {
+	var s span
+	if a.Mask&volume.SetSize != 0 {
+		s = from(a.Size)
+	}
+	err = t.change(ctx, who, ino, s, func() (err error) {
+		e, err = t.venus.SetAttr(ctx, who, ino, fh, a)
+		return err
+	})
+	return e, err
+}
+
+// Fallocate changes how space is taken.
+func (t *Tree) Fallocate(ctx context.Context, who fusefs.Caller, ino ids.Inode, fh, off, length uint64, mode uint32) error {
+	var s span
+	if mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0 {
+		s = span{off, off + length}
+	}
+	return t.change(ctx, who, ino, s, func() error { return t.venus.Fallocate(ctx, who, ino, fh, off, length, mode) })
+}
+
+// GetXattr returns one extended attribute.
+func (t *Tree) GetXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode, name string) ([]byte, error) {
+	if volume.Private(name) {
+		return nil, errs.NoData.Err()
+	}
+	return t.venus.GetXattr(ctx, who, ino, name)
+}
+
+// ListXattr returns the names of all extended attributes.
+func (t *Tree) ListXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode) ([]string, error) {
+	names, err := t.venus.ListXattr(ctx, who, ino)
+	if slices.ContainsFunc(names, volume.Private) {
+		names = slices.DeleteFunc(slices.Clone(names), volume.Private)
+	}
+	return names, err
+}
+
+// SetXattr sets an extended attribute.
+func (t *Tree) SetXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode, name string, value []byte, flags uint32) error {
+	if volume.Private(name) {
+		return errs.Permission.Err()
+	}
+	return t.change(ctx, who, ino, span{}, func() error { return t.venus.SetXattr(ctx, who, ino, name, value, flags) })
+}
+
+// RemoveXattr removes an extended attribute.
+func (t *Tree) RemoveXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode, name string) error {
+	if volume.Private(name) {
+		return errs.NoData.Err()
+	}
+	return t.change(ctx, who, ino, span{}, func() error { return t.venus.RemoveXattr(ctx, who, ino, name) })
+}

@@ -1,0 +1,101 @@
+package undo
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/direct"
+	"github.com/unum-os/unum/internal/disk"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/lost"
+	"github.com/unum-os/unum/internal/venus"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// Config is what a Tree needs.
+type Config struct {
+	Self   ids.Node
+	Venus  *venus.Tree
+	Direct *direct.Tree
+	FS     disk.FS
+	File   string                     // on the node's disk: who is followed
+	Mount  string                     // where programs see the tree, for sentences
+	Entry  func(ids.Volume) ids.Inode // the mount entry of a volume
+	// SetAside has all files on the node's disk when it returns the numbers of their rests, or none.
+	SetAside func(lost.Rest, []lost.File) ([]uint64, error)
+	Log      *slog.Logger
+}
+
+// Tree is venus's, with the changes of followed jobs noted.
+type Tree struct {
+	fusefs.Tree // venus: what is not named here passes through
+	cfg         Config
+	venus       *venus.Tree
+	direct      *direct.Tree
+
+	following sync.Mutex             // one changes jobs at a time
+	jobs      atomic.Pointer[[]*job] // never changed in place
+	threads   threads
+	told      told
+
+	step func() error // of tests: before each change that PutBack makes
+}
+
+// New returns the tree. It follows the jobs that the daemon before has followed.
+func New(cfg Config) *Tree {
+	t := &Tree{Tree: cfg.Venus, cfg: cfg, venus: cfg.Venus, direct: cfg.Direct, step: func() error { return nil }}
+	jobs, err := t.load()
+	if err != nil {
+		cfg.Log.Warn("which jobs were followed is not known", "file", cfg.File, "err", err)
+	}
+	t.jobs.Store(&jobs)
+	return t
+}
+
+func isDir(a *volume.Attr) bool  { return a.Mode&syscall.S_IFMT == syscall.S_IFDIR }
+func isFile(a *volume.Attr) bool { return a.Mode&syscall.S_IFMT == syscall.S_IFREG }
+
+// alive returns the attributes of an inode that has a name; else they are zeros.
+func (t *Tree) alive(ctx context.Context, ino ids.Inode) (volume.Attr, error) {
+	a, err := t.direct.Stat(ctx, ino)
+	if errs.Has(err, errs.NotFound) || err == nil && a.Nlink == 0 {
+		return volume.Attr{}, nil
+	}
+	return a, err
+}
+
+// place is a name in a directory.
+type place struct {
+	Dir  ids.Inode `cbor:"1,keyasint"`
+	Name string    `cbor:"2,keyasint"`
+}
+
+// at returns the attributes of what a name leads to; zeros: to nothing.
+func (t *Tree) at(ctx context.Context, p place) (volume.Attr, error) {
+	a, err := t.direct.Lookup(ctx, p.Dir, p.Name)
+	if errs.Has(err, errs.NotFound) {
+		return volume.Attr{}, nil
+	}
+	return a, err
+}
+
+// lastPath returns where an inode was last seen here.
+func (t *Tree) lastPath(ino ids.Inode) string { return t.venus.LastPath(ino, t.cfg.Entry) }
+
+// shown returns a path of the tree as people know it; ino is what it is the path of.
+func (t *Tree) shown(path string, ino ids.Inode) string {
+	switch {
+	case path == "":
+		return fmt.Sprintf("inode %d", ino.Shown())
+	case path[0] == '/':
+		path = t.cfg.Mount + path
+	}
+	return strings.ToValidUTF8(path, "?")
+}
