@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/placement"
 	"github.com/unum-os/unum/internal/record"
 	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/vice"
 	"github.com/unum-os/unum/internal/wire"
 )
 
@@ -44,6 +45,9 @@ func (n *Node) servePeers() {
 	n.ep.Handle(methodClock, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
 		return clockReply{n.cfg.Clock.Wall().UnixNano()}, nil, nil
 	})
+	if n.disk.Role == record.RoleWitness { // it leads for moments; who has heard so is to look for the leader again
+		vice.Serve(n.ep, func(ids.Group) *vice.Server { return nil })
+	}
 	if n.disk.Role != record.RoleStore {
 		return
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/vice"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -252,6 +253,19 @@ func readFiles(t *testing.T, ctx context.Context, n *Node, files int, content fu
 			t.Fatalf("%v reads %d bytes of file %d, which are not its own: %v", n.id, k, i, err)
 		}
 		n.venus.Replied(fusefs.OpRead, e.Attr.Ino)
+	}
+}
+
+// A witness leads for a moment when it has the newest log. A client that has heard so keeps asking it, unless it is sent away.
+func TestWitnessSendsClientsAway(t *testing.T) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	n1, _ := founded(t)
+	w, _, _ := join(t, ctx, n1, record.RoleWitness)
+	settled(t, n1, 2)
+	_, err := n1.ep.Call(ctx, w.id, vice.MethodOpen, vice.OpenRequest{Caller: vice.Caller{Group: n1.root.ID()}}, nil, nil)
+	if !errs.Has(err, errs.NotLeader) {
+		t.Errorf("it answers %v", err)
 	}
 }
 
