@@ -111,7 +111,10 @@ func (o Own) Leave(uid int) (kept []string, err error) {
 			if e.Type().IsRegular() && known[to].Of == stampAt(to, stamp) {
 				how = 0
 			}
-			unix.Renameat2(unix.AT_FDCWD, filepath.Join(dir, e.Name()), unix.AT_FDCWD, to, how)
+			from := filepath.Join(dir, e.Name())
+			if unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, how) == unix.EEXIST {
+				unix.Rmdir(from) // if it is an empty directory, as each Java program leaves one, nothing is lost
+			}
 		}
 		if os.Remove(dir) == nil {
 			err = errors.Join(err, os.Remove(outer))

@@ -307,7 +307,7 @@ func TestLeave(t *testing.T) {
 		write(t, dir+"/free", user, 0o600)
 	}
 	write(t, first.dir(tmp)+"/taken", user, 0o600)
-	must(t, os.Symlink(outside+"/secret", tmp+"/taken"))
+	must(t, os.Symlink(outside+"/secret", tmp+"/taken"), os.Mkdir(first.dir(tmp)+"/empty", 0o700), os.Mkdir(tmp+"/empty", 0o700))
 	was := list(t, outside)
 	kept, err := first.Leave(user)
 	if err != nil || !slices.Equal(kept, []string{first.dir(tmp)}) || names(t, kept[0]) != "taken" || names(t, Areas[1]) != "free" {
