@@ -145,7 +145,11 @@ func (w *Worker) Until(ctx context.Context, stage Stage) error {
 		case err != nil, resp.UnmarshalVT(buf[:n]) != nil:
 			return ErrDied
 		case !resp.GetSuccess():
-			return errs.E(errs.Busy, "", "", "CRIU says: %s", w.images.complaint())
+			why := w.images.complaint()
+			if strings.HasPrefix(why, seizeLate) {
+				return errs.E(errs.Busy, "", "", "a process does not stand still within %d s: it sleeps in the kernel, or is frozen", seizeLimit)
+			}
+			return errs.E(errs.Busy, "", "", "CRIU says: %s", why)
 		case resp.GetType() != rpc.CriuReqType_NOTIFY && stage == End:
 			return nil
 		case resp.GetType() != rpc.CriuReqType_NOTIFY:
@@ -163,6 +167,9 @@ func (im *Images) complaint() string {
 	b, _ := os.ReadFile(im.Path(logFile))
 	return firstError(string(b), "it has failed")
 }
+
+// seizeLate begins CRIU's complaint when seizeLimit is over.
+const seizeLate = "Timeout reached"
 
 // firstError returns the first that CRIU has logged, or else what is given.
 func firstError(log, otherwise string) string {

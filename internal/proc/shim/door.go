@@ -21,6 +21,8 @@ import (
 //
 //	where the job leaves    before Yield it goes on; after that it stands still until a daemon knows more; after Gone it is killed
 //	where it arrives        before Whole it is killed
+//
+// A job that is killed so loses its own /tmp too: no later daemon may know of that.
 const (
 	outerFD = NumbersFD + 1
 	innerFD = NumbersFD + 2
@@ -164,15 +166,23 @@ func Knock(shim *os.Process, mine *net.UnixConn, theirs *os.File) (*Door, error)
 	}
 	if err != nil {
 		mine.Close()
-		if err != ErrNoDoor {
-			err = errEnded
-		}
-		return nil, err
+		return nil, unheard(err)
 	}
 	return d, nil
 }
 
 var errEnded = errs.E(errs.NotFound, "", "", "it has ended")
+
+// unheard says what it means for the job that its shim was not heard.
+func unheard(err error) error {
+	switch {
+	case err == ErrNoDoor:
+		return err
+	case errors.Is(err, os.ErrDeadlineExceeded): // somebody may have frozen its control group
+		return errs.E(errs.Timeout, "", "", "its shim has not answered for %v", answerLimit)
+	}
+	return errEnded
+}
 
 func (d *Door) send(o Order, files ...*os.File) error {
 	d.mu.Lock()
@@ -191,10 +201,8 @@ func (d *Door) Do(o Order, files ...*os.File) (a Answer, err error) {
 	}
 	d.conn.SetReadDeadline(time.Now().Add(answerLimit))
 	switch err := Read(d.conn, &a); {
-	case errors.Is(err, os.ErrDeadlineExceeded):
-		return a, errs.E(errs.Timeout, "", "", "its shim has not answered for %v", answerLimit)
 	case err != nil:
-		return a, errEnded
+		return a, unheard(err)
 	case a.Problem != "":
 		return a, errs.E(errs.Busy, "", "", "%s", a.Problem)
 	}
