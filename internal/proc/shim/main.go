@@ -69,8 +69,9 @@ type shim struct {
 	nums  *numbers
 	next  chan []*os.File // the streams of the next job
 
-	thread int         // that has the job's mounts
-	renew  func(int64) // moves the end of the lease
+	thread int               // that has the job's mounts
+	own    map[string]string // Tool.Mounts of its restore
+	renew  func(int64)       // moves the end of the lease
 
 	mu      sync.Mutex // guards what follows, and writes on link
 	program int        // its pid
@@ -350,7 +351,7 @@ func (t *timer) watch(deadline int64, noted func() int64, freeze func() (thaw fu
 			over := now >= clock.Instant(last)
 			switch {
 			case err != nil, over && !stood, over && thaw != nil && now >= end:
-				quit()
+				quit(nil) // what it has in /tmp is for the daemon to put away
 			case over && thaw == nil:
 				thaw, end = freeze(), now.Add(frozenFor)
 			case !over && thaw != nil:
@@ -566,7 +567,7 @@ func (s *shim) run() {
 
 func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	if quitting.Load() {
-		os.Exit(125)
+		select {} // until quit is through
 	}
 	e := Exited{CPU: ru.Utime.Nano() + ru.Stime.Nano(), End: time.Now().UnixNano()}
 	if ws.Signaled() {

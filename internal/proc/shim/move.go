@@ -4,8 +4,10 @@ import (
 	"errors"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -143,7 +145,7 @@ func (s *shim) left() {
 	switch l := s.leaving; {
 	case l == nil:
 	case l.gone:
-		quit()
+		quit(s.own)
 	case !l.yielded:
 		s.stay(nil)
 	}
@@ -185,10 +187,19 @@ func (s *shim) stay(note []byte) {
 // quitting says that the program has not ended by itself, whatever wait says.
 var quitting atomic.Bool
 
-// quit ends the shim, after the job: no process of it runs without the descriptors kept for it.
-func quit() {
+// ownPrefix is scratch.Prefix. That package would make the start of each shim slower.
+const ownPrefix = "unum-job-"
+
+// quit ends the shim, after the job: no process of it runs without the descriptors kept for it. It
+// removes the areas in own, and so is not called by the job's thread, whose mounts hide them.
+func quit(own map[string]string) {
 	quitting.Store(true)
 	unix.Kill(-1, unix.SIGKILL)
+	for _, dir := range own {
+		if outer := filepath.Dir(dir); strings.HasPrefix(filepath.Base(outer), ownPrefix) {
+			os.RemoveAll(outer)
+		}
+	}
 	os.Exit(125)
 }
 
@@ -217,7 +228,7 @@ func (s *shim) arrive(done chan<- struct{}) *Run {
 		case <-time.After(knockLimit):
 		}
 		if !a.whole {
-			quit()
+			quit(s.own)
 		}
 	}()
 	return <-a.run
@@ -226,14 +237,14 @@ func (s *shim) arrive(done chan<- struct{}) *Run {
 func (a *arrival) do(o *Order, files []*os.File, answer *Answer) (err error) {
 	switch {
 	case o.Restore != nil && a.images == nil && len(files) >= toolFiles:
-		a.images = files[2]
+		a.images, a.s.own = files[2], o.Restore.Mounts
 		if a.tool, err = a.s.startTool(o.Restore, files, true); err == nil {
 			answer.Tool = a.tool.pid
 		}
 	case a.tool == nil:
 		err = errOrder
 	case o.Keep != 0 && len(files) == 0: // there was no room for it
-		quit()
+		quit(a.s.own)
 	case o.Keep != 0:
 		a.kept[o.Keep] = files
 	case o.Drop != 0:
