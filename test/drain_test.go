@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -21,13 +20,7 @@ func TestDrainAndBalance(t *testing.T) {
 	const slow = time.Minute
 	c := up(t, 3)
 	// A job takes along what its user has lately written to /tmp, which the nodes share with all tests.
-	ownTemp := "mount -t tmpfs tmp /tmp"
-	if dir, is := strings.CutPrefix(filepath.Dir(c.bin), "/tmp/"); is {
-		ownTemp = fmt.Sprintf("mkdir -p /run/tmp && mount --bind /tmp /run/tmp && %s && mkdir -p /tmp/%s && mount --bind /run/tmp/%[2]s /tmp/%[2]s", ownTemp, dir)
-	}
-	for _, n := range []string{"n1", "n2", "n3"} {
-		c.must(n, ownTemp)
-	}
+	moves{c}.ownTemp(three...)
 	c.must("n1", `mkdir -m 777 /unum/d && cd /unum/d && echo 'i=0; : > ready-$1
 		until [ -e stop ]; do echo $i; echo $i >> file-$1; i=$((i+1)); sleep 0.1; done; echo end $i' > count`)
 	begin := func(script string) (*exec.Cmd, *lines) {
@@ -111,7 +104,7 @@ func TestDrainAndBalance(t *testing.T) {
 
 	c.lab("kill", "n2")
 	c.lab("start", "n2")
-	c.must("n2", ownTemp)
+	moves{c}.ownTemp("n2")
 	if got := drained("n2"); got != "n2" {
 		t.Errorf("drained after the start: %q", got)
 	}

@@ -18,7 +18,7 @@ type moveFault struct {
 	what, node string
 }
 
-var moveFaults = []moveFault{{"criu", "n2"}, {"criu", "n3"}, {"daemon", "n2"}, {"daemon", "n3"}, {"cut", "n2"}, {"cut", "n3"}, {"power", "n2"}, {"power", "n3"}}
+var moveFaults = []moveFault{{"criu", "n2"}, {"criu", "n3"}, {"daemon", "n2"}, {"daemon", "n3"}, {"cut", "n2"}, {"cut", "n3"}, {"power", "n2"}, {"power", "n3"}, {"memory", "n3"}}
 
 // moveCase is a fault at a step. A lazy move is of an attached job, a straight one of a detached.
 type moveCase struct {
@@ -28,8 +28,10 @@ type moveCase struct {
 }
 
 func (k moveCase) String() string {
-	return fmt.Sprintf("%s-%s-at-%s-%s", k.what, k.node, k.step, map[bool]string{false: "straight", true: "lazy"}[k.lazy])
+	return fmt.Sprintf("%s-%s-at-%s-%s", k.what, k.node, k.step, k.method())
 }
+
+func (k moveCase) method() string { return map[bool]string{false: "straight", true: "lazy"}[k.lazy] }
 
 func (k moveCase) from(step string) bool {
 	at := func(s string) int { return slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == s }) }
@@ -41,6 +43,8 @@ func (k moveCase) mayCost() bool {
 	switch {
 	case k.what == "criu":
 		return false
+	case k.what == "memory":
+		return k.lazy || k.from("complete")
 	case k.node == "n3": // it is the job's node by then, or may be
 		return k.from("taken") || k.from("yours") && k.what == "cut"
 	case k.lazy: // its lease is short, and its memory there
@@ -57,7 +61,8 @@ func TestMovesUnderFaults(t *testing.T) {
 	cases := []moveCase{
 		{"frozen", moveFault{"criu", "n2"}, true}, {"yielded", moveFault{"criu", "n2"}, true}, {"taken", moveFault{"criu", "n3"}, true},
 		{"yielded", moveFault{"daemon", "n2"}, false}, {"yours", moveFault{"daemon", "n3"}, false}, {"taken", moveFault{"power", "n2"}, false},
-		{"runs", moveFault{"power", "n2"}, true},
+		{"runs", moveFault{"power", "n2"}, true}, {"restored", moveFault{"daemon", "n3"}, true},
+		{"received", moveFault{"memory", "n3"}, false}, {"restored", moveFault{"memory", "n3"}, false}, {"runs", moveFault{"memory", "n3"}, true},
 	}
 	if torture() {
 		cases = nil
@@ -73,9 +78,61 @@ func TestMovesUnderFaults(t *testing.T) {
 	t.Run("full-disk", func(t *testing.T) { c.within(t).fullDisk() })
 }
 
+// answer is what a command has said, and its code.
+type answer struct {
+	text string
+	code int
+}
+
+// holdMove begins a move, and returns when a node holds it at a step.
+func (c moves) holdMove(node, step, method, job, to string) (said <-chan answer, release func()) {
+	c.t.Helper()
+	clock := fmt.Sprintf("/var/lib/unum-lab/%s/%s/clock", c.name, node)
+	os.Remove(clock + ".held")
+	if err := os.WriteFile(clock+".hold", []byte(step), 0o644); err != nil {
+		c.t.Fatal(err)
+	}
+	release = func() { os.Remove(clock + ".hold") }
+	c.t.Cleanup(release)
+	ended := make(chan answer, 1)
+	go func() {
+		out, code := c.sh("n1", fmt.Sprintf("UNUM migrate --method %s %s %s", method, job, to))
+		ended <- answer{out, code}
+	}()
+	until(c.t, "the move is held", moveMends, func() bool { _, err := os.Stat(clock + ".held"); return err == nil })
+	return ended, release
+}
+
+// jobsMemory is the control group of all jobs of n3, as that node sees it.
+const jobsMemory = "/sys/fs/cgroup/memory/unum/*-n3"
+
+// squeeze leaves the jobs of n3 8 MiB more than they have. With hog another takes more than that, for which
+// the kernel kills the largest process. relieve ends it, and sees that memory has run out.
+func (c moves) squeeze(hog bool) (relieve func()) {
+	const in = "cd " + jobsMemory + " && "
+	// What can be reclaimed would be room too.
+	c.must("n3", in+"echo 0 > memory.force_empty && echo 0 > memory.failcnt && echo $(($(cat memory.usage_in_bytes) + (8 << 20))) > memory.limit_in_bytes")
+	if hog {
+		c.sh("n3", in+"echo $$ > cgroup.procs && exec head -c 24M /dev/zero > /dev/shm/hog")
+	}
+	return func() {
+		if c.must("n3", in+"echo -1 > memory.limit_in_bytes && rm -f /dev/shm/hog && cat memory.failcnt") == "0\n" {
+			c.t.Error("memory has not run out")
+		}
+	}
+}
+
 func (c moves) fault(k moveCase) {
 	t, dir := c.t, k.String()
-	const counter = " /unum/bin/counter ready 8"
+	mib := 8
+	if k.what == "memory" {
+		if _, code := c.sh("n3", "test -w "+jobsMemory+"/memory.limit_in_bytes && [ $(wc -l < /proc/swaps) = 1 ]"); code != 0 {
+			t.Skip("needs the memory controller of control groups v1, and no swap")
+		}
+		mib = 64
+	}
+	// It has files in /tmp and /dev/shm, so that the new node has something to leave behind.
+	counter := fmt.Sprintf(" sh -c 'exec 8>/tmp/%s 9>/dev/shm/%[1]s /unum/bin/counter ready %d'", dir, mib)
 	var job string
 	var attached func() (string, int)
 	if k.lazy {
@@ -96,22 +153,8 @@ func (c moves) fault(k moveCase) {
 	}
 
 	holder := moveSteps[slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == k.step })][1]
-	clock := fmt.Sprintf("/var/lib/unum-lab/%s/%s/clock", c.name, holder)
-	os.Remove(clock + ".held")
-	if err := os.WriteFile(clock+".hold", []byte(k.step), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	defer os.Remove(clock + ".hold")
-	type answer struct {
-		text string
-		code int
-	}
-	said := make(chan answer, 1)
-	go func() {
-		out, code := c.sh("n1", fmt.Sprintf("UNUM migrate --method %s %s n3", map[bool]string{false: "straight", true: "lazy"}[k.lazy], job))
-		said <- answer{out, code}
-	}()
-	until(t, "the move is held", moveMends, func() bool { _, err := os.Stat(clock + ".held"); return err == nil })
+	said, release := c.holdMove(holder, k.step, k.method(), job, "n3")
+	var relieve func()
 	switch k.what {
 	case "criu":
 		c.sh(k.node, "pkill -KILL -o -f 'cri[u]'")
@@ -121,10 +164,14 @@ func (c moves) fault(k moveCase) {
 		c.lab("cut", k.node, map[string]string{"n2": "n1,n3", "n3": "n1,n2"}[k.node])
 	case "power":
 		c.lab("kill", k.node)
+	case "memory":
+		relieve = c.squeeze(!k.lazy && k.from("restored"))
 	}
-	os.Remove(clock + ".hold")
+	release()
 	migrate := <-said
 	switch k.what {
+	case "memory":
+		relieve()
 	case "cut":
 		c.lab("heal")
 	case "power":
@@ -157,7 +204,7 @@ func (c moves) fault(k moveCase) {
 		t.Errorf("it has not counted once: %q", file)
 	case code == 7 && out != want:
 		t.Errorf("its output is %q, its file has %d lines", out, strings.Count(file, "\n"))
-	case code != 7 && (code != 125 || !k.mayCost()):
+	case code != 7 && (code != 125 && !(code == 137 && k.what == "memory") || !k.mayCost()):
 		t.Errorf("it has ended with %d", code)
 	case code != 7 && migrate.code == 1 && k.node == "n3":
 		t.Errorf("it was said to be as before")
@@ -171,9 +218,7 @@ func (c moves) fullDisk() {
 	job := c.begin("full", "RUN sh -c 'seq 200000 | tee /tmp/mine; touch ready; until [ -e stop ]; do sleep 0.1; done; cksum < /tmp/mine; rm /tmp/mine; exit 7'")
 	for _, dir := range []string{"/var/lib/unum/jobs", "/tmp"} {
 		c.must("n3", "mount -t tmpfs -o size=512k small "+dir)
-		if out, code := c.sh("n1", "UNUM migrate "+job+" n3"); code != 1 || !strings.Contains(out, "no space left") {
-			c.t.Errorf("%s is full: code %d: %s", dir, code, out)
-		}
+		c.stays(job, "no space left")
 		c.must("n3", "test -z \"$(ls "+dir+")\" && umount "+dir)
 	}
 	c.move(job, "n3")

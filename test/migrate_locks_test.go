@@ -84,11 +84,12 @@ func registerWorker(args []string) int {
 	return 7
 }
 
-// TestLocksMove moves the writer of registers while others write too. UNUM_TORTURE: 300 times.
+// TestLocksMove moves the writer of registers while others write too. It tells its steps through a pipe, where
+// one that is lost or doubled would spoil the history. UNUM_TORTURE: 300 times.
 func TestLocksMove(t *testing.T) {
 	t.Parallel()
 	c := upForMoves(t)
-	job := c.begin("locks", "RUN "+asWorker+"register /unum/bin/worker holder")
+	job := c.begin("locks", "RUN bash -o pipefail -c '"+asWorker+"register /unum/bin/worker holder | cat'")
 	outs := make([]string, len(three))
 	var rivals sync.WaitGroup
 	for i, n := range three {

@@ -92,8 +92,14 @@ func (c moves) round(job string, times int, flags ...string) {
 func (c moves) begin(dir, command string) (job string) {
 	c.t.Helper()
 	job = strings.TrimSpace(c.must("n1", fmt.Sprintf("mkdir -m 777 /unum/%s && cd /unum/%[1]s && %s", dir, strings.Replace(command, "RUN", "UNUM run --detach --on n2", 1))))
-	until(c.t, "job "+job+" is ready", moveMends, func() bool { _, code := c.sh("n1", "test -e /unum/"+dir+"/ready"); return code == 0 })
+	c.await(dir + "/ready")
 	return job
+}
+
+// await returns when there is a file in the tree.
+func (c moves) await(name string) {
+	c.t.Helper()
+	until(c.t, "there is "+name, moveMends, func() bool { _, code := c.sh("n1", "test -e /unum/"+name); return code == 0 })
 }
 
 // end has such a job end, and returns its output and its code.
@@ -162,9 +168,13 @@ func TestJobsMove(t *testing.T) {
 		{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},
 		{"build", "RUN bash /unum/bin/build.sh", "1234 1\n"},
 		{"node", "RUN node /unum/bin/chain.js", "in step\n"},
+		{"java", "RUN java /unum/bin/Chain.java", "in step\n"},
 	} {
 		t.Run(p.name, func(t *testing.T) {
 			c, want := c.within(t), p.want+"code 7\n"
+			if _, err := exec.LookPath("javac"); p.name == "java" && (err != nil || !torture()) {
+				t.Skip("needs a JDK, and UNUM_TORTURE")
+			}
 			if torture() {
 				if got := c.end("still-"+p.name, c.begin("still-"+p.name, p.command)); got != want {
 					t.Fatalf("without a move: %q, want %q", got, want)
@@ -178,7 +188,7 @@ func TestJobsMove(t *testing.T) {
 		})
 	}
 	for name, f := range map[string]func(moves){"streams": streamsMove, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves,
-		"temp": tempFilesMove, "ending": endsWhileMoved, "no-criu": nodesLackCRIU} {
+		"temp": tempFilesMove, "ending": endsWhileMoved, "no-criu": nodesLackCRIU, "processor": processorsDiffer, "asleep": sleeperStays, "frozen": frozenStays, "cross": movesCross} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
 	if !t.Failed() {
@@ -528,18 +538,16 @@ func nodesLackCRIU(c moves) {
 	job := c.begin("lack", "RUN sh -c 'touch ready; until [ -e stop ]; do sleep 0.1; done; exit 7'")
 	const old = `printf '#!/bin/sh\necho Version: 3.17.1\n' > /usr/local/sbin/criu && chmod +x /usr/local/sbin/criu`
 	for _, n := range []string{"n3", "n2"} {
-		c.must(n, "mount -t tmpfs none /usr/local/sbin && { [ ! -d "+criu.Private+" ] || mount -t tmpfs none "+criu.Private+"; }")
+		undo := c.hideCRIU(n)
 		_, missing := c.sh(n, "command -v criu") // else the machine has one of its own, which the test leaves alone
 		for _, says := range []string{"CRIU is not installed", "CRIU 3.17.1 is too old"} {
 			if missing == 0 {
 				break
 			}
-			if out, code := c.sh("n1", "UNUM migrate "+job+" n3"); code != 1 || !strings.Contains(out, "node "+n+": "+says) || !strings.Contains(out, "unum doctor --fix") {
-				c.t.Errorf("%s: code %d: %s", n, code, out)
-			}
+			c.stays(job, "node "+n+": "+says, "unum doctor --fix")
 			c.must(n, old)
 		}
-		c.must(n, "umount -l /usr/local/sbin && { [ ! -d "+criu.Private+" ] || umount "+criu.Private+"; }")
+		undo()
 	}
 	c.move(job, "n3")
 	if got := c.end("lack", job); got != "code 7\n" {

@@ -1,0 +1,159 @@
+package test
+
+import (
+	"encoding/binary"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/checkpoint-restore/go-criu/v8/crit/images/cpuinfo"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/need"
+)
+
+// Parts of TestJobsMove in which a job or a node is in an odd state.
+
+// stays has a job not move to n3, for a reason that is said.
+func (c moves) stays(job string, says ...string) {
+	c.t.Helper()
+	out, code := c.sh("n1", "UNUM migrate "+job+" n3")
+	if code != 1 || slices.ContainsFunc(says, func(s string) bool { return !strings.Contains(out, s) }) {
+		c.t.Errorf("code %d, want 1 and %q: %s", code, says, out)
+	}
+}
+
+// sleeperStays has a process in uninterruptible sleep. Its job goes on where it is, and moves when it is awake.
+func sleeperStays(c moves) {
+	job := c.begin("asleep", "RUN /unum/bin/asleep")
+	until(c.t, "it sleeps", moveMends, func() bool { _, code := c.sh("n2", "pgrep -r D -x asleep"); return code == 0 })
+	c.stays(job, "does not stand still", "it goes on at n2")
+	c.must("n1", "touch /unum/asleep/wake")
+	c.await("asleep/awake")
+	c.move(job, "n3")
+	if got := c.end("asleep", job); got != "child 3\ncode 7\n" {
+		c.t.Errorf("%q", got)
+	}
+}
+
+// frozenStays has somebody freeze a job's control group: first one with its program alone, then that with its shim too.
+func frozenStays(c moves) {
+	if !torture() {
+		c.t.Skip("takes 40 s: UNUM_TORTURE")
+	}
+	if _, code := c.sh("n2", "test -d /sys/fs/cgroup/freezer"); code != 0 {
+		c.t.Skip("needs the freezer of control groups v1")
+	}
+	job := c.begin("frozen", "RUN /unum/bin/counter ready 1")
+	group := "/sys/fs/cgroup/freezer" + strings.TrimSpace(c.must("n2", "grep :freezer: /proc/$(pgrep -x counter)/cgroup | cut -d: -f3"))
+	c.must("n2", "mkdir "+group+"/own && pgrep -x counter > "+group+"/own/cgroup.procs")
+	for _, f := range [][2]string{{group + "/own", "does not stand still"}, {group, "has not answered"}} {
+		func() {
+			state := f[0] + "/freezer.state"
+			c.must("n2", "echo FROZEN > "+state)
+			defer c.must("n2", "echo THAWED > "+state)
+			until(c.t, "it is frozen", moveMends, func() bool { return c.must("n2", "cat "+state) == "FROZEN\n" })
+			c.stays(job, f[1], "it goes on at n2")
+		}()
+	}
+	c.must("n2", "pgrep -x counter > "+group+"/cgroup.procs && rmdir "+group+"/own")
+	c.move(job, "n3")
+	c.counted("frozen", job)
+}
+
+// counted ends a counter whose file is "ready", which must have written and printed each number once.
+func (c moves) counted(dir, job string) {
+	c.t.Helper()
+	got, file := c.end(dir, job), c.must("n1", "cat /unum/"+dir+"/ready")
+	if want := string(numbers(1, strings.Count(file, "\n"))); file != want || got != want+"code 7\n" {
+		c.t.Errorf("job %s wrote %q and printed %q", job, file, got)
+	}
+}
+
+// movesCross has two jobs change places, both standing still at once. Meanwhile neither can be sent elsewhere.
+func movesCross(c moves) {
+	for _, method := range []string{"straight", "lazy"} {
+		dirs := []string{"hither-" + method, "thither-" + method}
+		a, b := c.begin(dirs[0], "RUN /unum/bin/counter ready 1"), c.begin(dirs[1], "UNUM run --detach --on n3 /unum/bin/counter ready 1")
+		saidA, releaseA := c.holdMove("n2", "dumped", method, a, "n3")
+		saidB, releaseB := c.holdMove("n3", "dumped", method, b, "n2")
+		for job, to := range map[string]string{a: "n3", b: "n2"} {
+			if out, code := c.sh("n1", "UNUM migrate "+job+" n1"); code != 1 || !strings.Contains(out, "it is moving to "+to) {
+				c.t.Errorf("a second move: code %d: %s", code, out)
+			}
+		}
+		releaseA()
+		releaseB()
+		if x, y := <-saidA, <-saidB; x.code != 0 || y.code != 0 {
+			c.t.Errorf("%s: %v, %v", method, x, y)
+		}
+		c.counted(dirs[0], a)
+		c.counted(dirs[1], b)
+	}
+}
+
+// hideCRIU leaves a node an empty /usr/local/sbin, and no CRIU of Unum's own.
+func (c moves) hideCRIU(node string) (undo func()) {
+	c.must(node, "mount -t tmpfs none /usr/local/sbin && { [ ! -d "+criu.Private+" ] || mount -t tmpfs none "+criu.Private+"; }")
+	return func() {
+		c.must(node, "umount -l /usr/local/sbin && { [ ! -d "+criu.Private+" ] || umount "+criu.Private+"; }")
+	}
+}
+
+// processorsDiffer has a node's CRIU describe another processor than the machine's; the other node's judges
+// that. A job does not move to one that can do less, and does to another model that can do more.
+func processorsDiffer(c moves) {
+	if runtime.GOARCH != "amd64" {
+		c.t.Skip("knows the processors of amd64 only")
+	}
+	argv := need.CRIU(c.t, criu.Find).Argv
+	home, dir := filepath.Dir(argv[len(argv)-1]), c.t.TempDir()
+	if out, err := exec.Command(argv[0], append(argv[1:], "cpuinfo", "dump", "-D", dir)...).CombinedOutput(); err != nil {
+		c.t.Fatalf("%v: %s", err, out)
+	}
+	image, err := os.ReadFile(dir + "/cpuinfo.img")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	pretend := func(node string, feature int) (undo func()) {
+		var octal strings.Builder
+		for _, b := range c.otherProcessor(image, feature) {
+			fmt.Fprintf(&octal, `\%o`, b)
+		}
+		c.must(node, "mkdir /run/real && mount --bind "+home+" /run/real && printf '"+octal.String()+"' > /run/cpuinfo.img")
+		undo = c.hideCRIU(node)
+		c.must(node, `printf '%s\n' '#!/bin/sh' '[ "$1 $2" != "cpuinfo dump" ] || exec /bin/cp /run/cpuinfo.img "$4"' 'exec `+
+			strings.ReplaceAll(strings.Join(argv, " "), home, "/run/real")+` "$@"' > /usr/local/sbin/criu && chmod +x /usr/local/sbin/criu`)
+		return undo
+	}
+	const threeDNow, popcnt = 1*32 + 31, 4*32 + 23 // as Linux numbers them: no processor has had the first since 2011, and all have the second
+	job := c.begin("model", "RUN /unum/bin/counter ready 1")
+	undo := pretend("n2", threeDNow)
+	c.stays(job, "node n3: its processor is another model")
+	undo()
+	defer pretend("n3", popcnt)()
+	c.move(job, "n3")
+	c.move(job, "n2")
+	c.counted("model", job)
+}
+
+// otherProcessor returns CRIU's image of a processor as that of the next model, in which one feature is the other way.
+func (c moves) otherProcessor(image []byte, feature int) []byte {
+	const head = 8 // two magic numbers; then comes the entry's length
+	var cpu cpuinfo.CpuinfoEntry
+	if err := proto.Unmarshal(image[head+4:], &cpu); err != nil {
+		c.t.Fatal(err)
+	}
+	*cpu.X86Entry[0].Model++
+	cpu.X86Entry[0].Capability[feature/32] ^= 1 << (feature % 32)
+	entry, err := proto.Marshal(&cpu)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return append(binary.LittleEndian.AppendUint32(image[:head:head], uint32(len(entry))), entry...)
+}
