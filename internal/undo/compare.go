@@ -17,7 +17,8 @@ import (
 type plan struct {
 	*Tree
 	*history
-	ctx context.Context
+	ctx  context.Context
+	firm string // the doubt, unless it comes of the comparison
 
 	now   map[ids.Inode]volume.Attr // of the log's inodes that have names; under the old number, of what was made in their place
 	at    map[place]volume.Attr     // what the log's names lead to
@@ -35,6 +36,7 @@ func (t *Tree) compare(ctx context.Context, log ids.Inode) (*plan, error) {
 	}
 	p := &plan{Tree: t, history: h, ctx: ctx, now: map[ids.Inode]volume.Attr{}, at: map[place]volume.Attr{},
 		where: map[ids.Inode]place{}, gain: map[ids.Inode]int{}, paths: map[ids.Inode]string{}}
+	inLog := h.doubt
 	for _, x := range h.order {
 		a, err := t.alive(ctx, p.current(x.Ino))
 		if err != nil {
@@ -57,7 +59,7 @@ func (t *Tree) compare(ctx context.Context, log ids.Inode) (*plan, error) {
 		}
 	}
 	why, err := t.doubtOf(ctx, log) // last: who has held a file until now has told it
-	h.doubt = cmp.Or(why, h.doubt)
+	h.doubt, p.firm = cmp.Or(why, h.doubt), cmp.Or(why, inLog)
 	return p, err
 }
 
@@ -190,8 +192,8 @@ type Since struct {
 	Doubt string   // why it is not to be put back; empty: it may
 }
 
-// Look says what PutBack would do, and changes nothing. If the job runs, a name that it is just changing may be taken for
-// a stranger's doing. Class NotFound: the log is gone.
+// Look says what PutBack would do, and changes nothing. While the job adds to the log, that is not compared with the tree: what
+// strangers did to names may be missed then. Class NotFound: the log is gone.
 func (t *Tree) Look(ctx context.Context, log ids.Inode) (Since, error) {
 	p, err := t.compare(ctx, log)
 	if err != nil {
@@ -199,6 +201,9 @@ func (t *Tree) Look(ctx context.Context, log ids.Inode) (Since, error) {
 	}
 	changed := p.changed()
 	s := Since{Files: len(changed), Doubt: p.doubt}
+	if a, err := t.alive(ctx, log); err == nil && int64(a.Size) != p.whole {
+		s.Doubt = p.firm
+	}
 	for _, x := range changed[:min(len(changed), pathsTold)] {
 		s.Paths = append(s.Paths, cmp.Or(p.path(x), fmt.Sprintf("inode %d", x.Ino.Shown())))
 	}

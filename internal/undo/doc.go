@@ -29,6 +29,6 @@
 //
 // What cannot be noted is a doubt, and the job goes on; its operation fails only if not even that can be written, or
 // the session is lost meanwhile. A stranger's fails if a log cannot be told. A page that comes back from a mapping
-// never fails: it waits pagesWait at most while its file is wanted, and the doubt follows it.
+// never fails. A recall is held up for pagesWait at most: then the job's change goes on, and the doubt follows it.
 // A PutBack that is cut off is done again, on any node.
 package undo

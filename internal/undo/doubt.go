@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
@@ -25,10 +24,6 @@ const (
 	maxTold = 1 << 16
 	// maxSentence bounds a doubt, in bytes.
 	maxSentence = 1 << 10
-	// pagesWait is how long a request that has pages locked waits for a log while others wait for these pages.
-	pagesWait = time.Second
-	// pagesLook is how often it looks whether they do.
-	pagesLook = 50 * time.Millisecond
 )
 
 // Doubt says in a sentence why a log is not to be put back.
@@ -76,10 +71,8 @@ func (t *Tree) tell(ctx context.Context, logs []ids.Inode, why string) error {
 			return errs.Wrap(err, "write to the log of a checkpoint", "")
 		}
 	}
-	for v := range volumes {
-		if err := t.venus.SecureVolume(ctx, v, since); err != nil {
-			return errs.Wrap(err, "write to the log of a checkpoint", "")
-		}
+	if err := t.secure(ctx, volumes, since); err != nil {
+		return errs.Wrap(err, "write to the log of a checkpoint", "")
 	}
 	for _, log := range logs {
 		t.told.add(log)
@@ -126,53 +119,29 @@ const (
 // used comes between a request and its answer, and tells the logs that mark the inode, but those of the caller's own job.
 // It comes after the request, so that it goes by the same lease: to ask before could cost another, and miss a mark.
 func (t *Tree) used(ctx context.Context, who fusefs.Caller, j *job, ino ids.Inode, how use) error {
-	mark, known := t.venus.KnownTag(ino, markName)
-	if known && (len(mark) == 0 || len(t.untold(mark, j)) == 0) || daemons(who.Pid) {
+	if t.unmarked(ino, j) || daemons(who.Pid) {
 		return nil
 	}
-	return t.beside(ctx, ino, func(ctx context.Context) error {
-		mark, err := t.venus.Tag(ctx, ino, markName)
-		if errs.Has(err, errs.NotFound) {
-			return nil
-		}
-		logs := t.untold(mark, j)
-		if err != nil || len(logs) == 0 {
-			return err
-		}
-		return t.tell(ctx, logs, t.sentence(ino, how, who))
+	return t.beside(ctx, ino, false, func(ctx context.Context) error {
+		return t.tellMarked(ctx, ino, j, fmt.Sprintf("%s on node %v by user %d", how, t.cfg.Self, who.Uid))
 	})
 }
 
-func (t *Tree) sentence(ino ids.Inode, how use, who fusefs.Caller) string {
-	by := fmt.Sprintf("by user %d", who.Uid)
-	if who == (fusefs.Caller{}) {
-		by = "through a mapping"
-	}
-	return fmt.Sprintf("%s was %s on node %v %s", t.shown(t.lastPath(ino), ino), how, t.cfg.Self, by)
+// unmarked reports whether it is known that no log is to be told of what j, which may be nil, does to an inode.
+func (t *Tree) unmarked(ino ids.Inode, j *job) bool {
+	mark, known := t.venus.KnownTag(ino, markName)
+	return known && len(t.untold(mark, j)) == 0
 }
 
-// errWanted says that what is done beside a request was not waited for.
-var errWanted = errs.E(errs.IO, "", "", "the log of a checkpoint does not answer, and others wait for the file")
-
-// beside does f for a request that may have pages of ino locked. It waits for f as long as nobody waits for these, and then
-// for pagesWait: a recall that is not answered costs the node its session, and a lost one ends only when they are free.
-func (t *Tree) beside(ctx context.Context, ino ids.Inode, f func(context.Context) error) error {
-	done, lasting := make(chan error, 1), fusefs.Connection(ctx)
-	fusefs.Waits(ctx)
-	go func() { done <- f(lasting) }()
-	look := time.NewTicker(pagesLook)
-	defer look.Stop()
-	for left := pagesWait; left > 0; {
-		select {
-		case err := <-done:
-			return err
-		case <-look.C:
-		}
-		if s := t.venus.Standing(ino); s.Lost {
-			break
-		} else if s.Wanted {
-			left -= pagesLook
-		}
+// tellMarked tells those logs that the inode was used so.
+func (t *Tree) tellMarked(ctx context.Context, ino ids.Inode, j *job, how string) error {
+	mark, err := t.venus.Tag(ctx, ino, markName)
+	if errs.Has(err, errs.NotFound) {
+		return nil
 	}
-	return errWanted
+	logs := t.untold(mark, j)
+	if err != nil || len(logs) == 0 {
+		return err
+	}
+	return t.tell(ctx, logs, t.shown(t.lastPath(ino), ino)+" was "+how)
 }

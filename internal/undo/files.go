@@ -2,9 +2,9 @@ package undo
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -14,18 +14,26 @@ import (
 	"github.com/unum-os/unum/internal/volume"
 )
 
-// before comes before j, which may be nil, changes an inode, and its content in s.
-func (t *Tree) before(ctx context.Context, j *job, ino ids.Inode, s span) error {
+// before comes before j, which may be nil, changes an inode, and its content in s. back: by a page from a mapping.
+func (t *Tree) before(ctx context.Context, j *job, ino ids.Inode, s span, back bool) error {
 	if j == nil || j.ready(ino, s) {
 		return nil
 	}
-	return t.note(ctx, j, ino, func(n *noting) error { return n.change(ino, s) })
+	epoch := t.venus.Standing(ino).Epoch
+	err := t.beside(ctx, ino, back, func(ctx context.Context) error {
+		return t.note(&noting{ctx: ctx, job: j, about: ino, back: back}, func(n *noting) error { return n.change(ino, s) })
+	})
+	if err == nil || err == errLost || err != errWanted && !back {
+		return err
+	}
+	t.later(ctx, j, ino, epoch, func(ctx context.Context) error { return t.tell(ctx, j.Logs, t.unnoted(ino, "", err)) })
+	return nil
 }
 
 // change does f, by which who changes an inode, and its content in s.
 func (t *Tree) change(ctx context.Context, who fusefs.Caller, ino ids.Inode, s span, f func() error) error {
 	j := t.jobOf(who.Pid)
-	if err := t.before(ctx, j, ino, s); err != nil {
+	if err := t.before(ctx, j, ino, s, false); err != nil {
 		return err
 	}
 	if err := f(); err != nil {
@@ -38,7 +46,7 @@ func (t *Tree) change(ctx context.Context, who fusefs.Caller, ino ids.Inode, s s
 func (t *Tree) Open(ctx context.Context, who fusefs.Caller, ino ids.Inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
 	j := t.jobOf(who.Pid)
 	if flags&syscall.O_TRUNC != 0 {
-		if err := t.before(ctx, j, ino, from(0)); err != nil {
+		if err := t.before(ctx, j, ino, from(0), false); err != nil {
 			return fusefs.Opened{}, err
 		}
 	}
@@ -70,7 +78,7 @@ func (t *Tree) opened(ctx context.Context, who fusefs.Caller, j *job, ino ids.In
 // Read reads content.
 func (t *Tree) Read(ctx context.Context, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {
 	n, err := t.venus.Read(ctx, ino, fh, off, buf)
-	if mark, known := t.venus.KnownTag(ino, markName); err != nil || known && len(mark) == 0 {
+	if err != nil || t.unmarked(ino, nil) {
 		return n, err
 	}
 	who := fusefs.Asker(ctx)
@@ -98,40 +106,20 @@ func (t *Tree) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []
 func (t *Tree) writeBack(ctx context.Context, ino ids.Inode, fh uint64, s span, data []byte, w fusefs.WriteInfo) (int, error) {
 	jobs := t.mappers(ino)
 	for _, j := range jobs {
-		if !j.ready(ino, s) {
-			t.notePages(ctx, j, ino, s)
-		}
+		_ = t.before(ctx, j, ino, s, true) // the session is lost: venus sets them aside
 	}
 	n, err := t.venus.Write(ctx, ino, fh, s.from, data, w)
-	if err == nil && len(jobs) == 0 {
-		if err := t.used(ctx, fusefs.Caller{}, nil, ino, wasChanged); err != nil && err != errWanted {
-			t.cfg.Log.Error("a checkpoint's log is not told of a change", "inode", uint64(ino), "err", err)
-		}
+	if err != nil || len(jobs) > 0 || t.unmarked(ino, nil) {
+		return n, err
 	}
-	return n, err
-}
-
-func (t *Tree) notePages(ctx context.Context, j *job, ino ids.Inode, s span) {
-	was := t.venus.Standing(ino)
-	if was.Lost || j.behind.Load() > 0 && was.Wanted { // they are set aside; or a doubt is on its way
-		return
+	epoch := t.venus.Standing(ino).Epoch
+	tell := func(ctx context.Context) error {
+		return t.tellMarked(ctx, ino, nil, fmt.Sprintf("changed on node %v through a mapping", t.cfg.Self))
 	}
-	err := t.beside(ctx, ino, func(ctx context.Context) error {
-		return t.noteWith(&noting{ctx: ctx, job: j, about: ino, back: true}, func(n *noting) error { return n.change(ino, s) })
-	})
-	if err == nil {
-		return
+	if t.beside(ctx, ino, true, tell) != nil {
+		t.later(ctx, ino, ino, epoch, tell)
 	}
-	j.behind.Add(1)
-	go func(ctx context.Context) { // until the logs are told, or the pages lost with their session
-		defer j.behind.Add(-1)
-		for ; ctx.Err() == nil; time.Sleep(pagesLook) {
-			now := t.venus.Standing(ino)
-			if now.Epoch != was.Epoch || now.Sure && t.tell(ctx, j.Logs, t.unnoted(ino, err)) == nil || t.find(j.Job) == nil {
-				return
-			}
-		}
-	}(fusefs.Connection(ctx))
+	return n, nil
 }
 
 // SetAttr changes attributes.

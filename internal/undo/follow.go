@@ -34,9 +34,8 @@ type followedFile struct {
 // job is one that is followed. Follow makes it anew.
 type job struct {
 	followed
-	space  namespace
-	logs   []*jobLog
-	behind atomic.Int32 // pages that went on without their entries, and whose doubt is not written yet
+	space namespace
+	logs  []*jobLog
 }
 
 // jobLog is a log of a followed job.

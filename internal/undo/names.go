@@ -20,8 +20,12 @@ import (
 // the directories locked meanwhile.
 func (t *Tree) name(ctx context.Context, j *job, at []place, mean func(*noting) error, f func() (made volume.Attr, err error)) error {
 	since := clock.Now()
+	note := func(f func(*noting) error) error { // a signal does not end it: that would be a doubt
+		return t.note(&noting{ctx: fusefs.Connection(ctx), job: j, about: at[0].Dir, name: at[len(at)-1].Name}, f)
+	}
+	fusefs.Waits(ctx)
 	if begun, _ := fusefs.Noted(ctx); begun == 0 { // else a daemon before this one has, and may have done it
-		if err := t.note(ctx, j, at[0].Dir, mean); err != nil {
+		if err := note(mean); err != nil {
 			return err
 		}
 	}
@@ -34,7 +38,7 @@ func (t *Tree) name(ctx context.Context, j *job, at []place, mean func(*noting) 
 	if err != nil {
 		outcome = kindVoid
 	}
-	if nerr := t.note(ctx, j, at[0].Dir, func(n *noting) error { return n.named(at, outcome, &made, since) }); nerr != nil {
+	if nerr := note(func(n *noting) error { return n.named(at, outcome, &made, since) }); nerr != nil {
 		t.cfg.Log.Warn("the outcome of a job's change is not noted", "job", uint64(j.Job), "err", nerr) // both are allowed for
 	}
 	return err
@@ -215,9 +219,15 @@ func (t *Tree) Rename(ctx context.Context, who fusefs.Caller, dir ids.Inode, nam
 	if j == nil || dir.Volume() != toDir.Volume() {
 		return t.venus.Rename(ctx, who, dir, name, toDir, toName, flags)
 	}
+	var moved volume.Attr
+	if flags&volume.RenameWhiteout != 0 {
+		moved, _ = t.at(ctx, p)
+	}
 	return t.name(ctx, j, []place{p, to}, func(n *noting) error { return n.rename(p, to, flags) }, func() (made volume.Attr, err error) {
 		if err = t.venus.Rename(ctx, who, dir, name, toDir, toName, flags); err == nil && flags&volume.RenameWhiteout != 0 {
-			made, _ = t.at(ctx, p) // if it is not found it is taken for a stranger's
+			if left, _ := t.at(ctx, p); left.Ino != moved.Ino { // else nothing was done; if it is not found it is taken for a stranger's
+				made = left
+			}
 		}
 		return made, err
 	})

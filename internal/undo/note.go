@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/volume"
 )
@@ -94,22 +94,17 @@ type noting struct {
 	ctx    context.Context
 	job    *job
 	about  ids.Inode // in the volume of the operation
+	name   string    // in about, if that is a directory whose names change
 	back   bool      // that is a page that comes back from a mapping
 	since  clock.Instant
 	unsure map[ids.Volume]bool // other volumes, in which logs were written
 	learnt []func()            // what is remembered when these are synced
 }
 
-// note has f write to a job's logs for an operation on an inode. What f cannot note is a doubt.
-// A signal does not end it: that would be one too.
-func (t *Tree) note(ctx context.Context, j *job, about ids.Inode, f func(*noting) error) error {
-	fusefs.Waits(ctx)
-	return t.noteWith(&noting{ctx: fusefs.Connection(ctx), job: j, about: about}, f)
-}
-
-func (t *Tree) noteWith(n *noting, f func(*noting) error) error {
+// note has f write to a job's logs. What it cannot note is a doubt.
+func (t *Tree) note(n *noting, f func(*noting) error) error {
 	n.Tree, n.since = t, clock.Now()
-	before := t.venus.Standing(n.about)
+	epoch := t.venus.Standing(n.about).Epoch
 	err := f(n)
 	if err == nil {
 		err = n.sync()
@@ -117,15 +112,17 @@ func (t *Tree) noteWith(n *noting, f func(*noting) error) error {
 	switch {
 	case err == nil:
 		return nil
-	case before.Sure && t.venus.Standing(n.about).Epoch != before.Epoch: // the operation is lost with the rest
+	case n.ctx.Err() != nil || t.venus.Standing(n.about).Epoch != epoch: // nobody waits for it, or the operation is lost with the rest
 		return err
 	}
-	t.cfg.Log.Warn("a job's change is not noted", "job", uint64(n.job.Job), "inode", uint64(n.about), "err", err)
-	return t.tell(n.ctx, n.job.Logs, t.unnoted(n.about, err))
+	if len(t.untold(markOf(n.job.logs), nil)) > 0 {
+		t.cfg.Log.Warn("a job's change is not noted", "job", uint64(n.job.Job), "inode", uint64(n.about), "err", err)
+	}
+	return t.tell(n.ctx, n.job.Logs, t.unnoted(n.about, n.name, err))
 }
 
-func (t *Tree) unnoted(ino ids.Inode, err error) string {
-	return fmt.Sprintf("what the job has changed at %s could not be noted: %v", t.shown(t.lastPath(ino), ino), err)
+func (t *Tree) unnoted(ino ids.Inode, name string, err error) string {
+	return fmt.Sprintf("what the job has changed at %s could not be noted: %v", t.shown(path.Join(t.lastPath(ino), name), ino), err)
 }
 
 // write appends entries to a log.
@@ -167,10 +164,8 @@ func (n *noting) writeAll(es ...entry) error {
 
 // sync makes sure that what was written comes before all that the job does from now on. Only then may other threads go by it.
 func (n *noting) sync() error {
-	for v := range n.unsure {
-		if err := n.venus.SecureVolume(n.ctx, v, n.since); err != nil {
-			return err
-		}
+	if err := n.secure(n.ctx, n.unsure, n.since); err != nil {
+		return err
 	}
 	for _, f := range n.learnt {
 		f()
@@ -183,8 +178,14 @@ func (n *noting) sync() error {
 func (n *noting) change(ino ids.Inode, s span) error {
 	for !n.job.ready(ino, s) { // more than once only if it was forgotten meanwhile
 		a, err := n.alive(n.ctx, ino)
-		if err != nil || a.Ino == 0 { // what goes with the last name was saved then
+		if err != nil {
 			return err
+		}
+		if a.Ino == 0 { // what goes with the last name was saved then
+			for _, l := range n.job.live() {
+				l.learn(ino, 0)
+			}
+			return nil
 		}
 		if err := n.touch(&a); err != nil {
 			return err
@@ -260,6 +261,10 @@ func (n *noting) mark(a *volume.Attr) (err error) {
 	if mark == nil {
 		return nil
 	}
+	if err := n.secure(n.ctx, n.unsure, n.since); err != nil { // a log that is not shipped yet is gone to other nodes
+		return err
+	}
+	n.unsure = nil
 	var was []byte
 	if isFile(a) {
 		was, err = n.venus.SwapTag(n.ctx, a.Ino, markName, mark, n.back)

@@ -112,7 +112,7 @@ func (p *plan) begin(why string, since clock.Instant) error {
 	if p.begun != nil && p.begun.Node == p.cfg.Self {
 		begun.Lost = p.begun.Lost
 	}
-	files, err := p.later()
+	files, err := p.going()
 	if err != nil {
 		return err
 	}
@@ -151,8 +151,8 @@ func (p *plan) do(f func() error) error {
 	return f()
 }
 
-// later returns the files whose content is about to go, as they are.
-func (p *plan) later() (files []lost.File, err error) {
+// going returns the files whose content is about to go, as they are.
+func (p *plan) going() (files []lost.File, err error) {
 	for _, x := range p.order {
 		a := p.now[x.Ino]
 		if !isFile(&a) || !x.born() && a.Size == x.Attr.Size && len(x.pieces) == 0 && int(a.Nlink)+p.gain[x.Ino] > 0 {

@@ -165,7 +165,7 @@ func TestWhatAJobDoesIsPutBack(t *testing.T) {
 			for _, n := range []*node{w.a, w.b} {
 				for _, rest := range n.lost.List() {
 					for where, content := range n.setAside([]uint64{rest.ID}) {
-						linked := regexp.MustCompile("(?m)^" + where + " .* links [^1]").MatchString(pictures[i]) // then any of its names of before will do
+						linked := regexp.MustCompile("/" + path.Base(where) + ` \d+ 10.* links [^1]`).MatchString(pictures[i]) // then any of its names of before will do
 						if is, there := later[where]; !linked && (!there || is != content) {
 							t.Errorf("%s is set aside with other content", where)
 						}

@@ -26,6 +26,10 @@ type history struct {
 	anew   map[ids.Inode]ids.Inode
 }
 
+func newHistory(log ids.Inode) *history {
+	return &history{log: log, inodes: map[ids.Inode]*past{}, names: map[place]*named{}, anew: map[ids.Inode]ids.Inode{}}
+}
+
 // past is what an inode was. Of one that was born it has only the number and the path.
 type past struct {
 	entry
@@ -93,7 +97,7 @@ func (t *Tree) read(ctx context.Context, log ids.Inode) (*history, error) {
 	if a.Ino == 0 {
 		return nil, errs.E(errs.NotFound, "", "", "the checkpoint's log is gone")
 	}
-	h := &history{log: log, inodes: map[ids.Inode]*past{}, names: map[place]*named{}, anew: map[ids.Inode]ids.Inode{}}
+	h := newHistory(log)
 	r := bufio.NewReaderSize(io.NewSectionReader(file{ctx, t, log}, 0, int64(a.Size)), int(min(a.Size, maxEntry)))
 	for {
 		e, size, err := decode(r)

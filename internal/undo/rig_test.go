@@ -39,6 +39,7 @@ import (
 const jobEnv = "UNUM_UNDO_TEST_JOB"
 
 func TestMain(m *testing.M) {
+	fusefs.GuardMain()
 	if os.Getenv(jobEnv) != "" {
 		beJob()
 		return
@@ -75,8 +76,9 @@ type handler = func(ctx context.Context, from ids.Node, req, data []byte) (any, 
 
 // hub carries calls between the nodes of one process.
 type hub struct {
-	handlers sync.Map // by node and method
-	calls    atomic.Int64
+	handlers sync.Map                      // by node and method
+	xattrs   atomic.Int64                  // questions for extended attributes
+	held     atomic.Pointer[chan struct{}] // leases in the other volume are given when it is closed
 	serving  sync.RWMutex
 	over     atomic.Bool
 }
@@ -89,8 +91,11 @@ type port struct {
 func (p port) Handle(m string, f handler) { p.handlers.Store(fmt.Sprint(p.self, m), f) }
 
 func (p port) Call(ctx context.Context, to ids.Node, m string, req any, data []byte, resp any) ([]byte, error) {
-	if m != vice.MethodRenew && m != vice.MethodWhere {
-		p.calls.Add(1)
+	if m == vice.MethodXattrs {
+		p.xattrs.Add(1)
+	}
+	if q, is := req.(vice.AcquireRequest); is && q.Ino.Volume() == other && p.held.Load() != nil {
+		<-*p.held.Load()
 	}
 	f, there := p.handlers.Load(fmt.Sprint(to, m))
 	if !there || p.over.Load() || !p.serving.TryRLock() {
@@ -281,6 +286,7 @@ func (p *process) follow(dir string) ids.Inode {
 	p.w.made++
 	log, err := p.direct.Create(p.w.ctx, p.ino(dir), fmt.Sprint("log", p.w.made), 0o600, 0, 0)
 	p.w.ok(err)
+	p.w.ok(p.venus.Settle(p.w.ctx)) // other nodes ask for it by its number
 	id := ids.Job(p.Pid)
 	p.w.ok(p.Follow(id, int(p.Pid), append(p.Logs(id), log.Ino), nil))
 	return log.Ino

@@ -44,6 +44,7 @@ type Tree struct {
 	jobs      atomic.Pointer[[]*job] // never changed in place
 	threads   threads
 	told      told
+	behind    sync.Map // of a *job or an inode: see later
 
 	step func() error // of tests: before each change that PutBack makes
 }

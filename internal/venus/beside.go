@@ -5,6 +5,7 @@ import (
 	"maps"
 	"path"
 	"slices"
+	"time"
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
@@ -112,10 +113,10 @@ func (c *Client) tag(ctx context.Context, in *inode, name string, value []byte) 
 
 // Standing is how it is with an inode and its volume's session.
 type Standing struct {
-	Epoch  uint64 // another when a session was lost, or given up
-	Sure   bool   // there is a session, and it is not in doubt
-	Wanted bool   // somebody waits until the kernel's pages of the inode are emptied
-	Lost   bool   // because its lease was lost: what comes back of them is set aside
+	Epoch  uint64        // another when a session was lost, or given up
+	Sure   bool          // there is a session, and it is not in doubt
+	Wanted time.Duration // for so long somebody has waited until the kernel's pages of the inode are emptied
+	Lost   bool          // its lease was lost: what comes back of them is set aside
 }
 
 // Standing does not wait.
@@ -128,7 +129,11 @@ func (t *Tree) Standing(ino ids.Inode) Standing {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	s, sure := c.current()
-	return Standing{Epoch: s.epoch, Sure: sure, Wanted: in.hold.Revoking() || in.hold.Purging(), Lost: in.hold.Purging()}
+	st := Standing{Epoch: s.epoch, Sure: sure, Lost: in.hold.Purging()}
+	if in.hold.Revoking() {
+		st.Wanted = clock.Now().Sub(in.revoked)
+	}
+	return st
 }
 
 // SecureVolume is Secure for one volume.

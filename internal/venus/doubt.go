@@ -71,6 +71,7 @@ func (c *Client) emptyPages(in *inode) {
 		return
 	}
 	in.hold.Flush()
+	in.revoked = clock.Now()
 	for in.hold.InUse() {
 		in.wait(context.Background()) // each ends: those that wait for a leader do so within opLimit
 	}

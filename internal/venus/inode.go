@@ -38,6 +38,7 @@ type inode struct {
 	shownC int64         // of that change
 
 	hold     hold.Inode    // the lease, who uses it, and the kernel's pages
+	revoked  clock.Instant // when the latest revocation or flush began
 	appended clock.Instant // when a program last appended to it here
 
 	// Under a lease; without one attr is what was seen last.

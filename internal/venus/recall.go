@@ -45,6 +45,7 @@ func (c *Client) revoke(ctx context.Context, in *inode) (vice.Held, error) {
 	}
 	epoch := in.hold.Epoch()
 	in.hold.Revoke()
+	in.revoked = clock.Now()
 	err := c.letGo(ctx, in)
 	if err == nil && in.hold.Epoch() != epoch {
 		err = lostErr() // and the lease it had with it; there may be another
