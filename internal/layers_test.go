@@ -32,7 +32,7 @@ var layers = [][]string{
 	{"control/api"},
 	{"fusefs"},
 	{"venus", "exportfs", "past", "usage", "backup"},
-	{"direct", "undo"},
+	{"direct", "undo", "checkpoint"},
 	{"load", "proc"},
 	{"control/cli", "each"},
 	{"procfs"},

@@ -84,8 +84,8 @@ type answer struct {
 	code int
 }
 
-// holdMove begins a move, and returns when a node holds it at a step.
-func (c moves) holdMove(node, step, method, job, to string) (said <-chan answer, release func()) {
+// hold calls begin, and returns when a node holds at a step what that has begun.
+func (c moves) hold(node, step string, begin func()) (release func()) {
 	c.t.Helper()
 	clock := fmt.Sprintf("/var/lib/unum-lab/%s/%s/clock", c.name, node)
 	os.Remove(clock + ".held")
@@ -94,13 +94,47 @@ func (c moves) holdMove(node, step, method, job, to string) (said <-chan answer,
 	}
 	release = func() { os.Remove(clock + ".hold") }
 	c.t.Cleanup(release)
+	begin()
+	until(c.t, "it is held", moveMends, func() bool { _, err := os.Stat(clock + ".held"); return err == nil })
+	return release
+}
+
+// holdMove is hold for a move.
+func (c moves) holdMove(node, step, method, job, to string) (said <-chan answer, release func()) {
+	c.t.Helper()
 	ended := make(chan answer, 1)
-	go func() {
-		out, code := c.sh("n1", fmt.Sprintf("UNUM migrate --method %s %s %s", method, job, to))
-		ended <- answer{out, code}
-	}()
-	until(c.t, "the move is held", moveMends, func() bool { _, err := os.Stat(clock + ".held"); return err == nil })
-	return ended, release
+	return ended, c.hold(node, step, func() {
+		go func() {
+			out, code := c.sh("n1", fmt.Sprintf("UNUM migrate --method %s %s %s", method, job, to))
+			ended <- answer{out, code}
+		}()
+	})
+}
+
+// strike has a fault happen. mend ends it, and returns when all nodes are healthy.
+func (c moves) strike(f moveFault, hog bool) (mend func()) {
+	end := func() {}
+	switch f.what {
+	case "criu":
+		c.sh(f.node, "pkill -KILL -o -f 'cri[u]'")
+	case "daemon":
+		c.lab("restart", f.node)
+	case "cut":
+		c.lab("cut", f.node, map[string]string{"n2": "n1,n3", "n3": "n1,n2"}[f.node])
+		end = func() { c.lab("heal") }
+	case "power":
+		c.lab("kill", f.node)
+		end = func() {
+			c.lab("start", f.node)
+			c.ownTemp(f.node)
+		}
+	case "memory":
+		end = c.squeeze(hog)
+	}
+	return func() {
+		end()
+		c.healthyOn(c.t, "after the fault", three...)
+	}
 }
 
 // jobsMemory is the control group of all jobs of n3, as that node sees it.
@@ -154,31 +188,10 @@ func (c moves) fault(k moveCase) {
 
 	holder := moveSteps[slices.IndexFunc(moveSteps, func(p [2]string) bool { return p[0] == k.step })][1]
 	said, release := c.holdMove(holder, k.step, k.method(), job, "n3")
-	var relieve func()
-	switch k.what {
-	case "criu":
-		c.sh(k.node, "pkill -KILL -o -f 'cri[u]'")
-	case "daemon":
-		c.lab("restart", k.node)
-	case "cut":
-		c.lab("cut", k.node, map[string]string{"n2": "n1,n3", "n3": "n1,n2"}[k.node])
-	case "power":
-		c.lab("kill", k.node)
-	case "memory":
-		relieve = c.squeeze(!k.lazy && k.from("restored"))
-	}
+	mend := c.strike(k.moveFault, !k.lazy && k.from("restored"))
 	release()
 	migrate := <-said
-	switch k.what {
-	case "memory":
-		relieve()
-	case "cut":
-		c.lab("heal")
-	case "power":
-		c.lab("start", k.node)
-		c.ownTemp(k.node)
-	}
-	c.healthyOn(t, "after the fault", three...)
+	mend()
 
 	var out string
 	var code int

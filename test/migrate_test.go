@@ -154,22 +154,25 @@ func hops(few, many int) int {
 	return few
 }
 
+// richPrograms are commands for begin, and what they print.
+var richPrograms = []struct{ name, command, want string }{
+	{"c", "RUN /unum/bin/state", "child 3, pending 1\n"},
+	{"user", "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --groups 55 /proc/self/fd/9 run --detach --on n2 sh -c '/unum/bin/state; id -u; id -G; exit 7'", "child 3, pending 1\n1234\n1234 55\n"},
+	{"go", "RUN " + asWorker + "echoes GODEBUG=multipathtcp=0 /unum/bin/worker", "all came back\n"},
+	{"python", "RUN /usr/bin/python3 /unum/bin/pool.py", "328350\n"},
+	{"pipeline", "RUN bash /unum/bin/pipeline.sh", "0\n"},
+	{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},
+	{"build", "RUN bash /unum/bin/build.sh", "1234 1\n"},
+	{"node", "RUN node /unum/bin/chain.js", "in step\n"},
+	{"java", "RUN java /unum/bin/Chain.java", "in step\n"},
+}
+
 // TestJobsMove has programs that are rich in state go round three nodes, and end as if they had not.
 // UNUM_TORTURE: 30 times each.
 func TestJobsMove(t *testing.T) {
 	t.Parallel()
 	c := upForMoves(t)
-	for _, p := range []struct{ name, command, want string }{
-		{"c", "RUN /unum/bin/state", "child 3, pending 1\n"},
-		{"user", "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --groups 55 /proc/self/fd/9 run --detach --on n2 sh -c '/unum/bin/state; id -u; id -G; exit 7'", "child 3, pending 1\n1234\n1234 55\n"},
-		{"go", "RUN " + asWorker + "echoes GODEBUG=multipathtcp=0 /unum/bin/worker", "all came back\n"},
-		{"python", "RUN /usr/bin/python3 /unum/bin/pool.py", "328350\n"},
-		{"pipeline", "RUN bash /unum/bin/pipeline.sh", "0\n"},
-		{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},
-		{"build", "RUN bash /unum/bin/build.sh", "1234 1\n"},
-		{"node", "RUN node /unum/bin/chain.js", "in step\n"},
-		{"java", "RUN java /unum/bin/Chain.java", "in step\n"},
-	} {
+	for _, p := range richPrograms {
 		t.Run(p.name, func(t *testing.T) {
 			c, want := c.within(t), p.want+"code 7\n"
 			if _, err := exec.LookPath("javac"); p.name == "java" && (err != nil || !torture()) {

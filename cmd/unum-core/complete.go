@@ -63,7 +63,7 @@ func jobNames(all bool) cobra.CompletionFunc {
 func offer(root *cobra.Command) {
 	for path, f := range map[string]cobra.CompletionFunc{
 		"remove": nodeNames, "kill": jobNames(false), "attach": jobNames(false), "wait": jobNames(true), "logs": jobNames(true), "why": jobNames(true),
-		"ps": jobNames(true), "run": ofRun, "migrate": ofMigrate, "drain": nodeNames, "undrain": nodeNames,
+		"ps": jobNames(true), "run": ofRun, "migrate": ofMigrate, "checkpoint": jobNames(false), "drain": nodeNames, "undrain": nodeNames,
 	} {
 		c, _, _ := root.Find([]string{path})
 		c.ValidArgsFunction = f

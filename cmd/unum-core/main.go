@@ -73,7 +73,7 @@ one process table.`,
 	root.AddCommand(upCommand(), joinCommand(), witnessCommand(), downCommand(), leaveCommand(), removeCommand(), tokenCommand(), statusCommand(), nodesCommand(),
 		configCommand(), doctorCommand(), versionCommand(), manCommand(), lab.Command(labHooks()))
 	root.AddCommand(volumeCommand(), fsckCommand(), recordCommand(), userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand(), lostCommand(), dfCommand(), duCommand())
-	root.AddCommand(eachCommand(), psCommand(), killCommand(), waitCommand(), logsCommand(), attachCommand(), topCommand(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(), balanceCommand(), policyCommand(), simCommand())
+	root.AddCommand(eachCommand(), psCommand(), killCommand(), waitCommand(), logsCommand(), attachCommand(), topCommand(), whyCommand(), migrateCommand(), checkpointCommand(), restoreCommand(), drainCommand(), undrainCommand(), balanceCommand(), policyCommand(), simCommand())
 	root.AddCommand(lightCommands()...)
 	root.InitDefaultCompletionCmd()
 	offer(root)

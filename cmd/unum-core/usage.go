@@ -13,20 +13,23 @@ import (
 // strict has all commands from c on refuse in the same words what they do not
 // know: verbs, and arguments too few or too many.
 func strict(c *cobra.Command) {
-	if c.HasSubCommands() {
-		c.Args = known
+	fits, verbs := c.Args, c.HasSubCommands()
+	takesJob := verbs && strings.HasPrefix(c.Use, c.Name()+" ID") // in the place of a verb
+	c.Args = func(c *cobra.Command, args []string) error {
+		switch {
+		case verbs && !(takesJob && (len(args) == 0 || strings.Trim(args[0], "0123456789") == "")):
+			return known(c, args)
+		case fits == nil || fits(c, args) == nil:
+			return nil
+		}
+		return unfit(c, args)
+	}
+	if verbs && !takesJob {
 		if !c.Runnable() {
 			c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 		}
 		c.DisableFlagsInUseLine = true
 		c.Flags().SetInterspersed(false) // what follows an unknown verb is the verb's
-	} else if fits := c.Args; fits != nil {
-		c.Args = func(c *cobra.Command, args []string) error {
-			if fits(c, args) == nil {
-				return nil
-			}
-			return unfit(c, args)
-		}
 	}
 	for _, sub := range c.Commands() {
 		strict(sub)

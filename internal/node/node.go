@@ -334,14 +334,15 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 		SetAside: n.setAside, Evict: func(why string) { n.undo.Lost(); n.manager.Evict(why) }}, n.findVolume)
 	n.direct = direct.New(n.venus)
 	n.undo = n.newUndo()
+	shelf := &proc.Shelf{Files: n.direct, Undo: n.undo, Mount: cfg.Mount, Settle: n.venus.Settle}
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
-		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Reach: cfg.holder()})
+		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Reach: cfg.holder()})
 	if err != nil {
 		return err
 	}
 	n.home = proc.NewHome(proc.HomeConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("home"), Place: n.place,
-		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Clock: cfg.Clock})
+		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, Clock: cfg.Clock})
 	if err := n.export(); err != nil {
 		return err
 	}

@@ -103,6 +103,9 @@ func (r *JobRecord) launch() (launch, error) {
 		return l, errs.E(errs.Corrupt, "start again", fmt.Sprintf("job %d", r.Job), "the record does not say what it is")
 	}
 	l.Incarnation, l.Receipt, l.Pinned = r.Incarnation, r.Receipt, false
+	if l.From != nil {
+		l.From.Force = false // that was said of what others had seen then
+	}
 	return l, nil
 }
 
@@ -205,6 +208,9 @@ func (m *Manager) handleOver(ctx context.Context, from ids.Node, req, data []byt
 		case <-ctx.Done():
 			return nil, nil, ctx.Err()
 		}
+		if !j.awaitCheckpoint(ctx) {
+			return nil, nil, ctx.Err()
+		}
 	}
 	if m.cfg.Secure == nil {
 		return nil, nil, nil
@@ -219,7 +225,7 @@ func (j *job) begin(ctx context.Context) error {
 	defer cancel()
 	r := j.record()
 	r.State = Running
-	if r.Incarnation == 1 && j.adopted == nil {
+	if r.Restart && r.Incarnation == 1 && j.adopted == nil {
 		r.Again = wire.MustMarshal(j.l)
 	}
 	if err := j.m.cfg.Registry.Commit(ctx, r); err != nil {

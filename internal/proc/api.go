@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/direct"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 )
@@ -102,6 +103,40 @@ func (a *jobsAPI) Migrate(ctx context.Context, req *api.MigrateRequest) (*api.Mi
 	return m.ToAPI(), nil
 }
 
+func asker(ctx context.Context) direct.Who {
+	p := api.Peer(ctx)
+	return direct.Who{UID: p.UID, GID: p.GID, Groups: p.Groups}
+}
+
+func (a *jobsAPI) Checkpoint(ctx context.Context, req *api.CheckpointRequest) (*api.CheckpointResponse, error) {
+	c, err := a.h.Save(ctx, asker(ctx), ids.Job(req.Job), string(req.Dir))
+	return c.toAPI(), err
+}
+
+func (a *jobsAPI) ShowCheckpoint(ctx context.Context, req *api.CheckpointRequest) (*api.CheckpointResponse, error) {
+	c, err := a.h.Show(ctx, asker(ctx), Named{string(req.Dir), ids.Job(req.Job)})
+	return c.toAPI(), err
+}
+
+func (a *jobsAPI) Restore(ctx context.Context, req *api.RestoreRequest) (*api.RestoreResponse, error) {
+	j, err := a.h.Restore(ctx, asker(ctx), Named{string(req.Dir), ids.Job(req.Job)}, req.On, req.Force)
+	resp := &api.RestoreResponse{Job: uint64(j.Record.Job), Node: uint64(j.Record.Node)}
+	if r := j.Record.Resumed; r != nil {
+		resp.Files, resp.Text = int64(r.Files), r.String()
+	}
+	return resp, err
+}
+
+func (c *Checkpoint) toAPI() *api.CheckpointResponse {
+	p := &api.CheckpointResponse{Dir: []byte(c.Path), Job: uint64(c.Job), Uid: c.UID, Number: c.Number, Time: timestamppb.New(time.Unix(0, c.Time)), Node: uint64(c.Node),
+		Argv: CutArgv(c.Record.Argv, keptArgv), MemoryBytes: c.Memory, AddedBytes: c.Added, Freeze: durationpb.New(c.Freeze), Changed: int64(c.Since.Files), Doubt: api.Text(c.Since.Doubt)}
+	_, p.StoredBytes = c.Size()
+	for _, path := range c.Since.Paths {
+		p.ChangedPaths = append(p.ChangedPaths, []byte(path))
+	}
+	return p
+}
+
 // ToAPI returns a move as the API shows it.
 func (m *Moved) ToAPI() *api.MigrateResponse {
 	return &api.MigrateResponse{From: uint64(m.From), To: uint64(m.To), Incarnation: uint64(m.Incarnation), Method: string(m.Method), Why: m.Why,
@@ -116,7 +151,7 @@ func ToAPI(j *JobInfo) *api.Job {
 		Uid: r.UID, Argv: r.Argv, Cwd: r.Cwd, State: api.Job_State(r.State), Code: int32(r.Code), Signal: int32(r.Signal),
 		Detached: r.Detached, Name: api.Text(r.Name), Start: timestamppb.New(time.Unix(0, r.Start)),
 		Cpu: durationpb.New(time.Duration(j.CPU)), RssBytes: j.RSS, Text: api.Text(r.Text), Parent: uint64(r.Parent), Past: api.Text(r.Past), Stopped: j.Stopped,
-		Moves: r.Moves, Moving: j.Moving, Movable: j.Movable, Obstacle: api.Text(j.Obstacle),
+		Moves: r.Moves, Moving: j.Moving, Movable: j.Movable, Obstacle: api.Text(j.Obstacle), Checkpoints: r.Saves, Unsaved: api.Text(r.Unsaved),
 	}
 	if r.End != 0 {
 		p.End = timestamppb.New(time.Unix(0, r.End))

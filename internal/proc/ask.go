@@ -305,9 +305,8 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 			err = errs.E(errs.Unavailable, "", "", "%s", rec.Text)
 		default:
 			if has.incarnation != rec.Runs() {
-				*has = seen{incarnation: rec.Runs()}
-				if rec.Past != "" {
-					if err := out(0, fmt.Appendf(nil, "job %d was started again, on node %s, and what it wrote before is not here: %s", id, h.nodeName(rec.Node), rec.Past)); err != nil {
+				if text := h.anew(ctx, &rec, has); text != "" {
+					if err := out(0, []byte(text)); err != nil {
 						return err
 					}
 				}
@@ -333,6 +332,27 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 			return err
 		}
 	}
+}
+
+// anew has somebody read the output of the job's latest run, and returns what he is to be told of that. If it has gone
+// on from a checkpoint he keeps what he has of the time before.
+func (h *Home) anew(ctx context.Context, rec *JobRecord, has *seen) string {
+	was := *has
+	if *has = (seen{incarnation: rec.Runs()}); rec.Past == "" {
+		return ""
+	}
+	r := h.told(ctx, *rec).Record.Resumed
+	if r == nil || r.Number == 0 {
+		return fmt.Sprintf("job %d was started again, on node %s, and what it wrote before is not here: %s", rec.Job, h.nodeName(rec.Node), rec.Past)
+	}
+	text := fmt.Sprintf("%s, and job %d %s", rec.Past, rec.Job, r)
+	if was.incarnation != 0 && was.incarnation == has.incarnation-1 {
+		has.at = [2]int64{min(was.at[0], r.Output[0]), min(was.at[1], r.Output[1])}
+	}
+	if has.at != was.at {
+		text += "; some of its output comes again"
+	}
+	return text
 }
 
 // next waits until a job whose output ended has ended too, or runs again: then it
@@ -432,6 +452,10 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 		} else if now.Tied != "" {
 			again += fmt.Sprintf("job %d can move, but may miss its machine, and so stays unless it is told: %s.\n", id, now.Tied)
 		}
+	}
+	if rec.Detached && rec.Node != 0 && rec.State != Lost && !asJSON {
+		now := h.told(ctx, rec)
+		again += h.saves(&now.Record)
 	}
 	if rec.Came != "" && !asJSON {
 		again += fmt.Sprintf("job %d has moved to %s; %s.\n", id, h.nodeName(rec.Node), rec.Came)

@@ -4,32 +4,24 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/criu"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/proc/held"
 	"github.com/unum-os/unum/internal/proc/pages"
-	"github.com/unum-os/unum/internal/proc/scratch"
 	"github.com/unum-os/unum/internal/proc/shim"
 	"github.com/unum-os/unum/internal/wire"
 )
 
 // departure is a move as the old node does it.
 type departure struct {
-	j    *job
+	dump
 	req  migrateReq
 	move uint64 // of the offer
-	door *shim.Door
-	job  held.Job
 	out  sender
 
 	heard   chan toOld
@@ -37,9 +29,6 @@ type departure struct {
 
 	offered bool // the record may have the offer
 	left    bool // the job does not go on here, or may not
-	images  *criu.Images
-	worker  *criu.Worker
-	holds   *held.Survey // while it stands still
 	layout  *pages.Layout
 	result  Moved
 }
@@ -64,7 +53,8 @@ func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []
 	defer done()
 	base, cancel := m.lingering()
 	defer cancel()
-	d := &departure{j: j, req: r, move: rand.Uint64() | 1, heard: make(chan toOld, 4), result: Moved{From: m.cfg.Self, To: r.To}}
+	j.awaitCheckpoint(base)
+	d := &departure{dump: dump{j: j}, req: r, move: rand.Uint64() | 1, heard: make(chan toOld, 4), result: Moved{From: m.cfg.Self, To: r.To}}
 	began := time.Now()
 	err = d.run(base)
 	d.result.Total = time.Since(began)
@@ -93,10 +83,8 @@ func (e elsewhere) Unwrap() error { return e.error }
 // run does the move, and leaves the job either running here or gone.
 func (d *departure) run(base context.Context) error {
 	j := d.j
+	defer d.close()
 	p, err := d.propose(base)
-	if d.door != nil {
-		defer d.door.Close()
-	}
 	if err != nil {
 		return err
 	}
@@ -114,12 +102,6 @@ func (d *departure) run(base context.Context) error {
 		conn.SetDeadline(time.Unix(1, 0))
 		conn.Close()
 		listens.Wait()
-		if d.worker != nil {
-			d.worker.Close()
-		}
-		if d.images != nil {
-			d.images.Close()
-		}
 	}()
 
 	if err = d.handOver(ctx, p); err != nil {
@@ -170,58 +152,17 @@ func (d *departure) expect(ctx context.Context, limit <-chan time.Time, is func(
 
 // propose finds out what can be while the job runs.
 func (d *departure) propose(ctx context.Context) (*proposal, error) {
-	j, m := d.j, d.j.m
-	if r := j.record(); r.IsWorker() {
-		return nil, errWorker
-	}
-	can, err := m.criu.Abilities(ctx)
-	if err != nil {
-		return nil, errs.Wrap(err, "", "node "+m.cfg.Self.String())
-	}
-	if d.door, d.job, err = j.knock(); err != nil {
-		return nil, err
-	}
-	holds, err := held.Take(d.job, false)
+	p, err := d.look(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if d.req.Unasked && holds.Tied != "" {
-		return nil, errs.E(errs.NotSupported, "", "", "%s", holds.Tied)
+	if d.req.Unasked && p.Holds.Tied != "" {
+		return nil, errs.E(errs.NotSupported, "", "", "%s", p.Holds.Tied)
 	}
-	if _, err := d.scratch(holds).Size(); err != nil {
-		return nil, err
-	}
-	if _, err := nameless(holds); err != nil {
-		return nil, err
-	}
-	if err := errors.Join(m.sums.Add(holds), d.secure(ctx)); err != nil {
-		return nil, err
-	}
-	r := j.record()
+	r := &p.Record
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt
-	r.Came, r.Differs, r.Declined = fmt.Sprintf("it came from node %v: %s", m.cfg.Self, d.req.Reason), "", ""
-	r.Argv = CutArgv(r.Argv, listArgv)
-	return &proposal{Record: r, GID: d.door.GID, Stdio: d.door.Stdio, Temp: d.door.Temp, Limit: j.l.Timeout, CPU: can.CPU, Holds: *holds, Mount: m.cfg.Mount}, nil
-}
-
-// coarse is by how much the time of a file may be before that of its making.
-const coarse = 20 * time.Millisecond
-
-// scratch says what in /tmp may be the job's.
-func (d *departure) scratch(holds *held.Survey) scratch.Choice {
-	r := d.j.record()
-	return scratch.Choice{Own: r.Scratch, Held: holds.Scratch(), Temp: string(d.door.Temp), UID: r.UID,
-		Since: time.Now().Add(-clock.Now().Sub(d.j.from) - coarse)}
-}
-
-// secure makes safe what the job has written: it is to go on without this node.
-func (d *departure) secure(ctx context.Context) error {
-	if d.j.m.cfg.Secure == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
-	defer cancel()
-	return errs.Wrap(d.j.m.cfg.Secure(ctx, d.j.from), "make safe what it has written", "")
+	r.Came, r.Differs, r.Declined = fmt.Sprintf("it came from node %v: %s", d.j.m.cfg.Self, d.req.Reason), "", ""
+	return p, nil
 }
 
 // choose says how the memory moves, and why.
@@ -260,9 +201,18 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 	m.reach(StepOffered)
 
 	frozen := time.Now()
-	pack, err := d.dump(ctx, p.Holds.Memory)
+	pack, err := d.take(ctx, p.Holds.Memory, d.result.Method == Lazy)
 	if err != nil {
 		return err
+	}
+	if pack.Lazy {
+		layout, err := pages.NewLayout(d.images, d.holds.PIDs)
+		if err != nil {
+			return err
+		}
+		j.mu.Lock()
+		j.departure, d.layout = d, layout
+		j.mu.Unlock()
 	}
 	m.reach(StepDumped)
 	if err := d.out.images(ctx, d.images); err != nil {
@@ -281,7 +231,7 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 		return err
 	}
 	// Pages of shared mappings have come to the tree only since the new node has opened their files.
-	if err := d.secure(ctx); err != nil {
+	if err := j.safe(ctx); err != nil {
 		return err
 	}
 	if err := j.yield(); err != nil {
@@ -297,144 +247,6 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 	}
 	_, err = d.expect(ctx, limit, func(m *toOld) bool { return m.Runs })
 	d.result.Freeze = time.Since(frozen)
-	return err
-}
-
-// dump has the job stand still, and makes its images.
-func (d *departure) dump(ctx context.Context, memory int64) (*packed, error) {
-	j, m := d.j, d.j.m
-	ctx, cancel := criuTime(ctx, memory)
-	defer cancel()
-	can, err := m.criu.Abilities(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if d.images, err = criu.NewImages(); err != nil {
-		return nil, err
-	}
-	var theirs *os.File
-	if d.worker, theirs, err = criu.NewWorker(d.images); err != nil {
-		return nil, err
-	}
-	j.holdBack(d)
-	started, err := d.door.Do(shim.Order{Dump: &shim.Tool{Argv: can.Tool.Argv}}, theirs, d.worker.Socket(), d.images.Dir)
-	theirs.Close()
-	if err != nil {
-		return nil, err
-	}
-	p := &packed{Lazy: d.result.Method == Lazy, Pipes: d.door.Pipes}
-	if err := d.worker.Dump(d.job.Program, p.Lazy); err != nil {
-		return nil, err
-	}
-	if err := d.worker.Until(ctx, criu.Frozen); err != nil {
-		return nil, err
-	}
-	m.reach(StepFrozen)
-	d.job.Not = started.Tool
-	if d.holds, err = held.Take(d.job, true); err != nil {
-		return nil, err
-	}
-	keys, err := nameless(d.holds)
-	if err != nil {
-		return nil, err
-	}
-	d.worker.Leave(keys)
-	beside := make(chan error, 1)
-	go func() { beside <- d.gather(ctx, p) }()
-	if err := errors.Join(d.worker.Until(ctx, criu.Dumped), <-beside); err != nil {
-		return nil, err
-	}
-	streams, err := d.door.Do(shim.Order{Pack: true})
-	if err != nil {
-		return nil, err
-	}
-	if in := p.Pipes[0]; in != 0 {
-		unread, err := d.images.Unread(in)
-		if err = errors.Join(err, os.WriteFile(d.images.Path(shim.UnreadFile), unread, 0o600)); err != nil {
-			return nil, err
-		}
-	}
-	if p.Lazy {
-		layout, err := pages.NewLayout(d.images, d.holds.PIDs)
-		if err != nil {
-			return nil, err
-		}
-		j.mu.Lock()
-		d.layout = layout
-		j.mu.Unlock()
-	}
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if p.Holds, p.Streams, p.CPU = *d.holds, streams.Streams, int64(j.cg.cpu()); j.until != 0 {
-		p.Left = int64(max(j.until.Sub(clock.Now()), 1))
-	}
-	return p, nil
-}
-
-// nameless returns CRIU's keys of the files that were removed.
-func nameless(holds *held.Survey) (keys []string, err error) {
-	var size int64
-	for _, f := range holds.Files {
-		if f.Nameless {
-			keys = append(keys, criu.FileKey(f.Mount, f.Ino))
-		}
-		if f.Nameless && f.Place == held.Copied {
-			size += min(f.Size, scratch.Most+1)
-		}
-	}
-	switch {
-	case len(keys) > shim.MaxGiven:
-		return nil, errs.E(errs.NotSupported, "", "", "it has %d files open that were removed, limit %d", len(keys), shim.MaxGiven)
-	case size > scratch.Most:
-		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d MiB in files outside the tree that were removed", scratch.Most>>20)
-	}
-	return keys, nil
-}
-
-// gather collects what goes along and CRIU does not see.
-func (d *departure) gather(ctx context.Context, p *packed) (err error) {
-	m := d.j.m
-	var passed []ids.Inode
-	for i, f := range d.holds.Files {
-		switch {
-		case f.Nameless && f.Place == held.Tree:
-			passed = append(passed, ids.Inode(f.Ino))
-		case f.Nameless:
-			err = errors.Join(err, d.beside(namelessFile(i), func(w io.Writer) error { return copyFrom(w, f.Via, f.Size) }))
-		}
-	}
-	if err = errors.Join(err, m.sums.Add(d.holds), d.beside(bundleFile, d.scratch(d.holds).Pack)); err != nil || m.cfg.Tree == nil {
-		return err
-	}
-	if p.Locks, err = m.cfg.Tree.Locks(ctx, d.holds.Open); err != nil {
-		return err
-	}
-	inner := map[int]int{}
-	for in, pid := range d.holds.Here {
-		inner[pid] = in
-	}
-	for i := range p.Locks {
-		p.Locks[i].PID = inner[p.Locks[i].PID]
-	}
-	return errors.Join(m.cfg.Tree.Pass(ctx, passed), d.secure(ctx))
-}
-
-// beside writes a file beside the images.
-func (d *departure) beside(name string, write func(io.Writer) error) error {
-	f, err := os.Create(d.images.Path(name))
-	if err != nil {
-		return err
-	}
-	return errors.Join(write(f), f.Close())
-}
-
-func copyFrom(w io.Writer, path string, size int64) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	_, err = io.CopyN(w, f, size)
 	return err
 }
 
@@ -510,7 +322,7 @@ func (m *Manager) servePages(ctx context.Context, from ids.Node, conn net.Conn) 
 	}
 	j.mu.Lock()
 	d := j.departure
-	serves := d != nil && d.move == r.Move && d.req.To == from && d.layout != nil
+	serves := d != nil && d.move == r.Move && d.req.To == from
 	j.mu.Unlock()
 	if serves {
 		if err := d.layout.Serve(conn, d.holds.Here); err != nil {

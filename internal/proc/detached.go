@@ -31,7 +31,8 @@ func (j *job) runDetached(ctx context.Context, res chan<- *ending) {
 		}
 		return
 	}
-	if j.l.Restart != nil && j.l.Incarnation == 1 && !j.l.Pinned { // before the record hears that it is here
+	recorded := j.l.Restart != nil || j.l.From != nil // the record hears of it before it begins
+	if recorded && j.l.Incarnation == 1 && !j.l.Pinned {
 		if e := j.m.fits(j.l, j.home); e != nil {
 			open.Close()
 			os.RemoveAll(dir)
@@ -39,7 +40,29 @@ func (j *job) runDetached(ctx context.Context, res chan<- *ending) {
 			return
 		}
 	}
-	if j.l.Restart != nil {
+	start := func() *ending { return j.start(open) }
+	if j.l.Every > 0 || j.l.From != nil {
+		r := &revival{restore: restore{m: j.m, j: j}}
+		alive, cancel := j.alive(ctx)
+		defer cancel()
+		if err := r.load(alive); err != nil {
+			r.close()
+			open.Close()
+			os.RemoveAll(dir)
+			if e := r.failed(err); j.l.Incarnation > 1 {
+				j.unbegun(e)
+			} else {
+				res <- j.neverBegan(e)
+			}
+			return
+		}
+		defer r.close() // if it does not come to its start
+		start = func() *ending {
+			defer r.close()
+			return r.start(alive, open)
+		}
+	}
+	if recorded {
 		var lease clock.Instant
 		for err == nil && clock.Now() >= lease { // the record may have taken its time, and the session be another
 			if lease = j.m.cfg.Session(); lease <= clock.Now() {
@@ -62,23 +85,25 @@ func (j *job) runDetached(ctx context.Context, res chan<- *ending) {
 		if now := j.m.cfg.Session(); clock.Now() < lease { // it is still the same
 			lease = max(lease, now)
 		}
-		j.mu.Lock()
-		j.lease = lease
-		j.mu.Unlock()
+		if j.l.Restart != nil {
+			j.mu.Lock()
+			j.lease = lease
+			j.mu.Unlock()
+		}
 	}
 	done := make(chan struct{})
 	var held sync.WaitGroup
 	if j.l.Restart != nil { // from here on: the start may take longer than the session had left
 		held.Go(func() { j.hold(ctx, done) })
 	}
-	e := j.start(open)
+	e := start()
 	open.Close()
 	j.letGo()
 	if e != nil {
 		close(done)
 		held.Wait() // it writes into the directory
 		os.RemoveAll(dir)
-		if j.l.Restart != nil {
+		if recorded {
 			j.unbegun(e)
 			if j.record().State == Lost {
 				e = nil // it runs again
@@ -88,7 +113,7 @@ func (j *job) runDetached(ctx context.Context, res chan<- *ending) {
 		return
 	}
 	j.note(dir)
-	if j.l.Restart == nil {
+	if !recorded {
 		j.m.cfg.Registry.Put(j.record())
 	}
 	res <- nil

@@ -38,6 +38,8 @@ type HomeConfig struct {
 	Host func(ids.Node) string
 	// Explain turns a receipt into the text of `unum why`; JSON when asked.
 	Explain func(receipt []byte, json bool) (string, error)
+	// Shelf is where checkpoints are kept. Nil: there are none.
+	Shelf *Shelf
 	// Clock gives the times of jobs; nil: the machine's.
 	Clock clock.Clock
 }
@@ -94,7 +96,7 @@ func (h *Home) nodeName(n ids.Node) string {
 func (h *Home) Run(ctx context.Context, peer control.Cred, a *jobapi.Ask, set *ring.Set, tells <-chan jobapi.Tell, tell func(jobapi.Event)) {
 	r := &run{h: h, ask: a, set: set, tells: tells, tell: tell, began: h.cfg.Clock.Wall().UnixNano()}
 	r.l = launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
-		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Parent: parent(a.Program.Env)}
+		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Parent: parent(a.Program.Env), Every: a.Every}
 	var ev jobapi.Event
 	if a.Again != nil {
 		r.l.Job, r.begun = ids.Job(a.Again.Job), true
@@ -624,7 +626,9 @@ func check(a *jobapi.Ask) error {
 		return errs.E(errs.Invalid, "", "", "a terminal is for input and output")
 	case a.Detach && a.Again != nil:
 		return errs.E(errs.Invalid, "", "", "a detached command needs nobody to go on")
-	case a.Restart && (!a.Detach || a.On != ""):
+	case a.Every != 0 && (!a.Restart || a.Every < int64(minEvery)):
+		return errs.E(errs.Invalid, "", "", "--checkpoint-every is for commands that are to run again, and takes %v or more", minEvery)
+	case a.Restart && (!a.Detach || a.On != "" && a.Every == 0):
 		return errs.E(errs.Invalid, "", "", "--restart is for detached commands that may run on more than one node: with --detach, without --on")
 	}
 	return nil

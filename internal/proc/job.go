@@ -39,6 +39,8 @@ type job struct {
 	dead   chan struct{} // closed when its processes are gone, but for a shim that keeps streams
 	done   chan struct{} // closed when its home needs nothing more of an attached job
 	left   chan struct{} // closed when the manager remembers it as one that has ended
+	doomed chan struct{} // closed, under mu, when somebody kills it
+	saves  chan struct{} // full while a checkpoint of it is made
 	from   clock.Instant // its beginning
 	reaped bool          // the shim is gone too; for the goroutine that runs the job
 	kept   chan error    // after the end: what the shim says next, which only keeps the streams
@@ -74,9 +76,10 @@ type job struct {
 func (m *Manager) newJob(l launch, home ids.Node) *job {
 	return &job{m: m, l: l, home: home, cg: &cgroup{}, from: clock.Now(),
 		begun: make(chan struct{}), over: make(chan struct{}), dead: make(chan struct{}), done: make(chan struct{}), left: make(chan struct{}),
+		doomed: make(chan struct{}), saves: make(chan struct{}, 1),
 		rec: JobRecord{Job: l.Job, Incarnation: l.Incarnation, Home: home, Node: m.cfg.Self, UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd,
 			Detached: l.Detach, Name: l.Name, Receipt: l.Receipt, Parent: l.Parent, Start: m.cfg.Clock.Wall().UnixNano(), Restart: l.Restart != nil, Declined: l.Declined,
-			Wants: l.Wants, Named: l.Pinned && !l.Blind}}
+			Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every}}
 }
 
 // serveJob runs one job for the home at the other end, or goes on with one whose
@@ -260,6 +263,16 @@ func (j *job) secure() error {
 	return j.m.cfg.Secure(ctx, j.from)
 }
 
+// safe makes safe what the job has written so far: it is to go on without this node.
+func (j *job) safe(ctx context.Context) error {
+	if j.m.cfg.Secure == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	return errs.Wrap(j.m.cfg.Secure(ctx, j.from), "make safe what it has written", "")
+}
+
 // unsafe is what becomes of the end e of a command of which secure failed. One that is to
 // run again does, but if its time was up. j.mu is held.
 func (j *job) unsafe(e *ending, err error) *ending {
@@ -331,6 +344,9 @@ func (j *job) kill(why *ending) {
 	defer j.mu.Unlock()
 	if j.why == nil {
 		j.why = why
+	}
+	if !closed(j.doomed) {
+		close(j.doomed)
 	}
 	if j.proc != nil {
 		j.proc.Kill() // process 1: the namespace goes with it

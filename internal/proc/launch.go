@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc/held"
 	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/shim"
 	"github.com/unum-os/unum/internal/wire"
@@ -22,8 +24,9 @@ import (
 const startTimeout = 20 * time.Second
 
 // start starts the shim and through it the program. It returns nil, or how the
-// attempt ended; nothing is left running then. A detached job has a directory, dir.
-func (j *job) start(dir *os.File) *ending {
+// attempt ended; nothing is left running then. A detached job has a directory, dir, and may have logs
+// in which what it changes is noted.
+func (j *job) start(dir *os.File, logs ...ids.Inode) *ending {
 	began := time.Now()
 	nums := j.m.number()
 	v, err := j.m.vessel()
@@ -50,7 +53,7 @@ func (j *job) start(dir *os.File) *ending {
 		files = append(files, dir)
 		// A daemon that is killed from here on leaves a job that the next one finds;
 		// a shim that has no spec yet ends with its link.
-		if err := writeMeta(j.m.jobDir(j.l.Job), j); err != nil {
+		if err := errors.Join(writeMeta(j.m.jobDir(j.l.Job), j), j.follow(logs, &held.Survey{})); err != nil {
 			j.kill(&ending{State: Killed, Text: fmt.Sprintf("node %v cannot note the job for its next daemon: %v", j.m.cfg.Self, err)})
 		}
 	}
@@ -121,6 +124,11 @@ func (j *job) shimNote() []byte {
 
 // fits asks a shim whether this node has what a job needs, and returns why not.
 func (m *Manager) fits(l launch, home ids.Node) *ending {
+	if l.Every > 0 || l.From != nil {
+		if e, decided := m.fitsSaved(&l); decided {
+			return e
+		}
+	}
 	if l.Blind {
 		return nil
 	}

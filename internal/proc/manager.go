@@ -68,6 +68,8 @@ type ManagerConfig struct {
 	// Tree is the file tree, for jobs that move, and Mount where it is. Nil: there is none.
 	Tree  Tree
 	Mount string
+	// Shelf is where checkpoints are kept. Nil: there are none.
+	Shelf *Shelf
 	// Reach, if it is set, is called at each step of a move, which waits for it.
 	Reach func(Step)
 }
@@ -155,6 +157,7 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 	cfg.RPC.HandleStream(streamMove, m.serveMove)
 	cfg.RPC.HandleStream(streamPages, m.servePages)
 	cfg.RPC.Handle(methodMigrate, m.handleMigrate)
+	cfg.RPC.Handle(methodSave, m.handleSave)
 	cfg.RPC.Handle(methodTell, m.handleTell)
 	cfg.RPC.Handle(methodList, m.handleList)
 	cfg.RPC.Handle(methodKill, m.handleKill)
@@ -355,7 +358,11 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 	if j.from < m.evicted && (j.home != m.cfg.Self || j.rec.Restart) {
 		j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed on node %v: %s", m.cfg.Self, m.evictedWhy)})
 	}
+	if j.rec.Every > 0 {
+		go j.saveOften()
+	}
 	return func() {
+		j.unfollow()
 		r := j.record()
 		if r.State.Finished() && !j.declined() || r.Node != m.cfg.Self {
 			m.remember(r)
@@ -369,6 +376,11 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 		}
 		m.mu.Unlock()
 		close(j.left)
+		if r.Every > 0 && m.cfg.Shelf != nil && r.Node == m.cfg.Self && (r.State == Exited || r.State == Killed) && !j.declined() {
+			if err := m.dropUsual(r); err != nil && !errs.Has(err, errs.NotFound) {
+				m.cfg.Log.Warn("the checkpoint of a job that has ended stays", "job", r.Job, "err", err)
+			}
+		}
 		m.wg.Done()
 	}, nil
 }

@@ -44,6 +44,14 @@ type launch struct {
 	Declined    string          `cbor:"15,keyasint,omitempty"` // who was asked before, and why they did not take it
 	Blind       bool            `cbor:"16,keyasint,omitempty"` // no node seemed to have what it needs: none looks for that, the start shows it
 	Wants       *Demand         `cbor:"17,keyasint,omitempty"` // what a node must have to which it moves
+	Every       int64           `cbor:"18,keyasint,omitempty"` // as JobRecord's
+	From        *origin         `cbor:"19,keyasint,omitempty"` // it does not begin, but goes on from a checkpoint
+}
+
+// origin is the checkpoint that somebody has asked to be restored.
+type origin struct {
+	Dir   ids.Inode `cbor:"1,keyasint"`
+	Force bool      `cbor:"2,keyasint,omitempty"` // whatever others have seen since
 }
 
 // toNode is a message of the home. One field is set, but for those of a jobapi.Tell.

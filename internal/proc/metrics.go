@@ -12,13 +12,14 @@ import (
 type counts struct {
 	failed, exited, killed atomic.Uint64 // jobs ended here
 	starts                 prometheus.Histogram
-	moves                  prometheus.Histogram
+	moves, saves           prometheus.Histogram
 	stays                  atomic.Uint64
 }
 
 func newCounts() *counts {
 	return &counts{starts: metric.Durations("unum_proc_start_seconds", "Time to start a command on this node, from the manager's decision to the program's exec."),
-		moves: metric.Durations("unum_proc_move_freeze_seconds", "Time for which a job stood still that has moved away from this node.")}
+		moves: metric.Durations("unum_proc_move_freeze_seconds", "Time for which a job stood still that has moved away from this node."),
+		saves: metric.Durations("unum_proc_checkpoint_freeze_seconds", "Time for which a job stood still for a checkpoint.")}
 }
 
 // ended counts the end of a job that had started.
@@ -41,6 +42,7 @@ func (m *Manager) Collectors() []prometheus.Collector {
 		}),
 		c.starts, // its count is the number of jobs started
 		c.moves,
+		c.saves,
 		metric.Counter("unum_proc_moves_failed_total", "Moves away from this node that were refused or went wrong.", &c.stays),
 		metric.Counters("unum_proc_ended_total", "Jobs ended here, by state: exited, killed (by Unum), failed (not started).", "state", func(yield func(string, float64)) {
 			yield("exited", float64(c.exited.Load()))

@@ -28,6 +28,7 @@ const (
 	streamPages   = "job.pages" // the new one does: package pages
 	methodMigrate = "job.migrate"
 	methodTell    = "job.tell"
+	methodSave    = "job.checkpoint"
 )
 
 const (
@@ -143,6 +144,7 @@ type packed struct {
 	Output  []string     `cbor:"6,keyasint,omitempty"` // the pieces of it that are still kept
 	Left    int64        `cbor:"7,keyasint,omitempty"` // of its time, in nanoseconds; 0: it has no limit
 	CPU     int64        `cbor:"8,keyasint,omitempty"` // that it has used, in nanoseconds
+	Logs    []ids.Inode  `cbor:"9,keyasint,omitempty"` // of its checkpoints
 }
 
 // toOld is a message of the new node. One field is set, but for Lazy and Spent.
@@ -192,6 +194,10 @@ const (
 	StepTaken    Step = "taken"    // new: the record says so
 	StepComplete Step = "complete" // new: the processes are about to run
 	StepRuns     Step = "runs"     // new: they do, and their memory may be still to come
+
+	// Of a checkpoint, beside frozen and dumped; and of its restore, beside restored and complete.
+	StepWritten Step = "written"  // its pages are in the tree, its manifest is not
+	StepPutBack Step = "put-back" // the job's files are, and the old log is still there
 )
 
 func (m *Manager) reach(s Step) {

@@ -159,10 +159,10 @@ func (j *job) offer(ctx context.Context, o Offer) error {
 
 // holdBack has signals wait, and the home keep its input: what came to the processes now would
 // not be in their images.
-func (j *job) holdBack(d *departure) {
+func (j *job) holdBack() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.departure, j.waiting = d, &waiting{settled: make(chan struct{})}
+	j.waiting = &waiting{settled: make(chan struct{})}
 }
 
 // yield is called before the new node may hear that the job is its own.
@@ -455,9 +455,9 @@ func (j *job) leaveScratch() string {
 // held.Survey's.
 func (j *job) obstacle() (why, tied string) {
 	j.mu.Lock()
-	p, program, moving := j.proc, j.program, j.moving
+	p, program, moving, dumped := j.proc, j.program, j.moving, j.waiting != nil
 	j.mu.Unlock()
-	if moving != "" || p == nil {
+	if moving != "" || p == nil || dumped { // for a checkpoint, which nothing has hindered
 		return moving, ""
 	}
 	if r := j.record(); r.IsWorker() {

@@ -115,6 +115,19 @@ func (p *piece) put(im *criu.Images, dir string, b []byte) error {
 	return errs.Wrap(err, "keep its output", "")
 }
 
+// pieceWriter puts what is written to it, from the piece on.
+type pieceWriter struct {
+	piece
+	images *criu.Images
+	dir    string
+}
+
+func (w *pieceWriter) Write(b []byte) (int, error) {
+	err := w.put(w.images, w.dir, b)
+	w.At += int64(len(b))
+	return len(b), err
+}
+
 // keepOnly removes the pieces of output that the old node has given up meanwhile.
 func keepOnly(dir string, kept []string) error {
 	names, err := output.Pieces(dir)

@@ -113,6 +113,22 @@ type JobRecord struct {
 	Named     bool        `cbor:"30,keyasint,omitempty"` // its user has named the node where it began
 	Scratch   scratch.Own `cbor:"31,keyasint,omitempty"`
 	CPUBefore int64       `cbor:"32,keyasint,omitempty"` // nanoseconds that it has used on other nodes
+
+	// Of a job that has checkpoints (save.go), which only its node knows too.
+	Every   int64    `cbor:"33,keyasint,omitempty"` // nanoseconds from one to the next; 0: only when it is asked
+	Saves   uint64   `cbor:"37,keyasint,omitempty"` // the number of the last
+	Saved   int64    `cbor:"34,keyasint,omitempty"` // and its time, in Unix nanoseconds
+	Unsaved string   `cbor:"35,keyasint,omitempty"` // why the one after it has failed
+	Resumed *Resumed `cbor:"36,keyasint,omitempty"`
+}
+
+// Resumed says from which checkpoint a job has gone on.
+type Resumed struct {
+	Number uint64   `cbor:"1,keyasint"`
+	Time   int64    `cbor:"2,keyasint"` // at which it was made, in Unix nanoseconds
+	Output [2]int64 `cbor:"3,keyasint"` // how many bytes of stdout and stderr there were
+	Node   ids.Node `cbor:"4,keyasint"` // where it went on
+	Files  int      `cbor:"5,keyasint"` // that were put back
 }
 
 // Runs returns how often the job has been started from its beginning: a move makes an incarnation too.

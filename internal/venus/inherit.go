@@ -40,6 +40,7 @@ func (g *legacy) matches(l *volume.Lock) bool {
 // Inherit has the copies of processes that arrive here take their predecessors' locks, as Locks has listed them
 // on the other node. If a thread for which is says yes asks for one of them, it gets it beside the predecessor
 // or fails, and never waits for a holder: ENOLCK if the predecessor has it no more, EAGAIN if another is in the way.
+// A lock without a session has no predecessor: it is of a checkpoint.
 //
 // drop takes the locks from the predecessors, when the job is this node's and before the copies run. If it fails they
 // must not: one of them may lack a lock. It may be called again. forget is called in any case. From the first of
@@ -133,7 +134,11 @@ func (e *estate) take(ctx context.Context, c *Client, ino ids.Inode, fh uint64, 
 	e.mu.Unlock()
 	ctx, cancel := steady(ctx)
 	defer cancel()
-	err := c.setLock(ctx, ino, fh, l, false, &g.from)
+	from := &g.from
+	if from.Session == 0 {
+		from = nil
+	}
+	err := c.setLock(ctx, ino, fh, l, false, from)
 	if err == nil {
 		err = c.handle(fh).check()
 	}
@@ -176,7 +181,9 @@ func (e *estate) passes() (map[ids.Inode][]volume.Pass, error) {
 			if !g.had {
 				return nil, errs.E(errs.NotFound, "take locks over", "", "the copy of process %d has not got the lock of its descriptor %d", g.of.PID, g.of.FD)
 			}
-			passes[ino] = append(passes[ino], volume.Pass{From: g.from, Owner: g.owner})
+			if g.from.Session != 0 {
+				passes[ino] = append(passes[ino], volume.Pass{From: g.from, Owner: g.owner})
+			}
 		}
 	}
 	return passes, nil

@@ -72,6 +72,10 @@ var access = map[string]rule{
 	Jobs_Why_FullMethodName:     everyone,
 	Jobs_Migrate_FullMethodName: everyone, // as Kill
 
+	Jobs_Checkpoint_FullMethodName:     everyone, // likewise, and with his rights in the tree
+	Jobs_ShowCheckpoint_FullMethodName: everyone,
+	Jobs_Restore_FullMethodName:        everyone,
+
 	Lost_List_FullMethodName: everyone, // each sees his own
 	Lost_Read_FullMethodName: everyone,
 	Lost_Drop_FullMethodName: everyone,

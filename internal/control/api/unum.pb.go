@@ -2730,8 +2730,11 @@ type Job struct {
 	Moves       uint64                 `protobuf:"varint,21,opt,name=moves,proto3" json:"moves,omitempty"`     // how many of its incarnations came by a move
 	Moving      string                 `protobuf:"bytes,22,opt,name=moving,proto3" json:"moving,omitempty"`    // how far a move has come, in words; empty: it is in none
 	// Where the list was asked with moves, and its node has had the time to look:
-	Movable       bool   `protobuf:"varint,23,opt,name=movable,proto3" json:"movable,omitempty"`
-	Obstacle      string `protobuf:"bytes,24,opt,name=obstacle,proto3" json:"obstacle,omitempty"` // why it cannot move
+	Movable  bool   `protobuf:"varint,23,opt,name=movable,proto3" json:"movable,omitempty"`
+	Obstacle string `protobuf:"bytes,24,opt,name=obstacle,proto3" json:"obstacle,omitempty"` // why it cannot move
+	// Where its node has answered:
+	Checkpoints   uint64 `protobuf:"varint,25,opt,name=checkpoints,proto3" json:"checkpoints,omitempty"` // the number of its last
+	Unsaved       string `protobuf:"bytes,26,opt,name=unsaved,proto3" json:"unsaved,omitempty"`          // why the one that was due after it has failed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2930,6 +2933,20 @@ func (x *Job) GetMovable() bool {
 func (x *Job) GetObstacle() string {
 	if x != nil {
 		return x.Obstacle
+	}
+	return ""
+}
+
+func (x *Job) GetCheckpoints() uint64 {
+	if x != nil {
+		return x.Checkpoints
+	}
+	return 0
+}
+
+func (x *Job) GetUnsaved() string {
+	if x != nil {
+		return x.Unsaved
 	}
 	return ""
 }
@@ -3296,6 +3313,343 @@ func (x *MigrateResponse) GetBytes() int64 {
 	return 0
 }
 
+type CheckpointRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
+	Dir           []byte                 `protobuf:"bytes,2,opt,name=dir,proto3" json:"dir,omitempty"` // an absolute path in the tree, without symbolic links; empty: the job's usual one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckpointRequest) Reset() {
+	*x = CheckpointRequest{}
+	mi := &file_unum_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckpointRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckpointRequest) ProtoMessage() {}
+
+func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
+func (*CheckpointRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *CheckpointRequest) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *CheckpointRequest) GetDir() []byte {
+	if x != nil {
+		return x.Dir
+	}
+	return nil
+}
+
+type CheckpointResponse struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Dir         []byte                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Job         uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"` // that goes on from it, or did last
+	Uid         uint32                 `protobuf:"varint,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Number      uint64                 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"` // 0: the job had only begun
+	Time        *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
+	Node        uint64                 `protobuf:"varint,6,opt,name=node,proto3" json:"node,omitempty"` // where it was made
+	Argv        [][]byte               `protobuf:"bytes,7,rep,name=argv,proto3" json:"argv,omitempty"`
+	MemoryBytes int64                  `protobuf:"varint,8,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	StoredBytes int64                  `protobuf:"varint,9,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	AddedBytes  int64                  `protobuf:"varint,10,opt,name=added_bytes,json=addedBytes,proto3" json:"added_bytes,omitempty"` // that the one before it did not have
+	Freeze      *durationpb.Duration   `protobuf:"bytes,11,opt,name=freeze,proto3" json:"freeze,omitempty"`                            // of Checkpoint: the job stood still for no longer
+	// Of ShowCheckpoint:
+	Changed       int64    `protobuf:"varint,12,opt,name=changed,proto3" json:"changed,omitempty"`                              // files that the job has changed since
+	ChangedPaths  [][]byte `protobuf:"bytes,13,rep,name=changed_paths,json=changedPaths,proto3" json:"changed_paths,omitempty"` // the first of them
+	Doubt         string   `protobuf:"bytes,14,opt,name=doubt,proto3" json:"doubt,omitempty"`                                   // why it is restored only with force
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckpointResponse) Reset() {
+	*x = CheckpointResponse{}
+	mi := &file_unum_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckpointResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckpointResponse) ProtoMessage() {}
+
+func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
+func (*CheckpointResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *CheckpointResponse) GetDir() []byte {
+	if x != nil {
+		return x.Dir
+	}
+	return nil
+}
+
+func (x *CheckpointResponse) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *CheckpointResponse) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *CheckpointResponse) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *CheckpointResponse) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *CheckpointResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *CheckpointResponse) GetArgv() [][]byte {
+	if x != nil {
+		return x.Argv
+	}
+	return nil
+}
+
+func (x *CheckpointResponse) GetMemoryBytes() int64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *CheckpointResponse) GetStoredBytes() int64 {
+	if x != nil {
+		return x.StoredBytes
+	}
+	return 0
+}
+
+func (x *CheckpointResponse) GetAddedBytes() int64 {
+	if x != nil {
+		return x.AddedBytes
+	}
+	return 0
+}
+
+func (x *CheckpointResponse) GetFreeze() *durationpb.Duration {
+	if x != nil {
+		return x.Freeze
+	}
+	return nil
+}
+
+func (x *CheckpointResponse) GetChanged() int64 {
+	if x != nil {
+		return x.Changed
+	}
+	return 0
+}
+
+func (x *CheckpointResponse) GetChangedPaths() [][]byte {
+	if x != nil {
+		return x.ChangedPaths
+	}
+	return nil
+}
+
+func (x *CheckpointResponse) GetDoubt() string {
+	if x != nil {
+		return x.Doubt
+	}
+	return ""
+}
+
+type RestoreRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"` // whose usual checkpoint it is, if dir is empty
+	Dir           []byte                 `protobuf:"bytes,2,opt,name=dir,proto3" json:"dir,omitempty"`
+	On            string                 `protobuf:"bytes,3,opt,name=on,proto3" json:"on,omitempty"`        // a node's number or host name; empty: the cheapest
+	Force         bool                   `protobuf:"varint,4,opt,name=force,proto3" json:"force,omitempty"` // though others have seen what the job wrote since
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreRequest) Reset() {
+	*x = RestoreRequest{}
+	mi := &file_unum_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreRequest) ProtoMessage() {}
+
+func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
+func (*RestoreRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *RestoreRequest) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *RestoreRequest) GetDir() []byte {
+	if x != nil {
+		return x.Dir
+	}
+	return nil
+}
+
+func (x *RestoreRequest) GetOn() string {
+	if x != nil {
+		return x.On
+	}
+	return ""
+}
+
+func (x *RestoreRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+type RestoreResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
+	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	Files         int64                  `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"` // that were put back
+	Text          string                 `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`    // what was done; it goes on from "job 41 "
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreResponse) Reset() {
+	*x = RestoreResponse{}
+	mi := &file_unum_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreResponse) ProtoMessage() {}
+
+func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
+func (*RestoreResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *RestoreResponse) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *RestoreResponse) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *RestoreResponse) GetFiles() int64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *RestoreResponse) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
 type ForgetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
@@ -3305,7 +3659,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3671,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3684,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{50}
+	return file_unum_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ForgetRequest) GetJob() uint64 {
@@ -3348,7 +3702,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3360,7 +3714,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3373,7 +3727,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{51}
+	return file_unum_proto_rawDescGZIP(), []int{55}
 }
 
 type WaitRequest struct {
@@ -3385,7 +3739,7 @@ type WaitRequest struct {
 
 func (x *WaitRequest) Reset() {
 	*x = WaitRequest{}
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3397,7 +3751,7 @@ func (x *WaitRequest) String() string {
 func (*WaitRequest) ProtoMessage() {}
 
 func (x *WaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3410,7 +3764,7 @@ func (x *WaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitRequest.ProtoReflect.Descriptor instead.
 func (*WaitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{52}
+	return file_unum_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WaitRequest) GetJob() uint64 {
@@ -3429,7 +3783,7 @@ type WaitResponse struct {
 
 func (x *WaitResponse) Reset() {
 	*x = WaitResponse{}
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3795,7 @@ func (x *WaitResponse) String() string {
 func (*WaitResponse) ProtoMessage() {}
 
 func (x *WaitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3808,7 @@ func (x *WaitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitResponse.ProtoReflect.Descriptor instead.
 func (*WaitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{53}
+	return file_unum_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WaitResponse) GetJob() *Job {
@@ -3478,7 +3832,7 @@ type LogsRequest struct {
 
 func (x *LogsRequest) Reset() {
 	*x = LogsRequest{}
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3490,7 +3844,7 @@ func (x *LogsRequest) String() string {
 func (*LogsRequest) ProtoMessage() {}
 
 func (x *LogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3503,7 +3857,7 @@ func (x *LogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsRequest.ProtoReflect.Descriptor instead.
 func (*LogsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{54}
+	return file_unum_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *LogsRequest) GetJob() uint64 {
@@ -3557,7 +3911,7 @@ type LogsResponse struct {
 
 func (x *LogsResponse) Reset() {
 	*x = LogsResponse{}
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3569,7 +3923,7 @@ func (x *LogsResponse) String() string {
 func (*LogsResponse) ProtoMessage() {}
 
 func (x *LogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3582,7 +3936,7 @@ func (x *LogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsResponse.ProtoReflect.Descriptor instead.
 func (*LogsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{55}
+	return file_unum_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *LogsResponse) GetFd() int32 {
@@ -3630,7 +3984,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3996,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +4009,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{56}
+	return file_unum_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WhyRequest) GetJob() uint64 {
@@ -3681,7 +4035,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +4047,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +4060,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{57}
+	return file_unum_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WhyResponse) GetText() string {
@@ -3731,7 +4085,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3743,7 +4097,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3756,7 +4110,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{58}
+	return file_unum_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Key) GetKey() string {
@@ -3811,7 +4165,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +4177,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +4190,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{59}
+	return file_unum_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -3863,7 +4217,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +4229,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4242,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{60}
+	return file_unum_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetResponse) GetKey() *Key {
@@ -3916,7 +4270,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3928,7 +4282,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3941,7 +4295,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{61}
+	return file_unum_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PutRequest) GetKey() string {
@@ -3974,7 +4328,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3986,7 +4340,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3999,7 +4353,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{62}
+	return file_unum_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PutResponse) GetMod() uint64 {
@@ -4019,7 +4373,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4031,7 +4385,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4044,7 +4398,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{63}
+	return file_unum_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DeleteRequest) GetKey() string {
@@ -4070,7 +4424,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4082,7 +4436,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4095,7 +4449,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{64}
+	return file_unum_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DeleteResponse) GetRevision() uint64 {
@@ -4117,7 +4471,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4483,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4496,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{65}
+	return file_unum_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -4184,7 +4538,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4196,7 +4550,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4209,7 +4563,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{66}
+	return file_unum_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListResponse) GetKeys() []*Key {
@@ -4244,7 +4598,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4610,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4623,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{67}
+	return file_unum_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -4305,7 +4659,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4317,7 +4671,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4330,7 +4684,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{68}
+	return file_unum_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WatchResponse) GetRevision() uint64 {
@@ -4358,7 +4712,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4370,7 +4724,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4383,7 +4737,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{69}
+	return file_unum_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Event) GetKind() string {
@@ -4418,7 +4772,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4430,7 +4784,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4443,7 +4797,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{70}
+	return file_unum_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *AuditRequest) GetAfter() uint64 {
@@ -4476,7 +4830,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4488,7 +4842,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4501,7 +4855,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{71}
+	return file_unum_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *AuditResponse) GetEntries() []*AuditEntry {
@@ -4527,7 +4881,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4893,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4906,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{72}
+	return file_unum_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AuditEntry) GetSeq() uint64 {
@@ -4625,7 +4979,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4637,7 +4991,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4650,7 +5004,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{73}
+	return file_unum_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *User) GetName() string {
@@ -4703,7 +5057,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4715,7 +5069,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4728,7 +5082,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{74}
+	return file_unum_proto_rawDescGZIP(), []int{78}
 }
 
 type ListUsersResponse struct {
@@ -4740,7 +5094,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4752,7 +5106,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4765,7 +5119,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{75}
+	return file_unum_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -4784,7 +5138,7 @@ type PutUserRequest struct {
 
 func (x *PutUserRequest) Reset() {
 	*x = PutUserRequest{}
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4796,7 +5150,7 @@ func (x *PutUserRequest) String() string {
 func (*PutUserRequest) ProtoMessage() {}
 
 func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4809,7 +5163,7 @@ func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserRequest.ProtoReflect.Descriptor instead.
 func (*PutUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{76}
+	return file_unum_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PutUserRequest) GetUser() *User {
@@ -4827,7 +5181,7 @@ type PutUserResponse struct {
 
 func (x *PutUserResponse) Reset() {
 	*x = PutUserResponse{}
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4839,7 +5193,7 @@ func (x *PutUserResponse) String() string {
 func (*PutUserResponse) ProtoMessage() {}
 
 func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4852,7 +5206,7 @@ func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserResponse.ProtoReflect.Descriptor instead.
 func (*PutUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{77}
+	return file_unum_proto_rawDescGZIP(), []int{81}
 }
 
 type DropUserRequest struct {
@@ -4864,7 +5218,7 @@ type DropUserRequest struct {
 
 func (x *DropUserRequest) Reset() {
 	*x = DropUserRequest{}
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4876,7 +5230,7 @@ func (x *DropUserRequest) String() string {
 func (*DropUserRequest) ProtoMessage() {}
 
 func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4889,7 +5243,7 @@ func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserRequest.ProtoReflect.Descriptor instead.
 func (*DropUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{78}
+	return file_unum_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DropUserRequest) GetName() string {
@@ -4907,7 +5261,7 @@ type DropUserResponse struct {
 
 func (x *DropUserResponse) Reset() {
 	*x = DropUserResponse{}
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4919,7 +5273,7 @@ func (x *DropUserResponse) String() string {
 func (*DropUserResponse) ProtoMessage() {}
 
 func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4932,7 +5286,7 @@ func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserResponse.ProtoReflect.Descriptor instead.
 func (*DropUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{79}
+	return file_unum_proto_rawDescGZIP(), []int{83}
 }
 
 type InviteRequest struct {
@@ -4945,7 +5299,7 @@ type InviteRequest struct {
 
 func (x *InviteRequest) Reset() {
 	*x = InviteRequest{}
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4957,7 +5311,7 @@ func (x *InviteRequest) String() string {
 func (*InviteRequest) ProtoMessage() {}
 
 func (x *InviteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4970,7 +5324,7 @@ func (x *InviteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteRequest.ProtoReflect.Descriptor instead.
 func (*InviteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{80}
+	return file_unum_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *InviteRequest) GetUser() string {
@@ -4996,7 +5350,7 @@ type InviteResponse struct {
 
 func (x *InviteResponse) Reset() {
 	*x = InviteResponse{}
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5008,7 +5362,7 @@ func (x *InviteResponse) String() string {
 func (*InviteResponse) ProtoMessage() {}
 
 func (x *InviteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5021,7 +5375,7 @@ func (x *InviteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteResponse.ProtoReflect.Descriptor instead.
 func (*InviteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{81}
+	return file_unum_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *InviteResponse) GetToken() string {
@@ -5040,7 +5394,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5052,7 +5406,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5065,7 +5419,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{82}
+	return file_unum_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *LoginRequest) GetToken() string {
@@ -5085,7 +5439,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5097,7 +5451,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5110,7 +5464,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{83}
+	return file_unum_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -5135,7 +5489,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5147,7 +5501,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5160,7 +5514,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{84}
+	return file_unum_proto_rawDescGZIP(), []int{88}
 }
 
 type LogoutResponse struct {
@@ -5171,7 +5525,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5183,7 +5537,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5196,7 +5550,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{85}
+	return file_unum_proto_rawDescGZIP(), []int{89}
 }
 
 type WhoamiRequest struct {
@@ -5207,7 +5561,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5219,7 +5573,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5232,7 +5586,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{86}
+	return file_unum_proto_rawDescGZIP(), []int{90}
 }
 
 type WhoamiResponse struct {
@@ -5247,7 +5601,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5259,7 +5613,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5272,7 +5626,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{87}
+	return file_unum_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -5311,7 +5665,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5323,7 +5677,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5336,7 +5690,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{88}
+	return file_unum_proto_rawDescGZIP(), []int{92}
 }
 
 type ListLostResponse struct {
@@ -5348,7 +5702,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5360,7 +5714,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5373,7 +5727,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{89}
+	return file_unum_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -5400,7 +5754,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5766,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5779,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{90}
+	return file_unum_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -5494,7 +5848,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5506,7 +5860,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5519,7 +5873,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{91}
+	return file_unum_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -5549,7 +5903,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5561,7 +5915,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5574,7 +5928,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{92}
+	return file_unum_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -5628,7 +5982,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5640,7 +5994,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5653,7 +6007,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{93}
+	return file_unum_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -5742,7 +6096,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5754,7 +6108,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5767,7 +6121,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{94}
+	return file_unum_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -5785,7 +6139,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5797,7 +6151,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5810,7 +6164,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{95}
+	return file_unum_proto_rawDescGZIP(), []int{99}
 }
 
 type CheckRequest struct {
@@ -5824,7 +6178,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5836,7 +6190,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5849,7 +6203,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{96}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -5885,7 +6239,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5897,7 +6251,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5910,7 +6264,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{97}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -5950,7 +6304,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5962,7 +6316,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5975,7 +6329,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Fault) GetVolume() string {
@@ -6040,7 +6394,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6052,7 +6406,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6065,7 +6419,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -6111,7 +6465,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6123,7 +6477,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6136,7 +6490,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 type RoomResponse struct {
@@ -6155,7 +6509,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6167,7 +6521,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6180,7 +6534,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -6247,7 +6601,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6259,7 +6613,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6272,7 +6626,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -6330,7 +6684,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6342,7 +6696,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6355,7 +6709,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -6398,7 +6752,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6410,7 +6764,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6423,7 +6777,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -6464,7 +6818,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6476,7 +6830,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6489,7 +6843,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -6515,7 +6869,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6527,7 +6881,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6540,7 +6894,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -6606,7 +6960,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6618,7 +6972,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6631,7 +6985,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -6689,7 +7043,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6701,7 +7055,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6714,7 +7068,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -6756,7 +7110,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6768,7 +7122,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6781,7 +7135,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -6807,7 +7161,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6819,7 +7173,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6832,7 +7186,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -6851,7 +7205,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6863,7 +7217,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6876,7 +7230,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -6896,7 +7250,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6908,7 +7262,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6921,7 +7275,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -6946,7 +7300,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6958,7 +7312,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6971,7 +7325,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 type SendRequest struct {
@@ -6986,7 +7340,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6998,7 +7352,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7011,7 +7365,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -7051,7 +7405,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7063,7 +7417,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7076,7 +7430,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -7097,7 +7451,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7109,7 +7463,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7122,7 +7476,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -7156,7 +7510,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7168,7 +7522,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7181,7 +7535,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -7219,7 +7573,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7231,7 +7585,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7244,7 +7598,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -7346,7 +7700,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7358,7 +7712,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7371,7 +7725,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{119}
+	return file_unum_proto_rawDescGZIP(), []int{123}
 }
 
 type ListVolumesResponse struct {
@@ -7383,7 +7737,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7395,7 +7749,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7408,7 +7762,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -7428,7 +7782,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7440,7 +7794,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7453,7 +7807,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{121}
+	return file_unum_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -7483,7 +7837,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7495,7 +7849,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7508,7 +7862,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{122}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -7548,7 +7902,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7560,7 +7914,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7573,7 +7927,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{123}
+	return file_unum_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -7592,7 +7946,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7604,7 +7958,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7617,7 +7971,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{124}
+	return file_unum_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -7637,7 +7991,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7649,7 +8003,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7662,7 +8016,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{125}
+	return file_unum_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -7687,7 +8041,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7699,7 +8053,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7712,7 +8066,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{126}
+	return file_unum_proto_rawDescGZIP(), []int{130}
 }
 
 var File_unum_proto protoreflect.FileDescriptor
@@ -7903,7 +8257,7 @@ const file_unum_proto_rawDesc = "" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x16\n" +
-	"\x06source\x18\x03 \x01(\tR\x06source\"\xd7\x05\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source\"\x93\x06\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -7929,7 +8283,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x05moves\x18\x15 \x01(\x04R\x05moves\x12\x16\n" +
 	"\x06moving\x18\x16 \x01(\tR\x06moving\x12\x18\n" +
 	"\amovable\x18\x17 \x01(\bR\amovable\x12\x1a\n" +
-	"\bobstacle\x18\x18 \x01(\tR\bobstacle\"P\n" +
+	"\bobstacle\x18\x18 \x01(\tR\bobstacle\x12 \n" +
+	"\vcheckpoints\x18\x19 \x01(\x04R\vcheckpoints\x12\x18\n" +
+	"\aunsaved\x18\x1a \x01(\tR\aunsaved\"P\n" +
 	"\x05State\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
 	"\aRUNNING\x10\x01\x12\b\n" +
@@ -7962,7 +8318,37 @@ const file_unum_proto_rawDesc = "" +
 	"\x03why\x18\x05 \x01(\tR\x03why\x121\n" +
 	"\x06freeze\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x06freeze\x12/\n" +
 	"\x05total\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05total\x12\x14\n" +
-	"\x05bytes\x18\b \x01(\x03R\x05bytes\"!\n" +
+	"\x05bytes\x18\b \x01(\x03R\x05bytes\"7\n" +
+	"\x11CheckpointRequest\x12\x10\n" +
+	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
+	"\x03dir\x18\x02 \x01(\fR\x03dir\"\xa9\x03\n" +
+	"\x12CheckpointResponse\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\rR\x03uid\x12\x16\n" +
+	"\x06number\x18\x04 \x01(\x04R\x06number\x12.\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
+	"\x04node\x18\x06 \x01(\x04R\x04node\x12\x12\n" +
+	"\x04argv\x18\a \x03(\fR\x04argv\x12!\n" +
+	"\fmemory_bytes\x18\b \x01(\x03R\vmemoryBytes\x12!\n" +
+	"\fstored_bytes\x18\t \x01(\x03R\vstoredBytes\x12\x1f\n" +
+	"\vadded_bytes\x18\n" +
+	" \x01(\x03R\n" +
+	"addedBytes\x121\n" +
+	"\x06freeze\x18\v \x01(\v2\x19.google.protobuf.DurationR\x06freeze\x12\x18\n" +
+	"\achanged\x18\f \x01(\x03R\achanged\x12#\n" +
+	"\rchanged_paths\x18\r \x03(\fR\fchangedPaths\x12\x14\n" +
+	"\x05doubt\x18\x0e \x01(\tR\x05doubt\"Z\n" +
+	"\x0eRestoreRequest\x12\x10\n" +
+	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
+	"\x03dir\x18\x02 \x01(\fR\x03dir\x12\x0e\n" +
+	"\x02on\x18\x03 \x01(\tR\x02on\x12\x14\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\"a\n" +
+	"\x0fRestoreResponse\x12\x10\n" +
+	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x14\n" +
+	"\x05files\x18\x03 \x01(\x03R\x05files\x12\x12\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\"!\n" +
 	"\rForgetRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\"\x10\n" +
 	"\x0eForgetResponse\"\x1f\n" +
@@ -8287,7 +8673,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x06Digest\x12\x16.unum.v1.DigestRequest\x1a\x17.unum.v1.DigestResponse\x128\n" +
 	"\x05Drain\x12\x15.unum.v1.DrainRequest\x1a\x16.unum.v1.DrainResponse0\x01\x12<\n" +
 	"\aUndrain\x12\x17.unum.v1.UndrainRequest\x1a\x18.unum.v1.UndrainResponse\x12>\n" +
-	"\aBalance\x12\x17.unum.v1.BalanceRequest\x1a\x18.unum.v1.BalanceResponse0\x012\x91\x03\n" +
+	"\aBalance\x12\x17.unum.v1.BalanceRequest\x1a\x18.unum.v1.BalanceResponse0\x012\xe1\x04\n" +
 	"\x04Jobs\x12=\n" +
 	"\x04List\x12\x18.unum.v1.ListJobsRequest\x1a\x19.unum.v1.ListJobsResponse0\x01\x123\n" +
 	"\x04Kill\x12\x14.unum.v1.KillRequest\x1a\x15.unum.v1.KillResponse\x129\n" +
@@ -8295,7 +8681,11 @@ const file_unum_proto_rawDesc = "" +
 	"\x04Wait\x12\x14.unum.v1.WaitRequest\x1a\x15.unum.v1.WaitResponse\x125\n" +
 	"\x04Logs\x12\x14.unum.v1.LogsRequest\x1a\x15.unum.v1.LogsResponse0\x01\x120\n" +
 	"\x03Why\x12\x13.unum.v1.WhyRequest\x1a\x14.unum.v1.WhyResponse\x12<\n" +
-	"\aMigrate\x12\x17.unum.v1.MigrateRequest\x1a\x18.unum.v1.MigrateResponse2\xce\x02\n" +
+	"\aMigrate\x12\x17.unum.v1.MigrateRequest\x1a\x18.unum.v1.MigrateResponse\x12E\n" +
+	"\n" +
+	"Checkpoint\x12\x1a.unum.v1.CheckpointRequest\x1a\x1b.unum.v1.CheckpointResponse\x12I\n" +
+	"\x0eShowCheckpoint\x12\x1a.unum.v1.CheckpointRequest\x1a\x1b.unum.v1.CheckpointResponse\x12<\n" +
+	"\aRestore\x12\x17.unum.v1.RestoreRequest\x1a\x18.unum.v1.RestoreResponse2\xce\x02\n" +
 	"\x06Record\x120\n" +
 	"\x03Get\x12\x13.unum.v1.GetRequest\x1a\x14.unum.v1.GetResponse\x120\n" +
 	"\x03Put\x12\x13.unum.v1.PutRequest\x1a\x14.unum.v1.PutResponse\x129\n" +
@@ -8342,7 +8732,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 128)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 132)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                      // 0: unum.v1.Role
 	(Job_State)(0),                 // 1: unum.v1.Job.State
@@ -8396,257 +8786,269 @@ var file_unum_proto_goTypes = []any{
 	(*KillResponse)(nil),           // 49: unum.v1.KillResponse
 	(*MigrateRequest)(nil),         // 50: unum.v1.MigrateRequest
 	(*MigrateResponse)(nil),        // 51: unum.v1.MigrateResponse
-	(*ForgetRequest)(nil),          // 52: unum.v1.ForgetRequest
-	(*ForgetResponse)(nil),         // 53: unum.v1.ForgetResponse
-	(*WaitRequest)(nil),            // 54: unum.v1.WaitRequest
-	(*WaitResponse)(nil),           // 55: unum.v1.WaitResponse
-	(*LogsRequest)(nil),            // 56: unum.v1.LogsRequest
-	(*LogsResponse)(nil),           // 57: unum.v1.LogsResponse
-	(*WhyRequest)(nil),             // 58: unum.v1.WhyRequest
-	(*WhyResponse)(nil),            // 59: unum.v1.WhyResponse
-	(*Key)(nil),                    // 60: unum.v1.Key
-	(*GetRequest)(nil),             // 61: unum.v1.GetRequest
-	(*GetResponse)(nil),            // 62: unum.v1.GetResponse
-	(*PutRequest)(nil),             // 63: unum.v1.PutRequest
-	(*PutResponse)(nil),            // 64: unum.v1.PutResponse
-	(*DeleteRequest)(nil),          // 65: unum.v1.DeleteRequest
-	(*DeleteResponse)(nil),         // 66: unum.v1.DeleteResponse
-	(*ListRequest)(nil),            // 67: unum.v1.ListRequest
-	(*ListResponse)(nil),           // 68: unum.v1.ListResponse
-	(*WatchRequest)(nil),           // 69: unum.v1.WatchRequest
-	(*WatchResponse)(nil),          // 70: unum.v1.WatchResponse
-	(*Event)(nil),                  // 71: unum.v1.Event
-	(*AuditRequest)(nil),           // 72: unum.v1.AuditRequest
-	(*AuditResponse)(nil),          // 73: unum.v1.AuditResponse
-	(*AuditEntry)(nil),             // 74: unum.v1.AuditEntry
-	(*User)(nil),                   // 75: unum.v1.User
-	(*ListUsersRequest)(nil),       // 76: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),      // 77: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),         // 78: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),        // 79: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),        // 80: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),       // 81: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),          // 82: unum.v1.InviteRequest
-	(*InviteResponse)(nil),         // 83: unum.v1.InviteResponse
-	(*LoginRequest)(nil),           // 84: unum.v1.LoginRequest
-	(*LoginResponse)(nil),          // 85: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),          // 86: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),         // 87: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),          // 88: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),         // 89: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),        // 90: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),       // 91: unum.v1.ListLostResponse
-	(*LostRest)(nil),               // 92: unum.v1.LostRest
-	(*ReadLostRequest)(nil),        // 93: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),       // 94: unum.v1.ReadLostResponse
-	(*LostFile)(nil),               // 95: unum.v1.LostFile
-	(*DropLostRequest)(nil),        // 96: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),       // 97: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),           // 98: unum.v1.CheckRequest
-	(*CheckResponse)(nil),          // 99: unum.v1.CheckResponse
-	(*Fault)(nil),                  // 100: unum.v1.Fault
-	(*CheckedVolume)(nil),          // 101: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),            // 102: unum.v1.RoomRequest
-	(*RoomResponse)(nil),           // 103: unum.v1.RoomResponse
-	(*Disk)(nil),                   // 104: unum.v1.Disk
-	(*VolumeRoom)(nil),             // 105: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),           // 106: unum.v1.UsageRequest
-	(*UsageResponse)(nil),          // 107: unum.v1.UsageResponse
-	(*UsageEntry)(nil),             // 108: unum.v1.UsageEntry
-	(*Snapshot)(nil),               // 109: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),        // 110: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),       // 111: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),   // 112: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),  // 113: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),  // 114: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil), // 115: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),            // 116: unum.v1.SendRequest
-	(*SendResponse)(nil),           // 117: unum.v1.SendResponse
-	(*CompareRequest)(nil),         // 118: unum.v1.CompareRequest
-	(*CompareResponse)(nil),        // 119: unum.v1.CompareResponse
-	(*Volume)(nil),                 // 120: unum.v1.Volume
-	(*ListVolumesRequest)(nil),     // 121: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),    // 122: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),    // 123: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),       // 124: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),      // 125: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),   // 126: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),    // 127: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),   // 128: unum.v1.DeleteVolumeResponse
-	nil,                            // 129: unum.v1.Member.LabelsEntry
-	(*durationpb.Duration)(nil),    // 130: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),  // 131: google.protobuf.Timestamp
+	(*CheckpointRequest)(nil),      // 52: unum.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),     // 53: unum.v1.CheckpointResponse
+	(*RestoreRequest)(nil),         // 54: unum.v1.RestoreRequest
+	(*RestoreResponse)(nil),        // 55: unum.v1.RestoreResponse
+	(*ForgetRequest)(nil),          // 56: unum.v1.ForgetRequest
+	(*ForgetResponse)(nil),         // 57: unum.v1.ForgetResponse
+	(*WaitRequest)(nil),            // 58: unum.v1.WaitRequest
+	(*WaitResponse)(nil),           // 59: unum.v1.WaitResponse
+	(*LogsRequest)(nil),            // 60: unum.v1.LogsRequest
+	(*LogsResponse)(nil),           // 61: unum.v1.LogsResponse
+	(*WhyRequest)(nil),             // 62: unum.v1.WhyRequest
+	(*WhyResponse)(nil),            // 63: unum.v1.WhyResponse
+	(*Key)(nil),                    // 64: unum.v1.Key
+	(*GetRequest)(nil),             // 65: unum.v1.GetRequest
+	(*GetResponse)(nil),            // 66: unum.v1.GetResponse
+	(*PutRequest)(nil),             // 67: unum.v1.PutRequest
+	(*PutResponse)(nil),            // 68: unum.v1.PutResponse
+	(*DeleteRequest)(nil),          // 69: unum.v1.DeleteRequest
+	(*DeleteResponse)(nil),         // 70: unum.v1.DeleteResponse
+	(*ListRequest)(nil),            // 71: unum.v1.ListRequest
+	(*ListResponse)(nil),           // 72: unum.v1.ListResponse
+	(*WatchRequest)(nil),           // 73: unum.v1.WatchRequest
+	(*WatchResponse)(nil),          // 74: unum.v1.WatchResponse
+	(*Event)(nil),                  // 75: unum.v1.Event
+	(*AuditRequest)(nil),           // 76: unum.v1.AuditRequest
+	(*AuditResponse)(nil),          // 77: unum.v1.AuditResponse
+	(*AuditEntry)(nil),             // 78: unum.v1.AuditEntry
+	(*User)(nil),                   // 79: unum.v1.User
+	(*ListUsersRequest)(nil),       // 80: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),      // 81: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),         // 82: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),        // 83: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),        // 84: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),       // 85: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),          // 86: unum.v1.InviteRequest
+	(*InviteResponse)(nil),         // 87: unum.v1.InviteResponse
+	(*LoginRequest)(nil),           // 88: unum.v1.LoginRequest
+	(*LoginResponse)(nil),          // 89: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),          // 90: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),         // 91: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),          // 92: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),         // 93: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),        // 94: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),       // 95: unum.v1.ListLostResponse
+	(*LostRest)(nil),               // 96: unum.v1.LostRest
+	(*ReadLostRequest)(nil),        // 97: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),       // 98: unum.v1.ReadLostResponse
+	(*LostFile)(nil),               // 99: unum.v1.LostFile
+	(*DropLostRequest)(nil),        // 100: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),       // 101: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),           // 102: unum.v1.CheckRequest
+	(*CheckResponse)(nil),          // 103: unum.v1.CheckResponse
+	(*Fault)(nil),                  // 104: unum.v1.Fault
+	(*CheckedVolume)(nil),          // 105: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),            // 106: unum.v1.RoomRequest
+	(*RoomResponse)(nil),           // 107: unum.v1.RoomResponse
+	(*Disk)(nil),                   // 108: unum.v1.Disk
+	(*VolumeRoom)(nil),             // 109: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),           // 110: unum.v1.UsageRequest
+	(*UsageResponse)(nil),          // 111: unum.v1.UsageResponse
+	(*UsageEntry)(nil),             // 112: unum.v1.UsageEntry
+	(*Snapshot)(nil),               // 113: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),        // 114: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),       // 115: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),   // 116: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),  // 117: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),  // 118: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil), // 119: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),            // 120: unum.v1.SendRequest
+	(*SendResponse)(nil),           // 121: unum.v1.SendResponse
+	(*CompareRequest)(nil),         // 122: unum.v1.CompareRequest
+	(*CompareResponse)(nil),        // 123: unum.v1.CompareResponse
+	(*Volume)(nil),                 // 124: unum.v1.Volume
+	(*ListVolumesRequest)(nil),     // 125: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),    // 126: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),    // 127: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),       // 128: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),      // 129: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),   // 130: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),    // 131: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),   // 132: unum.v1.DeleteVolumeResponse
+	nil,                            // 133: unum.v1.Member.LabelsEntry
+	(*durationpb.Duration)(nil),    // 134: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),  // 135: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	130, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	134, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
 	21,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	130, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	134, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	27,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	26,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	28,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	130, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	129, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	134, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	133, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	30,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	130, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	131, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	134, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	135, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	29,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	130, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	130, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	130, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	130, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	134, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	134, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	134, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	134, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	37,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	131, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	135, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	44,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	131, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	131, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	130, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	135, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	135, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	134, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	45,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	130, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	130, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	45,  // 28: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
-	60,  // 29: unum.v1.GetResponse.key:type_name -> unum.v1.Key
-	60,  // 30: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
-	71,  // 31: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
-	74,  // 32: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	131, // 33: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	75,  // 34: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	75,  // 35: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	130, // 36: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	75,  // 37: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	131, // 38: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	75,  // 39: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	131, // 40: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	92,  // 41: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	131, // 42: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	95,  // 43: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	131, // 44: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	131, // 45: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	100, // 46: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	101, // 47: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	104, // 48: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	105, // 49: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	120, // 50: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	108, // 51: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	131, // 52: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	131, // 53: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	109, // 54: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	109, // 55: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	131, // 56: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	120, // 57: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	120, // 58: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	120, // 59: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	24,  // 60: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	31,  // 61: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	33,  // 62: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	35,  // 63: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	38,  // 64: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	40,  // 65: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	42,  // 66: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	9,   // 67: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	11,  // 68: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	13,  // 69: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	15,  // 70: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	17,  // 71: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	19,  // 72: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	22,  // 73: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	3,   // 74: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	5,   // 75: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	7,   // 76: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	46,  // 77: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	48,  // 78: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	52,  // 79: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	54,  // 80: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	56,  // 81: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	58,  // 82: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	50,  // 83: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	61,  // 84: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	63,  // 85: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	65,  // 86: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	67,  // 87: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	69,  // 88: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	72,  // 89: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	76,  // 90: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	78,  // 91: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	80,  // 92: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	82,  // 93: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	84,  // 94: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	86,  // 95: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	88,  // 96: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	90,  // 97: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	93,  // 98: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	96,  // 99: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	121, // 100: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	123, // 101: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	127, // 102: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	124, // 103: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	110, // 104: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	112, // 105: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	114, // 106: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	98,  // 107: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	102, // 108: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	106, // 109: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	116, // 110: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	118, // 111: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	25,  // 112: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	32,  // 113: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	34,  // 114: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	36,  // 115: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	39,  // 116: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	41,  // 117: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	43,  // 118: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	10,  // 119: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	12,  // 120: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	14,  // 121: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	16,  // 122: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	18,  // 123: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	20,  // 124: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	23,  // 125: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	4,   // 126: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	6,   // 127: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	8,   // 128: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	47,  // 129: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	49,  // 130: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	53,  // 131: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	55,  // 132: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	57,  // 133: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	59,  // 134: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	51,  // 135: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	62,  // 136: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	64,  // 137: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	66,  // 138: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	68,  // 139: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	70,  // 140: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	73,  // 141: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	77,  // 142: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	79,  // 143: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	81,  // 144: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	83,  // 145: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	85,  // 146: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	87,  // 147: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	89,  // 148: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	91,  // 149: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	94,  // 150: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	97,  // 151: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	122, // 152: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	126, // 153: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	128, // 154: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	125, // 155: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	111, // 156: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	113, // 157: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	115, // 158: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	99,  // 159: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	103, // 160: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	107, // 161: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	117, // 162: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	119, // 163: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	112, // [112:164] is the sub-list for method output_type
-	60,  // [60:112] is the sub-list for method input_type
-	60,  // [60:60] is the sub-list for extension type_name
-	60,  // [60:60] is the sub-list for extension extendee
-	0,   // [0:60] is the sub-list for field type_name
+	134, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	134, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	135, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	134, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	45,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
+	64,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
+	64,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
+	75,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
+	78,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
+	135, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	79,  // 36: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	79,  // 37: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	134, // 38: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	79,  // 39: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	135, // 40: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	79,  // 41: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	135, // 42: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	96,  // 43: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	135, // 44: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	99,  // 45: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	135, // 46: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	135, // 47: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	104, // 48: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	105, // 49: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	108, // 50: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	109, // 51: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	124, // 52: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	112, // 53: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	135, // 54: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	135, // 55: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	113, // 56: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	113, // 57: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	135, // 58: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	124, // 59: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	124, // 60: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	124, // 61: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	24,  // 62: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	31,  // 63: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	33,  // 64: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	35,  // 65: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	38,  // 66: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	40,  // 67: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	42,  // 68: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	9,   // 69: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	11,  // 70: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	13,  // 71: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	15,  // 72: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	17,  // 73: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	19,  // 74: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	22,  // 75: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	3,   // 76: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	5,   // 77: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	7,   // 78: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	46,  // 79: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	48,  // 80: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	56,  // 81: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	58,  // 82: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	60,  // 83: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	62,  // 84: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	50,  // 85: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	52,  // 86: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	52,  // 87: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	54,  // 88: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	65,  // 89: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	67,  // 90: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	69,  // 91: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	71,  // 92: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	73,  // 93: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	76,  // 94: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	80,  // 95: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	82,  // 96: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	84,  // 97: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	86,  // 98: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	88,  // 99: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	90,  // 100: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	92,  // 101: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	94,  // 102: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	97,  // 103: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	100, // 104: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	125, // 105: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	127, // 106: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	131, // 107: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	128, // 108: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	114, // 109: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	116, // 110: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	118, // 111: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	102, // 112: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	106, // 113: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	110, // 114: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	120, // 115: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	122, // 116: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	25,  // 117: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	32,  // 118: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	34,  // 119: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	36,  // 120: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	39,  // 121: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	41,  // 122: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	43,  // 123: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	10,  // 124: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	12,  // 125: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	14,  // 126: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	16,  // 127: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	18,  // 128: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	20,  // 129: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	23,  // 130: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	4,   // 131: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	6,   // 132: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	8,   // 133: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	47,  // 134: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	49,  // 135: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	57,  // 136: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	59,  // 137: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	61,  // 138: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	63,  // 139: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	51,  // 140: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	53,  // 141: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	53,  // 142: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	55,  // 143: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	66,  // 144: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	68,  // 145: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	70,  // 146: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	72,  // 147: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	74,  // 148: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	77,  // 149: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	81,  // 150: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	83,  // 151: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	85,  // 152: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	87,  // 153: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	89,  // 154: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	91,  // 155: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	93,  // 156: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	95,  // 157: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	98,  // 158: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	101, // 159: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	126, // 160: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	130, // 161: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	132, // 162: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	129, // 163: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	115, // 164: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	117, // 165: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	119, // 166: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	103, // 167: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	107, // 168: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	111, // 169: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	121, // 170: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	123, // 171: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	117, // [117:172] is the sub-list for method output_type
+	62,  // [62:117] is the sub-list for method input_type
+	62,  // [62:62] is the sub-list for extension type_name
+	62,  // [62:62] is the sub-list for extension extendee
+	0,   // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -8654,16 +9056,16 @@ func file_unum_proto_init() {
 	if File_unum_proto != nil {
 		return
 	}
-	file_unum_proto_msgTypes[61].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[63].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[122].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[65].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[67].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[126].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   128,
+			NumMessages:   132,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

@@ -804,13 +804,16 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Jobs_List_FullMethodName    = "/unum.v1.Jobs/List"
-	Jobs_Kill_FullMethodName    = "/unum.v1.Jobs/Kill"
-	Jobs_Forget_FullMethodName  = "/unum.v1.Jobs/Forget"
-	Jobs_Wait_FullMethodName    = "/unum.v1.Jobs/Wait"
-	Jobs_Logs_FullMethodName    = "/unum.v1.Jobs/Logs"
-	Jobs_Why_FullMethodName     = "/unum.v1.Jobs/Why"
-	Jobs_Migrate_FullMethodName = "/unum.v1.Jobs/Migrate"
+	Jobs_List_FullMethodName           = "/unum.v1.Jobs/List"
+	Jobs_Kill_FullMethodName           = "/unum.v1.Jobs/Kill"
+	Jobs_Forget_FullMethodName         = "/unum.v1.Jobs/Forget"
+	Jobs_Wait_FullMethodName           = "/unum.v1.Jobs/Wait"
+	Jobs_Logs_FullMethodName           = "/unum.v1.Jobs/Logs"
+	Jobs_Why_FullMethodName            = "/unum.v1.Jobs/Why"
+	Jobs_Migrate_FullMethodName        = "/unum.v1.Jobs/Migrate"
+	Jobs_Checkpoint_FullMethodName     = "/unum.v1.Jobs/Checkpoint"
+	Jobs_ShowCheckpoint_FullMethodName = "/unum.v1.Jobs/ShowCheckpoint"
+	Jobs_Restore_FullMethodName        = "/unum.v1.Jobs/Restore"
 )
 
 // JobsClient is the client API for Jobs service.
@@ -836,6 +839,12 @@ type JobsClient interface {
 	// Migrate moves a job of the caller's own to another node; root's any. It answers when
 	// nothing of the job is left on the old one. A move goes on without its caller.
 	Migrate(ctx context.Context, in *MigrateRequest, opts ...grpc.CallOption) (*MigrateResponse, error)
+	// Checkpoint saves a detached job of the caller's own in a directory; root's any. The job runs on.
+	Checkpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error)
+	// ShowCheckpoint says what a checkpoint is: that in dir, or without one the job's usual one.
+	ShowCheckpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error)
+	// Restore has a new, detached job go on from a checkpoint. It answers when that runs.
+	Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (*RestoreResponse, error)
 }
 
 type jobsClient struct {
@@ -934,6 +943,36 @@ func (c *jobsClient) Migrate(ctx context.Context, in *MigrateRequest, opts ...gr
 	return out, nil
 }
 
+func (c *jobsClient) Checkpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckpointResponse)
+	err := c.cc.Invoke(ctx, Jobs_Checkpoint_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) ShowCheckpoint(ctx context.Context, in *CheckpointRequest, opts ...grpc.CallOption) (*CheckpointResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckpointResponse)
+	err := c.cc.Invoke(ctx, Jobs_ShowCheckpoint_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (*RestoreResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestoreResponse)
+	err := c.cc.Invoke(ctx, Jobs_Restore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobsServer is the server API for Jobs service.
 // All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
@@ -957,6 +996,12 @@ type JobsServer interface {
 	// Migrate moves a job of the caller's own to another node; root's any. It answers when
 	// nothing of the job is left on the old one. A move goes on without its caller.
 	Migrate(context.Context, *MigrateRequest) (*MigrateResponse, error)
+	// Checkpoint saves a detached job of the caller's own in a directory; root's any. The job runs on.
+	Checkpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error)
+	// ShowCheckpoint says what a checkpoint is: that in dir, or without one the job's usual one.
+	ShowCheckpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error)
+	// Restore has a new, detached job go on from a checkpoint. It answers when that runs.
+	Restore(context.Context, *RestoreRequest) (*RestoreResponse, error)
 	mustEmbedUnimplementedJobsServer()
 }
 
@@ -987,6 +1032,15 @@ func (UnimplementedJobsServer) Why(context.Context, *WhyRequest) (*WhyResponse, 
 }
 func (UnimplementedJobsServer) Migrate(context.Context, *MigrateRequest) (*MigrateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Migrate not implemented")
+}
+func (UnimplementedJobsServer) Checkpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Checkpoint not implemented")
+}
+func (UnimplementedJobsServer) ShowCheckpoint(context.Context, *CheckpointRequest) (*CheckpointResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ShowCheckpoint not implemented")
+}
+func (UnimplementedJobsServer) Restore(context.Context, *RestoreRequest) (*RestoreResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Restore not implemented")
 }
 func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
 func (UnimplementedJobsServer) testEmbeddedByValue()              {}
@@ -1121,6 +1175,60 @@ func _Jobs_Migrate_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_Checkpoint_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckpointRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Checkpoint(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Checkpoint_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Checkpoint(ctx, req.(*CheckpointRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_ShowCheckpoint_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckpointRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).ShowCheckpoint(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_ShowCheckpoint_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).ShowCheckpoint(ctx, req.(*CheckpointRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_Restore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RestoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Restore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Restore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Restore(ctx, req.(*RestoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1147,6 +1255,18 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Migrate",
 			Handler:    _Jobs_Migrate_Handler,
+		},
+		{
+			MethodName: "Checkpoint",
+			Handler:    _Jobs_Checkpoint_Handler,
+		},
+		{
+			MethodName: "ShowCheckpoint",
+			Handler:    _Jobs_ShowCheckpoint_Handler,
+		},
+		{
+			MethodName: "Restore",
+			Handler:    _Jobs_Restore_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

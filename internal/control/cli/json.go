@@ -30,9 +30,11 @@ type JobJSON struct {
 	ExitCode    *int    `json:"exit_code,omitempty"`
 	Past        string  `json:"past,omitempty"` // what became of the incarnation before
 	Moves       uint64  `json:"moves,omitempty"`
-	Moving      string  `json:"moving,omitempty"`   // how far a move has come
-	Movable     *bool   `json:"movable,omitempty"`  // missing: it was not looked at
-	Obstacle    string  `json:"obstacle,omitempty"` // why it cannot move
+	Moving      string  `json:"moving,omitempty"`      // how far a move has come
+	Movable     *bool   `json:"movable,omitempty"`     // missing: it was not looked at
+	Obstacle    string  `json:"obstacle,omitempty"`    // why it cannot move
+	Checkpoints uint64  `json:"checkpoints,omitempty"` // the number of its last
+	Unsaved     string  `json:"unsaved,omitempty"`     // why the one that was due after it has failed
 }
 
 // ToJobJSON returns it. names has the users that were looked up, and gets more.
@@ -40,7 +42,7 @@ func ToJobJSON(p *api.Job, names map[uint32]string) JobJSON {
 	r := proc.RecordOf(p)
 	j := JobJSON{ID: uint64(r.Job), Parent: uint64(r.Parent), Node: r.Node.String(), Home: r.Home.String(), State: r.State.String(), Stopped: p.Stopped, Incarnation: uint64(r.Incarnation),
 		User: userName(names, r.UID), Name: r.Name, Command: Command(r.Argv), CPU: float64(r.CPU) / 1e9, RSS: p.RssBytes,
-		Started: stamp(r.Start), Detached: r.Detached, Past: r.Past, Moves: r.Moves, Moving: p.Moving, Obstacle: p.Obstacle}
+		Started: stamp(r.Start), Detached: r.Detached, Past: r.Past, Moves: r.Moves, Moving: p.Moving, Obstacle: p.Obstacle, Checkpoints: p.Checkpoints, Unsaved: p.Unsaved}
 	if p.Movable || p.Obstacle != "" {
 		j.Movable = &p.Movable
 	}

@@ -2,13 +2,11 @@ package cli
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"time"
 
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc"
 	"github.com/unum-os/unum/internal/proc/jobapi"
@@ -41,29 +39,15 @@ func Migrate(ctx context.Context, sock string, out, errOut io.Writer, asJSON boo
 		m, err = c.Jobs.Migrate(ctx, &api.MigrateRequest{Job: uint64(id), To: to, Method: method})
 		return err
 	})
-	switch class := errs.ClassOf(err); {
-	case ctx.Err() != nil:
+	if ctx.Err() != nil {
 		fmt.Fprintf(errOut, "unum: migrate: a move that has begun goes on; unum ps shows where job %d is\n", id)
 		return jobapi.CodeFailed
-	case class == errs.NotSupported, class == errs.Busy, class == errs.NotFound, class == errs.Permission:
-		Fail(errOut, "migrate", err)
-		return 1
-	case err != nil:
-		return Fail(errOut, "migrate", err)
-	}
-	if asJSON {
-		ms := func(d time.Duration) float64 { return float64(d.Microseconds()/100) / 10 }
-		e := json.NewEncoder(out)
-		e.SetIndent("", "  ")
-		err = e.Encode(MovedJSON{uint64(id), ids.Node(m.From).String(), ids.Node(m.To).String(), m.Incarnation, m.Method, m.Why,
-			ms(m.Freeze.AsDuration()), ms(m.Total.AsDuration()), m.Bytes})
-	} else {
-		_, err = fmt.Fprintln(out, Moved(id, m))
 	}
 	if err != nil {
-		return Fail(errOut, "migrate", err)
+		return refused(errOut, "migrate", err)
 	}
-	return 0
+	return say(out, errOut, "migrate", asJSON, MovedJSON{uint64(id), ids.Node(m.From).String(), ids.Node(m.To).String(), m.Incarnation, m.Method, m.Why,
+		millis(m.Freeze.AsDuration()), millis(m.Total.AsDuration()), m.Bytes}, Moved(id, m))
 }
 
 // Moved says in a line how a job has moved.

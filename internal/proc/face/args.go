@@ -25,6 +25,8 @@ Flags:
       --mem SIZE       only where so much memory is free, as in 512MiB or 4GiB
   -d, --detach         print the job's number and return; see unum logs, wait, kill
       --restart        with --detach: run it again, from its beginning, where its node dies
+      --checkpoint-every TIME  detach it and save it so often, as in 10m; where its node
+                       dies it goes on from the last time (unum checkpoint --help)
       --name NAME      a name shown in unum ps --json
       --timeout TIME   end the command after this time, as in 90s or 2h (code 124)
   -e, --env KEY=VALUE  set a variable of its environment; may be repeated
@@ -100,6 +102,14 @@ func parse(args []string) (o options, help bool, err error) {
 			args = args[1:]
 			return v, nil
 		}
+		duration := func() (int64, error) {
+			v, err := value()
+			d, bad := time.ParseDuration(v)
+			if err == nil && (bad != nil || d <= 0) {
+				err = fmt.Errorf("%s %q: want a time as in 90s or 2h", flag, v)
+			}
+			return int64(d), err
+		}
 		switch flag {
 		case "--on":
 			o.ask.On, err = value()
@@ -141,14 +151,10 @@ func parse(args []string) (o options, help bool, err error) {
 		case "--name":
 			o.ask.Name, err = value()
 		case "--timeout":
-			var v string
-			if v, err = value(); err == nil {
-				var d time.Duration
-				if d, err = time.ParseDuration(v); err != nil || d <= 0 {
-					err = fmt.Errorf("--timeout %q: want a time as in 90s or 2h", v)
-				}
-				o.ask.Timeout = int64(d)
-			}
+			o.ask.Timeout, err = duration()
+		case "--checkpoint-every":
+			o.ask.Detach, o.ask.Restart = true, true
+			o.ask.Every, err = duration()
 		case "--env", "-e":
 			var v string
 			if v, err = value(); err == nil {

@@ -180,6 +180,8 @@ type Ask struct {
 	Labels []Label `cbor:"10,keyasint,omitempty"` // that the node must have
 	// Restart has a detached command run again, from its beginning, where its node is lost.
 	Restart bool `cbor:"11,keyasint,omitempty"`
+	// Every has such a command go on from its last checkpoint instead: nanoseconds from one to the next.
+	Every int64 `cbor:"12,keyasint,omitempty"`
 }
 
 // Again says where a command runs.

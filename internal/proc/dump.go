@@ -1,0 +1,227 @@
+package proc
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"time"
+
+	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc/held"
+	"github.com/unum-os/unum/internal/proc/scratch"
+	"github.com/unum-os/unum/internal/proc/shim"
+)
+
+// dump makes the images of a job, for a move or for a checkpoint.
+type dump struct {
+	j       *job
+	lasting bool // the images are to outlive the job
+
+	door   *shim.Door
+	job    held.Job
+	images *criu.Images
+	worker *criu.Worker
+	holds  *held.Survey // while it stands still
+	copied map[int]bool // those of its files that are of the tree, and copied all the same
+}
+
+// close lets go of what it has needed.
+func (d *dump) close() {
+	if d.worker != nil {
+		d.worker.Close()
+	}
+	if d.images != nil {
+		d.images.Close()
+	}
+	if d.door != nil {
+		d.door.Close()
+	}
+}
+
+// look finds out what can be while the job runs.
+func (d *dump) look(ctx context.Context) (*proposal, error) {
+	j, m := d.j, d.j.m
+	r := j.record()
+	if r.IsWorker() {
+		return nil, errWorker
+	}
+	can, err := m.criu.Abilities(ctx)
+	if err != nil {
+		return nil, errs.Wrap(err, "", "node "+m.cfg.Self.String())
+	}
+	if d.door, d.job, err = j.knock(); err != nil {
+		return nil, err
+	}
+	holds, err := held.Take(d.job, false)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := d.scratch(holds).Size(); err != nil {
+		return nil, err
+	}
+	if _, err := d.nameless(holds); err != nil {
+		return nil, err
+	}
+	if err := errors.Join(m.sums.Add(holds), d.j.safe(ctx)); err != nil {
+		return nil, err
+	}
+	r.Argv = CutArgv(r.Argv, listArgv)
+	return &proposal{Record: r, GID: d.door.GID, Stdio: d.door.Stdio, Temp: d.door.Temp, Limit: j.l.Timeout, CPU: can.CPU, Holds: *holds, Mount: m.cfg.Mount}, nil
+}
+
+// coarse is by how much the time of a file may be before that of its making.
+const coarse = 20 * time.Millisecond
+
+// scratch says what in /tmp may be the job's.
+func (d *dump) scratch(holds *held.Survey) scratch.Choice {
+	r := d.j.record()
+	return scratch.Choice{Own: r.Scratch, Held: holds.Scratch(), Temp: string(d.door.Temp), UID: r.UID,
+		Since: time.Now().Add(-clock.Now().Sub(d.j.from) - coarse)}
+}
+
+// take has the job stand still, and makes its images; with lazy they lack most of its memory.
+func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, error) {
+	j, m := d.j, d.j.m
+	ctx, cancel := criuTime(ctx, memory)
+	defer cancel()
+	can, err := m.criu.Abilities(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if d.images, err = criu.NewImages(); err != nil {
+		return nil, err
+	}
+	var theirs *os.File
+	if d.worker, theirs, err = criu.NewWorker(d.images); err != nil {
+		return nil, err
+	}
+	j.holdBack()
+	started, err := d.door.Do(shim.Order{Dump: &shim.Tool{Argv: can.Tool.Argv}}, theirs, d.worker.Socket(), d.images.Dir)
+	theirs.Close()
+	if err != nil {
+		return nil, err
+	}
+	p := &packed{Lazy: lazy, Pipes: d.door.Pipes, Logs: m.logsOf(j.l.Job)}
+	if err := d.worker.Dump(d.job.Program, p.Lazy); err != nil {
+		return nil, err
+	}
+	if err := d.worker.Until(ctx, criu.Frozen); err != nil {
+		return nil, err
+	}
+	m.reach(StepFrozen)
+	d.job.Not = started.Tool
+	if d.holds, err = held.Take(d.job, true); err != nil {
+		return nil, err
+	}
+	keys, err := d.nameless(d.holds)
+	if err != nil {
+		return nil, err
+	}
+	d.worker.Leave(keys)
+	beside := make(chan error, 1)
+	go func() { beside <- d.gather(ctx, p) }()
+	if err := errors.Join(d.worker.Until(ctx, criu.Dumped), <-beside); err != nil {
+		return nil, err
+	}
+	streams, err := d.door.Do(shim.Order{Pack: true})
+	if err != nil {
+		return nil, err
+	}
+	if in := p.Pipes[0]; in != 0 {
+		unread, err := d.images.Unread(in)
+		if err = errors.Join(err, os.WriteFile(d.images.Path(shim.UnreadFile), unread, 0o600)); err != nil {
+			return nil, err
+		}
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if p.Holds, p.Streams, p.CPU = *d.holds, streams.Streams, int64(j.cg.cpu()); j.until != 0 {
+		p.Left = int64(max(j.until.Sub(clock.Now()), 1))
+	}
+	return p, nil
+}
+
+// nameless is the function of that name, after it has been decided which files are copied: for a checkpoint those of
+// the tree too, which go when nobody has them open.
+func (d *dump) nameless(holds *held.Survey) ([]string, error) {
+	d.copied = map[int]bool{}
+	for i := range holds.Files {
+		if f := &holds.Files[i]; d.lasting && f.Nameless && f.Place == held.Tree {
+			f.Place, d.copied[i] = held.Copied, true
+		}
+	}
+	return nameless(holds)
+}
+
+// nameless returns CRIU's keys of the files that were removed.
+func nameless(holds *held.Survey) (keys []string, err error) {
+	var size int64
+	for _, f := range holds.Files {
+		if f.Nameless {
+			keys = append(keys, criu.FileKey(f.Mount, f.Ino))
+		}
+		if f.Nameless && f.Place == held.Copied {
+			size += min(f.Size, scratch.Most+1)
+		}
+	}
+	switch {
+	case len(keys) > shim.MaxGiven:
+		return nil, errs.E(errs.NotSupported, "", "", "it has %d files open that were removed, limit %d", len(keys), shim.MaxGiven)
+	case size > scratch.Most:
+		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d MiB in files outside the tree that were removed", scratch.Most>>20)
+	}
+	return keys, nil
+}
+
+// gather collects what goes along and CRIU does not see.
+func (d *dump) gather(ctx context.Context, p *packed) (err error) {
+	m := d.j.m
+	var passed []ids.Inode
+	for i, f := range d.holds.Files {
+		switch {
+		case f.Nameless && f.Place == held.Tree:
+			passed = append(passed, ids.Inode(f.Ino))
+		case f.Nameless && d.copied[i]:
+			err = errors.Join(err, d.beside(namelessFile(i), func(w io.Writer) error { return m.copyOfTree(ctx, w, f.Ino) }))
+		case f.Nameless:
+			err = errors.Join(err, d.beside(namelessFile(i), func(w io.Writer) error { return copyFrom(w, f.Via, f.Size) }))
+		}
+	}
+	if err = errors.Join(err, m.sums.Add(d.holds), d.beside(bundleFile, d.scratch(d.holds).Pack)); err != nil || m.cfg.Tree == nil {
+		return err
+	}
+	if p.Locks, err = m.cfg.Tree.Locks(ctx, d.holds.Open); err != nil {
+		return err
+	}
+	inner := map[int]int{}
+	for in, pid := range d.holds.Here {
+		inner[pid] = in
+	}
+	for i := range p.Locks {
+		p.Locks[i].PID = inner[p.Locks[i].PID]
+	}
+	return errors.Join(m.cfg.Tree.Pass(ctx, passed), d.j.safe(ctx))
+}
+
+// beside writes a file beside the images.
+func (d *dump) beside(name string, write func(io.Writer) error) error {
+	f, err := os.Create(d.images.Path(name))
+	if err != nil {
+		return err
+	}
+	return errors.Join(write(f), f.Close())
+}
+
+func copyFrom(w io.Writer, path string, size int64) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_, err = io.CopyN(w, f, size)
+	return err
+}

@@ -1,0 +1,149 @@
+package proc
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/checkpoint"
+	"github.com/unum-os/unum/internal/direct"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc/held"
+	"github.com/unum-os/unum/internal/undo"
+	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/wire"
+)
+
+// Shelf is the tree, as checkpoints need it.
+type Shelf struct {
+	Files *direct.Tree
+	Undo  *undo.Tree
+	Mount string
+	// Settle makes what this node has changed known to the others.
+	Settle func(context.Context) error
+}
+
+// shelfName is the directory in the tree's root in which a job's checkpoint lies unless another is named: in
+// UID/JOB. The two are the user's, so that he can remove it.
+const shelfName = ".checkpoints"
+
+var errNoShelf = errs.E(errs.NotSupported, "", "", "this node has no tree")
+
+// Rights, as direct.Tree.Permits takes them.
+const (
+	maySearch = 1 << iota
+	mayWrite
+	mayRead
+)
+
+// usualPath returns where a job's checkpoint lies unless another place is named.
+func (s *Shelf) usualPath(uid uint32, id ids.Job) string {
+	return fmt.Sprintf("%s/%s/%d/%d", s.Mount, shelfName, uid, id)
+}
+
+// usual returns that directory and the one above it. With create it makes them.
+func (s *Shelf) usual(ctx context.Context, uid, gid uint32, id ids.Job, create bool) (above, dir ids.Inode, err error) {
+	dir = ids.RootInode
+	for i, name := range []string{shelfName, fmt.Sprint(uid), fmt.Sprint(uint64(id))} {
+		mode, owner, group := uint32(0o700), uid, gid
+		if i == 0 {
+			mode, owner, group = 0o755, 0, 0
+		}
+		a, err := s.Files.Lookup(ctx, dir, name)
+		if create && errs.Has(err, errs.NotFound) {
+			if a, err = s.Files.Mkdir(ctx, dir, name, mode, owner, group); errs.Has(err, errs.Exists) {
+				a, err = s.Files.Lookup(ctx, dir, name)
+			}
+		}
+		if err == nil && (!isDir(&a) || a.Uid != owner) {
+			err = errs.E(errs.Permission, "", "", "%s is in the way: it is no directory of user %d", name, owner)
+		}
+		if err != nil {
+			return 0, 0, errs.Wrap(err, "", s.usualPath(uid, id))
+		}
+		above, dir = dir, a.Ino
+	}
+	return above, dir, nil
+}
+
+func isDir(a *volume.Attr) bool { return a.Mode&syscall.S_IFMT == syscall.S_IFDIR }
+
+// walk returns what a path of this machine leads to, for a user who has all the rights in want there.
+func (s *Shelf) walk(ctx context.Context, who direct.Who, path string, want uint32) (volume.Attr, error) {
+	below, ok := strings.CutPrefix(filepath.Clean(path)+"/", s.Mount+"/")
+	if !ok {
+		return volume.Attr{}, errs.E(errs.Invalid, "", path, "a checkpoint lies below %s, where all nodes find it", s.Mount)
+	}
+	a, err := s.Files.Walk(ctx, who, strings.TrimSuffix(below, "/"))
+	if err == nil {
+		if ok, err = s.Files.Permits(ctx, who, a, want); err == nil && !ok {
+			err = errs.Permission.Err()
+		}
+	}
+	switch class := errs.ClassOf(err); class { // in a shell's words
+	case errs.Permission:
+		err = errs.E(class, "", "", "%s", Errno(syscall.EACCES))
+	case errs.NotFound, errs.NotDir:
+		err = errs.E(class, "", "", "%s", Errno(class.Errno()))
+	}
+	return a, errs.Wrap(err, "", path)
+}
+
+// dir is walk for a directory.
+func (s *Shelf) dir(ctx context.Context, who direct.Who, path string, want uint32) (ids.Inode, error) {
+	a, err := s.walk(ctx, who, path, 0)
+	if err == nil && !isDir(&a) {
+		return 0, errs.E(errs.NotDir, "", path, "a checkpoint is a directory")
+	}
+	if err == nil {
+		a, err = s.walk(ctx, who, path, want|maySearch)
+	}
+	return a.Ino, err
+}
+
+// portrait is what a checkpoint has beside the images.
+type portrait struct {
+	Was      proposal         `cbor:"1,keyasint"` // its Holds are Pack's
+	Pack     packed           `cbor:"2,keyasint"`
+	Output   [2]int64         `cbor:"3,keyasint"`           // as Resumed's
+	Programs map[string]int64 `cbor:"4,keyasint,omitempty"` // when those in the tree were last changed, by their paths
+}
+
+func (s portrait) encode() []byte {
+	s.Was.Holds = held.Survey{}
+	return wire.MustMarshal(s)
+}
+
+// saved is a checkpoint with its portrait; that is nil if it stands for a job's beginning.
+type saved struct {
+	*checkpoint.Checkpoint
+	*portrait
+}
+
+// open returns the checkpoint in a directory.
+func (s *Shelf) open(ctx context.Context, dir ids.Inode) (c saved, err error) {
+	if c.Checkpoint, err = checkpoint.Open(ctx, s.Files, dir); err != nil || c.Number == 0 {
+		return c, err
+	}
+	c.portrait = &portrait{}
+	if err := wire.Unmarshal(c.State, c.portrait); err != nil || len(c.Pack.Holds.PIDs) == 0 || len(c.Was.Record.Argv) == 0 {
+		return c, errs.E(errs.Corrupt, "", "", "the checkpoint is damaged: it does not say what the job is")
+	}
+	c.Was.Holds = c.Pack.Holds
+	return c, nil
+}
+
+// errNoLog is the doubt of a checkpoint that has lost its log.
+const errNoLog = undo.Doubt("it is a copy, or its log was removed: what the job has changed since is not known")
+
+// since says what has happened to the job's files after a checkpoint.
+func (s *Shelf) since(ctx context.Context, c saved) (undo.Since, error) {
+	has, err := c.HasLog(ctx)
+	if err != nil || !has {
+		return undo.Since{Doubt: string(errNoLog)}, err
+	}
+	return s.Undo.Look(ctx, c.Log)
+}

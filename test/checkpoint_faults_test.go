@@ -1,0 +1,93 @@
+package test
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+)
+
+// TestJobsGoOnFromCheckpoints takes the power from a node with ten jobs that make checkpoints, and with three that have
+// none yet, have lost theirs, or were watched. UNUM_TORTURE: then each fault at each step of a checkpoint and a restore.
+func TestJobsGoOnFromCheckpoints(t *testing.T) {
+	t.Parallel()
+	c := upForMoves(t)
+	t.Run("ten", func(t *testing.T) { c.within(t).tenGoOn() })
+	for _, step := range []string{"frozen", "dumped", "written", "put-back", "restored", "complete"} {
+		for _, what := range []string{"criu", "daemon", "cut", "power"} {
+			if hasCRIU := step != "written" && step != "put-back"; torture() && (hasCRIU || what != "criu") {
+				t.Run(what+"-at-"+step, func(t *testing.T) { c.within(t).checkpointFault(what, step) })
+			}
+		}
+	}
+}
+
+func (c moves) tenGoOn() {
+	jobs := map[string]string{}
+	for i := range 10 {
+		dir := fmt.Sprint("job", i)
+		jobs[dir] = c.begin(dir, "RUN --checkpoint-every 5s"+books)
+	}
+	young := c.begin("young", "RUN --checkpoint-every 1h"+books)
+	bereft := c.begin("bereft", "RUN --checkpoint-every 1h"+books)
+	watched := c.begin("watched", "RUN --checkpoint-every 1h"+books)
+	c.checkpoint(watched)
+	until(c.t, "what it has written is read", moveMends, func() bool {
+		c.must("n3", "cat /unum/watched/log")
+		return c.checkpoint("show "+watched).Doubt != ""
+	})
+	c.must("n1", "rm -r /unum/.checkpoints/0/"+bereft)
+	for _, job := range jobs {
+		c.goesOn(job, 1)
+	}
+	follower, _, followed, _ := c.caller("UNUM logs -f " + jobs["job0"] + " | awk '$1 > n + 1 { print \"gap after \" n } { n = $1 }'")
+	mend := c.strike(moveFault{"power", "n2"}, false)
+
+	c.refuses("UNUM wait "+watched, 125, "/unum/watched/log was read on node n3")
+	c.refuses("UNUM wait "+bereft, 125, "its checkpoint has been removed")
+	for dir, job := range jobs {
+		c.wentOn(job, "went on from its checkpoint")
+		c.balances(dir, job)
+	}
+	c.wentOn(young, "began anew")
+	c.balances("young", young)
+	c.balances("watched", c.restore("--force "+watched))
+	if gaps, _ := io.ReadAll(followed); len(gaps) > 0 || follower.Wait() != nil {
+		c.t.Errorf("who has followed its output: %s, %v", gaps, follower.ProcessState)
+	}
+	until(c.t, "only the checkpoint is left that was asked for", moveMends, func() bool { return c.must("n1", "ls /unum/.checkpoints/0") == watched+"\n" })
+	mend()
+	c.nothingLeft()
+}
+
+// wentOn waits until unum why says something of a job.
+func (c moves) wentOn(job, says string) {
+	c.t.Helper()
+	until(c.t, "job "+job+" "+says, moveMends, func() bool { out, _ := c.sh("n1", "UNUM why "+job); return strings.Contains(out, says) })
+}
+
+// checkpointFault has something happen to the node of a job at a step of its second checkpoint, or to the one that restores it.
+// The job ends as if nothing had been.
+func (c moves) checkpointFault(what, step string) {
+	dir := what + "-at-" + step
+	job := c.begin(dir, "RUN --not-on n1 --checkpoint-every 1h"+books)
+	c.checkpoint(job)
+	c.goesOn(job, 1)
+	node, begin := "n2", func() { go c.sh("n1", "UNUM checkpoint "+job) }
+	if step == "put-back" || step == "restored" || step == "complete" {
+		node, begin = "n3", func() { c.strike(moveFault{"power", "n2"}, false)() }
+	}
+	release := c.hold(node, step, begin)
+	mend := c.strike(moveFault{what, node}, false)
+	release()
+	if what == "cut" {
+		c.wentOn(job, map[string]string{"n2": "incarnation 2", "n3": "incarnation 3"}[node])
+	}
+	mend()
+	until(c.t, "it has its next checkpoint", moveMends, func() bool { _, code := c.sh("n1", "UNUM checkpoint "+job); return code == 0 })
+	if names := strings.Fields(c.must("n1", "ls /unum/.checkpoints/0/"+job+" | grep -v ^pages-")); len(names) != 2 {
+		c.t.Errorf("its directory has %q beside its pages", names)
+	}
+	c.balances(dir, job)
+	c.nothingLeft()
+}
