@@ -2,9 +2,7 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -61,17 +59,13 @@ on or off. That takes root. Exit code 1 when a move failed or a node did not ans
 			failed := false
 			err := cli.Ask(cmd.Context(), control.Path(), func(c *api.Client) error {
 				s, err := c.Node.Balance(cmd.Context(), &api.BalanceRequest{DryRun: dry})
-				for err == nil {
-					var m *api.BalanceResponse
-					if m, err = s.Recv(); err == nil {
-						failed = failed || m.Failed
-						fmt.Printf("%v: %s\n", ids.Node(m.Node), m.Text)
-					}
+				if err != nil {
+					return err
 				}
-				if errors.Is(err, io.EOF) {
-					return nil
-				}
-				return err
+				return hearAll(s.Recv, func(m *api.BalanceResponse) {
+					failed = failed || m.Failed
+					fmt.Printf("%v: %s\n", ids.Node(m.Node), m.Text)
+				})
 			})
 			if err == nil && failed {
 				return coded(1)

@@ -27,6 +27,20 @@ func nodeOrThis(args []string) string {
 	return args[0]
 }
 
+// hearAll calls f with each message of a stream, until its end.
+func hearAll[M any](recv func() (M, error), f func(M)) error {
+	for {
+		m, err := recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		f(m)
+	}
+}
+
 func drainCommand() *cobra.Command {
 	var timeout config.Duration
 	var kill bool
@@ -53,17 +67,13 @@ The node stays drained in any case, and after Ctrl-C.`,
 			marked, left := false, false
 			err := cli.Ask(ctx, control.Path(), func(c *api.Client) error {
 				s, err := c.Node.Drain(ctx, &api.DrainRequest{Node: nodeOrThis(args), Timeout: durationpb.New(time.Duration(timeout)), Kill: kill, Spare: own})
-				for err == nil {
-					var m *api.DrainResponse
-					if m, err = s.Recv(); err == nil {
-						marked, left = true, len(m.Left) > 0
-						fmt.Println(m.Text)
-					}
+				if err != nil {
+					return err
 				}
-				if errors.Is(err, io.EOF) {
-					return nil
-				}
-				return err
+				return hearAll(s.Recv, func(m *api.DrainResponse) {
+					marked, left = true, len(m.Left) > 0
+					fmt.Println(m.Text)
+				})
 			})
 			if ctx.Err() != nil && marked {
 				fmt.Fprintln(os.Stderr, "unum: interrupted: the node still takes no jobs; unum drain goes on, unum undrain ends that")
