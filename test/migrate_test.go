@@ -164,7 +164,7 @@ var richPrograms = []struct{ name, command, want string }{
 	{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},
 	{"build", "RUN bash /unum/bin/build.sh", "1234 1\n"},
 	{"node", "RUN node /unum/bin/chain.js", "in step\n"},
-	{"java", "RUN java /unum/bin/Chain.java", "in step\n"},
+	{"java", "RUN java -Xmx64m /unum/bin/Chain.java", "in step\n"},
 }
 
 // TestJobsMove has programs that are rich in state go round three nodes, and end as if they had not.
