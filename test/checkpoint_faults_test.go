@@ -52,10 +52,15 @@ func (c moves) tenGoOn() {
 	c.wentOn(young, "began anew")
 	c.balances("young", young)
 	c.balances("watched", c.restore("--force "+watched))
+	stopped := c.begin("stopped", "RUN --on n3 --checkpoint-every 1s sh -c 'trap exit TERM; touch ready; while :; do sleep 0.1; done'")
+	c.wentOn(stopped, "was made")
+	c.must("n1", fmt.Sprintf("UNUM kill %s; UNUM wait %[1]s; UNUM checkpoint show %[1]s", stopped))
 	if gaps, _ := io.ReadAll(followed); len(gaps) > 0 || follower.Wait() != nil {
 		c.t.Errorf("who has followed its output: %s, %v", gaps, follower.ProcessState)
 	}
-	until(c.t, "only the checkpoint is left that was asked for", moveMends, func() bool { return c.must("n1", "ls /unum/.checkpoints/0") == watched+"\n" })
+	until(c.t, "only the checkpoints are left that may be wanted", moveMends, func() bool {
+		return c.must("n1", "ls -v /unum/.checkpoints/0") == watched+"\n"+stopped+"\n"
+	})
 	mend()
 	c.nothingLeft()
 }

@@ -58,7 +58,7 @@ func (c moves) refuses(script string, code int, says string) {
 func (c moves) balances(dir, job string) {
 	c.t.Helper()
 	out, code := c.sh("n1", fmt.Sprintf(`cd /unum/%s && touch stop; UNUM wait %s; code=$?; calm=$(mktemp -d); UNUM logs %[2]s > $calm.got
-		[ $code = 7 ] || { echo code $code; tail -n 3 $calm.got; exit 1; }
+		[ $code = 0 ] || { echo code $code; tail -n 3 $calm.got; exit 1; }
 		(cd $calm && %s $(tail -n 1 $calm.got | cut -d' ' -f1) > $calm.want); diff $calm.want $calm.got && diff -r -x stop $calm . && rm -r $calm $calm.*`, dir, job, books))
 	if code != 0 {
 		c.t.Errorf("job %s: %s", job, out)
@@ -70,7 +70,7 @@ func TestCheckpoints(t *testing.T) {
 	t.Parallel()
 	c := upForMoves(t)
 	for name, f := range map[string]func(moves){"later-node": restoresOnLaterNode, "increments": checkpointsCostLittle, "seen": seenIsNotUndone,
-		"damage": damageIsRefused, "users": checkpointsAreTheirUsers} {
+		"damage": damageIsRefused, "users": checkpointsAreTheirUsers, "held": heldFilesMustBeThere, "heirs": oneGoesOn} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
 	for _, p := range richPrograms {
@@ -79,7 +79,7 @@ func TestCheckpoints(t *testing.T) {
 		}
 		t.Run(p.name, func(t *testing.T) {
 			c := c.within(t)
-			job := c.begin(p.name, p.command)
+			job := c.begin(p.name, strings.Replace(p.command, "bin/state", "bin/state copied", 1))
 			for i := range hops(1, 5) {
 				c.checkpoint(job)
 				if p.name == "sqlite" || p.name == "build" {
@@ -139,7 +139,7 @@ func seenIsNotUndone(c moves) {
 	for _, reader := range []string{"n2", "n3"} {
 		c.checkpoint(job + " /unum/seen.saved")
 		c.goesOn("/unum/seen.saved", 1)
-		c.must(reader, "ls -l /unum/seen")
+		c.must(reader, "ls /unum/seen && ls -l /unum/seen/log")
 		if s := c.checkpoint("show /unum/seen.saved"); s.Doubt != "" {
 			c.t.Errorf("a listing counts: %s", s.Doubt)
 		}
@@ -175,12 +175,42 @@ func damageIsRefused(c moves) {
 	if after := c.must("n1", "ls -lR --full-time /unum/damage"); after != before {
 		c.t.Errorf("refusals have changed files:\n%s\n%s", before, after)
 	}
-	// Of two at once one goes on.
-	out := c.must("n1", "mv /unum/whole /unum/moved; UNUM restore --on n2 /unum/moved & UNUM restore --on n3 /unum/moved; wait")
-	if jobs := strings.Fields(out); len(jobs) != 1 {
-		c.t.Fatalf("restored as %q", jobs)
+	c.must("n1", "mv /unum/whole /unum/moved")
+	c.balances("damage", c.restore("/unum/moved"))
+}
+
+// oneGoesOn restores two checkpoints of a job at once, and one while its heir runs.
+func oneGoesOn(c moves) {
+	job := c.begin("heirs", "RUN"+books)
+	c.checkpoint(job + " /unum/x")
+	c.checkpoint(job + " /unum/y")
+	c.kill(job)
+	heirs := strings.Fields(c.must("n1", "UNUM restore --on n2 /unum/x & UNUM restore --on n3 /unum/y; wait"))
+	if len(heirs) != 1 {
+		c.t.Fatalf("restored as %q", heirs)
 	}
-	c.balances("damage", strings.TrimSpace(out))
+	for _, dir := range []string{"/unum/x", "/unum/y"} {
+		c.refuses("UNUM restore --force "+dir, 1, "job "+heirs[0])
+	}
+	c.balances("heirs", heirs[0])
+}
+
+// heldFilesMustBeThere has others change what a job had open, and has not changed itself. Its result stays when it is refused.
+func heldFilesMustBeThere(c moves) {
+	job := c.begin("held", "echo input > in && RUN sh -c 'exec 3<in 4>out; echo one >&4; touch ready; until [ -e stop ]; do sleep 0.1; done; cat <&3 > result'")
+	c.checkpoint(job)
+	c.end("held", job)
+	for _, k := range [][4]string{
+		{"mv in other", "--force", "/unum/held/in, which the job has open, was removed or renamed", "mv other in"},
+		{"mv /unum/held /unum/away", "--force", "which the job has open, was removed or renamed", "mv /unum/away /unum/held"},
+		{"mv in other && echo new > in", "", "/unum/held/in, which the job has open, was replaced", "mv other in"},
+		{": > out", "", "/unum/held/out, which the job has open, was changed", "true"},
+	} {
+		c.must("n3", "cd /unum/held && "+k[0])
+		c.refuses("UNUM checkpoint show "+job, 0, k[2])
+		c.refuses("UNUM restore "+k[1]+" "+job, 1, k[2])
+		c.must("n3", "cd /unum/held 2>/dev/null; "+k[3]+" && test -s /unum/held/result")
+	}
 }
 
 func checkpointsAreTheirUsers(c moves) {
@@ -192,10 +222,15 @@ func checkpointsAreTheirUsers(c moves) {
 	c.refuses(as(1234)+"checkpoint "+job+" /unum/mine", 1, "Permission denied")
 	c.must("n1", "mkdir -m 777 /unum/open; "+as(1234)+"checkpoint "+job+" /unum/open/mine && chmod 777 /unum/open/mine")
 	c.refuses("setpriv --reuid 1234 --regid 1234 --clear-groups sh -c 'cat /unum/open/mine/pages-*'", 1, "Permission denied")
-	c.goesOn("/unum/open/mine", 1)
+	until(c.t, "it has written its log", moveMends, func() bool {
+		return strings.Contains(c.must("n1", "UNUM checkpoint show /unum/open/mine"), "users/log")
+	})
 	c.kill(job)
 	c.refuses(as(1235)+"restore /unum/open/mine", 1, "another user")
-	c.balances("users", strings.TrimSpace(c.must("n1", as(1234)+"restore /unum/open/mine")))
+	c.must("n1", "chown 1235 /unum/users/log") // which the job has written since
+	c.refuses(as(1234)+"restore --force /unum/open/mine", 1, "another owner")
+	c.must("n1", "chown 1234 /unum/users/log")
+	c.balances("users", strings.TrimSpace(c.must("n1", as(1234)+"restore --force /unum/open/mine")))
 	c.must("n1", "setpriv --reuid 1234 --regid 1234 --clear-groups rm -rf /unum/open/mine")
 	c.refuses(`UNUM run --on n2 sh -c 'UNUM checkpoint $(printenv UNU""M_JOB)'`, 1, "not detached")
 }

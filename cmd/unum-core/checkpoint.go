@@ -18,7 +18,9 @@ there, on any node. The next checkpoint in the same directory takes the place of
 writes only what has changed. Without DIR it is /unum/.checkpoints/UID/ID; rm -r removes one.
 
 What can move can be saved; unum why says what cannot. A job that is started with
-unum run --checkpoint-every 10m is saved so often, and goes on by itself when its node dies.`,
+unum run --checkpoint-every 10m is saved so often, and goes on by itself when its node dies.
+Its files in /unum are put back then. If another process has read or changed one that it has
+written since, it ends instead: watch it by unum logs, and give it files of its own.`,
 		Example: "  unum checkpoint 41\n  unum checkpoint 41 /unum/saved/monday\n  unum checkpoint show 41",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(cli.Checkpoint(cmd.Context(), control.Path(), os.Stdout, os.Stderr, asJSON, args[0], append(args, "")[1]))

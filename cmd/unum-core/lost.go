@@ -32,6 +32,8 @@ crashed: others may then change what it had open. What programs on it had writte
 and not made durable (fsync) by then is not in the tree; they get an I/O error on
 the files concerned. It is set aside on that node, and stays there until somebody
 has looked at it: restore it beside the tree's own files, compare, and drop it.
+So is what a job had written after the checkpoint from which it has gone on here: it
+writes that again, as a rule, so it can be dropped.
 
 Root sees all of it, others what was written to their own files.`,
 		Example: "  unum lost list\n  unum lost show 3\n  unum lost restore 3 --to /unum/home/ana/found\n  unum lost drop 3",

@@ -61,6 +61,9 @@ func (m *memory) List(context.Context, ids.Inode) ([]string, error) {
 func (m *memory) Create(_ context.Context, _ ids.Inode, name string, mode, _, _ uint32) (volume.Attr, error) {
 	f := &file{Attr: volume.Attr{Ino: ids.Inode(len(m.inos) + 2), Mode: syscall.S_IFREG | mode}, xattrs: map[string][]byte{}}
 	return f.Attr, m.change(func() error {
+		if m.names[name] != nil {
+			return errs.Exists.Err()
+		}
 		m.names[name], m.inos[f.Ino] = f, f
 		return nil
 	})
@@ -241,14 +244,9 @@ func TestOthersFilesStay(t *testing.T) {
 
 func TestClaim(t *testing.T) {
 	m := newMemory()
-	save(t, m, nil)
 	runs := map[ids.Job]bool{}
 	claim := func(id ids.Job) error {
-		c, err := Open(t.Context(), m, 1)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return c.Claim(t.Context(), id, func(id ids.Job) error {
+		return Claim(t.Context(), m, 1, job, id, func(id ids.Job) error {
 			if runs[id] {
 				return errs.Busy.Err()
 			}
@@ -258,7 +256,7 @@ func TestClaim(t *testing.T) {
 	for i, step := range []struct {
 		runs, claims ids.Job
 		gets         bool
-	}{{job, 50, false}, {0, 50, true}, {50, 51, false}, {50, 50, true}, {0, 51, true}, {51, 50 + 2, false}} {
+	}{{job, 50, false}, {0, 50, true}, {50, 51, false}, {50, 50, true}, {0, 51, true}, {51, 52, false}} {
 		runs = map[ids.Job]bool{step.runs: true}
 		if err := claim(step.claims); (err == nil) != step.gets {
 			t.Errorf("step %d: %v", i, err)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"io"
-	"strconv"
 	"syscall"
 
 	"lukechampine.com/blake3"
@@ -21,8 +20,7 @@ const (
 	batch = 256
 
 	manifestName = "manifest"
-	sealName     = "trusted.checkpoint.seal"   // not of those that are hidden: copies and backups are to have it
-	heirName     = "trusted.checkpoint.after-" // and a job: the one that was to go on in its place
+	sealName     = "trusted.checkpoint.seal" // not of those that are hidden: copies and backups are to have it
 )
 
 type sum = [sumSize]byte
@@ -94,33 +92,6 @@ func (c *Checkpoint) HasLog(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	return err == nil && a.Ino == c.Log, err
-}
-
-// Claim makes job the one that goes on from the checkpoint, if over says of each before it that it is. Of two that
-// claim it at once one is asked about by the other.
-func (c *Checkpoint) Claim(ctx context.Context, job ids.Job, over func(ids.Job) error) error {
-	for last := c.Job; last != job; {
-		if err := over(last); err != nil {
-			return err
-		}
-		name := heirName + strconv.FormatUint(uint64(last), 10)
-		err := c.tree.SetXattr(ctx, c.ino, name, strconv.AppendUint(nil, uint64(job), 10), true)
-		var heir []byte
-		if err == nil || errs.Has(err, errs.Exists) {
-			heir, err = c.tree.GetXattr(ctx, c.ino, name)
-		}
-		if errs.Has(err, errs.NotFound) {
-			return errs.E(errs.Busy, "", "", "the checkpoint has just been restored, or replaced")
-		}
-		if err != nil {
-			return err
-		}
-		n, err := strconv.ParseUint(string(heir), 10, 64)
-		if last = ids.Job(n); err != nil {
-			return damaged("%s is no job", name)
-		}
-	}
-	return nil
 }
 
 // pack opens one.

@@ -218,14 +218,19 @@ func (w *Writer) Commit(ctx context.Context, m *Manifest, secure func(context.Co
 	return w.commit(ctx, m, secure)
 }
 
-// Renew gives the checkpoint a new, empty log, and makes it that of a job, with what its manifest says now.
-func (c *Checkpoint) Renew(ctx context.Context, job ids.Job, secure func(context.Context) error) error {
+// Renew gives the checkpoint a new log, and makes it that of a job, with what its manifest says now. fill is called
+// with the log before that counts.
+func (c *Checkpoint) Renew(ctx context.Context, job ids.Job, fill func(log ids.Inode) error, secure func(context.Context) error) error {
 	old := *c
 	w, err := begin(ctx, c.tree, c.dir, job, &old)
-	if err == nil {
-		err = w.commit(ctx, &c.Manifest, secure)
+	if err != nil {
+		return err
 	}
-	return err
+	defer w.Abort(ctx)
+	if err := fill(w.Log); err != nil {
+		return err
+	}
+	return w.commit(ctx, &c.Manifest, secure)
 }
 
 func (w *Writer) commit(ctx context.Context, m *Manifest, secure func(context.Context) error) error {

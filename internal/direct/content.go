@@ -2,7 +2,6 @@ package direct
 
 import (
 	"context"
-	"errors"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/errs"
@@ -83,17 +82,6 @@ func (t *Tree) write(ctx context.Context, ino ids.Inode, p []byte, off int64, at
 		t.venus.Replied(fusefs.OpWrite, ino)
 	}
 	return err
-}
-
-// Punch makes a hole of n bytes at off. The size stays.
-func (t *Tree) Punch(ctx context.Context, ino ids.Inode, off, n int64) error {
-	const keepSize, punchHole = 1, 2
-	ctx = fusefs.Apart(ctx)
-	if err := t.regular(ctx, ino, off); err != nil {
-		return err
-	}
-	err := t.venus.Fallocate(ctx, fusefs.Caller{}, ino, 0, uint64(off), uint64(n), keepSize|punchHole)
-	return errors.Join(err, t.forget(ino, off, n))
 }
 
 // Flush has the kernel hand over what programs on this node have changed in shared mappings of the file.

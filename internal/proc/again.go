@@ -104,7 +104,7 @@ func (r *JobRecord) launch() (launch, error) {
 	}
 	l.Incarnation, l.Receipt, l.Pinned = r.Incarnation, r.Receipt, false
 	if l.From != nil {
-		l.From.Force = false // that was said of what others had seen then
+		l.From.Force = nil // that was said of what others had seen then
 	}
 	return l, nil
 }

@@ -129,7 +129,7 @@ func (a *jobsAPI) Restore(ctx context.Context, req *api.RestoreRequest) (*api.Re
 
 func (c *Checkpoint) toAPI() *api.CheckpointResponse {
 	p := &api.CheckpointResponse{Dir: []byte(c.Path), Job: uint64(c.Job), Uid: c.UID, Number: c.Number, Time: timestamppb.New(time.Unix(0, c.Time)), Node: uint64(c.Node),
-		Argv: CutArgv(c.Record.Argv, keptArgv), MemoryBytes: c.Memory, AddedBytes: c.Added, Freeze: durationpb.New(c.Freeze), Changed: int64(c.Since.Files), Doubt: api.Text(c.Since.Doubt)}
+		Argv: CutArgv(c.Record.Argv, keptArgv), MemoryBytes: c.Memory, AddedBytes: c.Added, Freeze: durationpb.New(c.Freeze), Changed: int64(c.Since.Files), Doubt: api.Text(c.Since.Doubt), Gone: api.Text(c.Since.Gone)}
 	_, p.StoredBytes = c.Size()
 	for _, path := range c.Since.Paths {
 		p.ChangedPaths = append(p.ChangedPaths, []byte(path))

@@ -91,7 +91,7 @@ func (a *arrival) admit(ctx context.Context) (base context.Context, err error) {
 	if a.can, err = m.suits(ctx, p, true); err != nil {
 		return nil, err
 	}
-	r.Scratch = newScratch(r.Job)
+	r.Scratch = m.newScratch(r.Job)
 	a.j = m.newJob(p.launch(), r.Home)
 	a.j.rec, a.j.arriving, a.j.moving = r, true, fmt.Sprintf("it is coming from %v", a.from)
 	base, a.leave, err = m.enter(a.j)
@@ -286,6 +286,9 @@ func (a *arrival) fail(ctx context.Context, why error) {
 		if err == nil || errs.Has(err, errs.Stale) { // it is not this node's
 			return
 		}
-		time.Sleep(resolveAgain)
+		select {
+		case <-time.After(resolveAgain):
+		case <-ctx.Done():
+		}
 	}
 }

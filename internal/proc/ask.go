@@ -341,7 +341,11 @@ func (h *Home) anew(ctx context.Context, rec *JobRecord, has *seen) string {
 	if *has = (seen{incarnation: rec.Runs()}); rec.Past == "" {
 		return ""
 	}
-	r := h.told(ctx, *rec).Record.Resumed
+	now := h.told(ctx, *rec).Record
+	r := now.Resumed
+	if r == nil && now.Every > 0 && now.State == Killed { // it has not run again
+		return now.Text
+	}
 	if r == nil || r.Number == 0 {
 		return fmt.Sprintf("job %d was started again, on node %s, and what it wrote before is not here: %s", rec.Job, h.nodeName(rec.Node), rec.Past)
 	}

@@ -58,8 +58,10 @@ func (h *Home) Save(ctx context.Context, who direct.Who, id ids.Job, path string
 						s.Files.Remove(ctx, above, filepath.Base(path)) // if it is empty
 					}
 				}()
-				err = s.Settle(ctx) // the job's node asks for it by its number
 			}
+		}
+		if err == nil {
+			err = s.Settle(ctx) // the job's node asks for it by its number
 		}
 		if err != nil {
 			return c, err
@@ -122,7 +124,10 @@ func (s *Shelf) pathOf(ctx context.Context, who direct.Who, id ids.Job) (string,
 		users = append(users, all...)
 	}
 	for _, user := range users {
-		uid, _ := strconv.ParseUint(user, 10, 32)
+		uid, bad := strconv.ParseUint(user, 10, 32)
+		if bad != nil {
+			continue
+		}
 		_, dir, err := s.usual(ctx, uint32(uid), 0, id, false)
 		if err == nil && uint32(uid) != who.UID { // a user can give any directory that name
 			var c saved
@@ -147,7 +152,9 @@ func (h *Home) Show(ctx context.Context, who direct.Who, n Named) (Checkpoint, e
 	out := shown(c, n.Path)
 	out.Since, err = h.cfg.Shelf.since(ctx, c)
 	for i, p := range out.Since.Paths {
-		out.Since.Paths[i] = h.cfg.Shelf.Mount + p
+		if filepath.IsAbs(p) {
+			out.Since.Paths[i] = h.cfg.Shelf.Mount + p
+		}
 	}
 	return out, err
 }
@@ -173,7 +180,10 @@ func (h *Home) Restore(ctx context.Context, who direct.Who, n Named, on string, 
 		}
 	}
 	l := &r.l
-	l.Incarnation, l.Name, l.Every, l.Pinned, l.Memory, l.From = 1, was.Name, was.Every, on != "", uint64(max(c.Pack.Holds.Memory, 0)), &origin{dir, force}
+	l.Incarnation, l.Name, l.Every, l.Pinned, l.Memory, l.From = 1, was.Name, was.Every, on != "", uint64(max(c.Pack.Holds.Memory, 0)), &origin{Dir: dir, Job: was.Job}
+	if force {
+		l.From.Force = &who
+	}
 	if l.Program.Argv = CutArgv(was.Argv, keptArgv); who.UID == l.UID {
 		l.Groups = who.Groups
 	}
@@ -195,10 +205,15 @@ func (h *Home) restorable(ctx context.Context, c saved, force bool) error {
 		return errs.E(errs.NotFound, "", "", "job %d had only begun, and made no checkpoint: run its command again", c.Job)
 	}
 	since, err := h.cfg.Shelf.since(ctx, c)
-	if err == nil && since.Doubt != "" && !force {
+	switch {
+	case err != nil:
+		return err
+	case since.Gone != "":
+		return errs.E(errs.NotFound, "", "", "%s", since.Gone).WithRemedy("give it that name again")
+	case since.Doubt != "" && !force:
 		return errs.E(errs.Busy, "", "", "%s%s", since.Doubt, forceHint)
 	}
-	return err
+	return h.cfg.Shelf.Settle(ctx) // it may be a copy that was just made, and other nodes ask for it by its number
 }
 
 // told returns a job as its node tells it, also if it has ended; else as the record does.
@@ -220,6 +235,9 @@ func (h *Home) saves(r *JobRecord) (text string) {
 	}
 	if r.Saves > 0 && !r.State.Finished() {
 		text += fmt.Sprintf("checkpoint %d of job %d was made %v ago.\n", r.Saves, r.Job, ago(r.Saved))
+	}
+	if r.Every > 0 && r.State == Killed && r.Text != "" {
+		text += fmt.Sprintf("job %d is over: %s.\n", r.Job, r.Text)
 	}
 	if r.Unsaved != "" {
 		text += fmt.Sprintf("job %d gets no checkpoint: %s.\n", r.Job, r.Unsaved)

@@ -343,6 +343,9 @@ func (r *run) whole() bool {
 // remark says what a person may not expect of a command that has started: that the program
 // is another there, and that files which it writes beside it stay there.
 func (r *run) remark(differs string) string {
+	if p := &r.l.Program; r.l.Every > 0 && !p.InTree() && len(p.Cwd) > 1 {
+		return fmt.Sprintf("it works in %s, which is not below /unum: what it writes there is in no checkpoint, and it goes wrong if it needs that afterwards", p.Cwd)
+	}
 	if p := &r.l.Program; r.ask.On != "" || r.node == r.h.cfg.Self || p.InTree() || len(p.Cwd) < 2 {
 		return differs
 	}
@@ -626,8 +629,10 @@ func check(a *jobapi.Ask) error {
 		return errs.E(errs.Invalid, "", "", "a terminal is for input and output")
 	case a.Detach && a.Again != nil:
 		return errs.E(errs.Invalid, "", "", "a detached command needs nobody to go on")
-	case a.Every != 0 && (!a.Restart || a.Every < int64(minEvery)):
-		return errs.E(errs.Invalid, "", "", "--checkpoint-every is for commands that are to run again, and takes %v or more", minEvery)
+	case a.Every != 0 && a.Every < int64(minEvery):
+		return errs.E(errs.Invalid, "", "", "--checkpoint-every takes %v or more", minEvery)
+	case a.Every != 0 && !a.Restart:
+		return errs.E(errs.Invalid, "", "", "checkpoints at intervals are for commands that are to run again")
 	case a.Restart && (!a.Detach || a.On != "" && a.Every == 0):
 		return errs.E(errs.Invalid, "", "", "--restart is for detached commands that may run on more than one node: with --detach, without --on")
 	}

@@ -66,6 +66,8 @@ type job struct {
 	set     *ring.Set     // an attached job's streams; nil before its start, and when they are gone
 	flows   [ring.Streams]*flow
 
+	signalled bool // somebody has told it to end
+
 	// While it moves (owner.go).
 	moving    string // how far that has come, in words; "": it does not
 	arriving  bool   // it does not run here yet

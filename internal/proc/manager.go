@@ -199,6 +199,13 @@ func (m *Manager) Run(ctx context.Context) error {
 	wg.Go(func() { m.orphans(ctx, began) })
 	wg.Go(m.refill)
 	wg.Go(func() {
+		select {
+		case <-time.After(tidyEvery): // attached jobs have come back by then, or are dead
+			m.sweepScratch()
+		case <-ctx.Done():
+		}
+	})
+	wg.Go(func() {
 		t := time.NewTicker(tidyEvery)
 		defer t.Stop()
 		for {
@@ -376,11 +383,7 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 		}
 		m.mu.Unlock()
 		close(j.left)
-		if r.Every > 0 && m.cfg.Shelf != nil && r.Node == m.cfg.Self && (r.State == Exited || r.State == Killed) && !j.declined() {
-			if err := m.dropUsual(r); err != nil && !errs.Has(err, errs.NotFound) {
-				m.cfg.Log.Warn("the checkpoint of a job that has ended stays", "job", r.Job, "err", err)
-			}
-		}
+		j.dropUsual()
 		m.wg.Done()
 	}, nil
 }

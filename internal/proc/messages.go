@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/direct"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc/jobapi"
@@ -50,8 +51,9 @@ type launch struct {
 
 // origin is the checkpoint that somebody has asked to be restored.
 type origin struct {
-	Dir   ids.Inode `cbor:"1,keyasint"`
-	Force bool      `cbor:"2,keyasint,omitempty"` // whatever others have seen since
+	Dir   ids.Inode   `cbor:"1,keyasint"`
+	Job   ids.Job     `cbor:"2,keyasint"`           // that has made it
+	Force *direct.Who `cbor:"3,keyasint,omitempty"` // who has said that it does not matter what others have seen since
 }
 
 // toNode is a message of the home. One field is set, but for those of a jobapi.Tell.

@@ -5,8 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -64,8 +65,26 @@ func (p *proposal) launch() launch {
 		Program: jobapi.Program{Argv: r.Argv, Cwd: r.Cwd, Stdio: p.Stdio, Env: [][]byte{append([]byte("TMPDIR="), p.Temp...)}}}
 }
 
-func newScratch(id ids.Job) scratch.Own {
-	return scratch.Own(fmt.Sprintf("%s%d-%x", scratch.Prefix, id, rand.Uint64()))
+// newScratch returns a name for a job's own /tmp.
+func (m *Manager) newScratch(id ids.Job) scratch.Own { return scratch.New(uint64(id), m.scratchTag()) }
+
+// scratchTag tells this node's from those of others that have the same /tmp.
+func (m *Manager) scratchTag() string { return filepath.Base(m.cfg.Cgroup) }
+
+// sweepScratch removes those that an earlier daemon has left, and that are no job's.
+func (m *Manager) sweepScratch() {
+	found := scratch.List(m.scratchTag())
+	m.mu.Lock()
+	for _, j := range m.jobs {
+		own := j.record().Scratch
+		found = slices.DeleteFunc(found, func(o scratch.Own) bool { return o == own })
+	}
+	m.mu.Unlock()
+	for _, o := range found {
+		if err := o.Remove(); err != nil {
+			m.cfg.Log.Warn("temporary files of a job that is gone cannot be removed", "dir", string(o), "err", err)
+		}
+	}
 }
 
 // newShim gives the job one that is new: the threads of one that has had jobs have numbers which this job may have.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/checkpoint"
@@ -173,7 +172,7 @@ func (r *revival) start(ctx context.Context, dir *os.File) *ending {
 		return j.start(dir, r.from.Log)
 	}
 	j.mu.Lock()
-	j.rec.Scratch, j.moving = newScratch(j.l.Job), "it is being restored"
+	j.rec.Scratch, j.moving = r.m.newScratch(j.l.Job), "it is being restored"
 	j.mu.Unlock()
 	defer j.setMoving("")
 	r.pack.Logs = []ids.Inode{r.from.Log}
@@ -203,8 +202,11 @@ func (r *revival) start(ctx context.Context, dir *os.File) *ending {
 // putBack makes the tree as the job has known it, and the checkpoint this job's.
 func (r *revival) putBack(ctx context.Context) error {
 	j, c, s := r.j, r.from, r.m.cfg.Shelf
-	force := j.l.From != nil && j.l.From.Force
-	if err := c.Claim(ctx, j.l.Job, func(id ids.Job) error { return r.m.isOver(ctx, id) }); err != nil {
+	var force *direct.Who
+	if j.l.From != nil {
+		force = j.l.From.Force
+	}
+	if err := s.claim(ctx, c.Job, j.l.Job, func(id ids.Job) error { return r.m.isOver(ctx, id) }); err != nil {
 		return err
 	}
 	var back undo.Back
@@ -212,25 +214,26 @@ func (r *revival) putBack(ctx context.Context) error {
 	switch {
 	case has:
 		back, err = s.Undo.PutBack(ctx, c.Log, fmt.Sprintf("job %d had written this after its checkpoint, and was put back", c.Job), force)
-	case err == nil && !force:
+	case err == nil && force == nil:
 		err = errNoLog
-	}
-	if err != nil {
-		return err
-	}
-	r.m.reach(StepPutBack)
-	if c.portrait != nil {
-		if err := r.findFiles(ctx, back.Anew, force); err != nil {
-			return err
-		}
-		c.State = c.encode()
 	}
 	j.mu.Lock()
 	resumed := *j.rec.Resumed
 	resumed.Files = back.Files
 	j.rec.Resumed = &resumed
 	j.mu.Unlock()
-	return c.Renew(ctx, j.l.Job, j.safe)
+	if err != nil {
+		return err
+	}
+	r.m.reach(StepPutBack)
+	holds := &held.Survey{}
+	if c.portrait != nil {
+		if err := r.findFiles(ctx, back.Anew, force != nil); err != nil {
+			return err
+		}
+		c.State, holds = c.encode(), &c.Pack.Holds
+	}
+	return c.Renew(ctx, j.l.Job, func(log ids.Inode) error { return s.hold(ctx, log, holds) }, j.safe)
 }
 
 // isOver returns nil when an earlier job of a checkpoint neither runs nor writes.
@@ -286,13 +289,12 @@ func (r *revival) findFiles(ctx context.Context, anew map[ids.Inode]ids.Inode, f
 		if err != nil {
 			return errs.Wrap(err, "it needs a file", "")
 		}
-		mtime, program := c.Programs[path]
 		switch other := a.Ino != was && a.Ino != anew[was]; {
-		case !force && (other || program && a.Mtime != mtime):
-			return undo.Doubt(path + ", which it uses, has been replaced since")
+		case other && !force:
+			return undo.Doubt(path + ", which the job has open, has just been replaced")
 		case other:
 			want := uint32(0)
-			if f.Read || a.Mode&syscall.S_IFMT == syscall.S_IFREG && !f.Write {
+			if f.Read || f.Mapped {
 				want |= mayRead
 			}
 			if f.Write {
@@ -302,9 +304,7 @@ func (r *revival) findFiles(ctx context.Context, anew map[ids.Inode]ids.Inode, f
 				return errs.Wrap(err, "it needs a file", "")
 			}
 		}
-		if now[was], f.Ino = a.Ino, uint64(a.Ino.Shown()); program {
-			c.Programs[path] = a.Mtime
-		}
+		now[was], f.Ino = a.Ino, uint64(a.Ino.Shown())
 	}
 	for i := range c.Pack.Locks {
 		if k := &c.Pack.Locks[i]; now[direct.Numbered(uint64(k.Ino))] != 0 {
@@ -319,7 +319,8 @@ func (r *revival) findFiles(ctx context.Context, anew map[ids.Inode]ids.Inode, f
 func (r *revival) failed(err error) *ending {
 	j := r.j
 	j.mu.Lock()
-	why, past := j.why, j.rec.Past
+	why, past, resumed := j.why, j.rec.Past, j.rec.Resumed
+	j.rec.Resumed = nil
 	j.mu.Unlock()
 	e := &ending{State: Killed, Code: jobapi.CodeFailed, Text: plainly(err)}
 	var doubt undo.Doubt
@@ -333,7 +334,7 @@ func (r *revival) failed(err error) *ending {
 	case j.l.Incarnation == 1:
 		e.Text = fmt.Sprintf("node %v: %s", r.m.cfg.Self, e.Text)
 	case errors.As(err, &doubt) && r.from.Number > 0:
-		e.Text = fmt.Sprintf("%s, and it does not go on from its checkpoint by itself: %s; unum restore --force %d does that all the same", past, doubt, j.l.Job)
+		e.Text = fmt.Sprintf("%s, and it does not go on from its checkpoint by itself: %s; unum restore --force %d%s", past, doubt, j.l.Job, forceDoes)
 	case errors.As(err, &doubt):
 		e.Text = fmt.Sprintf("%s before its first checkpoint, and it does not begin anew by itself: %s", past, doubt)
 	case passing(err), r.m.stopping():
@@ -341,10 +342,16 @@ func (r *revival) failed(err error) *ending {
 	default:
 		e.Text = fmt.Sprintf("%s, and it cannot go on from its checkpoint: %s", past, e.Text)
 	}
+	if resumed != nil && resumed.Files > 0 {
+		e.Text += fmt.Sprintf(". Its files were put back before: unum lost list on node %v has their later content", r.m.cfg.Self)
+	}
 	return e
 }
 
-const forceHint = "; with --force it is restored all the same"
+const (
+	forceDoes = " puts its files back all the same, over what others have written there"
+	forceHint = "; --force" + forceDoes
+)
 
 // stopping reports whether the daemon is.
 func (m *Manager) stopping() bool {

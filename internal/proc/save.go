@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/checkpoint"
@@ -63,7 +62,7 @@ func (m *Manager) handleSave(ctx context.Context, from ids.Node, req, data []byt
 	if err != nil {
 		return nil, nil, err
 	}
-	resp, err := j.save(r.Dir, true)
+	resp, err := j.save(ctx, r.Dir, true)
 	return resp, nil, err
 }
 
@@ -81,7 +80,7 @@ func (j *job) saveOften() {
 			return
 		case <-time.After(wait):
 		}
-		_, err := j.save(0, false)
+		_, err := j.save(context.Background(), 0, false)
 		if wait = every; err == nil {
 			continue
 		}
@@ -102,8 +101,12 @@ func (j *job) saveOften() {
 
 // beginSave returns when no other checkpoint of the job is being made, and keeps moves away until done. The
 // context ends with the job or the daemon.
-func (j *job) beginSave() (ctx context.Context, done func(), err error) {
-	j.saves <- struct{}{}
+func (j *job) beginSave(wait context.Context) (ctx context.Context, done func(), err error) {
+	select {
+	case j.saves <- struct{}{}:
+	case <-wait.Done():
+		return nil, nil, wait.Err()
+	}
 	j.m.mu.Lock()
 	defer j.m.mu.Unlock()
 	j.mu.Lock()
@@ -173,9 +176,9 @@ type outputPiece struct {
 	size int64
 }
 
-// save makes a checkpoint in a directory; 0 is the usual one. Class Stale: not just now.
-func (j *job) save(dir ids.Inode, asked bool) (resp saveResp, err error) {
-	ctx, done, err := j.beginSave()
+// save makes a checkpoint in a directory; 0 is the usual one. Once it has begun it outlasts wait. Class Stale: not just now.
+func (j *job) save(wait context.Context, dir ids.Inode, asked bool) (resp saveResp, err error) {
+	ctx, done, err := j.beginSave(wait)
 	if err != nil {
 		return resp, err
 	}
@@ -212,6 +215,9 @@ func (j *job) save(dir ids.Inode, asked bool) (resp saveResp, err error) {
 	}
 	if err != nil {
 		return resp, cmp.Or(context.Cause(ctx), err)
+	}
+	if j.l.From != nil && p.Record.Every > 0 {
+		j.dropSource()
 	}
 	j.m.count.saves.Observe(resp.Freeze.Seconds())
 	j.mu.Lock()
@@ -257,16 +263,14 @@ func (s *saving) freeze(ctx context.Context, logs []ids.Inode) error {
 	for i := range p.Locks {
 		p.Locks[i].Session, p.Locks[i].Owner = 0, 0 // nobody will have them then
 	}
-	st.Pack, st.Programs = *p, map[string]int64{}
+	st.Pack = *p
 	for _, f := range p.Holds.Files {
-		switch ino := direct.Numbered(f.Ino); {
-		case f.Place != held.Tree || f.Mode&syscall.S_IFMT != syscall.S_IFREG:
-		case f.Write:
-			err = errors.Join(err, s.shelf.Files.Flush(ctx, ino))
-		case f.Mode&0o111 != 0:
-			a, serr := s.shelf.Files.Stat(ctx, ino)
-			st.Programs[string(f.Path)], err = a.Mtime, errors.Join(err, serr)
+		if f.Place == held.Tree && f.Write {
+			err = errors.Join(err, s.shelf.Files.Flush(ctx, direct.Numbered(f.Ino)))
 		}
+	}
+	for _, w := range s.writers {
+		err = errors.Join(err, s.shelf.hold(ctx, w.Log, &p.Holds))
 	}
 	if err = errors.Join(err, s.openOutput(), j.follow(logs, &p.Holds)); err == nil && !s.worker.Waits() { // else the job may have run meanwhile
 		err = criu.ErrDied
@@ -392,25 +396,34 @@ func (j *job) unfollow() {
 	}
 }
 
-// dropUsual removes the checkpoint of a job that is over, if nobody has asked for it and it is of no use: the job has
-// ended by itself, or had only begun.
-func (m *Manager) dropUsual(r JobRecord) error {
-	ctx, cancel := context.WithTimeout(context.Background(), tidyLimit)
-	defer cancel()
-	s := m.cfg.Shelf
-	above, dir, err := s.usual(ctx, r.UID, 0, r.Job, false)
-	if err != nil {
-		return err
+// dropUsual removes the checkpoint of a job that is over, if that is of no use: the job has succeeded, or had only begun.
+func (j *job) dropUsual() {
+	j.mu.Lock()
+	r, told := j.rec, j.signalled
+	j.mu.Unlock()
+	m := j.m
+	if r.Every == 0 || m.cfg.Shelf == nil || r.Node != m.cfg.Self || r.State != Exited && r.State != Killed || j.declined() {
+		return
 	}
-	c, err := checkpoint.Open(ctx, s.Files, dir)
-	if err != nil || c.Job != r.Job || c.Asked || c.Number > 0 && (r.State != Exited || r.Signal != 0) {
-		return err
+	if err := m.cfg.Shelf.drop(r.UID, r.Job, func(ctx context.Context, c *checkpoint.Checkpoint) error {
+		if c.Job != r.Job || c.Number > 0 && (r.ExitCode() != 0 || told) {
+			return errNeeded
+		}
+		return m.cfg.Registry.Commit(ctx, r) // until then it might be to run again
+	}); err != nil {
+		m.cfg.Log.Warn("the checkpoint of a job that has ended stays", "job", r.Job, "err", err)
 	}
-	if err := m.cfg.Registry.Commit(ctx, r); err != nil { // until then it might be to run again
-		return err
+}
+
+// dropSource removes the usual checkpoint of the job for which this one goes on, when it has one of its own: its log would grow
+// for as long as this one runs.
+func (j *job) dropSource() {
+	if err := j.m.cfg.Shelf.drop(j.l.UID, j.l.From.Job, func(_ context.Context, c *checkpoint.Checkpoint) error {
+		if c.Job != j.l.Job {
+			return errNeeded
+		}
+		return nil
+	}); err != nil {
+		j.m.cfg.Log.Warn("the checkpoint from which a job was restored stays", "job", j.l.Job, "err", err)
 	}
-	if err := c.Remove(ctx); err != nil {
-		return err
-	}
-	return s.Files.Remove(ctx, above, filepath.Base(s.usualPath(r.UID, r.Job)))
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/clock"
@@ -62,6 +63,11 @@ func (m *Manager) handleKill(ctx context.Context, from ids.Node, req, data []byt
 	}
 	if r.Signal == 0 {
 		return nil, nil, nil
+	}
+	if slices.Contains(lethal, syscall.Signal(r.Signal)) {
+		j.mu.Lock()
+		j.signalled = true
+		j.mu.Unlock()
 	}
 	return nil, nil, j.signal(r.Signal)
 }

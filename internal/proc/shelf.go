@@ -2,6 +2,7 @@ package proc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -30,6 +31,9 @@ type Shelf struct {
 // UID/JOB. The two are the user's, so that he can remove it.
 const shelfName = ".checkpoints"
 
+// heirsName is the directory in that one which says who has gone on for whom: see checkpoint.Claim.
+const heirsName = "heirs"
+
 var errNoShelf = errs.E(errs.NotSupported, "", "", "this node has no tree")
 
 // Rights, as direct.Tree.Permits takes them.
@@ -44,29 +48,89 @@ func (s *Shelf) usualPath(uid uint32, id ids.Job) string {
 	return fmt.Sprintf("%s/%s/%d/%d", s.Mount, shelfName, uid, id)
 }
 
-// usual returns that directory and the one above it. With create it makes them.
-func (s *Shelf) usual(ctx context.Context, uid, gid uint32, id ids.Job, create bool) (above, dir ids.Inode, err error) {
-	dir = ids.RootInode
-	for i, name := range []string{shelfName, fmt.Sprint(uid), fmt.Sprint(uint64(id))} {
-		mode, owner, group := uint32(0o700), uid, gid
-		if i == 0 {
-			mode, owner, group = 0o755, 0, 0
-		}
-		a, err := s.Files.Lookup(ctx, dir, name)
+// level is one directory on a way from the shelf down.
+type level struct {
+	name           string
+	mode, uid, gid uint32
+}
+
+// below returns a directory below the shelf, and the one above it. With create it makes them.
+func (s *Shelf) below(ctx context.Context, create bool, way ...level) (above, dir ids.Inode, err error) {
+	dir, path := ids.RootInode, s.Mount
+	for _, l := range append([]level{{name: shelfName, mode: 0o755}}, way...) {
+		a, err := s.Files.Lookup(ctx, dir, l.name)
 		if create && errs.Has(err, errs.NotFound) {
-			if a, err = s.Files.Mkdir(ctx, dir, name, mode, owner, group); errs.Has(err, errs.Exists) {
-				a, err = s.Files.Lookup(ctx, dir, name)
+			if a, err = s.Files.Mkdir(ctx, dir, l.name, l.mode, l.uid, l.gid); errs.Has(err, errs.Exists) {
+				a, err = s.Files.Lookup(ctx, dir, l.name)
 			}
 		}
-		if err == nil && (!isDir(&a) || a.Uid != owner) {
-			err = errs.E(errs.Permission, "", "", "%s is in the way: it is no directory of user %d", name, owner)
+		if path += "/" + l.name; err == nil && (!isDir(&a) || a.Uid != l.uid) {
+			err = errs.E(errs.Permission, "", "", "it is in the way: it is no directory of user %d", l.uid)
 		}
 		if err != nil {
-			return 0, 0, errs.Wrap(err, "", s.usualPath(uid, id))
+			return 0, 0, errs.Wrap(err, "", path)
 		}
 		above, dir = dir, a.Ino
 	}
 	return above, dir, nil
+}
+
+// usual is below for the directory at usualPath.
+func (s *Shelf) usual(ctx context.Context, uid, gid uint32, id ids.Job, create bool) (above, dir ids.Inode, err error) {
+	return s.below(ctx, create, level{fmt.Sprint(uid), 0o700, uid, gid}, level{fmt.Sprint(uint64(id)), 0o700, uid, gid})
+}
+
+// claim is checkpoint.Claim.
+func (s *Shelf) claim(ctx context.Context, job, heir ids.Job, over func(ids.Job) error) error {
+	if job == heir {
+		return nil
+	}
+	_, dir, err := s.below(ctx, true, level{name: heirsName, mode: 0o700})
+	if err != nil {
+		return err
+	}
+	return checkpoint.Claim(ctx, s.Files, dir, job, heir, over)
+}
+
+// drop removes a job's usual checkpoint, if nobody has asked for it and ready returns nil.
+func (s *Shelf) drop(uid uint32, id ids.Job, ready func(context.Context, *checkpoint.Checkpoint) error) error {
+	ctx, cancel := context.WithTimeout(context.Background(), tidyLimit)
+	defer cancel()
+	above, dir, err := s.usual(ctx, uid, 0, id, false)
+	var c *checkpoint.Checkpoint
+	if err == nil {
+		c, err = checkpoint.Open(ctx, s.Files, dir)
+	}
+	if err == nil && c.Asked {
+		return nil
+	}
+	if err == nil {
+		err = ready(ctx, c)
+	}
+	if err == nil {
+		err = c.Remove(ctx)
+	}
+	if err == nil {
+		err = s.Files.Remove(ctx, above, fmt.Sprint(uint64(id)))
+	}
+	if err == errNeeded || errs.Has(err, errs.NotFound) {
+		return nil
+	}
+	return err
+}
+
+// errNeeded says to drop that a checkpoint stays.
+var errNeeded = errors.New("it is needed")
+
+// hold notes in a new log which files of the tree a job holds.
+func (s *Shelf) hold(ctx context.Context, log ids.Inode, holds *held.Survey) error {
+	var files []undo.Held
+	for _, f := range holds.Files {
+		if f.Place == held.Tree {
+			files = append(files, undo.Held{Ino: direct.Numbered(f.Ino), Path: strings.TrimPrefix(string(f.Path), s.Mount), Exact: f.Write || f.Mapped})
+		}
+	}
+	return s.Undo.Hold(ctx, log, files)
 }
 
 func isDir(a *volume.Attr) bool { return a.Mode&syscall.S_IFMT == syscall.S_IFDIR }
@@ -106,10 +170,9 @@ func (s *Shelf) dir(ctx context.Context, who direct.Who, path string, want uint3
 
 // portrait is what a checkpoint has beside the images.
 type portrait struct {
-	Was      proposal         `cbor:"1,keyasint"` // its Holds are Pack's
-	Pack     packed           `cbor:"2,keyasint"`
-	Output   [2]int64         `cbor:"3,keyasint"`           // as Resumed's
-	Programs map[string]int64 `cbor:"4,keyasint,omitempty"` // when those in the tree were last changed, by their paths
+	Was    proposal `cbor:"1,keyasint"` // its Holds are Pack's
+	Pack   packed   `cbor:"2,keyasint"`
+	Output [2]int64 `cbor:"3,keyasint"` // as Resumed's
 }
 
 func (s portrait) encode() []byte {

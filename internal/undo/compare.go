@@ -19,6 +19,7 @@ type plan struct {
 	*history
 	ctx  context.Context
 	firm string // the doubt, unless it comes of the comparison
+	gone string // why the job could not go on, though all were put back
 
 	now   map[ids.Inode]volume.Attr // of the log's inodes that have names; under the old number, of what was made in their place
 	at    map[place]volume.Attr     // what the log's names lead to
@@ -57,6 +58,9 @@ func (t *Tree) compare(ctx context.Context, log ids.Inode) (*plan, error) {
 		if err := p.compareInode(x); err != nil {
 			return nil, err
 		}
+	}
+	if err := p.compareHeld(); err != nil {
+		return nil, err
 	}
 	why, err := t.doubtOf(ctx, log) // last: who has held a file until now has told it
 	h.doubt, p.firm = cmp.Or(why, h.doubt), cmp.Or(why, inLog)
@@ -190,6 +194,7 @@ type Since struct {
 	Files int      // of all kinds: changed, made, renamed or removed
 	Paths []string // of the first ones, from the tree's root; "inode N" for one whose path is not known
 	Doubt string   // why it is not to be put back; empty: it may
+	Gone  string   // why not even with force
 }
 
 // Look says what PutBack would do, and changes nothing. While the job adds to the log, that is not compared with the tree: what
@@ -200,12 +205,16 @@ func (t *Tree) Look(ctx context.Context, log ids.Inode) (Since, error) {
 		return Since{}, errs.Wrap(err, "look what the job has changed", "")
 	}
 	changed := p.changed()
-	s := Since{Files: len(changed), Doubt: p.doubt}
+	s := Since{Files: len(changed), Doubt: p.doubt, Gone: p.gone}
 	if a, err := t.alive(ctx, log); err == nil && int64(a.Size) != p.whole {
-		s.Doubt = p.firm
+		s.Doubt, s.Gone = p.firm, ""
 	}
 	for _, x := range changed[:min(len(changed), pathsTold)] {
-		s.Paths = append(s.Paths, cmp.Or(p.path(x), fmt.Sprintf("inode %d", x.Ino.Shown())))
+		if path := cmp.Or(p.path(x), fmt.Sprintf("inode %d", x.Ino.Shown())); slices.Contains(s.Paths, path) {
+			s.Files-- // one has taken the place of the other
+		} else {
+			s.Paths = append(s.Paths, path)
+		}
 	}
 	return s, nil
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/direct"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
@@ -53,16 +54,24 @@ type Back struct {
 
 // PutBack makes what a job has changed as it was when the log began. The job is dead, and nothing of it is pending anywhere.
 // The later content is set aside on this node first, for the reason why. With a doubt it changes nothing and returns that,
-// unless force is set: then it puts back what it can, and a stranger's file in the way gets the name .unum-since-NUMBER.
+// unless a user forces it who has the rights: then it puts back what it can, and a stranger's file in the way gets the name .unum-since-NUMBER.
 // A doubt that comes meanwhile is returned too, with what was done. Class NotFound: the log is gone.
-func (t *Tree) PutBack(ctx context.Context, log ids.Inode, why string, force bool) (Back, error) {
+func (t *Tree) PutBack(ctx context.Context, log ids.Inode, why string, force *direct.Who) (Back, error) {
 	since := clock.Now()
 	p, err := t.compare(ctx, log)
 	if err != nil {
 		return Back{}, errs.Wrap(err, "put files back", "")
 	}
-	if p.doubt != "" && !force {
-		return Back{}, Doubt(p.doubt)
+	switch {
+	case p.gone != "":
+		err = errs.E(errs.Busy, "", "", "%s", p.gone)
+	case p.doubt != "" && force == nil:
+		err = Doubt(p.doubt)
+	case p.doubt != "":
+		err = p.mayForce(*force)
+	}
+	if err != nil {
+		return Back{}, err
 	}
 	b := Back{Files: len(p.changed()), Anew: p.anew}
 	if err := p.putBack(why, since); errs.Has(err, errs.NotFound) { // of a file, not of the log
@@ -74,7 +83,7 @@ func (t *Tree) PutBack(ctx context.Context, log ids.Inode, why string, force boo
 		b.Lost = p.begun.Lost
 	}
 	late, err := t.doubtOf(ctx, log)
-	if err == nil && late != "" && !force {
+	if err == nil && late != "" && force == nil {
 		return b, Doubt(late + ", while the job's files were put back")
 	}
 	return b, errs.Wrap(err, "put files back", "")
@@ -92,6 +101,11 @@ func (p *plan) putBack(why string, since clock.Instant) error {
 	volumes := map[ids.Volume]bool{}
 	for _, x := range p.order {
 		volumes[x.Ino.Volume()] = true
+		if a := p.now[x.Ino]; p.doubt != "" && a.Ino != 0 { // another job may have changed it since
+			if err := p.tellMarked(p.ctx, a.Ino, &job{followed: followed{Logs: []ids.Inode{p.log}}}, "put back for another job"); err != nil {
+				return err
+			}
+		}
 	}
 	if err := p.putNamesBack(volumes, since); err != nil {
 		return err

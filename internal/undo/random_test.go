@@ -144,7 +144,7 @@ func TestWhatAJobDoesIsPutBack(t *testing.T) {
 					}
 					return nil
 				}
-				if back, err = n.PutBack(w.ctx, logs[i], "a test", false); !errors.Is(err, errCut) {
+				if back, err = n.PutBack(w.ctx, logs[i], "a test", nil); !errors.Is(err, errCut) {
 					w.ok(err)
 				}
 			}
@@ -180,7 +180,7 @@ func TestWhatAJobDoesIsPutBack(t *testing.T) {
 				}
 			}
 			for _, log := range slices.Delete(logs, i, i+1) {
-				if _, err := w.a.PutBack(w.ctx, log, "a test", false); err != Doubt("the job was put back to another of its checkpoints") {
+				if _, err := w.a.PutBack(w.ctx, log, "a test", nil); err != Doubt("the job was put back to another of its checkpoints") {
 					t.Errorf("another log: %v", err)
 				}
 			}

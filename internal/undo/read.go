@@ -21,6 +21,7 @@ type history struct {
 	order  []*past // as the job has come to them
 	names  map[place]*named
 	places []place // likewise; some are in names no more, or twice here
+	held   []entry
 	kin    []ids.Inode
 	begun  *entry // the latest
 	anew   map[ids.Inode]ids.Inode
@@ -157,6 +158,8 @@ func (t *Tree) take(h *history, e *entry, size int) {
 		n.left, n.meant = e.Was, e
 	case kindDone, kindVoid:
 		t.conclude(h, e)
+	case kindHeld:
+		h.held = append(h.held, *e)
 	case kindKin:
 		h.kin = append(h.kin, e.Ino)
 	case kindBegun:

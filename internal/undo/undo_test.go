@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/unum-os/unum/internal/direct"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
@@ -29,7 +30,7 @@ func (p *process) putBack(log ids.Inode, force bool) Back {
 	p.w.Helper()
 	p.end()
 	p.Unfollow(ids.Job(p.Pid))
-	back, err := p.w.b.PutBack(p.w.ctx, log, "a test", force)
+	back, err := p.w.b.PutBack(p.w.ctx, log, "a test", map[bool]*direct.Who{true: {}}[force])
 	p.w.ok(err)
 	return back
 }
@@ -67,7 +68,7 @@ func TestStrangers(t *testing.T) {
 				want := "/unum" + top + "/" + strings.Replace(c.doubt, "NODE", n.cfg.Self.String(), 1)
 				w.same(w.b.look(log).Doubt, want)
 				later := w.b.picture(top, nil)
-				if _, err := w.b.PutBack(w.ctx, log, "a test", false); err != Doubt(want) {
+				if _, err := w.b.PutBack(w.ctx, log, "a test", nil); err != Doubt(want) {
 					t.Errorf("%s: %v", c.does, err)
 				}
 				w.same(w.b.picture(top, nil), later)
@@ -232,7 +233,7 @@ func TestLogEndsBetweenEntries(t *testing.T) {
 	w.same(w.a.picture("/", nil), was)
 
 	w.ok(w.a.append(w.ctx, log, []byte("torn")))
-	if _, err := w.b.PutBack(w.ctx, log, "a test", false); !errors.As(err, new(Doubt)) || !strings.Contains(err.Error(), "damaged") {
+	if _, err := w.b.PutBack(w.ctx, log, "a test", nil); !errors.As(err, new(Doubt)) || !strings.Contains(err.Error(), "damaged") {
 		t.Error(err)
 	}
 	job.putBack(log, true)
@@ -245,13 +246,13 @@ func TestNothingGoesUnlessSetAside(t *testing.T) {
 	log := job.follow("/")
 	w.ok(job.write(ino, 0, 0, []byte("new")))
 	w.b.cfg.SetAside = func(lost.Rest, []lost.File) ([]uint64, error) { return nil, errs.NoSpace.Err() }
-	_, err := w.b.PutBack(w.ctx, log, "a test", false)
+	_, err := w.b.PutBack(w.ctx, log, "a test", nil)
 	w.refused(err, errs.NoSpace)
 	w.same(w.a.content(ino), "new")
 
 	w.b.cfg.SetAside = w.b.lost.Put
 	w.b.step = func() error { return stranger.write(ino, 0, 0, nil) }
-	back, err := w.b.PutBack(w.ctx, log, "a test", false)
+	back, err := w.b.PutBack(w.ctx, log, "a test", nil)
 	if err != Doubt("/unum/f was opened on node n2 by user 1000, while the job's files were put back") || len(back.Lost) != 1 {
 		t.Errorf("%+v, %v", back, err)
 	}

@@ -3382,6 +3382,7 @@ type CheckpointResponse struct {
 	Changed       int64    `protobuf:"varint,12,opt,name=changed,proto3" json:"changed,omitempty"`                              // files that the job has changed since
 	ChangedPaths  [][]byte `protobuf:"bytes,13,rep,name=changed_paths,json=changedPaths,proto3" json:"changed_paths,omitempty"` // the first of them
 	Doubt         string   `protobuf:"bytes,14,opt,name=doubt,proto3" json:"doubt,omitempty"`                                   // why it is restored only with force
+	Gone          string   `protobuf:"bytes,15,opt,name=gone,proto3" json:"gone,omitempty"`                                     // why not even so
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3510,6 +3511,13 @@ func (x *CheckpointResponse) GetChangedPaths() [][]byte {
 func (x *CheckpointResponse) GetDoubt() string {
 	if x != nil {
 		return x.Doubt
+	}
+	return ""
+}
+
+func (x *CheckpointResponse) GetGone() string {
+	if x != nil {
+		return x.Gone
 	}
 	return ""
 }
@@ -8321,7 +8329,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05bytes\x18\b \x01(\x03R\x05bytes\"7\n" +
 	"\x11CheckpointRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
-	"\x03dir\x18\x02 \x01(\fR\x03dir\"\xa9\x03\n" +
+	"\x03dir\x18\x02 \x01(\fR\x03dir\"\xbd\x03\n" +
 	"\x12CheckpointResponse\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\fR\x03dir\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x10\n" +
@@ -8338,7 +8346,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x06freeze\x18\v \x01(\v2\x19.google.protobuf.DurationR\x06freeze\x12\x18\n" +
 	"\achanged\x18\f \x01(\x03R\achanged\x12#\n" +
 	"\rchanged_paths\x18\r \x03(\fR\fchangedPaths\x12\x14\n" +
-	"\x05doubt\x18\x0e \x01(\tR\x05doubt\"Z\n" +
+	"\x05doubt\x18\x0e \x01(\tR\x05doubt\x12\x12\n" +
+	"\x04gone\x18\x0f \x01(\tR\x04gone\"Z\n" +
 	"\x0eRestoreRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\fR\x03dir\x12\x0e\n" +

@@ -32,11 +32,12 @@ type CheckpointJSON struct {
 	Changed int64    `json:"changed"`
 	Paths   []string `json:"changed_paths,omitempty"` // the first of them
 	Doubt   string   `json:"doubt,omitempty"`
+	Gone    string   `json:"gone,omitempty"`
 }
 
 func checkpointJSON(c *api.CheckpointResponse) CheckpointJSON {
 	return CheckpointJSON{string(c.Dir), c.Job, c.Uid, c.Number, stamp(c.Time.AsTime().UnixNano()), ids.Node(c.Node).String(), texts(c.Argv),
-		c.MemoryBytes, c.StoredBytes, c.AddedBytes, millis(c.Freeze.AsDuration()), c.Changed, texts(c.ChangedPaths), c.Doubt}
+		c.MemoryBytes, c.StoredBytes, c.AddedBytes, millis(c.Freeze.AsDuration()), c.Changed, texts(c.ChangedPaths), c.Doubt, c.Gone}
 }
 
 func texts(bs [][]byte) []string {
@@ -99,7 +100,9 @@ func ShowCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJ
 	if more := c.Changed - int64(len(c.ChangedPaths)); more > 0 {
 		line("", "and %d more", more)
 	}
-	if c.Doubt != "" {
+	if c.Gone != "" {
+		line("missing", "%s; a restore needs it", c.Gone)
+	} else if c.Doubt != "" {
 		line("doubt", "%s; a restore takes --force", c.Doubt)
 	}
 	return say(out, errOut, "checkpoint show", asJSON, checkpointJSON(c), strings.TrimSuffix(b.String(), "\n"))

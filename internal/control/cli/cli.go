@@ -214,7 +214,9 @@ func PS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all boo
 	names := map[uint32]string{}
 	rows := make([]JobJSON, 0, len(jobs))
 	for _, j := range jobs {
-		rows = append(rows, ToJobJSON(j, names))
+		if rows = append(rows, ToJobJSON(j, names)); j.Unsaved != "" && !asJSON {
+			fmt.Fprintf(errOut, "unum: ps: job %d gets no checkpoint: %s\n", j.Id, j.Unsaved)
+		}
 	}
 	for _, n := range last.GetSilent() {
 		fmt.Fprintf(errOut, "unum: ps: node %v does not answer: its running jobs are shown as the record knows them\n", ids.Node(n))

@@ -26,7 +26,8 @@ Flags:
   -d, --detach         print the job's number and return; see unum logs, wait, kill
       --restart        with --detach: run it again, from its beginning, where its node dies
       --checkpoint-every TIME  detach it and save it so often, as in 10m; where its node
-                       dies it goes on from the last time (unum checkpoint --help)
+                       dies it goes on from the last time, unless another process has read
+                       what it wrote since (unum checkpoint --help)
       --name NAME      a name shown in unum ps --json
       --timeout TIME   end the command after this time, as in 90s or 2h (code 124)
   -e, --env KEY=VALUE  set a variable of its environment; may be repeated

@@ -42,6 +42,7 @@ type File struct {
 	Sum      []byte `cbor:"11,keyasint,omitempty"` // of the contents of a Machine's file, after Sums.Add
 	Device   uint64 `cbor:"12,keyasint"`
 	Read     bool   `cbor:"13,keyasint,omitempty"` // it is open for reading, or mapped
+	Mapped   bool   `cbor:"14,keyasint,omitempty"`
 
 	Via     string `cbor:"-"` // a link in /proc that leads to it
 	version version
@@ -317,6 +318,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	path, f.Nameless = strings.CutSuffix(path, " (deleted)")
 	f.Path = []byte(path)
 	f.Read, f.Write = access(p, link, fd)
+	f.Mapped = fd < 0 && link != "cwd"
 	format := st.Mode & unix.S_IFMT
 	switch {
 	case f.Nameless && !s.mounts[f.Mount] && hasPrefix(path, plainMemory...):
@@ -356,6 +358,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	if i, ok := s.seen[key]; ok {
 		s.Files[i].Read = s.Files[i].Read || f.Read
 		s.Files[i].Write = s.Files[i].Write || f.Write
+		s.Files[i].Mapped = s.Files[i].Mapped || f.Mapped
 		return nil
 	}
 	s.seen[key] = len(s.Files)

@@ -210,7 +210,7 @@ func (p *packer) entry(name, path string) error {
 	if err := p.tar.WriteHeader(h); err != nil || h.Size == 0 {
 		return err
 	}
-	data, err := os.Open("/proc/self/fd/" + strconv.Itoa(int(f.Fd())))
+	data, err := os.OpenFile("/proc/self/fd/"+strconv.Itoa(int(f.Fd())), os.O_RDONLY|unix.O_NOATIME, 0) // else it would count as used
 	if err != nil {
 		return err
 	}

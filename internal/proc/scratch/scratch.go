@@ -16,6 +16,8 @@ package scratch
 
 import (
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -46,6 +48,24 @@ func Has(path string) bool { return area(path) != "" }
 
 // Own is the name of a job's own areas on this node, which begins with Prefix; "": it has none.
 type Own string
+
+// New returns a name for a job's. tag tells apart the nodes that have the same areas.
+func New(job uint64, tag string) Own {
+	return Own(fmt.Sprintf("%s%d-%x-%s", Prefix, job, rand.Uint64(), tag))
+}
+
+// List returns those with a tag that are on this machine, but for what was left to its user.
+func List(tag string) (found []Own) {
+	for _, a := range Areas {
+		es, _ := os.ReadDir(a)
+		for _, e := range es {
+			if o := Own(e.Name()); strings.HasPrefix(e.Name(), Prefix) && strings.HasSuffix(e.Name(), "-"+tag) && o.has(a) && !slices.Contains(found, o) {
+				found = append(found, o)
+			}
+		}
+	}
+	return found
+}
 
 // dir returns where the job's own area is that stands for one of the machine's.
 func (o Own) dir(area string) string { return filepath.Join(area, string(o), "files") }
@@ -120,7 +140,7 @@ func (o Own) Leave(uid int) (kept []string, err error) {
 			err = errors.Join(err, os.Remove(outer))
 			continue
 		}
-		kept, err = append(kept, dir), errors.Join(err, os.Chown(outer, uid, -1))
+		kept, err = append(kept, dir), errors.Join(err, os.Chmod(outer, 0o700|os.ModeSticky), os.Chown(outer, uid, -1)) // by which root's is no own area any more either
 	}
 	return kept, err
 }

@@ -299,6 +299,22 @@ func TestCopiesLendNoRights(t *testing.T) {
 	}
 }
 
+// TestList finds what a node has made, but neither another node's nor what was left to root.
+func TestList(t *testing.T) {
+	tmp, _ := machine(t)
+	mine, left := New(1, "a-n1"), New(2, "a-n1")
+	for _, o := range []Own{mine, left, New(3, "a-n11"), New(4, "ba-n1")} {
+		dir, err := o.make(tmp)
+		must(t, err)
+		write(t, dir+"/taken", 0, 0o600)
+	}
+	write(t, tmp+"/taken", 0, 0o600)
+	kept, err := left.Leave(0)
+	if got := List("a-n1"); err != nil || len(kept) != 1 || !slices.Equal(got, []Own{mine}) {
+		t.Errorf("%v; left %v, %v", got, kept, err)
+	}
+}
+
 func TestLeave(t *testing.T) {
 	tmp, outside := machine(t)
 	for _, a := range Areas {
@@ -314,7 +330,7 @@ func TestLeave(t *testing.T) {
 		t.Fatalf("%v, %v", kept, err)
 	}
 	got := list(t, tmp)
-	if got["free"] == "" || !strings.HasPrefix(got["taken"], "120777") || !strings.HasPrefix(got[string(first)], fmt.Sprintf("40700 %d:", user)) || !maps.Equal(list(t, outside), was) {
+	if got["free"] == "" || !strings.HasPrefix(got["taken"], "120777") || !strings.HasPrefix(got[string(first)], fmt.Sprintf("41700 %d:", user)) || !maps.Equal(list(t, outside), was) {
 		t.Errorf("%q", got)
 	}
 	// It is the user's now, and no job's area.

@@ -35,6 +35,6 @@ for n in itertools.count(1):
     if n == 1:
         open("ready", "w").close()
     if n == steps or os.path.exists("stop"):
-        sys.exit(7)
+        break
     if not steps:
         time.sleep(0.2)

@@ -1,4 +1,5 @@
 // Has all that a process can have, and checks in each round that it still has it. Ends when there is a file "stop".
+// With an argument a file that it has removed may become another inode, as by a checkpoint.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -58,7 +59,7 @@ static void step(int fd, long round) {
 	must(was++ == round && pwrite(fd, &was, 8, 0) == 8 && write(fd, "x", 1) == 1);
 }
 
-int main(void) {
+int main(int argc, char **argv) {
 	int shared = MAP_SHARED, rw = PROT_READ | PROT_WRITE, pair[2];
 	long *anon = mmap(0, 4096, rw, shared | MAP_ANONYMOUS, -1, 0), *sysv = shmat(shmget(IPC_PRIVATE, 4096, 0600), 0, 0);
 	must(socketpair(AF_UNIX, SOCK_STREAM, 0, pair) == 0);
@@ -120,7 +121,7 @@ int main(void) {
 		char c = 'x';
 		must(write(pair[0], &c, 1) == 1 && read(pair[0], &c, 1) == 1 && *anon == round + 1 && *sysv == round + 1);
 		for (int i = 0; i < 4; i++) step(files[i], round);
-		must(inode(files[0]) == named && inode(files[1]) == nameless && ++*mapped == round + 1 && getpid() == me);
+		must(inode(files[0]) == named && (argc > 1 || inode(files[1]) == nameless) && ++*mapped == round + 1 && getpid() == me);
 		int fd = open(closed, O_WRONLY | O_APPEND);
 		must(fd >= 0 && write(fd, "x", 1) == 1 && lseek(fd, 0, SEEK_CUR) == round + 1 && close(fd) == 0);
 		must((mem = mremap(mem, WORDS * 8, WORDS * 8, MREMAP_MAYMOVE | MREMAP_FIXED, mmap(0, WORDS * 8, 0, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0))) != MAP_FAILED);
