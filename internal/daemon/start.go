@@ -82,7 +82,7 @@ func Start(ctx context.Context, s Spec) (pid int, err error) {
 		}
 		// What a look says that was cut short is no news.
 		if ctx.Err() == nil {
-			w.tell("waiting: " + firstLine(why))
+			w.tell("waiting: " + errs.Line(why))
 		}
 		select {
 		case <-look.C:
@@ -150,11 +150,6 @@ func tail(path string, from int64) string {
 		return ""
 	}
 	return "\nits last words, in " + path + ":\n  " + strings.Join(lines, "\n  ")
-}
-
-func firstLine(err error) string {
-	s, _, _ := strings.Cut(err.Error(), "\n")
-	return s
 }
 
 // waiting tells a person what is waited for: when it changes, and now and then.

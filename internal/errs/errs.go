@@ -6,6 +6,7 @@ package errs
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"syscall"
 )
 
@@ -185,6 +186,12 @@ func (e *Error) Error() string {
 		s += "\ntry: " + e.Remedy
 	}
 	return s
+}
+
+// Line returns the first line of an error, which lacks the remedy.
+func Line(err error) string {
+	line, _, _ := strings.Cut(err.Error(), "\n")
+	return line
 }
 
 // Unwrap returns the cause.

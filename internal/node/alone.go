@@ -30,7 +30,7 @@ func (n *Node) goAlone(h *group.Host) error {
 		return errs.E(errs.Busy, "go on alone", n.id.String(), "%v answers: it is not lost", lost).
 			WithRemedy("sudo unum up -d; or, if it is to go for good, first there: sudo unum down")
 	case errs.Has(err, errs.Unauthorized), errs.Has(err, errs.Stale):
-		return errs.E(errs.Unauthorized, "go on alone", n.id.String(), "the others have gone on without this node: %s", firstLine(err)).
+		return errs.E(errs.Unauthorized, "go on alone", n.id.String(), "the others have gone on without this node: %s", errs.Line(err)).
 			WithRemedy("join as a new node: unum token on a machine of the cluster; here, mv %s %s.old, then what that has printed", n.cfg.Dir, n.cfg.Dir)
 	}
 	for _, g := range h.Groups() {

@@ -116,7 +116,7 @@ func (n *Node) authority() (*identity.CA, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, errs.E(errs.Unavailable, "sign", n.id.String(), "this node does not hold the cluster's authority: ask a voter")
 	}
-	return nil, errs.E(errs.Unavailable, "sign", n.id.String(), "the authority's key here is damaged: %s", firstLine(err)).
+	return nil, errs.E(errs.Unavailable, "sign", n.id.String(), "the authority's key here is damaged: %s", errs.Line(err)).
 		WithRemedy("ask another voter; this one fetches the key again if another has it")
 }
 
@@ -196,7 +196,7 @@ func (n *Node) guard(ctx context.Context, g *guardian) {
 		if !errs.Has(err, errs.Permission) {
 			ferr := n.fetchAuthority(ctx, st.Voters)
 			if ferr == nil {
-				n.cfg.Log.Info("the authority's key is fetched", "because", firstLine(err))
+				n.cfg.Log.Info("the authority's key is fetched", "because", errs.Line(err))
 				n.keyless.Store(nil)
 				return
 			}

@@ -263,7 +263,7 @@ func (a *nodeAPI) Balance(req *api.BalanceRequest, out grpc.ServerStreamingServe
 		_, err := n.ep.Call(ctx, p, methodBalance, balanceRequest{req.DryRun}, nil, &r)
 		cancel()
 		if err != nil {
-			r.Text = firstLine(err)
+			r.Text = errs.Line(err)
 		}
 		if err := out.Send(&api.BalanceResponse{Node: uint64(p), Text: api.Text(plainText(r.Text)), Failed: err != nil}); err != nil {
 			return err

@@ -157,7 +157,7 @@ func (a *volumesAPI) Check(req *api.CheckRequest, s grpc.ServerStreamingServer[a
 		}
 		if err != nil {
 			err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), State: stateUnknown, Remedy: "unum status",
-				Text: fmt.Sprintf("volume %s could not be checked to its end: %s", v.Name, firstLine(err))}})
+				Text: fmt.Sprintf("volume %s could not be checked to its end: %s", v.Name, errs.Line(err))}})
 		}
 		if err != nil {
 			return err
@@ -165,7 +165,7 @@ func (a *volumesAPI) Check(req *api.CheckRequest, s grpc.ServerStreamingServer[a
 	}
 	for _, p := range c.missed() {
 		if err := c.send(&api.CheckResponse{Fault: &api.Fault{State: stateUnknown, Remedy: "unum nodes; when it is back, unum fsck again",
-			Text: api.Text(fmt.Sprintf("what %s has was not checked: %s", c.name(p), firstLine(c.silent[p])))}}); err != nil {
+			Text: api.Text(fmt.Sprintf("what %s has was not checked: %s", c.name(p), errs.Line(c.silent[p])))}}); err != nil {
 			return err
 		}
 	}
@@ -285,7 +285,7 @@ func (c *check) metadata(ctx context.Context, v record.Volume, done *api.Checked
 	for p, err := range failed {
 		if sent == nil {
 			sent = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), State: stateLeft, Remedy: "restart unum on " + c.name(p) + ": it says what to do",
-				Text: api.Text(fmt.Sprintf("%s cannot read its copy of the names and files of volume %s: %s", c.name(p), v.Name, firstLine(err)))}})
+				Text: api.Text(fmt.Sprintf("%s cannot read its copy of the names and files of volume %s: %s", c.name(p), v.Name, errs.Line(err)))}})
 		}
 	}
 	slices.Sort(asked)

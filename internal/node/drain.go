@@ -256,6 +256,6 @@ func (n *Node) shed(ctx context.Context, say func(string)) {
 	}
 	d := proc.Drain{Node: n.id, Reason: "that node has left the cluster", Going: true, Say: func(line string) { say(plainText(line)) }}
 	if _, err := n.home.Drain(ctx, d); err != nil && ctx.Err() == nil {
-		say("not all jobs have moved: " + firstLine(err))
+		say("not all jobs have moved: " + errs.Line(err))
 	}
 }

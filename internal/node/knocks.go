@@ -190,7 +190,7 @@ func (n *Node) refused(ctx context.Context, about principal.Principal, what stri
 		from = n.id
 	}
 	about.User = cut(about.User, record.MaxText)
-	note := &record.Note{About: about, What: what, On: from.String(), Err: uint8(errs.ClassOf(why)), Why: cut(firstLine(why), record.MaxText)}
+	note := &record.Note{About: about, What: what, On: from.String(), Err: uint8(errs.ClassOf(why)), Why: cut(errs.Line(why), record.MaxText)}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), noteLimit)
 	defer cancel()
 	if _, err := n.record.do(ctx, record.Command{Note: note}); err != nil {

@@ -174,7 +174,7 @@ func (n *Node) leave(ctx context.Context, say func(string)) error {
 		case err == nil:
 			why = now
 		case ctx.Err() == nil: // else it was interrupted while it waited for what it had said
-			why = "for an answer: " + firstLine(err)
+			why = "for an answer: " + errs.Line(err)
 		}
 		if ctx.Err() != nil {
 			return n.stay(ctx, interrupted(why))
@@ -482,9 +482,4 @@ func (c *Config) sweep() error {
 		return failed
 	}
 	return c.FS.Rename(c.path(fileLeft), c.path(fileNone))
-}
-
-func firstLine(err error) string {
-	s, _, _ := strings.Cut(err.Error(), "\n")
-	return s
 }

@@ -126,7 +126,7 @@ func (n *Node) loadLogins() error {
 		}
 		c, err := principal.VerifyRenewal(n.holder.Trust(), p, n.id, n.cfg.Clock.Wall())
 		if err != nil {
-			n.cfg.Log.Info("a login has ended", "uid", uid, "err", firstLine(err))
+			n.cfg.Log.Info("a login has ended", "uid", uid, "err", errs.Line(err))
 			continue
 		}
 		n.logins.set(uint32(uid), &login{proof: p, cred: c})
@@ -252,7 +252,7 @@ func (n *Node) renewLogins(ctx context.Context) {
 			err = errors.Join(err, n.endLogin(uid, l))
 		}
 		if err != nil && ctx.Err() == nil && !errs.Has(err, errs.Stale) {
-			n.cfg.Log.Warn("a credential is not renewed", "of", l.cred.String(), "err", firstLine(err))
+			n.cfg.Log.Warn("a credential is not renewed", "of", l.cred.String(), "err", errs.Line(err))
 		}
 	}
 }

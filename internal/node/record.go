@@ -194,7 +194,7 @@ func unheard(err error) bool {
 
 // unanswered is why the record gave no answer in time, and where to look.
 func unanswered(err error) error {
-	return errs.E(errs.ClassOf(err), "ask the record", "", "it does not answer: %s", firstLine(err)).WithRemedy("unum status")
+	return errs.E(errs.ClassOf(err), "ask the record", "", "it does not answer: %s", errs.Line(err)).WithRemedy("unum status")
 }
 
 // acked returns the oldest command that has no answer yet, seq among them.

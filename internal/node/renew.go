@@ -104,7 +104,7 @@ func (n *Node) renewAtTheDoor(ctx context.Context, csr []byte, doors []string) (
 		b, ours, err = rpc.JoinAt(kctx, n.cfg.Clock, addr, n.holder.Trust().Fingerprint(), q)
 		cancel()
 		if ours == nil && errs.Has(err, errs.Unauthorized) { // one of another cluster, who knows nothing of this node
-			err = errs.E(errs.Unavailable, "renew certificate", n.id.String(), "%s", firstLine(err))
+			err = errs.E(errs.Unavailable, "renew certificate", n.id.String(), "%s", errs.Line(err))
 		}
 		if errs.Has(err, errs.Stale) {
 			return nil, err

@@ -49,11 +49,6 @@ type meta struct {
 // orphanTick is how often the record is asked again when it could not be read.
 const orphanTick = time.Second
 
-func bootID() string {
-	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return strings.TrimSpace(string(b))
-}
-
 // Fields of stat, by their places in it.
 const (
 	statState = 0  // a letter
@@ -90,7 +85,7 @@ func born(pid int) uint64 {
 // being started counts as running, its program not known yet.
 func writeMeta(dir string, j *job) error {
 	j.mu.Lock()
-	mt := meta{Record: j.rec, Shim: j.proc.Pid, Born: born(j.proc.Pid), Boot: bootID(), Until: int64(j.until), Limit: j.l.Timeout, From: int64(j.from), Past: int64(j.cg.past)}
+	mt := meta{Record: j.rec, Shim: j.proc.Pid, Born: born(j.proc.Pid), Boot: clock.BootID(), Until: int64(j.until), Limit: j.l.Timeout, From: int64(j.from), Past: int64(j.cg.past)}
 	cgs, program := j.cg.pids(), j.program
 	j.mu.Unlock()
 	if mt.Record.State == 0 {
@@ -205,7 +200,7 @@ func (m *Manager) adoptAll(ctx context.Context) {
 		j := m.newJob(launch{Job: mt.Record.Job, Incarnation: mt.Record.Incarnation, Detach: true, Timeout: mt.Limit}, mt.Record.Home)
 		j.rec, j.from, j.until, j.adopted, j.cg = mt.Record, clock.Instant(mt.From), clock.Instant(mt.Until), &mt, m.cg.find(groupName(mt.Shim), time.Duration(mt.Past))
 		fd, alive := -1, false
-		if mt.Boot == bootID() && born(mt.Shim) == mt.Born && mt.Born != 0 {
+		if mt.Boot == clock.BootID() && born(mt.Shim) == mt.Born && mt.Born != 0 {
 			if mt.PGID == 0 {
 				mt.PGID = eldest(children(mt.Shim))
 				mt.Since = born(mt.PGID)
@@ -415,10 +410,10 @@ func awaitPidfd(ctx context.Context, fd int) bool {
 func (j *job) settle(mt meta) {
 	dir := j.m.jobDir(mt.Record.Job)
 	e := &ending{State: Lost, Text: fmt.Sprintf("node %v went down while it ran", j.m.cfg.Self)}
-	if mt.Boot == bootID() {
+	if mt.Boot == clock.BootID() {
 		e = &ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed on node %v", j.m.cfg.Self)}
 	}
-	if b, err := os.ReadFile(filepath.Join(dir, shim.ExitFile)); err == nil && mt.Boot == bootID() { // else what it wrote may have gone with the power
+	if b, err := os.ReadFile(filepath.Join(dir, shim.ExitFile)); err == nil && mt.Boot == clock.BootID() { // else what it wrote may have gone with the power
 		var x shim.Exited
 		if wire.Unmarshal(b, &x) == nil {
 			e = &ending{State: Exited, Code: x.Code, Signal: x.Signal}

@@ -267,7 +267,7 @@ func (a *arrival) fail(ctx context.Context, why error) {
 		os.RemoveAll(a.dir)
 	}
 	r.State, r.End = Lost, m.cfg.Clock.Wall().UnixNano()
-	r.Text = fmt.Sprintf("it was lost while it moved from node %v to %v: %s", a.from, m.cfg.Self, plainly(why))
+	r.Text = fmt.Sprintf("it was lost while it moved from node %v to %v: %s", a.from, m.cfg.Self, errs.Line(why))
 	if a.spent {
 		m.remember(r)
 	}

@@ -63,7 +63,7 @@ func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []
 		m.cfg.Log.Info("a job did not move", "job", r.Job, "to", r.To, "err", err)
 		there := errors.As(err, new(elsewhere))
 		if class := errs.ClassOf(err); !d.left && class != errs.NotSupported && class != errs.NotFound {
-			err = errs.E(errs.Busy, "", "", "%s; it goes on at %v", plainly(err), m.cfg.Self)
+			err = errs.E(errs.Busy, "", "", "%s; it goes on at %v", errs.Line(err), m.cfg.Self)
 		}
 		if there {
 			return migrateResp{Refused: refuse(err)}, nil, nil

@@ -77,7 +77,7 @@ func (m *Manager) shut(l *launch) error {
 		return nil
 	}
 	if l.Blind {
-		return errs.E(errs.Busy, "", "", "%s; no other has what the command needs (%s)", plainly(ErrDrained(m.cfg.Self)), l.Declined)
+		return errs.E(errs.Busy, "", "", "%s; no other has what the command needs (%s)", errs.Line(ErrDrained(m.cfg.Self)), l.Declined)
 	}
 	return ErrDrained(m.cfg.Self)
 }
@@ -200,7 +200,7 @@ func (d *draining) look(ctx context.Context) error {
 		case !gone, e.moved, e.spared:
 		case e.doubt != nil:
 			d.lost = e.doubt
-			d.Say(plainly(e.doubt))
+			d.Say(errs.Line(e.doubt))
 		default:
 			d.Say(fmt.Sprintf("%s is not there any more", e))
 		}
@@ -278,7 +278,7 @@ func (d *draining) note(o outcome) {
 	if errs.Has(o.err, errs.IO) || errs.Has(o.err, errs.Unavailable) {
 		e.doubt = o.err
 	}
-	e.why = strings.TrimPrefix(plainly(o.err), fmt.Sprintf("cannot move %d: ", e.rec.Job))
+	e.why = strings.TrimPrefix(errs.Line(o.err), fmt.Sprintf("cannot move %d: ", e.rec.Job))
 	if e.tries >= drainTries || e.tries >= drainTries/2 && errs.Has(o.err, errs.NotSupported) {
 		d.stay(e, e.why)
 	}

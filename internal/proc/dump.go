@@ -138,9 +138,10 @@ func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, erro
 		}
 	}
 	j.mu.Lock()
-	defer j.mu.Unlock()
-	if p.Holds, p.Streams, p.CPU = *d.holds, streams.Streams, int64(j.cg.cpu()); j.until != 0 {
-		p.Left = int64(max(j.until.Sub(clock.Now()), 1))
+	cg, until := j.cg, j.until
+	j.mu.Unlock()
+	if p.Holds, p.Streams, p.CPU = *d.holds, streams.Streams, int64(cg.cpu()); until != 0 {
+		p.Left = int64(max(until.Sub(clock.Now()), 1))
 	}
 	return p, nil
 }

@@ -73,7 +73,7 @@ func (h *Home) cheapest(ctx context.Context, w Wish) (Moved, error) {
 		if !errors.As(err, new(elsewhere)) {
 			return moved, err
 		}
-		d.Not, declined = append(d.Not, w.To), append(declined, fmt.Sprintf("%s: %s", h.nodeName(w.To), plainly(err)))
+		d.Not, declined = append(d.Not, w.To), append(declined, fmt.Sprintf("%s: %s", h.nodeName(w.To), errs.Line(err)))
 	}
 	if len(declined) == 0 {
 		return Moved{}, errs.E(errs.Busy, "", "", "there is no other node that could take it").WithRemedy("unum nodes")
@@ -86,7 +86,7 @@ func (h *Home) migrate(ctx context.Context, from ids.Node, w Wish) (Moved, error
 	req := migrateReq{Job: w.Job, To: w.To, UID: w.UID, Method: w.Method, Receipt: w.Receipt, Reason: w.Reason, Unasked: w.Unasked}
 	_, err := h.cfg.RPC.Call(ctx, from, methodMigrate, req, nil, &resp)
 	if errs.Has(err, errs.Unavailable) {
-		return Moved{}, errs.E(errs.Unavailable, "", "", "whether it has left node %s is not known (%s)", h.nodeName(from), plainly(err)).WithRemedy("unum ps")
+		return Moved{}, errs.E(errs.Unavailable, "", "", "whether it has left node %s is not known (%s)", h.nodeName(from), errs.Line(err)).WithRemedy("unum ps")
 	}
 	if err != nil {
 		return Moved{}, err
@@ -115,12 +115,6 @@ func (h *Home) at(ctx context.Context, id ids.Job, f func(*JobRecord) error) err
 		case <-time.After(waitFirst):
 		}
 	}
-}
-
-// plainly returns the first line of an error, which lacks the remedy.
-func plainly(err error) string {
-	line, _, _ := strings.Cut(err.Error(), "\n")
-	return line
 }
 
 // errGone says that an attached job has moved, and run.node is where to.

@@ -461,20 +461,20 @@ func (j *job) obstacle() (why, tied string) {
 		return moving, ""
 	}
 	if r := j.record(); r.IsWorker() {
-		return plainly(errWorker), ""
+		return errs.Line(errWorker), ""
 	}
 	if _, err := criu.Find(); err != nil {
-		return fmt.Sprintf("node %v: %s", j.m.cfg.Self, plainly(err)), ""
+		return fmt.Sprintf("node %v: %s", j.m.cfg.Self, errs.Line(err)), ""
 	}
 	if !shim.HasDoor(p) {
-		return plainly(shim.ErrNoDoor), ""
+		return errs.Line(shim.ErrNoDoor), ""
 	}
 	holds, err := held.Take(held.Job{Shim: p.Pid, Program: program, Tree: j.m.cfg.Mount}, false)
 	if err == nil {
 		_, err = nameless(holds)
 	}
 	if err != nil {
-		return plainly(err), ""
+		return errs.Line(err), ""
 	}
 	return "", holds.Tied
 }

@@ -81,7 +81,7 @@ func (m *Manager) fitsSaved(l *launch) (e *ending, decided bool) {
 		_, err = m.criu.Abilities(ctx)
 	}
 	if err != nil {
-		return &ending{Code: jobapi.CodeFailed, Text: fmt.Sprintf("node %v: %s", m.cfg.Self, plainly(err)), Lacks: !l.Pinned}, true
+		return &ending{Code: jobapi.CodeFailed, Text: fmt.Sprintf("node %v: %s", m.cfg.Self, errs.Line(err)), Lacks: !l.Pinned}, true
 	}
 	return nil, c.portrait != nil
 }
@@ -322,7 +322,7 @@ func (r *revival) failed(err error) *ending {
 	why, past, resumed := j.why, j.rec.Past, j.rec.Resumed
 	j.rec.Resumed = nil
 	j.mu.Unlock()
-	e := &ending{State: Killed, Code: jobapi.CodeFailed, Text: plainly(err)}
+	e := &ending{State: Killed, Code: jobapi.CodeFailed, Text: errs.Line(err)}
 	var doubt undo.Doubt
 	switch {
 	case why != nil:

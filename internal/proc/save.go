@@ -87,7 +87,7 @@ func (j *job) saveOften() {
 		if wait = min(every, saveAgain); errs.Has(err, errs.Stale) || closed(j.dead) {
 			continue
 		}
-		why := plainly(err)
+		why := errs.Line(err)
 		why = why[:min(len(why), maxDeclined)]
 		j.mu.Lock()
 		news := j.rec.Unsaved == ""

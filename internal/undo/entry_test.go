@@ -27,6 +27,7 @@ var samples = []entry{
 	{Kind: kindKin, Ino: 5},
 	{Kind: kindBegun, Node: 2, Lost: []uint64{3, 4}},
 	{Kind: kindAnew, Was: 7, Ino: 9},
+	{Kind: kindHeld, Ino: 9, Path: "/h"},
 }
 
 func decodeAll(b []byte) (es []entry, err error) {

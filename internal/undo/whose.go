@@ -42,7 +42,6 @@ func (n namespace) close() { unix.Close(n.fd) }
 
 // beginning returns what tells a process from all others that ever have its number.
 func beginning(pid int) (string, error) {
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it the time must do
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return "", err
@@ -52,7 +51,7 @@ func beginning(pid int) (string, error) {
 	if len(fields) <= startTime {
 		return "", errs.E(errs.Corrupt, "", "", "process %d has no time of its start", pid)
 	}
-	return strings.TrimSpace(string(boot)) + " " + fields[startTime], nil
+	return clock.BootID() + " " + fields[startTime], nil
 }
 
 const (

@@ -7,10 +7,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
-	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/clock"
 )
 
 // What a job leaves at its end must not be taken for something else. A copy that it has never used
@@ -32,14 +32,9 @@ type origin struct {
 // origins are those of an own area, by the job's paths.
 type origins map[string]origin
 
-var boot = sync.OnceValue(func() string {
-	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return strings.TrimSpace(string(b))
-})
-
 // stamp tells a file from all others on all machines, and from itself after a change.
 func stamp(st *unix.Statx_t) string {
-	return fmt.Sprint(boot(), " ", st.Dev_major, st.Dev_minor, st.Ino, st.Size, st.Ctime.Sec, st.Ctime.Nsec, st.Mtime.Sec, st.Mtime.Nsec)
+	return fmt.Sprint(clock.BootID(), " ", st.Dev_major, st.Dev_minor, st.Ino, st.Size, st.Ctime.Sec, st.Ctime.Nsec, st.Mtime.Sec, st.Mtime.Nsec)
 }
 
 // unused is a stamp that changes also when a file is read or mapped: in memory, as /dev/shm is, what
