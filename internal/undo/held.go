@@ -23,7 +23,8 @@ type Held struct {
 
 // Hold notes in a new log what its job holds. That stands still, or does not run yet.
 func (t *Tree) Hold(ctx context.Context, log ids.Inode, held []Held) error {
-	for _, h := range held {
+	var b []byte
+	for i, h := range held {
 		e := entry{Kind: kindHeld, Ino: h.Ino, Path: h.Path}
 		a, err := t.direct.Stat(ctx, h.Ino) // a snapshot's is not found, here or later
 		if err != nil {
@@ -32,9 +33,13 @@ func (t *Tree) Hold(ctx context.Context, log ids.Inode, held []Held) error {
 		if h.Exact {
 			e.Attr = &a
 		}
-		if err := t.append(ctx, log, encode(e)); err != nil {
+		if b = append(b, encode(e)...); len(b) < maxEntry/2 && i < len(held)-1 {
+			continue
+		}
+		if err := t.append(ctx, log, b); err != nil {
 			return errs.Wrap(err, "write to the log of a checkpoint", "")
 		}
+		b = nil
 	}
 	return nil
 }
