@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"crypto/sha256"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"io"
@@ -20,7 +19,7 @@ import (
 // printed. A sweep that has it does not run again what ended with code 0.
 type book struct {
 	f    *os.File
-	done map[[16]byte]bool
+	done map[[16]byte]int // how often each line was, and has not come again
 }
 
 // heading is its first line.
@@ -33,7 +32,7 @@ func openBook(path string, argv []string) (*book, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &book{f: f, done: map[[16]byte]bool{}}
+	b := &book{f: f, done: map[[16]byte]int{}}
 	if err := b.open(argv); err != nil {
 		f.Close()
 		return nil, errs.Wrap(err, "resume from", path)
@@ -83,19 +82,29 @@ func (b *book) open(argv []string) error {
 			if r.Input != nil {
 				in = []byte(*r.Input)
 			}
-			b.done[key(r.Line, in)] = true
+			b.done[key(in)]++
 		}
 	}
 }
 
-// key stands for a line of input in its place.
-func key(n uint64, line []byte) [16]byte {
-	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(nil, n), line...))
+// key stands for a line of input, wherever it is: lists grow, and are sorted anew.
+func key(line []byte) [16]byte {
+	sum := sha256.Sum256(line)
 	return [16]byte(sum[:16])
 }
 
-// has reports whether the task need not run again.
-func (b *book) has(t *task) bool { return b != nil && b.done[key(t.n, t.line)] }
+// take reports whether the task need not run again. Of lines that are alike that holds for as many as were done.
+func (b *book) take(t *task) bool {
+	if b == nil {
+		return false
+	}
+	k := key(t.line)
+	if b.done[k] == 0 {
+		return false
+	}
+	b.done[k]--
+	return true
+}
 
 func (b *book) add(r Result) error {
 	if b == nil {

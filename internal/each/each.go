@@ -385,7 +385,7 @@ func (s *run) accept(t *task, ok bool) error {
 	switch {
 	case !ok:
 		s.lines = nil
-	case s.book.has(t):
+	case s.book.take(t):
 		s.skipped++
 		s.ended++
 		return s.finish(t) // nothing to print, but others may wait for it
