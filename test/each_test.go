@@ -47,6 +47,16 @@ func sweeps(t *testing.T, c *cluster) {
 		t.Errorf("resumed: %q, then %q", first, second)
 	}
 
+	// Lines are known by their text, each as often as it came.
+	if got := c.must("n1", `cd /unum/d; for list in 'b c c' 'a c b c c'; do printf '%s\n' $list | UNUM each --resume texts echo 2>/dev/null | sort | tr -d '\n'; echo; done`); got != "bcc\nac\n" {
+		t.Errorf("resumed with more lines: %q", got)
+	}
+
+	// Who follows a job's output ends with its reader.
+	if got := c.must("n1", `id=$(UNUM run --detach sh -c 'echo ready; exec sleep 1000'); for verb in 'logs -f' attach; do UNUM $verb $id | grep -m1 ready; done; UNUM kill $id`); got != "ready\nready\n" {
+		t.Errorf("followed: %q", got)
+	}
+
 	// Who is interrupted ends, and what it runs with it, by the same signal; so it is when
 	// one of its jobs is ended from elsewhere.
 	for _, v := range []struct {

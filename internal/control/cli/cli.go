@@ -497,6 +497,9 @@ func output(ctx context.Context, sock string, out, errOut io.Writer, verb string
 	ask := Ask
 	if follow {
 		ask = persist
+		var stop context.CancelFunc
+		ctx, stop = whileRead(ctx, out)
+		defer stop()
 	}
 	has := &api.LogsRequest{Job: uint64(id), Follow: follow}
 	err = ask(ctx, sock, func(c *api.Client) error {
@@ -533,10 +536,33 @@ func output(ctx context.Context, sock string, out, errOut io.Writer, verb string
 	switch {
 	case err == nil:
 		return 0
+	case context.Cause(ctx) == syscall.EPIPE:
+		return jobapi.CodeSignal + int(syscall.SIGPIPE)
 	case ctx.Err() != nil:
 		return jobapi.CodeFailed
 	}
 	return Fail(errOut, verb, err)
+}
+
+// readerLook is how long it is waited for the end of a reader at a time.
+const readerLook = 500 * time.Millisecond
+
+// whileRead returns a context that ends, by EPIPE, when out is a pipe and its reader has gone: a job may never
+// print again.
+func whileRead(ctx context.Context, out io.Writer) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	if f, is := out.(*os.File); is {
+		fds := []unix.PollFd{{Fd: int32(f.Fd())}}
+		go func() {
+			for ctx.Err() == nil && fds[0].Revents == 0 {
+				unix.Poll(fds, int(readerLook.Milliseconds()))
+			}
+			if fds[0].Revents&unix.POLLERR != 0 {
+				cancel(syscall.EPIPE)
+			}
+		}()
+	}
+	return ctx, func() { cancel(nil) }
 }
 
 // Attach is `unum attach JOB`: for a detached job what `unum run` is for another. It
