@@ -5,6 +5,8 @@ GO ?= go
 export CGO_ENABLED = 0
 VERSION := $(shell scripts/version)
 LDFLAGS = -s -w
+# See internal/proc/early.
+ENTRY = $(if $(filter amd64,$(shell $(GO) env GOARCH)),-E unum_entry)
 # Without it gRPC carries a web page for traces, with templates, and the linker
 # must keep every method of every type: 4.5 MB.
 TAGS = grpcnotrace
@@ -17,7 +19,7 @@ bin/unum: FORCE
 	@mkdir -p bin
 	$(GO) build -tags '$(TAGS)' -trimpath -ldflags '$(LDFLAGS) -X main.release=$(VERSION)' -o cmd/unum/core/unum-core ./cmd/unum-core
 	@sha256sum cmd/unum/core/unum-core | cut -c1-64 > cmd/unum/core/unum-core.id
-	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/unum ./cmd/unum
+	$(GO) build -trimpath -ldflags '$(LDFLAGS) $(ENTRY)' -o bin/unum ./cmd/unum
 
 FORCE:
 

@@ -5,6 +5,8 @@
 // are initialized in the order of their import paths, those they import first:
 // this one imports nothing, so that it comes before syscall, and therefore has
 // its own way into the kernel.
+//
+// Earlier still, on amd64, it refuses a limit of address space under which the runtime would crash.
 package early
 
 import "unsafe"

@@ -1,0 +1,35 @@
+#include "textflag.h"
+
+#define SYS_write 1
+#define SYS_getrlimit 97
+#define SYS_exit_group 231
+#define RLIMIT_AS 9
+
+// The Go runtime reserves some 730 MiB of addresses before anything of ours runs, and dies with a trace of
+// its own if it may not.
+#define LEAST (750*1024*1024)
+
+DATA sentence<>+0(SB)/64, $"unum: the limit of address space is too small for Unum itself, w"
+DATA sentence<>+64(SB)/48, $"hich needs 750 MiB (ulimit -v 768000) at least.\n"
+GLOBL sentence<>(SB), RODATA, $112
+
+// unum_entry is where the program begins, if it is linked with -E unum_entry.
+TEXT unum_entry(SB),NOSPLIT|NOFRAME,$0
+	MOVQ	$SYS_getrlimit, AX
+	MOVQ	$RLIMIT_AS, DI
+	LEAQ	-16(SP), SI
+	SYSCALL
+	TESTQ	AX, AX
+	JNE	begin
+	CMPQ	(SI), $LEAST
+	JCC	begin
+	MOVQ	$SYS_write, AX
+	MOVQ	$2, DI
+	LEAQ	sentence<>(SB), SI
+	MOVQ	$112, DX
+	SYSCALL
+	MOVQ	$SYS_exit_group, AX
+	MOVQ	$125, DI
+	SYSCALL
+begin:
+	JMP	_rt0_amd64_linux(SB)
