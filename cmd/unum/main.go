@@ -13,6 +13,7 @@ package main
 
 import (
 	"os"
+	"path/filepath"
 
 	"github.com/unum-os/unum/internal/comm"
 	"github.com/unum-os/unum/internal/proc/face"
@@ -21,16 +22,21 @@ import (
 )
 
 func main() {
-	if len(os.Args) > 0 && os.Args[0] == sweep.Name {
-		comm.Set()
-		os.Exit(sweep.Work())
+	if len(os.Args) > 0 {
+		switch name := filepath.Base(os.Args[0]); {
+		case os.Args[0] == sweep.Name:
+			comm.Set()
+			os.Exit(sweep.Work())
+		case name == "sh", name == "bash":
+			os.Exit(face.Sh(name, os.Args[1:]))
+		}
 	}
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
 		case "run":
 			os.Exit(face.Run(os.Args[2:]))
 		case "sh":
-			os.Exit(face.Sh(os.Args[2:]))
+			os.Exit(face.Sh("sh", os.Args[2:]))
 		case shim.Arg:
 			shim.Main()
 		case shim.ToolArg:

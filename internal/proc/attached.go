@@ -99,7 +99,7 @@ func (j *job) attend(base context.Context) (spare bool) {
 		select {
 		case <-j.done:
 			t.Stop()
-			return !j.reaped
+			return !j.reaped && !j.fate.Starved
 		case <-j.kept: // it has ended, and with it the rest of the output
 			t.Stop()
 			return false

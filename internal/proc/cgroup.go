@@ -193,6 +193,20 @@ func (g *cgroup) cpu() time.Duration {
 	return 0
 }
 
+// starved reports whether the kernel has killed a process of the group for want of memory. A shim of which that is
+// known gets no other job.
+func (g *cgroup) starved() bool {
+	for _, d := range g.dirs {
+		for _, name := range []string{"memory.oom_control", "memory.events"} {
+			b, _ := os.ReadFile(filepath.Join(d, name))
+			if _, n, has := strings.Cut(string(b), "\noom_kill "); has && !strings.HasPrefix(n, "0") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // look returns the resident memory of the group's processes but one, the shim, and whether
 // all of them are stopped.
 func (g *cgroup) look(shim int) (rss int64, stopped bool) {

@@ -507,9 +507,9 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 }
 
 func (c *course) event(e *ending) jobapi.Event {
-	ev := jobapi.Event{Ended: true, Code: e.Code, Signal: e.Signal, Text: e.Text}
+	ev := jobapi.Event{Ended: true, Code: e.Code, Signal: e.Signal, Text: e.Text, Taken: e.Taken}
 	if e.Signal != 0 {
-		ev.Code = jobapi.CodeSignal + e.Signal
+		ev.Code, ev.Cause = jobapi.CodeSignal+e.Signal, e.cause(c.r.h.nodeName(c.r.node))
 	}
 	if e.State == Killed && e.Code == 0 {
 		ev.Code, ev.Signal = jobapi.CodeFailed, 0

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -198,6 +199,7 @@ func (j *job) await() *ending {
 		return nil
 	}
 	exited := err == nil && m.Exited != nil
+	starved := exited && m.Exited.Signal == int(unix.SIGKILL) && j.cg.starved() // while it has its control group
 	if exited && !detached {
 		close(j.dead) // the shim has seen to that
 	} else {
@@ -227,7 +229,10 @@ func (j *job) await() *ending {
 	switch {
 	case exited:
 		if e == nil || e.Code != codeTimeout {
-			e = &ending{State: Exited, Code: m.Exited.Code, Signal: m.Exited.Signal, Text: left}
+			e = &ending{State: Exited, Code: m.Exited.Code, Signal: m.Exited.Signal, Text: left, Taken: m.Exited.Taken, Peak: m.Exited.Peak, Starved: starved}
+			if starved && detached {
+				e.Text = strings.TrimSuffix(e.cause(j.m.cfg.Self.String())+"; "+left, "; ")
+			}
 		}
 		j.rec.CPU = j.rec.CPUBefore + m.Exited.CPU
 		if unsafe != nil {

@@ -1,9 +1,15 @@
 package proc
 
 import (
+	"cmp"
+	"fmt"
 	"net"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/direct"
 	"github.com/unum-os/unum/internal/errs"
@@ -110,6 +116,20 @@ type ending struct {
 	Lacks  bool   `cbor:"5,keyasint,omitempty"` // it did not begin: this node does not have what it needs, another may
 
 	Moved *whereabouts `cbor:"6,keyasint,omitempty"` // it has not ended, and goes on there
+
+	Taken   *int64 `cbor:"7,keyasint,omitempty"` // as jobapi.Event's
+	Peak    int64  `cbor:"8,keyasint,omitempty"` // bytes of memory that the program has had at most
+	Starved bool   `cbor:"9,keyasint,omitempty"` // it was killed for want of memory
+}
+
+// cause says in a shell's words by which signal a job has ended on a node.
+func (e *ending) cause(node string) string {
+	sig, peak := syscall.Signal(e.Signal), (e.Peak+1<<20-1)>>20
+	if e.Starved {
+		return fmt.Sprintf("Killed on node %s for want of memory, with %d MiB", node, peak)
+	}
+	words := sig.String()
+	return fmt.Sprintf("%s%s (%s) on node %s, with %d MiB of memory at most", strings.ToUpper(words[:1]), words[1:], cmp.Or(unix.SignalName(sig), "real-time"), node, peak)
 }
 
 // whereabouts says where a job is that has moved.

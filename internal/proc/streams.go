@@ -9,6 +9,13 @@ import (
 	"github.com/unum-os/unum/internal/proc/ring"
 )
 
+// A stream goes in pieces, each behind its length in four bytes, of which the highest bit says that more follows
+// at once (ring.More).
+const (
+	pieceHead = 4       // that length, in bytes
+	moreBit   = 1 << 31 // that bit
+)
+
 // send gives the other node what comes in the ring, from where that one is. At the
 // end of the stream it calls fin with its length, and returns when the other node
 // has it all and closes. Any other end is an error.
@@ -35,8 +42,9 @@ func send(ctx context.Context, r *ring.Ring, conn net.Conn, fin func(length uint
 			}
 		}
 	}()
-	for {
+	for buf := []byte(nil); ; {
 		p, err := r.Next(ctx, at)
+		p = p[:min(len(p), copyBuf-pieceHead)] // one chunk of the connection
 		if err == io.EOF {
 			fin(at)
 			closeWrite(conn)
@@ -46,11 +54,14 @@ func send(ctx context.Context, r *ring.Ring, conn net.Conn, fin func(length uint
 		if err != nil {
 			return err
 		}
-		n, err := conn.Write(p)
-		if err != nil {
+		head := uint32(len(p))
+		if at += uint64(len(p)); r.More(at) {
+			head |= moreBit
+		}
+		buf = append(binary.BigEndian.AppendUint32(buf[:0], head), p...)
+		if _, err := conn.Write(buf); err != nil {
 			return err
 		}
-		at += uint64(n)
 	}
 }
 
@@ -64,14 +75,20 @@ func receive(ctx context.Context, r *ring.Ring, conn net.Conn) error {
 	if err := say(conn, at); err != nil {
 		return err
 	}
-	for {
+	var head [pieceHead]byte
+	for left, more := 0, false; ; {
 		p, err := r.Room(ctx)
+		if err == nil && left == 0 {
+			_, err = io.ReadFull(conn, head[:])
+			h := binary.BigEndian.Uint32(head[:])
+			left, more = int(h&^moreBit), h&moreBit != 0
+		}
 		if err != nil {
 			return err
 		}
-		n, err := conn.Read(p)
-		if n > 0 {
-			r.Put(n)
+		n, err := conn.Read(p[:min(len(p), left)])
+		if left -= n; n > 0 {
+			r.PutPart(n, more || left > 0)
 			at += uint64(n)
 		}
 		if err != nil {

@@ -36,8 +36,8 @@ Flags:
 
 Only /unum is the same on all nodes: files that a command writes elsewhere stay on
 the node where it ran. What it leaves running in the background ends with it. What
-comes on its input may be read ahead, as ssh does: in a loop that reads lines, add
-</dev/null. There is no queue: unum each runs many, as many at once as there is room.
+comes on its input by a pipe may be read ahead, as ssh does: in a loop that reads
+lines so, add </dev/null. There is no queue: unum each runs many, as many at once as there is room.
 
 Exit code: the command's own; 128+n if signal n killed it; 125 if Unum failed,
 126 if the command cannot be executed, 127 if it was not found.
@@ -59,6 +59,12 @@ commands through a shell spread them over the nodes:
 
 A make that is started by another runs where that one does, so that both count to the
 same -j; the commands that it starts are spread.
+
+A Makefile that wants bash, pipefail or .ONESHELL needs a SHELL of one word, which make
+knows for a shell. A link to unum that is called bash, or sh, is such a one:
+
+  ln -s "$(command -v unum)" /unum/home/bash
+  make -j8 SHELL=/unum/home/bash
 `
 
 // Usage is the help of the light face's verbs, run and sh.

@@ -36,16 +36,17 @@ func Run(args []string) int {
 	return execute(&o)
 }
 
-// Sh is `unum sh`.
-func Sh(args []string) int {
+// Sh is `unum sh`, or a link by the name of a shell.
+func Sh(shell string, args []string) int {
 	if len(args) == 1 && (args[0] == "--help" || args[0] == "-h") {
 		fmt.Print(shUsage)
 		return 0
 	}
+	command := append([]string{"/bin/" + shell}, args...)
 	if jobserver(os.Getenv("MAKEFLAGS")) {
-		return fail(stay(args))
+		return fail(stay(command))
 	}
-	return execute(&options{command: append([]string{"/bin/sh"}, args...), shell: true})
+	return execute(&options{command: command, shell: true})
 }
 
 // forwarded are the signals passed on to the command. With WINCH and CONT goes more
@@ -57,6 +58,7 @@ type session struct {
 	o     *options
 	term  *terminal // nil if the command has none
 	typed *typed    // nil unless it has none and our input is one
+	file  *rewinder // nil unless our input is one
 	call  *Call
 
 	readTTY sync.Once
@@ -100,6 +102,9 @@ func execute(o *options) int {
 	if err := Surroundings(p); err != nil {
 		return fail(err)
 	}
+	for _, path := range leftBehind(o.command[1:]) {
+		fmt.Fprintf(os.Stderr, "unum: run: the command will not find %s: only descriptors 0, 1 and 2 go along. Put <(...) inside, as in unum run bash -c '...', or use a file in /unum\n", path)
+	}
 	p.Env = environment(o.env)
 	p.Size = size(p)
 	s := &session{o: o, begun: make(chan struct{}), stops: make(chan *jobapi.Stopped)}
@@ -109,6 +114,9 @@ func execute(o *options) int {
 		p.Stdio = kinds(o.tty)
 		if p.Stdio[0] == jobapi.Pipe && isTTY(0) {
 			s.typed = newTyped(0)
+		}
+		if p.Rewinds = p.Stdio[0] == jobapi.Pipe && is(0, unix.S_IFREG); p.Rewinds {
+			s.file = &rewinder{}
 		}
 		if p.NeedsTTY() {
 			if t, err := openTerminal(0, o.shell); err == nil {
@@ -209,12 +217,14 @@ func (s *session) flow() {
 		if s.typed != nil {
 			signal.Ignore(unix.SIGTTIN) // its shell may take it between a look and a read
 			in = s.typed
+		} else if s.file != nil {
+			in = s.file
 		}
 		go func() {
 			err := s.call.Streams.Rings[0].Fill(in)
-			if err == ring.ErrGone {
+			if err == ring.ErrGone && s.file == nil {
 				unix.Close(0) // whoever writes to it shall know
-			} else if err != nil {
+			} else if err != nil && err != ring.ErrGone {
 				s.mu.Lock()
 				s.problem = fmt.Sprintf("cannot read stdin: %v", err)
 				s.mu.Unlock()
@@ -230,12 +240,16 @@ func (s *session) flow() {
 
 func (s *session) output(fd int) {
 	p := &s.o.ask.Program
-	var w io.Writer = &descriptor{fd: fd}
+	whole := &lines{w: &descriptor{fd: fd}, pipe: is(fd, unix.S_IFIFO)}
+	var w io.Writer = whole
 	if p.Stdio[fd] == jobapi.TTY {
 		w = s.shown
 		defer s.shown.add(math.MaxInt64) // nobody shall wait for more
 	}
 	err := s.call.Streams.Rings[fd].Drain(w)
+	if err == nil {
+		_, err = whole.Write(nil) // its node may have died in the middle of a line
+	}
 	if err != nil && err != unix.EPIPE && !(err == unix.EIO && s.term != nil) {
 		s.mu.Lock()
 		s.problem = fmt.Sprintf("cannot write to %s: %v", [3]string{"", "stdout", "stderr"}[fd], err)
@@ -399,6 +413,9 @@ func (s *session) conclude() int {
 		}
 		ev, err = s.call.Next()
 	}
+	if s.file != nil && ev.Taken != nil {
+		s.file.rewind(*ev.Taken)
+	}
 	s.outs.Wait()
 	if s.term != nil {
 		s.term.close()
@@ -424,7 +441,13 @@ func (s *session) conclude() int {
 		fmt.Fprintf(os.Stderr, "unum: run: %s\n", s.problem)
 		return jobapi.CodeFailed
 	}
-	if sig := syscall.Signal(ev.Signal); sig == unix.SIGINT || sig == unix.SIGQUIT {
+	switch sig := syscall.Signal(ev.Signal); sig {
+	case 0, unix.SIGPIPE: // of which a shell says nothing either
+	default: // it would have said so, and now sees only a code
+		if ev.Text == "" && isTTY(2) {
+			fmt.Fprintf(os.Stderr, "unum: %s\n", ev.Cause)
+		}
+	case unix.SIGINT, unix.SIGQUIT:
 		// Shells and make give up what they are at when a command ends by these.
 		Raise(sig, s.term != nil)
 	}

@@ -36,6 +36,6 @@ func jobserver(flags string) bool {
 // stay becomes the shell here, where the jobserver is: what the make in it starts goes
 // through unum sh again, each command with its place in the count. It returns if that
 // cannot be done.
-func stay(args []string) error {
-	return syscall.Exec("/bin/sh", append([]string{"/bin/sh"}, args...), os.Environ())
+func stay(command []string) error {
+	return syscall.Exec(command[0], command, os.Environ())
 }

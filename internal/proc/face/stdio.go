@@ -2,6 +2,8 @@ package face
 
 import (
 	"io"
+	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -22,6 +24,29 @@ func kindOf(fd int) (kind uint8, st unix.Stat_t) {
 		}
 	}
 	return jobapi.Pipe, st
+}
+
+// leftBehind returns the words of a command that name a descriptor of the caller's which the command does not get, as a
+// shell puts them in the place of <(...).
+func leftBehind(command []string) (words []string) {
+	for _, word := range command {
+		path := word[strings.IndexByte(word, '=')+1:]
+		for _, dir := range []string{"/dev/fd/", "/proc/self/fd/"} {
+			number, is := strings.CutPrefix(path, dir)
+			if fd, err := strconv.Atoi(number); is && err == nil && fd > 2 {
+				if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil && flags&unix.FD_CLOEXEC == 0 { // else it is our own
+					words = append(words, path)
+				}
+			}
+		}
+	}
+	return words
+}
+
+// is reports whether a descriptor is of a type of file.
+func is(fd int, format uint32) bool {
+	var st unix.Stat_t
+	return unix.Fstat(fd, &st) == nil && st.Mode&unix.S_IFMT == format
 }
 
 func isTTY(fd int) bool {

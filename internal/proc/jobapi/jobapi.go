@@ -81,6 +81,8 @@ type Program struct {
 	// Size is that of the file to execute, in bytes, where the command was typed; 0: it is
 	// not compared with the one that is executed.
 	Size int64 `cbor:"14,keyasint,omitempty"`
+	// Rewinds says that its input is a file, and that the caller wants to know how much of it was read.
+	Rewinds bool `cbor:"15,keyasint,omitempty"`
 }
 
 // NeedsTTY reports whether one of the descriptors is the job's terminal.
@@ -224,6 +226,9 @@ type Event struct {
 	Text   string `cbor:"6,keyasint,omitempty"` // what to say on stderr, if anything
 
 	Stopped *Stopped `cbor:"7,keyasint,omitempty"`
+
+	Taken *int64 `cbor:"8,keyasint,omitempty"` // at its end, if it Rewinds and has not moved: bytes of input that it has read
+	Cause string `cbor:"9,keyasint,omitempty"` // with Signal: what a person at a terminal is told
 }
 
 // Exit codes that are Unum's own, not the command's.

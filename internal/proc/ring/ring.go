@@ -52,7 +52,8 @@ type head struct {
 	end   atomic.Uint64 // the length of the stream plus one; 0: not known yet
 	gone  atomic.Uint32 // 1: nobody takes more
 	waits [2]atomic.Uint32
-	_     [104]byte
+	cut   atomic.Uint64 // the latest offset at which what was written at once may be cut: more follows at once
+	_     [96]byte
 }
 
 // memory is that of a Set.
@@ -211,6 +212,7 @@ func (m *memory) fill(from *memory) {
 		h.put.Store(put)
 		h.end.Store(was.end.Load())
 		h.gone.Store(was.gone.Load())
+		h.cut.Store(was.cut.Load())
 		for at < put {
 			i := at % Size
 			at += uint64(copy(m.ring(n)[i:], from.ring(n)[i:min(i+put-at, Size)]))
@@ -339,8 +341,14 @@ func (r *Ring) Room(ctx context.Context) ([]byte, error) {
 }
 
 // Put counts n bytes that were written into Room.
-func (r *Ring) Put(n int) {
+func (r *Ring) Put(n int) { r.PutPart(n, false) }
+
+// PutPart is Put that says whether more bytes are on their way, which may belong to the last.
+func (r *Ring) PutPart(n int, more bool) {
 	r.change(func(h *head) {
+		if more {
+			h.cut.Store(h.put.Load() + uint64(n))
+		}
 		if now := r.s.mem; now != r.lent { // the Set has moved meanwhile
 			at := h.put.Load() % Size
 			copy(now.ring(r.n)[at:], r.lent.ring(r.n)[at:at+uint64(n)])
@@ -353,6 +361,20 @@ func (r *Ring) Put(n int) {
 func (r *Ring) At() (at uint64) {
 	r.read(func(h *head) { at = h.put.Load() })
 	return at
+}
+
+// More reports whether bytes after the offset are there, or on their way.
+func (r *Ring) More(at uint64) (more bool) {
+	r.read(func(h *head) { more = h.put.Load() > at || h.cut.Load() >= at })
+	return more
+}
+
+// PartReader is a file of a keeper's that can tell whether it has more just now.
+type PartReader interface{ More() bool }
+
+// PartWriter is one that wants to know when more follows at once.
+type PartWriter interface {
+	WritePart(p []byte) (int, error)
 }
 
 // End says how long the stream is; the last of it may be still to come.
@@ -428,8 +450,8 @@ func (r *Ring) FillUntil(ctx context.Context, f io.Reader) error {
 			return err
 		}
 		n, err := f.Read(p)
-		if n > 0 {
-			r.Put(n)
+		if parts, is := f.(PartReader); n > 0 {
+			r.PutPart(n, is && n == len(p) && parts.More())
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -460,7 +482,11 @@ func (r *Ring) DrainUntil(ctx context.Context, f io.Writer) error {
 		if err != nil {
 			return err
 		}
-		n, err := f.Write(p)
+		write := f.Write
+		if parts, is := f.(PartWriter); is && r.More(at+uint64(len(p))) {
+			write = parts.WritePart
+		}
+		n, err := write(p)
 		at += uint64(n)
 		if terr := r.Take(at); terr != nil {
 			return terr

@@ -33,6 +33,7 @@ const reopen = 20 * time.Millisecond
 type ends struct {
 	files   [ring.Streams]*os.File // of its pipes; nil where it has none
 	pipes   [ring.Streams]uint64   // their inodes
+	intake  *intake                // nil unless its input can be rewound
 	master  *os.File               // of its terminal
 	outlets [ring.Streams]*outlet  // what it writes; its terminal is 1
 	kept    [2]io.Writer           // where that goes if it is detached
@@ -85,8 +86,11 @@ func (e *ends) lay(sp *Spec) error {
 			}
 			var st unix.Stat_t
 			unix.Fstat(theirs, &st)
-			unix.Dup3(theirs, fd, 0)
-			unix.Close(theirs)
+			if unix.Dup3(theirs, fd, 0); fd == 0 && p.Rewinds {
+				e.intake = &intake{pipe: mine, theirs: theirs}
+			} else {
+				unix.Close(theirs)
+			}
 			if e.files[fd], e.pipes[fd] = mine, st.Ino; fd > 0 {
 				e.outlets[fd] = &outlet{f: mine, dead: e.dead}
 			}
@@ -210,7 +214,11 @@ func (e *ends) flow(ctx context.Context, set *ring.Set) {
 		case f == nil:
 		case fd == 0:
 			e.pump(func() {
-				if e.feed(ctx, r, f); ctx.Err() == nil {
+				var w io.Writer = f
+				if e.intake != nil {
+					w = e.intake
+				}
+				if e.feed(ctx, r, w); ctx.Err() == nil {
 					f.Close()
 				}
 			})
@@ -417,6 +425,15 @@ func (o *outlet) Read(p []byte) (n int, err error) {
 		}
 	}
 	return 0, os.ErrDeadlineExceeded
+}
+
+// More is of ring.PartReader.
+func (o *outlet) More() bool {
+	n := len(o.first)
+	if rc, err := o.f.SyscallConn(); n == 0 && err == nil {
+		rc.Control(func(fd uintptr) { n, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
+	}
+	return n > 0
 }
 
 func (o *outlet) halted() bool {

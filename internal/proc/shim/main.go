@@ -569,7 +569,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	if quitting.Load() {
 		select {} // until quit is through
 	}
-	e := Exited{CPU: ru.Utime.Nano() + ru.Stime.Nano(), End: time.Now().UnixNano()}
+	e := Exited{CPU: ru.Utime.Nano() + ru.Stime.Nano(), End: time.Now().UnixNano(), Peak: ru.Maxrss << 10}
 	if ws.Signaled() {
 		e.Signal = int(ws.Signal())
 	} else {
@@ -586,6 +586,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 		}
 	}
 	s.nums.close()
+	e.Taken = s.ends.intake.end()
 	s.ends.close()
 	if s.dir >= 0 {
 		s.ends.wg.Wait() // until all that it has printed is in its files

@@ -118,10 +118,12 @@ func (f *Failed) Lacks() bool { return f.Step == StepChdir || f.Step == StepExec
 
 // Exited says how the program ended.
 type Exited struct {
-	Code   int   `cbor:"1,keyasint"`
-	Signal int   `cbor:"2,keyasint,omitempty"`
-	CPU    int64 `cbor:"3,keyasint,omitempty"` // nanoseconds, of the program and what it waited for
-	End    int64 `cbor:"4,keyasint,omitempty"` // Unix nanoseconds
+	Code   int    `cbor:"1,keyasint"`
+	Signal int    `cbor:"2,keyasint,omitempty"`
+	CPU    int64  `cbor:"3,keyasint,omitempty"` // nanoseconds, of the program and what it waited for
+	End    int64  `cbor:"4,keyasint,omitempty"` // Unix nanoseconds
+	Taken  *int64 `cbor:"5,keyasint,omitempty"` // bytes of its input that it has read, if that Rewinds
+	Peak   int64  `cbor:"6,keyasint,omitempty"` // bytes of memory that it has had at most
 }
 
 // Write sends one message on the link.

@@ -1,0 +1,107 @@
+package proc
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// What shells and make rely on of a command that is typed locally.
+
+// shell runs a script of bash in which "$U" is the program.
+func (r *rig) shell(script string) result {
+	r.t.Helper()
+	c := exec.Command("/bin/bash", "-c", script)
+	c.Env, c.Dir = append(os.Environ(), "UNUM_SOCKET="+r.sock, "U="+unumBin), r.t.TempDir()
+	return r.finish(c, nil)
+}
+
+// TestLinesAreWhole has commands write lines into one pipe, and into one file, faster than they are read.
+func TestLinesAreWhole(t *testing.T) {
+	r := newRig(t)
+	const (
+		writers = `for c in a b c d; do "$U" run awk -v c=$c 'BEGIN { s = sprintf("%1499s", ""); gsub(/ /, c, s); for (i = 0; i < 2000; i++) { print s; fflush() } }' & done; wait`
+		count   = `sort | uniq -c | awk '{ printf "%d %d,", $1, length($2) }'`
+	)
+	for _, script := range []string{"{ " + writers + "; } | " + count, "{ " + writers + "; } >> out; cat out | " + count} {
+		if got := r.shell(script); got.out != strings.Repeat("2000 1499,", 4) {
+			t.Errorf("%s: %.200s %s", script, got.out, got.err)
+		}
+	}
+}
+
+// TestPromptIsNotHeldBack: a line that the command has not ended comes all the same.
+func TestPromptIsNotHeldBack(t *testing.T) {
+	r := newRig(t)
+	got := r.shell(`coproc "$U" run sh -c 'seq 100000; printf "name?"; read name; exit $name'
+		pid=$COPROC_PID; read -r -t 60 -d '?' _ <&${COPROC[0]} && echo 7 >&${COPROC[1]} && wait $pid`)
+	if got.code != 7 {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestUnreadInputStays: of a file the command takes what it reads, and its caller goes on from there.
+func TestUnreadInputStays(t *testing.T) {
+	r := newRig(t)
+	for script, want := range map[string]string{
+		`printf '"$U" run true\necho test\n' > ci; bash < ci`:                             "test\n",
+		`seq 3 > in; while read n; do "$U" run echo $n; done < in`:                        "1\n2\n3\n",
+		`seq 1000000 > in; { "$U" run sh -c 'read a; read b; echo $b'; head -n 1; } < in`: "2\n3\n",
+		`seq 1000000 > in; { "$U" run wc -l; wc -l; } < in`:                               "1000000\n0\n",
+	} {
+		if got := r.shell(script); got.out != want {
+			t.Errorf("%s: %+v", script, got)
+		}
+	}
+}
+
+func TestFourthDescriptorIsNamed(t *testing.T) {
+	r := newRig(t)
+	if got := r.shell(`"$U" run cat <(echo x)`); got.code != 1 || !strings.Contains(got.err, "will not find /dev/fd/63") {
+		t.Errorf("%+v", got)
+	}
+	if got := r.shell(`"$U" run echo /dev/fd/63`); got.err != "" {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestSignalIsTold: to a person, as a shell would have; a program that reads stderr has the code.
+func TestSignalIsTold(t *testing.T) {
+	r := newRig(t)
+	c, _, s := r.terminal("run", "sh", "-c", "kill -SEGV $$")
+	c.Wait()
+	until(t, "the crash is told", s.has("Segmentation fault (SIGSEGV) on node n2 (host2), with "))
+	if got := r.run(nil, "run", "sh", "-c", "kill -SEGV $$"); got.code != 139 || got.err != "" {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestWantOfMemoryIsTold has the kernel kill a command, then a user the next.
+func TestWantOfMemoryIsTold(t *testing.T) {
+	r := newRig(t)
+	limit := filepath.Join("/sys/fs/cgroup/memory", r.cgroup, "n2/memory.limit_in_bytes")
+	if _, err := os.Stat(limit); err != nil {
+		limit = filepath.Join("/sys/fs/cgroup", r.cgroup, "n2/memory.max")
+	}
+	if swaps, _ := os.ReadFile("/proc/swaps"); os.WriteFile(limit, fmt.Append(nil, 100<<20), 0) != nil || strings.Count(string(swaps), "\n") > 1 {
+		t.Skip("needs a memory controller, and no swap")
+	}
+	for _, k := range [][2]string{{"exec tail /dev/zero", "Killed on node n2 (host2) for want of memory, with "}, {"kill -KILL $$", "Killed (SIGKILL) on node"}} {
+		c, _, s := r.terminal("run", "sh", "-c", k[0])
+		c.Wait()
+		until(t, k[1], s.has(k[1]))
+	}
+}
+
+// TestMakeWithBash builds by a link that is called so.
+func TestMakeWithBash(t *testing.T) {
+	r := newRig(t)
+	got := r.shell(`ln -s "$U" bash; printf '.ONESHELL:\n.SHELLFLAGS := -o pipefail -c\nall:\n\t@x=built\n\t@false | true || [[ $$UNUM_JOB ]] && echo $$x on $$UNUM_NODE\n' > Makefile
+		make SHELL=$PWD/bash`)
+	if got.out != "built on n2\n" {
+		t.Errorf("%+v", got)
+	}
+}
