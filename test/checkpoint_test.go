@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -37,8 +38,12 @@ func (c moves) goesOn(name string, number int) {
 	})
 }
 
+// kill ends a job, and removes the temporary files that it is said to have left: an earlier one may have had their names.
 func (c moves) kill(job string) {
-	c.must("n1", fmt.Sprintf("UNUM kill -KILL %s; UNUM wait %[1]s; test $? = 137", job))
+	said := c.must("n1", fmt.Sprintf("UNUM kill -KILL %s; UNUM wait %[1]s 2>&1; test $? = 137", job))
+	if left := regexp.MustCompile(`it has left are in (.*) on node (n\d)`).FindStringSubmatch(said); left != nil {
+		c.must(left[2], "rm -r "+strings.NewReplacer(" and ", " ", "/files", "").Replace(left[1]))
+	}
 }
 
 func (c moves) restore(args string) (job string) {
