@@ -54,13 +54,23 @@ type openPack struct {
 
 // Open returns the checkpoint in a directory. Class NotFound: there is none.
 func Open(ctx context.Context, tree Tree, dir ids.Inode) (*Checkpoint, error) {
-	a, err := tree.Lookup(ctx, dir, manifestName)
-	if errs.Has(err, errs.NotFound) {
-		return nil, errs.E(errs.NotFound, "", "", "there is no checkpoint")
+	for last := ids.Inode(0); ; {
+		a, err := tree.Lookup(ctx, dir, manifestName)
+		if errs.Has(err, errs.NotFound) || err == nil && a.Ino == last {
+			return nil, errs.E(errs.NotFound, "", "", "there is no checkpoint")
+		}
+		if err != nil {
+			return nil, err
+		}
+		if c, err := open(ctx, tree, dir, a); !errs.Has(err, errs.NotFound) { // else the next has just taken its place
+			return c, err
+		}
+		last = a.Ino
 	}
-	if err != nil {
-		return nil, err
-	}
+}
+
+// open reads the manifest with these attributes.
+func open(ctx context.Context, tree Tree, dir ids.Inode, a volume.Attr) (*Checkpoint, error) {
 	seal, err := tree.GetXattr(ctx, a.Ino, sealName)
 	if errs.Has(err, errs.NoData) {
 		return nil, damaged("its manifest has no seal; a copy keeps that only if root makes it with cp -a")

@@ -145,12 +145,16 @@ func (s *Shelf) pathOf(ctx context.Context, who direct.Who, id ids.Job) (string,
 
 // Show says what a checkpoint is, and what has happened since.
 func (h *Home) Show(ctx context.Context, who direct.Who, n Named) (Checkpoint, error) {
-	c, _, err := h.find(ctx, who, &n, 0)
+	c, dir, err := h.find(ctx, who, &n, 0)
 	if err != nil {
 		return Checkpoint{}, err
 	}
 	out := shown(c, n.Path)
-	out.Since, err = h.cfg.Shelf.since(ctx, c)
+	if out.Since, err = h.cfg.Shelf.since(ctx, c); errs.Has(err, errs.NotFound) || out.Since.Doubt == string(errNoLog) {
+		if next, err := h.cfg.Shelf.open(ctx, dir); err == nil && next.Log != c.Log { // it has just taken its place
+			return h.Show(ctx, who, n)
+		}
+	}
 	for i, p := range out.Since.Paths {
 		if filepath.IsAbs(p) {
 			out.Since.Paths[i] = h.cfg.Shelf.Mount + p

@@ -126,6 +126,9 @@ func (p *plan) compareInode(x *past) error {
 	a := p.now[x.Ino]
 	if x.born() && isDir(&a) {
 		names, err := p.direct.List(p.ctx, x.Ino)
+		if errs.Has(err, errs.NotFound) { // the job runs, and has just removed it
+			return nil
+		}
 		if i := slices.IndexFunc(names, func(name string) bool { return p.names[place{x.Ino, name}] == nil }); i >= 0 {
 			p.doubts("%s was made by another process, in a directory of the job's", p.shown(path.Join(p.path(x), names[i]), x.Ino))
 		}

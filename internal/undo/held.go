@@ -65,7 +65,7 @@ func (p *plan) compareHeld() error {
 			var a volume.Attr
 			if then != nil && !then.born() {
 				a = *then.Attr
-			} else if a, err = p.direct.Stat(p.ctx, ino); err != nil {
+			} else if a, err = p.alive(p.ctx, ino); err != nil {
 				return err
 			}
 			if a.Size != h.Attr.Size || a.Mtime != h.Attr.Mtime {
