@@ -58,6 +58,11 @@ func (c moves) tenGoOn() {
 	if gaps, _ := io.ReadAll(followed); len(gaps) > 0 || follower.Wait() != nil {
 		c.t.Errorf("who has followed its output: %s, %v", gaps, follower.ProcessState)
 	}
+	unsaved := c.begin("unsaved", "RUN --on n3 --checkpoint-every 1s sh -c 'exec 3>/run/own; touch ready; until [ -e stop ]; do sleep 0.1; done'")
+	until(c.t, "ps says that it gets none", moveMends, func() bool {
+		return strings.Contains(c.must("n1", "UNUM ps 2>&1"), "job "+unsaved+" gets no checkpoint: it has /run/own open")
+	})
+	c.end("unsaved", unsaved)
 	until(c.t, "only the checkpoints are left that may be wanted", moveMends, func() bool {
 		return c.must("n1", "ls -v /unum/.checkpoints/0") == watched+"\n"+stopped+"\n"
 	})

@@ -31,79 +31,35 @@ func (j *job) runDetached(ctx context.Context, res chan<- *ending) {
 		}
 		return
 	}
-	recorded := j.l.Restart != nil || j.l.From != nil // the record hears of it before it begins
-	if recorded && j.l.Incarnation == 1 && !j.l.Pinned {
-		if e := j.m.fits(j.l, j.home); e != nil {
-			open.Close()
-			os.RemoveAll(dir)
-			res <- j.neverBegan(e)
-			return
-		}
-	}
-	start := func() *ending { return j.start(open) }
-	if j.l.Every > 0 || j.l.From != nil {
-		r := &revival{restore: restore{m: j.m, j: j}}
-		alive, cancel := j.alive(ctx)
-		defer cancel()
-		if err := r.load(alive); err != nil {
-			r.close()
-			open.Close()
-			os.RemoveAll(dir)
-			if e := r.failed(err); j.l.Incarnation > 1 {
-				j.unbegun(e)
-			} else {
-				res <- j.neverBegan(e)
-			}
-			return
-		}
-		defer r.close() // if it does not come to its start
-		start = func() *ending {
-			defer r.close()
-			return r.start(alive, open)
-		}
-	}
-	if recorded {
-		var lease clock.Instant
-		for err == nil && clock.Now() >= lease { // the record may have taken its time, and the session be another
-			if lease = j.m.cfg.Session(); lease <= clock.Now() {
-				err = errs.E(errs.Unavailable, "", "", "node %v has no session with the tree", j.m.cfg.Self)
-			} else {
-				err = j.begin(ctx)
-			}
-		}
-		if err != nil {
-			open.Close()
-			os.RemoveAll(dir)
-			e := &ending{State: Killed, Code: jobapi.CodeFailed, Text: "it cannot be seen to that the command runs again: " + err.Error()}
-			if j.l.Incarnation > 1 {
-				e.Code = 0 // another node may do better
-			}
-			j.unbegun(e)
-			res <- e
-			return
-		}
-		if now := j.m.cfg.Session(); clock.Now() < lease { // it is still the same
-			lease = max(lease, now)
-		}
-		if j.l.Restart != nil {
-			j.mu.Lock()
-			j.lease = lease
-			j.mu.Unlock()
-		}
+	r := &revival{restore: restore{m: j.m, j: j}}
+	alive, cancel := j.alive(ctx)
+	defer cancel()
+	if e := j.getReady(ctx, alive, r); e != nil {
+		r.close()
+		open.Close()
+		os.RemoveAll(dir)
+		res <- e
+		return
 	}
 	done := make(chan struct{})
 	var held sync.WaitGroup
 	if j.l.Restart != nil { // from here on: the start may take longer than the session had left
 		held.Go(func() { j.hold(ctx, done) })
 	}
-	e := start()
+	var e *ending
+	if j.l.saved() {
+		e = r.start(alive, open)
+	} else {
+		e = j.start(open)
+	}
+	r.close()
 	open.Close()
 	j.letGo()
 	if e != nil {
 		close(done)
 		held.Wait() // it writes into the directory
 		os.RemoveAll(dir)
-		if recorded {
+		if j.l.recorded() {
 			j.unbegun(e)
 			if j.record().State == Lost {
 				e = nil // it runs again
@@ -113,11 +69,66 @@ func (j *job) runDetached(ctx context.Context, res chan<- *ending) {
 		return
 	}
 	j.note(dir)
-	if !recorded {
+	if !j.l.recorded() {
 		j.m.cfg.Registry.Put(j.record())
 	}
 	res <- nil
 	j.attendDetached(ctx, done)
+}
+
+// getReady does what comes before the start of a detached job. If that fails it returns the job's end, which is final.
+// ctx ends with the daemon, alive with the job too.
+func (j *job) getReady(ctx, alive context.Context, r *revival) *ending {
+	if !j.l.recorded() {
+		return nil
+	}
+	first := j.l.Incarnation == 1
+	if first && !j.l.Pinned {
+		if e := j.m.fits(j.l, j.home); e != nil {
+			return j.neverBegan(e)
+		}
+	}
+	if j.l.saved() {
+		if err := r.load(alive); err != nil && first {
+			return j.neverBegan(r.failed(err))
+		} else if err != nil {
+			e := r.failed(err)
+			j.unbegun(e)
+			return e
+		}
+	}
+	if err := j.announce(ctx); err != nil {
+		e := &ending{State: Killed, Text: "it cannot be seen to that the command runs again: " + err.Error()}
+		if first { // else another node may do better
+			e.Code = jobapi.CodeFailed
+		}
+		j.unbegun(e)
+		return e
+	}
+	return nil
+}
+
+// announce has the record say that the job runs here, within one session with the tree. One that is to run again lives
+// within that.
+func (j *job) announce(ctx context.Context) error {
+	var lease clock.Instant
+	for clock.Now() >= lease { // the record may have taken its time, and the session be another
+		if lease = j.m.cfg.Session(); lease <= clock.Now() {
+			return errs.E(errs.Unavailable, "", "", "node %v has no session with the tree", j.m.cfg.Self)
+		}
+		if err := j.begin(ctx); err != nil {
+			return err
+		}
+	}
+	if now := j.m.cfg.Session(); clock.Now() < lease { // it is still the same
+		lease = max(lease, now)
+	}
+	if j.l.Restart != nil {
+		j.mu.Lock()
+		j.lease = lease
+		j.mu.Unlock()
+	}
+	return nil
 }
 
 // attendDetached waits until a detached job or the daemon ends, and closes done.

@@ -124,7 +124,7 @@ func (j *job) shimNote() []byte {
 
 // fits asks a shim whether this node has what a job needs, and returns why not.
 func (m *Manager) fits(l launch, home ids.Node) *ending {
-	if l.Every > 0 || l.From != nil {
+	if l.saved() {
 		if e, decided := m.fitsSaved(&l); decided {
 			return e
 		}

@@ -55,6 +55,12 @@ type launch struct {
 	From        *origin         `cbor:"19,keyasint,omitempty"` // it does not begin, but goes on from a checkpoint
 }
 
+// recorded reports whether the record hears of the job before it begins.
+func (l *launch) recorded() bool { return l.Restart != nil || l.From != nil }
+
+// saved reports whether the job has a checkpoint from its start on.
+func (l *launch) saved() bool { return l.Every > 0 || l.From != nil }
+
 // origin is the checkpoint that somebody has asked to be restored.
 type origin struct {
 	Dir   ids.Inode   `cbor:"1,keyasint"`
