@@ -19,6 +19,7 @@ import (
 type AddOptions struct {
 	Count    int           // 0: one
 	Kind     Kind          // "": Store
+	Root     string        // the directory that they see as /; "": the machine's
 	Parallel bool          // start all at the same time, not one after the other
 	NoWait   bool          // do not wait for their health
 	Timeout  time.Duration // for all of it; 0: the same as Up
@@ -47,6 +48,12 @@ func (l *Lab) Add(ctx context.Context, o AddOptions) ([]string, error) {
 	if err := preflight(); err != nil {
 		return nil, err
 	}
+	if o.Root != "" {
+		var err error
+		if o.Root, err = checkRoot("lab add", o.Root, l.dir); err != nil {
+			return nil, err
+		}
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, o.Timeout, errs.E(errs.Timeout, "lab add", l.name, "not healthy after %v", o.Timeout))
 	defer cancel()
 	began := time.Now()
@@ -58,7 +65,7 @@ func (l *Lab) Add(ctx context.Context, o AddOptions) ([]string, error) {
 		if len(s.Nodes)+o.Count > MaxNodes {
 			return errs.E(errs.Invalid, "lab add", l.name, "it has %d nodes; with %d more they would be over %d", len(s.Nodes), o.Count, MaxNodes)
 		}
-		fresh := s.grow(slices.Repeat([]Kind{o.Kind}, o.Count))
+		fresh := s.grow(slices.Repeat([]Kind{o.Kind}, o.Count), func(string) string { return o.Root })
 		for _, n := range fresh {
 			names = append(names, n.Name)
 		}
@@ -109,7 +116,7 @@ func (s *state) whole(op string) error {
 }
 
 // grow enters new nodes into the state; nothing is made yet.
-func (s *state) grow(kinds []Kind) []*nodeState {
+func (s *state) grow(kinds []Kind, rootOf func(node string) string) []*nodeState {
 	var fresh []*nodeState
 	for _, kind := range kinds {
 		k := len(s.Nodes) + 1
@@ -118,6 +125,9 @@ func (s *state) grow(kinds []Kind) []*nodeState {
 			addr, _ = s.freeAddr(nil) // there are more than MaxNodes
 		}
 		n := &nodeState{Name: fmt.Sprintf("n%d", k), Kind: kind, Index: k, Addr: addr, Fresh: true}
+		if n.Root = rootOf(n.Name); n.Root != "" {
+			s.Version = stateVersion
+		}
 		s.Nodes = append(s.Nodes, n)
 		fresh = append(fresh, n)
 	}
@@ -210,7 +220,10 @@ func (s *state) shrink(fresh []*nodeState) error {
 		if err := removeCgroups(dirs); err != nil {
 			return err
 		}
-		for _, p := range []string{filepath.Join(s.Dir, n.Name), filepath.Join(s.Dir, "logs", n.Name+".log"), sockPath(s.Name, n.Name)} {
+		if err := removeNodeDir(filepath.Join(s.Dir, n.Name)); err != nil {
+			return errs.Wrap(err, "lab add", n.Name)
+		}
+		for _, p := range []string{filepath.Join(s.Dir, "logs", n.Name+".log"), sockPath(s.Name, n.Name)} {
 			if err := os.RemoveAll(p); err != nil {
 				return errs.Wrap(err, "lab add", n.Name)
 			}

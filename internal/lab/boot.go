@@ -33,6 +33,8 @@ type initSpec struct {
 	Mount   string
 	Hosts   string // file to show as /etc/hosts
 	Addr    string // address/bits of eth0
+	Root    string // directory to show as /; empty: the machine's
+	Program string // to show in Root
 
 	Neighbours map[string]string // the other nodes' hardware addresses
 
@@ -209,6 +211,7 @@ func (s *state) boot(ctx context.Context, nodes []*nodeState, before func() erro
 		b, err := s.spawn(initSpec{
 			Lab: s.Name, Member: n.Name, Cgroups: cg, Image: s.image(n.Name), DataDir: s.DataDir, Mount: s.Mount,
 			Hosts: filepath.Join(s.Dir, "hosts"), Addr: fmt.Sprintf("%s/%d", n.Addr, s.Subnet.Bits()), Neighbours: others,
+			Root: n.Root, Program: s.program,
 		}, unix.CLONE_NEWPID|unix.CLONE_NEWNS|unix.CLONE_NEWNET|unix.CLONE_NEWUTS|unix.CLONE_NEWIPC, sock)
 		sock.Close()
 		if err != nil {

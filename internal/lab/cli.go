@@ -83,8 +83,8 @@ func Command(h Hooks) *cobra.Command {
 		Short: "A whole cluster on this machine, to try and to torment",
 		Long: `A lab is a whole cluster on one machine. Every node has its own network, host
 name, processes, /run, and a disk of its own; /unum is at the same path in each.
-The rest of the machine's files are visible in every node as they are. Nodes
-reach each other and nothing else. Needs root.`,
+The rest of the machine's files are visible in every node as they are, unless
+--root gives it others. Nodes reach each other and nothing else. Needs root.`,
 		Example: `  unum lab up --nodes 3
   unum lab exec n2 -- sh -c 'echo hello > /unum/greeting'
   unum lab exec n3 -- cat /unum/greeting
@@ -170,10 +170,12 @@ how long after the kill that was.`,
 func upCommand(h Hooks, name *string) *cobra.Command {
 	cfg := Config{Hooks: h}
 	size := "4G"
+	var roots []string
 	c := &cobra.Command{
 		Use: "up", Short: "Make a lab; returns when every node is healthy",
-		Example: "  unum lab up\n  unum lab up --nodes 5 --name big --disk-size 8G\n  unum lab up --nodes 2 --witness --clients 1   # n3 is the witness, n4 the client",
-		Args:    cobra.NoArgs,
+		Example: "  unum lab up\n  unum lab up --nodes 5 --name big --disk-size 8G\n  unum lab up --nodes 2 --witness --clients 1   # n3 is the witness, n4 the client\n" +
+			"  unum lab up --root n2=/srv/bookworm   # n2 has its own users and programs",
+		Args: cobra.NoArgs,
 		RunE: verb(func(ctx context.Context, cmd *cobra.Command, _ []string) error {
 			n, err := parseSize(size)
 			if err != nil {
@@ -184,6 +186,9 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 			}
 			if cfg.Timeout <= 0 {
 				return errs.E(errs.Invalid, "lab up", *name, "want a time-out above 0")
+			}
+			if cfg.Roots, err = parseRoots(roots); err != nil {
+				return err
 			}
 			cfg.Name, cfg.DiskSize, cfg.Progress = *name, n, cmd.ErrOrStderr()
 			l, err := Up(ctx, cfg)
@@ -208,7 +213,26 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 	c.Flags().StringVar(&size, "disk-size", size, "size of each node's disk; takes only what is written")
 	c.Flags().DurationVar(&cfg.Timeout, "timeout", defaultTimeout, "give up and clean up after this time")
 	c.Flags().BoolVar(&cfg.Keep, "keep", false, "if it fails, leave what was made for a look at it")
+	c.Flags().StringArrayVar(&roots, "root", nil, "`NODE=DIR`: that node sees DIR as /, and never changes it; may be repeated")
 	return c
+}
+
+// parseRoots reads n2=DIR and n2,n3=DIR.
+func parseRoots(args []string) (map[string]string, error) {
+	roots := map[string]string{}
+	for _, a := range args {
+		nodes, dir, _ := strings.Cut(a, "=")
+		if dir == "" || len(names(nodes)) == 0 {
+			return nil, errs.E(errs.Invalid, "lab up: --root", a, "want a node and a directory, as in n2=/srv/bookworm")
+		}
+		for _, n := range names(nodes) {
+			if roots[n] != "" {
+				return nil, errs.E(errs.Invalid, "lab up: --root", a, "%s has a root already, %s", n, roots[n])
+			}
+			roots[n] = dir
+		}
+	}
+	return roots, nil
 }
 
 // parseSize reads 4G, 512M, 64MiB, or bytes.

@@ -283,6 +283,9 @@ func addCommand(open opener) *cobra.Command {
 			if o.Timeout <= 0 {
 				return errs.E(errs.Invalid, "lab add", l.name, "want a time-out above 0")
 			}
+			if o.Root == "" && cmd.Flags().Changed("root") {
+				return errs.E(errs.Invalid, "lab add", l.name, "--root names no directory")
+			}
 			o.Progress = cmd.ErrOrStderr()
 			added, err := l.Add(ctx, o)
 			if len(added) > 0 {
@@ -295,6 +298,7 @@ func addCommand(open opener) *cobra.Command {
 	f.IntVar(&o.Count, "count", 1, "how many")
 	f.BoolVar(&witness, "witness", false, "a witness: it votes and stores nothing")
 	f.BoolVar(&client, "client", false, "clients: they only use the cluster")
+	f.StringVar(&o.Root, "root", "", "they see `DIR` as /, and never change it")
 	f.BoolVar(&o.Parallel, "parallel", false, "let all join at the same time; their numbers in the cluster are then by chance")
 	f.BoolVar(&o.NoWait, "no-wait", false, "start their daemons and return")
 	f.DurationVar(&o.Timeout, "timeout", defaultTimeout, "give up after this time")

@@ -10,7 +10,8 @@
 // command the caller wants to run on each node (normally the Unum daemon); which
 // depends on the node's kind: store, witness or client. A node is fresh until it
 // was healthy once with the disk it has. A link is what is wrong with a node's
-// cable: delay, loss, rate.
+// cable: delay, loss, rate. A node's root is the machine's, or an overlay over a
+// directory that is never written, mounted in that node only.
 //
 // Invariants.
 //   - Intent first: state.json, and before it the pointer below /run/unum-lab,

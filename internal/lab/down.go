@@ -263,7 +263,11 @@ func removeFiles(dir string) error {
 		switch n := e.Name(); {
 		case n == "state.json" || n == "state.json.new":
 			continue // last: it says what else there is
-		case n == "hosts" || n == "logs" || e.IsDir() && nodeDirRE.MatchString(n):
+		case e.IsDir() && nodeDirRE.MatchString(n):
+			if err := removeNodeDir(filepath.Join(dir, n)); err != nil {
+				return errs.Wrap(err, "lab down", dir)
+			}
+		case n == "hosts" || n == "logs":
 			if err := os.RemoveAll(filepath.Join(dir, n)); err != nil {
 				return errs.Wrap(err, "lab down", dir)
 			}

@@ -158,7 +158,7 @@ func (l *Lab) ExecStart(node string, o ExecOptions) (*Process, error) {
 	p.dec = json.NewDecoder(p.conn)
 	fds := []int{int(std[0].Fd()), int(std[1].Fd()), int(std[2].Fd())}
 	var a answer
-	err = writeRequest(p.conn, request{Op: "exec", Argv: o.Argv, Env: o.Env, Dir: o.Dir, TTY: o.TTY}, fds)
+	err = writeRequest(p.conn, request{Op: "exec", Argv: o.Argv, Env: o.Env, Dir: o.Dir, TTY: o.TTY, Program: l.hooks.Program}, fds)
 	if err == nil {
 		err = p.dec.Decode(&a)
 	}

@@ -194,7 +194,7 @@ func (l *Lab) setClock(ctx context.Context, node string, f func(*Clock)) error {
 	})
 }
 
-// clockPath is node's clock file. Nodes see the machine's files where they are.
+// clockPath is node's clock file. A node with a root of its own sees it in rootNodeDir.
 func clockPath(dir, node string) string { return filepath.Join(dir, node, "clock") }
 
 func (s *state) writeClock(n *nodeState) error {

@@ -64,11 +64,17 @@ func InitMain() {
 	if err := setUpNetwork(spec); err != nil {
 		fail(err)
 	}
+	if spec.Root != "" { // last: the tools above are the machine's
+		if err := enterRoot(spec); err != nil {
+			fail(err)
+		}
+	}
 	l, err := net.FileListener(os.NewFile(fdListen, "control"))
 	if err != nil {
 		fail(err)
 	}
 	srv := newServer()
+	srv.ownRoot = spec.Root != ""
 	go srv.reap()
 	reply("ready")
 	fail(srv.accept(l.(*net.UnixListener)))
@@ -147,13 +153,18 @@ func ownUpdatedb() error {
 }
 
 // setUpNode gives the node its own file systems, host name and disk. Everything
-// else of the machine's tree stays visible as it is.
+// else of the machine's tree stays visible as it is, unless enterRoot follows.
 func setUpNode(spec initSpec) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
 	}
 	if err := unix.Sethostname([]byte(spec.Member)); err != nil {
 		return fmt.Errorf("host name: %w", err)
+	}
+	if spec.Root != "" {
+		if err := mountRoot(spec); err != nil {
+			return err
+		}
 	}
 	// What the machine itself may have mounted there is not this node's.
 	for _, p := range []string{spec.DataDir, spec.Mount} {

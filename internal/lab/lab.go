@@ -70,7 +70,8 @@ type Hooks struct {
 	// shown as often as the lab has nodes.
 	Token func(ctx context.Context, l *Lab, from string) (string, error)
 	// Program is the path of what people call by its name in a node: `lab exec` sees
-	// to it that it is found. Empty: none.
+	// to it that it is found. Empty: none. A node with a root of its own has it as
+	// /usr/local/bin/unum, which runs in place of a command that begins with this path.
 	Program string
 }
 
@@ -88,6 +89,8 @@ type Config struct {
 	Timeout  time.Duration // for the whole of Up
 	Keep     bool          // leave what was made standing when Up fails
 	Progress io.Writer     // one line per step; nil for none
+
+	Roots map[string]string // by node: the directory that it sees as /, and never changes
 }
 
 // Lab is a handle on a lab that exists. It holds no resource; its methods may be

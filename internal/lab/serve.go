@@ -27,6 +27,8 @@ type request struct {
 	Dir  string   `json:",omitempty"`
 	TTY  bool     `json:",omitempty"` // the descriptors are a terminal, to be the controlling one
 	Sig  int      `json:",omitempty"`
+
+	Program string `json:",omitempty"` // the caller's Hooks.Program
 }
 
 // answer is what init says: Pid when started, Exit when ended.
@@ -51,6 +53,8 @@ const (
 
 // server is the working part of a node's init.
 type server struct {
+	ownRoot bool // the node does not see the machine's files
+
 	mu     sync.Mutex // guards below; held over fork, so that no child ends before it is known
 	procs  map[int]chan int
 	daemon struct {
@@ -179,6 +183,9 @@ func (v *server) serve(c *net.UnixConn) error {
 		}
 	default:
 		return fmt.Errorf("unknown request %q", req.Op)
+	}
+	if v.ownRoot {
+		req.inRoot()
 	}
 	pid, done, err := v.start(req, fds, req.Op == "daemon")
 	for _, fd := range fds { // or a pipe's other end never sees its end

@@ -41,6 +41,7 @@ type nodeState struct {
 	On    bool // power; what is meant, not what is so
 	Ready bool // its init has made it a machine: only then does anything run on it
 	Proc  procID
+	Root  string `json:",omitempty"` // what it sees as /; empty: the machine's
 }
 
 // cut keeps A and B from hearing each other; if OneWay, only B from hearing A.
@@ -68,10 +69,15 @@ type state struct {
 	Relays   map[string]procID `json:",omitempty"`
 	Paused   map[string]string `json:",omitempty"` // pausedNode or pausedDaemon
 	Clocks   map[string]Clock  `json:",omitempty"`
+
+	program string // Hooks.Program of the verb at work
 }
 
-// stateVersion is the format of state.json; another is refused.
-const stateVersion = 1
+// The formats of state.json; others are refused.
+const (
+	plainVersion = 1 // no node has a root of its own: older programs can go on with the lab
+	stateVersion = 2 // with roots, which older programs would forget
+)
 
 func pointerPath(name string) string { return filepath.Join(runBase, name+".json") }
 func runDir(name string) string      { return filepath.Join(runBase, name) }
@@ -133,8 +139,8 @@ func readState(dir string) (*state, error) {
 	if err := json.Unmarshal(b, &s); err != nil {
 		return nil, errs.E(errs.Corrupt, "lab", dir, "state.json: %v", err)
 	}
-	if s.Version != stateVersion {
-		return nil, errs.E(errs.NotSupported, "lab", dir, "state.json has version %d, this program knows %d", s.Version, stateVersion)
+	if s.Version < plainVersion || s.Version > stateVersion {
+		return nil, errs.E(errs.NotSupported, "lab", dir, "state.json has version %d, this program knows %d to %d", s.Version, plainVersion, stateVersion)
 	}
 	return &s, nil
 }
@@ -230,6 +236,7 @@ func (l *Lab) change(ctx context.Context, f func(s *state) error) error {
 	if err != nil {
 		return err
 	}
+	s.program = l.hooks.Program
 	if err := f(s); err != nil {
 		return err
 	}

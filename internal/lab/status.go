@@ -47,6 +47,7 @@ type NodeStatus struct {
 	Why     string `json:"why,omitempty"` // why not healthy
 	Pid     int    `json:"pid,omitempty"` // of its init, as this machine counts
 	Log     string `json:"log"`
+	Root    string `json:"root,omitempty"` // if it has one of its own
 }
 
 // healthTime bounds a health check of status, which should answer while a person waits.
@@ -87,7 +88,7 @@ func (l *Lab) Status(ctx context.Context) (*Status, error) {
 }
 
 func (l *Lab) nodeStatus(ctx context.Context, s *state, n *nodeState) NodeStatus {
-	ns := NodeStatus{Name: n.Name, Kind: n.Kind, Addr: n.Addr.String(), Power: "off", Daemon: "none", Log: l.LogPath(n.Name)}
+	ns := NodeStatus{Name: n.Name, Kind: n.Kind, Addr: n.Addr.String(), Power: "off", Daemon: "none", Log: l.LogPath(n.Name), Root: n.Root}
 	switch {
 	case n.On && n.Proc.alive():
 		ns.Power, ns.Pid = "on", n.Proc.Pid
@@ -153,6 +154,11 @@ func (st *Status) Print(w io.Writer) error {
 	}
 	if err := t.Flush(); err != nil {
 		return err
+	}
+	for _, n := range st.Nodes {
+		if n.Root != "" {
+			fmt.Fprintf(w, "root: %s, %s\n", n.Name, n.Root)
+		}
 	}
 	for _, c := range st.Cuts {
 		fmt.Fprintf(w, "cut: %s | %s\n", strings.Join(c[0], ","), strings.Join(c[1], ","))

@@ -24,6 +24,10 @@ func Up(ctx context.Context, cfg Config) (*Lab, error) {
 	if err := preflight(); err != nil {
 		return nil, err
 	}
+	var err error
+	if cfg.Roots, err = cfg.checkRoots(); err != nil {
+		return nil, err
+	}
 	exists := func() error {
 		return errs.E(errs.Exists, "lab up", cfg.Name, "there is a lab of this name, whole or half made").
 			WithRemedy("unum lab down --name %s, or choose another --name", cfg.Name)
@@ -94,7 +98,7 @@ func (l *Lab) build(ctx context.Context, cfg *Config) (*state, error) {
 		return nil, errs.Wrap(err, "lab up", cfg.Name)
 	}
 	s := &state{
-		Version: stateVersion, Name: cfg.Name, Dir: cfg.Dir, Creator: self,
+		Version: plainVersion, Name: cfg.Name, Dir: cfg.Dir, Creator: self, program: cfg.Program,
 		DataDir: cfg.DataDir, Mount: cfg.Mount, DiskSize: cfg.DiskSize, Subnet: subnet, Loops: loopsBefore(cfg.Name),
 	}
 	if err := s.save(); err != nil {
@@ -111,7 +115,7 @@ func (l *Lab) build(ctx context.Context, cfg *Config) (*state, error) {
 	}
 
 	reached("directories")
-	if err := s.power(ctx, s.grow(cfg.kinds())); err != nil {
+	if err := s.power(ctx, s.grow(cfg.kinds(), func(node string) string { return cfg.Roots[node] })); err != nil {
 		return s, err
 	}
 	say("%d nodes have power: network %s, disks of %d MiB", len(s.Nodes), s.Subnet, s.DiskSize>>20)
@@ -157,7 +161,7 @@ func (l *Lab) startDaemon(ctx context.Context, n Node) error {
 	out := int(log.Fd())
 	env := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, ClockEnv+"=") })
 	env = append(env, ClockEnv+"="+clockPath(l.dir, n.Name))
-	_, err = l.ask(ctx, n.Name, request{Op: "daemon", Argv: l.hooks.Daemon(n), Env: env, Dir: "/"}, []int{int(null.Fd()), out, out})
+	_, err = l.ask(ctx, n.Name, request{Op: "daemon", Argv: l.hooks.Daemon(n), Env: env, Dir: "/", Program: l.hooks.Program}, []int{int(null.Fd()), out, out})
 	reached("daemon")
 	return err
 }
@@ -240,6 +244,11 @@ func (l *Lab) start(ctx context.Context, nodes []string, wait bool) error {
 		}
 		off := slices.DeleteFunc(hit, func(n *nodeState) bool { return n.On && n.Proc.alive() })
 		for _, n := range off {
+			if n.Root != "" {
+				if _, err := checkRoot("lab start", n.Root, s.Dir); err != nil {
+					return err
+				}
+			}
 			if err := s.clear(n); err != nil { // one that died by itself may still be going
 				return err
 			}
