@@ -443,13 +443,13 @@ func (s *session) conclude() int {
 	}
 	switch sig := syscall.Signal(ev.Signal); sig {
 	case 0, unix.SIGPIPE: // of which a shell says nothing either
+	case unix.SIGINT, unix.SIGQUIT:
+		// Shells and make give up what they are at when a command ends by these.
+		Raise(sig, s.term != nil)
 	default: // it would have said so, and now sees only a code
 		if ev.Text == "" && isTTY(2) {
 			fmt.Fprintf(os.Stderr, "unum: %s\n", ev.Cause)
 		}
-	case unix.SIGINT, unix.SIGQUIT:
-		// Shells and make give up what they are at when a command ends by these.
-		Raise(sig, s.term != nil)
 	}
 	return ev.Code
 }
