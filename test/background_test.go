@@ -11,13 +11,16 @@ import (
 // background says up or join with -d, and returns the daemon's pid as it said it.
 func (s *second) background(t *testing.T, more string) int {
 	t.Helper()
-	r := s.c.run(s.node, "test ! -e "+s.dir()+"/node.json || echo was a node; "+s.start("up")+" -d --log-file "+s.dir()+".log "+more)
+	r := s.c.run(s.node, "test ! -e "+s.dir()+"/node.json || echo was a node; umask 077; "+s.start("up")+" -d --log-file "+s.dir()+".log "+more)
 	m := regexp.MustCompile(`process (\d+), log `).FindStringSubmatch(r.out)
 	if r.code != 0 || m == nil {
 		t.Fatalf("up -d: %v", r)
 	}
 	if strings.Contains(r.out, "was a node\n") == strings.Contains(r.out, "it is a new cluster of its own now, in "+s.dir()+"\n") {
 		t.Errorf("up -d must say that it makes a new cluster, and only then: %v", r)
+	}
+	if mode := s.c.must(s.node, "stat -c %a "+s.run()); mode != "755\n" {
+		t.Errorf("users do not reach its socket: the directory has mode %s", mode)
 	}
 	pid, err := strconv.Atoi(m[1])
 	if err != nil {

@@ -158,6 +158,7 @@ func logger(s config.Settings) *slog.Logger {
 
 // hold takes the pid file for what do does, and gives it back after.
 func hold(do func() error) error {
+	syscall.Umask(0o022) // whatever root's is: all users come through the directory of the socket
 	pf, err := daemon.Lock(pidPath())
 	if err != nil {
 		return err
