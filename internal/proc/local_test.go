@@ -100,7 +100,7 @@ func TestWantOfMemoryIsTold(t *testing.T) {
 func TestMakeWithBash(t *testing.T) {
 	r := newRig(t)
 	got := r.shell(`ln -s "$U" bash; printf '.ONESHELL:\n.SHELLFLAGS := -o pipefail -c\nall:\n\t@x=built\n\t@false | true || [[ $$UNUM_JOB ]] && echo $$x on $$UNUM_NODE\n' > Makefile
-		make SHELL=$PWD/bash`)
+		make --no-print-directory SHELL=$PWD/bash`)
 	if got.out != "built on n2\n" {
 		t.Errorf("%+v", got)
 	}
