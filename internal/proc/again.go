@@ -221,10 +221,12 @@ func (m *Manager) handleOver(ctx context.Context, from ids.Node, req, data []byt
 // begin has the record say that this incarnation runs here. It comes before the
 // program: who starts the next one looks for it where the record says that it is.
 func (j *job) begin(ctx context.Context) error {
+	j.telling.Lock()
+	defer j.telling.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	r := j.record()
-	r.State = Running
+	r.State, r.Offer = Running, j.offered
 	if r.Restart && r.Incarnation == 1 && j.adopted == nil {
 		r.Again = wire.MustMarshal(j.l)
 	}

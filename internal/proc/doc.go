@@ -25,8 +25,8 @@
 //     process, descriptor, key or memory of it. Its control group is the shim's, and
 //     goes with that.
 //
-// Lock order: Manager.mu before job.mu, and job.sending before job.mu. Only job.sending is
-// held over I/O: what is written to the shim, which may be frozen.
+// Lock order: Manager.mu before job.mu, and job.sending and job.telling before job.mu. Only those two are
+// held over I/O: what is written to the shim, which may be frozen, and what is told to the record.
 //
 // On failure: a node that refuses, cannot be reached before the start was sent, or does not
 // have what the command needs is replaced by the next candidate, at last by the home; a node that falls silent later makes the

@@ -51,6 +51,9 @@ type job struct {
 	exists  bool          // the program does, or did
 	early   []shim.ToShim // what came before it
 
+	telling sync.Mutex // guards offered, and is held while the record is told that the job runs here
+	offered *Offer     // that stands; a report without it would take it back
+
 	mu      sync.Mutex // guards what follows
 	rec     JobRecord
 	stopped *jobapi.Stopped // the program is, and its caller may not know

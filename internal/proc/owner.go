@@ -147,6 +147,11 @@ func (j *job) knock() (*shim.Door, held.Job, error) {
 
 // offer tells the record who may take the job.
 func (j *job) offer(ctx context.Context, o Offer) error {
+	j.telling.Lock()
+	defer j.telling.Unlock()
+	if j.offered = nil; o.To != 0 {
+		j.offered = &o
+	}
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	r := j.record()
