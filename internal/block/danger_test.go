@@ -190,9 +190,17 @@ func TestTwoLostWhileOneRepairs(t *testing.T) {
 			content[name], c.named[name] = data(i, 100), true
 		}
 		synctest.Wait()
+		// A collection that finds nothing rests until repair is over: the first waits until there is something.
+		begun := make(chan struct{})
 		for _, n := range all {
 			c.delay[n] = time.Second
-			c.nodes[n].cfg.Settled = func(context.Context) error { return nil }
+			c.nodes[n].cfg.Settled = func(ctx context.Context) error {
+				select {
+				case <-begun:
+				case <-ctx.Done():
+				}
+				return ctx.Err()
+			}
 			c.nodes[n].times.collect, c.nodes[n].times.again = time.Second, time.Second
 		}
 		c.replicas = all
@@ -203,11 +211,16 @@ func TestTwoLostWhileOneRepairs(t *testing.T) {
 			}
 			return bytes
 		}
-		for began := time.Now(); collected() == 0; time.Sleep(100 * time.Millisecond) {
-			if time.Since(began) > time.Minute {
-				t.Fatal("nothing is given up")
+		until := func(what string, holds func() bool) {
+			for began := time.Now(); !holds(); time.Sleep(100 * time.Millisecond) {
+				if time.Since(began) > time.Minute {
+					t.Fatalf("nothing is %s", what)
+				}
 			}
 		}
+		until("fetched", func() bool { return c.nodes[6].store.Stats().Blocks >= 2*repairers })
+		close(begun)
+		until("given up", func() bool { return collected() > 0 })
 		if c.nodes[6].Missing() == 0 {
 			t.Fatal("the new node has all already")
 		}

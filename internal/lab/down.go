@@ -152,10 +152,11 @@ func (l *Lab) remove(s *state) error {
 		return err
 	}
 	// 1. Processes: with them go mounts, loop devices, interfaces and the bridge.
-	if err := killStrays(l.name); err != nil {
+	// The cgroups first: an init does not die before a daemon that waits for its own mount, which only killCgroups ends.
+	if err := killCgroups(dirs); err != nil {
 		return err
 	}
-	if err := killCgroups(dirs); err != nil {
+	if err := killStrays(l.name); err != nil {
 		return err
 	}
 	if s != nil {
