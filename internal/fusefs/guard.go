@@ -20,6 +20,7 @@ import (
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // The guard is another process that holds the connection to the kernel and the
@@ -209,16 +210,8 @@ func relieve(pid int, reads bool, let map[uint32]bool) {
 // left. It looks at the first thread, which in a Go program does not end alone.
 func ending(pid int) bool {
 	const exiting = 0x4 // PF_EXITING
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return true
-	}
-	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
-	if len(f) < 7 || f[0] == "Z" || f[0] == "X" {
-		return true
-	}
-	flags, err := strconv.ParseUint(f[6], 10, 64)
-	return err != nil || flags&exiting != 0 || dying(uint32(pid))
+	st := procinfo.StatOf(pid)
+	return st.State == 0 || st.State == 'Z' || st.State == 'X' || st.Flags&exiting != 0 || dying(uint32(pid))
 }
 
 // guard is the guard as the serving process sees it.

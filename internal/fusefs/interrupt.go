@@ -1,16 +1,13 @@
 package fusefs
 
 import (
-	"fmt"
-	"os"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // interrupt ends a request's context, at once or after a while (see Signals in
@@ -66,16 +63,7 @@ func signals(ss ...syscall.Signal) (set uint64) {
 // ends a process is turned into SIGKILL for each of its threads, but for one that dumps
 // core: that waits until the call is over.
 func dying(tid uint32) bool {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", tid))
-	if err != nil {
-		return true
-	}
-	sets := map[string]uint64{}
-	for line := range strings.Lines(string(b)) {
-		if name, set, ok := strings.Cut(line, ":"); ok && (strings.HasPrefix(name, "Sig") || name == "ShdPnd") {
-			sets[name], _ = strconv.ParseUint(strings.TrimSpace(set), 16, 64) // SigQ is none, and not asked for
-		}
-	}
-	ends := dumping &^ (sets["SigBlk"] | sets["SigIgn"] | sets["SigCgt"])
-	return sets["SigPnd"]&signals(unix.SIGKILL) != 0 || (sets["SigPnd"]|sets["ShdPnd"])&ends != 0
+	s := procinfo.StatusOf(int(tid))
+	ends := dumping &^ (s.Bits("SigBlk") | s.Bits("SigIgn") | s.Bits("SigCgt"))
+	return s == "" || s.Bits("SigPnd")&signals(unix.SIGKILL) != 0 || (s.Bits("SigPnd")|s.Bits("ShdPnd"))&ends != 0
 }

@@ -3,15 +3,13 @@ package fusefs
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/procinfo"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -31,22 +29,8 @@ func (c Caller) KeepsSetgid(gid uint32) bool {
 	if c.Gid == gid {
 		return true
 	}
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.Pid))
-	if err != nil {
-		return false
-	}
-	for line := range strings.Lines(string(b)) {
-		switch name, value, _ := strings.Cut(line, ":"); name {
-		case "Groups":
-			if slices.Contains(strings.Fields(value), fmt.Sprint(gid)) {
-				return true
-			}
-		case "CapEff":
-			caps, _ := strconv.ParseUint(strings.TrimSpace(value), 16, 64)
-			return caps&(1<<unix.CAP_FSETID) != 0
-		}
-	}
-	return false
+	s := procinfo.StatusOf(int(c.Pid))
+	return slices.Contains(s.Words("Groups"), fmt.Sprint(gid)) || s.Bits("CapEff")&(1<<unix.CAP_FSETID) != 0
 }
 
 // Op says which kind of call Replied ends.

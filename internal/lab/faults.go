@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // What of a node is paused.
@@ -124,7 +125,7 @@ func threads(pid int) (going []int) {
 		if err != nil {
 			continue
 		}
-		if f, err := statFields(tid); err == nil && (f[0] == "R" || f[0] == "S") {
+		if state := procinfo.StatOf(tid).State; state == 'R' || state == 'S' {
 			going = append(going, tid)
 		}
 	}

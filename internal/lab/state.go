@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // pointer is /run/unum-lab/NAME.json: where the lab is. It is the first thing
@@ -427,31 +428,12 @@ func (s *state) mac(k int) [6]byte {
 	return [6]byte{0x02, 0x75, a[0], a[1], a[2], a[3]}
 }
 
-// statFields returns the fields of /proc/PID/stat after the command's name.
-func statFields(pid int) ([]string, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return nil, err
-	}
-	str := string(b)
-	i := strings.LastIndexByte(str, ')')
-	f := strings.Fields(str[i+1:])
-	if i < 0 || len(f) < 20 {
-		return nil, fmt.Errorf("/proc/%d/stat: not as expected", pid)
-	}
-	return f, nil
-}
-
 func identify(pid int) (procID, error) {
-	f, err := statFields(pid)
-	if err != nil {
-		return procID{}, err
+	st := procinfo.StatOf(pid)
+	if st.State == 0 {
+		return procID{}, fmt.Errorf("process %d has ended", pid)
 	}
-	var start uint64
-	if _, err := fmt.Sscan(f[19], &start); err != nil {
-		return procID{}, err
-	}
-	return procID{Pid: pid, Start: start}, nil
+	return procID{Pid: pid, Start: st.Born}, nil
 }
 
 // alive reports whether p still runs. A zombie without threads has no namespace,
@@ -460,9 +442,9 @@ func (p procID) alive() bool {
 	if p.Pid <= 0 {
 		return false
 	}
-	f, err := statFields(p.Pid)
-	if err != nil || f[0] == "X" || f[19] != fmt.Sprint(p.Start) {
+	st := procinfo.StatOf(p.Pid)
+	if st.State == 0 || st.State == 'X' || st.Born != p.Start {
 		return false
 	}
-	return f[0] != "Z" || f[17] != "1" && f[17] != "0" // the first thread may be dead before the others
+	return st.State != 'Z' || st.Threads > 1 // the first thread may be dead before the others
 }

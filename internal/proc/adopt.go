@@ -8,8 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"sort"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -21,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/ring"
 	"github.com/unum-os/unum/internal/proc/shim"
+	"github.com/unum-os/unum/internal/procinfo"
 	"github.com/unum-os/unum/internal/wire"
 )
 
@@ -49,37 +48,8 @@ type meta struct {
 // orphanTick is how often the record is asked again when it could not be read.
 const orphanTick = time.Second
 
-// Fields of stat, by their places in it.
-const (
-	statState = 0  // a letter
-	statStart = 19 // in clock ticks after boot
-	statRSS   = 21 // in pages
-)
-
-// stat returns the fields of what the kernel says of a process, from its state on; nil if
-// there is none.
-func stat(pid int) []string {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return nil
-	}
-	s := string(b)
-	f := strings.Fields(s[strings.LastIndexByte(s, ')')+1:])
-	if len(f) <= statRSS {
-		return nil
-	}
-	return f
-}
-
 // born returns the start time of a process; 0 if there is none.
-func born(pid int) uint64 {
-	f := stat(pid)
-	if f == nil {
-		return 0
-	}
-	n, _ := strconv.ParseUint(f[statStart], 10, 64)
-	return n
-}
+func born(pid int) uint64 { return procinfo.StatOf(pid).Born }
 
 // writeMeta leaves in dir what a later life of the daemon needs. A job that is
 // being started counts as running, its program not known yet.
@@ -92,52 +62,13 @@ func writeMeta(dir string, j *job) error {
 		mt.Record.State = Running
 	}
 	// The program's pid here is the one whose innermost number the shim told.
-	for _, pid := range append(children(mt.Shim), cgs...) {
-		if program != 0 && pid != mt.Shim && innerPid(pid) == program {
+	for _, pid := range append(procinfo.Children(mt.Shim), cgs...) {
+		if program != 0 && pid != mt.Shim && procinfo.StatusOf(pid).Inner() == program {
 			mt.PGID, mt.Since = pid, born(pid)
 			break
 		}
 	}
 	return replaceFile(filepath.Join(dir, metaFile), wire.MustMarshal(mt))
-}
-
-func children(pid int) []int {
-	var out []int
-	ts, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, t := range ts {
-		b, _ := os.ReadFile(t)
-		for _, f := range strings.Fields(string(b)) {
-			if n, err := strconv.Atoi(f); err == nil {
-				out = append(out, n)
-			}
-		}
-	}
-	return out
-}
-
-// innerPid returns the number of pid in the innermost of its namespaces.
-func innerPid(pid int) int {
-	f := status(pid, "NSpid")
-	if len(f) == 0 {
-		return 0
-	}
-	n, _ := strconv.Atoi(f[len(f)-1])
-	return n
-}
-
-// status returns the fields of a line of what the kernel says of a process, none if there
-// is no such process.
-func status(pid int, name string) []string {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return nil
-	}
-	for line := range strings.SplitSeq(string(b), "\n") {
-		if v, ok := strings.CutPrefix(line, name+":"); ok {
-			return strings.Fields(v)
-		}
-	}
-	return nil
 }
 
 // replaceFile replaces a file, safe from a loss of power when it returns.
@@ -202,7 +133,7 @@ func (m *Manager) adoptAll(ctx context.Context) {
 		fd, alive := -1, false
 		if mt.Boot == clock.BootID() && born(mt.Shim) == mt.Born && mt.Born != 0 {
 			if mt.PGID == 0 {
-				mt.PGID = eldest(children(mt.Shim))
+				mt.PGID = eldest(procinfo.Children(mt.Shim))
 				mt.Since = born(mt.PGID)
 			}
 			fd, err = unix.PidfdOpen(mt.Shim, 0)

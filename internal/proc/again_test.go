@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // again does what a node does about a job that waits: its leader gives it a place, and
@@ -267,9 +268,9 @@ func TestRestartAfterPause(t *testing.T) {
 	r.silent.Store(true)
 	until(t, "the session has been over for a while", func() bool { return clock.Now().Sub(clock.Instant(r.until.Load())) > time.Second })
 	stopped := func(p *os.Process) bool {
-		for _, pid := range children(p.Pid) {
-			if f := stat(pid); f != nil {
-				return f[statState] == "T"
+		for _, pid := range procinfo.Children(p.Pid) {
+			if state := procinfo.StatOf(pid).State; state != 0 {
+				return state == 'T'
 			}
 		}
 		return false
@@ -304,5 +305,22 @@ func TestRestartNeedsChoice(t *testing.T) {
 	id := r.detach("--restart", "--timeout", "50ms", "sleep", "1000")
 	if j := r.wait(id); j.State != Killed || j.ExitCode() != codeTimeout {
 		t.Errorf("%+v", j)
+	}
+}
+
+// A node says again that a job runs when its daemon or its session is new. To the record a report
+// without the offer of a move takes that back.
+func TestReportKeepsOffer(t *testing.T) {
+	r := newRig(t)
+	id := r.detach("--restart", "sleep", "1000")
+	j, _, _ := r.mgrs[2].find(id)
+	for _, o := range []Offer{{To: 1, Move: 7}, {Move: 7}} {
+		if err := errors.Join(j.offer(t.Context(), o), j.begin(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		told, _ := j.m.cfg.Registry.Get(t.Context(), id)
+		if stands := told.Offer != nil && *told.Offer == o; stands != (o.To != 0) {
+			t.Errorf("after the offer %+v the record is told of %+v", o, told.Offer)
+		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/proc/jobapi"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // bound gives a program the limits and the niceness of its caller, who is not root,
@@ -43,9 +44,7 @@ func owner(pid int) int64 {
 	}
 	uid := int64(st.Sys().(*syscall.Stat_t).Uid)
 	if uid == 0 { // shown of each that may not be dumped, too
-		if f := status(pid, "Uid"); len(f) > 1 {
-			uid, _ = strconv.ParseInt(f[1], 10, 64)
-		}
+		uid = int64(procinfo.StatusOf(pid).Number("Uid", 1))
 	}
 	return uid
 }

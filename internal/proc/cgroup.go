@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // cgroups is where the control groups of a node's jobs are made: below base in
@@ -215,16 +217,15 @@ func (g *cgroup) look(shim int) (rss int64, stopped bool) {
 		if pid == shim {
 			continue
 		}
-		f := stat(pid)
-		if f == nil || f[statState] == "Z" {
+		st := procinfo.StatOf(pid)
+		if st.State == 0 || st.State == 'Z' {
 			continue
 		}
 		there++
-		if f[statState] == "T" {
+		if st.State == 'T' {
 			halted++
 		}
-		n, _ := strconv.ParseInt(f[statRSS], 10, 64)
-		rss += n * int64(os.Getpagesize())
+		rss += int64(st.RSS) * int64(os.Getpagesize())
 	}
 	return rss, there > 0 && halted == there
 }

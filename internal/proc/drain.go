@@ -59,10 +59,13 @@ type Drain struct {
 // on where it is, and gives a drained node no more tasks.
 func (r *JobRecord) IsWorker() bool { return len(r.Argv) > 0 && string(r.Argv[0]) == sweep.Name }
 
+// sentByRoot reports whether the job runs on the node that root has named for it.
+func (r *JobRecord) sentByRoot() bool { return r.Named && r.UID == 0 && r.Moves == 0 }
+
 // administers reports whether the job looks like root's work on one machine, which it must not go on
 // with on another.
 func (r *JobRecord) administers() bool {
-	return r.Named && r.UID == 0 && r.Moves == 0 && !(&jobapi.Program{Cwd: r.Cwd}).InTree()
+	return r.sentByRoot() && !(&jobapi.Program{Cwd: r.Cwd}).InTree()
 }
 
 // ErrDrained is the refusal of a node that is drained.
@@ -175,7 +178,7 @@ func (d *draining) look(ctx context.Context) error {
 		i, known := slices.BinarySearchFunc(d.jobs, r.Job, func(e *evacuee, id ids.Job) int { return cmp.Compare(e.rec.Job, id) })
 		if !known {
 			// What root starts there from now on is meant to be there.
-			roots := r.Named && r.UID == 0 && r.Moves == 0 && !r.IsWorker()
+			roots := r.sentByRoot() && !r.IsWorker()
 			d.jobs = slices.Insert(d.jobs, i, &evacuee{spared: r.Job == d.Spare || d.looked && (roots || d.Going)})
 		}
 		e := d.jobs[i]

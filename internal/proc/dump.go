@@ -16,30 +16,36 @@ import (
 	"github.com/unum-os/unum/internal/proc/shim"
 )
 
+// workshop is what CRIU's work on a job needs, either way.
+type workshop struct {
+	door   *shim.Door
+	job    held.Job
+	images *criu.Images
+	worker *criu.Worker
+}
+
+// close lets go of it.
+func (w *workshop) close() {
+	if w.worker != nil {
+		w.worker.Close()
+	}
+	if w.images != nil {
+		w.images.Close()
+	}
+	if w.door != nil {
+		w.door.Close()
+	}
+	w.worker, w.images, w.door = nil, nil, nil
+}
+
 // dump makes the images of a job, for a move or for a checkpoint.
 type dump struct {
 	j       *job
 	lasting bool // the images are to outlive the job
 
-	door   *shim.Door
-	job    held.Job
-	images *criu.Images
-	worker *criu.Worker
+	workshop
 	holds  *held.Survey // while it stands still
 	copied map[int]bool // those of its files that are of the tree, and copied all the same
-}
-
-// close lets go of what it has needed.
-func (d *dump) close() {
-	if d.worker != nil {
-		d.worker.Close()
-	}
-	if d.images != nil {
-		d.images.Close()
-	}
-	if d.door != nil {
-		d.door.Close()
-	}
 }
 
 // look finds out what can be while the job runs.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/proc/shim"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // TestStuckJob: a job whose killed program is not let go by who traces it does not keep the
@@ -29,7 +30,7 @@ func TestStuckJob(t *testing.T) {
 	}
 	io.ReadFull(out, make([]byte, 3))
 	shim := r.only().proc.Pid
-	program := eldest(children(shim))
+	program := eldest(procinfo.Children(shim))
 	traced, over, let := make(chan error), make(chan struct{}), make(chan struct{})
 	go func() {
 		runtime.LockOSThread() // who traces is a thread
@@ -73,8 +74,8 @@ func TestFrozenShim(t *testing.T) {
 		threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", j.proc.Pid))
 		return !slices.ContainsFunc(threads, func(e os.DirEntry) bool {
 			tid, _ := strconv.Atoi(e.Name())
-			f := stat(tid)
-			return f != nil && f[statState] != "T"
+			state := procinfo.StatOf(tid).State
+			return state != 0 && state != 'T'
 		})
 	})
 	var signal bytes.Buffer

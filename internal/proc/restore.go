@@ -25,15 +25,12 @@ import (
 
 // restore makes a job of its images, which have come from another node or from a checkpoint.
 type restore struct {
-	m      *Manager
-	j      *job
-	can    criu.Abilities
-	images *criu.Images
-	pack   *packed
+	m    *Manager
+	j    *job
+	can  criu.Abilities
+	pack *packed
 
-	door   *shim.Door
-	job    held.Job
-	worker *criu.Worker
+	workshop
 	given  []*os.File
 	pages  *pages.Fetcher
 	drop   func(context.Context) error // the old node's locks
@@ -325,15 +322,7 @@ func (s *restore) close() {
 	if s.forget != nil {
 		s.forget()
 	}
-	if s.worker != nil {
-		s.worker.Close()
-	}
-	if s.images != nil {
-		s.images.Close()
-	}
-	if s.door != nil {
-		s.door.Close()
-	}
+	s.workshop.close()
 	ring.Close(s.given)
-	s.pages, s.forget, s.worker, s.images, s.door, s.given = nil, nil, nil, nil, nil, nil
+	s.pages, s.forget, s.given = nil, nil, nil
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 func TestExitCodes(t *testing.T) {
@@ -380,7 +381,7 @@ func TestStop(t *testing.T) {
 		for _, i := range r.mgrs[2].Jobs() {
 			j, _, _ := r.mgrs[2].find(i.Record.Job)
 			for _, pid := range j.cg.pids() {
-				if innerPid(pid) == j.program {
+				if procinfo.StatusOf(pid).Inner() == j.program {
 					return pid
 				}
 			}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // namespace is a PID namespace. It is held open, or another could get its number.
@@ -42,16 +42,11 @@ func (n namespace) close() { unix.Close(n.fd) }
 
 // beginning returns what tells a process from all others that ever have its number.
 func beginning(pid int) (string, error) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return "", err
+	st := procinfo.StatOf(pid)
+	if st.State == 0 {
+		return "", errs.E(errs.NotFound, "", "", "process %d has ended", pid)
 	}
-	const startTime = 19 // of the fields after the name
-	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	if len(fields) <= startTime {
-		return "", errs.E(errs.Corrupt, "", "", "process %d has no time of its start", pid)
-	}
-	return clock.BootID() + " " + fields[startTime], nil
+	return fmt.Sprint(clock.BootID(), " ", st.Born), nil
 }
 
 const (

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/heir"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc/scratch"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // Place says how a file comes to another node.
@@ -102,46 +103,20 @@ type fileKey struct {
 // process is one that is looked at.
 type process struct {
 	pid, inner int
-	status     string
+	status     procinfo.Status
 }
 
 func (p *process) path(name string) string { return "/proc/" + strconv.Itoa(p.pid) + "/" + name }
 
-// field returns the words of a line of its status.
-func (p *process) field(name string) []string {
-	_, rest, _ := strings.Cut(p.status, "\n"+name+":")
-	line, _, _ := strings.Cut(rest, "\n")
-	return strings.Fields(line)
-}
-
-// number returns the word of a line of its status that has that place; -1 is the last.
-func (p *process) number(name string, i int) int {
-	f := p.field(name)
-	if len(f) == 0 {
-		return 0
-	}
-	n, _ := strconv.Atoi(f[(i+len(f))%len(f)])
-	return n
-}
-
 func (p *process) String() string {
-	name, _, _ := strings.Cut(strings.TrimPrefix(p.status, "Name:\t"), "\n")
-	return fmt.Sprintf("pid %d, %s", p.inner, name)
+	return fmt.Sprintf("pid %d, %s", p.inner, strings.Join(p.status.Words("Name"), " "))
 }
 
 // children returns those of a process, of each thread the eldest first.
 func children(pid int) (ps []*process) {
-	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, list := range lists {
-		b, _ := os.ReadFile(list)
-		for f := range strings.FieldsSeq(string(b)) {
-			p := &process{}
-			p.pid, _ = strconv.Atoi(f)
-			if status, err := os.ReadFile(p.path("status")); err == nil {
-				p.status = string(status)
-				p.inner = p.number("NSpid", -1)
-				ps = append(ps, p)
-			}
+	for _, child := range procinfo.Children(pid) {
+		if status := procinfo.StatusOf(child); status != "" {
+			ps = append(ps, &process{child, status.Inner(), status})
 		}
 	}
 	return ps
@@ -166,7 +141,7 @@ func Take(j Job, still bool) (*Survey, error) {
 	for ps := roots[i : i+1]; len(ps) > 0; ps = ps[1:] {
 		p := ps[0]
 		s.PIDs, s.Here[p.inner] = append(s.PIDs, p.inner), p.pid
-		if !still && p.number("TracerPid", 0) != 0 {
+		if !still && p.status.Number("TracerPid", 0) != 0 {
 			return nil, cannot("a process is being traced (%v)", p)
 		}
 		if !p.zombie() {
@@ -186,7 +161,7 @@ func Take(j Job, still bool) (*Survey, error) {
 	return &s.Survey, nil
 }
 
-func (p *process) zombie() bool { return slices.Contains(p.field("State"), "Z") }
+func (p *process) zombie() bool { return slices.Contains(p.status.Words("State"), "Z") }
 
 // surroundings notes what the shim has given the program.
 func (s *surveyor) surroundings(j Job, program *process) error {
@@ -232,7 +207,7 @@ func (s *surveyor) process(p *process) error {
 	if root, err := os.Readlink(p.path("root")); err == nil && root != "/" {
 		return cannot("a process has %s for its root (%v)", root, p)
 	}
-	s.Memory += int64(p.number("RssAnon", 0)+p.number("RssShmem", 0)+p.number("VmSwap", 0)) << 10
+	s.Memory += int64(p.status.Number("RssAnon", 0)+p.status.Number("RssShmem", 0)+p.status.Number("VmSwap", 0)) << 10
 	s.Open = append(s.Open, heir.Descriptor{PID: p.pid, FD: -1}) // a mapping can hold a lock too
 	if err := s.use(p, "cwd", -1); err != nil {
 		return err

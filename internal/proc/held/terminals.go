@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // firstPTS is the major number of the first pseudo-terminals, of which each has 256.
@@ -15,13 +17,7 @@ const firstPTS = 136
 
 // Terminal returns the path of a job's terminal, which is that of its shim's session; "" if it has none.
 func Terminal(shim int) string {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", shim))
-	stat := string(b)
-	f := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-	if len(f) < 5 {
-		return ""
-	}
-	dev, _ := strconv.ParseUint(f[4], 10, 64)
+	dev := procinfo.StatOf(shim).Terminal
 	if unix.Major(dev) < firstPTS {
 		return ""
 	}

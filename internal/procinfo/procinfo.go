@@ -1,0 +1,92 @@
+// Package procinfo reads what the kernel says of a process in /proc. Of one that does not
+// exist it returns zero values. The number of a thread does for that of a process.
+package procinfo
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+)
+
+// Stat is a part of /proc/PID/stat.
+type Stat struct {
+	State    byte   // a letter of proc_pid_stat(5); 0: there is no such process
+	Terminal uint64 // its device number
+	Flags    uint64 // PF_* of the kernel
+	Threads  uint64
+	Born     uint64 // in clock ticks after boot: it tells a process from others that have had its number
+	RSS      uint64 // in pages
+}
+
+// StatOf returns that of a process.
+func StatOf(pid int) Stat {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	return parseStat(b)
+}
+
+func parseStat(b []byte) Stat {
+	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:])) // its name may have any byte
+	if len(f) < 22 {
+		return Stat{}
+	}
+	number := func(i int) uint64 {
+		n, _ := strconv.ParseUint(f[i], 10, 64)
+		return n
+	}
+	return Stat{State: f[0][0], Terminal: number(4), Flags: number(6), Threads: number(17), Born: number(19), RSS: number(21)}
+}
+
+// Status is the text of /proc/PID/status.
+type Status string
+
+// StatusOf returns that of a process.
+func StatusOf(pid int) Status {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	return Status(b)
+}
+
+// Words returns those of the line that has a name.
+func (s Status) Words(name string) []string {
+	_, rest, _ := strings.Cut("\n"+string(s), "\n"+name+":")
+	line, _, _ := strings.Cut(rest, "\n")
+	return strings.Fields(line)
+}
+
+// Number returns the word at a place in such a line; -1 is the last.
+func (s Status) Number(name string, i int) int {
+	f := s.Words(name)
+	if i < 0 {
+		i += len(f)
+	}
+	if i < 0 || i >= len(f) {
+		return 0
+	}
+	n, _ := strconv.Atoi(f[i])
+	return n
+}
+
+// Bits returns a set of signals or capabilities.
+func (s Status) Bits(name string) uint64 {
+	n, _ := strconv.ParseUint(strings.Join(s.Words(name), ""), 16, 64)
+	return n
+}
+
+// Inner returns the number of the process in the innermost of its namespaces.
+func (s Status) Inner() int { return s.Number("NSpid", -1) }
+
+// Children returns those of a process, of each thread the eldest first.
+func Children(pid int) (pids []int) {
+	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
+	for _, list := range lists {
+		b, _ := os.ReadFile(list)
+		for f := range strings.FieldsSeq(string(b)) {
+			if n, err := strconv.Atoi(f); err == nil {
+				pids = append(pids, n)
+			}
+		}
+	}
+	return pids
+}
