@@ -14,6 +14,7 @@ var layers = [][]string{
 	{"ids", "errs", "health", "wire", "clock", "disk", "plain", "metric", "need"},
 	{"signals", "comm", "procinfo"},
 	{"heir"},
+	{"image"},
 	{"criu"},
 	{"lease", "hold", "sched", "quorum", "placement"},
 	{"chart"},
