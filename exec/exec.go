@@ -68,6 +68,8 @@ type Cmd struct {
 	// costs least, but for those in NotOn.
 	On    string
 	NotOn []string
+	// Root says whose files it sees, as `unum run --root` does; "": that is chosen.
+	Root string
 	// Name is shown by unum ps.
 	Name string
 	// Timeout ends the command by SIGTERM, two seconds later by SIGKILL; its exit code is
@@ -263,7 +265,7 @@ func (c *Cmd) Start() (err error) {
 
 // ask is what the daemon is asked, with the streams made ready.
 func (c *Cmd) ask() (*jobapi.Ask, error) {
-	a := &jobapi.Ask{On: c.On, NotOn: c.NotOn, Name: c.Name, Timeout: int64(c.Timeout)}
+	a := &jobapi.Ask{On: c.On, NotOn: c.NotOn, Root: c.Root, Name: c.Name, Timeout: int64(c.Timeout)}
 	p := &a.Program
 	if err := face.Surroundings(p); err != nil {
 		return nil, err

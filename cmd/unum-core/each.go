@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"os"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/each"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/proc/face"
+	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/signals"
 )
 
@@ -55,6 +57,9 @@ once; 125 if Unum failed.`,
 				cfg.Demand.Fits = true
 			}
 			cfg.Argv, cfg.Input, cfg.Out, cfg.Err = args, os.Stdin, os.Stdout, os.Stderr
+			if len(cfg.On) > 0 {
+				cfg.Root = cmp.Or(cfg.Root, os.Getenv(face.RootEnv), jobapi.RootHere)
+			}
 			// The face has put these there for the core.
 			cfg.Env = slices.DeleteFunc(os.Environ(), func(e string) bool {
 				return strings.HasPrefix(e, "UNUM_EXE=") || strings.HasPrefix(e, control.ImageEnv+"=")
@@ -91,6 +96,7 @@ once; 125 if Unum failed.`,
 	f.StringVar(&mem, "mem", "", "each only where so much memory is free, as in 512MiB or 4GiB")
 	f.StringSliceVar(&cfg.On, "on", nil, "on these nodes only (n2, or its host name)")
 	f.StringSliceVar(&cfg.NotOn, "not-on", nil, "not on these")
+	f.StringVar(&cfg.Root, "root", "", "whose files the commands see, as of unum run (default: chosen for each node by COMMAND; with --on, here)")
 	f.BoolVarP(&cfg.Null, "null", "0", false, "lines end with a NUL, as find -print0 has them")
 	f.BoolVar(&bar, "progress", false, "show how far it is (default: if stderr is a terminal)")
 	f.BoolVar(&noBar, "no-progress", false, "do not show how far it is")

@@ -22,6 +22,7 @@ import (
 )
 
 func main() {
+	face.Program = "/proc/self/exe"
 	if len(os.Args) > 0 {
 		switch name := filepath.Base(os.Args[0]); {
 		case os.Args[0] == sweep.Name:

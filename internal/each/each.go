@@ -70,6 +70,7 @@ type Config struct {
 	Demand   sched.Demand
 	On       []string // these nodes only, by number or host name
 	NotOn    []string
+	Root     string    // as of unum run
 	Resume   string    // a file of results; "": none
 	Progress io.Writer // a terminal; nil: none
 	Signals  <-chan os.Signal

@@ -32,7 +32,7 @@ func (s *run) hire(ctx context.Context, n ids.Node) (*worker, error) {
 	w.cond = sync.NewCond(&w.mu)
 	cmd := exec.CommandContext(ctx, sweep.Self, s.cfg.Argv...)
 	cmd.Args[0] = sweep.Name
-	cmd.On, cmd.Env = n.String(), s.cfg.Env
+	cmd.On, cmd.Env, cmd.Root = n.String(), s.cfg.Env, s.cfg.Root
 	var said strings.Builder
 	cmd.Stderr = &said
 	in, err := cmd.StdinPipe()

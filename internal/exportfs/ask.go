@@ -3,6 +3,8 @@ package exportfs
 import (
 	"context"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/volume"
@@ -56,6 +58,10 @@ const (
 	opSetXattr
 	opListXattr
 	opRemoveXattr
+	opChanges
+	opStatFS
+	opLock
+	opTestLock
 )
 
 // identity tells what is at a path from what was there before, also if that had the same number.
@@ -82,6 +88,20 @@ type place struct {
 // content reports whether what a file has is sent.
 func (o op) content() bool { return o == opRead || o == opWrite }
 
+// onHandle reports whether it is done with an open file.
+func (o op) onHandle() bool {
+	return o.content() || o == opSync || o == opAllocate || o == opSeek || o == opTestLock
+}
+
+// repeatable reports whether it does no harm to ask again when the answer was lost.
+func (q *request) repeatable() bool {
+	switch q.Op {
+	case opStat, opLookup, opReadlink, opOpen, opRead, opSync, opSeek, opList, opGetXattr, opListXattr, opStatFS, opTestLock:
+		return true
+	}
+	return q.Op == opWrite && q.Flags&unix.O_APPEND == 0
+}
+
 type request struct {
 	Op    op     `cbor:"1,keyasint"`
 	Guest uint64 `cbor:"2,keyasint"`
@@ -100,6 +120,12 @@ type request struct {
 
 	Set  *fusefs.SetAttr `cbor:"14,keyasint,omitempty"`
 	Kill bool            `cbor:"15,keyasint,omitempty"` // clear set-id bits
+
+	// Of views.
+	As    *Who         `cbor:"16,keyasint,omitempty"` // with whose rights
+	Since moment       `cbor:"17,keyasint,omitzero"`  // of opChanges; else the server's, before it began
+	Wait  bool         `cbor:"18,keyasint,omitempty"` // for a change
+	Lock  *volume.Lock `cbor:"19,keyasint,omitempty"`
 }
 
 type answer struct {
@@ -109,7 +135,15 @@ type answer struct {
 	N     uint64      `cbor:"4,keyasint,omitempty"` // bytes written, or an offset
 	Text  []string    `cbor:"5,keyasint,omitempty"` // a target; names of attributes
 	List  []entry     `cbor:"6,keyasint,omitempty"` // of a directory, the next part
-	End   bool        `cbor:"7,keyasint,omitempty"` // that was the last
+	End   bool        `cbor:"7,keyasint,omitempty"` // that was the last; of opChanges: they are not known
+
+	// For views.
+	At       moment         `cbor:"8,keyasint,omitzero"`   // what has changed before it is in the answer
+	Watch    int32          `cbor:"9,keyasint,omitempty"`  // by which changes of what Attr describes are told; 0: they are not
+	DirWatch int32          `cbor:"10,keyasint,omitempty"` // the same of the directory of a lookup, also if it has no such name
+	Changes  []change       `cbor:"11,keyasint,omitempty"`
+	Space    *fusefs.StatFS `cbor:"12,keyasint,omitempty"`
+	Lock     *volume.Lock   `cbor:"13,keyasint,omitempty"`
 }
 
 type entry struct {

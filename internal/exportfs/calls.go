@@ -17,8 +17,8 @@ import (
 // opens are the flags of open(2) that a guest may give.
 const opens = unix.O_ACCMODE | unix.O_TRUNC | unix.O_APPEND | unix.O_SYNC | unix.O_NOATIME
 
-// create makes what a request names in a directory, and opens it if that is a file. This
-// process is root, as the one who asks is there, and its umask is 0.
+// create makes what a request names in a directory, and opens it if that is a file. The
+// umask of this process is 0.
 func (s *Server) create(ctx context.Context, g *guest, dir int, q *request) (a answer, err error) {
 	mode := q.Mode
 	if n, err := unix.Getxattr(through(dir), volume.DefaultList, nil); err != nil || n == 0 {
@@ -40,7 +40,7 @@ func (s *Server) create(ctx context.Context, g *guest, dir int, q *request) (a a
 		if err != nil {
 			return a, err
 		}
-		if a, err = stat(fd); err != nil {
+		if a, err = s.describe(q, fd); err != nil {
 			return a, errors.Join(err, unix.Close(fd))
 		}
 		return a, s.hold(ctx, g, q.Handle, open(fd))
@@ -57,7 +57,7 @@ func (s *Server) create(ctx context.Context, g *guest, dir int, q *request) (a a
 	if err != nil {
 		return a, err
 	}
-	return s.child(dir, q.At, q.Name)
+	return s.child(q, dir, q.At, q.Name)
 }
 
 // setAttr changes attributes of what a descriptor names.

@@ -1,6 +1,7 @@
 package exportfs
 
 import (
+	"hash/maphash"
 	"os"
 	"path"
 	"slices"
@@ -63,6 +64,23 @@ func (m *mounts) over(p string) (x mount, root bool, err error) {
 		}
 	}
 }
+
+// state returns a number that is another when other file systems belong to the disk.
+func (m *mounts) state() (sum uint64, err error) {
+	if _, _, err := m.over(top); err != nil {
+		return 0, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for at, x := range m.at {
+		if x.disk {
+			sum += maphash.Comparable(seed, at) * (2*x.id + 1)
+		}
+	}
+	return sum, nil
+}
+
+var seed = maphash.MakeSeed()
 
 // retry repeats a system call that a signal has ended: the Go runtime sends itself some.
 func retry(f func() error) error {

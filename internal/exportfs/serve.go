@@ -21,7 +21,7 @@ import (
 
 const (
 	// maxHeld is how many files and listings a guest may have open here.
-	maxHeld = 1024
+	maxHeld = 1 << 14
 	// maxIO bounds a read, in bytes: what the kernel asks for at once.
 	maxIO = 1 << 20
 	// maxHung is how many questions may be unanswered here whose askers have given up:
@@ -43,10 +43,11 @@ type ServerConfig struct {
 
 // Server gives this node's disk to the nodes that may ask its endpoint for it.
 type Server struct {
-	cfg    ServerConfig
-	root   int
-	mounts mounts
-	hung   atomic.Int32 // see maxHung
+	cfg     ServerConfig
+	root    int
+	mounts  mounts
+	watcher watcher
+	hung    atomic.Int32 // see maxHung
 
 	mu     sync.Mutex // guards what follows
 	guests map[ids.Node]*guest
@@ -96,6 +97,7 @@ func (s *Server) Close() error {
 		s.leave(g)
 	}
 	s.mu.Unlock()
+	s.watcher.close()
 	return errors.Join(unix.Close(s.root), s.mounts.close())
 }
 
@@ -277,7 +279,7 @@ func powerless(path string) bool {
 }
 
 // child describes a name in a directory, which is open.
-func (s *Server) child(dir int, at place, name string) (answer, error) {
+func (s *Server) child(q *request, dir int, at place, name string) (answer, error) {
 	m, root, err := s.mounts.over(path.Join(at.Path, name))
 	if err != nil || root && !m.disk {
 		return foreign(m), err
@@ -287,7 +289,7 @@ func (s *Server) child(dir int, at place, name string) (answer, error) {
 		return answer{}, err
 	}
 	defer unix.Close(fd)
-	return stat(fd)
+	return s.describe(q, fd)
 }
 
 // through is a path by which a descriptor's file is reached, whatever it can be used for.
@@ -327,7 +329,7 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 	}
 	done := make(chan result, 1)
 	go func() {
-		a, out, err := s.do(ctx, g, &q, data)
+		a, out, err := s.answer(ctx, g, &q, data)
 		if q.Op.content() {
 			g.contents.Add(-1)
 		}
@@ -337,7 +339,7 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 			if no == unix.ENOSYS { // which the other kernel would take for the answer of its whole mount
 				no = unix.EOPNOTSUPP
 			}
-			a = answer{Errno: uint32(no)}
+			a = answer{Errno: uint32(no), At: a.At, DirWatch: a.DirWatch}
 		}
 		done <- result{a, out}
 	}()
@@ -354,6 +356,26 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 	}
 }
 
+// answer carries out one request, with the rights that it names.
+func (s *Server) answer(ctx context.Context, g *guest, q *request, data []byte) (a answer, out []byte, err error) {
+	if q.Op == opChanges {
+		mounts, err := s.mounts.state()
+		return s.watcher.since(ctx, q.Since, mounts, q.Wait), nil, err
+	}
+	if q.As != nil {
+		q.Since, q.GID, q.Kill = s.watcher.moment(), q.As.GID, false // the kernel clears set-id bits
+	}
+	err = q.As.as(func() (err error) {
+		a, out, err = s.do(ctx, g, q, data)
+		return err
+	})
+	a.At = q.Since
+	return a, out, err
+}
+
+// atDoor reports whether a request is about the disk's root, whose attributes stand for who may enter.
+func (q *request) atDoor() bool { return q.At.Path == top && q.As == nil }
+
 // do carries out one request.
 func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a answer, out []byte, err error) {
 	at := func(f func(fd int) error) error { return s.with(g, q.At, f) }
@@ -365,22 +387,28 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 		err = unix.ESTALE
 		if q.At.Open != 0 {
 			err = s.use(g, q.At.Open, func(f *os.File) (err error) {
-				a, err = stat(int(f.Fd()))
+				a, err = s.describe(q, int(f.Fd()))
 				return err
 			})
 		}
 		if err == unix.ESTALE {
 			var fd int
 			if fd, a, err = s.find(q.At); fd >= 0 && err == nil {
-				err = unix.Close(fd)
+				a, err = s.describe(q, fd)
+				unix.Close(fd)
 			}
 		}
-		if q.At.Path == top {
+		if q.atDoor() {
 			s.access(&a.Attr)
 		}
 	case opLookup:
 		err = at(func(fd int) (err error) {
-			a, err = s.child(fd, q.At, q.Name)
+			var watch int32
+			if q.As != nil {
+				watch = s.watcher.add(q.Since.Epoch, fd, unix.S_IFDIR)
+			}
+			a, err = s.child(q, fd, q.At, q.Name)
+			a.DirWatch = watch
 			return err
 		})
 		if errors.Is(err, errForeign) {
@@ -388,7 +416,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 		}
 	case opSetAttr:
 		err = at(func(fd int) (err error) {
-			if q.At.Path == top {
+			if q.atDoor() {
 				err = s.setAccess(q.Set)
 			} else {
 				err = setAttr(fd, q.Set)
@@ -398,7 +426,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 			}
 			return err
 		})
-		if q.At.Path == top {
+		if q.atDoor() {
 			s.access(&a.Attr)
 		}
 	case opCreate, opMknod, opMkdir, opSymlink:
@@ -410,7 +438,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 		err = s.with(g, q.To, func(old int) error {
 			return at(func(fd int) (err error) {
 				if err = unix.Linkat(unix.AT_FDCWD, through(old), fd, q.Name, unix.AT_SYMLINK_FOLLOW); err == nil {
-					a, err = s.child(fd, q.At, q.Name)
+					a, err = s.child(q, fd, q.At, q.Name)
 				}
 				return err
 			})
@@ -423,7 +451,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 		err = at(func(fd int) error {
 			return s.with(g, q.To, func(to int) (err error) {
 				if err = unix.Renameat2(fd, q.Name, to, q.New, uint(q.Flags)); err == nil {
-					a, err = s.child(to, q.To, q.New)
+					a, err = s.child(q, to, q.To, q.New)
 				}
 				return err
 			})
@@ -444,6 +472,10 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 			if err != nil {
 				return err
 			}
+			if a, err = s.describe(q, f); err != nil {
+				return errors.Join(err, unix.Close(f))
+			}
+			s.release(g, q.Handle) // the answer to the first attempt may have been lost
 			if err := s.hold(ctx, g, q.Handle, open(f)); err != nil || !q.Kill {
 				return err
 			}
@@ -500,10 +532,20 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 			a.N = uint64(n)
 			return err
 		})
+	case opStatFS:
+		err = at(func(fd int) (err error) {
+			a.Space, err = statFS(fd)
+			return err
+		})
+	case opLock, opTestLock:
+		err = opened(func(fd int) (err error) {
+			a.Lock, err = lock(fd, q)
+			return err
+		})
 	case opList:
 		a, err = s.list(ctx, g, q)
 	case opGetXattr, opSetXattr, opListXattr, opRemoveXattr:
-		if q.At.Path == top { // an access list would stand above who may enter
+		if q.atDoor() { // an access list would stand above who may enter
 			return a, nil, unix.EOPNOTSUPP
 		}
 		err = at(func(fd int) (err error) {

@@ -39,16 +39,17 @@ type Config struct {
 
 // Tree has the disks of all nodes.
 type Tree struct {
-	cfg   Config
-	guest uint64 // this process
-	seed  maphash.Seed
+	cfg    Config
+	guest  uint64 // this process
+	seed   maphash.Seed
+	view   *view     // that it is the Tree of, if any
+	places *sync.Map // of each node a channel, with a token for each read and write in hand
 
 	mu      sync.Mutex // guards what follows, and the fields of inodes
 	inodes  map[ids.Inode]*inode
 	found   map[there]*inode
 	handles map[uint64]*handle
-	handle  uint64                     // likewise
-	places  map[ids.Node]chan struct{} // for each read and write in hand
+	handle  uint64 // likewise
 }
 
 // there is one thing on one disk.
@@ -65,6 +66,7 @@ type inode struct {
 	name    string
 	lookups uint64
 	open    []uint64 // handles
+	retired bool     // the file has another number by now
 }
 
 // handle is an open file or directory.
@@ -89,9 +91,12 @@ var _ fusefs.Tree = (*Tree)(nil)
 // process mean nothing to this one, but for the roots.
 func New(cfg Config) *Tree {
 	cfg.RPC.Bulk(methodRead)
-	return &Tree{cfg: cfg, guest: rand.Uint64(), inodes: map[ids.Inode]*inode{}, found: map[there]*inode{},
-		seed: maphash.MakeSeed(), handles: map[uint64]*handle{}, handle: rand.Uint64(),
-		places: map[ids.Node]chan struct{}{}}
+	return newTree(cfg, rand.Uint64(), &sync.Map{})
+}
+
+func newTree(cfg Config, guest uint64, places *sync.Map) *Tree {
+	return &Tree{cfg: cfg, guest: guest, places: places, inodes: map[ids.Inode]*inode{}, found: map[there]*inode{},
+		seed: maphash.MakeSeed(), handles: map[uint64]*handle{}, handle: rand.Uint64()}
 }
 
 // at returns the node whose disk an inode is on, and its place there.
@@ -104,6 +109,9 @@ func (t *Tree) at(ino ids.Inode) (ids.Node, place, error) {
 	in := t.inodes[ino]
 	if in == nil {
 		return 0, place{}, errs.E(errs.Stale, "", "", "it was looked up before the daemon was killed")
+	}
+	if in.retired {
+		return 0, place{}, errs.E(errs.Stale, "", "", "it was written while it ran")
 	}
 	p := place{Is: in.is}
 	if len(in.open) > 0 {
@@ -119,13 +127,8 @@ func (t *Tree) at(ino ids.Inode) (ids.Node, place, error) {
 
 // place waits until a node may be asked for one more read or write.
 func (t *Tree) place(ctx context.Context, n ids.Node) (leave func(), err error) {
-	t.mu.Lock()
-	c := t.places[n]
-	if c == nil {
-		c = make(chan struct{}, contents)
-		t.places[n] = c
-	}
-	t.mu.Unlock()
+	of, _ := t.places.LoadOrStore(n, make(chan struct{}, contents))
+	c := of.(chan struct{})
 	select {
 	case c <- struct{}{}:
 		return func() { <-c }, nil
@@ -136,6 +139,14 @@ func (t *Tree) place(ctx context.Context, n ids.Node) (leave func(), err error) 
 
 // ask has a node do something with its disk.
 func (t *Tree) ask(ctx context.Context, n ids.Node, q request, data []byte) (a answer, out []byte, err error) {
+	if t.view != nil {
+		return t.view.ask(ctx, q, data)
+	}
+	return t.call(ctx, n, q, data)
+}
+
+// call asks once.
+func (t *Tree) call(ctx context.Context, n ids.Node, q request, data []byte) (a answer, out []byte, err error) {
 	if t.cfg.Down(n) {
 		return a, nil, syscall.EHOSTDOWN
 	}
@@ -176,9 +187,9 @@ func (t *Tree) do(ctx context.Context, ino ids.Inode, q request, data []byte) (a
 }
 
 // root refuses a change by anybody else: who is let in may look. The other node's process is
-// root, and could do for him what he may not do there.
-func root(c fusefs.Caller) error {
-	if c.Uid != 0 {
+// root, and could do for him what he may not do there; but not in a view, which names him.
+func (t *Tree) root(c fusefs.Caller) error {
+	if c.Uid != 0 && t.view == nil {
 		return syscall.EROFS
 	}
 	return nil
@@ -186,8 +197,8 @@ func root(c fusefs.Caller) error {
 
 // once refuses a change of names by anybody but root, and one that an earlier process may
 // have made for the same request.
-func once(ctx context.Context, c fusefs.Caller) error {
-	if err := root(c); err != nil {
+func (t *Tree) once(ctx context.Context, c fusefs.Caller) error {
+	if err := t.root(c); err != nil {
 		return err
 	}
 	if _, again := fusefs.Request(ctx); again {
@@ -222,7 +233,7 @@ func (t *Tree) named(dir ids.Inode, n ids.Node, name string, a *answer) fusefs.E
 		in = &inode{ino: t.number(k), there: k}
 		t.found[k], t.inodes[in.ino] = in, in
 	}
-	in.parent, in.name = t.inodes[dir], name
+	t.move(in, dir, name)
 	in.lookups++
 	if a.Is.Type == unix.S_IFDIR {
 		a.Attr.Parent = dir
@@ -230,21 +241,38 @@ func (t *Tree) named(dir ids.Inode, n ids.Node, name string, a *answer) fusefs.E
 	return t.entry(in.ino, a)
 }
 
+// move notes the name by which an inode is reached. The caller holds t.mu.
+func (t *Tree) move(in *inode, dir ids.Inode, name string) {
+	if in.parent != t.inodes[dir] || in.name != name {
+		in.parent, in.name = t.inodes[dir], name
+		t.remember(in)
+	}
+}
+
 // make has something made in a directory.
 func (t *Tree) make(ctx context.Context, c fusefs.Caller, dir ids.Inode, q request) (fusefs.Entry, error) {
-	if err := once(ctx, c); err != nil {
-		return fusefs.Entry{}, err
+	e, _, err := t.made(ctx, c, dir, q)
+	return e, err
+}
+
+// made is make with the answer.
+func (t *Tree) made(ctx context.Context, c fusefs.Caller, dir ids.Inode, q request) (e fusefs.Entry, a answer, err error) {
+	if err := t.once(ctx, c); err != nil {
+		return e, a, err
 	}
 	n, p, err := t.at(dir)
 	if err != nil {
-		return fusefs.Entry{}, err
+		return e, a, err
 	}
 	q.At, q.GID, q.Umask = p, c.Gid, c.Umask
-	a, _, err := t.ask(ctx, n, q, nil)
-	if err != nil {
-		return fusefs.Entry{}, err
+	if t.view != nil {
+		q.As = t.view.creator(c)
+		t.view.making(dir, q.Name)
 	}
-	return t.named(dir, n, q.Name, &a), nil
+	if a, _, err = t.ask(ctx, n, q, nil); err == nil {
+		e = t.named(dir, n, q.Name, &a)
+	}
+	return e, a, err
 }
 
 // Lookup resolves one name.
@@ -264,17 +292,50 @@ func (t *Tree) Lookup(ctx context.Context, _ fusefs.Caller, dir ids.Inode, name 
 }
 
 // Forget counts the kernel's lookups down.
-func (t *Tree) Forget(ino ids.Inode, n uint64) {
+func (t *Tree) Forget(ino ids.Inode, n uint64) { t.forget(ino, n) }
+
+// forget is Forget, and reports whether these were the last.
+func (t *Tree) forget(ino ids.Inode, n uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	in := t.inodes[ino]
 	if in == nil {
-		return
+		return false
 	}
-	if in.lookups -= min(n, in.lookups); in.lookups == 0 {
-		delete(t.inodes, ino)
+	if in.lookups -= min(n, in.lookups); in.lookups > 0 {
+		return false
+	}
+	if delete(t.inodes, ino); !in.retired {
 		delete(t.found, in.there)
 	}
+	return true
+}
+
+// retire makes an inode stale, also for those who have it open. Who looks the file up gets another number.
+func (t *Tree) retire(ino ids.Inode) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if in := t.inodes[ino]; in != nil && !in.retired {
+		in.retired = true
+		delete(t.found, in.there)
+		t.remember(in)
+	}
+}
+
+func (t *Tree) retired(ino ids.Inode) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.inodes[ino] != nil && t.inodes[ino].retired
+}
+
+// handlesOf returns those by which an inode is open.
+func (t *Tree) handlesOf(ino ids.Inode) []uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if in := t.inodes[ino]; in != nil {
+		return slices.Clone(in.open)
+	}
+	return nil
 }
 
 // GetAttr returns attributes.
@@ -285,7 +346,7 @@ func (t *Tree) GetAttr(ctx context.Context, ino ids.Inode) (fusefs.Entry, error)
 
 // SetAttr changes attributes; those of a disk's root are who may enter it.
 func (t *Tree) SetAttr(ctx context.Context, c fusefs.Caller, ino ids.Inode, _ uint64, s fusefs.SetAttr) (fusefs.Entry, error) {
-	if err := root(c); err != nil {
+	if err := t.root(c); err != nil {
 		return fusefs.Entry{}, err
 	}
 	a, _, err := t.do(ctx, ino, request{Op: opSetAttr, Set: &s}, nil)
@@ -294,17 +355,23 @@ func (t *Tree) SetAttr(ctx context.Context, c fusefs.Caller, ino ids.Inode, _ ui
 
 // Create makes and opens a regular file.
 func (t *Tree) Create(ctx context.Context, c fusefs.Caller, dir ids.Inode, name string, mode, flags uint32) (fusefs.Entry, fusefs.Opened, error) {
+	e, o, _, err := t.create(ctx, c, dir, name, mode, flags)
+	return e, o, err
+}
+
+// create is Create with the answer.
+func (t *Tree) create(ctx context.Context, c fusefs.Caller, dir ids.Inode, name string, mode, flags uint32) (e fusefs.Entry, o fusefs.Opened, a answer, err error) {
 	n, _, err := t.at(dir)
 	if err != nil {
-		return fusefs.Entry{}, fusefs.Opened{}, err
+		return e, o, a, err
 	}
 	fh := t.hold(&handle{node: n})
-	e, err := t.make(ctx, c, dir, request{Op: opCreate, Name: name, Mode: mode, Flags: flags, Handle: fh})
-	if err != nil {
+	if e, a, err = t.made(ctx, c, dir, request{Op: opCreate, Name: name, Mode: mode, Flags: flags, Handle: fh}); err != nil {
 		t.drop(fh)
-		return fusefs.Entry{}, fusefs.Opened{}, err
+		return e, o, a, err
 	}
-	return e, t.opened(e.Attr.Ino, fh), nil
+	t.opened(e.Attr.Ino, fh)
+	return e, fusefs.Opened{Handle: fh, Direct: true}, a, nil
 }
 
 // Mknod makes a file of any kind but directory, symbolic link and device.
@@ -351,7 +418,7 @@ func (t *Tree) Tmpfile(context.Context, fusefs.Caller, ids.Inode, uint32, uint32
 
 // remove takes a name away.
 func (t *Tree) remove(ctx context.Context, c fusefs.Caller, dir ids.Inode, q request) error {
-	if err := once(ctx, c); err != nil {
+	if err := t.once(ctx, c); err != nil {
 		return err
 	}
 	_, _, err := t.do(ctx, dir, q, nil)
@@ -372,10 +439,13 @@ func (t *Tree) Rmdir(ctx context.Context, c fusefs.Caller, dir ids.Inode, name s
 func (t *Tree) Rename(ctx context.Context, c fusefs.Caller, dir ids.Inode, name string, newDir ids.Inode, newName string, flags uint32) error {
 	n, from, to, err := t.same(dir, newDir)
 	if err == nil {
-		err = once(ctx, c)
+		err = t.once(ctx, c)
 	}
 	if err != nil {
 		return err
+	}
+	if t.view != nil {
+		t.view.making(newDir, newName)
 	}
 	a, _, err := t.ask(ctx, n, request{Op: opRename, At: from, Name: name, To: to, New: newName, Flags: flags}, nil)
 	if err != nil {
@@ -384,7 +454,7 @@ func (t *Tree) Rename(ctx context.Context, c fusefs.Caller, dir ids.Inode, name 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if in := t.found[there{n, a.Is}]; in != nil { // a program may be in it
-		in.parent, in.name = t.inodes[newDir], newName
+		t.move(in, newDir, newName)
 	}
 	return nil
 }
@@ -411,14 +481,13 @@ func (t *Tree) hold(h *handle) uint64 {
 }
 
 // opened says that a handle is that of an inode.
-func (t *Tree) opened(ino ids.Inode, fh uint64) fusefs.Opened {
+func (t *Tree) opened(ino ids.Inode, fh uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if h, in := t.handles[fh], t.inodes[ino]; in != nil {
 		h.in = in
 		in.open = append(in.open, fh)
 	}
-	return fusefs.Opened{Handle: fh, Direct: true}
 }
 
 // drop ends a handle, and has its node close the file. Whether that has opened it may
@@ -439,29 +508,37 @@ func (t *Tree) drop(fh uint64) {
 // Open opens a file.
 func (t *Tree) Open(ctx context.Context, c fusefs.Caller, ino ids.Inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
 	if flags&(unix.O_ACCMODE|unix.O_TRUNC) != unix.O_RDONLY {
-		if err := root(c); err != nil {
+		if err := t.root(c); err != nil {
 			return fusefs.Opened{}, err
 		}
 	}
+	fh, _, err := t.open(ctx, ino, flags, killPriv)
+	return fusefs.Opened{Handle: fh, Direct: true}, err
+}
+
+// open is Open with the answer.
+func (t *Tree) open(ctx context.Context, ino ids.Inode, flags uint32, killPriv bool) (fh uint64, a answer, err error) {
 	n, p, err := t.at(ino)
 	if err != nil {
-		return fusefs.Opened{}, err
+		return 0, a, err
 	}
-	fh := t.hold(&handle{node: n})
-	if _, _, err := t.ask(ctx, n, request{Op: opOpen, At: p, Handle: fh, Flags: flags, Kill: killPriv}, nil); err != nil {
+	fh = t.hold(&handle{node: n})
+	if a, _, err = t.ask(ctx, n, request{Op: opOpen, At: p, Handle: fh, Flags: flags, Kill: killPriv}, nil); err != nil {
 		t.drop(fh)
-		return fusefs.Opened{}, err
+		return 0, a, err
 	}
-	return t.opened(ino, fh), nil
+	t.opened(ino, fh)
+	return fh, a, nil
 }
 
 // use asks about an open file.
 func (t *Tree) use(ctx context.Context, fh uint64, q request, data []byte) (a answer, out []byte, err error) {
 	t.mu.Lock()
 	h := t.handles[fh]
+	stale := h == nil || h.in != nil && h.in.retired
 	t.mu.Unlock()
-	if h == nil {
-		return a, nil, errs.E(errs.Stale, "", "", "it was opened before the daemon was killed")
+	if stale {
+		return a, nil, errs.E(errs.Stale, "", "", "it was opened before the daemon was killed, or was written while it ran")
 	}
 	q.Handle = fh
 	return t.ask(ctx, h.node, q, data)
@@ -600,7 +677,7 @@ func (t *Tree) GetXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode, nam
 
 // SetXattr sets an extended attribute.
 func (t *Tree) SetXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, name string, value []byte, flags uint32) error {
-	if err := root(c); err != nil {
+	if err := t.root(c); err != nil {
 		return err
 	}
 	_, _, err := t.do(ctx, ino, request{Op: opSetXattr, Name: name, Flags: flags, Kill: flags&fusefs.XattrKillSetgid != 0}, slices.Clone(value))
@@ -615,7 +692,7 @@ func (t *Tree) ListXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode) ([
 
 // RemoveXattr removes an extended attribute.
 func (t *Tree) RemoveXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, name string) error {
-	if err := root(c); err != nil {
+	if err := t.root(c); err != nil {
 		return err
 	}
 	_, _, err := t.do(ctx, ino, request{Op: opRemoveXattr, Name: name}, nil)

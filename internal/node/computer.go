@@ -16,12 +16,8 @@ import (
 // computer returns what the kernel is shown: the volumes, and in /unum/@ what the
 // control API says.
 func (n *Node) computer() fusefs.Tree {
-	disks := exportfs.New(exportfs.Config{RPC: n.ep, First: procfs.Disks, Down: func(p ids.Node) bool {
-		_, unheard := n.silence(p)
-		return !n.alive(p) && !unheard // since this daemon began: it may just have
-	}})
 	snapshots := past.New(past.Config{Look: n.lookAt, Barrier: n.upToDate, Blocks: n.blocks, Memory: n.kept.Memory})
-	return procfs.New(procfs.Config{Below: n.undo, Disks: disks, Past: snapshots, Jobs: n.home, Members: n.current,
+	return procfs.New(procfs.Config{Below: n.undo, Disks: n.disks, Past: snapshots, Jobs: n.home, Members: n.current,
 		Volumes: func() []record.Volume { return withRoot(*n.volumes.Load()) },
 		Node: func(ctx context.Context, m record.Member) *api.Member {
 			p := n.member(m)
@@ -44,4 +40,13 @@ func (n *Node) export() (err error) {
 		Access: func() exportfs.Access { return n.disk.snapshot().Access },
 		Keep:   func(a exportfs.Access) error { return n.disk.change(&n.cfg, func(d *nodeFile) { d.Access = a }) }})
 	return err
+}
+
+// borrow makes the ways to the other nodes' disks: in /unum/@, and as roots of jobs.
+func (n *Node) borrow() {
+	n.disks = exportfs.New(exportfs.Config{RPC: n.ep, First: procfs.Disks, Down: func(p ids.Node) bool {
+		_, unheard := n.silence(p)
+		return !n.alive(p) && !unheard // since this daemon began: it may just have
+	}})
+	n.views = exportfs.NewViews(n.disks, n.cfg.Socket+".views", n.disk.Cluster+" "+n.id.String(), n.part("views"))
 }

@@ -83,6 +83,8 @@ type Node struct {
 	kept      *fusefs.Keep // of the mount, beyond this process
 	mount     *fusefs.Mount
 	exports   *exportfs.Server
+	disks     *exportfs.Tree
+	views     *exportfs.Views
 	manager   *proc.Manager
 	home      *proc.Home
 	meter     *load.Meter
@@ -335,14 +337,15 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	n.direct = direct.New(n.venus)
 	n.undo = n.newUndo()
 	shelf := &proc.Shelf{Files: n.direct, Undo: n.undo, Mount: cfg.Mount, Settle: n.venus.Settle}
+	n.borrow()
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
-		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Reach: cfg.holder()})
+		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Views: n.views, Reach: cfg.holder()})
 	if err != nil {
 		return err
 	}
 	n.home = proc.NewHome(proc.HomeConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("home"), Place: n.place,
-		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, Clock: cfg.Clock})
+		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, RootOf: n.manager.RootOf, Clock: cfg.Clock})
 	if err := n.export(); err != nil {
 		return err
 	}
@@ -429,7 +432,7 @@ func (n *Node) parts() []part {
 	return append(ps, part{"blocks", n.blocks.Run}, part{"vice", n.vice.Run}, part{"lost", n.runLost}, part{"company", n.keepCompany}, part{"venus", n.venus.Run},
 		part{"leftovers", n.leftovers}, part{"tidy", n.tidy}, part{"seek", n.seek}, part{"steward", n.steward}, part{"knocks", n.tellKnocks}, part{"jobs", n.jobs.out.Run},
 		part{"load", func(ctx context.Context) error { return n.meter.Run(ctx, n.publish) }},
-		part{"control", n.ctl.Run}, part{"tree", n.runMount}, part{"manager", n.manager.Run}, part{"again", n.again}, part{"back", n.comeBack}, part{"balance", n.balance})
+		part{"control", n.ctl.Run}, part{"tree", n.runMount}, part{"views", n.views.Run}, part{"manager", n.manager.Run}, part{"again", n.again}, part{"back", n.comeBack}, part{"balance", n.balance})
 }
 
 // Run starts the parts in order and stops them in reverse when ctx ends or one of

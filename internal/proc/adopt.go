@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -212,7 +213,7 @@ func (m *Manager) takeBack(ctx context.Context, c *control.Conn, req []byte) err
 	j.proc, j.program, j.link, j.set, j.cg = p, b.Program, link, set, m.cg.find(groupName(p.Pid), time.Duration(mt.Past))
 	j.exists, j.nums = true, m.nums.holderOf(p.Pid)
 	j.l.Program = jobapi.Program{Argv: b.Argv, Size: mt.Size}
-	j.rec.Differs = j.differs(b.Size)
+	j.rec.Differs = cmp.Or(j.rec.Differs, j.differs(b.Size))
 	j.lease = clock.Now().Add(leaseTerm) // the shim knows better, and ends with it
 	base, leave, err := m.enter(j)
 	if err != nil {

@@ -84,7 +84,7 @@ func (a *arrival) hear() (m toNew, body []byte, err error) {
 
 // admit makes room for the job, if it fits here.
 func (a *arrival) admit(ctx context.Context) (base context.Context, err error) {
-	m, p, r := a.m, a.p, a.p.Record
+	m, p, r := a.m, a.p, &a.p.Record
 	if r.Node != m.cfg.Self || len(r.Argv) == 0 {
 		return nil, errs.E(errs.Invalid, "", "", "what is proposed is no job for node %v", m.cfg.Self)
 	}
@@ -93,13 +93,13 @@ func (a *arrival) admit(ctx context.Context) (base context.Context, err error) {
 	}
 	r.Scratch = m.newScratch(r.Job)
 	a.j = m.newJob(p.launch(), r.Home)
-	a.j.rec, a.j.arriving, a.j.moving = r, true, fmt.Sprintf("it is coming from %v", a.from)
+	a.j.rec, a.j.arriving, a.j.moving = *r, true, fmt.Sprintf("it is coming from %v", a.from)
 	base, a.leave, err = m.enter(a.j)
 	return base, err
 }
 
 // prepare does what can be done while the job still runs at its old node.
-func (a *arrival) prepare(context.Context) (err error) {
+func (a *arrival) prepare(ctx context.Context) (err error) {
 	if err := a.j.newShim(); err != nil {
 		return err
 	}
@@ -113,6 +113,11 @@ func (a *arrival) prepare(context.Context) (err error) {
 	}
 	if err := a.open(dir); err != nil {
 		return err
+	}
+	if a.p.Record.Root != nil {
+		if err := a.j.alike(ctx, &a.p.Holds, false); err != nil {
+			return err
+		}
 	}
 	if a.images, err = criu.NewImages(); err != nil {
 		return err

@@ -233,7 +233,7 @@ func (j *job) serve(ctx context.Context, t *talk) {
 	started := func() {
 		begun = nil
 		j.streams(func(s *ring.Set) { refused = s.Rings[0].Gone() })
-		say(toHome{Started: true, Differs: j.record().Differs})
+		say(j.begunAs(nil))
 		j.mu.Lock()
 		stopped := j.stopped
 		j.mu.Unlock()

@@ -54,7 +54,7 @@ func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []
 	base, cancel := m.lingering()
 	defer cancel()
 	j.awaitCheckpoint(base)
-	d := &departure{dump: dump{j: j}, req: r, move: rand.Uint64() | 1, heard: make(chan toOld, 4), result: Moved{From: m.cfg.Self, To: r.To}}
+	d := &departure{dump: dump{j: j, lends: !r.Unasked && !r.Drains}, req: r, move: rand.Uint64() | 1, heard: make(chan toOld, 4), result: Moved{From: m.cfg.Self, To: r.To}}
 	began := time.Now()
 	err = d.run(base)
 	d.result.Total = time.Since(began)
@@ -160,8 +160,11 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 		return nil, errs.E(errs.NotSupported, "", "", "%s", p.Holds.Tied)
 	}
 	r := &p.Record
+	if d.lends && r.Root == nil && !r.Restart {
+		p.Lends = &Root{Node: d.j.m.cfg.Self, As: whoIs(p.Holds.Here[p.Holds.PIDs[0]])}
+	}
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt
-	r.Came, r.Differs, r.Declined = fmt.Sprintf("it came from node %v: %s", d.j.m.cfg.Self, d.req.Reason), "", ""
+	r.Came, r.Differs, r.Declined, r.View = fmt.Sprintf("it came from node %v: %s", d.j.m.cfg.Self, d.req.Reason), "", "", ""
 	return p, nil
 }
 

@@ -254,7 +254,7 @@ func (d *draining) begin(ctx context.Context) {
 	for _, e := range due[:min(len(due), drainMoves-d.moves)] {
 		e.moving = true
 		d.moves++
-		w := Wish{Job: e.rec.Job, Reason: d.Reason, Unasked: !d.Tied}
+		w := Wish{Job: e.rec.Job, Reason: d.Reason, Unasked: !d.Tied, Drains: true}
 		d.wg.Go(func() {
 			moved, err := d.h.Migrate(ctx, w)
 			d.done <- outcome{e, moved, err}

@@ -42,6 +42,7 @@ func (w *workshop) close() {
 type dump struct {
 	j       *job
 	lasting bool // the images are to outlive the job
+	lends   bool // the job may go on with this node's files
 
 	workshop
 	holds  *held.Survey // while it stands still
@@ -62,7 +63,7 @@ func (d *dump) look(ctx context.Context) (*proposal, error) {
 	if d.door, d.job, err = j.knock(); err != nil {
 		return nil, err
 	}
-	holds, err := held.Take(d.job, false)
+	holds, err := d.survey(false)
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +121,7 @@ func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, erro
 	}
 	m.reach(StepFrozen)
 	d.job.Not = started.Tool
-	if d.holds, err = held.Take(d.job, true); err != nil {
+	if d.holds, err = d.survey(true); err != nil {
 		return nil, err
 	}
 	keys, err := d.nameless(d.holds)

@@ -40,6 +40,8 @@ type HomeConfig struct {
 	Explain func(receipt []byte, json bool) (string, error)
 	// Shelf is where checkpoints are kept. Nil: there are none.
 	Shelf *Shelf
+	// RootOf returns the root of a user's job that runs on this node; nil if it has the node's files.
+	RootOf func(ids.Job, uint32) *Root
 	// Clock gives the times of jobs; nil: the machine's.
 	Clock clock.Clock
 }
@@ -101,6 +103,8 @@ func (h *Home) Run(ctx context.Context, peer control.Cred, a *jobapi.Ask, set *r
 	if a.Again != nil {
 		r.l.Job, r.begun = ids.Job(a.Again.Job), true
 		ev, _ = r.on(ctx, ids.Node(a.Again.Node))
+	} else if err := r.chooseRoot(peer); err != nil {
+		ev = failed(err)
 	} else if id, err := h.cfg.Registry.NewID(ctx); err != nil {
 		ev = failed(errs.Wrap(err, "no job number", ""))
 	} else {
@@ -342,7 +346,16 @@ func (r *run) whole() bool {
 
 // remark says what a person may not expect of a command that has started: that the program
 // is another there, and that files which it writes beside it stay there.
-func (r *run) remark(differs string) string {
+func (r *run) remark(m *toHome) string {
+	differs := m.Differs
+	switch {
+	case m.Borrows != 0 && r.ask.Detach:
+		return fmt.Sprintf("it runs on node %s with the files of %s, and ends if that goes away; --root here or a root in /unum would not", r.h.nodeName(r.node), r.h.nodeName(m.Borrows))
+	case m.Borrows != 0, r.l.Root != nil && r.l.Like == nil:
+		return ""
+	case r.l.Like != nil && r.l.Like.Dir != "": // it is the same directory
+		return differs
+	}
 	if p := &r.l.Program; r.l.Every > 0 && !p.InTree() && len(p.Cwd) > 1 {
 		return fmt.Sprintf("it works in %s, which is not below /unum: what it writes there is in no checkpoint, and it goes wrong if it needs that afterwards", p.Cwd)
 	}
@@ -452,12 +465,12 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 			case m.Refused != nil:
 				return jobapi.Event{}, errs.E(errs.Class(m.Refused.Class), "", "", "%s", m.Refused.Text)
 			case m.Started && r.ask.Detach:
-				return jobapi.Event{Text: r.remark(m.Differs)}, nil
+				return jobapi.Event{Text: r.remark(&m)}, nil
 			case m.Started:
 				started = true
 				if !r.begun {
 					r.begun = true
-					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(m.Differs)})
+					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(&m)})
 				}
 			case m.Stopped != nil:
 				r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Stopped: m.Stopped})
@@ -553,6 +566,7 @@ func (c *course) carry(ctx context.Context, fd int) error {
 // needs descriptors, by frames, everything else by the API.
 func (h *Home) Register(s *control.Server, a *api.Server) {
 	s.Handle(jobapi.Verb, h.serveRun)
+	s.Handle(jobapi.VerbImages, h.serveImages)
 	api.RegisterJobsServer(a, &jobsAPI{h: h})
 }
 
@@ -616,7 +630,7 @@ func check(a *jobapi.Ask) error {
 	}{
 		{"arguments and variables", len(p.Argv) + len(p.Env), maxWords}, {"nodes not to run on", len(a.NotOn), maxNamed}, {"labels", len(a.Labels), maxNamed},
 		{"resource limits", len(p.Rlimits), maxLimits}, {"ignored signals", len(p.Ignored), maxSignals},
-		{"bytes of a name", len(a.Name), maxName}, {"bytes of a working directory", len(p.Cwd), maxName},
+		{"bytes of a name", len(a.Name), maxName}, {"bytes of a root", len(a.Root), maxName}, {"bytes of a working directory", len(p.Cwd), maxName},
 	} {
 		if x.n > x.limit {
 			return errs.E(errs.TooLarge, "", "", "the command has %d %s, limit %d", x.n, x.what, x.limit)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/exportfs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/ring"
@@ -56,6 +57,7 @@ type job struct {
 
 	mu      sync.Mutex // guards what follows
 	rec     JobRecord
+	view    *exportfs.View  // that it has for its root
 	stopped *jobapi.Stopped // the program is, and its caller may not know
 	proc    *os.Process     // the shim; nil before its start
 	adopted *meta           // what is known of an adopted detached job; nil for others
@@ -160,7 +162,7 @@ func (m *Manager) serveJob(ctx context.Context, from ids.Node, conn net.Conn) {
 	for {
 		select {
 		case e := <-res:
-			t.send(toHome{Started: e == nil, End: e, Differs: j.record().Differs})
+			t.send(j.begunAs(e))
 			awaitClose(conn)
 			m.refill()
 			return

@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -44,11 +45,16 @@ func (j *job) start(dir *os.File, logs ...ids.Inode) *ending {
 	gone := j.why
 	spec.Deadline = deadline(j.lease)
 	j.mu.Unlock()
-	spec.Note = j.shimNote()
 	if gone != nil {
 		v.proc.Kill()
 	}
 	var files []*os.File
+	if j.l.Like != nil && spec.Away {
+		spec.Like = j.l.Like
+	} else if j.l.Like == nil {
+		j.takeRoot(spec, j.l.Root, "")
+	}
+	spec.Note = j.shimNote()
 	if dir != nil {
 		files = append(files, dir)
 		// A daemon that is killed from here on leaves a job that the next one finds;
@@ -64,6 +70,13 @@ func (j *job) start(dir *os.File, logs ...ids.Inode) *ending {
 	if err == nil {
 		err = shim.Read(v.link, &from)
 	}
+	if unlike := from.Unlike; err == nil && unlike != "" {
+		j.takeRoot(spec, j.l.Root, unlike)
+		if err = j.specAgain(spec, dir); err == nil {
+			from = shim.FromShim{}
+			err = shim.Read(v.link, &from)
+		}
+	}
 	v.link.SetDeadline(time.Time{})
 	switch {
 	case err == nil && from.Started != 0:
@@ -73,7 +86,7 @@ func (j *job) start(dir *os.File, logs ...ids.Inode) *ending {
 		}
 		j.m.count.starts.Observe(time.Since(began).Seconds())
 		j.mu.Lock()
-		j.rec.State, j.program, j.rec.Differs = Running, from.Started, j.differs(from.Size)
+		j.rec.State, j.program, j.rec.Differs = Running, from.Started, cmp.Or(j.rec.Differs, j.differs(from.Size))
 		if j.l.Timeout > 0 {
 			j.until = clock.Now().Add(time.Duration(j.l.Timeout))
 		}
@@ -155,7 +168,8 @@ func (m *Manager) fits(l launch, home ids.Node) *ending {
 	}
 	v.link.SetDeadline(time.Now().Add(startTimeout))
 	var from shim.FromShim
-	said := shim.Give(v.link, shim.ToShim{Spec: &shim.Spec{Program: l.Program, UID: l.UID, GID: l.GID, Groups: l.Groups, Look: true, Away: home != m.cfg.Self, Only: true}}, nil)
+	spec := &shim.Spec{Program: l.Program, UID: l.UID, GID: l.GID, Groups: l.Groups, Look: true, Away: home != m.cfg.Self, Only: true, Root: l.Root.inTree()}
+	said := shim.Give(v.link, shim.ToShim{Spec: spec}, nil)
 	if said == nil {
 		said = shim.Read(v.link, &from)
 	}
@@ -173,7 +187,7 @@ func (m *Manager) fits(l launch, home ids.Node) *ending {
 // tells; "" if not. Only the tree is the same on all nodes.
 func (j *job) differs(size int64) string {
 	p := &j.l.Program
-	if size == 0 || p.Size == 0 || size == p.Size {
+	if j.rec.Root != nil || size == 0 || p.Size == 0 || size == p.Size {
 		return ""
 	}
 	return fmt.Sprintf("%q on node %v is another file than on node %v: %d bytes, not %d", p.Argv[0][:min(len(p.Argv[0]), maxName)], j.m.cfg.Self, j.home, size, p.Size)
@@ -250,6 +264,8 @@ func (j *job) sentence(f *shim.Failed) (string, int) {
 			return name + ": Is a directory", jobapi.CodeNotExecutable
 		}
 		return name + ": " + Errno(en), jobapi.CodeNotExecutable
+	case shim.StepRoot:
+		return fmt.Sprintf("cannot give the command its root on node %v: %s", j.m.cfg.Self, f.Text), jobapi.CodeFailed
 	case shim.StepIdentity:
 		return fmt.Sprintf("cannot become user %d on node %v: %s", j.l.UID, j.m.cfg.Self, Errno(en)), jobapi.CodeFailed
 	case shim.StepTerminal:

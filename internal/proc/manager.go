@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/criu"
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/exportfs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc/held"
 	"github.com/unum-os/unum/internal/proc/output"
@@ -70,6 +71,8 @@ type ManagerConfig struct {
 	Mount string
 	// Shelf is where checkpoints are kept. Nil: there are none.
 	Shelf *Shelf
+	// Views gives jobs the files of other nodes. Nil: they get none.
+	Views *exportfs.Views
 	// Reach, if it is set, is called at each step of a move, which waits for it.
 	Reach func(Step)
 }
@@ -364,6 +367,9 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 	m.wg.Add(1)
 	if j.from < m.evicted && (j.home != m.cfg.Self || j.rec.Restart) {
 		j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed on node %v: %s", m.cfg.Self, m.evictedWhy)})
+	}
+	if j.rec.View != "" && j.rec.Root != nil && m.cfg.Views != nil {
+		go j.borrowAgain()
 	}
 	if j.rec.Every > 0 {
 		go j.saveOften()

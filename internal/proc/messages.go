@@ -53,6 +53,10 @@ type launch struct {
 	Wants       *Demand         `cbor:"17,keyasint,omitempty"` // what a node must have to which it moves
 	Every       int64           `cbor:"18,keyasint,omitempty"` // as JobRecord's
 	From        *origin         `cbor:"19,keyasint,omitempty"` // it does not begin, but goes on from a checkpoint
+
+	Root *Root `cbor:"30,keyasint,omitempty"`
+	// Like, with a Root of the home's: that is for a node only whose own files are not so.
+	Like *jobapi.Likeness `cbor:"31,keyasint,omitempty"`
 }
 
 // recorded reports whether the record hears of the job before it begins.
@@ -95,7 +99,7 @@ type fin struct {
 	Length uint64 `cbor:"2,keyasint"`
 }
 
-// toHome is a message of the manager. One field is set, but for Differs.
+// toHome is a message of the manager. One field is set, but for Differs and Borrows.
 type toHome struct {
 	Refused *refusal `cbor:"1,keyasint,omitempty"`
 	Started bool     `cbor:"2,keyasint,omitempty"`
@@ -103,7 +107,8 @@ type toHome struct {
 	NoInput bool     `cbor:"4,keyasint,omitempty"` // the program closed its input
 	End     *ending  `cbor:"5,keyasint,omitempty"`
 	Fin     *fin     `cbor:"6,keyasint,omitempty"`
-	Differs string   `cbor:"8,keyasint,omitempty"` // with Started: of JobRecord
+	Differs string   `cbor:"8,keyasint,omitempty"`  // with Started: of JobRecord
+	Borrows ids.Node `cbor:"30,keyasint,omitempty"` // with Started: the other node whose files it has
 
 	Stopped *jobapi.Stopped `cbor:"7,keyasint,omitempty"`
 }

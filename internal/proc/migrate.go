@@ -24,6 +24,8 @@ type Wish struct {
 	// Unasked says that nobody has named this job. Then it stays if anything shows that it may
 	// miss its machine (JobInfo.Tied).
 	Unasked bool
+	// Drains says that it is to need nothing of its node afterwards, not its files either.
+	Drains bool
 }
 
 // migrateLimit bounds the wait for a move, whose steps have bounds of their own: memory of some
@@ -83,7 +85,7 @@ func (h *Home) cheapest(ctx context.Context, w Wish) (Moved, error) {
 
 func (h *Home) migrate(ctx context.Context, from ids.Node, w Wish) (Moved, error) {
 	var resp migrateResp
-	req := migrateReq{Job: w.Job, To: w.To, UID: w.UID, Method: w.Method, Receipt: w.Receipt, Reason: w.Reason, Unasked: w.Unasked}
+	req := migrateReq{Job: w.Job, To: w.To, UID: w.UID, Method: w.Method, Receipt: w.Receipt, Reason: w.Reason, Unasked: w.Unasked, Drains: w.Drains}
 	_, err := h.cfg.RPC.Call(ctx, from, methodMigrate, req, nil, &resp)
 	if errs.Has(err, errs.Unavailable) {
 		return Moved{}, errs.E(errs.Unavailable, "", "", "whether it has left node %s is not known (%s)", h.nodeName(from), errs.Line(err)).WithRemedy("unum ps")

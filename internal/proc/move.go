@@ -81,7 +81,8 @@ type migrateReq struct {
 	Method  Method   `cbor:"4,keyasint,omitempty"`
 	Receipt []byte   `cbor:"5,keyasint,omitempty"` // by which To was chosen
 	Reason  string   `cbor:"6,keyasint"`
-	Unasked bool     `cbor:"7,keyasint,omitempty"` // nobody has named this job: it stays if it may miss its machine
+	Unasked bool     `cbor:"7,keyasint,omitempty"`  // nobody has named this job: it stays if it may miss its machine
+	Drains  bool     `cbor:"30,keyasint,omitempty"` // it is to need nothing of this node afterwards
 }
 
 // Moved says how a job has moved.
@@ -131,7 +132,8 @@ type proposal struct {
 	Limit  int64       `cbor:"5,keyasint,omitempty"` // its --timeout, in nanoseconds
 	CPU    []byte      `cbor:"6,keyasint"`           // criu.Abilities
 	Holds  held.Survey `cbor:"7,keyasint"`
-	Mount  string      `cbor:"8,keyasint"` // of the tree
+	Mount  string      `cbor:"8,keyasint"`            // of the tree
+	Lends  *Root       `cbor:"30,keyasint,omitempty"` // the old node's files, for a new one whose own do not do
 }
 
 // packed says that all pieces were sent, and what they do not.

@@ -474,7 +474,8 @@ func (j *job) obstacle() (why, tied string) {
 	if !shim.HasDoor(p) {
 		return errs.Line(shim.ErrNoDoor), ""
 	}
-	holds, err := held.Take(held.Job{Shim: p.Pid, Program: program, Tree: j.m.cfg.Mount}, false)
+	d := &dump{j: j, lends: true, workshop: workshop{job: held.Job{Shim: p.Pid, Program: program, Tree: j.m.cfg.Mount}}}
+	holds, err := d.survey(false)
 	if err == nil {
 		_, err = nameless(holds)
 	}

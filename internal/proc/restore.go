@@ -49,8 +49,10 @@ func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (can cri
 	if r := &p.Record; err == nil && prudent && m.cfg.Accept != nil {
 		err = m.cfg.Accept(Demand{UID: r.UID, Argv: r.Argv, Cwd: r.Cwd, Memory: uint64(max(p.Holds.Memory, 0))})
 	}
-	if err == nil {
-		err = m.sums.Alike(&p.Holds, false)
+	if err == nil && p.Record.Root == nil { // else the shim has to be there
+		if err = m.sums.Alike(&p.Holds, "", false); err != nil && p.Lends != nil && m.lendsRoots() {
+			p.Record.Root, err = p.Lends, nil
+		}
 	}
 	return can, err
 }
@@ -114,6 +116,9 @@ func (s *restore) open(dir *os.File) (err error) {
 	}
 	spec := j.spec(s.m.number())
 	spec.Arrives = true
+	if err := j.giveRoot(spec, j.record().Root, ""); err != nil {
+		return err
+	}
 	if err = shim.Give(j.link, shim.ToShim{Spec: spec}, files); err == nil {
 		s.door, s.job, err = j.knock()
 	}
@@ -175,6 +180,7 @@ func (s *restore) make(ctx context.Context, fetch func(context.Context) error) e
 	if s.job.Images, err = s.images.Device(); err != nil {
 		return err
 	}
+	s.job.Shares = s.j.record().Root != nil
 	holds, err := held.Take(s.job, true)
 	if err == nil {
 		err = holds.Same(&p.Holds)
@@ -188,7 +194,7 @@ func (s *restore) make(ctx context.Context, fetch func(context.Context) error) e
 // unpack lays the job's files ready, and returns which descriptors of CRIU's stand for what.
 func (s *restore) unpack(ctx context.Context) (map[string]int, error) {
 	m, holds := s.m, &s.pack.Holds
-	if err := m.sums.Alike(holds, true); err != nil {
+	if err := s.j.alike(ctx, holds, true); err != nil {
 		return nil, err
 	}
 	if err := s.beside(bundleFile, func(r io.Reader) error { return s.j.record().Scratch.Unpack(r, holds.Scratch()) }); err != nil {

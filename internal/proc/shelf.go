@@ -56,8 +56,13 @@ type level struct {
 
 // below returns a directory below the shelf, and the one above it. With create it makes them.
 func (s *Shelf) below(ctx context.Context, create bool, way ...level) (above, dir ids.Inode, err error) {
+	return s.down(ctx, create, append([]level{{name: shelfName, mode: 0o755}}, way...))
+}
+
+// down is below for a way from the tree's root.
+func (s *Shelf) down(ctx context.Context, create bool, way []level) (above, dir ids.Inode, err error) {
 	dir, path := ids.RootInode, s.Mount
-	for _, l := range append([]level{{name: shelfName, mode: 0o755}}, way...) {
+	for _, l := range way {
 		a, err := s.Files.Lookup(ctx, dir, l.name)
 		if create && errs.Has(err, errs.NotFound) {
 			if a, err = s.Files.Mkdir(ctx, dir, l.name, l.mode, l.uid, l.gid); errs.Has(err, errs.Exists) {

@@ -98,7 +98,7 @@ type JobRecord struct {
 	Before  []ids.Node `cbor:"21,keyasint,omitempty"` // while it waits: where an earlier incarnation may not be over
 	Again   []byte     `cbor:"22,keyasint,omitempty"` // what starts it
 
-	Differs string `cbor:"23,keyasint,omitempty"` // that its program is another file than at home, if it is
+	Differs string `cbor:"23,keyasint,omitempty"` // whose files it has, if not its node's; else that its program is another file than at home, if it is
 
 	Declined string `cbor:"24,keyasint,omitempty"` // who was asked before, and why they did not take it
 
@@ -113,6 +113,8 @@ type JobRecord struct {
 	Named     bool        `cbor:"30,keyasint,omitempty"` // its user has named the node where it began
 	Scratch   scratch.Own `cbor:"31,keyasint,omitempty"`
 	CPUBefore int64       `cbor:"32,keyasint,omitempty"` // nanoseconds that it has used on other nodes
+	Root      *Root       `cbor:"38,keyasint,omitempty"` // nil: the files of whichever node has it
+	View      string      `cbor:"39,keyasint,omitempty"` // where those of another node are mounted for it
 
 	// Of a job that has checkpoints (save.go), which only its node knows too.
 	Every   int64    `cbor:"33,keyasint,omitempty"` // nanoseconds from one to the next; 0: only when it is asked

@@ -19,6 +19,8 @@ explains the choice.
 
 Flags:
       --on NODE        run on this node (n2, or its host name)
+      --root WHICH     whose files it sees: here (that node's), home (this machine's), a
+                       directory in /unum, or a tar or OCI image file; also UNUM_ROOT
       --not-on NODE    not on this one; may be repeated, or a list with commas
       --label KEY=VALUE  on a node with this label (unum up --labels); may be repeated
       --cpus N         it keeps so many processors busy: prices are for that
@@ -34,8 +36,9 @@ Flags:
       --tty, --no-tty  give the command a terminal, or none, whatever the caller has
   -h, --help           this text
 
-Only /unum is the same on all nodes: files that a command writes elsewhere stay on
-the node where it ran. What it leaves running in the background ends with it. What
+Without --root it sees its node's files where its program, libraries and directory are
+the same there, else this machine's; with --on or --restart always its node's. /tmp is
+its node's anyway. What it leaves running in the background ends with it. What
 comes on its input by a pipe may be read ahead, as ssh does: in a loop that reads
 lines so, add </dev/null. There is no queue: unum each runs many, as many at once as there is room.
 
@@ -58,7 +61,8 @@ commands through a shell spread them over the nodes:
   parallel 'unum sh -c {}' < commands
 
 A make that is started by another runs where that one does, so that both count to the
-same -j; the commands that it starts are spread.
+same -j; the commands that it starts are spread. Each finds this machine's programs where its
+node has others; UNUM_ROOT=home says so for what those start in turn, too.
 
 A Makefile that wants bash, pipefail or .ONESHELL needs a SHELL of one word, which make
 knows for a shell. A link to unum that is called bash, or sh, is such a one:
@@ -120,6 +124,10 @@ func parse(args []string) (o options, help bool, err error) {
 		switch flag {
 		case "--on":
 			o.ask.On, err = value()
+		case "--root":
+			if o.ask.Root, err = value(); err == nil && o.ask.Root == "" {
+				err = fmt.Errorf("--root: want here, home, a directory or an archive")
+			}
 		case "--not-on":
 			var v string
 			if v, err = value(); err == nil {

@@ -37,12 +37,16 @@ type Call struct {
 
 // Begin asks for a command. The end of ctx ends only this.
 func Begin(ctx context.Context, a *jobapi.Ask) (*Call, error) {
+	if err := resolveRoot(ctx, a); err != nil {
+		return nil, err
+	}
 	c, err := control.Dial(ctx, control.Path())
 	if err != nil {
 		return nil, err
 	}
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	k := &Call{ask: a, c: c}
+	describe(a) // only now: it may look into the tree, which waits while there is no daemon
 	if err := k.open(c); err != nil {
 		c.Close()
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"os"
+	"path/filepath"
 	"strconv"
 	"sync"
 
@@ -11,6 +12,7 @@ import (
 	"lukechampine.com/blake3"
 
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/proc/jobapi"
 )
 
 // version tells a file of this machine from all others, and from itself after a change.
@@ -79,18 +81,18 @@ func pin(path string, resolve uint64) (int, *unix.Statx_t, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	st, err := look("/proc/self/fd/" + strconv.Itoa(fd))
-	if err != nil {
+	var st unix.Statx_t
+	if err = unix.Statx(fd, "", unix.AT_EMPTY_PATH, unix.STATX_BASIC_STATS, &st); err != nil {
 		unix.Close(fd)
 	}
-	return fd, st, err
+	return fd, &st, err
 }
 
 // Add gives the machine's own files of a survey their sums. One that is gone by now gets none.
 func (c *Sums) Add(s *Survey) error {
 	for i := range s.Files {
 		f := &s.Files[i]
-		if f.Place != Machine || f.Mode&unix.S_IFMT != unix.S_IFREG {
+		if f.Place != Machine || f.Write || f.Mode&unix.S_IFMT != unix.S_IFREG {
 			continue
 		}
 		var err error
@@ -102,20 +104,32 @@ func (c *Sums) Add(s *Survey) error {
 }
 
 // Alike returns nil if this machine has the same as the other one had of its own, for the same
-// users. Unless the job stood still, a file without a sum passes by its size.
-func (c *Sums) Alike(s *Survey, still bool) error {
+// users. Unless the job stood still, a file without a sum passes by its size. With a root, below which
+// the job has the very files that it had, those that it writes pass too.
+func (c *Sums) Alike(s *Survey, root string, still bool) error {
 	for i := range s.Files {
 		f := &s.Files[i]
 		if f.Place != Machine {
 			continue
 		}
-		at, st, err := pin(string(f.Path), unix.RESOLVE_NO_SYMLINKS)
+		path := string(f.Path)
+		shared := root != "" && !jobapi.IsOwn(path)
+		if shared {
+			path = filepath.Join(root, path)
+		} else if f.Write {
+			return cannot("it writes %s, which is its machine's own", f.Path)
+		}
+		at, st, err := pin(path, unix.RESOLVE_NO_SYMLINKS)
 		if err != nil {
 			return cannot("it needs %s, which is not there", f.Path)
 		}
 		f.version = versionOf(st)
-		same := uint32(st.Mode) == f.Mode && st.Uid == f.UID && st.Gid == f.GID
-		if same && f.Mode&unix.S_IFMT == unix.S_IFREG {
+		same := uint32(st.Mode) == f.Mode && (shared || st.Uid == f.UID && st.Gid == f.GID) || string(f.Path) == "/"
+		switch {
+		case !same || f.Mode&unix.S_IFMT != unix.S_IFREG:
+		case f.Write:
+			same = !still || int64(st.Size) == f.Size
+		default:
 			if same = int64(st.Size) == f.Size; same && (still || f.Sum != nil) {
 				sum, err := c.sum("/proc/self/fd/"+strconv.Itoa(at), f.version)
 				same = err == nil && bytes.Equal(sum, f.Sum)

@@ -220,7 +220,7 @@ func TestAlike(t *testing.T) {
 	s := take(t, start(t, dir, "read=@/a"))
 	s.Files = slices.DeleteFunc(s.Files, func(f File) bool { return string(f.Path) != path })
 	var here, there Sums
-	if there.Alike(s, false) != nil || there.Alike(s, true) == nil {
+	if there.Alike(s, "", false) != nil || there.Alike(s, "", true) == nil {
 		t.Error("without a sum it is to pass while the job runs, and only then")
 	}
 	must(t, here.Add(s))
@@ -240,7 +240,7 @@ func TestAlike(t *testing.T) {
 	} {
 		os.Rename(path, fmt.Sprint(path, i)) // it keeps its inode from the next
 		must(t, os.WriteFile(path, []byte("text"), 0o644), c.change())
-		if err := there.Alike(s, true); (err == nil) != (c.want == "") || err != nil && err.Error() != "it needs "+path+", "+c.want {
+		if err := there.Alike(s, "", true); (err == nil) != (c.want == "") || err != nil && err.Error() != "it needs "+path+", "+c.want {
 			t.Errorf("%d: %v", i, err)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/heir"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/scratch"
 	"github.com/unum-os/unum/internal/procinfo"
 )
@@ -72,6 +73,8 @@ type Job struct {
 	Program int    // in the namespace; 0: the eldest child of the shim
 	Not     int    // a child of the shim that is not the job's, by its number in the namespace
 	Tree    string // where the tree is mounted; "": nowhere
+	// Shares says that it can have the same files at another node, but for those in jobapi.Own.
+	Shares bool
 
 	// Images is set while a restore is not complete: the device of its images, of which the
 	// processes still hold something.
@@ -87,6 +90,7 @@ type surveyor struct {
 	Survey
 	treePath  string
 	images    uint64
+	shares    bool
 	tree      uint64            // its device
 	mounts    map[uint64]bool   // of the job
 	spaces    map[string]string // the namespaces that each process is to be in
@@ -134,7 +138,7 @@ func Take(j Job, still bool) (*Survey, error) {
 			return nil, cannot("a process has outlived its parent and is no longer below the program (%v)", p)
 		}
 	}
-	s := &surveyor{images: j.Images, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
+	s := &surveyor{images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
 	if err := s.surroundings(j, roots[i]); err != nil {
 		return nil, err
 	}
@@ -318,10 +322,15 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		f.Place = Copied
 	case format == unix.S_IFIFO:
 		return cannot("%s, a named pipe: its other end would stay here", has(path))
-	case f.Write:
+	case f.Write && (!s.shares || f.Mapped || jobapi.IsOwn(path)):
 		return cannot("%s for writing, and that file is this machine's own", has(path))
+	case s.shares && !jobapi.IsOwn(path) && fd >= 0 && locks(p, fd):
+		return cannot("%s and locked, and that file is this machine's own", has(path))
 	default:
 		f.Place = Machine
+		if f.Write {
+			s.Tied = has(path) + " for writing, and that file is this machine's own"
+		}
 		if link == "cwd" && path != "/" {
 			s.Tied = has(path) + ", which is this machine's own"
 		}
@@ -339,6 +348,12 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	s.seen[key] = len(s.Files)
 	s.Files = append(s.Files, f)
 	return nil
+}
+
+// locks reports whether the kernel here has a lock of a descriptor.
+func locks(p *process, fd int) bool {
+	b, _ := os.ReadFile(p.path("fdinfo/" + strconv.Itoa(fd)))
+	return strings.Contains(string(b), "\nlock:")
 }
 
 // access returns what a file was opened for, which the mode of its link tells.
@@ -418,7 +433,7 @@ func (f *File) standsFor(o *File) bool {
 	case Tree:
 		return o.Ino == f.Ino
 	case Machine:
-		return o.version == f.version
+		return o.version == f.version || f.name() == "/"
 	}
 	return true
 }

@@ -184,6 +184,10 @@ type Ask struct {
 	Restart bool `cbor:"11,keyasint,omitempty"`
 	// Every has such a command go on from its last checkpoint instead: nanoseconds from one to the next.
 	Every int64 `cbor:"12,keyasint,omitempty"`
+	// Root says whose files it sees: RootHere, RootHome, or a directory in the tree. With "" that is chosen by Like.
+	Root  string    `cbor:"13,keyasint,omitempty"`
+	Fixed bool      `cbor:"14,keyasint,omitempty"` // that directory is an image's, which nobody is to change
+	Like  *Likeness `cbor:"15,keyasint,omitempty"`
 }
 
 // Again says where a command runs.

@@ -94,15 +94,16 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		Write(s.link, FromShim{Ready: true}) // the manager's end shows in what follows
 	}
 	r := &receiver{link: s.link, still: true}
-	var m ToShim
-	for m.Spec == nil {
-		if err := Read(r, &m); err != nil {
-			os.Exit(125) // the manager has gone, or gave the job up before it began
-		}
+	s.hear(r)
+	if path := s.spec.unlike(); path != "" {
+		Write(s.link, FromShim{Unlike: path})
+		s.hear(r)
 	}
-	s.spec = *m.Spec
 	err := setup()
 	if err == nil {
+		if err := s.spec.enter(); err != nil {
+			s.fail(&Failed{Step: StepRoot, Errno: int(errno(err)), Text: err.Error()})
+		}
 		s.procs, err = openProcs()
 	}
 	if err != nil {
@@ -155,10 +156,22 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	return streams
 }
 
+// hear waits for a spec.
+func (s *shim) hear(r *receiver) {
+	var m ToShim
+	for m.Spec == nil {
+		if err := Read(r, &m); err != nil {
+			os.Exit(125) // the manager has gone, or gave the job up before it began
+		}
+	}
+	s.spec = *m.Spec
+}
+
 // warm goes through what a job will need once: code is paged in, the codec knows its
 // types. It halves the time from the first spec to its program.
 func warm() {
-	sample := ToShim{Spec: &Spec{Groups: []uint32{0}, Program: jobapi.Program{Argv: [][]byte{{'x'}}, Env: [][]byte{{'x'}}, Rlimits: []jobapi.Rlimit{{}}}}}
+	sample := ToShim{Spec: &Spec{Groups: []uint32{0}, Program: jobapi.Program{Argv: [][]byte{{'x'}}, Env: [][]byte{{'x'}}, Rlimits: []jobapi.Rlimit{{}}},
+		Like: &jobapi.Likeness{Files: []jobapi.Stamp{{}}}}}
 	var back ToShim
 	if wire.Unmarshal(wire.MustMarshal(sample), &back) != nil {
 		os.Exit(125)

@@ -66,6 +66,10 @@ type Spec struct {
 
 	Job     uint64 `cbor:"13,keyasint,omitempty"` // its number, for who comes through the door
 	Arrives bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count
+
+	Root *Root `cbor:"15,keyasint,omitempty"` // nil: the node's
+	// Like, without Root: if the node's files are not so, the shim says that and waits for another Spec.
+	Like *jobapi.Likeness `cbor:"16,keyasint,omitempty"`
 }
 
 // ToShim is a message of the manager: a jobapi.Tell, or one of the other fields.
@@ -89,6 +93,7 @@ type FromShim struct {
 
 	Stopped *jobapi.Stopped `cbor:"5,keyasint,omitempty"` // of an attached job
 	Crowded bool            `cbor:"7,keyasint,omitempty"` // with Started: most of the node's process numbers were taken
+	Unlike  string          `cbor:"8,keyasint,omitempty"` // a path that is not as Spec.Like has it
 }
 
 // Step is the part of a start that failed.
@@ -102,6 +107,7 @@ const (
 	StepTerminal
 	StepChdir
 	StepExec
+	StepRoot
 )
 
 // Failed says why the program was not started.
@@ -109,7 +115,7 @@ type Failed struct {
 	Step  Step   `cbor:"1,keyasint"`
 	Errno int    `cbor:"2,keyasint"`
 	IsDir bool   `cbor:"3,keyasint,omitempty"` // the command is a directory
-	Text  string `cbor:"4,keyasint,omitempty"` // for StepSetup: what was being done; for StepExec, if it is not the command itself: what is missing
+	Text  string `cbor:"4,keyasint,omitempty"` // for StepSetup and StepRoot: what was being done; for StepExec, if it is not the command itself: what is missing
 }
 
 // Lacks reports whether it is the node that does not have what the program needs: another

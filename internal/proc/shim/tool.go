@@ -68,8 +68,15 @@ func (s *shim) startTool(t *Tool, files []*os.File, restore bool) (_ *tool, err 
 	for area, dir := range t.Mounts {
 		args = append(args, area+"="+dir)
 	}
+	args = append(args, "--")
+	for _, word := range t.Argv {
+		if s.spec.Root != nil && strings.HasPrefix(word, "/") {
+			word = "/proc/1/root" + word // this node's CRIU: the shim's first thread has its files
+		}
+		args = append(args, word)
+	}
 	pidfd := -1
-	pid, err := syscall.ForkExec("/proc/self/exe", slices.Concat(args, []string{"--"}, t.Argv),
+	pid, err := syscall.ForkExec("/proc/self/exe", args,
 		&syscall.ProcAttr{Env: []string{"GOMAXPROCS=1"}, Files: fds, Sys: &syscall.SysProcAttr{PidFD: &pidfd}})
 	if err != nil {
 		return nil, &os.SyscallError{Syscall: "start CRIU", Err: err}

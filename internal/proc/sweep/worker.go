@@ -19,7 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/proc/jobapi"
-	"github.com/unum-os/unum/internal/proc/shim"
+	"github.com/unum-os/unum/internal/proc/needs"
 	"github.com/unum-os/unum/internal/wire"
 )
 
@@ -209,7 +209,7 @@ func (w *worker) lacks(argv []string) bool {
 	for _, a := range argv {
 		p.Argv = append(p.Argv, []byte(a))
 	}
-	return shim.Missing(&p, w.conf.Away) != nil
+	return needs.Missing(&p, w.conf.Away) != nil
 }
 
 // start runs the command and fills in how it ended; an error is the node's, not the

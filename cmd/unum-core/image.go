@@ -1,0 +1,39 @@
+package main
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/image"
+	"github.com/unum-os/unum/internal/proc/face"
+	"github.com/unum-os/unum/internal/proc/jobapi"
+)
+
+// imageCommand is what `unum run --root FILE` needs of the core.
+func imageCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:     face.ImageVerb + " FILE",
+		Short:   "Keep a tar or an OCI image in the tree, and print its directory",
+		Example: "  unum image rootfs.tar",
+		Hidden:  true,
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			c, err := control.Dial(cmd.Context(), control.Path())
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			store, err := c.Call(cmd.Context(), jobapi.VerbImages, nil)
+			if err != nil {
+				return err
+			}
+			dir, err := image.Keep(cmd.Context(), args[0], string(store))
+			if err == nil {
+				_, err = fmt.Fprintln(cmd.OutOrStdout(), dir)
+			}
+			return err
+		},
+	}
+}

@@ -1,0 +1,83 @@
+package face
+
+import (
+	"cmp"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/proc/jobapi"
+	"github.com/unum-os/unum/internal/proc/needs"
+	"github.com/unum-os/unum/internal/proc/sweep"
+)
+
+// RootEnv is the variable that stands for --root where that is not said.
+const RootEnv = "UNUM_ROOT"
+
+// ImageVerb is the hidden verb of the core that keeps an archive in the tree, and prints where.
+const ImageVerb = "image"
+
+// Program is the file that has that verb; "": the unum in PATH.
+var Program string
+
+// resolveRoot turns a root as people name it into one as the daemon takes it.
+func resolveRoot(ctx context.Context, a *jobapi.Ask) error {
+	if a.On == "" || isWorker(a) { // who names a node means its files, whatever his shell has
+		a.Root = cmp.Or(a.Root, a.Program.Getenv(RootEnv))
+	}
+	if a.Root == "" || a.Root == jobapi.RootHere || a.Root == jobapi.RootHome {
+		return nil
+	}
+	what := "--root " + a.Root
+	path, err := filepath.Abs(a.Root)
+	if err == nil {
+		path, err = filepath.EvalSymlinks(path)
+	}
+	var st os.FileInfo
+	if err == nil {
+		st, err = os.Stat(path)
+	}
+	switch {
+	case os.IsNotExist(err):
+		return errs.E(errs.NotFound, "", what, "want here, home, a directory in /unum or an archive: there is no such file")
+	case err != nil:
+		return errs.Wrap(err, "", what)
+	case st.IsDir() && !strings.HasPrefix(path+"/", jobapi.Tree):
+		return errs.E(errs.Invalid, "", what, "a directory has to be in /unum, where all nodes find it").WithRemedy("cp -a %s /unum/", path)
+	case st.IsDir():
+		a.Root = path
+		return nil
+	}
+	var said strings.Builder
+	keep := exec.CommandContext(ctx, cmp.Or(Program, "unum"), ImageVerb, path)
+	keep.Stderr = &said
+	dir, err := keep.Output()
+	if err != nil {
+		return errs.E(errs.Invalid, "", "", "%s", cmp.Or(strings.TrimPrefix(strings.TrimSpace(said.String()), "unum: "), what+": "+err.Error()))
+	}
+	a.Root, a.Fixed = strings.TrimSuffix(string(dir), "\n"), true
+	return nil
+}
+
+func isWorker(a *jobapi.Ask) bool {
+	return len(a.Program.Argv) > 0 && string(a.Program.Argv[0]) == sweep.Name
+}
+
+// describe adds what a node needs to choose the root of a command that has none.
+func describe(a *jobapi.Ask) {
+	p := a.Program
+	switch {
+	case a.Root != "" || a.Restart || len(p.Argv) == 0:
+		return
+	case isWorker(a): // it names its node, and its user does not
+		if p.Path, p.Argv = nil, p.Argv[1:]; len(p.Argv) == 0 {
+			p.Argv = [][]byte{[]byte("/bin/sh")}
+		}
+	case a.On != "":
+		return
+	}
+	a.Like = needs.Describe(&p)
+}

@@ -1,0 +1,189 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/need"
+)
+
+// world is a cluster in which n1 has this machine's files, and n2 and n3 hardly any.
+type world struct {
+	*cluster
+	home string // a directory of n1's, which user 4711 has
+}
+
+// asZora runs the rest of a command line as that user.
+const asZora = "setpriv --reuid 4711 --regid 4711 --clear-groups "
+
+// at runs a script at n1 in the home directory. $away runs a command on n2.
+func (c world) at(script string) (string, int) {
+	return c.sh("n1", fmt.Sprintf(`cd %[1]s; PATH=%[1]s/bin:/usr/bin:/bin; away="unum run --not-on n1,n3"; %s`, c.home, script))
+}
+
+func (c world) says(script, want string) {
+	c.t.Helper()
+	if got, code := c.at(script); got != want || code != 0 {
+		c.t.Errorf("%s: code %d, %q; want %q", script, code, got, want)
+	}
+}
+
+func (c world) fails(script string, code int, want string) {
+	c.t.Helper()
+	if got, is := c.at(script); is != code || !strings.Contains(got, want) {
+		c.t.Errorf("%s: code %d, %q; want %d, %q", script, is, got, code, want)
+	}
+}
+
+// untilThere is a shell's command that waits for a file, on any node.
+func untilThere(path string) string { return "until [ -e " + path + " ]; do sleep 0.02; done" }
+
+func TestSameWorld(t *testing.T) {
+	needRoot(t)
+	t.Parallel()
+	root := smallRoot(t)
+	onMachine(t, `test ! -e "$2" || { mkdir -p "$1$2"; cp -a "$2/." "$1$2"; }`, root, criu.Private)
+	home, err := os.MkdirTemp("/var/tmp", "unum-home") // /tmp is each node's own
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(home) })
+	c := world{up(t, 3, "--root", "n2="+root, "--root", "n3="+root), home}
+	onMachine(t, `cd "$1"; mkdir bin; cp "$2" bin/unum; printf '#!/usr/bin/env python3\nimport os, sys\nprint(os.environ["UNUM_NODE"], *sys.argv[1:])\n' > bin/tool
+		chmod 755 . bin bin/tool; chown 4711:4711 .`, home, c.bin)
+	c.must("n1", "mkdir -m 777 /unum/w")
+	for _, part := range []struct {
+		name string
+		run  func(world)
+	}{{"chosen", rootIsChosen}, {"fresh", homeIsFresh}, {"rights", rightsAtHome}, {"locks", locksAtHome}, {"replaced", programIsReplaced},
+		{"tree", func(c world) { rootsInTree(c, root) }}, {"moves", movesWithFiles}, {"restarts", daemonsRestart}, {"dies", homeDies}} {
+		t.Run(part.name, func(t *testing.T) { part.run(world{c.in(t), home}) })
+	}
+}
+
+func rootIsChosen(c world) {
+	c.says("$away tool a", "n2 a\n")
+	c.says("cd /unum/w; $away sh -c 'cd . && tool b; echo $TMPDIR > /tmp/which'; cat /unum/@/nodes/n2/fs/tmp/which", "n2 b\n\n")
+	c.says("TMPDIR=/tmp/none-such $away mktemp -u | cut -c1-9", "/tmp/tmp.\n")
+	c.says("seq 12 | unum each --not-on n1 tool | cut -c4- | sort -n | xargs", "1 2 3 4 5 6 7 8 9 10 11 12\n")
+	c.says("$away unum run --not-on n1,n2 tool nested", "n3 nested\n")
+	c.says(`cd /unum/w; j=$($away --detach tool); unum wait $j; unum why $j | grep -c "are those of node n1, .*bin/tool.* is not the same"`, "1\n")
+	c.says("cd /unum/w; unum run --on n2 only-there; unum run --on n2 --root home tool; env UNU\"\"M_ROOT=home $away sh -c 'test ! -e /bin/only-there'", "n2\nn2\n")
+	c.fails("cd /unum/w; unum run --on n2 tool", 127, "not found")
+	c.fails("cd /unum/w; $away --root here tool", 127, "not found")
+	c.fails("unum run --root home --detach --restart true", 125, "ends with its home")
+	c.fails("unum run --root hom true", 125, "want here, home")
+	// Where the machines are alike a command has its node's files.
+	if got := c.must("n2", `cd /unum/w; echo n2 > /home/old; PATH=$PATH:/bin unum run --not-on n1,n2 cat /home/old`); got != "old\n" {
+		c.t.Errorf("between like machines: %q", got)
+	}
+}
+
+// What was done at home before a command is typed is seen by it, whatever its node has cached; and the other way round.
+func homeIsFresh(c world) {
+	c.says(`look='cat d/f d/link; ls d; stat -c %a d/f; cat d/new'
+		change() { "$@"; here=$(sh -c "$look" 2>&1); there=$($away sh -c "$look" 2>&1); [ "$here" = "$there" ] || echo "after $*: $there"; }
+		mkdir d e; echo one > d/f; echo other > d/g; ln d/f hard; ln -s f d/link; echo e > e/f
+		change true; change true
+		touch -r d/f time; change sh -c 'echo two > d/f; touch -r time d/f'
+		change sh -c 'echo more >> hard'
+		change chmod 600 d/f
+		change sh -c 'echo new > d/new'
+		change ln -sf g d/link
+		change mv d/g d/f
+		change rm d/new
+		change sh -c 'mv d d2; mv e d'
+		change $away sh -c 'test ! -e d/new && echo made > d/x && mv d/x d/new && cat d/new > /dev/null'
+		change mount -t tmpfs none d
+		change umount d`, "")
+	c.says("echo a > grows; $away sh -c 'cat grows; touch looked; until grep b grows && ls later 2>/dev/null; do sleep 0.02; done | tail -2' & "+
+		untilThere("looked")+"; echo b >> grows; touch later; wait $!", "a\nb\nlater\n")
+}
+
+func rightsAtHome(c world) {
+	c.says("mkdir -m 700 closed; echo secret > closed/f; echo secret > private; chmod 600 private; cp /usr/bin/id bin/rootid; chmod 4755 bin/rootid; "+
+		"cp -p bin/rootid /unum/w; $away cat private closed/f", "secret\nsecret\n")
+	for _, denied := range []string{"cat private", "cat closed/f", "touch bin/x", "chmod 666 private"} {
+		if out, code := c.at(asZora + "$away " + denied); code != 1 || strings.Contains(out, "secret") {
+			c.t.Errorf("%s: code %d: %s", denied, code, out)
+		}
+	}
+	c.says(asZora+"$away sh -c 'umask 027; echo hers > hers; mkdir dir; rootid -u; /unum/w/rootid -u'; stat -c '%u %g %a' hers dir", "4711\n4711\n4711 4711 640\n4711 4711 750\n")
+	c.fails(asZora+"$away ls /run/unum/unum.sock.views/", 2, "")
+}
+
+func locksAtHome(c world) {
+	const record = `python3 -c 'import fcntl, os, sys; fcntl.lockf(f := open("lock", "r+"), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 5); sys.exit(os.system(sys.argv[1]) != 0)'`
+	c.says("touch lock; flock lock $away flock -n lock true || echo held; $away flock -n lock echo free", "held\nfree\n")
+	c.says("$away flock lock sh -c 'touch has; "+untilThere("enough")+"' & "+untilThere("has")+"; flock -n lock true || echo held; touch enough; flock lock echo free; wait $!", "held\nfree\n")
+	c.says("$away "+record+" 'touch has2; "+untilThere("enough2")+"' & "+untilThere("has2")+"; "+record+" true 2>/dev/null || echo held; touch enough2; wait $!; "+record+" 'echo free'", "held\nfree\n")
+}
+
+func programIsReplaced(c world) {
+	// As a package manager does it: who runs the old one goes on.
+	c.says("cp /bin/bash bin/p; $away p -c 'touch runs; "+untilThere("replaced")+"; printf \"%(old)T\\n\"' & "+untilThere("runs")+
+		"; cp /bin/echo bin/p.new; mv bin/p.new bin/p; $away p new; touch replaced; wait $!", "new\nold\n")
+	// In place, which only its own machine would refuse: it gets no page of the new one.
+	c.says("cp /bin/sleep bin/q; j=$($away --detach q 1000); cp /bin/echo bin/q; $away q new; unum kill $j; unum wait $j; echo $?", "new\n143\n")
+}
+
+func rootsInTree(c world, root string) {
+	c.says(fmt.Sprintf("cp -a '%s' /unum/w/root; chmod 755 /unum/w/root; rm -r /unum/w/root/usr/local; tar czf root.tgz -C /unum/w/root .", root), "")
+	c.says("unum run --on n1 --root /unum/w/root sh -c 'pwd; id -u zora; echo changed > /home/new'; cat /unum/w/root/home/new", "/\n4711\nchanged\n")
+	c.says("cd /unum/w; "+asZora+"$away --root "+filepath.Join(c.home, "root.tgz")+" sh -c 'pwd; only-there; test ! -e /home/new'", "/unum/w\nn2\n")
+	c.fails(asZora+"unum run --root root.tgz rm /home/old", 1, "Read-only")
+	c.says("ls /unum/.roots/4711 | wc -l", "1\n")
+	c.fails("mkdir -m 700 /unum/w/closed; mv /unum/w/root /unum/w/closed; ln -s closed/root /unum/w/root; "+asZora+"unum run --root /unum/w/root true", 125, "ermission denied")
+	c.fails("unum run --root . true", 125, "has to be in /unum")
+	c.fails("unum run --root bin/tool true", 125, "bin/tool")
+}
+
+// counts writes numbers to a file of its machine until it is told, and then reads one that it has had open.
+const counts = `python3 -c '
+import os, time
+out, old = open("count", "w"), open("bin/tool")
+i = 0
+while not os.path.exists("stop"):
+    i += 1; print(i, file=out, flush=True); time.sleep(0.005)
+import sqlite3
+print(open("count").read().split() == [str(k + 1) for k in range(i)], old.readline().strip())'`
+
+// goesOn waits until such a job writes.
+const goesOn = "n=$(wc -l < count); until [ $(wc -l < count) -gt $n ]; do sleep 0.02; done; "
+
+func movesWithFiles(c world) {
+	need.CRIU(c.t, criu.Find)
+	c.says("j=$(unum run --on n1 --detach "+counts+"); "+untilThere("count")+"; for to in n2 n3 n1 n2; do unum migrate $j $to > /dev/null || exit; "+goesOn+
+		"done; unum why $j | grep -c 'those of node n1'; touch stop; unum wait $j; unum logs $j; rm stop count", "1\nTrue #!/usr/bin/env python3\n")
+	c.fails("j=$($away --detach flock lock sh -c 'touch has3; sleep 1000'); "+untilThere("has3")+"; unum migrate $j n3; code=$?; unum kill $j; exit $code", 1, "locked")
+}
+
+func daemonsRestart(c world) {
+	out, _ := c.at("$away --detach " + counts + " && " + untilThere("count"))
+	for _, node := range []string{"n2", "n1", "n2"} {
+		c.lab("restart", node)
+		c.says(goesOn, "")
+	}
+	job := strings.TrimSpace(out)
+	c.says("touch stop; unum wait "+job+"; unum logs "+job+"; $away tool", "True #!/usr/bin/env python3\nn2\n")
+}
+
+func homeDies(c world) {
+	const waits = " sh -c 'read word < /tmp/fifo; echo $word'"
+	c.says("$away mkfifo /tmp/fifo", "")
+	out, _ := c.at("$away --detach sleep 1000; $away --detach --root root.tgz" + waits)
+	borrows, own, _ := strings.Cut(strings.TrimSpace(out), "\n")
+	c.lab("kill", "n1")
+	began := time.Now()
+	if out, code := c.sh("n2", "unum wait "+borrows); code != 125 || !strings.Contains(out, "it had the files of node n1, which has gone silent") {
+		c.t.Errorf("after %v: code %d: %s", time.Since(began), code, out)
+	}
+	if got := c.must("n2", "echo lives > /tmp/fifo; unum wait "+own+" && unum logs "+own); got != "lives\n" {
+		c.t.Errorf("a job with a root in the tree: %q", got)
+	}
+}
