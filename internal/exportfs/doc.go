@@ -1,5 +1,5 @@
 // Package exportfs shows each node's own disk to the others: Server gives this node's,
-// Tree has those of all nodes as files for the kernel.
+// Tree has those of all nodes as files for the kernel, Views mounts one for a user's jobs.
 //
 // # Words
 //
@@ -8,6 +8,8 @@
 // empty directory. A place is how a node names something on another's disk: its path and
 // what was found there, or an open file. A guest is the process that asks: a node has
 // another after each start of its daemon. The access to a disk is who besides root may enter it.
+// A view is one disk as one person finds it. The server watches what it has told a view; its watches
+// are of an epoch, which ends when it can no longer say what has changed.
 //
 // # Invariants
 //
@@ -15,8 +17,10 @@
 //     something else stands by now leads nowhere, and symbolic links in it are not followed.
 //   - An open file is held by the node that has it, until it is closed or its guest is
 //     gone; it may lose its name meanwhile.
-//   - Nothing is cached, neither here nor in the kernel: what the other node says now is true.
-//   - Only root changes anything. The kernel of the node where a program runs judges by
+//   - In /unum/@ nothing is cached: what the other node says now is true. A view caches only what
+//     is watched, from before it was looked at. After Get or Sync it has nothing that was outdated before.
+//   - All that a view asks is done with its person's rights.
+//   - In /unum/@ only root changes anything. The kernel of the node where a program runs judges by
 //     owners and modes who may read, as it does for the volumes; so only nodes that are
 //     trusted with everything may ask.
 //   - A device is shown without its number: it would be that of the wrong machine.
@@ -30,5 +34,6 @@
 //
 // # Locks
 //
-// Tree.mu, Server.mu and mounts.mu are leaves. held.mu is held over calls on its file.
+// Views.mu, then view.applying, view.mu, locks.mu, Tree.mu. Server.mu, watcher.mu and mounts.mu are leaves. held.mu is
+// held over calls on its file, view.applying over notifications of the kernel.
 package exportfs
