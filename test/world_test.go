@@ -114,6 +114,7 @@ func rightsAtHome(c world) {
 		}
 	}
 	c.says(asZora+"$away sh -c 'umask 027; echo hers > hers; mkdir dir; rootid -u; /unum/w/rootid -u'; stat -c '%u %g %a' hers dir", "4711\n4711\n4711 4711 640\n4711 4711 750\n")
+	c.says("truncate -s 1M sparse; chmod 444 sparse; touch -d 2001-01-01 all; chmod 666 all; "+asZora+"$away sh -c 'cp sparse copy; touch all'; cmp sparse copy; find all -mmin -9", "all\n")
 	c.fails(asZora+"$away ls /run/unum/unum.sock.views/", 2, "")
 }
 
@@ -128,6 +129,8 @@ func programIsReplaced(c world) {
 	// As a package manager does it: who runs the old one goes on.
 	c.says("cp /bin/bash bin/p; $away p -c 'touch runs; "+untilThere("replaced")+"; printf \"%(old)T\\n\"' & "+untilThere("runs")+
 		"; cp /bin/echo bin/p.new; mv bin/p.new bin/p; $away p new; touch replaced; wait $!", "new\nold\n")
+	// What it has just written itself is no replacement.
+	c.says("$away sh -c 'for i in 1 2 3 4 5; do cp /bin/bash made && cat made > /dev/null && cp /bin/sleep made && ./made 0.02 || exit; done'", "")
 	// In place, which only its own machine would refuse: it gets no page of the new one.
 	c.says("cp /bin/sleep bin/q; j=$($away --detach q 1000); cp /bin/echo bin/q; $away q new; unum kill $j; unum wait $j; echo $?", "new\n143\n")
 }
@@ -176,7 +179,7 @@ func daemonsRestart(c world) {
 func homeDies(c world) {
 	const waits = " sh -c 'read word < /tmp/fifo; echo $word'"
 	c.says("$away mkfifo /tmp/fifo", "")
-	out, _ := c.at("$away --detach sleep 1000; $away --detach --root root.tgz" + waits)
+	out, _ := c.at("$away --detach sh -c 'while :; do echo x >> busy; ls > /dev/null; done'; $away --detach --root root.tgz" + waits)
 	borrows, own, _ := strings.Cut(strings.TrimSpace(out), "\n")
 	c.lab("kill", "n1")
 	began := time.Now()

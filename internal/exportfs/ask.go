@@ -89,8 +89,9 @@ type place struct {
 func (o op) content() bool { return o == opRead || o == opWrite }
 
 // onHandle reports whether it is done with an open file.
-func (o op) onHandle() bool {
-	return o.content() || o == opSync || o == opAllocate || o == opSeek || o == opTestLock
+func (q *request) onHandle() bool {
+	o := q.Op
+	return o.content() || o == opAllocate || o == opSeek || o == opTestLock || (o == opSync || o == opSetAttr) && q.Handle != 0
 }
 
 // repeatable reports whether it does no harm to ask again when the answer was lost.
@@ -126,6 +127,7 @@ type request struct {
 	Since moment       `cbor:"17,keyasint,omitzero"`  // of opChanges; else the server's, before it began
 	Wait  bool         `cbor:"18,keyasint,omitempty"` // for a change
 	Lock  *volume.Lock `cbor:"19,keyasint,omitempty"`
+	Now   bool         `cbor:"20,keyasint,omitempty"` // the times of Set are about the present, which who may write may set
 }
 
 type answer struct {

@@ -23,15 +23,15 @@ const (
 	followPause = 5 * time.Millisecond
 	// followLimit bounds one such question.
 	followLimit = changesWait + 2*time.Second
-	// GiveUpAfter is how long a node may be silent until its views end: time for its daemon to restart.
-	GiveUpAfter = 10 * time.Second
+	// giveUpAfter is how long a node may be silent until its views end: time for its daemon to restart.
+	giveUpAfter = 10 * time.Second
 )
 
 // known is what a view has of an inode that is watched.
 type known struct {
 	watch  int32
 	names  map[string]bool // of a directory: whether each is there
-	listed bool            // the kernel may have its listing
+	cached bool            // what the kernel has of its content or listing is of after the watch began
 	target string          // of a symbolic link
 	kept   uint64          // a handle for reading, which the next open shares
 }
@@ -134,32 +134,32 @@ type dirName struct {
 }
 
 // take has the view know of the changes in an answer to a question for those since a moment.
-func (v *view) take(since moment, a *answer) outdated {
+// It reports whether they were not known, so that all is forgotten.
+func (v *view) take(since moment, a *answer) (o outdated, anew bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	o := outdated{map[ids.Inode]bool{}, map[dirName]bool{}}
+	o = outdated{map[ids.Inode]bool{}, map[dirName]bool{}}
 	if v.now.Epoch == a.At.Epoch && v.now.Count >= a.At.Count { // another question was answered first
-		return o
+		return o, false
 	}
-	if a.End || v.now.Epoch != a.At.Epoch || v.now.Count < since.Count {
+	if anew = a.End || v.now.Epoch != a.At.Epoch || v.now.Count < since.Count; anew {
 		for _, ino := range slices.Collect(maps.Keys(v.known)) {
 			for name := range v.known[ino].names {
 				o.names[dirName{ino, name}] = true
 			}
-			o.inodes[ino] = true
+			o.inodes[ino] = !v.retired(ino)
 			v.unknow(ino)
 		}
-		a.Changes = nil
+		v.now = a.At
 	}
-	v.now = a.At
-	for _, c := range a.Changes {
+	for _, c := range a.Changes[len(a.Changes)-int(min(a.At.Count-v.now.Count, uint64(len(a.Changes)))):] {
 		for _, ino := range v.watches[c.Watch] {
 			k := v.known[ino]
 			if len(c.Name) > 0 {
 				o.names[dirName{ino, string(c.Name)}] = true
 				delete(k.names, string(c.Name))
 			}
-			if c.Content && v.runs(ino) {
+			if c.Content && v.runs(ino, v.now) {
 				// Half of each would be no program: who runs it keeps its pages, and gets no more.
 				v.retire(ino)
 			}
@@ -167,8 +167,9 @@ func (v *view) take(since moment, a *answer) outdated {
 			v.unkeep(k)
 			o.inodes[ino] = !v.retired(ino)
 		}
+		v.now.Count++
 	}
-	return o
+	return o, anew
 }
 
 // expire has the kernel forget.
@@ -195,35 +196,39 @@ func (v *view) pull(ctx context.Context, wait bool) error {
 	v.mu.Lock()
 	q := request{Op: opChanges, Since: v.now, Wait: wait}
 	v.mu.Unlock()
-	a, _, err := v.call(ctx, v.node, q, nil)
+	a, _, err := v.try(ctx, q, nil)
 	if err != nil {
 		return err
 	}
-	v.applying.Lock()
-	defer v.applying.Unlock()
-	o := v.take(q.Since, &a)
+	select {
+	case v.applying <- struct{}{}:
+		defer func() { <-v.applying }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	o, anew := v.take(q.Since, &a)
+	if anew {
+		v.rewatch(ctx, o)
+	}
 	if len(o.inodes) > 0 { // once more for answers that were on their way to the kernel
 		time.AfterFunc(fusefs.Slack, func() { v.expire(o, false) })
 	}
 	return v.expire(o, true)
 }
 
-// follow takes back what changes at the other node, until ctx ends or that is silent for too long.
-func (v *view) follow(ctx context.Context) error {
-	for good := clock.Awake(); ; {
+// follow takes back what changes at the other node, until ctx ends.
+func (v *view) follow(ctx context.Context) {
+	for {
 		asking, cancel := context.WithTimeout(ctx, followLimit)
-		err := v.pull(asking, true)
-		cancel()
-		pause := askAgain
-		if err == nil {
-			good, pause = clock.Awake(), followPause
-		} else if clock.Awake().Sub(good) > GiveUpAfter {
-			return err
+		pause := followPause
+		if v.pull(asking, true) != nil {
+			pause = askAgain
 		}
+		cancel()
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
-			return nil
+			return
 		}
 	}
 }

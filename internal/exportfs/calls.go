@@ -61,7 +61,7 @@ func (s *Server) create(ctx context.Context, g *guest, dir int, q *request) (a a
 }
 
 // setAttr changes attributes of what a descriptor names.
-func setAttr(fd int, a *fusefs.SetAttr) error {
+func setAttr(fd int, a *fusefs.SetAttr, now bool) error {
 	path, has := through(fd), func(bits uint32) bool { return a.Mask&bits != 0 }
 	if has(volume.SetUid|volume.SetGid) || a.Mask == volume.SetCtime {
 		uid, gid := -1, -1
@@ -100,7 +100,11 @@ func setAttr(fd int, a *fusefs.SetAttr) error {
 	if has(volume.SetMtime) {
 		times[1] = unix.NsecToTimespec(a.Mtime)
 	}
-	return unix.UtimesNanoAt(unix.AT_FDCWD, path, times, 0)
+	err := unix.UtimesNanoAt(unix.AT_FDCWD, path, times, 0)
+	if err == unix.EPERM && now {
+		err = unix.UtimesNanoAt(unix.AT_FDCWD, path, nil, 0)
+	}
+	return err
 }
 
 // killPriv clears set-id bits as a write by somebody else than root does.

@@ -4,15 +4,21 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
 )
 
-// maxSpare is how many files a view keeps open that no program has open: to open them again costs no question.
-const maxSpare = 2048
+const (
+	// maxSpare is how many files a view keeps open that no program has open: to open them again costs no question.
+	maxSpare = 1024
+	// spareFor is how long after the last open they are closed: they keep their file systems from being unmounted.
+	spareFor = 10 * time.Second
+)
 
 // forExec is among the flags of an open by execve(2).
 const forExec = 0x20
@@ -22,16 +28,26 @@ type file struct {
 	ino   ids.Inode
 	flags uint32
 	users int
-	runs  bool // one of them may execute it
-	kept  bool // it stays open when they have gone
+	runs  bool   // one of them may execute it
+	kept  bool   // it stays open when they have gone
+	at    moment // at which it was opened
+	mtime int64  // that it had then
 	slot  *fusefs.Slot
 }
 
 // newFile notes a handle, which has one user. The caller holds v.mu.
-func (v *view) newFile(fh uint64, ino ids.Inode, flags uint32) *file {
-	f := &file{ino: ino, flags: flags, users: 1, runs: flags&forExec != 0, slot: v.memory.Take(slotFile, fh, uint64(ino), uint64(flags))}
-	v.files[fh] = f
+func (v *view) newFile(fh uint64, ino ids.Inode, flags uint32, a *answer) *file {
+	f := &file{ino: ino, flags: flags, users: 1, runs: flags&forExec != 0, at: a.At, mtime: a.Attr.Mtime}
+	f.slot, v.files[fh] = v.memory.Take(slotFile, fh, uint64(ino), uint64(flags), uint64(f.mtime)), f
 	return f
+}
+
+// setRuns notes whether a file may be executed.
+func (f *file) setRuns(is bool) {
+	if f.runs, f.flags = is, f.flags&^forExec; is {
+		f.flags |= forExec
+	}
+	f.slot[3].Store(uint64(f.flags))
 }
 
 // closeFile ends a handle that has none. The caller holds v.mu.
@@ -48,17 +64,26 @@ func (v *view) Open(ctx context.Context, _ fusefs.Caller, ino ids.Inode, flags u
 		return fusefs.Opened{Handle: fh, KeepCache: true}, nil
 	}
 	fh, a, err := v.open(ctx, ino, flags, false) // the other kernel clears set-id bits by itself
+	if err == unix.ENFILE {
+		v.closeSpare(0)
+		fh, a, err = v.open(ctx, ino, flags, false)
+	}
 	if err != nil {
 		return fusefs.Opened{}, err
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	f := v.newFile(fh, ino, flags)
+	f := v.newFile(fh, ino, flags, &a)
 	k, sure := v.watched(ino, a.Watch, a.At)
+	if k == nil {
+		return fusefs.Opened{Handle: fh, Direct: true}, nil
+	}
 	if reads && sure && k.kept == 0 {
 		k.kept, f.kept = fh, true
 	}
-	return fusefs.Opened{Handle: fh, Direct: k == nil}, nil
+	o := fusefs.Opened{Handle: fh, KeepCache: k.cached}
+	k.cached = true
+	return o, nil
 }
 
 // share returns the handle that is kept for those who read an inode; 0 if there is none, or it does not do.
@@ -66,14 +91,14 @@ func (v *view) share(ino ids.Inode, flags uint32, reads bool) uint64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	k := v.known[ino]
-	if !reads || k == nil || k.kept == 0 {
+	if v.used = clock.Now(); !reads || k == nil || k.kept == 0 {
 		return 0
 	}
 	f := v.files[k.kept]
 	if f.users++; f.users == 1 {
 		v.spare--
 	}
-	f.runs = f.runs || flags&forExec != 0
+	f.setRuns(f.runs || flags&forExec != 0)
 	return k.kept
 }
 
@@ -83,7 +108,7 @@ func (v *view) Create(ctx context.Context, c fusefs.Caller, dir ids.Inode, name 
 	if err == nil {
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		v.newFile(o.Handle, e.Attr.Ino, flags)
+		v.newFile(o.Handle, e.Attr.Ino, flags, &a)
 		k, _ := v.watched(e.Attr.Ino, a.Watch, a.At)
 		o.Direct = k == nil
 	}
@@ -107,7 +132,7 @@ func (v *view) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 	if f.users--; f.users > 0 {
 		return
 	}
-	if f.runs = false; !f.kept {
+	if f.setRuns(false); !f.kept {
 		v.closeFile(fh)
 		return
 	}
@@ -121,6 +146,37 @@ func (v *view) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 	}
 }
 
+// closeSpare closes the files that no program has open, if none was opened for so long.
+func (v *view) closeSpare(idle time.Duration) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.spare == 0 || clock.Now().Sub(v.used) < idle {
+		return
+	}
+	for _, f := range v.files {
+		if f.users == 0 {
+			v.unkeep(v.known[f.ino])
+		}
+	}
+}
+
+// Write changes content. What an earlier daemon may have appended is not appended again.
+func (v *view) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []byte, w fusefs.WriteInfo) (int, error) {
+	if w.Append {
+		if err := v.once(ctx, w.By); err != nil {
+			return 0, err
+		}
+	}
+	defer func() { // who executes it next is to have a handle of after this change
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		if k := v.known[ino]; k != nil {
+			v.unkeep(k)
+		}
+	}()
+	return v.Tree.Write(ctx, ino, fh, off, data, w)
+}
+
 // unkeep has the handle that is kept for an inode end with its users. The caller holds v.mu.
 func (v *view) unkeep(k *known) {
 	if f := v.files[k.kept]; f != nil {
@@ -132,14 +188,30 @@ func (v *view) unkeep(k *known) {
 	k.kept = 0
 }
 
-// runs reports whether a program may be running from an inode. The caller holds v.mu.
-func (v *view) runs(ino ids.Inode) bool {
-	for _, fh := range v.handlesOf(ino) {
-		if f := v.files[fh]; f != nil && f.runs {
-			return true
+// runs reports whether a program may be running from an inode that has opened it before a moment. The caller holds v.mu.
+func (v *view) runs(ino ids.Inode, m moment) bool {
+	return slices.ContainsFunc(v.handlesOf(ino), func(fh uint64) bool {
+		f := v.files[fh]
+		return f != nil && f.runs && (f.at.Epoch != m.Epoch || f.at.Count <= m.Count)
+	})
+}
+
+// rewatch has the files of running programs watched in a new epoch, and retires those that were written meanwhile.
+func (v *view) rewatch(ctx context.Context, o outdated) {
+	running := map[ids.Inode]int64{}
+	v.mu.Lock()
+	for _, f := range v.files {
+		if f.runs {
+			running[f.ino] = f.mtime
 		}
 	}
-	return false
+	v.mu.Unlock()
+	for ino, mtime := range running {
+		if e, err := v.GetAttr(ctx, ino); err == nil && e.Attr.Mtime != mtime {
+			v.retire(ino)
+		}
+		o.inodes[ino] = false // its pages are right, or all that it has
+	}
 }
 
 // reopen opens the same file again under a handle that the other node has lost with its daemon or its

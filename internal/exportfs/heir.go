@@ -20,7 +20,7 @@ import (
 
 // Kinds of slots.
 const (
-	slotFile   = fusefs.SlotOthers + iota // handle, inode, flags
+	slotFile   = fusefs.SlotOthers + iota // handle, inode, flags, mtime
 	slotLocker                            // inode, owner, whether of flock, the handle through which he has locked
 )
 
@@ -113,12 +113,14 @@ func inheritView(disks *Tree, memory *fusefs.Memory) (v *view, o outdated, err e
 	for s := range memory.Slots() {
 		switch w := func(i int) uint64 { return s[i].Load() }; w(0) {
 		case slotFile:
-			f := &file{ino: ids.Inode(w(2)), flags: uint32(w(3)), users: 1, slot: s}
+			f := &file{ino: ids.Inode(w(2)), flags: uint32(w(3)), users: 1, runs: w(3)&forExec != 0, mtime: int64(w(4)), slot: s}
 			if f.flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY {
 				f.users = unknown
 			}
 			v.files[w(1)], v.handles[w(1)] = f, &handle{node: v.node}
-			v.opened(f.ino, w(1))
+			if v.opened(f.ino, w(1)); f.runs {
+				o.inodes[f.ino] = false // see rewatch
+			}
 		case slotLocker: // his locks are gone: the file is stale until he has closed it
 			v.locks.put(ids.Inode(w(1)), lockKey{w(2), w(3) != 0}, locker{v.hold(&handle{node: v.node}), w(4), s})
 		}
@@ -134,14 +136,4 @@ func (v *view) ReadDir(ctx context.Context, ino ids.Inode, fh, cookie uint64, pl
 	}
 	v.Tree.mu.Unlock()
 	return v.Tree.ReadDir(ctx, ino, fh, cookie, plus, emit)
-}
-
-// Write changes content. What an earlier daemon may have appended is not appended again.
-func (v *view) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []byte, w fusefs.WriteInfo) (int, error) {
-	if w.Append {
-		if err := v.once(ctx, w.By); err != nil {
-			return 0, err
-		}
-	}
-	return v.Tree.Write(ctx, ino, fh, off, data, w)
 }

@@ -415,11 +415,17 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 			err = unix.ENOENT
 		}
 	case opSetAttr:
+		if q.Handle != 0 {
+			if err = opened(func(fd int) error { return unix.Ftruncate(fd, int64(q.Set.Size)) }); err != nil {
+				break
+			}
+			q.Set.Mask &^= volume.SetSize | volume.KillPriv
+		}
 		err = at(func(fd int) (err error) {
 			if q.atDoor() {
 				err = s.setAccess(q.Set)
 			} else {
-				err = setAttr(fd, q.Set)
+				err = setAttr(fd, q.Set, q.Now)
 			}
 			if err == nil {
 				a, err = stat(fd)

@@ -345,11 +345,15 @@ func (t *Tree) GetAttr(ctx context.Context, ino ids.Inode) (fusefs.Entry, error)
 }
 
 // SetAttr changes attributes; those of a disk's root are who may enter it.
-func (t *Tree) SetAttr(ctx context.Context, c fusefs.Caller, ino ids.Inode, _ uint64, s fusefs.SetAttr) (fusefs.Entry, error) {
+func (t *Tree) SetAttr(ctx context.Context, c fusefs.Caller, ino ids.Inode, fh uint64, s fusefs.SetAttr) (fusefs.Entry, error) {
 	if err := t.root(c); err != nil {
 		return fusefs.Entry{}, err
 	}
-	a, _, err := t.do(ctx, ino, request{Op: opSetAttr, Set: &s}, nil)
+	q := request{Op: opSetAttr, Set: &s, Now: s.Atime == s.Mtime && time.Since(time.Unix(0, s.Mtime)).Abs() < time.Second}
+	if s.Mask&volume.SetSize != 0 && t.view != nil { // its user may have no right to the file by now
+		q.Handle = fh
+	}
+	a, _, err := t.do(ctx, ino, q, nil)
 	return t.entry(ino, &a), err
 }
 

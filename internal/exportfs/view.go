@@ -3,11 +3,13 @@ package exportfs
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
@@ -29,8 +31,11 @@ type view struct {
 	diary  diary
 	lost   chan struct{} // closed when the node has been given up
 
+	answered atomic.Bool // since guard has looked
+	down     atomic.Bool // the last question had no answer
+
 	locks    locks
-	applying sync.Mutex // held from when changes are known until the kernel is rid of what they outdate
+	applying chan struct{} // a lock, held from when changes are known until the kernel is rid of what they outdate
 
 	mu      sync.Mutex // guards what follows
 	now     moment     // all changes before it are known
@@ -38,6 +43,7 @@ type view struct {
 	watches map[int32][]ids.Inode // a file that is mounted twice has two numbers
 	files   map[uint64]*file      // by handle
 	spare   int                   // of them that no program has open
+	used    clock.Instant         // when one was opened last
 }
 
 // kernel is fusefs.Mount.
@@ -52,7 +58,7 @@ type kernel interface {
 func newView(disks *Tree, node ids.Node, p Person, memory *fusefs.Memory, log *fusefs.Log) *view {
 	cfg := disks.cfg
 	cfg.First = ids.RootInode - ids.Inode(node)
-	v := &view{Tree: newTree(cfg, disks.guest, disks.places), node: node, as: p.There, owners: p.owners(), lost: make(chan struct{}),
+	v := &view{Tree: newTree(cfg, disks.guest, disks.places), node: node, as: p.There, owners: p.owners(), lost: make(chan struct{}), applying: make(chan struct{}, 1),
 		known: map[ids.Inode]*known{}, watches: map[int32][]ids.Inode{}, files: map[uint64]*file{}}
 	v.memory, v.diary = memory, diary{log: log, first: memo{Node: node, Person: &p}, most: 2*log.Size() + logSlack}
 	v.Tree.view, v.locks.of = v, map[ids.Inode]map[lockKey]locker{}
@@ -70,15 +76,17 @@ func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out [
 		q.Set = &set
 	}
 	for reopened := false; ; {
-		a, out, err = v.call(ctx, v.node, q, data)
-		if err == syscall.ESTALE && q.Op.onHandle() && !reopened {
-			if reopened = true; v.reopen(ctx, q.Handle) {
-				continue
+		if err = syscall.EHOSTDOWN; q.repeatable() || !v.down.Load() && !v.cfg.Down(v.node) { // else it is not sent in vain
+			a, out, err = v.try(ctx, q, data)
+			if err == syscall.ESTALE && q.onHandle() && !reopened {
+				if reopened = true; v.reopen(ctx, q.Handle) {
+					continue
+				}
 			}
-		}
-		if err != syscall.EHOSTDOWN || !q.repeatable() {
-			v.owners.show(&a.Attr)
-			return a, out, err
+			if err != syscall.EHOSTDOWN || !q.repeatable() {
+				v.owners.show(&a.Attr)
+				return a, out, err
+			}
 		}
 		select {
 		case <-time.After(askAgain):
@@ -88,6 +96,39 @@ func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out [
 			return a, nil, ctx.Err()
 		}
 	}
+}
+
+// try asks once, and notes whether the node is there.
+func (v *view) try(ctx context.Context, q request, data []byte) (a answer, out []byte, err error) {
+	a, out, err = v.call(ctx, v.node, q, data)
+	if _, said := err.(syscall.Errno); said || err == nil {
+		if v.down.Store(err == syscall.EHOSTDOWN); err != syscall.EHOSTDOWN {
+			v.answered.Store(true)
+		}
+	}
+	return a, out, err
+}
+
+// guard returns an error when the node has been silent for too long, nil when ctx ends. It waits for nothing in the kernel,
+// as follow does, and counts looks: a pause of this process is no silence.
+func (v *view) guard(ctx context.Context) error {
+	const look = time.Second
+	tick := time.NewTicker(look)
+	defer tick.Stop()
+	for silent := time.Duration(0); silent < giveUpAfter; {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return nil
+		}
+		v.closeSpare(spareFor)
+		if silent += look; v.answered.Swap(false) {
+			silent = 0
+		} else if silent > changesWait {
+			go v.try(ctx, request{Op: opChanges}, nil)
+		}
+	}
+	return errs.E(errs.Unavailable, "", "", "it has been silent for %v", giveUpAfter)
 }
 
 // creator returns as whom something is made. Only root's processes can be somebody else: what they make is that one's.
@@ -164,7 +205,7 @@ func (v *view) OpenDir(ctx context.Context, c fusefs.Caller, ino ids.Inode, flag
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if k := v.known[ino]; k != nil {
-		o.Listing, o.KeepCache, k.listed = true, k.listed, true
+		o.Listing, o.KeepCache, k.cached = true, k.cached, true
 	}
 	return o, err
 }

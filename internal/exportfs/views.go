@@ -211,11 +211,12 @@ func (vs *Views) serve(ctx context.Context, key string, v *View, mount *fusefs.M
 	follows.Go(func() {
 		select {
 		case <-mount.Ready():
-			err := v.view.expire(cached, true)
-			if close(v.ready); err == nil {
-				err = v.view.follow(ctx)
+			follows.Go(func() { over(v.view.guard(ctx)) })
+			if err := v.view.expire(cached, true); err != nil {
+				over(err)
 			}
-			over(err)
+			close(v.ready)
+			v.view.follow(ctx)
 		case <-ctx.Done():
 		}
 	})

@@ -126,10 +126,11 @@ func (w *watcher) drain() {
 	}
 }
 
-// moment returns one before which all that is seen from now on has not changed.
+// moment returns the present one: all that was done on the disk before the call is before it.
 func (w *watcher) moment() moment {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.drain()
 	return w.now
 }
 

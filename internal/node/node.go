@@ -345,7 +345,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 		return err
 	}
 	n.home = proc.NewHome(proc.HomeConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("home"), Place: n.place,
-		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, RootOf: n.manager.RootOf, Clock: cfg.Clock})
+		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, Here: n.manager, Clock: cfg.Clock})
 	if err := n.export(); err != nil {
 		return err
 	}

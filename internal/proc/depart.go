@@ -160,8 +160,12 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 		return nil, errs.E(errs.NotSupported, "", "", "%s", p.Holds.Tied)
 	}
 	r := &p.Record
-	if d.lends && r.Root == nil && !r.Restart {
-		p.Lends = &Root{Node: d.j.m.cfg.Self, As: whoIs(p.Holds.Here[p.Holds.PIDs[0]])}
+	if d.req.Drains && r.Root != nil && r.Root.Node == d.j.m.cfg.Self {
+		return nil, errs.E(errs.NotSupported, "", "", "it has this node's files, wherever it runs")
+	}
+	// One that has become another user, as by sudo, would leave that one's rights to all that its owner types within it.
+	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && r.Root == nil && !r.Restart && who.UID == r.UID {
+		p.Lends = &Root{Node: d.j.m.cfg.Self, As: who}
 	}
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt
 	r.Came, r.Differs, r.Declined, r.View = fmt.Sprintf("it came from node %v: %s", d.j.m.cfg.Self, d.req.Reason), "", "", ""

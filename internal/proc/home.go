@@ -40,8 +40,8 @@ type HomeConfig struct {
 	Explain func(receipt []byte, json bool) (string, error)
 	// Shelf is where checkpoints are kept. Nil: there are none.
 	Shelf *Shelf
-	// RootOf returns the root of a user's job that runs on this node; nil if it has the node's files.
-	RootOf func(ids.Job, uint32) *Root
+	// Here has the jobs in which commands may be typed. Nil: there are none.
+	Here *Manager
 	// Clock gives the times of jobs; nil: the machine's.
 	Clock clock.Clock
 }
@@ -160,6 +160,7 @@ func (r *run) end(ev jobapi.Event) {
 			}
 		}
 	}
+	r.h.cfg.Here.refresh(r.l.Parent)
 	ev.Job, ev.Node = uint64(r.l.Job), uint64(r.node)
 	r.tell(ev)
 }

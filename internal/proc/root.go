@@ -39,10 +39,7 @@ func (r *Root) inTree() *shim.Root {
 func (r *run) chooseRoot(peer control.Cred) error {
 	a, l, h := r.ask, &r.l, r.h
 	home := &Root{Node: h.cfg.Self, As: exportfs.Who{UID: peer.UID, GID: peer.GID, Groups: peer.Groups}}
-	var within *Root // of the job in which it was typed: those are the files that its caller sees
-	if h.cfg.RootOf != nil && l.Parent != 0 {
-		within = h.cfg.RootOf(l.Parent, l.UID)
-	}
+	within := h.cfg.Here.rootOf(l.Parent, l.UID) // those are the files that its caller sees
 	switch {
 	case a.Like != nil && len(a.Like.Files) > jobapi.MaxStamps:
 		return errs.E(errs.TooLarge, "", "", "the command names %d files that it needs, limit %d", len(a.Like.Files), jobapi.MaxStamps)
@@ -87,9 +84,32 @@ func (h *Home) serveImages(ctx context.Context, c *control.Conn, _ []byte) error
 	return c.Send([]byte(filepath.Join(s.Mount, way[0].name, way[1].name)))
 }
 
-// RootOf is HomeConfig.RootOf.
-func (m *Manager) RootOf(id ids.Job, uid uint32) *Root {
+// parent returns a job here in which a command was typed, or nil. m may be nil.
+func (m *Manager) parent(id ids.Job) *job {
+	if m == nil || id == 0 {
+		return nil
+	}
 	j, _, _ := m.find(id)
+	return j
+}
+
+// refresh has such a job see what its command has done to the files of a third node.
+func (m *Manager) refresh(id ids.Job) {
+	j := m.parent(id)
+	if j == nil {
+		return
+	}
+	j.mu.Lock()
+	view := j.view
+	j.mu.Unlock()
+	if view != nil {
+		view.Sync(context.Background()) // if that node is silent the job finds out
+	}
+}
+
+// rootOf returns the root of such a job of a user's; nil if it has this node's files.
+func (m *Manager) rootOf(id ids.Job, uid uint32) *Root {
+	j := m.parent(id)
 	if j == nil {
 		return nil
 	}
