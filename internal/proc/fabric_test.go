@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -52,7 +53,11 @@ func TestMain(m *testing.M) {
 	}
 	os.Chmod(dir, 0o755)
 	unumBin = filepath.Join(dir, "unum")
-	b := exec.Command("go", "build", "-o", unumBin, "github.com/unum-os/unum/cmd/unum")
+	entry := "" // as the Makefile has it
+	if runtime.GOARCH == "amd64" {
+		entry = "-E unum_entry"
+	}
+	b := exec.Command("go", "build", "-ldflags", entry, "-o", unumBin, "github.com/unum-os/unum/cmd/unum")
 	b.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := b.CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "build: %v\n%s", err, out)

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -54,6 +55,43 @@ func TestUnreadInputStays(t *testing.T) {
 	} {
 		if got := r.shell(script); got.out != want {
 			t.Errorf("%s: %+v", script, got)
+		}
+	}
+}
+
+// TestOutputFails: the program meets the error that it would meet without Unum, and says so in its own words.
+func TestOutputFails(t *testing.T) {
+	r := newRig(t)
+	const unread = `exec 4> >(:); wait $!; `
+	scripts := []string{
+		`$RUN /bin/echo x > /dev/full`,
+		`$RUN sh -c 'echo x >&2 || echo failed' 2> /dev/full`,
+		unread + `$RUN /bin/echo x >&4`,
+		unread + `$RUN sh -c 'trap "" PIPE; /bin/echo x' >&4`,
+		// The reader goes while the program writes nothing.
+		`$RUN sh -c 'echo x; exec tail -s 0.02 -f /dev/null' | head -n 1`,
+	}
+	if runtime.GOARCH == "amd64" {
+		scripts = append(scripts, `$RUN /bin/echo x >&-`, `$RUN cat <&-`, `$RUN sh -c 'echo x >&2 || echo failed' 2>&-`)
+	}
+	for _, script := range scripts {
+		here, there := r.shell(`RUN=; `+script), r.shell(`RUN="timeout 60 $U run"; `+script+`; code=$?; [ $SECONDS -lt 60 ] || echo late; exit $code`)
+		if here != there || here == (result{}) {
+			t.Errorf("%s: %+v, without Unum %+v", script, there, here)
+		}
+	}
+	if got := r.shell(`"$U" run --detach true > /dev/full`); got.code != 125 || !strings.Contains(got.err, "no space left") {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestOutputFillsDisk: whether the program has ended by then or not, the caller hears why.
+func TestOutputFillsDisk(t *testing.T) {
+	r := newRig(t)
+	for _, command := range []string{"head -c 10000 /dev/zero", "yes"} {
+		got := r.shell(`mkdir d; unshare -m sh -c 'mount -t tmpfs -o size=4k small d && "$U" run ` + command + ` > d/out'`)
+		if got.code != 125 || !strings.Contains(got.err, "cannot write to stdout: no space left on device") {
+			t.Errorf("%s: %+v", command, got)
 		}
 	}
 }

@@ -198,12 +198,6 @@ func TestStreams(t *testing.T) {
 			t.Errorf("%s: %+v", redirect, got)
 		}
 	}
-	// Output that cannot be written is the caller's to know.
-	c = exec.Command("/bin/sh", "-c", `"$@" >/dev/full`, "sh", unumBin, "run", "echo", "x")
-	c.Env = append(os.Environ(), "UNUM_SOCKET="+r.sock)
-	if got := r.finish(c, nil); got.code != 125 || !strings.Contains(got.err, "no space left") {
-		t.Errorf("/dev/full: %+v", got)
-	}
 }
 
 // pattern is a reader of n bytes that repeat with no power of two.

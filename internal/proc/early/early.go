@@ -6,7 +6,8 @@
 // this one imports nothing, so that it comes before syscall, and therefore has
 // its own way into the kernel.
 //
-// Earlier still, on amd64, it refuses a limit of address space under which the runtime would crash.
+// Earlier still, on amd64, it refuses a limit of address space under which the runtime would crash,
+// and notes which of the descriptors 0, 1 and 2 are closed.
 package early
 
 import "unsafe"
@@ -20,3 +21,9 @@ var Nofile = func() (l struct{ Cur, Max uint64 }) {
 	}
 	return l
 }()
+
+// closed is written by unum_entry.
+var closed [3]bool
+
+// Closed reports whether the process began without a descriptor, 0 to 2, in whose place the runtime has opened /dev/null.
+func Closed(fd int) bool { return closed[fd] }

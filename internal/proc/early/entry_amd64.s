@@ -1,9 +1,11 @@
 #include "textflag.h"
 
 #define SYS_write 1
+#define SYS_fcntl 72
 #define SYS_getrlimit 97
 #define SYS_exit_group 231
 #define RLIMIT_AS 9
+#define F_GETFD 1
 
 // The Go runtime reserves some 730 MiB of addresses before anything of ours runs, and dies with a trace of
 // its own if it may not.
@@ -32,4 +34,14 @@ TEXT unum_entry(SB),NOSPLIT|NOFRAME,$0
 	MOVQ	$125, DI
 	SYSCALL
 begin:
+	MOVQ	$2, DI
+	MOVQ	$F_GETFD, SI
+	LEAQ	·closed(SB), DX
+look:
+	MOVQ	$SYS_fcntl, AX
+	SYSCALL
+	TESTQ	AX, AX
+	SETLT	(DX)(DI*1)
+	DECQ	DI
+	JGE	look
 	JMP	_rt0_amd64_linux(SB)

@@ -1,6 +1,7 @@
 package face
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -246,18 +247,28 @@ func (s *session) output(fd int) {
 		w = s.shown
 		defer s.shown.add(math.MaxInt64) // nobody shall wait for more
 	}
-	err := s.call.Streams.Rings[fd].Drain(w)
-	if err == nil {
+	read, unread := context.WithCancel(context.Background())
+	defer unread()
+	if whole.pipe { // else the command's first write after that would succeed
+		whenUnread(fd, unread)
+	}
+	out := s.call.Streams.Rings[fd]
+	err := out.DrainUntil(read, w)
+	switch err {
+	case nil:
 		_, err = whole.Write(nil) // its node may have died in the middle of a line
+	case context.Canceled:
+		out.Refuse()
+		err = nil
+	}
+	if fd == 1 && !p.NeedsTTY() && p.Stdio[2] != jobapi.Same {
+		// The reader of our output may be waiting for its end. Some file systems say only now that they are full.
+		err = cmp.Or(err, unix.Close(1))
 	}
 	if err != nil && err != unix.EPIPE && !(err == unix.EIO && s.term != nil) {
 		s.mu.Lock()
 		s.problem = fmt.Sprintf("cannot write to %s: %v", [3]string{"", "stdout", "stderr"}[fd], err)
 		s.mu.Unlock()
-	}
-	if fd == 1 && !p.NeedsTTY() && p.Stdio[2] != jobapi.Same {
-		// The reader of our output may be waiting for its end.
-		unix.Close(1)
 	}
 }
 
@@ -427,7 +438,9 @@ func (s *session) conclude() int {
 		return fail(err)
 	}
 	if !ev.Ended {
-		fmt.Println(ev.Job)
+		if _, err := fmt.Println(ev.Job); err != nil {
+			return fail(fmt.Errorf("the command runs as job %d, but: %w", ev.Job, err))
+		}
 		return 0
 	}
 	s.mu.Lock()
@@ -437,7 +450,8 @@ func (s *session) conclude() int {
 		fmt.Fprintf(os.Stderr, "unum: %s\n", ev.Text)
 	case ev.Text != "":
 		fmt.Fprintf(os.Stderr, "unum: run: %s\n", ev.Text)
-	case s.problem != "":
+	}
+	if s.problem != "" {
 		fmt.Fprintf(os.Stderr, "unum: run: %s\n", s.problem)
 		return jobapi.CodeFailed
 	}

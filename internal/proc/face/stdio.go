@@ -7,19 +7,25 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/proc/early"
 	"github.com/unum-os/unum/internal/proc/jobapi"
 )
 
 // kindOf says what a descriptor of the caller's is.
 func kindOf(fd int) (kind uint8, st unix.Stat_t) {
-	if unix.Fstat(fd, &st) != nil {
+	if early.Closed(fd) || unix.Fstat(fd, &st) != nil {
 		return jobapi.Closed, st
 	}
+	if fd > 0 && st.Mode&unix.S_IFMT == unix.S_IFIFO && unread(fd) {
+		return jobapi.Broken, st
+	}
 	if st.Mode&unix.S_IFMT == unix.S_IFCHR {
-		if unix.Major(st.Rdev) == 1 && unix.Minor(st.Rdev) == 3 {
+		switch {
+		case st.Rdev == unix.Mkdev(1, 3):
 			return jobapi.Null, st
-		}
-		if isTTY(fd) {
+		case st.Rdev == unix.Mkdev(1, 7):
+			return jobapi.Full, st
+		case isTTY(fd):
 			return jobapi.TTY, st
 		}
 	}

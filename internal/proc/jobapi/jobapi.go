@@ -19,6 +19,8 @@ const (
 	Pipe                // a pipe of which every byte is carried
 	TTY                 // the job's terminal
 	Same                // descriptor 2 only: the same open file as descriptor 1
+	Full                // /dev/full
+	Broken              // an output only: a pipe that nobody reads
 )
 
 // Verb is the verb of the control socket that runs a command.

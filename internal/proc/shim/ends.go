@@ -65,13 +65,25 @@ func (e *ends) lay(sp *Spec) error {
 	}
 	for fd, kind := range p.Stdio {
 		switch kind {
-		case jobapi.Null: // opened among the job's mounts, or it could not move
-			null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
-			if err != nil {
-				return &os.PathError{Op: "open", Path: os.DevNull, Err: err}
+		case jobapi.Null, jobapi.Full: // opened among the job's mounts, or it could not move
+			path := os.DevNull
+			if kind == jobapi.Full {
+				path = "/dev/full"
 			}
-			unix.Dup3(null, fd, 0)
-			unix.Close(null)
+			device, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
+			if err != nil {
+				return &os.PathError{Op: "open", Path: path, Err: err}
+			}
+			unix.Dup3(device, fd, 0)
+			unix.Close(device)
+		case jobapi.Broken:
+			theirs, mine, err := pipe(false)
+			if err != nil {
+				return err
+			}
+			mine.Close()
+			unix.Dup3(theirs, fd, 0)
+			unix.Close(theirs)
 		case jobapi.TTY:
 			unix.Dup3(slave, fd, 0)
 		case jobapi.Same:
