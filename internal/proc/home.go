@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/clock"
@@ -99,6 +100,9 @@ func (h *Home) Run(ctx context.Context, peer control.Cred, a *jobapi.Ask, set *r
 	r := &run{h: h, ask: a, set: set, tells: tells, tell: tell, began: h.cfg.Clock.Wall().UnixNano()}
 	r.l = launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
 		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Parent: parent(a.Program.Env), Every: a.Every}
+	if a.Stops {
+		r.launcher.pid = peer.PID
+	}
 	var ev jobapi.Event
 	if a.Again != nil {
 		r.l.Job, r.begun = ids.Job(a.Again.Job), true
@@ -143,6 +147,8 @@ type run struct {
 	good  clock.Instant // when all ways to it were last seen to work
 	begun bool          // the caller knows that it has started
 	ended bool          // the caller knows how it ended
+
+	launcher launcher
 }
 
 // end tells the caller how the command ended, once. What has come of its output is
@@ -473,7 +479,7 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 					r.begun = true
 					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(&m)})
 				}
-			case m.Stopped != nil:
+			case m.Stopped != nil && r.launcher.hears(m.Stopped):
 				r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Stopped: m.Stopped})
 			case m.NoInput && r.set != nil:
 				r.set.Rings[0].Refuse()
@@ -503,8 +509,12 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 				r.tells = nil
 				continue
 			}
+			r.launcher.says(tell)
 			say(toNode{Signal: tell.Signal, Window: tell.Window, Front: tell.Front, Turn: tell.Turn})
 		case <-tick.C:
+			if started && r.launcher.newlyStopped() {
+				say(toNode{Signal: int(syscall.SIGSTOP)})
+			}
 			if clock.Awake().Sub(heard) < silence {
 				quiet = 0
 			} else if quiet++; quiet > 1 {

@@ -384,10 +384,12 @@ func TestStop(t *testing.T) {
 	}
 	p := 0 // its first words may come before the manager knows its number
 	until(t, "the program is known", func() bool { p = program(); return p != 0 })
-	c.Process.Signal(unix.SIGTSTP)
-	until(t, "both stopped", func() bool { return state(c.Process.Pid) == 'T' && state(p) == 'T' })
-	c.Process.Signal(unix.SIGCONT)
-	until(t, "both continued", func() bool { return state(c.Process.Pid) != 'T' && state(p) != 'T' })
+	for _, sig := range []syscall.Signal{unix.SIGTSTP, unix.SIGSTOP, unix.SIGTTIN, unix.SIGTTOU, unix.SIGTSTP} {
+		c.Process.Signal(sig)
+		until(t, "both stopped by "+unix.SignalName(sig), func() bool { return state(c.Process.Pid) == 'T' && state(p) == 'T' })
+		c.Process.Signal(unix.SIGCONT)
+		until(t, "both continued", func() bool { return state(c.Process.Pid) != 'T' && state(p) != 'T' })
+	}
 	go io.Copy(io.Discard, out)
 	c.Process.Signal(unix.SIGTERM)
 	c.Wait()

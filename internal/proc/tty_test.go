@@ -96,6 +96,21 @@ func TestTerminal(t *testing.T) {
 	}
 }
 
+// TestStoppedFromOutside: the command stands still with its command line, and has its terminal afterwards.
+func TestStoppedFromOutside(t *testing.T) {
+	r := newRig(t)
+	c, f, s := r.terminal("run", "sh", "-c", "echo up; read code; exit $code")
+	until(t, "up", s.has("up\r\n"))
+	c.Process.Signal(unix.SIGSTOP)
+	until(t, "the command stops", func() bool { js := r.mgrs[2].Jobs(); return len(js) == 1 && js[0].Stopped })
+	c.Process.Signal(unix.SIGCONT)
+	f.WriteString("7\r")
+	until(t, "it ends", func() bool { return state(c.Process.Pid) == 'Z' })
+	if c.Wait(); c.ProcessState.ExitCode() != 7 {
+		t.Error(c.ProcessState)
+	}
+}
+
 // TestKeysWait: what is typed before a command has been given the terminal is for it, an
 // interrupt too.
 func TestKeysWait(t *testing.T) {

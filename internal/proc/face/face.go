@@ -112,7 +112,7 @@ func execute(o *options) int {
 	if a.Detach {
 		p.Stdio = [3]uint8{jobapi.Null, jobapi.Null, jobapi.Null}
 	} else {
-		p.Stdio = kinds(o.tty)
+		p.Stdio, a.Stops = kinds(o.tty), true
 		if p.Stdio[0] == jobapi.Pipe && isTTY(0) {
 			s.typed = newTyped(0)
 		}
@@ -325,10 +325,16 @@ const lookAgain = 200 * time.Millisecond
 // pass forwards signals, and has this process stop with the command, until it ends.
 func (s *session) pass(signals <-chan os.Signal) {
 	begun := s.begun
+	continued := false // before we heard of the command's start: the daemon may have stopped it
 	for {
 		var look <-chan time.Time
 		if s.running() {
 			begun = nil
+			if continued {
+				continued = false
+				s.turn++
+				s.goOn(s.foreground())
+			}
 			if s.term != nil && !s.term.has() {
 				look = time.After(lookAgain)
 			}
@@ -338,6 +344,7 @@ func (s *session) pass(signals <-chan os.Signal) {
 		case sig := <-signals:
 			switch {
 			case !s.running():
+				continued = continued || sig == unix.SIGCONT
 				s.alone(sig.(syscall.Signal))
 			case sig == unix.SIGCONT:
 				s.stopped = false

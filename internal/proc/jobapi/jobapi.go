@@ -190,6 +190,9 @@ type Ask struct {
 	Root  string    `cbor:"13,keyasint,omitempty"`
 	Fixed bool      `cbor:"14,keyasint,omitempty"` // that directory is an image's, which nobody is to change
 	Like  *Likeness `cbor:"15,keyasint,omitempty"`
+
+	// Stops has the command stopped when the asker is found to be, who tells SIGCONT whenever it gets one.
+	Stops bool `cbor:"40,keyasint,omitempty"`
 }
 
 // Again says where a command runs.
