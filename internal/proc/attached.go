@@ -224,15 +224,17 @@ func (j *job) serve(ctx context.Context, t *talk) {
 		}
 	}()
 	say := func(m toHome) {
+		j.streams(func(s *ring.Set) { m.Used = s.Rings[0].Used() })
 		if t.send(m) != nil {
 			t.Conn.Close()
 		}
 	}
 	var refused <-chan struct{} // the program reads no more
+	var uses <-chan struct{}    // it has read some
 	begun, over := j.begun, j.over
 	started := func() {
 		begun = nil
-		j.streams(func(s *ring.Set) { refused = s.Rings[0].Gone() })
+		j.streams(func(s *ring.Set) { refused, uses = s.Rings[0].Gone(), s.Rings[0].Uses() })
 		say(j.begunAs(nil))
 		j.mu.Lock()
 		stopped := j.stopped
@@ -248,6 +250,8 @@ func (j *job) serve(ctx context.Context, t *talk) {
 		select {
 		case <-begun:
 			started()
+		case <-uses:
+			say(toHome{})
 		case <-refused:
 			refused = nil
 			say(toHome{NoInput: true})

@@ -457,6 +457,9 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 				return jobapi.Event{}, errBroken
 			}
 			heard, quiet = clock.Awake(), 0
+			if p.Peeks && r.set != nil {
+				r.set.Rings[0].Use(m.Used)
+			}
 			switch {
 			case m.Time != 0:
 				if beats++; beats > 1 {
@@ -477,7 +480,7 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 				started = true
 				if !r.begun {
 					r.begun = true
-					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(&m)})
+					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(&m), Peeks: p.Peeks})
 				}
 			case m.Stopped != nil && r.launcher.hears(m.Stopped):
 				r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Stopped: m.Stopped})

@@ -8,6 +8,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 // What shells and make rely on of a command that is typed locally.
@@ -56,6 +58,54 @@ func TestUnreadInputStays(t *testing.T) {
 		if got := r.shell(script); got.out != want {
 			t.Errorf("%s: %+v", script, got)
 		}
+	}
+}
+
+// TestUnreadInputStaysInPipe is the same for a pipe.
+func TestUnreadInputStaysInPipe(t *testing.T) {
+	r := newRig(t)
+	for script, want := range map[string]string{
+		`printf '"$U" run true\necho test\n' | bash`:                                                 "test\n",
+		`printf '%s\n' '"$U" run sh -c "read a; echo got \$a"' data 'echo test' | bash`:              "got data\ntest\n",
+		`seq 3 | while read n; do "$U" run echo $n; done`:                                            "1\n2\n3\n",
+		`seq 1000000 | { "$U" run sh -c 'read a; read b; echo $b'; head -n 1; }`:                     "2\n3\n",
+		`seq 1000000 | { "$U" run sh -c 'read a; exec <&-; echo $a'; head -n 1; }`:                   "1\n2\n",
+		`seq 100000 199999 | { "$U" run sh -c 'head -c 210000 | tail -n 1'; head -n 1; }`:            "129999\n130000\n",
+		`seq 1000000 | { "$U" run wc -l; wc -l; }`:                                                   "1000000\n0\n",
+		`{ yes; touch gone; } | "$U" run sh -c 'exec <&-; until [ -e gone ]; do :; done; echo over'`: "over\n",
+	} {
+		if got := r.shell(script); got.out != want {
+			t.Errorf("%s: %+v", script, got)
+		}
+	}
+}
+
+// TestUnreadInputStaysInSocket: so sshd and some CI runners give a shell its script.
+func TestUnreadInputStaysInSocket(t *testing.T) {
+	r := newRig(t)
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	unix.Write(pair[0], []byte(unumBin+" run head -c 5\ndata\necho test\n"))
+	unix.Close(pair[0])
+	script := os.NewFile(uintptr(pair[1]), "script")
+	defer script.Close()
+	c := exec.Command("/bin/bash")
+	c.Env = append(os.Environ(), "UNUM_SOCKET="+r.sock)
+	if got := r.finish(c, script); got.out != "data\ntest\n" {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestInputWithAnotherReader: when somebody else takes what the command was shown, what comes after it is not lost.
+func TestInputWithAnotherReader(t *testing.T) {
+	r := newRig(t)
+	got := r.shell(`mkfifo in shown go; exec 3<> in; echo one >&3
+		"$U" run bash -c 'until read -t 0; do :; done; echo > shown; read < go; timeout 60 head -n 2' <&3 &
+		read < shown; read -u 3; echo two >&3; echo > go; wait`)
+	if got.out != "one\ntwo\n" {
+		t.Errorf("%+v", got)
 	}
 }
 

@@ -99,7 +99,7 @@ type fin struct {
 	Length uint64 `cbor:"2,keyasint"`
 }
 
-// toHome is a message of the manager. One field is set, but for Differs and Borrows.
+// toHome is a message of the manager. One field is set, but for Differs, Borrows and Used.
 type toHome struct {
 	Refused *refusal `cbor:"1,keyasint,omitempty"`
 	Started bool     `cbor:"2,keyasint,omitempty"`
@@ -111,6 +111,8 @@ type toHome struct {
 	Borrows ids.Node `cbor:"30,keyasint,omitempty"` // with Started: the other node whose files it has
 
 	Stopped *jobapi.Stopped `cbor:"7,keyasint,omitempty"`
+
+	Used uint64 `cbor:"40,keyasint,omitempty"` // of its input (ring.Use): alone, and with the others, for one may be lost
 }
 
 type refusal struct {

@@ -38,9 +38,8 @@ Flags:
 
 Without --root it sees its node's files where its program, libraries and directory are
 the same there, else this machine's; with --on or --restart always its node's. /tmp is
-its node's anyway. What it leaves running in the background ends with it. What
-comes on its input by a pipe may be read ahead, as ssh does: in a loop that reads
-lines so, add </dev/null. There is no queue: unum each runs many, as many at once as there is room.
+its node's anyway. What it leaves running in the background ends with it. There
+is no queue: unum each runs many, as many at once as there is room.
 
 Exit code: the command's own; 128+n if signal n killed it; 125 if Unum failed,
 126 if the command cannot be executed, 127 if it was not found.

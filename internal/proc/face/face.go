@@ -60,6 +60,7 @@ type session struct {
 	term  *terminal // nil if the command has none
 	typed *typed    // nil unless it has none and our input is one
 	file  *rewinder // nil unless our input is one
+	pipe  *peeker   // nil unless our input is one, or a socket
 	call  *Call
 
 	readTTY sync.Once
@@ -118,6 +119,9 @@ func execute(o *options) int {
 		}
 		if p.Rewinds = p.Stdio[0] == jobapi.Pipe && is(0, unix.S_IFREG); p.Rewinds {
 			s.file = &rewinder{}
+		} else if p.Stdio[0] == jobapi.Pipe {
+			s.pipe = newPeeker(0)
+			p.Peeks = s.pipe != nil
 		}
 		if p.NeedsTTY() {
 			if t, err := openTerminal(0, o.shell); err == nil {
@@ -220,10 +224,13 @@ func (s *session) flow() {
 			in = s.typed
 		} else if s.file != nil {
 			in = s.file
+		} else if s.pipe != nil {
+			in, s.pipe.ring = s.pipe, s.call.Streams.Rings[0]
 		}
 		go func() {
 			err := s.call.Streams.Rings[0].Fill(in)
 			if err == ring.ErrGone && s.file == nil {
+				s.pipe.end()
 				unix.Close(0) // whoever writes to it shall know
 			} else if err != nil && err != ring.ErrGone {
 				s.mu.Lock()
@@ -421,6 +428,9 @@ func (s *session) conclude() int {
 	}
 	for err == nil && !ev.Ended && !s.o.ask.Detach { // it has started, or stopped
 		if !s.running() {
+			if !ev.Peeks {
+				s.pipe = nil
+			}
 			s.flow()
 		}
 		if st := ev.Stopped; st != nil {
@@ -434,6 +444,7 @@ func (s *session) conclude() int {
 	if s.file != nil && ev.Taken != nil {
 		s.file.rewind(*ev.Taken)
 	}
+	s.pipe.end()
 	s.outs.Wait()
 	if s.term != nil {
 		s.term.close()

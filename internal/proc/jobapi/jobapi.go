@@ -85,6 +85,9 @@ type Program struct {
 	Size int64 `cbor:"14,keyasint,omitempty"`
 	// Rewinds says that its input is a file, and that the caller wants to know how much of it was read.
 	Rewinds bool `cbor:"15,keyasint,omitempty"`
+
+	// Peeks says that its caller takes out of its own input only what the program has read (ring.Use).
+	Peeks bool `cbor:"40,keyasint,omitempty"`
 }
 
 // NeedsTTY reports whether one of the descriptors is the job's terminal.
@@ -238,6 +241,8 @@ type Event struct {
 
 	Taken *int64 `cbor:"8,keyasint,omitempty"` // at its end, if it Rewinds and has not moved: bytes of input that it has read
 	Cause string `cbor:"9,keyasint,omitempty"` // with Signal: what a person at a terminal is told
+
+	Peeks bool `cbor:"40,keyasint,omitempty"` // at its start: Program.Peeks is heeded, which an older daemon does not
 }
 
 // Exit codes that are Unum's own, not the command's.

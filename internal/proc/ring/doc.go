@@ -4,7 +4,8 @@
 // its keeper is the process that reads and writes the real file there, pipe or
 // terminal: the shim where the command runs, the command line where it was typed;
 // the daemon carries the bytes between the rings of two nodes. An offset counts
-// the bytes of the stream since its beginning, and is the same in both rings.
+// the bytes of the stream since its beginning, and is the same in both rings. How much of its
+// input a program has read goes the other way (use.go).
 //
 // Invariants:
 //   - A byte is counted by the one who has put it in, after it is there, and its

@@ -53,7 +53,8 @@ type head struct {
 	gone  atomic.Uint32 // 1: nobody takes more
 	waits [2]atomic.Uint32
 	cut   atomic.Uint64 // the latest offset at which what was written at once may be cut: more follows at once
-	_     [96]byte
+	used  atomic.Uint64 // see Use
+	_     [88]byte
 }
 
 // memory is that of a Set.
@@ -73,6 +74,8 @@ type Ring struct {
 	news  chan struct{} // one that came
 	gone  chan struct{} // closed when nobody takes more
 	heard bool          // gone is closed; listen's
+	uses  chan struct{} // one change of used
+	used  uint64        // as it was seen last; listen's
 }
 
 // Set are the streams of one command.
@@ -91,7 +94,7 @@ type Set struct {
 func newSet(me int) *Set {
 	s := &Set{me: me}
 	for i := range s.Rings {
-		s.Rings[i] = &Ring{s: s, n: byte(i), news: make(chan struct{}, 1), gone: make(chan struct{})}
+		s.Rings[i] = &Ring{s: s, n: byte(i), news: make(chan struct{}, 1), gone: make(chan struct{}), uses: make(chan struct{}, 1)}
 	}
 	return s
 }
@@ -213,6 +216,7 @@ func (m *memory) fill(from *memory) {
 		h.end.Store(was.end.Load())
 		h.gone.Store(was.gone.Load())
 		h.cut.Store(was.cut.Load())
+		h.used.Store(was.used.Load())
 		for at < put {
 			i := at % Size
 			at += uint64(copy(m.ring(n)[i:], from.ring(n)[i:min(i+put-at, Size)]))
@@ -249,6 +253,7 @@ func (s *Set) listen(bell *os.File, first []byte) {
 				r.heard = true
 				close(r.gone)
 			}
+			r.noteUse()
 			r.look()
 		}
 		n, err := bell.Read(b[:])

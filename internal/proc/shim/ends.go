@@ -34,6 +34,7 @@ type ends struct {
 	files   [ring.Streams]*os.File // of its pipes; nil where it has none
 	pipes   [ring.Streams]uint64   // their inodes
 	intake  *intake                // nil unless its input can be rewound
+	meter   *meter                 // nil unless its caller Peeks
 	master  *os.File               // of its terminal
 	outlets [ring.Streams]*outlet  // what it writes; its terminal is 1
 	kept    [2]io.Writer           // where that goes if it is detached
@@ -51,7 +52,7 @@ type ends struct {
 
 // lay makes the pipes and the terminal that the program needs, and puts its ends of
 // them where it will find them.
-func (e *ends) lay(sp *Spec) error {
+func (e *ends) lay(sp *Spec, in *ring.Ring) error {
 	e.given, e.dead, e.over = make(chan struct{}, 1), make(chan struct{}), make(chan struct{})
 	p := &sp.Program
 	slave := -1
@@ -105,6 +106,10 @@ func (e *ends) lay(sp *Spec) error {
 			}
 			if e.files[fd], e.pipes[fd] = mine, st.Ino; fd > 0 {
 				e.outlets[fd] = &outlet{f: mine, dead: e.dead}
+			} else if sp.Arrives {
+				in.Use(ring.Uncounted)
+			} else if p.Peeks {
+				e.meter = &meter{pipe: mine, ring: in}
 			}
 		}
 	}
@@ -229,6 +234,8 @@ func (e *ends) flow(ctx context.Context, set *ring.Set) {
 				var w io.Writer = f
 				if e.intake != nil {
 					w = e.intake
+				} else if e.meter != nil {
+					w = e.meter.resume(ctx)
 				}
 				if e.feed(ctx, r, w); ctx.Err() == nil {
 					f.Close()

@@ -120,7 +120,7 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	if len(r.fds) == 1 {
 		s.dir = r.fds[0]
 	}
-	if err := s.ends.lay(&s.spec); err != nil {
+	if err := s.ends.lay(&s.spec, s.set.Rings[0]); err != nil {
 		s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: err.Error()})
 	}
 	s.thread, s.renew = unix.Gettid(), func(int64) {}
@@ -600,6 +600,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	}
 	s.nums.close()
 	e.Taken = s.ends.intake.end()
+	s.ends.meter.end()
 	s.ends.close()
 	if s.dir >= 0 {
 		s.ends.wg.Wait() // until all that it has printed is in its files

@@ -1,0 +1,164 @@
+package face
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/proc/ring"
+)
+
+// peeker reads an input that is a pipe or a socket, and leaves in it what the command has not read: it may be the rest of
+// the script that has started the command. It gives a copy of what is there, and takes that out when the command has read it.
+type peeker struct {
+	descriptor
+	socket bool
+	ring   *ring.Ring
+
+	mu    sync.Mutex // guards what follows; nothing waits under it
+	own   []int      // a pipe by way of which another is looked at
+	seen  []byte     // given to the command, and still in the input
+	taken uint64     // bytes before them
+	owed  []byte     // taken out in their place, when another reader had them
+	plain bool       // all that comes is the command's
+	over  bool
+}
+
+// newPeeker returns nil for an input that cannot be looked at.
+func newPeeker(fd int) *peeker {
+	if is(fd, unix.S_IFIFO) {
+		return &peeker{descriptor: descriptor{fd: fd}}
+	}
+	if kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE); err == nil && kind == unix.SOCK_STREAM {
+		return &peeker{descriptor: descriptor{fd: fd}, socket: true}
+	}
+	return nil
+}
+
+func (k *peeker) Read(p []byte) (int, error) {
+	for {
+		n, err := k.next(p)
+		switch err {
+		case errPlain:
+			return k.descriptor.Read(p)
+		case errUnread:
+			err = k.ring.AwaitUse()
+		case unix.EAGAIN:
+			err = k.wait(unix.POLLIN)
+		default:
+			return n, err
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+}
+
+var (
+	errPlain  = errors.New("the input is simply read")
+	errUnread = errors.New("the command has not read what it was given")
+)
+
+// next is Read that does not wait, but says for what.
+func (k *peeker) next(p []byte) (n int, err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.over {
+		return 0, ring.ErrGone
+	}
+	switch k.takeUsed(); {
+	case len(k.owed) > 0:
+		n = copy(p, k.owed)
+		k.owed = k.owed[n:]
+		return n, nil
+	case k.plain:
+		return 0, errPlain
+	case len(k.seen) > 0:
+		return 0, errUnread
+	}
+	switch n, err = k.get(p, false); err {
+	case nil:
+		k.seen = bytes.Clone(p[:n])
+	case io.EOF, unix.EAGAIN:
+	default: // read says what is wrong, if anything is
+		k.plain, err = true, errPlain
+	}
+	return n, err
+}
+
+// takeUsed takes out of the input what the command has read.
+func (k *peeker) takeUsed() {
+	used := k.ring.Used()
+	want := k.seen[:min(used-min(k.taken, used), uint64(len(k.seen)))]
+	got := make([]byte, len(want))
+	n := 0
+	for n < len(got) {
+		more, err := k.get(got[n:], true)
+		if n += more; err != nil {
+			break
+		}
+	}
+	k.seen, k.taken = k.seen[len(want):], k.taken+uint64(len(want))
+	if !bytes.Equal(got[:n], want) {
+		k.seen, k.owed, k.plain = nil, got[:n], true
+	}
+	k.plain = k.plain || used == ring.Uncounted
+}
+
+// get returns the first bytes of the input, and takes them out or not. It does not wait, whatever the caller's
+// descriptor says.
+func (k *peeker) get(p []byte, take bool) (n int, err error) {
+	if k.socket {
+		flags := unix.MSG_DONTWAIT
+		if !take {
+			flags |= unix.MSG_PEEK
+		}
+		n, _, err = unix.Recvfrom(k.fd, p, flags)
+	} else {
+		n, err = k.through(p, take)
+	}
+	if err == nil && n == 0 {
+		err = io.EOF
+	}
+	return max(n, 0), err
+}
+
+// through is get for a pipe.
+func (k *peeker) through(p []byte, take bool) (int, error) {
+	if k.own == nil {
+		own := make([]int, 2)
+		if err := unix.Pipe2(own, unix.O_CLOEXEC); err != nil {
+			return 0, err
+		}
+		k.own = own
+	}
+	var n int64
+	err := error(unix.EINTR)
+	for err == unix.EINTR {
+		if take {
+			n, err = unix.Splice(k.fd, nil, k.own[1], nil, len(p), unix.SPLICE_F_NONBLOCK)
+		} else {
+			n, err = unix.Tee(k.fd, k.own[1], len(p), unix.SPLICE_F_NONBLOCK)
+		}
+	}
+	if err != nil {
+		return 0, err
+	}
+	return io.ReadFull(&descriptor{fd: k.own[0], wide: true}, p[:n])
+}
+
+// end takes out what the command, which reads no more, has read last.
+func (k *peeker) end() {
+	if k == nil {
+		return
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.over && len(k.seen) > 0 {
+		k.takeUsed()
+	}
+	k.over = true
+}
