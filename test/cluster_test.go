@@ -183,6 +183,7 @@ func TestThreeNodesAreOneComputer(t *testing.T) {
 	orphan := asFiles(t, c)
 	// Any one of three may die: files and writes go on, and so does a sweep.
 	swept := sweepUnderLoss(t, c)
+	printed := strings.TrimSpace(c.must("n2", `id=$(UNUM run --detach --on n1 seq 1000); UNUM wait $id; echo $id`))
 	c.lab("kill", "n1")
 	if got := c.must("n2", "sort -u /unum/d/log | wc -l; echo after > /unum/d/after; sync /unum/d/after"); strings.TrimSpace(got) != "150" {
 		t.Fatalf("after n1 died: %s", got)
@@ -191,6 +192,9 @@ func TestThreeNodesAreOneComputer(t *testing.T) {
 		t.Fatalf("n3 reads %q", got)
 	}
 	swept()
+	if got := c.must("n3", "UNUM logs "+printed); got != string(numbers(1, 1000)) {
+		t.Errorf("what a job has printed on n1: %d bytes", len(got))
+	}
 	orphan()
 	c.lab("start", "n1")
 	if got := c.must("n1", "cat /unum/d/after"); got != "after\n" {

@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/identity"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc"
 	"github.com/unum-os/unum/internal/record"
 	"github.com/unum-os/unum/internal/volume"
 )
@@ -193,7 +194,7 @@ func (n *Node) outputs() string {
 	if dir == "" {
 		return ""
 	}
-	return "; what detached commands have printed here is in " + dir + " from now on, and unum logs does not find it"
+	return "; what detached commands have printed here is in " + dir + " from now on, and unum logs finds only the copies of its end"
 }
 
 // stateLimit bounds the telling of the record that this node stays, or has left.
@@ -475,7 +476,7 @@ func (c *Config) forget() error {
 // node's again.
 func (c *Config) sweep() error {
 	var failed error
-	for _, p := range []string{dirBlocks, dirIdentity, dirGroups, dirLogins, fileBallast, fileFollowed} {
+	for _, p := range []string{dirBlocks, dirIdentity, dirGroups, dirLogins, fileBallast, fileFollowed, proc.CopiesDir} {
 		failed = errors.Join(failed, c.FS.RemoveAll(c.path(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(c.FS, c.Dir)); failed != nil {

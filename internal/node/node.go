@@ -340,7 +340,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	n.borrow()
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
-		Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Views: n.views, Reach: cfg.holder()})
+		Stores: n.liveStores, Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Views: n.views, Reach: cfg.holder()})
 	if err != nil {
 		return err
 	}

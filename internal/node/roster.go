@@ -227,6 +227,11 @@ func (n *Node) running() []ids.Node {
 	return slices.DeleteFunc(n.members.Alive(), n.witness)
 }
 
+// liveStores lists those of them that keep contents of files.
+func (n *Node) liveStores() []ids.Node {
+	return slices.DeleteFunc(n.running(), func(p ids.Node) bool { return !n.keepsFiles(p) })
+}
+
 // storing lists the root volume's voters that keep contents of files. They keep all blocks, unless the record
 // says who keeps which: see placing.
 func (n *Node) storing() []ids.Node {

@@ -44,6 +44,8 @@ type meta struct {
 	Past int64 `cbor:"10,keyasint,omitempty"`
 	// Size is that of an attached job's program file at home.
 	Size int64 `cbor:"11,keyasint,omitempty"`
+	// Whole says in a copy (copies.go) where the output ends for good: a loss of power may cut the copy short.
+	Whole *[2]int64 `cbor:"40,keyasint,omitempty"`
 }
 
 // orphanTick is how often the record is asked again when it could not be read.
@@ -363,6 +365,7 @@ func (j *job) settle(mt meta) {
 	var unsafe error
 	if e.State == Exited {
 		unsafe = j.secure()
+		j.lastCopy()
 	}
 	if err := j.cg.remove(); err != nil {
 		j.m.cfg.Log.Warn("control group cannot be removed", "job", j.l.Job, "err", err)

@@ -266,6 +266,9 @@ func (h *Home) Forget(ctx context.Context, id ids.Job, uid uint32) error {
 			return errs.Wrap(err, "", "")
 		}
 	}
+	if rec.Detached {
+		h.uncopy(ctx, id)
+	}
 	if err := h.cfg.Registry.Forget(ctx, id); err != nil && !errs.Has(err, errs.NotFound) {
 		return err
 	}
@@ -290,7 +293,7 @@ type seen struct {
 // job whose node falls silent has the rest when it answers again, unless the record says
 // by then that the job is lost.
 func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, has *seen, out func(fd int, data []byte) error) error {
-	rec, err := h.locate(ctx, id)
+	rec, err := h.locateOutput(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -311,7 +314,7 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 					}
 				}
 			}
-			err = h.logs(ctx, &rec, uid, follow, has, out)
+			err = h.logs(ctx, &rec, logsReq{UID: uid, Follow: follow}, has, out)
 		}
 		if errs.Has(err, errs.Stale) { // it has moved, and its output with it
 			time.Sleep(waitFirst)
@@ -323,8 +326,11 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 		away := errs.Has(err, errs.Unavailable) || rec.Restart && errs.Has(err, errs.NotFound) // it is said to run before it has a directory
 		switch {
 		case !follow, !away && (err != nil || !rec.Restart):
-			return err
+			return h.fromCopy(ctx, rec, uid, has, out, err)
 		case away && rec.State.Finished(): // not Unavailable: nobody need ask again
+			if err = h.fromCopy(ctx, rec, uid, has, out, err); err == nil || errs.Has(err, errs.Permission) {
+				return err
+			}
 			return errs.E(errs.IO, "", "", "job %d is over (%v), and the rest of its output cannot be had: %w", id, rec.State, err)
 		}
 		var more bool
@@ -385,8 +391,9 @@ func (h *Home) next(ctx context.Context, rec *JobRecord, away bool) (JobRecord, 
 }
 
 // logs gives the output that is on the node of rec, but for what somebody has.
-func (h *Home) logs(ctx context.Context, rec *JobRecord, uid uint32, follow bool, has *seen, out func(fd int, data []byte) error) error {
+func (h *Home) logs(ctx context.Context, rec *JobRecord, req logsReq, has *seen, out func(fd int, data []byte) error) error {
 	id := rec.Job
+	req.Job, req.From = id, has.at
 	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	conn, err := h.cfg.RPC.Dial(dctx, rec.Node, streamLogs)
 	cancel()
@@ -398,7 +405,7 @@ func (h *Home) logs(ctx context.Context, rec *JobRecord, uid uint32, follow bool
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 	t := &talk{Conn: conn}
-	if err := t.send(logsReq{id, uid, follow, has.at}); err != nil {
+	if err := t.send(req); err != nil {
 		return errs.Wrap(err, "", h.nodeName(rec.Node))
 	}
 	for {
@@ -420,12 +427,15 @@ func (h *Home) logs(ctx context.Context, rec *JobRecord, uid uint32, follow bool
 			if err := wire.Unmarshal(f.Header, &m); err != nil || m.Stream < 0 || m.Stream >= len(has.at) {
 				return errs.E(errs.Corrupt, "", "", "node %s says nonsense of the output", h.nodeName(rec.Node))
 			}
-			where := "the beginning"
+			where, fate := "the beginning", "is not kept any more"
 			if has.at[m.Stream] > 0 {
 				where = "a part"
 			}
+			if req.Copy {
+				fate = "is not in the copy"
+			}
 			has.at[m.Stream] += m.Bytes
-			if err := out(0, fmt.Appendf(nil, "%s of its %s, %d bytes, is not kept any more", where, [2]string{"stdout", "stderr"}[m.Stream], m.Bytes)); err != nil {
+			if err := out(0, fmt.Appendf(nil, "%s of its %s, %d bytes, %s", where, [2]string{"stdout", "stderr"}[m.Stream], m.Bytes, fate)); err != nil {
 				return err
 			}
 		case logEnd:

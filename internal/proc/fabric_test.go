@@ -304,6 +304,8 @@ type rig struct {
 	cgroup string
 	stop   func()
 
+	dead atomic.Bool // the home takes n2 for that
+
 	silent atomic.Bool  // no node's session is renewed
 	until  atomic.Int64 // then: when the last ends
 	gone   atomic.Int64 // the node that has no session
@@ -358,6 +360,7 @@ func (r *rig) up() {
 	for n := ids.Node(1); n <= 2; n++ {
 		e := r.f.endpoint(ctx, &streams, n)
 		m, err := NewManager(ManagerConfig{Self: n, RPC: e, Registry: r.reg, Log: log, Dir: r.dirs[n], Output: output.Bound{Most: 16 << 20}, Exe: unumBin, Cgroup: r.cgroup + "/" + n.String(), Socket: r.sock,
+			Stores: func() []ids.Node { return []ids.Node{1, 2} },
 			Accept: func(d Demand) error {
 				if f := r.accept.Load(); f != nil {
 					return (*f)(d)
@@ -414,7 +417,12 @@ func (r *rig) up() {
 			r.place(0)
 			return 0, nil, errs.E(errs.Busy, "", "", "no node left")
 		},
-		Members: func() []ids.Node { return []ids.Node{1, 2} },
+		Members: func() []ids.Node {
+			if r.dead.Load() {
+				return []ids.Node{1}
+			}
+			return []ids.Node{1, 2}
+		},
 		Host:    func(n ids.Node) string { return "host" + n.String()[1:] },
 		Explain: func(b []byte, json bool) (string, error) { return string(b), nil },
 	})

@@ -225,6 +225,9 @@ func (j *job) await() *ending {
 		})
 	}
 	unsafe := j.secure()
+	if exited {
+		j.lastCopy()
+	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if closed(j.over) { // it has moved after all

@@ -36,6 +36,8 @@ type ManagerConfig struct {
 	Dir string
 	// Output says how much is kept of it.
 	Output output.Bound
+	// Stores returns the live nodes that keep something for others: some get copies of it. Nil: none does.
+	Stores func() []ids.Node
 	// Exe is the light binary, whose shim starts programs. It is opened once by
 	// NewManager: replacing the file later changes nothing for this daemon.
 	Exe string
@@ -121,6 +123,8 @@ type Manager struct {
 	criu  criu.Machine
 	sums  held.Sums
 
+	copier copier
+
 	ready chan *vessel  // shims that wait for jobs
 	late  chan struct{} // closed evictTimeout after Run was told to end
 
@@ -168,6 +172,7 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 	cfg.RPC.Handle(methodOver, m.handleOver)
 	cfg.RPC.Handle(methodForget, m.handleForget)
 	cfg.RPC.Handle(methodFits, m.handleFits)
+	m.handleCopies()
 	return m, nil
 }
 
@@ -201,6 +206,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { m.orphans(ctx, began) })
 	wg.Go(m.refill)
+	wg.Go(func() { m.tendCopies(ctx) })
 	wg.Go(func() {
 		select {
 		case <-time.After(tidyEvery): // attached jobs have come back by then, or are dead

@@ -271,6 +271,8 @@ type logsReq struct {
 	UID    uint32   `cbor:"2,keyasint"`
 	Follow bool     `cbor:"3,keyasint,omitempty"`
 	From   [2]int64 `cbor:"4,keyasint,omitempty"` // offsets in stdout and stderr
+
+	Copy bool `cbor:"40,keyasint,omitempty"` // of another node's job (copies.go)
 }
 
 // Frame types of a logs stream: output of descriptor 1, of 2, the end, a refusal, or a

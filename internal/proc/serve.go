@@ -155,7 +155,7 @@ func (m *Manager) serveLogs(ctx context.Context, from ids.Node, conn net.Conn) {
 	}
 	conn.SetReadDeadline(time.Time{})
 	err := m.logs(ctx, conn, r)
-	if _, moved := m.running(r.Job, 0); errs.Has(moved, errs.Stale) { // the rest is there
+	if _, moved := m.running(r.Job, 0); errs.Has(moved, errs.Stale) && !r.Copy { // the rest is there
 		err = moved
 	}
 	if err != nil {
@@ -175,10 +175,13 @@ func (m *Manager) logs(ctx context.Context, conn net.Conn, r logsReq) error {
 		conn.Read(b[:])
 		cancel()
 	}()
-	if _, err := m.running(r.Job, 0); errs.Has(err, errs.Stale) {
+	dir := m.jobDir(r.Job)
+	if r.Copy {
+		dir = m.copyDir(r.Job)
+	} else if _, err := m.running(r.Job, 0); errs.Has(err, errs.Stale) {
 		return err
 	}
-	meta, err := readMeta(m.jobDir(r.Job))
+	meta, err := readMeta(dir)
 	if err != nil {
 		if j, ended, known := m.find(r.Job); j == nil && ended.Detached {
 			return errs.E(errs.NotFound, "", "", "the output of job %d is not kept any more", r.Job)
@@ -192,7 +195,7 @@ func (m *Manager) logs(ctx context.Context, conn net.Conn, r logsReq) error {
 	}
 	var streams [2]*output.Reader
 	for i, name := range output.Streams {
-		streams[i] = output.NewReader(m.jobDir(r.Job), name, r.From[i])
+		streams[i] = output.NewReader(dir, name, r.From[i])
 		defer streams[i].Close()
 	}
 	buf := make([]byte, copyBuf)

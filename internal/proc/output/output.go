@@ -90,6 +90,24 @@ func NewWriter(dir int, name string, b Bound) *Writer {
 	return w
 }
 
+// Extend writes p to a copy of a stream, from a byte on that is not before its end. If it is beyond, the copy begins anew there.
+func Extend(dir, name string, b Bound, from int64, p []byte) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	w := NewWriter(int(d.Fd()), name, b)
+	if w.at < from {
+		w.at = from
+		for w.next(); len(w.from) > 1; {
+			w.drop()
+		}
+	}
+	w.Write(p)
+	return unix.Close(w.f)
+}
+
 // pace waits until n more bytes are due.
 func (w *Writer) pace(n int) {
 	now := time.Now()
