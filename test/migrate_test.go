@@ -190,7 +190,7 @@ func TestJobsMove(t *testing.T) {
 			}
 		})
 	}
-	for name, f := range map[string]func(moves){"streams": streamsMove, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves,
+	for name, f := range map[string]func(moves){"streams": streamsMove, "unread": unreadMoves, "terminal": terminalMoves, "vi": viMoves, "refusals": movesAreRefused, "limits": limitsMove, "crowd": crowdMoves,
 		"temp": tempFilesMove, "ending": endsWhileMoved, "no-criu": nodesLackCRIU, "processor": processorsDiffer, "asleep": sleeperStays, "frozen": frozenStays, "cross": movesCross} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
@@ -298,6 +298,21 @@ func streamsMove(c moves) {
 	io.Copy(&got, out)
 	if cmd.Wait(); !bytes.Equal(got.Bytes(), sent) || errOut.String() != "begun\nover\n" || cmd.ProcessState.ExitCode() != 7 {
 		t.Errorf("%d of %d bytes, the same: %v; %q; %v", got.Len(), len(sent), bytes.Equal(got.Bytes(), sent), errOut, cmd.ProcessState)
+	}
+}
+
+// unreadMoves: a command whose caller waits for it to read what it was shown gets all its input, and once.
+func unreadMoves(c moves) {
+	c.must("n1", "mkdir /unum/unread")
+	cmd, in, out, errOut := c.caller(`cd /unum/unread && exec UNUM run --name unread --on n2 sh -c 'read a; touch ready; until [ -e go ]; do sleep 0.1; done; cat'`)
+	io.WriteString(in, "one\ntwo\n")
+	c.await("unread/ready")
+	c.move(c.named("unread"), "n3")
+	io.WriteString(in, "three\n")
+	in.Close()
+	c.must("n1", "touch /unum/unread/go")
+	if got, _ := io.ReadAll(out); cmd.Wait() != nil || string(got) != "two\nthree\n" {
+		c.t.Errorf("%q, %v: %s", got, cmd.ProcessState, errOut)
 	}
 }
 
