@@ -57,6 +57,14 @@ func sweeps(t *testing.T, c *cluster) {
 		t.Errorf("followed: %q", got)
 	}
 
+	// Ctrl-Z stops the commands too. They run here, where ps sees them.
+	if got := c.must("n1", `cd /unum/d; seq 3 > three; timeout 40 bash -c 'set -m
+		UNUM each --on . -j 3 sleep 987654 < three & each=$!
+		all() { until [ $(ps -eo state=,args= | grep -c "^$1 sleep 987654") = 3 ] && [ $(ps -o state= -p $each) = $1 ]; do sleep 0.05; done; echo $1; }
+		all S; kill -TSTP $each; all T; kill -CONT $each; all S; kill $each; wait' 2>/dev/null`); got != "S\nT\nS\n" {
+		t.Errorf("stopped and continued: %q", got)
+	}
+
 	// Who is interrupted ends, and what it runs with it, by the same signal; so it is when
 	// one of its jobs is ended from elsewhere.
 	for _, v := range []struct {

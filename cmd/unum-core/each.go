@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"os"
+	"os/signal"
 	"slices"
 	"strings"
 	"syscall"
@@ -76,7 +77,9 @@ once; 125 if Unum failed.`,
 				first <- <-heard
 				end(cmd.Context(), 128+int((<-heard).(syscall.Signal))) // the daemon ends what has no caller
 			}()
-			cfg.Signals = first
+			stops := make(chan os.Signal, 1)
+			signal.Notify(stops, syscall.SIGTSTP)
+			cfg.Signals, cfg.Stops = first, stops
 			n, err := each.Run(ctx, cfg)
 			if err != nil {
 				return errs.Wrap(err, "each", "")

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -74,6 +75,7 @@ type Config struct {
 	Resume   string    // a file of results; "": none
 	Progress io.Writer // a terminal; nil: none
 	Signals  <-chan os.Signal
+	Stops    <-chan os.Signal // SIGTSTP
 }
 
 // Result is a task that has ended, as --json and the resume file have it.
@@ -233,6 +235,7 @@ type run struct {
 	allowed func(ids.Node) bool
 	table   *load.Table
 	workers map[ids.Node]*worker
+	hired   sync.Map // the workers that run, as keys, for pauses
 	rests   map[ids.Node]*rest
 	refused int // workers that could not be started, in a row
 	book    *book
@@ -341,6 +344,7 @@ func (s *run) read(ctx context.Context) {
 func (s *run) loop(ctx context.Context) error {
 	draw := time.NewTicker(drawEvery)
 	defer draw.Stop()
+	go s.pauses(ctx)
 	for {
 		if err := s.fill(ctx); err != nil {
 			return err

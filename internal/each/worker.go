@@ -19,6 +19,7 @@ type worker struct {
 	node    ids.Node
 	tasks   map[uint64]*task // that it has; of the loop
 	started bool             // it has said something, or was started; once gone
+	paused  chan struct{}    // it has stopped its tasks
 
 	mu   sync.Mutex // guards what follows
 	cond *sync.Cond
@@ -28,7 +29,7 @@ type worker struct {
 
 // hire starts a worker; it can be given tasks at once.
 func (s *run) hire(ctx context.Context, n ids.Node) (*worker, error) {
-	w := &worker{node: n, tasks: map[uint64]*task{}}
+	w := &worker{node: n, tasks: map[uint64]*task{}, paused: make(chan struct{}, 1)}
 	w.cond = sync.NewCond(&w.mu)
 	cmd := exec.CommandContext(ctx, sweep.Self, s.cfg.Argv...)
 	cmd.Args[0] = sweep.Name
@@ -45,7 +46,9 @@ func (s *run) hire(ctx context.Context, n ids.Node) (*worker, error) {
 	}
 	w.say(sweep.FrameConfig, s.config(n), nil)
 	s.workers[n] = w
+	s.hired.Store(w, nil)
 	go func() {
+		defer s.hired.Delete(w)
 		err := cmd.Start()
 		if err == nil {
 			w.started = true
@@ -156,6 +159,12 @@ func (w *worker) hear(ctx context.Context, to chan<- event, from io.Reader) {
 		case sweep.FrameDone:
 			e.done = &sweep.Done{}
 			err = wire.Unmarshal(f.Header, e.done)
+		case sweep.FramePaused:
+			select {
+			case w.paused <- struct{}{}:
+			default:
+			}
+			continue
 		case sweep.FrameTold:
 			var s sweep.Signal
 			err = wire.Unmarshal(f.Header, &s)

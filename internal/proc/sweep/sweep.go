@@ -36,6 +36,7 @@ const (
 	FrameOutput byte = 4 // from it: Output; the data is the body
 	FrameDone   byte = 5 // from it: Done
 	FrameTold   byte = 6 // from it: Signal, that somebody sent to the worker
+	FramePaused byte = 7 // from it: Signal, when it has passed on SIGTSTP
 )
 
 // Config is the same for all tasks of a sweep.

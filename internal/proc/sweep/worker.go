@@ -119,7 +119,9 @@ func Work() int {
 		case FrameSignal:
 			var s Signal
 			if wire.Unmarshal(f.Header, &s) == nil {
-				w.signal(s.Signal)
+				if w.signal(s.Signal); s.Signal == int(unix.SIGTSTP) {
+					w.send(FramePaused, s, nil)
+				}
 			}
 		}
 	}
