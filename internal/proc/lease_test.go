@@ -236,14 +236,14 @@ func TestSlowStart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c := r.cmd("run", "--env", "PATH="+dir+":/bin:/usr/bin", "sh", "-c", "exit 7")
+	c := r.cmd("run", "--root", "here", "--env", "PATH="+dir+":/bin:/usr/bin", "sh", "-c", "exit 7") // else the caller would look first
 	var stderr strings.Builder
 	c.Stderr = &stderr
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
 	detached := make(chan result, 2)
-	for _, flags := range [][]string{{"run", "--detach"}, {"run", "--detach", "--restart"}} { // the second has a lease from the start
+	for _, flags := range [][]string{{"run", "--root", "here", "--detach"}, {"run", "--detach", "--restart"}} { // the second has a lease from the start
 		go func() {
 			detached <- r.finish(r.cmd(append(flags, "--env", "PATH="+dir+":/bin:/usr/bin", "true")...), nil)
 		}()

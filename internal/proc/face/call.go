@@ -44,9 +44,16 @@ func Begin(ctx context.Context, a *jobapi.Ask) (*Call, error) {
 	if err != nil {
 		return nil, err
 	}
+	began := time.Now()
+	describe(a)                        // only now: it may look into the tree, which waits while there is no daemon
+	if time.Since(began) > callAgain { // the daemon does not wait long for who says nothing
+		c.Close()
+		if c, err = control.Dial(ctx, control.Path()); err != nil {
+			return nil, err
+		}
+	}
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	k := &Call{ask: a, c: c}
-	describe(a) // only now: it may look into the tree, which waits while there is no daemon
 	if err := k.open(c); err != nil {
 		c.Close()
 		return nil, err
