@@ -1,12 +1,12 @@
 # make build: bin/unum. make test: everything. make demo: see it work.
 # make deb: a Debian package. make torture: the long runs. make bench-economy: the
-# figures and plots of docs/economy.md.
+# figures and plots of docs/economy.md. With GOARCH=arm64, build and deb are for that processor.
 GO ?= go
 export CGO_ENABLED = 0
 VERSION := $(shell scripts/version)
 LDFLAGS = -s -w
-# See internal/proc/early.
-ENTRY = $(if $(filter amd64,$(shell $(GO) env GOARCH)),-E unum_entry)
+# See internal/proc/early. An older make hides its command line's GOARCH from $(shell).
+ENTRY = $(if $(filter amd64,$(or $(GOARCH),$(shell $(GO) env GOARCH))),-E unum_entry)
 # Without it gRPC carries a web page for traces, with templates, and the linker
 # must keep every method of every type: 4.5 MB.
 TAGS = grpcnotrace
