@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -301,11 +302,14 @@ func (s *run) take(r *api.LoadsResponse) {
 	now := clock.Now()
 	seen := map[ids.Node]bool{}
 	for _, l := range load.FromAPI(r.Loads) {
+		if len(s.cfg.On) == 0 && l.Runs() != runtime.GOARCH {
+			continue
+		}
 		seen[l.Node] = true
 		s.table.Put(now.Add(-l.Age), l)
 	}
 	for _, l := range s.table.Snapshot(now) {
-		if !seen[l.Node] { // dead, leaving, or drained
+		if !seen[l.Node] { // dead, leaving, drained, or for other programs
 			s.table.Remove(l.Node)
 		}
 	}

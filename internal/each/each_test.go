@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,8 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/load"
 	"github.com/unum-os/unum/internal/proc/sweep"
 	"github.com/unum-os/unum/internal/sched"
 )
@@ -121,6 +124,19 @@ func TestNoNode(t *testing.T) {
 				t.Errorf("%+v: %v, %q", v, err, said.String())
 			}
 		})
+	}
+}
+
+// TestOtherProcessor: a node that has one gets commands only if it is named.
+func TestOtherProcessor(t *testing.T) {
+	loads := load.ToAPI([]sched.Load{{Node: 1, CPUs: 1, Runnable: 9, Processor: runtime.GOARCH}, {Node: 2, CPUs: 64, Processor: "riscv64"}})
+	for want, on := range map[ids.Node][]string{1: nil, 2: {"n1", "n2"}} {
+		s := newRun(Config{On: on})
+		s.allowed = func(ids.Node) bool { return true }
+		s.take(&api.LoadsResponse{Node: 1, Loads: loads})
+		if got := s.choose(&task{n: 1}); got != want {
+			t.Errorf("--on %v: %v, want %v", on, got, want)
+		}
 	}
 }
 

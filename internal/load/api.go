@@ -14,7 +14,7 @@ func ToAPI(ls []sched.Load) []*api.Load {
 	for _, l := range ls {
 		out = append(out, &api.Load{Node: uint64(l.Node), Cpus: l.CPUs, Speed: l.Speed, Runnable: l.Runnable + l.PendingJobs, CpuUsed: l.Used,
 			MemoryTotal: l.MemTotal, MemoryUsed: l.MemUsed + l.PendingMemory, DiskTotal: l.DiskTotal, DiskUsed: l.DiskUsed,
-			NetworkMax: l.NetMax, NetworkUsed: l.NetUsed, MemoryStall: l.MemStall, Age: durationpb.New(l.Age)})
+			NetworkMax: l.NetMax, NetworkUsed: l.NetUsed, MemoryStall: l.MemStall, Age: durationpb.New(l.Age), Processor: api.Text(l.Processor)})
 	}
 	return out
 }
@@ -25,7 +25,7 @@ func FromAPI(ls []*api.Load) []sched.Load {
 	for _, l := range ls {
 		out = append(out, sched.Load{Node: ids.Node(l.Node), CPUs: l.Cpus, Speed: l.Speed, Runnable: l.Runnable, Used: l.CpuUsed,
 			MemTotal: l.MemoryTotal, MemUsed: l.MemoryUsed, DiskTotal: l.DiskTotal, DiskUsed: l.DiskUsed,
-			NetMax: l.NetworkMax, NetUsed: l.NetworkUsed, MemStall: l.MemoryStall, Age: l.Age.AsDuration()})
+			NetMax: l.NetworkMax, NetUsed: l.NetworkUsed, MemStall: l.MemoryStall, Age: l.Age.AsDuration(), Processor: l.Processor})
 	}
 	return out
 }

@@ -141,7 +141,7 @@ func (n *Node) bestMove() (ids.Job, sched.Decision) {
 		if w := info.Record.Wants; w != nil {
 			j.NotOn = slices.Clone(w.NotOn)
 			for _, l := range in.Loads {
-				if l.Node != n.id && (lacksLabel(known[l.Node], w.Labels) || l.MemTotal > 0 && w.Memory > l.MemTotal-min(l.MemUsed, l.MemTotal)) {
+				if l.Node != n.id && (lacksLabel(known[l.Node], &l, w.Labels) || l.MemTotal > 0 && w.Memory > l.MemTotal-min(l.MemUsed, l.MemTotal)) {
 					j.NotOn = append(j.NotOn, l.Node)
 				}
 			}

@@ -203,7 +203,7 @@ func (a *nodeAPI) Undrain(ctx context.Context, req *api.UndrainRequest) (*api.Un
 // canShed reports whether this node has jobs, and another one could take them.
 func (n *Node) canShed() bool {
 	return n.disk.Role == record.RoleStore && len(n.manager.Jobs()) > 0 &&
-		slices.ContainsFunc(n.takers(clock.Now()), func(l sched.Load) bool { return l.Node != n.id })
+		slices.ContainsFunc(n.takers(clock.Now()), func(l sched.Load) bool { return l.Node != n.id && l.Runs() == n.processor })
 }
 
 // ShutDown drains this node, whose machine goes down, until it runs again; one that somebody has

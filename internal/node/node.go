@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -91,6 +92,7 @@ type Node struct {
 	loads     *load.Table
 	told      sched.Load // last, of publish only
 	toldAt    clock.Instant
+	processor string // runtime.GOARCH, but in tests
 
 	balancer   balancer
 	metrics    *metric.Server
@@ -167,7 +169,7 @@ func Open(cfg Config) (n *Node, err error) {
 		return nil, err
 	}
 	n = &Node{cfg: cfg, loads: load.NewTable(), began: time.Now(), grace: grace, lastLimit: lastLimit, stir: make(chan struct{}, 1), shipped: make(chan struct{}), news: make(chan struct{}, 1),
-		clockEvery: clockEvery, strangers: newStrangers(), counting: make(turns, usageWalks)}
+		processor: runtime.GOARCH, clockEvery: clockEvery, strangers: newStrangers(), counting: make(turns, usageWalks)}
 	n.volumes.Store(&record.Volumes{})
 	n.volumeSets.Store(&[]volumeSet{})
 	n.policy.Store(new(sched.Policy))

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -25,7 +26,7 @@ const wordLoad = 'l' // sched.Load of the sender
 // the load meter calls it.
 func (n *Node) publish(l sched.Load) {
 	now := clock.Now()
-	l.Stored = n.stored()
+	l.Stored, l.Processor = n.stored(), n.processor
 	if u := n.balancer.used.Load(); u != nil {
 		l.Ages, l.Ended = u.ages, u.ended
 	}
@@ -88,9 +89,29 @@ func (n *Node) takers(now clock.Instant) []sched.Load {
 	})
 }
 
-// lacksLabel reports whether a member does not have all of these.
-func lacksLabel(m record.Member, labels []jobapi.Label) bool {
-	return slices.ContainsFunc(labels, func(w jobapi.Label) bool { return m.Labels[w.Key] != w.Value })
+// labelProcessor is a label that nobody sets: each node tells it with its load.
+const labelProcessor = "processor"
+
+// lacksLabel reports whether a member with that load does not have all of these.
+func lacksLabel(m record.Member, l *sched.Load, labels []jobapi.Label) bool {
+	return slices.ContainsFunc(labels, func(w jobapi.Label) bool {
+		if w.Key == labelProcessor {
+			return l.Runs() != w.Value
+		}
+		return m.Labels[w.Key] != w.Value
+	})
+}
+
+// processorFor returns the processor that a command is for: the one on which it has begun, else
+// the one that it asks for, else that of the node where it is typed.
+func (n *Node) processorFor(d proc.Demand) string {
+	asked := ""
+	for _, w := range d.Labels {
+		if w.Key == labelProcessor {
+			asked = w.Value
+		}
+	}
+	return cmp.Or(d.Processor, asked, n.processor)
 }
 
 // place chooses a node for a command.
@@ -98,12 +119,12 @@ func (n *Node) place(ctx context.Context, d proc.Demand) (ids.Node, []byte, erro
 	now := clock.Now()
 	loads := n.takers(now)
 	if known := *n.known.Load(); len(d.Labels) > 0 {
-		loads = slices.DeleteFunc(loads, func(l sched.Load) bool { return lacksLabel(known[l.Node], d.Labels) })
+		loads = slices.DeleteFunc(loads, func(l sched.Load) bool { return lacksLabel(known[l.Node], &l, d.Labels) })
 		if len(loads) == 0 {
 			return 0, nil, errs.E(errs.Busy, "place the command", "", "no node that runs commands has these labels").WithRemedy("unum nodes --json")
 		}
 	}
-	demand := sched.Demand{CPUs: d.CPUs, Memory: d.Memory, Fits: d.Memory > 0}
+	demand := sched.Demand{CPUs: d.CPUs, Memory: d.Memory, Fits: d.Memory > 0, Processor: n.processorFor(d)}
 	turn := n.turn.Add(1)
 	dec := sched.Decide(sched.Inputs{Policy: *n.policy.Load(), Home: n.id, Seed: uint64(now) ^ turn<<32, Turn: turn,
 		Limit: n.loads.Limit(), Loads: loads, Exclude: d.Not, NotOn: d.NotOn, Demand: demand})

@@ -199,6 +199,7 @@ func (n *Node) member(m record.Member) *api.Member {
 	}
 	if l, ok := n.load(m.ID); ok {
 		p.LoadPerCpu, p.Cpus = l.PerCPU(), l.CPUs
+		p.Labels[labelProcessor] = api.Text(l.Runs())
 	}
 	return p
 }

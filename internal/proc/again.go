@@ -64,6 +64,7 @@ func (h *Home) Give(ctx context.Context, r JobRecord) error {
 		return err
 	}
 	d := *l.Restart
+	d.Processor = d.processor()
 	d.UID, d.Argv, d.Cwd = l.UID, l.Program.Argv, l.Program.Cwd
 	var last error
 	for {

@@ -175,6 +175,7 @@ func (h *Home) Restore(ctx context.Context, who direct.Who, n Named, on string, 
 	}
 	was := &c.Was.Record
 	r := &run{h: h, l: c.Was.launch(), tell: func(jobapi.Event) {}, ask: &jobapi.Ask{Detach: true, On: on, Restart: was.Restart && was.Every > 0}}
+	r.processor = was.Wants.processor()
 	if w := was.Wants; w != nil && on == "" {
 		r.ask.CPUs, r.ask.Memory, r.ask.Labels = w.CPUs, w.Memory, w.Labels
 		for _, not := range w.NotOn {

@@ -143,6 +143,8 @@ type run struct {
 	tell  func(jobapi.Event)
 	began int64 // Unix nanoseconds
 
+	processor string // of the checkpoint from which it goes on
+
 	node  ids.Node      // that was offered the command last
 	good  clock.Instant // when all ways to it were last seen to work
 	begun bool          // the caller knows that it has started
@@ -175,6 +177,7 @@ func (r *run) end(ev jobapi.Event) {
 func (r *run) place(ctx context.Context) jobapi.Event {
 	h := r.h
 	d := Demand{UID: r.l.UID, Argv: r.l.Program.Argv, Cwd: r.l.Program.Cwd, CPUs: r.ask.CPUs, Memory: r.ask.Memory, Labels: r.ask.Labels}
+	d.Processor = r.processor
 	for _, name := range r.ask.NotOn {
 		n, err := h.cfg.Resolve(name)
 		if err != nil {

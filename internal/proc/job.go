@@ -82,6 +82,7 @@ type job struct {
 }
 
 func (m *Manager) newJob(l launch, home ids.Node) *job {
+	l.stay()
 	return &job{m: m, l: l, home: home, cg: &cgroup{}, from: clock.Now(),
 		begun: make(chan struct{}), over: make(chan struct{}), dead: make(chan struct{}), done: make(chan struct{}), left: make(chan struct{}),
 		doomed: make(chan struct{}), saves: make(chan struct{}, 1),

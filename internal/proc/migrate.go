@@ -66,6 +66,7 @@ func (h *Home) cheapest(ctx context.Context, w Wish) (Moved, error) {
 		d = *r.Wants
 	}
 	d.UID, d.Argv, d.Cwd, d.Not, d.Memory = r.UID, r.Argv, r.Cwd, []ids.Node{r.Node}, max(d.Memory, uint64(info.RSS))
+	d.Processor = d.processor()
 	var declined []string
 	for range maxOffers {
 		if w.To, w.Receipt, err = h.cfg.Place(ctx, d); err != nil {

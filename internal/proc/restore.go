@@ -43,6 +43,9 @@ func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (can cri
 	if p.Mount != m.cfg.Mount {
 		return can, errs.E(errs.NotSupported, "", "", "the tree is mounted at %s there, not at %s", m.cfg.Mount, p.Mount)
 	}
+	if err := otherProcessor(&p.Record); err != nil {
+		return can, err
+	}
 	if can, err = m.criu.Abilities(ctx); err == nil {
 		err = m.criu.Runs(ctx, p.CPU)
 	}

@@ -31,6 +31,8 @@ type Demand struct {
 	Memory uint64         `cbor:"6,keyasint,omitempty"` // bytes that must be free; 0 is unknown
 	Labels []jobapi.Label `cbor:"7,keyasint,omitempty"` // that the node must have
 	NotOn  []ids.Node     `cbor:"8,keyasint,omitempty"` // nodes that the user has left out
+
+	Processor string `cbor:"9,keyasint,omitempty"` // of a job that has begun: see processor.go
 }
 
 // PlaceFunc chooses a node for a command. The receipt is the decision with its
@@ -109,7 +111,7 @@ type JobRecord struct {
 	Came  string `cbor:"28,keyasint,omitempty"`
 
 	// What only its node knows.
-	Wants     *Demand     `cbor:"29,keyasint,omitempty"` // of a node, by its user's word
+	Wants     *Demand     `cbor:"29,keyasint,omitempty"` // of a node, by its user's word, and its processor
 	Named     bool        `cbor:"30,keyasint,omitempty"` // its user has named the node where it began
 	Scratch   scratch.Own `cbor:"31,keyasint,omitempty"`
 	CPUBefore int64       `cbor:"32,keyasint,omitempty"` // nanoseconds that it has used on other nodes

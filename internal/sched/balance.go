@@ -102,7 +102,7 @@ func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int
 			continue
 		}
 		// Rounded up: a job must not take a part of its own load for that of others.
-		in.Demand, in.NotOn = Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: j.Age}, j.NotOn
+		in.Demand, in.NotOn = Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: j.Age, Processor: here.Runs()}, j.NotOn
 		d := Decide(in)
 		if saves := d.Gain(); saves > gain {
 			which, best, gain = k, d, saves

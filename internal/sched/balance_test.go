@@ -41,6 +41,9 @@ func TestBalancerChooses(t *testing.T) {
 		{"an old load", func(in *Inputs, _ *Running) { in.Loads[1].Age = 2 * StaleAfter }, 0},
 		{"one is on its way there", func(in *Inputs, _ *Running) { in.Loads[1].PendingJobs = 1 }, 0},
 		{"a policy without moves", func(in *Inputs, _ *Running) { in.Policy = EPVM }, 0},
+		{"another processor there", func(in *Inputs, _ *Running) { in.Loads[1].Processor = "arm64" }, 0},
+		{"another processor here", func(in *Inputs, _ *Running) { in.Loads[0].Processor = "arm64" }, 0},
+		{"the same on both", func(in *Inputs, _ *Running) { in.Loads[0].Processor, in.Loads[1].Processor = "arm64", "arm64" }, 2},
 		{"a drained node", func(in *Inputs, _ *Running) { in.Loads = in.Loads[1:] }, 0},
 	} {
 		in, jobs := crowd(2)

@@ -82,6 +82,8 @@ type Load struct {
 	Stored uint64 `cbor:"19,keyasint,omitempty" json:"stored_bytes,omitempty"`
 
 	Counts []Count `cbor:"18,keyasint,omitempty" json:"counts,omitempty"` // whatever else can be counted
+
+	Processor string `cbor:"20,keyasint,omitempty" json:"processor,omitempty"` // see Runs
 }
 
 // Count is a resource with a name of which a node has some and a job needs some:
@@ -128,6 +130,8 @@ type Demand struct {
 	Talk   []Bytes `cbor:"5,keyasint,omitempty" json:"talk,omitempty"`        // what it exchanges in a second with jobs there
 	Counts []Count `cbor:"6,keyasint,omitempty" json:"counts,omitempty"`      // what else it needs
 	Fits   bool    `cbor:"7,keyasint,omitempty" json:"fits,omitempty"`        // Memory must be free: else it is only slower there
+
+	Processor string `cbor:"8,keyasint,omitempty" json:"processor,omitempty"` // that the node must have; empty: any
 }
 
 // Bytes are bytes, or bytes a second, that concern a node.

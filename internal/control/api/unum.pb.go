@@ -1109,6 +1109,7 @@ type Load struct {
 	NetworkUsed   uint64                 `protobuf:"varint,11,opt,name=network_used,json=networkUsed,proto3" json:"network_used,omitempty"`
 	MemoryStall   float64                `protobuf:"fixed64,12,opt,name=memory_stall,json=memoryStall,proto3" json:"memory_stall,omitempty"` // part of the last seconds
 	Age           *durationpb.Duration   `protobuf:"bytes,13,opt,name=age,proto3" json:"age,omitempty"`                                      // of the sample
+	Processor     string                 `protobuf:"bytes,14,opt,name=processor,proto3" json:"processor,omitempty"`                          // amd64, arm64
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1232,6 +1233,13 @@ func (x *Load) GetAge() *durationpb.Duration {
 		return x.Age
 	}
 	return nil
+}
+
+func (x *Load) GetProcessor() string {
+	if x != nil {
+		return x.Processor
+	}
+	return ""
 }
 
 type DigestRequest struct {
@@ -8135,7 +8143,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x0eResolveRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"'\n" +
 	"\x0fResolveResponse\x12\x14\n" +
-	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\x8f\x03\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xad\x03\n" +
 	"\x04Load\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\x01R\x04cpus\x12\x14\n" +
@@ -8153,7 +8161,8 @@ const file_unum_proto_rawDesc = "" +
 	"networkMax\x12!\n" +
 	"\fnetwork_used\x18\v \x01(\x04R\vnetworkUsed\x12!\n" +
 	"\fmemory_stall\x18\f \x01(\x01R\vmemoryStall\x12+\n" +
-	"\x03age\x18\r \x01(\v2\x19.google.protobuf.DurationR\x03age\"%\n" +
+	"\x03age\x18\r \x01(\v2\x19.google.protobuf.DurationR\x03age\x12\x1c\n" +
+	"\tprocessor\x18\x0e \x01(\tR\tprocessor\"%\n" +
 	"\rDigestRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\"8\n" +
 	"\x0eDigestResponse\x12\x14\n" +

@@ -22,7 +22,8 @@ Flags:
       --root WHICH     whose files it sees: here (that node's), home (this machine's), a
                        directory in /unum, or a tar or OCI image file; also UNUM_ROOT
       --not-on NODE    not on this one; may be repeated, or a list with commas
-      --label KEY=VALUE  on a node with this label (unum up --labels); may be repeated
+      --label KEY=VALUE  on a node with this label (unum up --labels); may be repeated.
+                       processor=arm64 or amd64: for another than this node's
       --cpus N         it keeps so many processors busy: prices are for that
       --mem SIZE       only where so much memory is free, as in 512MiB or 4GiB
   -d, --detach         print the job's number and return; see unum logs, wait, kill

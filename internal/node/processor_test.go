@@ -1,0 +1,62 @@
+package node
+
+import (
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/load"
+	"github.com/unum-os/unum/internal/proc"
+	"github.com/unum-os/unum/internal/proc/jobapi"
+	"github.com/unum-os/unum/internal/record"
+)
+
+// TestProcessors: two nodes hear of each other's, and keep their commands apart.
+func TestProcessors(t *testing.T) {
+	n1, _ := founded(t)
+	n2, _, _ := join(t, t.Context(), n1, record.RoleStore, func(n *Node) { n.processor = "riscv64" })
+	settled(t, n1, 2)
+	settled(t, n2, 2)
+	await(t, "both know both loads", func() bool { return len(n1.takers(clock.Now())) == 2 && len(n2.takers(clock.Now())) == 2 })
+	label := func(p string) []jobapi.Label { return []jobapi.Label{{Key: "processor", Value: p}} }
+	for _, c := range []struct {
+		name string
+		at   *Node
+		d    proc.Demand
+		want ids.Node
+		says string // unum why, or the error
+	}{
+		{"typed on the first", n1, proc.Demand{}, 1, "its processor is riscv64, and the job is for " + runtime.GOARCH},
+		{"typed on the second", n2, proc.Demand{}, 2, "and the job is for riscv64"},
+		{"its own is left out", n1, proc.Demand{NotOn: []ids.Node{1}}, 0, "n2: its processor is riscv64"},
+		{"asked for", n1, proc.Demand{Labels: label("riscv64")}, 2, "n2 takes the job"},
+		{"nobody has it", n1, proc.Demand{Labels: label("vax")}, 0, "no node that runs commands has these labels"},
+		{"it begins again, by another's choice", n1, proc.Demand{Processor: "riscv64"}, 2, "and the job is for riscv64"},
+		{"it is to leave the only one", n1, proc.Demand{Processor: "riscv64", Not: []ids.Node{2}}, 0, "n1: its processor is " + runtime.GOARCH},
+	} {
+		var got ids.Node
+		var says string
+		await(t, c.name, func() bool { // on a busy machine a load may be too old
+			node, receipt, err := c.at.place(t.Context(), c.d)
+			if got = node; errs.Has(err, errs.Busy) {
+				says = err.Error()
+			} else if says, err = explain(receipt, false); err != nil {
+				t.Fatal(err)
+			}
+			return !strings.Contains(says, " s old")
+		})
+		if got != c.want || !strings.Contains(says, c.says) {
+			t.Errorf("%s: %v, want %v: %s", c.name, got, c.want, says)
+		}
+	}
+
+	if got := n1.member((*n1.known.Load())[2]).Labels["processor"]; got != "riscv64" {
+		t.Errorf("unum nodes shows %q", got)
+	}
+	if l := load.FromAPI(load.ToAPI(n1.takers(clock.Now()))); l[1].Runs() != "riscv64" {
+		t.Errorf("unum each hears %+v", l)
+	}
+}
