@@ -29,8 +29,10 @@ const (
 	coarseTick = 2 * time.Second
 	// clockDoubt is how far the clock that gave a file its times may be behind this machine's.
 	clockDoubt = time.Hour
-	// lockEvery is how often one who waits for another's unpacking tries the lock.
-	lockEvery = 50 * time.Millisecond
+	// lockFirst is how soon one who waits for another's unpacking tries the lock again. It doubles up to
+	// lockMost: in the tree each try is work for the leader, and a whole sweep may be waiting.
+	lockFirst = 50 * time.Millisecond
+	lockMost  = time.Second
 	// seenFor is how long a file's digest is remembered at least; stamps of files that are gone would pile up.
 	seenFor = 30 * 24 * time.Hour
 )
@@ -110,8 +112,8 @@ func keep(ctx context.Context, file, store string) (string, error) {
 // add unpacks an archive into the store, unless another does so first, and returns its name there.
 func add(ctx context.Context, content *io.SectionReader, store, digest string, unchanged func() error) (string, error) {
 	lock, err := tryLock(store, digest)
-	for lock == nil && err == nil {
-		if err = pause(ctx, lockEvery); err == nil {
+	for wait := lockFirst; lock == nil && err == nil; wait = min(2*wait, lockMost) {
+		if err = pause(ctx, wait); err == nil {
 			lock, err = tryLock(store, digest)
 		}
 	}
