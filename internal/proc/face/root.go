@@ -6,6 +6,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
+	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/errs"
@@ -78,6 +80,8 @@ func describe(a *jobapi.Ask) {
 		}
 	case a.On != "":
 		return
+	case slices.ContainsFunc(a.Labels, func(l jobapi.Label) bool { return l.Key == "processor" && l.Value != runtime.GOARCH }):
+		return // this machine's programs are of no use there
 	}
 	a.Like = needs.Describe(&p)
 }

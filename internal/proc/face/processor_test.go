@@ -1,0 +1,19 @@
+package face
+
+import (
+	"runtime"
+	"testing"
+
+	"github.com/unum-os/unum/internal/proc/jobapi"
+)
+
+// TestOtherProcessorHasItsOwnFiles: what is not described is not replaced by the home's.
+func TestOtherProcessorHasItsOwnFiles(t *testing.T) {
+	for processor, described := range map[string]bool{runtime.GOARCH: true, "riscv64": false} {
+		a := &jobapi.Ask{Labels: []jobapi.Label{{Key: "processor", Value: processor}}}
+		a.Program.Argv, a.Program.Cwd = [][]byte{[]byte("/bin/sh")}, []byte("/")
+		if describe(a); (a.Like != nil) != described {
+			t.Errorf("%s: %+v", processor, a.Like)
+		}
+	}
+}
