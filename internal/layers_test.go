@@ -16,7 +16,7 @@ var layers = [][]string{
 	{"heir"},
 	{"image"},
 	{"criu"},
-	{"lease", "hold", "sched", "quorum", "placement"},
+	{"lease", "hold", "sched", "quorum", "placement", "people"},
 	{"chart"},
 	{"econ"},
 	{"identity"},
@@ -32,6 +32,7 @@ var layers = [][]string{
 	{"control"},
 	{"control/api"},
 	{"fusefs"},
+	{"owners"},
 	{"venus", "exportfs", "past", "usage", "backup"},
 	{"direct", "undo", "checkpoint"},
 	{"load", "proc"},
@@ -86,7 +87,7 @@ func TestLayers(t *testing.T) {
 					t.Errorf("%s imports %s, which is above it", name, dep)
 				}
 			}
-			if slices.Contains([]string{"lease", "hold", "sched", "quorum", "journal", "placement"}, top) {
+			if slices.Contains([]string{"lease", "hold", "sched", "quorum", "journal", "placement", "people"}, top) {
 				switch imp {
 				case "net", "os", "math/rand", "math/rand/v2", "sync":
 					t.Errorf("%s holds rules only and must not import %s", name, imp)

@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/control/cli"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/people"
 )
 
 // backupRead is how many bytes of a backup are read ahead at a time, and backupAhead how many
@@ -216,7 +217,11 @@ volume is put back as it was. That takes root on a storing node.`,
 				}
 				r.in = backup.NewReader(readAhead(cmd.Context(), os.Stdin))
 				return askOn(cmd.Context(), func(c *api.Client) error {
-					r.c = c
+					who, err := c.Users.People(r.ctx, &api.PeopleRequest{})
+					if err != nil {
+						return err
+					}
+					r.c, r.owners = c, people.Way{who.LocalUids, who.LocalGids}
 					return r.all()
 				})
 			}()
@@ -238,6 +243,7 @@ type receiver struct {
 	ctx    context.Context
 	c      *api.Client
 	in     *backup.Reader
+	owners people.Way
 	volume string
 	force  bool
 	path   string // of the volume's root
@@ -338,7 +344,7 @@ func (r *receiver) whole(h *backup.Head, all []*api.Volume, make bool) (err erro
 		}
 		r.path, r.id = string(v.Volume.Mount), ids.Volume(v.Volume.Id)
 	}
-	t, err := backup.Open(r.path, r.id)
+	t, err := r.open()
 	if err != nil {
 		return err
 	}
@@ -399,7 +405,7 @@ func (r *receiver) keep(h *backup.Head) error {
 
 // changes receives what has changed.
 func (r *receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
-	t, err := backup.Open(r.path, r.id)
+	t, err := r.open()
 	if err != nil {
 		return err
 	}
@@ -428,7 +434,7 @@ func (r *receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 	if err := r.unchanged(h.Since.Name); err != nil {
 		return err
 	}
-	if t, err = backup.Open(r.path, r.id); err != nil {
+	if t, err = r.open(); err != nil {
 		return err
 	}
 	err = errors.Join(t.Apply(r.ctx, r.in, h), t.Close())
@@ -487,10 +493,19 @@ func (r *receiver) backFrom(ctx context.Context, from, to string, begin func(cut
 	if err != nil {
 		return err
 	}
-	t, err := backup.Open(r.path, r.id)
+	t, err := r.open()
 	if err != nil {
 		return err
 	}
 	begin(t.Cut())
 	return errors.Join(t.Apply(ctx, in, h), t.Close())
+}
+
+// open returns the volume that is received.
+func (r *receiver) open() (*backup.Target, error) {
+	t, err := backup.Open(r.path, r.id)
+	if err == nil {
+		t.Owners = r.owners
+	}
+	return t, err
 }

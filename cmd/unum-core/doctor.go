@@ -50,7 +50,7 @@ func askDaemon(ctx context.Context, m *doctor.Machine) {
 	if st.Problem != "" {
 		m.Health = fmt.Errorf("%s", st.Problem)
 	}
-	m.DaemonAddr = st.Addr
+	m.DaemonAddr, m.People = st.Addr, peopleDiffer(st, func(string) bool { return true })
 	m.Clocks = map[string]time.Duration{}
 	for _, p := range st.Members {
 		if p.Self == nil || p.Id == st.Node {

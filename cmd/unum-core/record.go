@@ -232,7 +232,7 @@ interrupted misses none; the record keeps the last 10,000. Ends by Ctrl-C.`,
 	}
 	cmd.Flags().Uint64Var(&after, "after", 0, "begin with the changes after this revision (0: from now on)")
 	cmd.Flags().StringVar(&prefix, "prefix", "", "only keys that begin with it")
-	cmd.Flags().StringSliceVar(&kinds, "kinds", nil, "only these: member, token, key, user, job, volume")
+	cmd.Flags().StringSliceVar(&kinds, "kinds", nil, "only these: member, token, key, user, job, volume, people")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON, a line each")
 	return cmd
 }

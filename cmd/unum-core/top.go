@@ -220,7 +220,7 @@ func (t *top) page() string {
 		if was, ok := used[j.Id]; ok && seconds > 0 {
 			busy = fmt.Sprintf("%.0f%%", 100*max(0, (j.Cpu.AsDuration()-was).Seconds()/seconds))
 		}
-		fmt.Fprintf(w, "%d\t%v\t%s\t%s\t%s\t%v\t%s%s\n", j.Id, ids.Node(j.Node), cli.User(j.Uid), busy, cli.Size(j.RssBytes), j.Cpu.AsDuration().Round(10*time.Millisecond),
+		fmt.Fprintf(w, "%d\t%v\t%s\t%s\t%s\t%v\t%s%s\n", j.Id, ids.Node(j.Node), cli.User(j), busy, cli.Size(j.RssBytes), j.Cpu.AsDuration().Round(10*time.Millisecond),
 			strings.Repeat("  ", t.now.deep[i]), cli.Command(j.Argv))
 	}
 	w.Flush()

@@ -215,7 +215,7 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 			if news != "" {
 				fmt.Println(news)
 			}
-			fmt.Println(greeting(c))
+			fmt.Println(otherPeople(ctx, c.Socket) + greeting(c))
 		}
 	}()
 	stop := context.AfterFunc(ctx, func() { tell("STOPPING=1") })
@@ -313,7 +313,7 @@ func (s *starting) background(ctx context.Context, c node.Config) error {
 		}
 		return err
 	}
-	fmt.Printf("%s\nprocess %d, log %s\n", greeting(c), pid, s.log)
+	fmt.Printf("%s\nprocess %d, log %s\n", otherPeople(ctx, c.Socket)+greeting(c), pid, s.log)
 	return nil
 }
 

@@ -33,12 +33,12 @@ func userCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "user",
 		Short: "The users whom the cluster knows on all nodes",
-		Long: `On nodes that store, local users need nothing of this: the node vouches for their
-uids. Client nodes are not believed about their users: there a user of the cluster
-logs in (unum login) by a token that unum user invite prints.`,
+		Long: `On nodes that store, local users need not be added: the node vouches for them, by
+their names (unum user map). Client nodes are not believed about their users: there
+a user of the cluster logs in (unum login) by a token that unum user invite prints.`,
 		Example: "  unum user add ana --uid 1000\n  unum user invite ana\n  unum user list",
 	}
-	root.AddCommand(userList(), userAdd(), userSet(), userRemove(), userInvite())
+	root.AddCommand(userList(), userAdd(), userSet(), userRemove(), userInvite(), userMap())
 	return root
 }
 
@@ -74,7 +74,7 @@ func userList() *cobra.Command {
 // userFlags are what can be said of a user.
 func userFlags(cmd *cobra.Command, u *api.User, groups *[]uint) {
 	f := cmd.Flags()
-	f.Uint32Var(&u.Uid, "uid", 0, "the uid, the same on every node; never 0")
+	f.Uint32Var(&u.Uid, "uid", 0, "the number in the tree (unum user map --all); never 0")
 	f.Uint32Var(&u.Gid, "gid", 0, "the group (default: as the uid)")
 	f.UintSliceVar(groups, "groups", nil, "further groups")
 	f.BoolVar(&u.Admin, "admin", false, "may administer the cluster")

@@ -15,6 +15,8 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/owners"
+	"github.com/unum-os/unum/internal/people"
 )
 
 // Unfinished begins the name of what stands in the root of a volume as long as a backup is being
@@ -39,6 +41,9 @@ const (
 
 // Target is a volume that is being changed by backups.
 type Target struct {
+	// Owners translates the tree's numbers of users and groups, which a backup has, to this machine's.
+	Owners people.Way
+
 	root   *os.File
 	mark   *os.File // the directory of that name, as long as there is one
 	name   string
@@ -183,7 +188,7 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 	if err := t.begin(); err != nil {
 		return err
 	}
-	a := &applier{ctx: ctx, r: r, mark: int(t.mark.Fd()), base: t.fd()}
+	a := &applier{ctx: ctx, owners: t.Owners, r: r, mark: int(t.mark.Fd()), base: t.fd()}
 	if h.Since == nil {
 		if err := mkdirAt(a.mark, nameFiles, 0o700); err != nil {
 			return err
@@ -257,6 +262,8 @@ type applier struct {
 	base int // the directory in which paths begin
 	top  *File
 	buf  []byte
+
+	owners people.Way
 
 	// The directories that lead to the last path, open, with the attributes that they get when
 	// the next path leads elsewhere: whatever is done in them changes their time.
@@ -503,6 +510,15 @@ func (a *applier) setAt(dir int, name string, f *File) error {
 	return errors.Join(a.set(fd, f), unix.Close(fd))
 }
 
+// local returns the file with the numbers that this machine has for users and groups.
+func (f File) local(w people.Way) *File {
+	f.Uid, f.Gid, f.Xattrs = w.Of(people.User, f.Uid), w.Of(people.Group, f.Gid), slices.Clone(f.Xattrs)
+	for i, x := range f.Xattrs {
+		f.Xattrs[i].Value = owners.Xattr(w, x.Name, x.Value)
+	}
+	return &f
+}
+
 // set sets all attributes of an open file. Each may change those before it: so the order matters.
 func (a *applier) set(fd int, f *File) error {
 	var st unix.Stat_t
@@ -513,6 +529,7 @@ func (a *applier) set(fd int, f *File) error {
 		return errs.E(errs.Busy, "", "", "somebody has put something else in its place")
 	}
 	p := strings.TrimSuffix(at(fd, ""), "/") // leads to the file itself, also to a symbolic link
+	f = f.local(a.owners)
 	own := st.Uid != f.Uid || st.Gid != f.Gid
 	if own {
 		if err := unix.Chown(p, int(f.Uid), int(f.Gid)); err != nil {

@@ -45,6 +45,8 @@ type Cred struct {
 	UID    uint32
 	GID    uint32
 	Groups []uint32
+	// Also has the other numbers of the same user, where UID is one of the tree.
+	Also []uint32
 }
 
 // Root reports whether the peer is root.

@@ -16,6 +16,7 @@ import (
 type Who struct {
 	UID, GID uint32
 	Groups   []uint32
+	Also     []uint32 `cbor:",omitempty"` // the user's other numbers
 }
 
 // Walk returns what is at a path below the tree's root, if who may search each directory on the way.
@@ -55,7 +56,7 @@ func (t *Tree) Permits(ctx context.Context, who Who, a volume.Attr, want uint32)
 			return false, err
 		}
 	}
-	return a.Permits(list, who.UID, append([]uint32{who.GID}, who.Groups...), want), nil
+	return a.PermitsAny(list, who.UID, who.Also, append([]uint32{who.GID}, who.Groups...), want), nil
 }
 
 // checkName refuses what the kernel would never ask for.

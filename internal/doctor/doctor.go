@@ -69,6 +69,8 @@ type Machine struct {
 	// Clocks are how far the clocks of other nodes are from this one's, at least,
 	// by node. Nil if no daemon could be asked.
 	Clocks map[string]time.Duration
+	// People are the daemon's sentences about where the accounts of members differ.
+	People []string
 
 	// TryJob starts something with the rights that a job is started with.
 	TryJob func(ctx context.Context) error
@@ -81,7 +83,7 @@ func (m *Machine) Examine(ctx context.Context) []Finding {
 	var out []Finding
 	for _, check := range []func(context.Context) []Finding{
 		one(m.settings), one(m.root), one(m.kernel), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), m.criu, m.clock,
-		one(m.directory), m.disk, one(m.port), one(m.files), one(m.updatedb), m.tools, one(m.daemon),
+		one(m.directory), m.disk, one(m.port), one(m.files), one(m.updatedb), m.tools, m.people, one(m.daemon),
 	} {
 		for _, f := range check(ctx) {
 			if f.OK {

@@ -20,6 +20,8 @@ type Caller struct {
 	// Umask comes with Create, Mknod, Mkdir and Tmpfile. It is the tree's to apply,
 	// to what inherits no access list.
 	Umask uint32
+	// LocalGroups has the machine's numbers for those groups that have another in the tree. It is only read.
+	LocalGroups map[uint32]uint32
 }
 
 // KeepsSetgid reports whether set-group-id of a file of group gid, which may not execute
@@ -28,6 +30,9 @@ type Caller struct {
 func (c Caller) KeepsSetgid(gid uint32) bool {
 	if c.Gid == gid {
 		return true
+	}
+	if local, ok := c.LocalGroups[gid]; ok {
+		gid = local
 	}
 	s := procinfo.StatusOf(int(c.Pid))
 	return slices.Contains(s.Words("Groups"), fmt.Sprint(gid)) || s.Bits("CapEff")&(1<<unix.CAP_FSETID) != 0

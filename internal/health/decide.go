@@ -174,6 +174,8 @@ type Input struct {
 	LostHeld   int           // of these: in memory only, for want of space
 	LostGone   int64         // bytes of such changes that could not even be kept
 
+	People map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
+
 	Reserve, ReserveWhole int64                      // bytes kept for the logs, now and wanted
 	Certificate           time.Duration              // that is left of it
 	Renewed               time.Duration              // that is left when it should have been renewed long ago
@@ -206,6 +208,7 @@ func Decide(in Input) []Condition {
 	d.reach()
 	d.clocks()
 	d.machine()
+	d.people()
 	Sort(d.cs)
 	return d.cs
 }
@@ -614,5 +617,20 @@ func (d *decision) machine() {
 	}
 	if in.Metrics != nil {
 		d.say(MetricsOff, d.self(), "", "no metrics: %v", in.Metrics)
+	}
+}
+
+// peopleNamed is how many differences of a member's accounts are spelled out.
+const peopleNamed = 3
+
+func (d *decision) people() {
+	for _, m := range d.in.Members {
+		all, more := d.in.People[m.ID], ""
+		if len(all) > peopleNamed {
+			all, more = all[:peopleNamed], fmt.Sprintf(", and %d more", len(all)-peopleNamed)
+		}
+		if len(all) > 0 {
+			d.say(PeopleDiffer, m.ID.String(), "", "people differ: on %s %s%s", m.name(), strings.Join(all, ", "), more)
+		}
 	}
 }

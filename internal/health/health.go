@@ -48,6 +48,7 @@ const (
 	LogLong         Code = "log-long"
 	DescriptorsLow  Code = "descriptors-low"
 	MetricsOff      Code = "metrics-off"
+	PeopleDiffer    Code = "people-differ"
 	TwoNodes        Code = "two-nodes"
 )
 
@@ -86,6 +87,7 @@ var table = []Kind{
 	{LogLong, Warning, "the log of a group is much longer than it should be", "wait; if it goes on growing, see why a replica does not follow"},
 	{DescriptorsLow, Warning, "the daemon has almost as many files open as it may", "raise the limit of open files (ulimit -n, or LimitNOFILE= in the unit) and start unum again"},
 	{MetricsOff, Warning, "the metrics cannot be read: their address cannot be listened on", "give another address, or end what listens there; it is tried again"},
+	{PeopleDiffer, Info, "a member has other numbers for users or groups than an older one: they are translated, by their names", "unum user map shows which number is whose"},
 	{TwoNodes, Info, "two nodes and no third voter: both must be up for anything to be changed", "unum token --witness here, and what it prints on any third machine; or add a third storing node (unum token)"},
 }
 

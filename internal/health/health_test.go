@@ -74,6 +74,7 @@ func TestDecide(t *testing.T) {
 	}{
 		{"all is well", none, nil},
 		{"one node", func(in *Input) { in.shrink(1) }, nil},
+		{"people differ", func(in *Input) { in.People = map[ids.Node][]string{2: {"a", "b", "c", "d", "e"}} }, []string{"people-differ n2;on n2 (b) a, b, c, and 2 more;unum user map"}},
 		{"two nodes", func(in *Input) { in.shrink(2) }, []string{"two-nodes cluster;the death of either;unum token"}},
 		{"two nodes and a witness", func(in *Input) { in.Members[2].Stores, in.Members[2].Witness = false, true }, nil},
 		{"one of three is dead", func(in *Input) { in.die(3, 14*time.Second); in.bury() },

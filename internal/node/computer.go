@@ -17,7 +17,7 @@ import (
 // control API says.
 func (n *Node) computer() fusefs.Tree {
 	snapshots := past.New(past.Config{Look: n.lookAt, Barrier: n.upToDate, Blocks: n.blocks, Memory: n.kept.Memory})
-	return procfs.New(procfs.Config{Below: n.undo, Disks: n.disks, Past: snapshots, Jobs: n.home, Members: n.current,
+	return n.people.Local(procfs.New(procfs.Config{Below: n.undo, Disks: n.people.Disks(n.disks, procfs.Disks, n.wholeAt), Past: snapshots, Jobs: n.home, Members: n.current,
 		Volumes: func() []record.Volume { return withRoot(*n.volumes.Load()) },
 		Node: func(ctx context.Context, m record.Member) *api.Member {
 			p := n.member(m)
@@ -25,7 +25,13 @@ func (n *Node) computer() fusefs.Tree {
 			n.judge(p)
 			return p
 		},
-		Load: n.load, Volume: n.showVolume})
+		Load: n.load, Volume: n.showVolume}))
+}
+
+// down reports whether a node is known not to answer.
+func (n *Node) down(p ids.Node) bool {
+	_, unheard := n.silence(p)
+	return !n.alive(p) && !unheard // since this daemon began: it may just have
 }
 
 // newUndo returns the tree that notes what jobs with checkpoints change.
@@ -44,9 +50,6 @@ func (n *Node) export() (err error) {
 
 // borrow makes the ways to the other nodes' disks: in /unum/@, and as roots of jobs.
 func (n *Node) borrow() {
-	n.disks = exportfs.New(exportfs.Config{RPC: n.ep, First: procfs.Disks, Down: func(p ids.Node) bool {
-		_, unheard := n.silence(p)
-		return !n.alive(p) && !unheard // since this daemon began: it may just have
-	}})
+	n.disks = exportfs.New(exportfs.Config{RPC: n.ep, First: procfs.Disks, Down: n.down})
 	n.views = exportfs.NewViews(n.disks, n.cfg.Socket+".views", n.disk.Cluster+" "+n.id.String(), n.part("views"))
 }

@@ -85,6 +85,7 @@ func (n *Node) conditions() []health.Condition {
 			x, _ := n.volumeOf(v)
 			in.Parted = append(in.Parted, x.Name)
 		}
+		in.People = n.peopleDiffer()
 		l := n.lost.Summary()
 		in.Lost, in.LostHeld, in.LostGone = l.Rests, l.Held, l.Dropped
 	}

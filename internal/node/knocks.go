@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/people"
 	"github.com/unum-os/unum/internal/principal"
 	"github.com/unum-os/unum/internal/record"
 )
@@ -203,6 +204,6 @@ func (n *Node) refused(ctx context.Context, about principal.Principal, what stri
 // The audit is written by nodes that store; on others nobody would believe it.
 func (n *Node) refusedHere(who control.Cred, method string, why error) {
 	if n.disk.Role == record.RoleStore {
-		go n.refused(context.Background(), principal.Principal{Node: n.id, UID: n.localUID(who)}, path.Base(method), n.id, why)
+		go n.refused(context.Background(), principal.Principal{Node: n.id, UID: n.people.Map().ToTree.Of(people.User, n.localUID(who))}, path.Base(method), n.id, why)
 	}
 }

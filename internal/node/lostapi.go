@@ -3,14 +3,17 @@ package node
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/lost"
+	"github.com/unum-os/unum/internal/people"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -25,12 +28,14 @@ type lostAPI struct {
 }
 
 // mayRead says who may see and drop what is set aside: root, and who owns it.
-func mayRead(uid, owner uint32) bool { return uid == 0 || uid == owner }
+func mayRead(who control.Cred, owner uint32) bool {
+	return who.Root() || who.UID == owner || slices.Contains(who.Also, owner)
+}
 
 func (a *lostAPI) find(ctx context.Context, id uint64) (lost.Rest, error) {
 	r, err := a.n.lost.Get(id)
-	if err == nil && !mayRead(api.Peer(ctx).UID, r.Owner) {
-		err = errs.E(errs.Permission, "find lost changes", fmt.Sprint(id), "they are of files of uid %d", r.Owner).WithRemedy("ask as that user, or as root")
+	if err == nil && !mayRead(api.Peer(ctx), r.Owner) {
+		err = errs.E(errs.Permission, "find lost changes", fmt.Sprint(id), "they are of files of uid %d", a.n.localID(people.User, r.Owner)).WithRemedy("ask as that user, or as root")
 	}
 	return r, err
 }
@@ -38,8 +43,8 @@ func (a *lostAPI) find(ctx context.Context, id uint64) (lost.Rest, error) {
 func (a *lostAPI) List(ctx context.Context, _ *api.ListLostRequest) (*api.ListLostResponse, error) {
 	out := &api.ListLostResponse{}
 	for _, r := range a.n.lost.List() {
-		if mayRead(api.Peer(ctx).UID, r.Owner) {
-			out.Rests = append(out.Rests, &api.LostRest{Id: r.ID, Time: timestamppb.New(time.Unix(0, r.Time)), Owner: r.Owner,
+		if mayRead(api.Peer(ctx), r.Owner) {
+			out.Rests = append(out.Rests, &api.LostRest{Id: r.ID, Time: timestamppb.New(time.Unix(0, r.Time)), Owner: a.n.localID(people.User, r.Owner),
 				Files: int64(r.Files), Bytes: r.Bytes, Why: api.Text(r.Why), Part: r.Part, Held: r.Held})
 		}
 	}
@@ -84,7 +89,7 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 	}
 	return a.n.lost.Read(req.Id, lost.Visitor{Piece: piece, File: func(f lost.File) error {
 		at := &f.Attr
-		x := &api.LostFile{Path: []byte(f.Path), Inode: uint64(at.Ino), Size: at.Size, Mode: at.Mode, Uid: at.Uid, Gid: at.Gid,
+		x := &api.LostFile{Path: []byte(f.Path), Inode: uint64(at.Ino), Size: at.Size, Mode: at.Mode, Uid: a.n.localID(people.User, at.Uid), Gid: a.n.localID(people.Group, at.Gid),
 			Atime: timestamppb.New(time.Unix(0, at.Atime)), Mtime: timestamppb.New(time.Unix(0, at.Mtime)), Attributes: !f.Content}
 		if ask {
 			fctx, cancel := context.WithTimeout(ctx, fateLimit)

@@ -32,6 +32,7 @@ import (
 	"github.com/unum-os/unum/internal/lost"
 	"github.com/unum-os/unum/internal/member"
 	"github.com/unum-os/unum/internal/metric"
+	"github.com/unum-os/unum/internal/owners"
 	"github.com/unum-os/unum/internal/proc"
 	"github.com/unum-os/unum/internal/record"
 	"github.com/unum-os/unum/internal/rpc"
@@ -86,6 +87,8 @@ type Node struct {
 	exports   *exportfs.Server
 	disks     *exportfs.Tree
 	views     *exportfs.Views
+	people    *owners.Ledger
+	differing atomic.Pointer[differing]
 	manager   *proc.Manager
 	home      *proc.Home
 	meter     *load.Meter
@@ -301,6 +304,9 @@ func (n *Node) openGroups(undo *[]func() error) (err error) {
 func (n *Node) openStore(undo *[]func() error) (err error) {
 	cfg := n.cfg
 	n.jobs = newRegistry(n.record, n.part("jobs"))
+	if err := n.openPeople(); err != nil {
+		return err
+	}
 	if err := cfg.takeKept(); err != nil {
 		return err
 	}
@@ -342,18 +348,18 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	n.borrow()
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
-		Stores: n.liveStores, Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Views: n.views, Reach: cfg.holder()})
+		Stores: n.liveStores, Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Views: n.views, Reach: cfg.holder(), People: jobPeople{n.people}})
 	if err != nil {
 		return err
 	}
 	n.home = proc.NewHome(proc.HomeConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("home"), Place: n.place,
-		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, Here: n.manager, Clock: cfg.Clock})
+		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, Here: n.manager, Clock: cfg.Clock, People: jobPeople{n.people}})
 	if err := n.export(); err != nil {
 		return err
 	}
 	*undo = append(*undo, n.exports.Close)
 	n.mount = fusefs.New(fusefs.Config{Dir: cfg.Mount, Tree: n.computer(), Log: n.part("fusefs"), Guard: true, Keep: n.kept})
-	n.venus.SetKernel(n.mount)
+	n.venus.SetKernel(treeKernel{n.mount, n.people})
 	n.direct.SetKernel(n.mount)
 	n.home.Register(n.ctl, n.calls)
 	n.manager.Register(n.ctl)
@@ -434,6 +440,7 @@ func (n *Node) parts() []part {
 	return append(ps, part{"blocks", n.blocks.Run}, part{"vice", n.vice.Run}, part{"lost", n.runLost}, part{"company", n.keepCompany}, part{"venus", n.venus.Run},
 		part{"leftovers", n.leftovers}, part{"tidy", n.tidy}, part{"seek", n.seek}, part{"steward", n.steward}, part{"knocks", n.tellKnocks}, part{"jobs", n.jobs.out.Run},
 		part{"load", func(ctx context.Context) error { return n.meter.Run(ctx, n.publish) }},
+		part{"people", n.people.Run},
 		part{"control", n.ctl.Run}, part{"tree", n.runMount}, part{"views", n.views.Run}, part{"manager", n.manager.Run}, part{"again", n.again}, part{"back", n.comeBack}, part{"balance", n.balance})
 }
 

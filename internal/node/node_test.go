@@ -42,7 +42,7 @@ func config(t testing.TB) Config {
 		Hostname: "host", Exe: exe, Log: slog.New(slog.DiscardHandler)}
 }
 
-// start runs of a node what needs no root: all but the tree and the jobs. The
+// start runs of a node what needs no root: all but the tree, the jobs and the machine's accounts. The
 // function it returns stops it, and is called at the end of the test at last.
 func start(t testing.TB, cfg Config, change ...func(*Node)) (*Node, func()) {
 	t.Helper()
@@ -55,7 +55,7 @@ func start(t testing.TB, cfg Config, change ...func(*Node)) (*Node, func()) {
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	n.end = cancel
-	parts := slices.DeleteFunc(n.parts(), func(p part) bool { return p.name == "tree" || p.name == "manager" })
+	parts := slices.DeleteFunc(n.parts(), func(p part) bool { return p.name == "tree" || p.name == "manager" || p.name == "people" })
 	ended := make(chan error, 1)
 	go func() { ended <- n.run(ctx, cancel, parts) }()
 	stop := sync.OnceFunc(func() {

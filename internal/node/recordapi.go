@@ -86,9 +86,9 @@ func (a *recordAPI) List(ctx context.Context, req *api.ListRequest) (*api.ListRe
 func (a *recordAPI) Watch(req *api.WatchRequest, s grpc.ServerStreamingServer[api.WatchResponse]) error {
 	for _, k := range req.Kinds {
 		switch k {
-		case "member", "token", "key", "user", "job", "volume":
+		case "member", "token", "key", "user", "job", "volume", "people":
 		default:
-			return errs.E(errs.Invalid, "watch", k, "the kinds are member, token, key, user, job, volume")
+			return errs.E(errs.Invalid, "watch", k, "the kinds are member, token, key, user, job, volume, people")
 		}
 	}
 	ctx, at := s.Context(), req.After

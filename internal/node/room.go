@@ -205,7 +205,7 @@ func (a *volumesAPI) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer
 		return failed
 	}
 	asked := 0
-	w := &usage.Walk{UID: who.UID, Groups: append([]uint32{who.GID}, who.Groups...), Depth: int(req.Depth), All: req.All, One: req.One, Copies: n.copiesOf,
+	w := &usage.Walk{UID: who.UID, Also: who.Also, Groups: append([]uint32{who.GID}, who.Groups...), Depth: int(req.Depth), All: req.All, One: req.One, Copies: n.copiesOf,
 		Compressed: func(v ids.Volume) bool { return n.setOf(v).Packed },
 		Look: func(v ids.Volume, f func(volume.View) error) error {
 			if err := within(func(ctx context.Context) error { return n.upToDate(ctx, v) }); err != nil {

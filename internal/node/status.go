@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/health"
 	"github.com/unum-os/unum/internal/identity"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/load"
@@ -66,7 +67,10 @@ type nodeAPI struct {
 	n *Node
 }
 
-func (a *nodeAPI) Status(ctx context.Context, _ *api.StatusRequest) (*api.StatusResponse, error) {
+func (a *nodeAPI) Status(ctx context.Context, req *api.StatusRequest) (*api.StatusResponse, error) {
+	if req.GetLocal() {
+		return &api.StatusResponse{Node: uint64(a.n.id), Conditions: conditionsAPI(a.n.conditions())}, nil
+	}
 	return a.n.status(ctx), nil
 }
 
@@ -163,6 +167,13 @@ func (n *Node) self() Self {
 	return s
 }
 
+func conditionsAPI(cs []health.Condition) (out []*api.Condition) {
+	for _, c := range cs {
+		out = append(out, &api.Condition{Code: string(c.Code), Severity: string(c.Severity), Subject: api.Text(c.Subject), Text: api.Text(c.Text), Remedy: api.Text(c.Remedy)})
+	}
+	return out
+}
+
 // statusLimit bounds the asking of all members for one status, which a person
 // waits for; of those that have not answered less is shown.
 const statusLimit = time.Second
@@ -181,9 +192,7 @@ func (n *Node) status(ctx context.Context) *api.StatusResponse {
 	for _, p := range st.Members { // asking may have shown that another answers in its place
 		n.judge(p)
 	}
-	for _, c := range n.conditions() {
-		st.Conditions = append(st.Conditions, &api.Condition{Code: string(c.Code), Severity: string(c.Severity), Subject: api.Text(c.Subject), Text: api.Text(c.Text), Remedy: api.Text(c.Remedy)})
-	}
+	st.Conditions = conditionsAPI(n.conditions())
 	if err := n.healthy(); err != nil {
 		st.Problem = api.Text(err.Error())
 	}

@@ -17,10 +17,10 @@ import (
 	"github.com/unum-os/unum/internal/volume"
 )
 
-// runMount mounts the tree once there is a session: no program sees it before. One that
+// runMount mounts the tree once there is a session, and it is known who is who: no program sees it before. One that
 // programs have seen already is served at once.
 func (n *Node) runMount(ctx context.Context) error {
-	for !n.kept.Inherited() && !n.venus.Ready() {
+	for !n.kept.Inherited() && !(n.venus.Ready() && n.people.Tried()) {
 		pause(ctx, 10*time.Millisecond)
 		if ctx.Err() != nil {
 			return nil

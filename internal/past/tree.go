@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/vice"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -23,6 +24,8 @@ const Name = ".snapshot"
 const (
 	// keptFor is how long the kernel may go by what lies in a snapshot: it never changes.
 	keptFor = time.Hour
+	// ownedFor is how long it may go by the attributes, as in the volumes: whose a number is does change.
+	ownedFor = vice.ClientTerm
 	// barrierLimit bounds the waiting for what others may just have done: as long as any call
 	// on the tree may take.
 	barrierLimit = 20 * time.Second
@@ -128,8 +131,8 @@ func (t *Tree) entry(at ids.Volume, a volume.Attr) (fusefs.Entry, error) {
 		a.Parent = in(at, a.Parent)
 	}
 	a.Ino, a.Volume = in(at, a.Ino), 0 // another volume that stood there is an empty directory
-	until := clock.Now().Add(keptFor)
-	return fusefs.Entry{Attr: a, Until: until, Named: until, Told: true}, nil
+	now := clock.Now()
+	return fusefs.Entry{Attr: a, Until: now.Add(ownedFor), Named: now.Add(keptFor), Told: true}, nil
 }
 
 // top returns what the kernel is told of the list of a volume's snapshots. It has the time of

@@ -120,6 +120,9 @@ func (m *Manager) Again(r JobRecord) error {
 		return nil
 	}
 	l, err := r.launch()
+	if err == nil {
+		err = m.become(&l, r.Home)
+	}
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func (a *jobsAPI) List(req *api.ListJobsRequest, out grpc.ServerStreamingServer[
 	ps := a.h.ps(out.Context(), req.All, listReq{Moves: req.Moves})
 	part, size := &api.ListJobsResponse{}, 0
 	for i := range ps.Jobs {
-		j := ToAPI(&ps.Jobs[i])
+		j := a.h.Shown(&ps.Jobs[i])
 		part.Jobs = append(part.Jobs, j)
 		if size += proto.Size(j); size < listPart {
 			continue
@@ -63,7 +63,7 @@ func (a *jobsAPI) Wait(ctx context.Context, req *api.WaitRequest) (*api.WaitResp
 	if err != nil {
 		return nil, err
 	}
-	return &api.WaitResponse{Job: ToAPI(&JobInfo{Record: rec, CPU: rec.CPU})}, nil
+	return &api.WaitResponse{Job: a.h.Shown(&JobInfo{Record: rec, CPU: rec.CPU})}, nil
 }
 
 func (a *jobsAPI) Logs(req *api.LogsRequest, out grpc.ServerStreamingServer[api.LogsResponse]) error {
@@ -105,17 +105,17 @@ func (a *jobsAPI) Migrate(ctx context.Context, req *api.MigrateRequest) (*api.Mi
 
 func asker(ctx context.Context) direct.Who {
 	p := api.Peer(ctx)
-	return direct.Who{UID: p.UID, GID: p.GID, Groups: p.Groups}
+	return direct.Who{UID: p.UID, GID: p.GID, Groups: p.Groups, Also: p.Also}
 }
 
 func (a *jobsAPI) Checkpoint(ctx context.Context, req *api.CheckpointRequest) (*api.CheckpointResponse, error) {
 	c, err := a.h.Save(ctx, asker(ctx), ids.Job(req.Job), string(req.Dir))
-	return c.toAPI(), err
+	return a.h.checkpointShown(&c), err
 }
 
 func (a *jobsAPI) ShowCheckpoint(ctx context.Context, req *api.CheckpointRequest) (*api.CheckpointResponse, error) {
 	c, err := a.h.Show(ctx, asker(ctx), Named{string(req.Dir), ids.Job(req.Job)})
-	return c.toAPI(), err
+	return a.h.checkpointShown(&c), err
 }
 
 func (a *jobsAPI) Restore(ctx context.Context, req *api.RestoreRequest) (*api.RestoreResponse, error) {

@@ -192,6 +192,7 @@ func (h *Home) Restore(ctx context.Context, who direct.Who, n Named, on string, 
 	if l.Program.Argv = CutArgv(was.Argv, keptArgv); who.UID == l.UID {
 		l.Groups = who.Groups
 	}
+	h.restoredAt(l)
 	if l.Job, err = h.cfg.Registry.NewID(ctx); err != nil {
 		return JobInfo{}, errs.Wrap(err, "no job number", "")
 	}

@@ -164,7 +164,7 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 		return nil, errs.E(errs.NotSupported, "", "", "it has this node's files, wherever it runs")
 	}
 	// One that has become another user, as by sudo, would leave that one's rights to all that its owner types within it.
-	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && r.Root == nil && !r.Restart && who.UID == r.UID {
+	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && r.Root == nil && !r.Restart && who.UID == r.person().Here.UID {
 		p.Lends = &Root{Node: d.j.m.cfg.Self, As: who}
 	}
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt

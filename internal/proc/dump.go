@@ -77,7 +77,7 @@ func (d *dump) look(ctx context.Context) (*proposal, error) {
 		return nil, err
 	}
 	r.Argv = CutArgv(r.Argv, listArgv)
-	return &proposal{Record: r, GID: d.door.GID, Stdio: d.door.Stdio, Temp: d.door.Temp, Limit: j.l.Timeout, CPU: can.CPU, Holds: *holds, Mount: m.cfg.Mount}, nil
+	return m.wears(&proposal{Record: r, GID: d.door.GID, Stdio: d.door.Stdio, Temp: d.door.Temp, Limit: j.l.Timeout, CPU: can.CPU, Holds: *holds, Mount: m.cfg.Mount}, d.job.Shim), nil
 }
 
 // coarse is by how much the time of a file may be before that of its making.
@@ -86,7 +86,7 @@ const coarse = 20 * time.Millisecond
 // scratch says what in /tmp may be the job's.
 func (d *dump) scratch(holds *held.Survey) scratch.Choice {
 	r := d.j.record()
-	return scratch.Choice{Own: r.Scratch, Held: holds.Scratch(), Temp: string(d.door.Temp), UID: r.UID,
+	return scratch.Choice{Own: r.Scratch, Held: holds.Scratch(), Temp: string(d.door.Temp), UID: r.person().Here.UID,
 		Since: time.Now().Add(-clock.Now().Sub(d.j.from) - coarse)}
 }
 

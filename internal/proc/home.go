@@ -45,6 +45,8 @@ type HomeConfig struct {
 	Here *Manager
 	// Clock gives the times of jobs; nil: the machine's.
 	Clock clock.Clock
+	// People says who is who. Nil: numbers mean the same everywhere.
+	People People
 }
 
 const (
@@ -104,7 +106,9 @@ func (h *Home) Run(ctx context.Context, peer control.Cred, a *jobapi.Ask, set *r
 		r.launcher.pid = peer.PID
 	}
 	var ev jobapi.Event
-	if a.Again != nil {
+	if err := h.vouch(ctx, &r.l); err != nil {
+		ev = failed(err)
+	} else if a.Again != nil {
 		r.l.Job, r.begun = ids.Job(a.Again.Job), true
 		ev, _ = r.on(ctx, ids.Node(a.Again.Node))
 	} else if err := r.chooseRoot(peer); err != nil {

@@ -88,7 +88,7 @@ func (m *Manager) newJob(l launch, home ids.Node) *job {
 		doomed: make(chan struct{}), saves: make(chan struct{}, 1),
 		rec: JobRecord{Job: l.Job, Incarnation: l.Incarnation, Home: home, Node: m.cfg.Self, UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd,
 			Detached: l.Detach, Name: l.Name, Receipt: l.Receipt, Parent: l.Parent, Start: m.cfg.Clock.Wall().UnixNano(), Restart: l.Restart != nil, Declined: l.Declined,
-			Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every}}
+			As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every}}
 }
 
 // serveJob runs one job for the home at the other end, or goes on with one whose
@@ -124,6 +124,10 @@ func (m *Manager) serveJob(ctx context.Context, from ids.Node, conn net.Conn) {
 		return
 	}
 	if err := m.shut(&l); err != nil {
+		t.send(toHome{Refused: refuse(err)})
+		return
+	}
+	if err := m.become(&l, from); err != nil {
 		t.send(toHome{Refused: refuse(err)})
 		return
 	}

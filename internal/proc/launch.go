@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc/held"
 	"github.com/unum-os/unum/internal/proc/jobapi"
@@ -117,7 +118,7 @@ func (j *job) start(dir *os.File, logs ...ids.Inode) *ending {
 
 // spec returns what the shim of any job is told.
 func (j *job) spec(nums shim.Numbers) *shim.Spec {
-	return &shim.Spec{Job: uint64(j.l.Job), Program: j.l.Program, UID: j.l.UID, GID: j.l.GID, Groups: j.l.Groups, Socket: j.m.cfg.Socket, Numbers: nums, Output: j.m.cfg.Output}
+	return &shim.Spec{Job: uint64(j.l.Job), Program: j.l.Program, UID: j.l.As.Here.UID, GID: j.l.As.Here.GID, Groups: j.l.As.Here.Groups, Socket: j.m.cfg.Socket, Numbers: nums, Output: j.m.cfg.Output}
 }
 
 // shimNote returns what the shim of an attached job keeps for the next daemon.
@@ -137,6 +138,9 @@ func (j *job) shimNote() []byte {
 
 // fits asks a shim whether this node has what a job needs, and returns why not.
 func (m *Manager) fits(l launch, home ids.Node) *ending {
+	if err := m.become(&l, home); err != nil {
+		return &ending{Code: jobapi.CodeFailed, Text: errs.Line(err)}
+	}
 	if l.saved() {
 		if e, decided := m.fitsSaved(&l); decided {
 			return e
@@ -168,7 +172,7 @@ func (m *Manager) fits(l launch, home ids.Node) *ending {
 	}
 	v.link.SetDeadline(time.Now().Add(startTimeout))
 	var from shim.FromShim
-	spec := &shim.Spec{Program: l.Program, UID: l.UID, GID: l.GID, Groups: l.Groups, Look: true, Away: home != m.cfg.Self, Only: true, Root: l.Root.inTree()}
+	spec := &shim.Spec{Program: l.Program, UID: l.As.Here.UID, GID: l.As.Here.GID, Groups: l.As.Here.Groups, Look: true, Away: home != m.cfg.Self, Only: true, Root: l.Root.inTree()}
 	said := shim.Give(v.link, shim.ToShim{Spec: spec}, nil)
 	if said == nil {
 		said = shim.Read(v.link, &from)
@@ -267,7 +271,7 @@ func (j *job) sentence(f *shim.Failed) (string, int) {
 	case shim.StepRoot:
 		return fmt.Sprintf("cannot give the command its root on node %v: %s", j.m.cfg.Self, f.Text), jobapi.CodeFailed
 	case shim.StepIdentity:
-		return fmt.Sprintf("cannot become user %d on node %v: %s", j.l.UID, j.m.cfg.Self, Errno(en)), jobapi.CodeFailed
+		return fmt.Sprintf("cannot become user %d on node %v: %s", j.l.As.Here.UID, j.m.cfg.Self, Errno(en)), jobapi.CodeFailed
 	case shim.StepTerminal:
 		return fmt.Sprintf("cannot give the command its terminal on node %v: %s", j.m.cfg.Self, Errno(en)), jobapi.CodeFailed
 	}

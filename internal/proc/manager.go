@@ -77,6 +77,8 @@ type ManagerConfig struct {
 	Views *exportfs.Views
 	// Reach, if it is set, is called at each step of a move, which waits for it.
 	Reach func(Step)
+	// People says who is who. Nil: numbers mean the same everywhere.
+	People People
 }
 
 // maxJobs bounds the jobs of one node: each costs a shim and some ten

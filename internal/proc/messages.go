@@ -39,6 +39,7 @@ type launch struct {
 	UID         uint32          `cbor:"3,keyasint"`
 	GID         uint32          `cbor:"4,keyasint"`
 	Groups      []uint32        `cbor:"5,keyasint"`
+	As          *Person         `cbor:"40,keyasint,omitempty"` // the three before are its Tree
 	Program     jobapi.Program  `cbor:"6,keyasint"`
 	Detach      bool            `cbor:"7,keyasint,omitempty"`
 	Name        string          `cbor:"8,keyasint,omitempty"`

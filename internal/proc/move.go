@@ -134,6 +134,7 @@ type proposal struct {
 	Holds  held.Survey `cbor:"7,keyasint"`
 	Mount  string      `cbor:"8,keyasint"`            // of the tree
 	Lends  *Root       `cbor:"30,keyasint,omitempty"` // the old node's files, for a new one whose own do not do
+	Wears  []worn      `cbor:"20,keyasint,omitempty"`
 }
 
 // packed says that all pieces were sent, and what they do not.

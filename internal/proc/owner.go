@@ -446,7 +446,7 @@ func (k keeping) Write(b []byte) (int, error) {
 // what its user is to be told of that, if anything.
 func (j *job) leaveScratch() string {
 	r := j.record()
-	kept, err := r.Scratch.Leave(int(r.UID))
+	kept, err := r.Scratch.Leave(int(r.person().Here.UID))
 	if err != nil {
 		j.m.cfg.Log.Warn("temporary files of a job cannot all be put into the machine's", "job", r.Job, "err", err)
 	}

@@ -46,6 +46,9 @@ func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (can cri
 	if err := otherProcessor(&p.Record); err != nil {
 		return can, err
 	}
+	if err = m.samePeople(ctx, p); err != nil {
+		return can, err
+	}
 	if can, err = m.criu.Abilities(ctx); err == nil {
 		err = m.criu.Runs(ctx, p.CPU)
 	}
@@ -62,8 +65,8 @@ func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (can cri
 
 // launch returns as much of one as a job needs that is made of images.
 func (p *proposal) launch() launch {
-	r := &p.Record
-	return launch{Job: r.Job, Incarnation: r.Incarnation, UID: r.UID, GID: p.GID, Detach: r.Detached, Timeout: p.Limit,
+	r, as := &p.Record, p.Record.person()
+	return launch{Job: r.Job, Incarnation: r.Incarnation, UID: r.UID, GID: p.GID, As: &as, Detach: r.Detached, Timeout: p.Limit,
 		Program: jobapi.Program{Argv: r.Argv, Cwd: r.Cwd, Stdio: p.Stdio, Env: [][]byte{append([]byte("TMPDIR="), p.Temp...)}}}
 }
 

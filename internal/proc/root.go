@@ -77,7 +77,11 @@ func (h *Home) serveImages(ctx context.Context, c *control.Conn, _ []byte) error
 	if s == nil {
 		return errNoShelf
 	}
-	way := []level{{name: imagesName, mode: 0o755}, {fmt.Sprint(c.Peer.UID), 0o700, c.Peer.UID, c.Peer.GID}}
+	who := launch{UID: c.Peer.UID, GID: c.Peer.GID}
+	if err := h.vouch(ctx, &who); err != nil {
+		return err
+	}
+	way := []level{{name: imagesName, mode: 0o755}, {fmt.Sprint(who.UID), 0o700, who.UID, who.GID}}
 	if _, _, err := s.down(ctx, true, way); err != nil {
 		return err
 	}

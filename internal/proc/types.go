@@ -114,6 +114,7 @@ type JobRecord struct {
 	Wants     *Demand     `cbor:"29,keyasint,omitempty"` // of a node, by its user's word, and its processor
 	Named     bool        `cbor:"30,keyasint,omitempty"` // its user has named the node where it began
 	Scratch   scratch.Own `cbor:"31,keyasint,omitempty"`
+	As        *Person     `cbor:"50,keyasint,omitempty"`
 	CPUBefore int64       `cbor:"32,keyasint,omitempty"` // nanoseconds that it has used on other nodes
 	Root      *Root       `cbor:"38,keyasint,omitempty"` // nil: the files of whichever node has it
 	View      string      `cbor:"39,keyasint,omitempty"` // where those of another node are mounted for it

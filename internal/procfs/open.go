@@ -12,7 +12,6 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/proc"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -96,7 +95,7 @@ func (f *files) say(ctx context.Context, x thing) ([]byte, error) {
 		if x.kind == jobCmdline {
 			return append(bytes.Join(j.Record.Argv, []byte{0}), 0), nil
 		}
-		v = cli.ToJobJSON(proc.ToAPI(&j), map[uint32]string{})
+		v = cli.ToJobJSON(f.cfg.Jobs.Shown(&j), map[uint32]string{})
 	case aVolume:
 		r, err := f.volume(ids.Volume(x.id))
 		if err != nil {

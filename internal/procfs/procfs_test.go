@@ -414,3 +414,5 @@ func TestNextProcess(t *testing.T) {
 		t.Errorf("what no version knows: %v", err)
 	}
 }
+
+func (*table) Shown(j *proc.JobInfo) *api.Job { return proc.ToAPI(j) }

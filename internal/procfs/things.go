@@ -21,6 +21,7 @@ import (
 type Jobs interface {
 	PS(ctx context.Context, all bool) proc.PSResp
 	Job(ctx context.Context, id ids.Job) (proc.JobInfo, error)
+	Shown(j *proc.JobInfo) *api.Job
 	Kill(ctx context.Context, id ids.Job, signal int, uid uint32) error
 	Logs(ctx context.Context, id ids.Job, uid uint32, follow bool, out func(fd int, data []byte) error) error
 }

@@ -119,6 +119,8 @@ func TestWhoMayWhat(t *testing.T) {
 		"remove n3":              {update(UpdateMember{Node: 3, State: Removed}), trusted},
 		"grant":                  {Command{GrantJobs: 1}, stores},
 		"grant numbers":          {Command{GrantNumbers: &GrantNumbers{Pages: 1, Below: MaxPages}}, stores},
+		"tell accounts":          {Command{PutPeople: &PutPeople{Table: []byte{1}, Accounts: []byte{2}}}, stores},
+		"give number":            {Command{PutPeople: &PutPeople{Table: []byte{1}, What: "7 to ana"}}, trusted},
 		"job of n1":              {job(Job{ID: 10, Home: 1, Node: 3, State: JobRunning}), stores},
 		"job of n2":              {job(Job{ID: 10, Home: 2, Node: 2, State: JobRunning}), nil},
 		"job of n3":              {job(Job{ID: 10, Home: 3, Node: 2, State: JobRunning}), []string{"other store"}},

@@ -97,6 +97,10 @@ func (t *txn) act(c *Command, res *Result) (what, on string, admin bool) {
 		return "put jobs", "", false
 	case c.DropJob != 0:
 		return "forget job", strconv.FormatUint(uint64(c.DropJob), 10), false
+	case c.PutPeople != nil && len(c.PutPeople.Accounts) > 0:
+		return "tell accounts", "", false
+	case c.PutPeople != nil:
+		return "give number", c.PutPeople.What, true
 	case c.GrantJobs != 0:
 		return "grant jobs", "", false
 	case c.GrantNumbers != nil:

@@ -36,6 +36,7 @@
 //	'a' ring slot          Audit; ring 0 has the acts, ring 1 the refusals
 //	'm' number             Volume
 //	'b'                    the owner of each page of process numbers
+//	'x' 0, or node         the table of people; a node's accounts
 //	'u', 'v', 'd', 'h'     clients of before they belonged to nodes, events of before they
 //	                       stood together; cleared
 //

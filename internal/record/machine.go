@@ -80,7 +80,7 @@ func DecodeCommand(b []byte) (*Command, error) {
 		c.Put != nil, c.Delete != nil, len(c.Batch) > 0, c.PutUser != nil, c.DropUser != "",
 		c.AddLogin != nil, c.Login != nil, c.Note != nil,
 		c.AddVolume != nil, c.UpdateVolume != nil, c.DropVolume != 0,
-		c.GrantNumbers != nil, c.DropJob != 0,
+		c.GrantNumbers != nil, c.DropJob != 0, c.PutPeople != nil,
 	} {
 		if is {
 			kinds++
@@ -386,6 +386,8 @@ func (t *txn) carryOut(c *Command, res *Result) {
 		res.Volume, res.Refusal = t.dropVolume(c.DropVolume)
 	case c.GrantNumbers != nil:
 		res.Pages = t.grantNumbers(c.GrantNumbers)
+	case c.PutPeople != nil:
+		res.Refusal = t.putPeople(c.PutPeople)
 	}
 }
 

@@ -88,6 +88,10 @@ func (t *txn) may(c *Command) Refusal {
 		ok, need = r.admits() || self, "an administrator, or the user, on a storing node"
 	case c.Init != nil, c.AddMember != nil, c.Login != nil, c.Note != nil, c.GrantJobs != 0, len(c.PutJobs) > 0, c.GrantNumbers != nil, c.DropJob != 0:
 		ok, need = r.who.System && r.stores || c.Init != nil && r.admits(), "a storing node"
+	case c.PutPeople != nil && len(c.PutPeople.Accounts) > 0:
+		ok, need = r.who.System && r.stores, "a storing node"
+	case c.PutPeople != nil:
+		ok, need = r.admits(), "an administrator on a storing node"
 	case c.UpdateMember != nil:
 		ok, need = t.mayUpdate(c.UpdateMember), "an administrator on a storing node"
 	}

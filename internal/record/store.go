@@ -31,6 +31,7 @@ const (
 	tagAgain    = 'g'
 	tagWaiting  = 's'
 	tagNumbers  = 'b'
+	tagPeople   = 'x'
 
 	// Of before clients belonged to nodes, and of before a command's events stood
 	// under one key; read by nobody, and cleared.

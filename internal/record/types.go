@@ -108,6 +108,7 @@ type Counters struct {
 	Time       int64    `cbor:"11,keyasint,omitempty"` // cluster time of the last command of a storing node, ns
 
 	NextVolume ids.Volume `cbor:"12,keyasint,omitempty"` // 0: the first is to come
+	People     uint64     `cbor:"13,keyasint,omitempty"` // the version of the table of people
 }
 
 // Member is a machine of the cluster.
@@ -253,6 +254,7 @@ type Command struct {
 
 	GrantNumbers *GrantNumbers `cbor:"25,keyasint,omitempty"`
 	DropJob      ids.Job       `cbor:"26,keyasint,omitempty"` // that has ended
+	PutPeople    *PutPeople    `cbor:"27,keyasint,omitempty"`
 }
 
 // GrantNumbers asks that the node that asks own so many pages of process numbers in all.

@@ -19,20 +19,21 @@ type Kind uint8
 
 // The kinds, and what Event.Key then is.
 const (
-	KindInfo   Kind = 1 // the cluster was founded: nothing
-	KindMember Kind = 2 // node: n2
-	KindToken  Kind = 3 // hash of the secret, in hex
-	KindKey    Kind = 4 // the key
-	KindUser   Kind = 5 // name
-	KindLogin  Kind = 6 // hash of the secret, in hex
-	KindJob    Kind = 7 // id
-	KindGrant  Kind = 8 // job ids were given out: the first
-	KindVolume Kind = 9 // name
+	KindInfo   Kind = 1  // the cluster was founded: nothing
+	KindMember Kind = 2  // node: n2
+	KindToken  Kind = 3  // hash of the secret, in hex
+	KindKey    Kind = 4  // the key
+	KindUser   Kind = 5  // name
+	KindLogin  Kind = 6  // hash of the secret, in hex
+	KindJob    Kind = 7  // id
+	KindGrant  Kind = 8  // job ids were given out: the first
+	KindVolume Kind = 9  // name
+	KindPeople Kind = 10 // the table of people: nothing
 )
 
 // String returns the kind's word.
 func (k Kind) String() string {
-	return word(int(k), "", "info", "member", "token", "key", "user", "login", "job", "grant", "volume")
+	return word(int(k), "", "info", "member", "token", "key", "user", "login", "job", "grant", "volume", "people")
 }
 
 // Event is one change of the record. What is there now has to be read: an event

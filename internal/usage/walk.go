@@ -52,6 +52,7 @@ type Walk struct {
 	Compressed func(ids.Volume) bool
 
 	UID    uint32
+	Also   []uint32 // the user's other numbers
 	Groups []uint32
 
 	Depth int  // directories are told so deep below what is asked for; 0: only that
@@ -134,7 +135,7 @@ func (d *reader) permits(a *volume.Attr, want uint32) error {
 			return err
 		}
 	}
-	if !a.Permits(list, d.UID, d.Groups, want) {
+	if !a.PermitsAny(list, d.UID, d.Also, d.Groups, want) {
 		return errs.Permission.Err()
 	}
 	return nil

@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"encoding/binary"
 	"slices"
 	"strings"
@@ -93,6 +94,35 @@ func (op *Op) PlainList(was uint32) (mode uint32, is bool) {
 	return mode, plain && !r.refused()
 }
 
+// ListRenumbered returns an access list with other numbers for the users and groups that it names, in
+// their order, as the kernel's tools write it. Two entries that come to name the same become one.
+func ListRenumbered(list []byte, user, group func(uint32) uint32) []byte {
+	if len(list) < listHead || (len(list)-listHead)%listEntry != 0 {
+		return list
+	}
+	tag, id := binary.LittleEndian.Uint16, func(e []byte) uint32 { return binary.LittleEndian.Uint32(e[4:]) }
+	entries := slices.Collect(slices.Chunk(slices.Clone(list[listHead:]), listEntry))
+	for _, e := range entries {
+		switch tag(e) {
+		case tagUser:
+			binary.LittleEndian.PutUint32(e[4:], user(id(e)))
+		case tagGroup:
+			binary.LittleEndian.PutUint32(e[4:], group(id(e)))
+		}
+	}
+	order := func(a, b []byte) int { return cmp.Or(cmp.Compare(tag(a), tag(b)), cmp.Compare(id(a), id(b))) }
+	slices.SortStableFunc(entries, order)
+	out := slices.Clone(list[:listHead])
+	for i, e := range entries {
+		if i > 0 && order(entries[i-1], e) == 0 {
+			out[len(out)-listEntry+2] |= e[2] // the rights
+		} else {
+			out = append(out, e...)
+		}
+	}
+	return out
+}
+
 // ListWithMode returns a stored access list as it is for an inode of that mode.
 func ListWithMode(list []byte, mode uint32) []byte {
 	group := uint16(tagGroupObj)
@@ -182,4 +212,20 @@ func (a *Attr) Permits(list []byte, uid uint32, groups []uint32, want uint32) bo
 		return allowed
 	}
 	return other&want == want
+}
+
+// PermitsAny is Permits for a user who has further numbers: he is judged by the one that the inode knows.
+func (a *Attr) PermitsAny(list []byte, uid uint32, also, groups []uint32, want uint32) bool {
+	if len(also) == 0 {
+		return a.Permits(list, uid, groups, want)
+	}
+	one := func(n uint32) uint32 {
+		if slices.Contains(also, n) {
+			return uid
+		}
+		return n
+	}
+	as := *a
+	as.Uid = one(a.Uid)
+	return as.Permits(ListRenumbered(list, one, func(g uint32) uint32 { return g }), uid, groups, want)
 }

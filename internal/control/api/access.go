@@ -49,6 +49,8 @@ var access = map[string]rule{
 	Users_Login_FullMethodName:  everyone,
 	Users_Logout_FullMethodName: everyone,
 	Users_Whoami_FullMethodName: everyone,
+	Users_People_FullMethodName: everyone,
+	Users_Map_FullMethodName:    everyone,
 
 	Volumes_List_FullMethodName:   everyone,
 	Volumes_Create_FullMethodName: everyone, // the record judges who may

@@ -46,6 +46,8 @@ type Server struct {
 	// Refused is told, before Serve is called set if at all, what was refused to
 	// whom by the table access. It must not wait.
 	Refused func(who control.Cred, method string, why error)
+	// Who, set likewise, says what Peer is to say of who calls a method, or refuses the call.
+	Who func(ctx context.Context, method string, c control.Cred) (control.Cred, error)
 
 	g    *grpc.Server
 	base context.Context // of Serve, set before it accepts
@@ -119,6 +121,13 @@ func (s *Server) begin(ctx context.Context, method string) (context.Context, con
 		}
 		return nil, nil, err
 	}
+	if s.Who != nil {
+		c, err := s.Who(ctx, method, Peer(ctx))
+		if err != nil {
+			return nil, nil, err
+		}
+		ctx = context.WithValue(ctx, whoKey{}, c)
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(s.base, func() { cancel(errStopping) })
 	return ctx, func(err error) { stop(); cancel(err) }, nil
@@ -170,9 +179,14 @@ type streamIn struct {
 
 func (s *streamIn) Context() context.Context { return s.ctx }
 
-// Peer returns who asks, by the kernel's word. In a context that is not of a call
+type whoKey struct{}
+
+// Peer returns who asks, by the kernel's word as Server.Who gives it. In a context that is not of a call
 // that is a user who may nothing.
 func Peer(ctx context.Context) control.Cred {
+	if c, ok := ctx.Value(whoKey{}).(control.Cred); ok {
+		return c
+	}
 	if k := known(ctx); k != nil {
 		return k.Peer
 	}

@@ -1340,6 +1340,7 @@ func (x *DigestResponse) GetSum() []byte {
 
 type StatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Local         bool                   `protobuf:"varint,1,opt,name=local,proto3" json:"local,omitempty"` // nobody else is asked: the answer has only node and conditions
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1372,6 +1373,13 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
 	return file_unum_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *StatusRequest) GetLocal() bool {
+	if x != nil {
+		return x.Local
+	}
+	return false
 }
 
 type StatusResponse struct {
@@ -2719,7 +2727,8 @@ type Job struct {
 	Incarnation uint64                 `protobuf:"varint,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Home        uint64                 `protobuf:"varint,3,opt,name=home,proto3" json:"home,omitempty"`
 	Node        uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
-	Uid         uint32                 `protobuf:"varint,5,opt,name=uid,proto3" json:"uid,omitempty"`
+	Uid         uint32                 `protobuf:"varint,5,opt,name=uid,proto3" json:"uid,omitempty"`   // as on the node that is asked
+	User        string                 `protobuf:"bytes,40,opt,name=user,proto3" json:"user,omitempty"` // his name in the cluster; empty: the number has none there
 	Argv        [][]byte               `protobuf:"bytes,6,rep,name=argv,proto3" json:"argv,omitempty"`
 	Cwd         []byte                 `protobuf:"bytes,7,opt,name=cwd,proto3" json:"cwd,omitempty"`
 	State       Job_State              `protobuf:"varint,8,opt,name=state,proto3,enum=unum.v1.Job_State" json:"state,omitempty"`
@@ -2810,6 +2819,13 @@ func (x *Job) GetUid() uint32 {
 		return x.Uid
 	}
 	return 0
+}
+
+func (x *Job) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 func (x *Job) GetArgv() [][]byte {
@@ -4981,6 +4997,292 @@ func (x *AuditEntry) GetDoor() uint64 {
 	return 0
 }
 
+// Person is a user or a group, by name.
+type Person struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Group         bool                   `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Number        uint32                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`                                                                                // in the tree: what new files get
+	Also          []uint32               `protobuf:"varint,4,rep,packed,name=also,proto3" json:"also,omitempty"`                                                                             // further numbers in the tree
+	Local         uint32                 `protobuf:"varint,5,opt,name=local,proto3" json:"local,omitempty"`                                                                                  // on this node
+	Accounts      map[uint64]uint32      `protobuf:"bytes,6,rep,name=accounts,proto3" json:"accounts,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // the numbers on the members that have this name
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Person) Reset() {
+	*x = Person{}
+	mi := &file_unum_proto_msgTypes[77]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Person) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Person) ProtoMessage() {}
+
+func (x *Person) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[77]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Person.ProtoReflect.Descriptor instead.
+func (*Person) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{77}
+}
+
+func (x *Person) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Person) GetGroup() bool {
+	if x != nil {
+		return x.Group
+	}
+	return false
+}
+
+func (x *Person) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *Person) GetAlso() []uint32 {
+	if x != nil {
+		return x.Also
+	}
+	return nil
+}
+
+func (x *Person) GetLocal() uint32 {
+	if x != nil {
+		return x.Local
+	}
+	return 0
+}
+
+func (x *Person) GetAccounts() map[uint64]uint32 {
+	if x != nil {
+		return x.Accounts
+	}
+	return nil
+}
+
+type PeopleRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeopleRequest) Reset() {
+	*x = PeopleRequest{}
+	mi := &file_unum_proto_msgTypes[78]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeopleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeopleRequest) ProtoMessage() {}
+
+func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[78]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeopleRequest.ProtoReflect.Descriptor instead.
+func (*PeopleRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{78}
+}
+
+type PeopleResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	People []*Person              `protobuf:"bytes,1,rep,name=people,proto3" json:"people,omitempty"`
+	// This node's numbers for those of the tree, where they are others.
+	LocalUids     map[uint32]uint32 `protobuf:"bytes,2,rep,name=local_uids,json=localUids,proto3" json:"local_uids,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	LocalGids     map[uint32]uint32 `protobuf:"bytes,3,rep,name=local_gids,json=localGids,proto3" json:"local_gids,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeopleResponse) Reset() {
+	*x = PeopleResponse{}
+	mi := &file_unum_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeopleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeopleResponse) ProtoMessage() {}
+
+func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeopleResponse.ProtoReflect.Descriptor instead.
+func (*PeopleResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *PeopleResponse) GetPeople() []*Person {
+	if x != nil {
+		return x.People
+	}
+	return nil
+}
+
+func (x *PeopleResponse) GetLocalUids() map[uint32]uint32 {
+	if x != nil {
+		return x.LocalUids
+	}
+	return nil
+}
+
+func (x *PeopleResponse) GetLocalGids() map[uint32]uint32 {
+	if x != nil {
+		return x.LocalGids
+	}
+	return nil
+}
+
+type MapUserRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Number        uint32                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Group         bool                   `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MapUserRequest) Reset() {
+	*x = MapUserRequest{}
+	mi := &file_unum_proto_msgTypes[80]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MapUserRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MapUserRequest) ProtoMessage() {}
+
+func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[80]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MapUserRequest.ProtoReflect.Descriptor instead.
+func (*MapUserRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{80}
+}
+
+func (x *MapUserRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MapUserRequest) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *MapUserRequest) GetGroup() bool {
+	if x != nil {
+		return x.Group
+	}
+	return false
+}
+
+type MapUserResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Was           string                 `protobuf:"bytes,1,opt,name=was,proto3" json:"was,omitempty"` // whose the number was; empty: nobody's
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MapUserResponse) Reset() {
+	*x = MapUserResponse{}
+	mi := &file_unum_proto_msgTypes[81]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MapUserResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MapUserResponse) ProtoMessage() {}
+
+func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[81]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MapUserResponse.ProtoReflect.Descriptor instead.
+func (*MapUserResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{81}
+}
+
+func (x *MapUserResponse) GetWas() string {
+	if x != nil {
+		return x.Was
+	}
+	return ""
+}
+
 type User struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4995,7 +5297,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +5309,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +5322,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{77}
+	return file_unum_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *User) GetName() string {
@@ -5073,7 +5375,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5085,7 +5387,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5098,7 +5400,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{78}
+	return file_unum_proto_rawDescGZIP(), []int{83}
 }
 
 type ListUsersResponse struct {
@@ -5110,7 +5412,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5424,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5437,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{79}
+	return file_unum_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -5154,7 +5456,7 @@ type PutUserRequest struct {
 
 func (x *PutUserRequest) Reset() {
 	*x = PutUserRequest{}
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5166,7 +5468,7 @@ func (x *PutUserRequest) String() string {
 func (*PutUserRequest) ProtoMessage() {}
 
 func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5179,7 +5481,7 @@ func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserRequest.ProtoReflect.Descriptor instead.
 func (*PutUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{80}
+	return file_unum_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PutUserRequest) GetUser() *User {
@@ -5197,7 +5499,7 @@ type PutUserResponse struct {
 
 func (x *PutUserResponse) Reset() {
 	*x = PutUserResponse{}
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5209,7 +5511,7 @@ func (x *PutUserResponse) String() string {
 func (*PutUserResponse) ProtoMessage() {}
 
 func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5222,7 +5524,7 @@ func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserResponse.ProtoReflect.Descriptor instead.
 func (*PutUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{81}
+	return file_unum_proto_rawDescGZIP(), []int{86}
 }
 
 type DropUserRequest struct {
@@ -5234,7 +5536,7 @@ type DropUserRequest struct {
 
 func (x *DropUserRequest) Reset() {
 	*x = DropUserRequest{}
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5246,7 +5548,7 @@ func (x *DropUserRequest) String() string {
 func (*DropUserRequest) ProtoMessage() {}
 
 func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5259,7 +5561,7 @@ func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserRequest.ProtoReflect.Descriptor instead.
 func (*DropUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{82}
+	return file_unum_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DropUserRequest) GetName() string {
@@ -5277,7 +5579,7 @@ type DropUserResponse struct {
 
 func (x *DropUserResponse) Reset() {
 	*x = DropUserResponse{}
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5289,7 +5591,7 @@ func (x *DropUserResponse) String() string {
 func (*DropUserResponse) ProtoMessage() {}
 
 func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5302,7 +5604,7 @@ func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserResponse.ProtoReflect.Descriptor instead.
 func (*DropUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{83}
+	return file_unum_proto_rawDescGZIP(), []int{88}
 }
 
 type InviteRequest struct {
@@ -5315,7 +5617,7 @@ type InviteRequest struct {
 
 func (x *InviteRequest) Reset() {
 	*x = InviteRequest{}
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +5629,7 @@ func (x *InviteRequest) String() string {
 func (*InviteRequest) ProtoMessage() {}
 
 func (x *InviteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +5642,7 @@ func (x *InviteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteRequest.ProtoReflect.Descriptor instead.
 func (*InviteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{84}
+	return file_unum_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *InviteRequest) GetUser() string {
@@ -5366,7 +5668,7 @@ type InviteResponse struct {
 
 func (x *InviteResponse) Reset() {
 	*x = InviteResponse{}
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5378,7 +5680,7 @@ func (x *InviteResponse) String() string {
 func (*InviteResponse) ProtoMessage() {}
 
 func (x *InviteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5391,7 +5693,7 @@ func (x *InviteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteResponse.ProtoReflect.Descriptor instead.
 func (*InviteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{85}
+	return file_unum_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *InviteResponse) GetToken() string {
@@ -5410,7 +5712,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5422,7 +5724,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5435,7 +5737,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{86}
+	return file_unum_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *LoginRequest) GetToken() string {
@@ -5455,7 +5757,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5467,7 +5769,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5480,7 +5782,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{87}
+	return file_unum_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -5505,7 +5807,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5517,7 +5819,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5530,7 +5832,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{88}
+	return file_unum_proto_rawDescGZIP(), []int{93}
 }
 
 type LogoutResponse struct {
@@ -5541,7 +5843,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +5855,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +5868,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{89}
+	return file_unum_proto_rawDescGZIP(), []int{94}
 }
 
 type WhoamiRequest struct {
@@ -5577,7 +5879,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5589,7 +5891,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5602,7 +5904,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{90}
+	return file_unum_proto_rawDescGZIP(), []int{95}
 }
 
 type WhoamiResponse struct {
@@ -5617,7 +5919,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5629,7 +5931,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5642,7 +5944,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{91}
+	return file_unum_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -5681,7 +5983,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5693,7 +5995,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5706,7 +6008,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{92}
+	return file_unum_proto_rawDescGZIP(), []int{97}
 }
 
 type ListLostResponse struct {
@@ -5718,7 +6020,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5730,7 +6032,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5743,7 +6045,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{93}
+	return file_unum_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -5770,7 +6072,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5782,7 +6084,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5795,7 +6097,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{94}
+	return file_unum_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -5864,7 +6166,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5876,7 +6178,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5889,7 +6191,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{95}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -5919,7 +6221,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5931,7 +6233,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5944,7 +6246,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{96}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -5998,7 +6300,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6010,7 +6312,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6023,7 +6325,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{97}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -6112,7 +6414,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6124,7 +6426,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6137,7 +6439,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -6155,7 +6457,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6167,7 +6469,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6180,7 +6482,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 type CheckRequest struct {
@@ -6194,7 +6496,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6206,7 +6508,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6219,7 +6521,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -6255,7 +6557,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6267,7 +6569,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6280,7 +6582,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -6320,7 +6622,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6332,7 +6634,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6345,7 +6647,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Fault) GetVolume() string {
@@ -6410,7 +6712,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6422,7 +6724,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6435,7 +6737,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -6481,7 +6783,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6493,7 +6795,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6506,7 +6808,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 type RoomResponse struct {
@@ -6525,7 +6827,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6537,7 +6839,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6550,7 +6852,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -6617,7 +6919,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6629,7 +6931,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6642,7 +6944,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -6700,7 +7002,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6712,7 +7014,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6725,7 +7027,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -6768,7 +7070,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6780,7 +7082,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6793,7 +7095,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -6834,7 +7136,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6846,7 +7148,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6859,7 +7161,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -6885,7 +7187,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6897,7 +7199,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6910,7 +7212,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -6976,7 +7278,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6988,7 +7290,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7001,7 +7303,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -7059,7 +7361,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7071,7 +7373,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7084,7 +7386,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -7126,7 +7428,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7138,7 +7440,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7151,7 +7453,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -7177,7 +7479,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7189,7 +7491,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7202,7 +7504,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -7221,7 +7523,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7233,7 +7535,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7246,7 +7548,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -7266,7 +7568,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7278,7 +7580,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7291,7 +7593,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -7316,7 +7618,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7328,7 +7630,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7341,7 +7643,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{122}
 }
 
 type SendRequest struct {
@@ -7356,7 +7658,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7368,7 +7670,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7381,7 +7683,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -7421,7 +7723,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7433,7 +7735,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7446,7 +7748,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{119}
+	return file_unum_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -7467,7 +7769,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7479,7 +7781,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7492,7 +7794,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -7526,7 +7828,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7538,7 +7840,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7551,7 +7853,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{121}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -7589,7 +7891,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7601,7 +7903,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7614,7 +7916,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{122}
+	return file_unum_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -7716,7 +8018,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7728,7 +8030,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7741,7 +8043,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{123}
+	return file_unum_proto_rawDescGZIP(), []int{128}
 }
 
 type ListVolumesResponse struct {
@@ -7753,7 +8055,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7765,7 +8067,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7778,7 +8080,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{124}
+	return file_unum_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -7798,7 +8100,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7810,7 +8112,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7823,7 +8125,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{125}
+	return file_unum_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -7853,7 +8155,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7865,7 +8167,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7878,7 +8180,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{126}
+	return file_unum_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -7918,7 +8220,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7930,7 +8232,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7943,7 +8245,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{127}
+	return file_unum_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -7962,7 +8264,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7974,7 +8276,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7987,7 +8289,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{128}
+	return file_unum_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -8007,7 +8309,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8019,7 +8321,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8032,7 +8334,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{129}
+	return file_unum_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -8057,7 +8359,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8069,7 +8371,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8082,7 +8384,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{130}
+	return file_unum_proto_rawDescGZIP(), []int{135}
 }
 
 var File_unum_proto protoreflect.FileDescriptor
@@ -8167,8 +8469,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\"8\n" +
 	"\x0eDigestResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x10\n" +
-	"\x03sum\x18\x02 \x01(\fR\x03sum\"\x0f\n" +
-	"\rStatusRequest\"\xff\x01\n" +
+	"\x03sum\x18\x02 \x01(\fR\x03sum\"%\n" +
+	"\rStatusRequest\x12\x14\n" +
+	"\x05local\x18\x01 \x01(\bR\x05local\"\xff\x01\n" +
 	"\x0eStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x14\n" +
@@ -8274,13 +8577,14 @@ const file_unum_proto_rawDesc = "" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x16\n" +
-	"\x06source\x18\x03 \x01(\tR\x06source\"\x93\x06\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source\"\xa7\x06\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
 	"\x04home\x18\x03 \x01(\x04R\x04home\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\x04R\x04node\x12\x10\n" +
 	"\x03uid\x18\x05 \x01(\rR\x03uid\x12\x12\n" +
+	"\x04user\x18( \x01(\tR\x04user\x12\x12\n" +
 	"\x04argv\x18\x06 \x03(\fR\x04argv\x12\x10\n" +
 	"\x03cwd\x18\a \x01(\fR\x03cwd\x12(\n" +
 	"\x05state\x18\b \x01(\x0e2\x12.unum.v1.Job.StateR\x05state\x12\x12\n" +
@@ -8455,7 +8759,36 @@ const file_unum_proto_rawDesc = "" +
 	"\asubject\x18\x05 \x01(\tR\asubject\x12\x18\n" +
 	"\aoutcome\x18\x06 \x01(\tR\aoutcome\x12\x14\n" +
 	"\x05times\x18\a \x01(\x04R\x05times\x12\x12\n" +
-	"\x04door\x18\b \x01(\x04R\x04door\"\x88\x01\n" +
+	"\x04door\x18\b \x01(\x04R\x04door\"\xec\x01\n" +
+	"\x06Person\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\bR\x05group\x12\x16\n" +
+	"\x06number\x18\x03 \x01(\rR\x06number\x12\x12\n" +
+	"\x04also\x18\x04 \x03(\rR\x04also\x12\x14\n" +
+	"\x05local\x18\x05 \x01(\rR\x05local\x129\n" +
+	"\baccounts\x18\x06 \x03(\v2\x1d.unum.v1.Person.AccountsEntryR\baccounts\x1a;\n" +
+	"\rAccountsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\x0f\n" +
+	"\rPeopleRequest\"\xc3\x02\n" +
+	"\x0ePeopleResponse\x12'\n" +
+	"\x06people\x18\x01 \x03(\v2\x0f.unum.v1.PersonR\x06people\x12E\n" +
+	"\n" +
+	"local_uids\x18\x02 \x03(\v2&.unum.v1.PeopleResponse.LocalUidsEntryR\tlocalUids\x12E\n" +
+	"\n" +
+	"local_gids\x18\x03 \x03(\v2&.unum.v1.PeopleResponse.LocalGidsEntryR\tlocalGids\x1a<\n" +
+	"\x0eLocalUidsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\x1a<\n" +
+	"\x0eLocalGidsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"R\n" +
+	"\x0eMapUserRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\bR\x05group\"#\n" +
+	"\x0fMapUserResponse\x12\x10\n" +
+	"\x03was\x18\x01 \x01(\tR\x03was\"\x88\x01\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x10\n" +
@@ -8710,7 +9043,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x06Delete\x12\x16.unum.v1.DeleteRequest\x1a\x17.unum.v1.DeleteResponse\x123\n" +
 	"\x04List\x12\x14.unum.v1.ListRequest\x1a\x15.unum.v1.ListResponse\x128\n" +
 	"\x05Watch\x12\x15.unum.v1.WatchRequest\x1a\x16.unum.v1.WatchResponse0\x01\x126\n" +
-	"\x05Audit\x12\x15.unum.v1.AuditRequest\x1a\x16.unum.v1.AuditResponse2\xa6\x03\n" +
+	"\x05Audit\x12\x15.unum.v1.AuditRequest\x1a\x16.unum.v1.AuditResponse2\x9b\x04\n" +
 	"\x05Users\x12=\n" +
 	"\x04List\x12\x19.unum.v1.ListUsersRequest\x1a\x1a.unum.v1.ListUsersResponse\x128\n" +
 	"\x03Put\x12\x17.unum.v1.PutUserRequest\x1a\x18.unum.v1.PutUserResponse\x12;\n" +
@@ -8718,7 +9051,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x06Invite\x12\x16.unum.v1.InviteRequest\x1a\x17.unum.v1.InviteResponse\x126\n" +
 	"\x05Login\x12\x15.unum.v1.LoginRequest\x1a\x16.unum.v1.LoginResponse\x129\n" +
 	"\x06Logout\x12\x16.unum.v1.LogoutRequest\x1a\x17.unum.v1.LogoutResponse\x129\n" +
-	"\x06Whoami\x12\x16.unum.v1.WhoamiRequest\x1a\x17.unum.v1.WhoamiResponse2\xbf\x01\n" +
+	"\x06Whoami\x12\x16.unum.v1.WhoamiRequest\x1a\x17.unum.v1.WhoamiResponse\x129\n" +
+	"\x06People\x12\x16.unum.v1.PeopleRequest\x1a\x17.unum.v1.PeopleResponse\x128\n" +
+	"\x03Map\x12\x17.unum.v1.MapUserRequest\x1a\x18.unum.v1.MapUserResponse2\xbf\x01\n" +
 	"\x04Lost\x12;\n" +
 	"\x04List\x12\x18.unum.v1.ListLostRequest\x1a\x19.unum.v1.ListLostResponse\x12=\n" +
 	"\x04Read\x12\x18.unum.v1.ReadLostRequest\x1a\x19.unum.v1.ReadLostResponse0\x01\x12;\n" +
@@ -8750,7 +9085,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 132)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 140)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                      // 0: unum.v1.Role
 	(Job_State)(0),                 // 1: unum.v1.Job.State
@@ -8831,242 +9166,258 @@ var file_unum_proto_goTypes = []any{
 	(*AuditRequest)(nil),           // 76: unum.v1.AuditRequest
 	(*AuditResponse)(nil),          // 77: unum.v1.AuditResponse
 	(*AuditEntry)(nil),             // 78: unum.v1.AuditEntry
-	(*User)(nil),                   // 79: unum.v1.User
-	(*ListUsersRequest)(nil),       // 80: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),      // 81: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),         // 82: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),        // 83: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),        // 84: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),       // 85: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),          // 86: unum.v1.InviteRequest
-	(*InviteResponse)(nil),         // 87: unum.v1.InviteResponse
-	(*LoginRequest)(nil),           // 88: unum.v1.LoginRequest
-	(*LoginResponse)(nil),          // 89: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),          // 90: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),         // 91: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),          // 92: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),         // 93: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),        // 94: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),       // 95: unum.v1.ListLostResponse
-	(*LostRest)(nil),               // 96: unum.v1.LostRest
-	(*ReadLostRequest)(nil),        // 97: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),       // 98: unum.v1.ReadLostResponse
-	(*LostFile)(nil),               // 99: unum.v1.LostFile
-	(*DropLostRequest)(nil),        // 100: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),       // 101: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),           // 102: unum.v1.CheckRequest
-	(*CheckResponse)(nil),          // 103: unum.v1.CheckResponse
-	(*Fault)(nil),                  // 104: unum.v1.Fault
-	(*CheckedVolume)(nil),          // 105: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),            // 106: unum.v1.RoomRequest
-	(*RoomResponse)(nil),           // 107: unum.v1.RoomResponse
-	(*Disk)(nil),                   // 108: unum.v1.Disk
-	(*VolumeRoom)(nil),             // 109: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),           // 110: unum.v1.UsageRequest
-	(*UsageResponse)(nil),          // 111: unum.v1.UsageResponse
-	(*UsageEntry)(nil),             // 112: unum.v1.UsageEntry
-	(*Snapshot)(nil),               // 113: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),        // 114: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),       // 115: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),   // 116: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),  // 117: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),  // 118: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil), // 119: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),            // 120: unum.v1.SendRequest
-	(*SendResponse)(nil),           // 121: unum.v1.SendResponse
-	(*CompareRequest)(nil),         // 122: unum.v1.CompareRequest
-	(*CompareResponse)(nil),        // 123: unum.v1.CompareResponse
-	(*Volume)(nil),                 // 124: unum.v1.Volume
-	(*ListVolumesRequest)(nil),     // 125: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),    // 126: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),    // 127: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),       // 128: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),      // 129: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),   // 130: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),    // 131: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),   // 132: unum.v1.DeleteVolumeResponse
-	nil,                            // 133: unum.v1.Member.LabelsEntry
-	(*durationpb.Duration)(nil),    // 134: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),  // 135: google.protobuf.Timestamp
+	(*Person)(nil),                 // 79: unum.v1.Person
+	(*PeopleRequest)(nil),          // 80: unum.v1.PeopleRequest
+	(*PeopleResponse)(nil),         // 81: unum.v1.PeopleResponse
+	(*MapUserRequest)(nil),         // 82: unum.v1.MapUserRequest
+	(*MapUserResponse)(nil),        // 83: unum.v1.MapUserResponse
+	(*User)(nil),                   // 84: unum.v1.User
+	(*ListUsersRequest)(nil),       // 85: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),      // 86: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),         // 87: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),        // 88: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),        // 89: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),       // 90: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),          // 91: unum.v1.InviteRequest
+	(*InviteResponse)(nil),         // 92: unum.v1.InviteResponse
+	(*LoginRequest)(nil),           // 93: unum.v1.LoginRequest
+	(*LoginResponse)(nil),          // 94: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),          // 95: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),         // 96: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),          // 97: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),         // 98: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),        // 99: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),       // 100: unum.v1.ListLostResponse
+	(*LostRest)(nil),               // 101: unum.v1.LostRest
+	(*ReadLostRequest)(nil),        // 102: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),       // 103: unum.v1.ReadLostResponse
+	(*LostFile)(nil),               // 104: unum.v1.LostFile
+	(*DropLostRequest)(nil),        // 105: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),       // 106: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),           // 107: unum.v1.CheckRequest
+	(*CheckResponse)(nil),          // 108: unum.v1.CheckResponse
+	(*Fault)(nil),                  // 109: unum.v1.Fault
+	(*CheckedVolume)(nil),          // 110: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),            // 111: unum.v1.RoomRequest
+	(*RoomResponse)(nil),           // 112: unum.v1.RoomResponse
+	(*Disk)(nil),                   // 113: unum.v1.Disk
+	(*VolumeRoom)(nil),             // 114: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),           // 115: unum.v1.UsageRequest
+	(*UsageResponse)(nil),          // 116: unum.v1.UsageResponse
+	(*UsageEntry)(nil),             // 117: unum.v1.UsageEntry
+	(*Snapshot)(nil),               // 118: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),        // 119: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),       // 120: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),   // 121: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),  // 122: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),  // 123: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil), // 124: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),            // 125: unum.v1.SendRequest
+	(*SendResponse)(nil),           // 126: unum.v1.SendResponse
+	(*CompareRequest)(nil),         // 127: unum.v1.CompareRequest
+	(*CompareResponse)(nil),        // 128: unum.v1.CompareResponse
+	(*Volume)(nil),                 // 129: unum.v1.Volume
+	(*ListVolumesRequest)(nil),     // 130: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),    // 131: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),    // 132: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),       // 133: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),      // 134: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),   // 135: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),    // 136: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),   // 137: unum.v1.DeleteVolumeResponse
+	nil,                            // 138: unum.v1.Member.LabelsEntry
+	nil,                            // 139: unum.v1.Person.AccountsEntry
+	nil,                            // 140: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                            // 141: unum.v1.PeopleResponse.LocalGidsEntry
+	(*durationpb.Duration)(nil),    // 142: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),  // 143: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	134, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	142, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
 	21,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	134, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	142, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	27,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	26,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	28,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	134, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	133, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	142, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	138, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	30,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	134, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	135, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	142, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	143, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	29,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	134, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	134, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	134, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	134, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	142, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	142, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	142, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	142, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	37,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	135, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	143, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	44,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	135, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	135, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	134, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	143, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	143, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	142, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	45,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	134, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	134, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	135, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	134, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	142, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	142, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	143, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	142, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	45,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	64,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	64,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	75,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	78,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	135, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	79,  // 36: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	79,  // 37: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	134, // 38: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	79,  // 39: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	135, // 40: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	79,  // 41: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	135, // 42: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	96,  // 43: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	135, // 44: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	99,  // 45: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	135, // 46: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	135, // 47: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	104, // 48: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	105, // 49: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	108, // 50: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	109, // 51: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	124, // 52: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	112, // 53: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	135, // 54: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	135, // 55: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	113, // 56: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	113, // 57: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	135, // 58: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	124, // 59: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	124, // 60: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	124, // 61: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	24,  // 62: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	31,  // 63: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	33,  // 64: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	35,  // 65: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	38,  // 66: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	40,  // 67: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	42,  // 68: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	9,   // 69: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	11,  // 70: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	13,  // 71: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	15,  // 72: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	17,  // 73: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	19,  // 74: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	22,  // 75: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	3,   // 76: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	5,   // 77: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	7,   // 78: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	46,  // 79: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	48,  // 80: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	56,  // 81: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	58,  // 82: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	60,  // 83: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	62,  // 84: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	50,  // 85: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	52,  // 86: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	52,  // 87: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	54,  // 88: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	65,  // 89: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	67,  // 90: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	69,  // 91: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	71,  // 92: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	73,  // 93: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	76,  // 94: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	80,  // 95: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	82,  // 96: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	84,  // 97: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	86,  // 98: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	88,  // 99: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	90,  // 100: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	92,  // 101: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	94,  // 102: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	97,  // 103: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	100, // 104: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	125, // 105: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	127, // 106: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	131, // 107: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	128, // 108: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	114, // 109: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	116, // 110: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	118, // 111: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	102, // 112: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	106, // 113: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	110, // 114: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	120, // 115: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	122, // 116: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	25,  // 117: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	32,  // 118: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	34,  // 119: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	36,  // 120: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	39,  // 121: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	41,  // 122: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	43,  // 123: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	10,  // 124: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	12,  // 125: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	14,  // 126: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	16,  // 127: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	18,  // 128: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	20,  // 129: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	23,  // 130: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	4,   // 131: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	6,   // 132: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	8,   // 133: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	47,  // 134: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	49,  // 135: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	57,  // 136: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	59,  // 137: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	61,  // 138: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	63,  // 139: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	51,  // 140: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	53,  // 141: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	53,  // 142: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	55,  // 143: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	66,  // 144: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	68,  // 145: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	70,  // 146: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	72,  // 147: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	74,  // 148: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	77,  // 149: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	81,  // 150: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	83,  // 151: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	85,  // 152: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	87,  // 153: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	89,  // 154: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	91,  // 155: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	93,  // 156: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	95,  // 157: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	98,  // 158: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	101, // 159: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	126, // 160: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	130, // 161: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	132, // 162: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	129, // 163: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	115, // 164: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	117, // 165: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	119, // 166: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	103, // 167: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	107, // 168: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	111, // 169: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	121, // 170: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	123, // 171: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	117, // [117:172] is the sub-list for method output_type
-	62,  // [62:117] is the sub-list for method input_type
-	62,  // [62:62] is the sub-list for extension type_name
-	62,  // [62:62] is the sub-list for extension extendee
-	0,   // [0:62] is the sub-list for field type_name
+	143, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	139, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	79,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
+	140, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	141, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	84,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	84,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	142, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	84,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	143, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	84,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	143, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	101, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	143, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	104, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	143, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	143, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	109, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	110, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	113, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	114, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	129, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	117, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	143, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	143, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	118, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	118, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	143, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	129, // 63: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	129, // 64: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	129, // 65: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	24,  // 66: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	31,  // 67: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	33,  // 68: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	35,  // 69: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	38,  // 70: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	40,  // 71: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	42,  // 72: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	9,   // 73: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	11,  // 74: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	13,  // 75: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	15,  // 76: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	17,  // 77: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	19,  // 78: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	22,  // 79: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	3,   // 80: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	5,   // 81: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	7,   // 82: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	46,  // 83: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	48,  // 84: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	56,  // 85: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	58,  // 86: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	60,  // 87: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	62,  // 88: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	50,  // 89: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	52,  // 90: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	52,  // 91: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	54,  // 92: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	65,  // 93: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	67,  // 94: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	69,  // 95: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	71,  // 96: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	73,  // 97: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	76,  // 98: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	85,  // 99: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	87,  // 100: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	89,  // 101: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	91,  // 102: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	93,  // 103: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	95,  // 104: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	97,  // 105: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	80,  // 106: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	82,  // 107: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	99,  // 108: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	102, // 109: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	105, // 110: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	130, // 111: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	132, // 112: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	136, // 113: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	133, // 114: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	119, // 115: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	121, // 116: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	123, // 117: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	107, // 118: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	111, // 119: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	115, // 120: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	125, // 121: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	127, // 122: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	25,  // 123: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	32,  // 124: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	34,  // 125: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	36,  // 126: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	39,  // 127: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	41,  // 128: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	43,  // 129: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	10,  // 130: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	12,  // 131: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	14,  // 132: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	16,  // 133: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	18,  // 134: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	20,  // 135: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	23,  // 136: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	4,   // 137: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	6,   // 138: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	8,   // 139: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	47,  // 140: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	49,  // 141: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	57,  // 142: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	59,  // 143: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	61,  // 144: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	63,  // 145: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	51,  // 146: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	53,  // 147: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	53,  // 148: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	55,  // 149: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	66,  // 150: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	68,  // 151: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	70,  // 152: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	72,  // 153: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	74,  // 154: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	77,  // 155: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	86,  // 156: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	88,  // 157: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	90,  // 158: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	92,  // 159: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	94,  // 160: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	96,  // 161: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	98,  // 162: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	81,  // 163: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	83,  // 164: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	100, // 165: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	103, // 166: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	106, // 167: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	131, // 168: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	135, // 169: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	137, // 170: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	134, // 171: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	120, // 172: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	122, // 173: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	124, // 174: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	108, // 175: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	112, // 176: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	116, // 177: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	126, // 178: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	128, // 179: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	123, // [123:180] is the sub-list for method output_type
+	66,  // [66:123] is the sub-list for method input_type
+	66,  // [66:66] is the sub-list for extension type_name
+	66,  // [66:66] is the sub-list for extension extendee
+	0,   // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -9076,14 +9427,14 @@ func file_unum_proto_init() {
 	}
 	file_unum_proto_msgTypes[65].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[67].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[126].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[131].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   132,
+			NumMessages:   140,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

@@ -1610,6 +1610,8 @@ const (
 	Users_Login_FullMethodName  = "/unum.v1.Users/Login"
 	Users_Logout_FullMethodName = "/unum.v1.Users/Logout"
 	Users_Whoami_FullMethodName = "/unum.v1.Users/Whoami"
+	Users_People_FullMethodName = "/unum.v1.Users/People"
+	Users_Map_FullMethodName    = "/unum.v1.Users/Map"
 )
 
 // UsersClient is the client API for Users service.
@@ -1631,6 +1633,10 @@ type UsersClient interface {
 	Logout(ctx context.Context, in *LogoutRequest, opts ...grpc.CallOption) (*LogoutResponse, error)
 	// Whoami says as whom the caller speaks.
 	Whoami(ctx context.Context, in *WhoamiRequest, opts ...grpc.CallOption) (*WhoamiResponse, error)
+	// People shows the table between the nodes' numbers of users and groups and the tree's.
+	People(ctx context.Context, in *PeopleRequest, opts ...grpc.CallOption) (*PeopleResponse, error)
+	// Map gives a number of the tree to a user or group. Administrators only.
+	Map(ctx context.Context, in *MapUserRequest, opts ...grpc.CallOption) (*MapUserResponse, error)
 }
 
 type usersClient struct {
@@ -1711,6 +1717,26 @@ func (c *usersClient) Whoami(ctx context.Context, in *WhoamiRequest, opts ...grp
 	return out, nil
 }
 
+func (c *usersClient) People(ctx context.Context, in *PeopleRequest, opts ...grpc.CallOption) (*PeopleResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PeopleResponse)
+	err := c.cc.Invoke(ctx, Users_People_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *usersClient) Map(ctx context.Context, in *MapUserRequest, opts ...grpc.CallOption) (*MapUserResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MapUserResponse)
+	err := c.cc.Invoke(ctx, Users_Map_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // UsersServer is the server API for Users service.
 // All implementations must embed UnimplementedUsersServer
 // for forward compatibility.
@@ -1730,6 +1756,10 @@ type UsersServer interface {
 	Logout(context.Context, *LogoutRequest) (*LogoutResponse, error)
 	// Whoami says as whom the caller speaks.
 	Whoami(context.Context, *WhoamiRequest) (*WhoamiResponse, error)
+	// People shows the table between the nodes' numbers of users and groups and the tree's.
+	People(context.Context, *PeopleRequest) (*PeopleResponse, error)
+	// Map gives a number of the tree to a user or group. Administrators only.
+	Map(context.Context, *MapUserRequest) (*MapUserResponse, error)
 	mustEmbedUnimplementedUsersServer()
 }
 
@@ -1760,6 +1790,12 @@ func (UnimplementedUsersServer) Logout(context.Context, *LogoutRequest) (*Logout
 }
 func (UnimplementedUsersServer) Whoami(context.Context, *WhoamiRequest) (*WhoamiResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Whoami not implemented")
+}
+func (UnimplementedUsersServer) People(context.Context, *PeopleRequest) (*PeopleResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method People not implemented")
+}
+func (UnimplementedUsersServer) Map(context.Context, *MapUserRequest) (*MapUserResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Map not implemented")
 }
 func (UnimplementedUsersServer) mustEmbedUnimplementedUsersServer() {}
 func (UnimplementedUsersServer) testEmbeddedByValue()               {}
@@ -1908,6 +1944,42 @@ func _Users_Whoami_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Users_People_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PeopleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(UsersServer).People(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Users_People_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(UsersServer).People(ctx, req.(*PeopleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Users_Map_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MapUserRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(UsersServer).Map(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Users_Map_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(UsersServer).Map(ctx, req.(*MapUserRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Users_ServiceDesc is the grpc.ServiceDesc for Users service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1942,6 +2014,14 @@ var Users_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Whoami",
 			Handler:    _Users_Whoami_Handler,
+		},
+		{
+			MethodName: "People",
+			Handler:    _Users_People_Handler,
+		},
+		{
+			MethodName: "Map",
+			Handler:    _Users_Map_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -284,8 +284,15 @@ func ending(j *api.Job) string {
 	return ""
 }
 
-// User returns the name of a user here, or his number.
-func User(uid uint32) string { return userName(map[uint32]string{}, uid) }
+// User returns the name of a job's user, or his number.
+func User(j *api.Job) string { return userOf(map[uint32]string{}, j) }
+
+func userOf(seen map[uint32]string, j *api.Job) string {
+	if j.User != "" {
+		return j.User
+	}
+	return userName(seen, j.Uid)
+}
 
 func userName(seen map[uint32]string, uid uint32) string {
 	if n, ok := seen[uid]; ok {

@@ -41,7 +41,7 @@ type JobJSON struct {
 func ToJobJSON(p *api.Job, names map[uint32]string) JobJSON {
 	r := proc.RecordOf(p)
 	j := JobJSON{ID: uint64(r.Job), Parent: uint64(r.Parent), Node: r.Node.String(), Home: r.Home.String(), State: r.State.String(), Stopped: p.Stopped, Incarnation: uint64(r.Incarnation),
-		User: userName(names, r.UID), Name: r.Name, Command: Command(r.Argv), CPU: float64(r.CPU) / 1e9, RSS: p.RssBytes,
+		User: userOf(names, p), Name: r.Name, Command: Command(r.Argv), CPU: float64(r.CPU) / 1e9, RSS: p.RssBytes,
 		Started: stamp(r.Start), Detached: r.Detached, Past: r.Past, Moves: r.Moves, Moving: p.Moving, Obstacle: p.Obstacle, Checkpoints: p.Checkpoints, Unsaved: p.Unsaved}
 	if p.Movable || p.Obstacle != "" {
 		j.Movable = &p.Movable

@@ -1,0 +1,253 @@
+package proc
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/people"
+	"github.com/unum-os/unum/internal/procinfo"
+)
+
+// Between nodes, in the record and in checkpoints users and groups have their tree numbers (package
+// people). Local ones are those of a caller until Home.Run, and those of a job's processes.
+
+// sureLimit is how long a node that is offered a job waits for a new account of its own to be in the
+// table. The home, which hears nothing meanwhile, asks again or elsewhere.
+const sureLimit = time.Second
+
+// People translates the numbers of users and groups (owners.Ledger).
+type People interface {
+	// Map returns this node's translation, Of another's. Neither waits.
+	Map() people.Map
+	Of(ids.Node) people.Map
+	// Sure is Map, once it is certain who is meant by the local numbers that local gives. Class
+	// Unavailable: it has not become so.
+	Sure(ctx context.Context, local func(people.Map) people.IDs) (people.Map, error)
+}
+
+// alike is People where all numbers mean the same everywhere.
+type alike struct{}
+
+func (alike) Map() people.Map        { return people.Map{} }
+func (alike) Of(ids.Node) people.Map { return people.Map{} }
+func (alike) Sure(context.Context, func(people.Map) people.IDs) (people.Map, error) {
+	return people.Map{}, nil
+}
+
+func orAlike(p People) People {
+	if p == nil {
+		return alike{}
+	}
+	return p
+}
+
+// Person is as whom a job runs.
+type Person struct {
+	Name string     `cbor:"1,keyasint,omitempty"` // "": the number had none
+	Tree people.IDs `cbor:"2,keyasint"`
+	Home people.IDs `cbor:"3,keyasint"`           // the caller's numbers on the node where it was typed
+	Here people.IDs `cbor:"4,keyasint"`           // those of its processes; set by the node that runs it
+	Seen uint64     `cbor:"5,keyasint,omitempty"` // the version of the table by which its home went
+}
+
+// person returns as whom the job runs. Of one that release 091ccdd began only the user's number is known.
+func (r *JobRecord) person() Person {
+	if r.As != nil {
+		return *r.As
+	}
+	x := people.IDs{UID: r.UID}
+	return Person{Tree: x, Home: x, Here: x}
+}
+
+// typedBy makes the job that of a caller with those numbers on a node that has that translation.
+func (l *launch) typedBy(caller people.IDs, m people.Map) {
+	t := m.ToTree.IDs(caller)
+	l.UID, l.GID, l.Groups = t.UID, t.GID, t.Groups
+	l.As = &Person{Name: m.Name(people.User, t.UID), Tree: t, Home: caller, Seen: m.Version}
+}
+
+// vouch says whose command it is: l has the caller's local numbers until then.
+func (h *Home) vouch(ctx context.Context, l *launch) error {
+	caller := people.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}
+	m, err := orAlike(h.cfg.People).Sure(ctx, func(people.Map) people.IDs { return caller })
+	if err == nil {
+		l.typedBy(caller, m)
+	}
+	return err
+}
+
+// restoredAt says whose job it is that goes on from a checkpoint, with this node as its home.
+func (h *Home) restoredAt(l *launch) {
+	p := Person{Tree: people.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}}
+	if l.As != nil {
+		p.Name = l.As.Name
+	}
+	p.Home = orAlike(h.cfg.People).Map().ToLocal.IDs(p.Tree)
+	l.As = &p
+}
+
+// become finds the numbers under which a job is to run here, or says why it cannot.
+func (m *Manager) become(l *launch, home ids.Node) error {
+	ps := orAlike(m.cfg.People)
+	if l.As == nil { // release 091ccdd has left it in the record, with the numbers of its home
+		l.typedBy(people.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}, ps.Of(home))
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), sureLimit)
+	defer cancel()
+	p := *l.As
+	own, err := ps.Sure(ctx, func(own people.Map) people.IDs { return own.ToLocal.IDs(p.Tree) })
+	if err != nil {
+		return err
+	}
+	p.Here = own.ToLocal.IDs(p.Tree)
+	if why := p.changed(own); why != "" {
+		return errs.E(errs.Permission, "", "", "on node %v %s", m.cfg.Self, why)
+	}
+	l.As = &p
+	return nil
+}
+
+// changed says how the job's numbers have come to mean somebody else; "" if they have not.
+func (p *Person) changed(m people.Map) string {
+	if now := m.Name(people.User, p.Tree.UID); now != p.Name && now != "" && p.Name != "" {
+		return fmt.Sprintf("the number %d, which was %s's in the tree, is %s's now", p.Tree.UID, p.Name, now)
+	}
+	for i, tree := range numbersOf(p.Tree) {
+		k, here := tree.Kind, numbersOf(p.Here)[i].Number
+		if m.Is(k, here, tree.Number) {
+			continue
+		}
+		if now := m.Name(k, m.ToTree.Of(k, here)); now != "" {
+			return fmt.Sprintf("the number %d, which it had as %s, is %s's now", here, called(m, tree), now)
+		}
+		if k == people.User { // a group that has become nobody's gives no rights
+			return fmt.Sprintf("%s has another number than %d now", called(m, tree), here)
+		}
+	}
+	return ""
+}
+
+// number is a user's or a group's.
+type number struct {
+	Kind   people.Kind `cbor:"1,keyasint,omitempty"`
+	Number uint32      `cbor:"2,keyasint"`
+}
+
+func numbersOf(x people.IDs) []number {
+	out := []number{{people.User, x.UID}, {people.Group, x.GID}}
+	for _, g := range x.Groups {
+		out = append(out, number{people.Group, g})
+	}
+	return out
+}
+
+// called returns the words for whom a tree number stands.
+func called(m people.Map, tree number) string {
+	if name := m.Name(tree.Kind, tree.Number); name != "" {
+		return fmt.Sprintf("%v %s", tree.Kind, name)
+	}
+	return fmt.Sprintf("%v %d", tree.Kind, tree.Number)
+}
+
+// Disown kills the jobs whose numbers have come to mean somebody else: on this node, or on that whose files they have.
+func (m *Manager) Disown(own people.Map) {
+	m.mu.Lock()
+	js := slices.Collect(maps.Values(m.jobs))
+	m.mu.Unlock()
+	for _, j := range js {
+		r := j.record()
+		p := r.person()
+		on, why := m.cfg.Self, p.changed(own)
+		if r.As == nil && why == "" { // it has the number of its home
+			p.Tree.UID = orAlike(m.cfg.People).Of(r.Home).ToTree.Of(people.User, r.UID)
+			if !own.Is(people.User, r.UID, p.Tree.UID) && own.Name(people.User, r.UID) != own.Name(people.User, p.Tree.UID) {
+				why = fmt.Sprintf("its number %d is not that of %s, who began it", r.UID, called(own, number{people.User, p.Tree.UID}))
+			}
+		}
+		if root := r.Root; why == "" && root != nil && root.Node != 0 && r.UID != 0 {
+			if its := orAlike(m.cfg.People).Of(root.Node); its.Version >= p.Seen { // else this node is behind
+				there := Person{Tree: people.IDs{UID: r.UID}, Here: people.IDs{UID: root.As.UID}}
+				on, why = root.Node, there.changed(its)
+			}
+		}
+		if why != "" && !r.State.Finished() {
+			j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("on node %v %s", on, why)})
+		}
+	}
+}
+
+// worn is a number that a process of a job has, with the tree number that it stands for.
+type worn struct {
+	Local number `cbor:"1,keyasint"`
+	Tree  uint32 `cbor:"2,keyasint"`
+}
+
+// wears notes in a proposal the numbers of the processes below a shim, which their images keep.
+func (m *Manager) wears(p *proposal, shim int) *proposal {
+	as := p.Record.person()
+	own, all := orAlike(m.cfg.People).Map(), numbersOf(as.Here)
+	for pids := procinfo.Children(shim); len(pids) > 0; pids = append(pids[1:], procinfo.Children(pids[0])...) {
+		status := procinfo.StatusOf(pids[0])
+		for field, k := range map[string]people.Kind{"Uid": people.User, "Gid": people.Group, "Groups": people.Group} {
+			for _, word := range status.Words(field) {
+				n, _ := strconv.ParseUint(word, 10, 32)
+				all = append(all, number{k, uint32(n)})
+			}
+		}
+	}
+	seen := map[number]bool{}
+	for _, n := range all {
+		if n.Number != 0 && !seen[n] {
+			seen[n], p.Wears = true, append(p.Wears, worn{n, own.ToTree.Of(n.Kind, n.Number)})
+		}
+	}
+	p.GID = own.ToTree.Of(people.Group, p.GID)
+	return p
+}
+
+// samePeople refuses the images of processes whose numbers mean somebody else here.
+func (m *Manager) samePeople(ctx context.Context, p *proposal) error {
+	ctx, cancel := context.WithTimeout(ctx, sureLimit)
+	defer cancel()
+	for _, w := range p.Wears {
+		k, local := w.Local.Kind, people.IDs{UID: w.Local.Number}
+		if k == people.Group {
+			local = people.IDs{GID: w.Local.Number}
+		}
+		own, err := orAlike(m.cfg.People).Sure(ctx, func(people.Map) people.IDs { return local })
+		if err != nil {
+			return err
+		}
+		if here := own.ToLocal.Of(k, w.Tree); here != w.Local.Number {
+			return errs.E(errs.NotSupported, "", "", "its processes have the number %d for %s, which has %d there", w.Local.Number, called(own, number{k, w.Tree}), here)
+		}
+	}
+	return nil
+}
+
+// Shown is ToAPI for the users of this node.
+func (h *Home) Shown(j *JobInfo) *api.Job {
+	p, m := ToAPI(j), orAlike(h.cfg.People).Map()
+	p.Uid, p.User = h.localUID(p.Uid), api.Text(m.Name(people.User, p.Uid))
+	return p
+}
+
+func (h *Home) localUID(tree uint32) uint32 {
+	return orAlike(h.cfg.People).Map().ToLocal.Of(people.User, tree)
+}
+
+// checkpointShown is Checkpoint.toAPI for the users of this node.
+func (h *Home) checkpointShown(c *Checkpoint) *api.CheckpointResponse {
+	p := c.toAPI()
+	p.Uid = h.localUID(p.Uid)
+	return p
+}
