@@ -79,15 +79,13 @@ func TestDebianReleases(t *testing.T) {
 	const build = `cd /unum/src; export LC_ALL=C SOURCE_DATE_EPOCH=1700000000; make -s clean >&2; make -s -j8 %s hello >&2; ./hello; sha256sum hello`
 	want := long("n1", "cd /unum/src; ./configure --quiet >&2; make -s >&2; "+fmt.Sprintf(build, ""))
 	for range 3 {
-		if got := long("n1", fmt.Sprintf(build, `SHELL="unum sh"`)); got != want {
+		if got := long("n1", fmt.Sprintf(build, `SHELL="unum sh" CC='echo $$UNUM_NODE >> /unum/ran; gcc'`)); got != want {
 			t.Errorf("built on all nodes: %q, on one: %q", got, want)
 		}
 	}
 	ran := map[string]int{}
-	for _, j := range c.table("n1") {
-		if strings.Contains(j.Command, "gcc") {
-			ran[j.Node]++
-		}
+	for node := range strings.FieldsSeq(long("n1", "cat /unum/ran")) {
+		ran[node]++
 	}
 	if t.Logf("gcc ran on %v", ran); len(ran) != 3 {
 		t.Errorf("gcc ran on %v", ran)

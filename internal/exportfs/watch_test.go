@@ -53,7 +53,8 @@ func TestOwners(t *testing.T) {
 			n := rng.Perm(6)
 			return Who{UID: rng.Uint32N(6), GID: uint32(n[0]), Groups: []uint32{uint32(n[1]), uint32(n[2])}}
 		}
-		p := Person{who(), who()}
+		p := Person{There: who(), Here: who()}
+		p.Groups = map[uint32]uint32{p.There.Groups[0]: p.Here.Groups[0], p.There.Groups[1]: p.Here.Groups[1]}
 		o := p.owners()
 		shown := Who{o.users.toHere(p.There.UID), o.groups.toHere(p.There.GID), []uint32{o.groups.toHere(p.There.Groups[0]), o.groups.toHere(p.There.Groups[1])}}
 		if shown.UID != p.Here.UID || shown.GID != p.Here.GID || !slices.Equal(shown.Groups, p.Here.Groups) {

@@ -2,6 +2,7 @@ package exportfs
 
 import (
 	"errors"
+	"maps"
 	"runtime"
 	"slices"
 	"unsafe"
@@ -69,9 +70,12 @@ func (w *Who) take() error {
 	return nil
 }
 
-// Person is one user as the node that has the files knows her, and as this one does. Her groups
-// are in the same order in both.
-type Person struct{ There, Here Who }
+// Person is one user as the node that has the files knows her, and as this one does.
+type Person struct {
+	There, Here Who
+	// Users and Groups have the numbers here of all others who have other ones there.
+	Users, Groups map[uint32]uint32
+}
 
 // renumbering exchanges numbers, so that none stands for two.
 type renumbering struct{ here, there map[uint32]uint32 }
@@ -100,12 +104,13 @@ func lookUp(m map[uint32]uint32, n uint32) uint32 {
 type owners struct{ users, groups renumbering }
 
 func (p *Person) owners() (o owners) {
-	o.users.pair(p.There.UID, p.Here.UID)
-	for i, g := range slices.Backward(p.There.Groups) {
-		if len(p.Here.Groups) == len(p.There.Groups) {
-			o.groups.pair(g, p.Here.Groups[i])
-		}
+	for _, there := range slices.Sorted(maps.Keys(p.Users)) {
+		o.users.pair(there, p.Users[there])
 	}
+	for _, there := range slices.Sorted(maps.Keys(p.Groups)) {
+		o.groups.pair(there, p.Groups[there])
+	}
+	o.users.pair(p.There.UID, p.Here.UID)
 	o.groups.pair(p.There.GID, p.Here.GID)
 	return o
 }

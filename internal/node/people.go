@@ -30,6 +30,14 @@ const methodPeople = "people.whole"
 func (n *Node) openPeople() (err error) {
 	n.people, err = owners.NewLedger(owners.Config{Self: n.id, Etc: "/etc", Log: n.part("people"), View: n.record.view, Changed: n.rung.wait,
 		Barrier: func(ctx context.Context) error { _, err := n.rec.ReadIndex(ctx); return err },
+		Older: func() (older []ids.Node) {
+			for _, m := range n.current() {
+				if m.ID < n.id && m.Role == record.RoleStore {
+					older = append(older, m.ID)
+				}
+			}
+			return older
+		},
 		Put: func(ctx context.Context, p *record.PutPeople) error {
 			_, err := n.record.do(ctx, record.Command{PutPeople: p})
 			return err

@@ -45,6 +45,8 @@ type Config struct {
 	View    func() record.View
 	Barrier func(context.Context) error
 	Changed func() <-chan struct{}
+	// Older returns the members with files that have joined before this node. Nil: there are none.
+	Older func() []ids.Node
 	// Put has the record do a command of this node.
 	Put func(context.Context, *record.PutPeople) error
 	// Promised is for how long the kernel may go by attributes that it has got by now; 0 while there is no mount.
@@ -221,6 +223,11 @@ func (l *Ledger) untold(s *state) (people.Accounts, bool) {
 	return as, !s.told || !as.Equal(was)
 }
 
+// awaits reports whether an older member has not told its accounts yet.
+func (l *Ledger) awaits(r *Roll) bool {
+	return l.cfg.Older != nil && slices.ContainsFunc(l.cfg.Older(), func(n ids.Node) bool { _, told := r.Accounts[n]; return !told })
+}
+
 // tell sees to it that the record has this node's accounts.
 func (l *Ledger) tell(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, tellLimit)
@@ -234,7 +241,7 @@ func (l *Ledger) tell(ctx context.Context) error {
 		if !differ {
 			return nil
 		}
-		t, err := s.Table.Enter(l.cfg.Self, as, !s.told)
+		t, err := s.Table.Enter(l.cfg.Self, as, !s.told, l.awaits(s.Roll))
 		if err == nil {
 			err = l.cfg.Put(ctx, &record.PutPeople{Expect: s.Version, Table: wire.MustMarshal(t), Accounts: wire.MustMarshal(as)})
 		}

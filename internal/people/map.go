@@ -130,6 +130,21 @@ func (m Map) Others(k Kind, tree uint32) (out []uint32) {
 	return out
 }
 
+// From returns the way from the numbers of another node, which has that translation, to this one's.
+func (m Map) From(other Map) (w Way) {
+	for _, k := range Kinds {
+		for there, tree := range other.ToTree[k] {
+			w.set(k, there, m.ToLocal.Of(k, tree))
+		}
+		for tree, here := range m.ToLocal[k] {
+			if there := other.ToLocal.Of(k, tree); other.ToTree.Of(k, there) == tree {
+				w.set(k, there, here)
+			}
+		}
+	}
+	return w
+}
+
 // Lost returns the local numbers under which m shows something that next shows under another.
 func (m Map) Lost(next Map) (s Set) {
 	for _, k := range Kinds {

@@ -32,7 +32,7 @@ func (c *cluster) tell(t interface{ Fatal(...any) }, n ids.Node, now Accounts) {
 	was, known := c.told[n]
 	c.told[n] = was.Then(now)
 	var err error
-	if c.Table, err = c.Enter(n, c.told[n], !known); err != nil {
+	if c.Table, err = c.Enter(n, c.told[n], !known, false); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -155,7 +155,7 @@ func TestFullTable(t *testing.T) {
 	for i := range uint32(MaxClaims + 1) {
 		as[Group] = append(as[Group], Account{Name: fmt.Sprint("g", i), Number: i + 1})
 	}
-	if _, err := (Table{}).Enter(1, as, true); !errs.Has(err, errs.NoSpace) {
+	if _, err := (Table{}).Enter(1, as, true, false); !errs.Has(err, errs.NoSpace) {
 		t.Error(err)
 	}
 }
@@ -217,5 +217,29 @@ func TestFormatIsGolden(t *testing.T) {
 	got := fmt.Sprintf("%x %x", wire.MustMarshal(Table{{{"a", 7, true, 2}}, {{"g", 8, false, 0}}}), wire.MustMarshal(Accounts{{{"a", 7, true}}, {{"g", 8, false}}}))
 	if want := "8281a4016161020703f5040281a20161670208 8281a3016161020703f581a20161670208"; got != want {
 		t.Errorf("%s, want %s", got, want)
+	}
+}
+
+// In whatever order the members of an older cluster tell, a person's own number is the oldest one's: machines that have
+// her from a directory service know her by it. And a member that tells late takes nothing from who has come since.
+func TestLateMember(t *testing.T) {
+	var table Table
+	enter := func(n ids.Node, first, awaited bool, users ...Account) {
+		var err error
+		if table, err = table.Enter(n, Accounts{User: users}, first, awaited); err != nil {
+			t.Fatal(err)
+		}
+	}
+	third := []Account{{Name: "ana", Number: 1000}, {Name: "carol", Number: 1003}}
+	enter(3, true, true, third[0])
+	enter(3, false, true, third...)
+	carol := table.Map(Accounts{User: third}).ToTree.Of(User, 1003)
+	enter(1, true, false, Account{Name: "ana", Number: 1001}, Account{Name: "dave", Number: 1003})
+	m := table.Map(Accounts{})
+	if m.Name(User, carol) != "carol" || m.Name(User, 1003) != "dave" {
+		t.Errorf("what carol has stored under %d is %s's; 1003 is %s's", carol, m.Name(User, carol), m.Name(User, 1003))
+	}
+	if m.ToLocal.Of(User, 1001) != 1001 || m.ToLocal.Of(User, 1000) != 1001 || m.ToTree.Of(User, 1001) != 1001 {
+		t.Errorf("on a machine without accounts: %+v", m)
 	}
 }

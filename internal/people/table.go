@@ -183,14 +183,18 @@ func (b *book) close(k Kind) ([]Claim, error) {
 
 // Enter returns the table with a node's accounts in it. A number goes to who comes first with it. But
 // members of a cluster that was there before the table tell in any order: so the first time, a
-// node takes its numbers from those that are younger.
-func (t Table) Enter(node ids.Node, as Accounts, first bool) (_ Table, err error) {
+// node takes its numbers from those that are younger, and they are their people's own. With awaited an older member
+// has not told yet, and may take any number: then who is new on a node that has told gets one of the cluster's.
+func (t Table) Enter(node ids.Node, as Accounts, first, awaited bool) (_ Table, err error) {
 	for _, k := range Kinds {
 		b := open(t[k])
 		var names []string
 		for _, a := range as[k] {
-			if i, taken := b.at[a.Number]; !taken || first && b.claims[i].By > node {
+			if i, taken := b.at[a.Number]; !taken && (first || !awaited) || taken && first && b.claims[i].By > node {
 				names = append(names, b.give(a.Name, a.Number, node))
+				if own, at := b.own[a.Name], b.at[a.Number]; first && b.claims[own].By > node {
+					b.claims[own].Also, b.claims[at].Also, b.own[a.Name] = true, false, at
+				}
 			}
 			names = append(names, a.Name)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/shim"
 	"github.com/unum-os/unum/internal/wire"
 )
@@ -122,6 +123,11 @@ func (m *Manager) Again(r JobRecord) error {
 	l, err := r.launch()
 	if err == nil {
 		err = m.become(&l, r.Home)
+	}
+	if errs.Has(err, errs.Permission) { // no node would do better
+		r.State, r.Code, r.End, r.Text, r.Again = Killed, jobapi.CodeFailed, m.cfg.Clock.Wall().UnixNano(), errs.Line(err), nil
+		m.cfg.Registry.Put(r)
+		return nil
 	}
 	if err != nil {
 		return err

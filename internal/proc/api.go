@@ -51,11 +51,11 @@ func (a *jobsAPI) Kill(ctx context.Context, req *api.KillRequest) (*api.KillResp
 	if req.Signal < 0 || req.Signal > 64 {
 		return nil, errs.E(errs.Invalid, "", "", "signal %d: want 0 to 64", req.Signal)
 	}
-	return &api.KillResponse{}, a.h.Kill(ctx, ids.Job(req.Job), int(req.Signal), api.Peer(ctx).UID)
+	return &api.KillResponse{}, a.h.Kill(ctx, ids.Job(req.Job), int(req.Signal), a.user(ctx, req.Job))
 }
 
 func (a *jobsAPI) Forget(ctx context.Context, req *api.ForgetRequest) (*api.ForgetResponse, error) {
-	return &api.ForgetResponse{}, a.h.Forget(ctx, ids.Job(req.Job), api.Peer(ctx).UID)
+	return &api.ForgetResponse{}, a.h.Forget(ctx, ids.Job(req.Job), a.user(ctx, req.Job))
 }
 
 func (a *jobsAPI) Wait(ctx context.Context, req *api.WaitRequest) (*api.WaitResponse, error) {
@@ -68,7 +68,7 @@ func (a *jobsAPI) Wait(ctx context.Context, req *api.WaitRequest) (*api.WaitResp
 
 func (a *jobsAPI) Logs(req *api.LogsRequest, out grpc.ServerStreamingServer[api.LogsResponse]) error {
 	has := &seen{ids.Incarnation(req.Incarnation), [2]int64{int64(req.Stdout), int64(req.Stderr)}}
-	return a.h.output(out.Context(), ids.Job(req.Job), api.Peer(out.Context()).UID, req.Follow, has, func(fd int, data []byte) error {
+	return a.h.output(out.Context(), ids.Job(req.Job), a.user(out.Context(), req.Job), req.Follow, has, func(fd int, data []byte) error {
 		piece := &api.LogsResponse{Fd: int32(fd), Data: data, Incarnation: uint64(has.incarnation)}
 		if fd == 0 {
 			piece.Stdout, piece.Stderr = uint64(has.at[0]), uint64(has.at[1])
@@ -83,7 +83,7 @@ func (a *jobsAPI) Why(ctx context.Context, req *api.WhyRequest) (*api.WhyRespons
 }
 
 func (a *jobsAPI) Migrate(ctx context.Context, req *api.MigrateRequest) (*api.MigrateResponse, error) {
-	w := Wish{Job: ids.Job(req.Job), UID: api.Peer(ctx).UID, Method: Method(req.Method)}
+	w := Wish{Job: ids.Job(req.Job), UID: a.user(ctx, req.Job), Method: Method(req.Method)}
 	if w.Reason = fmt.Sprintf("user %d asked for that", w.UID); w.UID == 0 {
 		w.Reason = "root asked for that"
 	}
@@ -101,6 +101,12 @@ func (a *jobsAPI) Migrate(ctx context.Context, req *api.MigrateRequest) (*api.Mi
 		return nil, err
 	}
 	return m.ToAPI(), nil
+}
+
+// user returns who asks about a job.
+func (a *jobsAPI) user(ctx context.Context, job uint64) uint32 {
+	p := api.Peer(ctx)
+	return a.h.actingOn(ctx, ids.Job(job), p.UID, p.Also)
 }
 
 func asker(ctx context.Context) direct.Who {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"time"
 
@@ -44,7 +45,7 @@ func (h *Home) Save(ctx context.Context, who direct.Who, id ids.Job, path string
 	}
 	ctx, cancel := context.WithTimeout(ctx, migrateLimit)
 	defer cancel()
-	req := saveReq{Job: id, UID: who.UID}
+	req := saveReq{Job: id, UID: h.actingOn(ctx, id, who.UID, who.Also)}
 	if path != "" {
 		if req.Dir, err = s.dir(ctx, who, path, mayWrite); errs.Has(err, errs.NotFound) {
 			var above ids.Inode
@@ -110,7 +111,7 @@ func (h *Home) find(ctx context.Context, who direct.Who, n *Named, want uint32) 
 	if dir, err = s.dir(ctx, who, n.Path, want); err != nil {
 		return c, 0, err
 	}
-	if c, err = s.open(ctx, dir); err == nil && who.UID != 0 && who.UID != c.UID {
+	if c, err = s.open(ctx, dir); err == nil && who.UID != 0 && who.UID != c.UID && !slices.Contains(who.Also, c.UID) {
 		err = errs.E(errs.Permission, "", "", "it is the checkpoint of another user's job")
 	}
 	return c, dir, errs.Wrap(err, "", n.Path)
@@ -119,6 +120,9 @@ func (h *Home) find(ctx context.Context, who direct.Who, n *Named, want uint32) 
 // pathOf returns that of a job's usual checkpoint. Root's is looked for among all users': the job may be forgotten.
 func (s *Shelf) pathOf(ctx context.Context, who direct.Who, id ids.Job) (string, error) {
 	users := []string{fmt.Sprint(who.UID)}
+	for _, uid := range who.Also {
+		users = append(users, fmt.Sprint(uid))
+	}
 	if top, err := s.Files.Lookup(ctx, ids.RootInode, shelfName); err == nil && who.UID == 0 {
 		all, _ := s.Files.List(ctx, top.Ino)
 		users = append(users, all...)
@@ -189,7 +193,7 @@ func (h *Home) Restore(ctx context.Context, who direct.Who, n Named, on string, 
 	if force {
 		l.From.Force = &who
 	}
-	if l.Program.Argv = CutArgv(was.Argv, keptArgv); who.UID == l.UID {
+	if l.Program.Argv = CutArgv(was.Argv, keptArgv); who.UID == l.UID || slices.Contains(who.Also, l.UID) {
 		l.Groups = who.Groups
 	}
 	h.restoredAt(l)

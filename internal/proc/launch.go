@@ -138,7 +138,9 @@ func (j *job) shimNote() []byte {
 
 // fits asks a shim whether this node has what a job needs, and returns why not.
 func (m *Manager) fits(l launch, home ids.Node) *ending {
-	if err := m.become(&l, home); err != nil {
+	if err := m.become(&l, home); errs.Has(err, errs.Permission) && l.Incarnation > 1 {
+		return nil // whoever gets the job ends it, and says why
+	} else if err != nil {
 		return &ending{Code: jobapi.CodeFailed, Text: errs.Line(err)}
 	}
 	if l.saved() {

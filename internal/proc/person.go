@@ -56,7 +56,7 @@ type Person struct {
 	Tree people.IDs `cbor:"2,keyasint"`
 	Home people.IDs `cbor:"3,keyasint"`           // the caller's numbers on the node where it was typed
 	Here people.IDs `cbor:"4,keyasint"`           // those of its processes; set by the node that runs it
-	Seen uint64     `cbor:"5,keyasint,omitempty"` // the version of the table by which its home went
+	Seen uint64     `cbor:"5,keyasint,omitempty"` // the version of the table by which its home went; 0: that had not told its accounts
 }
 
 // person returns as whom the job runs. Of one that release 091ccdd began only the user's number is known.
@@ -87,12 +87,8 @@ func (h *Home) vouch(ctx context.Context, l *launch) error {
 
 // restoredAt says whose job it is that goes on from a checkpoint, with this node as its home.
 func (h *Home) restoredAt(l *launch) {
-	p := Person{Tree: people.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}}
-	if l.As != nil {
-		p.Name = l.As.Name
-	}
-	p.Home = orAlike(h.cfg.People).Map().ToLocal.IDs(p.Tree)
-	l.As = &p
+	m, tree := orAlike(h.cfg.People).Map(), people.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}
+	l.As = &Person{Name: m.Name(people.User, l.UID), Tree: tree, Home: m.ToLocal.IDs(tree), Seen: m.Version} // the checkpoint is whose its number is
 }
 
 // become finds the numbers under which a job is to run here, or says why it cannot.
@@ -100,6 +96,12 @@ func (m *Manager) become(l *launch, home ids.Node) error {
 	ps := orAlike(m.cfg.People)
 	if l.As == nil { // release 091ccdd has left it in the record, with the numbers of its home
 		l.typedBy(people.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}, ps.Of(home))
+	}
+	if was := *l.As; was.Name != "" && ps.Map().Name(people.User, was.Tree.UID) != was.Name { // an older member may have taken her number
+		again := *l
+		if again.typedBy(was.Home, ps.Of(home)); again.As.Name == was.Name {
+			*l = again
+		}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), sureLimit)
 	defer cancel()
@@ -167,10 +169,10 @@ func (m *Manager) Disown(own people.Map) {
 		r := j.record()
 		p := r.person()
 		on, why := m.cfg.Self, p.changed(own)
-		if r.As == nil && why == "" { // it has the number of its home
-			p.Tree.UID = orAlike(m.cfg.People).Of(r.Home).ToTree.Of(people.User, r.UID)
-			if !own.Is(people.User, r.UID, p.Tree.UID) && own.Name(people.User, r.UID) != own.Name(people.User, p.Tree.UID) {
-				why = fmt.Sprintf("its number %d is not that of %s, who began it", r.UID, called(own, number{people.User, p.Tree.UID}))
+		if p.Seen == 0 && why == "" { // nobody knew then whose number that was at its home
+			here, began := p.Here.UID, orAlike(m.cfg.People).Of(r.Home).ToTree.Of(people.User, p.Home.UID)
+			if !own.Is(people.User, here, began) && own.Name(people.User, own.ToTree.Of(people.User, here)) != own.Name(people.User, began) {
+				why = fmt.Sprintf("its number %d is not that of %s, who began it", here, called(own, number{people.User, began}))
 			}
 		}
 		if root := r.Root; why == "" && root != nil && root.Node != 0 && r.UID != 0 {
@@ -232,6 +234,16 @@ func (m *Manager) samePeople(ctx context.Context, p *proposal) error {
 		}
 	}
 	return nil
+}
+
+// actingOn returns as which of her tree numbers a user asks about a job: the job's, if that is one of them.
+func (h *Home) actingOn(ctx context.Context, id ids.Job, uid uint32, also []uint32) uint32 {
+	if len(also) > 0 {
+		if r, err := h.locateOutput(ctx, id); err == nil && slices.Contains(also, r.UID) {
+			return r.UID
+		}
+	}
+	return uid
 }
 
 // Shown is ToAPI for the users of this node.

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/exportfs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/people"
 	"github.com/unum-os/unum/internal/proc/held"
 	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/shim"
@@ -151,11 +152,14 @@ func (j *job) giveRoot(spec *shim.Spec, root *Root, unlike string) (err error) {
 	case !m.lendsRoots():
 		return errs.E(errs.NotSupported, "", "", "a command gets the files of another node only where the tree is mounted at /unum")
 	default:
-		view, err := j.borrow(root, exportfs.Who{UID: spec.UID, GID: spec.GID, Groups: spec.Groups})
+		ps := orAlike(m.cfg.People)
+		way := ps.Map().From(ps.Of(root.Node))
+		view, err := j.borrow(root.Node, exportfs.Person{There: root.As, Here: exportfs.Who{UID: spec.UID, GID: spec.GID, Groups: spec.Groups},
+			Users: way[people.User], Groups: way[people.Group]})
 		if err != nil {
 			return err
 		}
-		spec.Root, whose = &shim.Root{Dir: view.Dir}, "those of node "+root.Node.String()
+		spec.Root, whose = &shim.Root{Dir: view.Dir, Users: way[people.User], Groups: way[people.Group]}, "those of node "+root.Node.String()
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -170,17 +174,17 @@ func (j *job) giveRoot(spec *shim.Spec, root *Root, unlike string) (err error) {
 }
 
 // borrow returns a view of another node's files, with which the job lives and ends.
-func (j *job) borrow(root *Root, here exportfs.Who) (*exportfs.View, error) {
+func (j *job) borrow(n ids.Node, p exportfs.Person) (*exportfs.View, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), dialTimeout)
 	defer cancel()
-	view, release, err := j.m.cfg.Views.Get(ctx, root.Node, exportfs.Person{There: root.As, Here: here})
+	view, release, err := j.m.cfg.Views.Get(ctx, n, p)
 	if err != nil {
 		return nil, err
 	}
 	j.mu.Lock()
 	j.view, j.rec.View = view, view.Dir
 	j.mu.Unlock()
-	go j.liveWith(view, release, root.Node)
+	go j.liveWith(view, release, n)
 	return view, nil
 }
 

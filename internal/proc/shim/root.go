@@ -21,6 +21,10 @@ type Root struct {
 	Dir   string `cbor:"1,keyasint"`
 	Named bool   `cbor:"2,keyasint,omitempty"` // by its user, who must be able to reach it
 	Fixed bool   `cbor:"3,keyasint,omitempty"` // nothing in it can be changed
+
+	// Users and Groups have this node's numbers for those in its accounts, where they are others.
+	Users  map[uint32]uint32 `cbor:"4,keyasint,omitempty"`
+	Groups map[uint32]uint32 `cbor:"5,keyasint,omitempty"`
 }
 
 // unlike returns a path that is not on this node as where the command was typed; "" if there is none.
@@ -75,6 +79,9 @@ func (sp *Spec) enter() error {
 		if err != nil && err != unix.ENOENT { // else it has just gone
 			return &os.PathError{Op: "mount", Path: "/" + name, Err: err}
 		}
+	}
+	if err := errors.Join(renumber(top, "passwd", r.Users, r.Groups), renumber(top, "group", r.Groups, nil)); err != nil {
+		return err
 	}
 	if err := errors.Join(unix.MountSetattr(top, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}), unix.Fchdir(top)); err != nil {
 		return err

@@ -1,0 +1,70 @@
+package shim
+
+import (
+	"errors"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// maxAccounts bounds /etc/passwd and /etc/group of a job's home, in bytes.
+const maxAccounts = 16 << 20
+
+// renumber covers a file of accounts in the root at top with one that has this node's numbers in its third and fourth field.
+// Else a name would lead to the number that somebody else has here.
+func renumber(top int, name string, third, fourth map[uint32]uint32) error {
+	if len(third)+len(fourth) == 0 {
+		return nil
+	}
+	fd, err := unix.Openat2(top, "etc/"+name, &unix.OpenHow{Flags: unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+	if err == unix.ENOENT || err == unix.EACCES { // it names nobody to the job
+		return nil
+	} else if err != nil {
+		return &os.PathError{Op: "open", Path: "/etc/" + name, Err: err}
+	}
+	theirs := os.NewFile(uintptr(fd), "/etc/"+name)
+	defer theirs.Close()
+	was, err := io.ReadAll(io.LimitReader(theirs, maxAccounts))
+	text := renumbered(string(was), third, fourth)
+	if err != nil || text == string(was) {
+		return err
+	}
+	own, err := unix.Openat(top, "."+name, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o644)
+	if err != nil {
+		return err
+	}
+	ours := os.NewFile(uintptr(own), name)
+	_, err = ours.WriteString(text)
+	if err = errors.Join(err, ours.Chmod(0o644), ours.Close()); err != nil {
+		return err
+	}
+	tree, err := unix.OpenTree(top, "."+name, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(tree)
+	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
+		return err
+	}
+	return unix.MoveMount(tree, "", fd, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH)
+}
+
+func renumbered(text string, third, fourth map[uint32]uint32) string {
+	var b strings.Builder
+	for line := range strings.Lines(text) {
+		f := strings.Split(line, ":")
+		for i, to := range []map[uint32]uint32{2: third, 3: fourth} {
+			if i >= len(f) {
+				break
+			}
+			if n, err := strconv.ParseUint(f[i], 10, 32); err == nil && to[uint32(n)] != 0 {
+				f[i] = strconv.FormatUint(uint64(to[uint32(n)]), 10)
+			}
+		}
+		b.WriteString(strings.Join(f, ":"))
+	}
+	return b.String()
+}
