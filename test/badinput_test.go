@@ -307,15 +307,15 @@ func badStreams(t *testing.T, c *cluster) {
 		code        int
 		err         string
 	}{
-		{"cat <&-", "", 0, ""}, // see docs: it reads as empty
+		{"cat <&-", "", 1, "cat: -: Bad file descriptor\ncat: closing standard input: Bad file descriptor\n"}, // as without Unum, like all here
 		{"cat </dev/null", "", 0, ""},
 		{": | RUN cat", "", 0, ""},
 		{"sh -c 'cat; echo end' </dev/null", "end\n", 0, ""},
 		{"sh -c 'exit 3' <&-", "", 3, ""},
-		{"sh -c 'echo lost; echo said >&2; exit 4' >&-", "", 4, "said\n"},
+		{"sh -c 'echo lost 2>/dev/null || echo said >&2; exit 4' >&-", "", 4, "said\n"},
 		{"sh -c 'echo said; echo lost >&2; exit 5' 2>&-", "said\n", 5, ""},
 		{"sh -c 'exit 6' <&- >&- 2>&-", "", 6, ""},
-		{"sh -c 'echo x; exit 0' >/dev/full", "", 125, "unum: run: cannot write to stdout: no space left on device\n"},
+		{"/bin/echo x >/dev/full", "", 1, "/bin/echo: write error: No space left on device\n"},
 		{"yes | head -n 2", "y\ny\n", 0, ""},
 		{"sh -c 'exec <&- >&- 2>&-; exit 8'", "", 8, ""},
 	}

@@ -158,7 +158,7 @@ func peopleRunCommands(c folk) {
 	c.gets("ana@n1", "unum run --on n2 --root home sh -c 'umask 077; echo hers > /home/all/ana; cat /home/all/ana'; stat -c %U /home/all/ana", "hers ana")
 	c.fails("ana@n1", "unum run --on n2 --root home cat /home/all/bob", denied)
 	// Names there lead to the same people.
-	c.gets("ana@n1", "unum run --on n2 --root home sh -c 'id -un; stat -c %U /home/all/bob ana/f; echo > ana/h; chgrp lab ana/h; setfacl -m u:ida:r ana/h'; stat -c %G ana/h", "ana bob ana lab")
+	c.gets("ana@n1", "unum run --on n2 --root home sh -c 'id -un; stat -c %U /home/all/bob ana/f; echo > ana/h; chown :lab ana/h && setfacl -m u:ida:r ana/h'; stat -c %G ana/h", "ana bob ana lab")
 	c.reads("ana@n1", "getfacl -c ana/h", "user:ida:r--")
 	// Who has no account there is not who has her number.
 	c.gets("eve@n1", "unum run --on n2 sh -c 'cat eve/f; echo > eve/g'; stat -c %U eve/g", "of eve eve")
