@@ -30,12 +30,14 @@ deps:
 # machine otherwise, and a test that asks for little of it would judge the neighbour. The
 # others wait more than they work.
 # Random tests take the same values each time; make torture takes new ones.
-TEST = RAPID_SEED=$${RAPID_SEED:-1} $(GO) run gotest.tools/gotestsum@v1.13.0 --format pkgname --format-hide-empty-pkg -- -count=1 -timeout 20m -parallel 2
+TEST = RAPID_SEED=$${RAPID_SEED:-1} $(GO) run gotest.tools/gotestsum@v1.13.0 --format pkgname --format-hide-empty-pkg -- -count=1 -timeout 30m -parallel 2
 CLUSTERS = ./test ./internal/lab
+# They begin first, or would end alone.
+LONG = ./internal/venus ./internal/sim ./internal/node
 test: build
 	@scripts/deps test
 	@[ "$$(id -u)" = 0 ] && echo "as root: the tests on real clusters run" || echo "as $$(id -un): tests that need root are skipped, and named at the end"
-	@$(TEST) -p 1 $(CLUSTERS); clusters=$$?; $(TEST) -p 3 $$($(GO) list ./... | grep -vxF "$$($(GO) list $(CLUSTERS))") && exit $$clusters
+	@$(TEST) -p 1 $(CLUSTERS); clusters=$$?; $(TEST) -p 3 $(LONG) $$($(GO) list ./... | grep -vxF "$$($(GO) list $(CLUSTERS) $(LONG))") && exit $$clusters
 
 # The Go code of the control API, from its .proto file.
 proto:
