@@ -259,12 +259,11 @@ func (d *dump) survey(still bool) (*held.Survey, error) {
 	if err := d.rootGoes(root); err != nil {
 		return nil, err
 	}
-	d.job.Shares = root != nil || d.lends && !restart
+	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil
 	holds, err := held.Take(d.job, still)
 	if err != nil || root == nil {
 		return holds, err
 	}
-	holds.Tied = ""
 	for _, f := range holds.Files {
 		if view != nil && f.Place != held.Tree && view.Locked(f.Ino) {
 			return nil, errs.E(errs.NotSupported, "", "", "it has %s of node %v open, which is locked", f.Path, root.Node)

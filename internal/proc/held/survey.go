@@ -75,6 +75,8 @@ type Job struct {
 	Tree    string // where the tree is mounted; "": nowhere
 	// Shares says that it can have the same files at another node, but for those in jobapi.Own.
 	Shares bool
+	// Rooted says that it has them wherever it runs: they do not tie it.
+	Rooted bool
 
 	// Images is set while a restore is not complete: the device of its images, of which the
 	// processes still hold something.
@@ -154,6 +156,9 @@ func Take(j Job, still bool) (*Survey, error) {
 			}
 		}
 		ps = append(ps, children(p.pid)...)
+	}
+	if j.Rooted {
+		s.Tied = ""
 	}
 	if err := s.sockets.judge(&s.Survey, still); err != nil {
 		return nil, err
