@@ -17,7 +17,7 @@ var layers = [][]string{
 	{"image"},
 	{"criu"},
 	{"lease", "hold", "sched", "quorum", "placement", "people"},
-	{"chart"},
+	{"chart", "fsuser"},
 	{"econ"},
 	{"identity"},
 	{"principal"},

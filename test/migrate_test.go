@@ -301,17 +301,17 @@ func streamsMove(c moves) {
 	}
 }
 
-// unreadMoves: a command whose caller waits for it to read what it was shown gets all its input, and once.
+// unreadMoves: a command whose caller waits for it to read what it was shown gets all its input, and once; and leaves the rest.
 func unreadMoves(c moves) {
 	c.must("n1", "mkdir /unum/unread")
-	cmd, in, out, errOut := c.caller(`cd /unum/unread && exec UNUM run --name unread --on n2 sh -c 'read a; touch ready; until [ -e go ]; do sleep 0.1; done; cat'`)
+	cmd, in, out, errOut := c.caller(`cd /unum/unread && UNUM run --name unread --on n2 sh -c 'read a; touch ready; until [ -e go ]; do sleep 0.1; done; read a; read b; echo $a $b'; cat`)
 	io.WriteString(in, "one\ntwo\n")
 	c.await("unread/ready")
 	c.move(c.named("unread"), "n3")
-	io.WriteString(in, "three\n")
+	io.WriteString(in, "three\nfour\n")
 	in.Close()
 	c.must("n1", "touch /unum/unread/go")
-	if got, _ := io.ReadAll(out); cmd.Wait() != nil || string(got) != "two\nthree\n" {
+	if got, _ := io.ReadAll(out); cmd.Wait() != nil || string(got) != "two three\nfour\n" {
 		c.t.Errorf("%q, %v: %s", got, cmd.ProcessState, errOut)
 	}
 }

@@ -14,7 +14,7 @@ func rootWith(t *testing.T, script string) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "root")
 	onMachine(t, `umask 022; mkdir "$1"; cd "$1"; mkdir bin etc home; PATH=$PATH:/usr/sbin
-		for p in sh cat id rm ls mv stat mkdir chown chmod sleep setpriv setfacl getfacl useradd userdel groupadd; do
+		for p in sh cat id rm ls mv stat mkdir chown chmod sleep setpriv setfacl getfacl useradd userdel groupadd groupdel; do
 			p=$(which $p); cp $p bin
 			cp --parents -nL $(ldd $p | grep -o '/[^ ]*') .
 		done
@@ -160,6 +160,11 @@ func peopleRunCommands(c folk) {
 	// Names there lead to the same people.
 	c.gets("ana@n1", "unum run --on n2 --root home sh -c 'id -un; stat -c %U /home/all/bob ana/f; echo > ana/h; chown :lab ana/h && setfacl -m u:ida:r ana/h'; stat -c %G ana/h", "ana bob ana lab")
 	c.reads("ana@n1", "getfacl -c ana/h", "user:ida:r--")
+	c.reads("ana@n1", "unum run --on n2 --root home setfacl -m u:ida:r,g:ops:w /home/all/ana; getfacl -cE /home/all/ana", "user:ida:r-- group::--- group:ops:-w-")
+	c.gets("bob@n1", "setfacl -m u:ana:r /home/all/bob", "")
+	c.gets("ana@n1", "unum run --on n2 --root home cat /home/all/bob", "his")
+	c.does("n1", "mkdir -m 770 /home/ops; chown :ops /home/ops")
+	c.gets("n1", "unum run --on n2 --root home setpriv --reuid bob --regid bob --init-groups sh -c 'cd /home/ops; echo > f; chmod 4755 f; echo >> f'; stat -c '%U:%G %a' /home/ops/f", "bob:bob 755")
 	// Who has no account there is not who has her number.
 	c.gets("eve@n1", "unum run --on n2 sh -c 'cat eve/f; echo > eve/g'; stat -c %U eve/g", "of eve eve")
 	c.fails("eve@n1", "unum run --on n2 cat /tmp/max", denied)
@@ -214,14 +219,23 @@ func peopleChange(c folk) {
 	job = c.does("kim@n1", "unum run --detach --on n2 --root home sleep 1000")
 	c.does("n1", "userdel -f kim; useradd -u 1008 lea")
 	c.fails("kim@n2", "unum wait "+job, "on node n1 the number 1008, which it had as user kim, is lea's now")
+	job = c.does("bob@n1", "unum run --detach --on n2 --root home sleep 1000")
+	c.fails("n1", "unum user map --group lab 2002", "job "+job+" has that number")
+	c.does("n1", "groupdel ops; groupadd -g 2002 staff")
+	c.fails("bob@n2", "unum wait "+job, "on node n1 the number 2002, which it had as group ops, is staff's now")
 
 	// What is stored under 1003 is max's after all.
+	job = c.does("eve@n1", "unum run --detach sh -c 'echo printed'")
+	c.does("eve@n1", "unum wait "+job)
+	c.fails("max@n2", "unum logs "+job, "another user")
 	c.fails("max@n2", "unum user map max 1003", "administrator")
 	c.fails("n2", "unum user map nemo 1003", "no member has had")
 	c.reads("n2", "unum user map max 1003", "was eve's, and is max's now")
 	c.comes("max@n2", "cat eve/f max/f", "of eve of max")
 	c.reads("max@n2", "unum du eve", "eve")
+	c.gets("max@n2", "unum logs "+job, "printed")
 	c.comes("eve@n1", "cat eve/f", denied)
+	c.fails("eve@n1", "unum logs "+job, "another user")
 	c.reads("n1", "unum audit", "1003 to user max")
 }
 
@@ -232,7 +246,8 @@ func (c folk) account(node, name string, number int) {
 		echo %s:x:%d: >> /run/own-group; echo %[1]s:x:%[2]d:%[2]d::/:/bin/sh >> /run/own-passwd`, name, number))
 }
 
-// peopleMove has a user with one number on n1 and another on n2 and n3. Her processes keep theirs.
+// peopleMove has a user with one number on n1 and another on n2 and n3. Her processes keep theirs; but her group lab
+// has on n3 the number that ops has elsewhere.
 func peopleMove(m moves) {
 	c := folk(m)
 	c.account("n1", "ana", 41001)
@@ -242,21 +257,28 @@ func peopleMove(m moves) {
 		c.account(n, "ana", 41002)
 		c.account(n, "bob", 41001)
 	}
+	for n, numbers := range map[string][]any{"n1": {42001, 42002}, "n2": {42001, 42002}, "n3": {42002, 42001}} {
+		c.must(n, fmt.Sprintf("echo lab:x:%d:ana >> /run/own-group; echo ops:x:%d: >> /run/own-group", numbers...))
+		c.comes(n, "UNUM user map --all", fmt.Sprint(n, "=", numbers[1]))
+	}
 	// The program may lie where only root can look.
 	for _, n := range three {
 		c.must(n, "cp UNUM /run/for-all && chmod 755 /run/for-all")
 	}
 	c.does("n1", "mkdir -m 700 people; chown ana people")
-	job := c.does("ana@n1", `cd people; /run/for-all run --detach --on n2 sh -c 'echo mine > /tmp/hers; exec < /tmp/hers; echo > ready; until [ -e stop ]; do sleep 0.1; done; cat > last; id -un'`)
+	job := c.does("ana@n1", `cd people; /run/for-all run --detach --on n2 sh -c 'echo mine > /tmp/hers; chgrp lab /tmp/hers; exec < /tmp/hers; echo > ready
+		until [ -e stop ]; do echo $(id -Gn; stat -c %G /tmp/hers) on $(cat /proc/sys/kernel/hostname) > groups; sleep 0.1; done; cat > last; id -un'`)
 	m.await("people/ready")
 	c.fails("ana@n1", "/run/for-all migrate "+job+" n1", "the number 41002 for user ana, which has 41001 there")
 	c.does("ana@n1", "/run/for-all migrate "+job+" n3")
+	c.comes("n3", "cat people/groups", "ana lab lab on n3")
 	c.does("ana@n2", "/run/for-all checkpoint "+job)
 	m.kill(job)
 	c.gets("n2", "stat -c %U:%G .checkpoints/41001/"+job, "ana:ana")
 	c.fails("bob@n2", "/run/for-all restore /unum/.checkpoints/41001/"+job, denied)
 	c.fails("ana@n1", "/run/for-all restore --on n1 "+job, "which has 41001 there")
 	job = c.does("ana@n1", "/run/for-all restore --on n2 "+job)
+	c.comes("n2", "cat people/groups", "ana lab lab on n2")
 	if got := m.end("people", job); !strings.HasSuffix(got, "ana\ncode 0\n") {
 		c.t.Errorf("it ends with %q", got)
 	}

@@ -3,7 +3,6 @@ package test
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -27,14 +26,15 @@ func debianRoot(t *testing.T, release, packages string) string {
 	return dir
 }
 
-// TestDebianReleases: three machines with three releases of Debian, of which one has a compiler, are one computer.
+// TestDebianReleases: three machines with three releases of Debian, of which one has no compiler, are one computer.
 func TestDebianReleases(t *testing.T) {
 	if !torture() {
 		t.Skip("a long run, with packages from the network: UNUM_TORTURE")
 	}
 	need.Program(t, "debootstrap")
 	need.CRIU(t, criu.Find)
-	c := up(t, 3, "--root", "n1="+debianRoot(t, "bookworm", ",gcc,libc6-dev"), "--root", "n2="+debianRoot(t, "trixie", ""), "--root", "n3="+debianRoot(t, "bullseye", ""))
+	const compiler = ",gcc,libc6-dev"
+	c := up(t, 3, "--root", "n1="+debianRoot(t, "bookworm", compiler), "--root", "n2="+debianRoot(t, "trixie", ""), "--root", "n3="+debianRoot(t, "bullseye", compiler))
 	long := func(node, script string) string {
 		t.Helper()
 		out, e, code := c.unum(20*time.Minute, "lab", "exec", "--name", c.name, node, "--", "sh", "-ec", "PATH=/root/bin:/usr/local/bin:/usr/bin:/bin; cd /root; "+script)
@@ -66,18 +66,11 @@ func TestDebianReleases(t *testing.T) {
 		on(node+", unum each", long(node, "cd /unum; seq 100 | unum each --not-on "+node+" tool"), version)
 	}
 
-	dir := t.TempDir()
-	fetch := exec.Command("sh", "-c", fetchSource+"; dpkg-source -q -x ./*.dsc src", "sh", "hello")
-	fetch.Dir = dir
-	if out, err := fetch.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %.2000s", err, out)
+	for _, project := range []string{"hello", "tree"} {
+		onMachine(t, `cd "$4"; `+fetchSource+`; dpkg-source -q -x ./*.dsc "$1"; tar c "$1" | "$2" lab exec --name "$3" n1 -- tar x -C /unum`, project, c.bin, c.name, t.TempDir())
 	}
-	put := exec.Command("sh", "-c", `tar c -C "$1" src | "$2" lab exec --name "$3" n1 -- tar x -C /unum`, "sh", dir, c.bin, c.name)
-	if out, err := put.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	const build = `cd /unum/src; export LC_ALL=C SOURCE_DATE_EPOCH=1700000000; make -s clean >&2; make -s -j8 %s hello >&2; ./hello; sha256sum hello`
-	want := long("n1", "cd /unum/src; ./configure --quiet >&2; make -s >&2; "+fmt.Sprintf(build, ""))
+	const build = `cd /unum/hello; export LC_ALL=C SOURCE_DATE_EPOCH=1700000000; make -s clean >&2; make -s -j8 %s hello >&2; ./hello; sha256sum hello`
+	want := long("n1", "cd /unum/hello; ./configure --quiet >&2; make -s >&2; "+fmt.Sprintf(build, ""))
 	for range 3 {
 		if got := long("n1", fmt.Sprintf(build, `SHELL="unum sh" CC='echo $$UNUM_NODE >> /unum/ran; gcc'`)); got != want {
 			t.Errorf("built on all nodes: %q, on one: %q", got, want)
@@ -89,6 +82,16 @@ func TestDebianReleases(t *testing.T) {
 	}
 	if t.Logf("gcc ran on %v", ran); len(ran) != 3 {
 		t.Errorf("gcc ran on %v", ran)
+	}
+
+	for _, node := range three {
+		// Where there is a compiler all commands have that one, and the program is the same as one made there alone.
+		out := long(node, `cd /unum/tree; build() { make -s clean; make -s -j8 CFLAGS=-O0 "$@"; ./tree -d --noreport doc; if [ -e /usr/bin/gcc ]; then sha256sum tree; fi; }
+			want=doc; if [ -e /usr/bin/gcc ]; then want=$(build); fi
+			for i in $(seq 100); do test "$(build SHELL="unum sh")" != "$want" || echo right; done`)
+		if n := strings.Count(out, "right\n"); n != 100 {
+			t.Errorf("%s: %d of 100 builds are right", node, n)
+		}
 	}
 
 	for _, node := range three {

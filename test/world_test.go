@@ -99,6 +99,7 @@ func homeIsFresh(c world) {
 		change rm d/new
 		change sh -c 'mv d d2; mv e d'
 		change $away sh -c 'test ! -e d/new && echo made > d/x && mv d/x d/new && cat d/new > /dev/null'
+		change rm d/new; change sh -c 'rm -r d; mkdir d; echo anew > d/new'
 		change mount -t tmpfs none d
 		change umount d`, "")
 	c.says("echo a > grows; $away sh -c 'cat grows; touch looked; until grep b grows && ls later 2>/dev/null; do sleep 0.02; done | tail -2' & "+
@@ -123,6 +124,20 @@ func locksAtHome(c world) {
 	c.says("touch lock; flock lock $away flock -n lock true || echo held; $away flock -n lock echo free", "held\nfree\n")
 	c.says("$away flock lock sh -c 'touch has; "+untilThere("enough")+"' & "+untilThere("has")+"; flock -n lock true || echo held; touch enough; flock lock echo free; wait $!", "held\nfree\n")
 	c.says("$away "+record+" 'touch has2; "+untilThere("enough2")+"' & "+untilThere("has2")+"; "+record+" true 2>/dev/null || echo held; touch enough2; wait $!; "+record+" 'echo free'", "held\nfree\n")
+	// A write lock by another descriptor than the read lock before it.
+	c.says(`$away python3 -c 'from fcntl import *; lockf(r := open("lock"), LOCK_SH); lockf(r, LOCK_UN); lockf(open("lock", "r+"), LOCK_EX)'`, "")
+	// Who has a lock reads what the last one has written: by flock and in place, and as git does it.
+	c.says(`cat > add <<'END'
+import fcntl, os
+for _ in range(100):
+    with open("a", "r+") as f:
+        fcntl.flock(f, fcntl.LOCK_EX); n = int(f.read()); f.seek(0); f.write(str(n + 1))
+    while True:
+        try: f = open("b.lock", "x"); break
+        except FileExistsError: os.sched_yield()
+    f.write(str(int(open("b").read()) + 1)); f.close(); os.rename("b.lock", "b")
+END
+		printf 0 | tee a > b; $away python3 add & unum run --not-on n1,n2 python3 add; wait $!; echo $(cat a) $(cat b)`, "200 200\n")
 }
 
 func programIsReplaced(c world) {
@@ -136,10 +151,11 @@ func programIsReplaced(c world) {
 }
 
 func rootsInTree(c world, root string) {
-	c.says(fmt.Sprintf("cp -a '%s' /unum/w/root; chmod 755 /unum/w/root; rm -r /unum/w/root/usr/local; tar czf root.tgz -C /unum/w/root .", root), "")
+	c.says(fmt.Sprintf("cp -a '%s' /unum/w/root; chmod 755 /unum/w/root; rm -rf /unum/w/root/usr/local; tar czf root.tgz -C /unum/w/root .", root), "")
 	c.says("unum run --on n1 --root /unum/w/root sh -c 'pwd; id -u zora; echo changed > /home/new'; cat /unum/w/root/home/new", "/\n4711\nchanged\n")
 	c.says("cd /unum/w; "+asZora+"$away --root "+filepath.Join(c.home, "root.tgz")+" sh -c 'pwd; only-there; test ! -e /home/new'", "/unum/w\nn2\n")
 	c.fails(asZora+"unum run --root root.tgz rm /home/old", 1, "Read-only")
+	c.says("echo /etc/hosts | "+asZora+"unum each --root root.tgz cat | cmp - /etc/hosts", "")
 	c.says("ls /unum/.roots/4711 | wc -l", "1\n")
 	c.fails("mkdir -m 700 /unum/w/closed; mv /unum/w/root /unum/w/closed; ln -s closed/root /unum/w/root; "+asZora+"unum run --root /unum/w/root true", 125, "ermission denied")
 	c.fails("unum run --root . true", 125, "has to be in /unum")
@@ -164,6 +180,11 @@ func movesWithFiles(c world) {
 	c.says("j=$(unum run --on n1 --detach "+counts+"); "+untilThere("count")+"; for to in n2 n3 n1 n2; do unum migrate $j $to > /dev/null || exit; "+goesOn+
 		"done; unum why $j | grep -c 'those of node n1'; touch stop; unum wait $j; unum logs $j; rm stop count", "1\nTrue #!/usr/bin/env python3\n")
 	c.fails("j=$($away --detach flock lock sh -c 'touch has3; sleep 1000'); "+untilThere("has3")+"; unum migrate $j n3; code=$?; unum kill $j; exit $code", 1, "locked")
+	// One that has become root would lend root's rights at n1 to all that its owner types within it.
+	c.fails("cp /usr/bin/setpriv bin/sudo; chmod 4755 bin/sudo; j=$("+asZora+"unum run --on n1 --detach sudo --reuid 0 sh -c 'touch is-root; exec sleep 1000'); "+untilThere("is-root")+
+		"; rm bin/sudo; unum migrate $j n2; code=$?; unum kill $j; exit $code", 1, "it needs")
+	c.says(`j=$($away --detach python3 -c 'import socket; s = socket.create_server(("", 0)); open("serves", "w"); s.accept()'); `+untilThere("serves")+
+		"; unum why $j | grep -c 'may miss its machine'; unum kill $j", "1\n")
 }
 
 func daemonsRestart(c world) {
@@ -178,15 +199,27 @@ func daemonsRestart(c world) {
 
 func homeDies(c world) {
 	const waits = " sh -c 'read word < /tmp/fifo; echo $word'"
-	c.says("$away mkfifo /tmp/fifo", "")
-	out, _ := c.at("$away --detach sh -c 'while :; do echo x >> busy; ls > /dev/null; done'; $away --detach --root root.tgz" + waits)
-	borrows, own, _ := strings.Cut(strings.TrimSpace(out), "\n")
+	c.says("$away mkfifo /tmp/fifo /tmp/fifo2", "")
+	out, _ := c.at("$away --detach sh -c 'while :; do echo x >> busy; ls > /dev/null; done'; $away --detach --root root.tgz" + waits +
+		"; cd /unum/w; $away --detach --restart cat /tmp/fifo2")
+	jobs := strings.Fields(out)
+	if len(jobs) != 3 {
+		c.t.Fatal(out)
+	}
+	borrows, own, restarts := jobs[0], jobs[1], jobs[2]
+	ended, _ := c.at("j=$(unum run --on n1 --detach echo was on n1); unum wait $j && echo $j")
 	c.lab("kill", "n1")
 	began := time.Now()
-	if out, code := c.sh("n2", "unum wait "+borrows); code != 125 || !strings.Contains(out, "it had the files of node n1, which has gone silent") {
+	if out, code := c.sh("n2", "unum wait "+borrows); code != 125 || !strings.Contains(out, "it had the files of node n1, which has gone silent") || time.Since(began) > time.Minute {
 		c.t.Errorf("after %v: code %d: %s", time.Since(began), code, out)
+	}
+	if got := c.must("n2", "unum logs "+ended); got != "was on n1\n" {
+		c.t.Errorf("the output of a job on a machine that is off: %q", got)
 	}
 	if got := c.must("n2", "echo lives > /tmp/fifo; unum wait "+own+" && unum logs "+own); got != "lives\n" {
 		c.t.Errorf("a job with a root in the tree: %q", got)
+	}
+	if got := c.must("n2", "echo lives > /tmp/fifo2; unum wait "+restarts+" && unum logs "+restarts); !strings.HasSuffix(got, "lives\n") {
+		c.t.Errorf("a job with --restart: %q", got)
 	}
 }

@@ -14,11 +14,11 @@ import (
 // imageCommand is what `unum run --root FILE` needs of the core.
 func imageCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:     face.ImageVerb + " FILE",
+		Use:     face.ImageVerb + " FILE PROCESSOR",
 		Short:   "Keep a tar or an OCI image in the tree, and print its directory",
-		Example: "  unum image rootfs.tar",
+		Example: "  unum image rootfs.tar amd64",
 		Hidden:  true,
-		Args:    cobra.ExactArgs(1),
+		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := control.Dial(cmd.Context(), control.Path())
 			if err != nil {
@@ -29,7 +29,7 @@ func imageCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			dir, err := image.Keep(cmd.Context(), args[0], string(store))
+			dir, err := image.Keep(cmd.Context(), args[0], string(store), args[1])
 			if err == nil {
 				_, err = fmt.Fprintln(cmd.OutOrStdout(), dir)
 			}

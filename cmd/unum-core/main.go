@@ -39,6 +39,7 @@ func main() {
 	comm.Set()
 	fusefs.GuardMain()
 	lab.InitMain()
+	face.Program = os.Getenv("UNUM_EXE")
 	ctx := signals.Context(context.Background())
 	root := rootCommand()
 	root.SetArgs(signalFlag(os.Args[1:]))

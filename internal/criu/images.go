@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
+	core "github.com/checkpoint-restore/go-criu/v8/crit/images/criu-core"
 	"github.com/checkpoint-restore/go-criu/v8/crit/images/fdinfo"
 	filelock "github.com/checkpoint-restore/go-criu/v8/crit/images/file-lock"
 	"github.com/checkpoint-restore/go-criu/v8/crit/images/mm"
@@ -171,6 +173,32 @@ func mend(f *fdinfo.FileEntry) {
 	if t := f.GetTfd(); t.GetTicks() > 0 && t.GetVsec() == 0 && t.GetVnsec() == 0 {
 		t.Vsec, t.Vnsec = t.Isec, t.Insec
 	}
+}
+
+// Regroup gives the threads other numbers for their groups.
+func (im *Images) Regroup(group func(uint32) uint32) error {
+	names, err := filepath.Glob(im.Path("core-*.img"))
+	for _, path := range names {
+		e, image := im.open(filepath.Base(path))
+		for thread := new(core.CoreEntry); e.next(thread); {
+			if c := thread.GetThreadCore().GetCreds(); c != nil { // a zombie has none
+				for _, n := range []*uint32{c.Gid, c.Egid, c.Sgid, c.Fsgid} {
+					*n = group(*n)
+				}
+				for i, n := range c.Groups {
+					c.Groups[i] = group(n)
+				}
+			}
+			image, e.err = appendEntry(image, thread)
+		}
+		if err = e.err; err == nil {
+			err = os.WriteFile(path, image, 0o600)
+		}
+		if err != nil {
+			break
+		}
+	}
+	return err
 }
 
 // lockKinds are CRIU's numbers for them.

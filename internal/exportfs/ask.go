@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/people"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -123,7 +124,7 @@ type request struct {
 	Kill bool            `cbor:"15,keyasint,omitempty"` // clear set-id bits
 
 	// Of views.
-	As    *Who         `cbor:"16,keyasint,omitempty"` // with whose rights
+	As    *people.IDs  `cbor:"16,keyasint,omitempty"` // with whose rights
 	Since moment       `cbor:"17,keyasint,omitzero"`  // of opChanges; else the server's, before it began
 	Wait  bool         `cbor:"18,keyasint,omitempty"` // for a change
 	Lock  *volume.Lock `cbor:"19,keyasint,omitempty"`

@@ -158,6 +158,11 @@ func (v *view) take(since moment, a *answer) (o outdated, anew bool) {
 			if len(c.Name) > 0 {
 				o.names[dirName{ino, string(c.Name)}] = true
 				delete(k.names, string(c.Name))
+			} else { // it may be gone, and the next one have its number
+				for name := range k.names {
+					o.names[dirName{ino, name}] = true
+				}
+				clear(k.names)
 			}
 			if c.Content && v.runs(ino, v.now) {
 				// Half of each would be no program: who runs it keeps its pages, and gets no more.
@@ -193,6 +198,33 @@ func (v *view) expire(o outdated, pages bool) (err error) {
 // pull returns when nothing is cached that had changed at the other node before the call. With wait
 // it waits a while for a change.
 func (v *view) pull(ctx context.Context, wait bool) error {
+	failed := v.pullInodes(ctx, wait)
+	select {
+	case v.naming <- struct{}{}:
+		defer func() { <-v.naming }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	v.mu.Lock()
+	names := v.stale
+	v.stale = map[dirName]bool{}
+	v.mu.Unlock()
+	return errors.Join(failed, v.expire(outdated{names: names}, false))
+}
+
+// claimed is called when a program has got a lock, or has made what may stand for one: it is to read what the last
+// one who had that has written. A name that leads to a replaced file is found stale by that file's attributes.
+func (v *view) claimed(ctx context.Context, names bool) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), followLimit)
+	defer cancel()
+	if names {
+		return v.pull(ctx, false)
+	}
+	return v.pullInodes(ctx, false)
+}
+
+// pullInodes is pull but for names, which it leaves in v.stale: so it waits for no directory that the kernel has locked.
+func (v *view) pullInodes(ctx context.Context, wait bool) error {
 	v.mu.Lock()
 	q := request{Op: opChanges, Since: v.now, Wait: wait}
 	v.mu.Unlock()
@@ -213,7 +245,10 @@ func (v *view) pull(ctx context.Context, wait bool) error {
 	if len(o.inodes) > 0 { // once more for answers that were on their way to the kernel
 		time.AfterFunc(fusefs.Slack, func() { v.expire(o, false) })
 	}
-	return v.expire(o, true)
+	v.mu.Lock()
+	maps.Copy(v.stale, o.names)
+	v.mu.Unlock()
+	return v.expire(outdated{inodes: o.inodes}, true)
 }
 
 // follow takes back what changes at the other node, until ctx ends.

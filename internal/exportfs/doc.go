@@ -18,7 +18,8 @@
 //   - An open file is held by the node that has it, until it is closed or its guest is
 //     gone; it may lose its name meanwhile.
 //   - In /unum/@ nothing is cached: what the other node says now is true. A view caches only what
-//     is watched, from before it was looked at. After Get or Sync it has nothing that was outdated before.
+//     is watched, from before it was looked at. After Get or Sync it has nothing that was outdated before,
+//     nor after a lock was got in it.
 //   - All that a view asks is done with its person's rights.
 //   - In /unum/@ only root changes anything. The kernel of the node where a program runs judges by
 //     owners and modes who may read, as it does for the volumes; so only nodes that are
@@ -35,5 +36,5 @@
 // # Locks
 //
 // Views.mu, then view.applying, view.mu, locks.mu, Tree.mu. Server.mu, watcher.mu and mounts.mu are leaves. held.mu is
-// held over calls on its file, view.applying over notifications of the kernel.
+// held over calls on its file, view.applying or view.naming over notifications of the kernel.
 package exportfs

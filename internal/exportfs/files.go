@@ -16,7 +16,7 @@ import (
 const (
 	// maxSpare is how many files a view keeps open that no program has open: to open them again costs no question.
 	maxSpare = 1024
-	// spareFor is how long after the last open they are closed: they keep their file systems from being unmounted.
+	// spareFor is how long after its last use such a one is closed: it keeps its file system from being unmounted.
 	spareFor = 10 * time.Second
 )
 
@@ -28,10 +28,11 @@ type file struct {
 	ino   ids.Inode
 	flags uint32
 	users int
-	runs  bool   // one of them may execute it
-	kept  bool   // it stays open when they have gone
-	at    moment // at which it was opened
-	mtime int64  // that it had then
+	runs  bool          // one of them may execute it
+	kept  bool          // it stays open when they have gone
+	at    moment        // at which it was opened
+	mtime int64         // that it had then
+	used  clock.Instant // when a program has closed it last
 	slot  *fusefs.Slot
 }
 
@@ -58,15 +59,15 @@ func (v *view) closeFile(fh uint64) {
 }
 
 // Open opens a file.
-func (v *view) Open(ctx context.Context, _ fusefs.Caller, ino ids.Inode, flags uint32, _ bool) (fusefs.Opened, error) {
+func (v *view) Open(ctx context.Context, _ fusefs.Caller, ino ids.Inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
 	reads := flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY
 	if fh := v.share(ino, flags, reads); fh != 0 {
 		return fusefs.Opened{Handle: fh, KeepCache: true}, nil
 	}
-	fh, a, err := v.open(ctx, ino, flags, false) // the other kernel clears set-id bits by itself
+	fh, a, err := v.open(ctx, ino, flags, killPriv)
 	if err == unix.ENFILE {
 		v.closeSpare(0)
-		fh, a, err = v.open(ctx, ino, flags, false)
+		fh, a, err = v.open(ctx, ino, flags, killPriv)
 	}
 	if err != nil {
 		return fusefs.Opened{}, err
@@ -91,7 +92,7 @@ func (v *view) share(ino ids.Inode, flags uint32, reads bool) uint64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	k := v.known[ino]
-	if v.used = clock.Now(); !reads || k == nil || k.kept == 0 {
+	if !reads || k == nil || k.kept == 0 {
 		return 0
 	}
 	f := v.files[k.kept]
@@ -136,6 +137,7 @@ func (v *view) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 		v.closeFile(fh)
 		return
 	}
+	f.used = clock.Now()
 	if v.spare++; v.spare > maxSpare {
 		for _, other := range v.files { // any
 			if other.users == 0 {
@@ -146,15 +148,13 @@ func (v *view) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 	}
 }
 
-// closeSpare closes the files that no program has open, if none was opened for so long.
+// closeSpare closes the files that no program has had open for so long.
 func (v *view) closeSpare(idle time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.spare == 0 || clock.Now().Sub(v.used) < idle {
-		return
-	}
+	now := clock.Now()
 	for _, f := range v.files {
-		if f.users == 0 {
+		if f.users == 0 && now.Sub(f.used) >= idle {
 			v.unkeep(v.known[f.ino])
 		}
 	}

@@ -58,7 +58,15 @@ func (v *view) locker(ctx context.Context, ino ids.Inode, key lockKey, via uint6
 	if l.handle != 0 || f == nil {
 		return l.handle, nil
 	}
-	fh, _, err := v.open(ctx, ino, f.flags&unix.O_ACCMODE, false)
+	// His record locks may come through any of his descriptors. For flock all do, and he may have no right to his by now.
+	modes := [2]uint32{unix.O_RDWR, f.flags & unix.O_ACCMODE}
+	if key.flock {
+		modes = [2]uint32{modes[1], unix.O_RDONLY}
+	}
+	fh, _, err := v.open(ctx, ino, modes[0], false)
+	if err != nil && modes[1] != modes[0] {
+		fh, _, err = v.open(ctx, ino, modes[1], false)
+	}
 	if err != nil {
 		return 0, err
 	}
@@ -126,6 +134,9 @@ func (v *view) SetLock(ctx context.Context, ino ids.Inode, via uint64, l volume.
 		case <-ctx.Done():
 			return errs.Interrupted.Err()
 		}
+	}
+	if err == nil && l.Type != unix.F_UNLCK {
+		return v.claimed(ctx, true)
 	}
 	return err
 }

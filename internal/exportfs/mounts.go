@@ -10,10 +10,12 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/signals"
 )
 
 // keeping are the file systems that belong to the node's disk though they have no block
-// device of their own.
+// device of their own. Package needs has them by number.
 var keeping = []string{"btrfs", "zfs", "ubifs", "overlay", "tmpfs", "ramfs"}
 
 const mountTable = "/proc/self/mountinfo"
@@ -43,7 +45,7 @@ func (m *mounts) over(p string) (x mount, root bool, err error) {
 		}
 	}
 	poll := []unix.PollFd{{Fd: int32(m.watch), Events: unix.POLLPRI}}
-	if err := retry(func() error { _, err := unix.Poll(poll, 0); return err }); err != nil {
+	if err := signals.Retry(func() error { _, err := unix.Poll(poll, 0); return err }); err != nil {
 		return x, false, err
 	}
 	if m.at == nil || poll[0].Revents != 0 {
@@ -73,7 +75,7 @@ func (m *mounts) state() (sum uint64, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for at, x := range m.at {
-		if x.disk {
+		if x.disk && !strings.HasPrefix(at, "/run/") { // each login mounts there, and a job has its node's
 			sum += maphash.Comparable(seed, at) * (2*x.id + 1)
 		}
 	}
@@ -81,15 +83,6 @@ func (m *mounts) state() (sum uint64, err error) {
 }
 
 var seed = maphash.MakeSeed()
-
-// retry repeats a system call that a signal has ended: the Go runtime sends itself some.
-func retry(f func() error) error {
-	for {
-		if err := f(); err != unix.EINTR {
-			return err
-		}
-	}
-}
 
 func (m *mounts) close() error {
 	m.mu.Lock()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/signals"
 	"github.com/unum-os/unum/internal/volume"
 	"github.com/unum-os/unum/internal/wire"
 )
@@ -363,9 +364,9 @@ func (s *Server) answer(ctx context.Context, g *guest, q *request, data []byte) 
 		return s.watcher.since(ctx, q.Since, mounts, q.Wait), nil, err
 	}
 	if q.As != nil {
-		q.Since, q.GID, q.Kill = s.watcher.moment(), q.As.GID, false // the kernel clears set-id bits
+		q.Since, q.GID, q.Kill = s.watcher.moment(), q.As.GID, q.Kill && q.As.UID == 0 // for others the kernel clears set-id bits
 	}
-	err = q.As.as(func() (err error) {
+	err = as(q.As, func() (err error) {
 		a, out, err = s.do(ctx, g, q, data)
 		return err
 	})
@@ -530,7 +531,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 					return err
 				}
 			}
-			return retry(func() error { return unix.Fallocate(fd, q.Mode, int64(q.Off), int64(q.Size)) })
+			return signals.Retry(func() error { return unix.Fallocate(fd, q.Mode, int64(q.Off), int64(q.Size)) })
 		})
 	case opSeek:
 		err = opened(func(fd int) error {

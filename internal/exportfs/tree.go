@@ -269,10 +269,13 @@ func (t *Tree) made(ctx context.Context, c fusefs.Caller, dir ids.Inode, q reque
 		q.As = t.view.creator(c)
 		t.view.making(dir, q.Name)
 	}
-	if a, _, err = t.ask(ctx, n, q, nil); err == nil {
-		e = t.named(dir, n, q.Name, &a)
+	if a, _, err = t.ask(ctx, n, q, nil); err != nil {
+		return e, a, err
 	}
-	return e, a, err
+	if t.view != nil && (q.Op != opCreate || q.Flags&unix.O_EXCL != 0) {
+		t.view.claimed(ctx, false) // it is made, whatever this says; the kernel has dir locked
+	}
+	return t.named(dir, n, q.Name, &a), a, nil
 }
 
 // Lookup resolves one name.
@@ -673,7 +676,7 @@ func (t *Tree) StatFS(context.Context, ids.Inode) (fusefs.StatFS, error) {
 // kernel would let nobody in if it were told more.
 func (t *Tree) GetXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode, name string) ([]byte, error) {
 	_, out, err := t.do(ctx, ino, request{Op: opGetXattr, Name: name}, nil)
-	if (name == volume.AccessList || name == volume.DefaultList) && (errs.Has(err, errs.NotSupported) || errs.Has(err, errs.Permission)) {
+	if isList(name) && (errs.Has(err, errs.NotSupported) || errs.Has(err, errs.Permission)) {
 		err = errs.NoData.Err()
 	}
 	return out, err

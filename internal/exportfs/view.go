@@ -2,6 +2,7 @@ package exportfs
 
 import (
 	"context"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -9,10 +10,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/people"
+	"github.com/unum-os/unum/internal/procinfo"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -24,7 +26,7 @@ const askAgain = 100 * time.Millisecond
 type view struct {
 	*Tree
 	node   ids.Node
-	as     Who
+	as     people.IDs
 	owners owners
 	kernel kernel
 	memory *fusefs.Memory
@@ -35,7 +37,8 @@ type view struct {
 	down     atomic.Bool // the last question had no answer
 
 	locks    locks
-	applying chan struct{} // a lock, held from when changes are known until the kernel is rid of what they outdate
+	applying chan struct{} // a lock, held from when changes are known until the kernel is rid of the inodes that they outdate
+	naming   chan struct{} // the same for names; never taken with applying held
 
 	mu      sync.Mutex // guards what follows
 	now     moment     // all changes before it are known
@@ -43,7 +46,7 @@ type view struct {
 	watches map[int32][]ids.Inode // a file that is mounted twice has two numbers
 	files   map[uint64]*file      // by handle
 	spare   int                   // of them that no program has open
-	used    clock.Instant         // when one was opened last
+	stale   map[dirName]bool      // names that the kernel has yet to forget
 }
 
 // kernel is fusefs.Mount.
@@ -58,7 +61,8 @@ type kernel interface {
 func newView(disks *Tree, node ids.Node, p Person, memory *fusefs.Memory, log *fusefs.Log) *view {
 	cfg := disks.cfg
 	cfg.First = ids.RootInode - ids.Inode(node)
-	v := &view{Tree: newTree(cfg, disks.guest, disks.places), node: node, as: p.There, owners: p.owners(), lost: make(chan struct{}), applying: make(chan struct{}, 1),
+	v := &view{Tree: newTree(cfg, disks.guest, disks.places), node: node, as: p.There, owners: p.owners(), lost: make(chan struct{}),
+		applying: make(chan struct{}, 1), naming: make(chan struct{}, 1), stale: map[dirName]bool{},
 		known: map[ids.Inode]*known{}, watches: map[int32][]ids.Inode{}, files: map[uint64]*file{}}
 	v.memory, v.diary = memory, diary{log: log, first: memo{Node: node, Person: &p}, most: 2*log.Size() + logSlack}
 	v.Tree.view, v.locks.of = v, map[ids.Inode]map[lockKey]locker{}
@@ -132,11 +136,17 @@ func (v *view) guard(ctx context.Context) error {
 }
 
 // creator returns as whom something is made. Only root's processes can be somebody else: what they make is that one's.
-func (v *view) creator(c fusefs.Caller) *Who {
+func (v *view) creator(c fusefs.Caller) *people.IDs {
 	if v.as.UID != 0 || c.Uid == 0 {
 		return &v.as
 	}
-	return &Who{UID: c.Uid, GID: c.Gid}
+	who := &people.IDs{UID: v.owners.users.toThere(c.Uid), GID: v.owners.groups.toThere(c.Gid)}
+	for _, word := range procinfo.StatusOf(int(c.Pid)).Words("Groups") {
+		if n, err := strconv.ParseUint(word, 10, 32); err == nil {
+			who.Groups = append(who.Groups, v.owners.groups.toThere(uint32(n)))
+		}
+	}
+	return who
 }
 
 // Lookup resolves one name.
@@ -215,8 +225,22 @@ func (v *view) GetXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, nam
 	if name == capabilities {
 		return nil, errs.NoData.Err()
 	}
-	return v.Tree.GetXattr(ctx, c, ino, name)
+	value, err := v.Tree.GetXattr(ctx, c, ino, name)
+	if isList(name) {
+		value = volume.ListRenumbered(value, v.owners.users.toHere, v.owners.groups.toHere)
+	}
+	return value, err
 }
+
+// SetXattr sets an extended attribute.
+func (v *view) SetXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, name string, value []byte, flags uint32) error {
+	if isList(name) {
+		value = volume.ListRenumbered(value, v.owners.users.toThere, v.owners.groups.toThere)
+	}
+	return v.Tree.SetXattr(ctx, c, ino, name, value, flags)
+}
+
+func isList(name string) bool { return name == volume.AccessList || name == volume.DefaultList }
 
 // StatFS tells of the file system that has an inode there.
 func (v *view) StatFS(ctx context.Context, ino ids.Inode) (fusefs.StatFS, error) {

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/people"
 )
 
 // Who asks gets every change since his last question, or hears that they are not known.
@@ -49,14 +51,14 @@ func TestChanges(t *testing.T) {
 func TestOwners(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 1000 {
-		who := func() Who {
+		who := func() people.IDs {
 			n := rng.Perm(6)
-			return Who{UID: rng.Uint32N(6), GID: uint32(n[0]), Groups: []uint32{uint32(n[1]), uint32(n[2])}}
+			return people.IDs{UID: rng.Uint32N(6), GID: uint32(n[0]), Groups: []uint32{uint32(n[1]), uint32(n[2])}}
 		}
 		p := Person{There: who(), Here: who()}
 		p.Groups = map[uint32]uint32{p.There.Groups[0]: p.Here.Groups[0], p.There.Groups[1]: p.Here.Groups[1]}
 		o := p.owners()
-		shown := Who{o.users.toHere(p.There.UID), o.groups.toHere(p.There.GID), []uint32{o.groups.toHere(p.There.Groups[0]), o.groups.toHere(p.There.Groups[1])}}
+		shown := people.IDs{UID: o.users.toHere(p.There.UID), GID: o.groups.toHere(p.There.GID), Groups: []uint32{o.groups.toHere(p.There.Groups[0]), o.groups.toHere(p.There.Groups[1])}}
 		if shown.UID != p.Here.UID || shown.GID != p.Here.GID || !slices.Equal(shown.Groups, p.Here.Groups) {
 			t.Fatalf("%+v is shown as %+v", p, shown)
 		}

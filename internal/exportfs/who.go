@@ -1,78 +1,25 @@
 package exportfs
 
 import (
-	"errors"
 	"maps"
-	"runtime"
 	"slices"
-	"unsafe"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/unum-os/unum/internal/fsuser"
+	"github.com/unum-os/unum/internal/people"
 	"github.com/unum-os/unum/internal/volume"
 )
 
-// Who is a user, by the numbers of one machine.
-type Who struct {
-	UID    uint32   `cbor:"1,keyasint"`
-	GID    uint32   `cbor:"2,keyasint"`
-	Groups []uint32 `cbor:"3,keyasint,omitempty"`
-}
-
-// as calls f with a user's rights to files and no others; nil is the daemon itself.
-func (w *Who) as(f func() error) error {
-	if w == nil {
+// as calls f with a user's rights to files; nil is the daemon itself.
+func as(who *people.IDs, f func() error) error {
+	if who == nil {
 		return f()
 	}
-	runtime.LockOSThread()
-	var was Who
-	head := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var caps [2]unix.CapUserData
-	groups, err := unix.Getgroups()
-	if err = errors.Join(err, unix.Capget(&head, &caps[0])); err != nil {
-		runtime.UnlockOSThread()
-		return err
-	}
-	was.UID, was.GID = uint32(unix.Geteuid()), uint32(unix.Getegid())
-	for _, g := range groups {
-		was.Groups = append(was.Groups, uint32(g))
-	}
-	defer func() {
-		if unix.Capset(&head, &caps[0]) == nil && was.take() == nil { // else the thread ends with its goroutine
-			runtime.UnlockOSThread()
-		}
-	}()
-	if err := w.take(); err != nil {
-		return err
-	}
-	if none := caps; w.UID != 0 { // the kernel has taken only some: not those over quotas and attributes
-		none[0].Effective, none[1].Effective = 0, 0
-		if err := unix.Capset(&head, &none[0]); err != nil {
-			return err
-		}
-	}
-	return f()
-}
-
-// take has this thread use files as the user.
-func (w *Who) take() error {
-	if _, _, en := unix.RawSyscall(unix.SYS_SETGROUPS, uintptr(len(w.Groups)), uintptr(unsafe.Pointer(unsafe.SliceData(w.Groups))), 0); en != 0 {
-		return en
-	}
-	unix.Setfsgid(int(w.GID))
-	unix.Setfsuid(int(w.UID))
-	// These two tell of no failure.
-	gid, _ := unix.SetfsgidRetGid(-1)
-	uid, _ := unix.SetfsuidRetUid(-1)
-	if uint32(uid) != w.UID || uint32(gid) != w.GID {
-		return unix.EPERM
-	}
-	return nil
+	return fsuser.As(*who, f)
 }
 
 // Person is one user as the node that has the files knows her, and as this one does.
 type Person struct {
-	There, Here Who
+	There, Here people.IDs
 	// Users and Groups have the numbers here of all others who have other ones there.
 	Users, Groups map[uint32]uint32
 }

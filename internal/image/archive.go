@@ -167,10 +167,13 @@ func clean(name string) (string, error) {
 }
 
 // unpack makes the directory root of an archive, and says whether that was an image. It may make the file spool.
-func unpack(ctx context.Context, content *io.SectionReader, root, spool string) (layered bool, err error) {
+func unpack(ctx context.Context, content *io.SectionReader, root, spool, processor string) (layered bool, err error) {
 	c, err := survey(ctx, content)
 	if err != nil {
 		return false, err
+	}
+	if dir := c.layoutBelow(); dir != "" {
+		return false, refuse(errs.Invalid, "it has an OCI image in its directory %.200q, not at its top", dir).WithRemedy("tar -cf image.tar -C DIRECTORY .")
 	}
 	layers := []layer{{content: content}}
 	if layered = c.isImage(); layered {
@@ -181,7 +184,7 @@ func unpack(ctx context.Context, content *io.SectionReader, root, spool string) 
 			}
 			defer f.Close()
 		}
-		if layers, err = c.layers(ctx); err != nil {
+		if layers, err = c.layers(ctx, processor); err != nil {
 			return false, err
 		}
 	}

@@ -20,7 +20,7 @@
 //
 // Directories, files, holes, both kinds of links, named pipes, modes and times of modification; owners if root
 // unpacks. Set-id bits, devices and extended attributes, so capabilities too, are left out. The root itself is the user's,
-// with mode 755. The directories of mountPoints are in it, and none is a symbolic link.
+// with mode 755. If it has /etc, then hosts and resolv.conf are there, and are no symbolic links.
 //
 // # Invariants
 //

@@ -28,7 +28,7 @@ import (
 // TestMain is Keep in a process of its own, if asked.
 func TestMain(m *testing.M) {
 	if store := os.Getenv("IMAGE_TEST_STORE"); store != "" {
-		dir, err := Keep(context.Background(), os.Args[1], store)
+		dir, err := Keep(context.Background(), os.Args[1], store, runtime.GOARCH)
 		if err != nil {
 			fmt.Print(err)
 			os.Exit(1)
@@ -47,7 +47,7 @@ func keeper(program, archive, store string) *exec.Cmd {
 
 func mustKeep(t *testing.T, archive, store string) string {
 	t.Helper()
-	dir, err := Keep(t.Context(), archive, store)
+	dir, err := Keep(t.Context(), archive, store, runtime.GOARCH)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func mustKeep(t *testing.T, archive, store string) string {
 func unpacked(t *testing.T, data []byte) (root string, err error) {
 	_, work := place(t, nil)
 	root = filepath.Join(work, "root")
-	_, err = unpack(t.Context(), io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), root, filepath.Join(work, "tar"))
+	_, err = unpack(t.Context(), io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), root, filepath.Join(work, "tar"), runtime.GOARCH)
 	return root, err
 }
 
@@ -89,11 +89,10 @@ func samples() []sample {
 		{"a root with manifest.json", tarOf(file("manifest.json", "[{}]"), file("index.json", "")), "index.json= manifest.json=[{}]"},
 		{"the later entry counts", tarOf(file("a/b", "1"), file("a", "2"), file("c", "3"), dir("c"), hardlink("a", "a")), "a=2 c/"},
 		{"devices and pipes", tarOf(special(tar.TypeChar, "dev/null", ""), hardlink("null", "dev/null"), special(tar.TypeBlock, "sda", ""),
-			special(tar.TypeFifo, "fifo", "")), "fifo:p"},
+			special(tar.TypeFifo, "fifo", "")), "dev/ fifo:p"},
 		{"links resolve inside", tarOf(symlink("d/abs", "/usr/lib"), file("d/abs/x", "1"), symlink("up", "../../.."), file("up/y", "2"), hardlink("z", "up/d/abs/x")),
 			"d/ d/abs->/usr/lib up->../../.. usr/ usr/lib/ usr/lib/x=1 y=2 z=1"},
 		{"a file replaces a link", tarOf(file("a", "1"), symlink("b", "a"), file("b", "2"), hardlink("c", "a"), file("c", "3")), "a=1 b=2 c=3"},
-		{"mount points are directories", tarOf(symlink("tmp", "/var/tmp"), symlink("run", "/"), file("proc", ""), file("unum/x", "1")), "unum/x=1"},
 
 		{"layers", oci(gzipped(one), zstded(two), tarOf(), tarOf(file("c", "3"))), "a=2 b=2 c=3"},
 		{"a layer without end mark", oci(one[:513]), "a=1"},
@@ -108,8 +107,29 @@ func samples() []sample {
 		{"platforms", many.tar(many.index(on(absent, "linux", "s390x", ""), on(many.image(here, two), "linux", here, "v9"),
 			on(many.image(here, one), "linux", here, ""), on(many.image("unknown"), "unknown", "unknown", ""), many.image("riscv64", two))), "a=1"},
 		{"one image with two tags", twice.tar(tagged, tagged), "a=1"},
+		{"docker save with a layout that lists nothing", joined(tarOf(file("oci-layout", "{}"), file("index.json", `{"manifests":null}`)), dockerSave(here, one)), "a=1"},
+		{"names of machines", tarOf(symlink("etc/resolv.conf", "/run/x")), "etc/ etc/hosts= etc/resolv.conf="},
 		{"docker save", dockerSave(here, one, two, tarOf(file(".wh.b", "")), one), "a=1"},
 		{"docker save, compressed", zstded(dockerSave(here, one, two)), "a=2 b=2"},
+	}
+}
+
+// joined makes one tar of two: the first loses its end mark.
+func joined(a, b []byte) []byte { return slices.Concat(a[:len(a)-1024], b) }
+
+func TestImageForAnotherProcessor(t *testing.T) {
+	l := layout{}
+	archive, store := place(t, l.tar(l.image("amd64", tarOf(file("a", "amd64"))), l.image("arm64", tarOf(file("a", "arm64")))))
+	for _, processor := range []string{"amd64", "arm64", "amd64"} {
+		if dir := must(Keep(t.Context(), archive, store, processor)); show(dir) != "a="+processor || !strings.HasSuffix(dir, "-"+processor) {
+			t.Errorf("for %s: %s has %s", processor, dir, show(dir))
+		}
+	}
+}
+
+func TestLayoutInADirectory(t *testing.T) {
+	if _, err := unpacked(t, tarOf(dir("img"), file("img/oci-layout", "{}"), file("img/index.json", "{}"))); err == nil || !strings.Contains(err.Error(), "not at its top") {
+		t.Errorf("%v", err)
 	}
 }
 
@@ -122,11 +142,6 @@ func TestArchives(t *testing.T) {
 			}
 			if got := show(root); got != s.want {
 				t.Errorf("got  %s\nwant %s", got, s.want)
-			}
-			for _, p := range []string{"proc", "sys", "dev", "tmp", "run", "run/unum", "unum"} {
-				if !isDir(filepath.Join(root, p)) {
-					t.Errorf("%s is no directory", p)
-				}
 			}
 		})
 	}
@@ -238,7 +253,7 @@ func TestRefused(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			archive, store := place(t, c.data)
-			dir, err := Keep(t.Context(), archive, store)
+			dir, err := Keep(t.Context(), archive, store, runtime.GOARCH)
 			if dir != "" || !errs.Has(err, c.class) || !strings.HasPrefix(err.Error(), "unpack "+archive+": ") || !strings.Contains(err.Error(), c.says) {
 				t.Errorf("got %q, %v (%v); want %q (%v)", dir, err, errs.ClassOf(err), c.says, c.class)
 			}
@@ -253,7 +268,7 @@ func TestNoFile(t *testing.T) {
 	archive, store := place(t, nil)
 	check(unix.Mkfifo(archive+".fifo", 0o600))
 	for path, class := range map[string]errs.Class{archive + ".fifo": errs.Invalid, store: errs.Invalid, archive + ".none": errs.NotFound} {
-		if _, err := Keep(t.Context(), path, store); !errs.Has(err, class) {
+		if _, err := Keep(t.Context(), path, store, runtime.GOARCH); !errs.Has(err, class) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
@@ -290,7 +305,7 @@ func TestAttributes(t *testing.T) {
 		for _, w := range []struct {
 			name        string
 			mode, owner uint32
-		}{{".", 0o755, 0}, {"tmp", 0o1777, 0}, {"shut", 0, 50}, {"shut/ro", 0o555, 50}, {"same", 0, 60}, {"ping", 0o755, 70}, {"link", 0o777, 80}} {
+		}{{".", 0o755, 0}, {"shut", 0, 50}, {"shut/ro", 0o555, 50}, {"same", 0, 60}, {"ping", 0o755, 70}, {"link", 0o777, 80}} {
 			st, uid, gid := stat(root, w.name), user, user
 			if user == 0 && w.owner != 0 {
 				uid, gid = w.owner, w.owner+1
@@ -369,7 +384,7 @@ func TestWaitingForAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := Keep(ctx, archive, store); !errs.Has(err, errs.Interrupted) || !isDir(work) {
+		if _, err := Keep(ctx, archive, store, runtime.GOARCH); !errs.Has(err, errs.Interrupted) || !isDir(work) {
 			t.Fatalf("%v; in the store: %v", err, names(store))
 		}
 
@@ -378,7 +393,7 @@ func TestWaitingForAnother(t *testing.T) {
 			check(os.WriteFile(archive, tarOf(file("v", "2"), file("w", "")), 0o644))
 			lock.Close()
 		})
-		if got := show(mustKeep(t, archive, store)); got != "v=2 w=" || kept(store, digest) != "" || len(names(store)) != 2 {
+		if got := show(mustKeep(t, archive, store)); got != "v=2 w=" || kept(store, digest, runtime.GOARCH) != "" || len(names(store)) != 2 {
 			t.Errorf("got %s; in the store: %v", got, names(store))
 		}
 	})
@@ -399,7 +414,7 @@ func TestManyAtOnce(t *testing.T) {
 	for i := range dirs {
 		wg.Go(func() {
 			var err error
-			dirs[i], err = Keep(t.Context(), archive, store)
+			dirs[i], err = Keep(t.Context(), archive, store, runtime.GOARCH)
 			if files, _ := os.ReadDir(dirs[i] + "/d"); err != nil || len(files) != 300 {
 				t.Errorf("%d files, %v", len(files), err)
 			}
@@ -418,7 +433,7 @@ func TestKilled(t *testing.T) {
 		cmd := keeper(must(os.Executable()), archive, store)
 		check(cmd.Start())
 		for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); runtime.Gosched() {
-			if found, _ := filepath.Glob(store + "/.work-*/root/d/9"); found != nil || kept(store, digestOf(data)[7:]) != "" {
+			if found, _ := filepath.Glob(store + "/.work-*/root/d/9"); found != nil || kept(store, digestOf(data)[7:], runtime.GOARCH) != "" {
 				break
 			}
 		}

@@ -11,7 +11,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"time"
 
@@ -46,10 +45,10 @@ const (
 var errChanged = errs.E(errs.Busy, "", "", "it changes while it is read").WithRemedy("again when it is written")
 
 // Keep makes sure that the content of the archive file is unpacked in a directory of store, and returns that
-// directory. Store exists and is the caller's. A file that was seen before and has not changed is not read.
-func Keep(ctx context.Context, file, store string) (dir string, err error) {
+// directory; of an image, the files for a processor. Store exists and is the caller's. A file that was seen before and has not changed is not read.
+func Keep(ctx context.Context, file, store, processor string) (dir string, err error) {
 	for range readings {
-		if dir, err = keep(ctx, file, store); err != errChanged {
+		if dir, err = keep(ctx, file, store, processor); err != errChanged {
 			break
 		}
 	}
@@ -59,7 +58,7 @@ func Keep(ctx context.Context, file, store string) (dir string, err error) {
 	return dir, errs.Wrap(err, "unpack", file)
 }
 
-func keep(ctx context.Context, file, store string) (string, error) {
+func keep(ctx context.Context, file, store, processor string) (string, error) {
 	f, err := os.OpenFile(file, os.O_RDONLY|unix.O_NONBLOCK, 0) // a pipe must not make it wait
 	if err != nil {
 		return "", errors.Unwrap(err)
@@ -69,7 +68,7 @@ func keep(ctx context.Context, file, store string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	seen := was.link(store)
+	seen := was.link(store, processor)
 	if name, err := os.Readlink(seen); err == nil && isDir(filepath.Join(store, name)) {
 		return filepath.Join(store, name), nil
 	}
@@ -97,9 +96,9 @@ func keep(ctx context.Context, file, store string) (string, error) {
 		return "", err
 	}
 	digest := hex.EncodeToString(sum.Sum(nil))
-	name := kept(store, digest)
+	name := kept(store, digest, processor)
 	if name == "" {
-		if name, err = add(ctx, content, store, digest, unchanged); err != nil {
+		if name, err = add(ctx, content, store, digest, processor, unchanged); err != nil {
 			return "", err
 		}
 	}
@@ -110,7 +109,7 @@ func keep(ctx context.Context, file, store string) (string, error) {
 }
 
 // add unpacks an archive into the store, unless another does so first, and returns its name there.
-func add(ctx context.Context, content *io.SectionReader, store, digest string, unchanged func() error) (string, error) {
+func add(ctx context.Context, content *io.SectionReader, store, digest, processor string, unchanged func() error) (string, error) {
 	lock, err := tryLock(store, digest)
 	for wait := lockFirst; lock == nil && err == nil; wait = min(2*wait, lockMost) {
 		if err = pause(ctx, wait); err == nil {
@@ -121,7 +120,7 @@ func add(ctx context.Context, content *io.SectionReader, store, digest string, u
 		return "", err
 	}
 	defer unlock(lock)
-	if name := kept(store, digest); name != "" {
+	if name := kept(store, digest, processor); name != "" {
 		return name, nil
 	}
 	clearWork(store, digest)
@@ -132,7 +131,7 @@ func add(ctx context.Context, content *io.SectionReader, store, digest string, u
 	defer removeAll(work)
 
 	root := filepath.Join(work, "root")
-	layered, err := unpack(ctx, content, root, filepath.Join(work, "tar"))
+	layered, err := unpack(ctx, content, root, filepath.Join(work, "tar"), processor)
 	if err := unchanged(); err != nil {
 		return "", err
 	}
@@ -146,17 +145,17 @@ func add(ctx context.Context, content *io.SectionReader, store, digest string, u
 	}
 	name := digest
 	if layered {
-		name += "-" + runtime.GOARCH
+		name += "-" + processor
 	}
-	if err := os.Rename(root, filepath.Join(store, name)); err != nil && kept(store, digest) == "" {
+	if err := os.Rename(root, filepath.Join(store, name)); err != nil && kept(store, digest, processor) == "" {
 		return "", err
 	}
 	return name, syncDir(store)
 }
 
 // kept returns the name under which the store has an archive, or "".
-func kept(store, digest string) string {
-	for _, name := range []string{digest, digest + "-" + runtime.GOARCH} {
+func kept(store, digest, processor string) string {
+	for _, name := range []string{digest, digest + "-" + processor} {
 		if isDir(filepath.Join(store, name)) {
 			return name
 		}
@@ -183,12 +182,12 @@ func stampOf(f *os.File) (stamp, error) {
 }
 
 // link returns the path at which the store remembers the file, or "" if it cannot.
-func (s stamp) link(store string) string {
+func (s stamp) link(store, processor string) string {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return ""
 	}
-	sum := sha256.Sum256(fmt.Append(boot, runtime.GOARCH, s))
+	sum := sha256.Sum256(fmt.Append(boot, processor, s))
 	return filepath.Join(store, seenPrefix+hex.EncodeToString(sum[:16]))
 }
 

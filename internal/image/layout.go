@@ -15,7 +15,6 @@ import (
 	"maps"
 	"os"
 	"path"
-	"runtime"
 	"slices"
 	"strings"
 
@@ -70,11 +69,6 @@ type saved struct {
 }
 
 type platform struct{ OS, Architecture, Variant string }
-
-// ours reports whether programs for p run here. What an image does not say is not held against it.
-func (p platform) ours() bool {
-	return cmp.Or(p.OS, "linux") == "linux" && cmp.Or(p.Architecture, runtime.GOARCH) == runtime.GOARCH
-}
 
 type descriptor struct {
 	MediaType, Digest string
@@ -135,8 +129,18 @@ func (c *catalogue) has(name string) bool {
 	return ok
 }
 
-func (c *catalogue) isImage() bool {
-	return c.has(layoutFile) || len(c.saved) > 0 && c.saved[0].Config != ""
+func (c *catalogue) isSaved() bool { return len(c.saved) > 0 && c.saved[0].Config != "" }
+func (c *catalogue) isImage() bool { return c.has(layoutFile) || c.isSaved() }
+
+// layoutBelow returns the directory that has all the archive's files, if those are an image's; else "".
+func (c *catalogue) layoutBelow() (dir string) {
+	for name := range c.members {
+		top, _, _ := strings.Cut(name, "/")
+		if dir = cmp.Or(dir, top); top != dir || !c.has(dir+"/"+layoutFile) {
+			return ""
+		}
+	}
+	return dir
 }
 
 // spool decompresses the archive into a file without a name, for its members are needed in another order than they have.
@@ -241,17 +245,19 @@ func (c *catalogue) decodeBlob(ctx context.Context, d descriptor, v any) error {
 
 // A choice collects the images of an archive, to find the one that runs here.
 type choice struct {
-	ours    map[string]func() ([]layer, error) // by the name of the configuration and the layers; only of the lowest variant
-	variant string
-	others  map[string]bool
+	ours      map[string]func() ([]layer, error) // by the name of the configuration and the layers; only of the lowest variant
+	processor string
+	variant   string
+	others    map[string]bool
 }
 
-// suits reports whether p is ours, and notes it if not.
+// suits reports whether programs for p run on the processor, and notes it if not. What an image does not say is not held against it.
 func (ch *choice) suits(p platform) bool {
-	if !p.ours() && p.OS != "unknown" { // that is a signature or the like
+	is := cmp.Or(p.OS, "linux") == "linux" && cmp.Or(p.Architecture, ch.processor) == ch.processor
+	if !is && p.OS != "unknown" { // that is a signature or the like
 		ch.others[fmt.Sprintf("%.20s/%.20s", cmp.Or(p.OS, "linux"), p.Architecture)] = true
 	}
-	return p.ours()
+	return is
 }
 
 // offer adds an image. The lowest variant of a processor is the one that every node can run.
@@ -264,25 +270,27 @@ func (ch *choice) offer(name, variant string, layers func() ([]layer, error)) {
 	}
 }
 
-// layers returns those of the image for this processor, the lowest first.
-func (c *catalogue) layers(ctx context.Context) ([]layer, error) {
-	ch := &choice{others: map[string]bool{}}
-	search := c.searchSaved
+// layers returns those of the image for a processor, the lowest first.
+func (c *catalogue) layers(ctx context.Context, processor string) (_ []layer, err error) {
+	ch := &choice{processor: processor, others: map[string]bool{}}
 	if c.has(layoutFile) {
-		search = c.searchLayout
+		err = c.searchLayout(ctx, ch)
 	}
-	if err := search(ctx, ch); err != nil {
+	if len(ch.ours) == 0 && c.isSaved() { // some releases of docker write a layout that is of no use beside it
+		err = c.searchSaved(ctx, ch)
+	}
+	if err != nil {
 		return nil, err
 	}
 	if len(ch.ours) > 1 {
-		return nil, refuse(errs.Invalid, "it holds %d images for linux/%s", len(ch.ours), runtime.GOARCH).WithRemedy("an archive of one of them")
+		return nil, refuse(errs.Invalid, "it holds %d images for linux/%s", len(ch.ours), processor).WithRemedy("an archive of one of them")
 	}
 	for _, layers := range ch.ours {
 		return layers()
 	}
 	if len(ch.others) > 0 {
 		names := slices.Sorted(maps.Keys(ch.others))
-		return nil, refuse(errs.NotSupported, "the image is for %.200q, and this machine is linux/%s", strings.Join(names, ", "), runtime.GOARCH)
+		return nil, refuse(errs.NotSupported, "the image is for %.200q, and the command for linux/%s", strings.Join(names, ", "), processor)
 	}
 	return nil, refuse(errs.Invalid, "it lists no image")
 }
@@ -327,6 +335,9 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []descript
 		}
 		if err := countLayers(len(m.Layers)); err != nil {
 			return err
+		}
+		if n := len(conf.RootFS.DiffIDs); n > len(m.Layers) {
+			return refuse(errs.Corrupt, "the image has %d layers and digests for %d", len(m.Layers), n)
 		}
 		if ch.suits(conf.platform) {
 			ch.offer(d.Digest, cmp.Or(d.Platform.Variant, conf.Variant), func() ([]layer, error) { return c.blobLayers(ctx, m.Layers) })

@@ -159,7 +159,7 @@ func names(dir string) (list []string) {
 	return list
 }
 
-// show lists a root without its mount points: "dir/ file=content link->target".
+// show lists a root: "dir/ file=content link->target".
 func show(root string) string {
 	var list []string
 	check(filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
@@ -167,7 +167,7 @@ func show(root string) string {
 		switch {
 		case err != nil:
 			return err
-		case d.IsDir() && (name == "." || mountPoints[name] != 0):
+		case d.IsDir() && name == ".":
 		case d.IsDir():
 			list = append(list, name+"/")
 		case d.Type() == fs.ModeSymlink:

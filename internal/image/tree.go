@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/signals"
 )
 
 const (
@@ -31,9 +32,6 @@ const (
 	whiteout = ".wh."
 	opaque   = ".wh..wh..opq"
 )
-
-// mountPoints are in every root, with these modes unless the archive has them.
-var mountPoints = map[string]uint32{"proc": 0o555, "sys": 0o555, "dev": 0o755, "tmp": 0o1777, "run": 0o755, "run/unum": 0o755, "unum": 0o755}
 
 // A tree is a root that is being made, and all its names.
 type tree struct {
@@ -112,7 +110,7 @@ func (t *tree) open(dir *node) (int, error) {
 	}
 	t.forget()
 	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS}
-	err := again(func() (err error) {
+	err := signals.Retry(func() (err error) {
 		t.lastFD, err = unix.Openat2(t.fd, dir.path(), &how)
 		return err
 	})
@@ -128,16 +126,7 @@ func (t *tree) at(dir *node, call func(fd int) error) error {
 	if err != nil {
 		return err
 	}
-	return again(func() error { return call(fd) })
-}
-
-// again repeats a call that a signal has ended, as it may in /unum.
-func again(call func() error) error {
-	for {
-		if err := call(); err != unix.EINTR {
-			return err
-		}
-	}
+	return signals.Retry(func() error { return call(fd) })
 }
 
 // lay puts a layer on what is there.
@@ -420,25 +409,21 @@ func (t *tree) set(n *node, a attrs) error {
 	})
 }
 
-// finish adds the mount points, and gives the directories their attributes.
+// finish makes the files that a node covers with its own, and gives the directories their attributes.
 func (t *tree) finish() error {
-	for p := range mountPoints {
-		dir := t.root
-		for name := range strings.SplitSeq(p, "/") {
-			n := dir.children[name]
-			if n == nil || n.children == nil {
-				var err error
-				if n, err = t.mkdir(dir, name, attrs{mode: mountPoints[path.Join(dir.path(), name)], uid: -1, gid: -1}); err != nil {
-					return errs.Wrap(err, "make", p)
+	if etc := t.root.children["etc"]; etc != nil && etc.children != nil {
+		for _, name := range []string{"hosts", "resolv.conf"} {
+			if n := etc.children[name]; n == nil || n.link != "" {
+				if err := t.put("etc/"+name, &tar.Header{Typeflag: tar.TypeReg, Mode: 0o644}, nil); err != nil {
+					return err
 				}
 			}
-			dir = n
 		}
 	}
 	if err := t.setBelow(t.root); err != nil {
 		return err
 	}
-	return again(func() error { return unix.Fchmod(t.fd, 0o755) })
+	return signals.Retry(func() error { return unix.Fchmod(t.fd, 0o755) })
 }
 
 // setBelow does the deepest first, for a mode may shut the user out.

@@ -219,13 +219,13 @@ func (a *usersAPI) give(ctx context.Context, k people.Kind, name string, number 
 		return nil, err
 	}
 	was := r.Own.Name(k, number)
-	if k == people.User && was != name {
-		jobs, err := n.jobs.List(ctx)
-		if err != nil {
-			return nil, err
+	if was != name {
+		ps := n.home.PS(ctx, false) // a job's groups are known only to its node
+		if ps.Record != "" {
+			return nil, errs.E(errs.Unavailable, "", "", "%s", ps.Record)
 		}
-		for _, j := range jobs {
-			if j.UID == number && !j.State.Finished() {
+		for _, info := range ps.Jobs {
+			if j := &info.Record; j.Has(k, number) {
 				return nil, errs.E(errs.Busy, "", "", "job %d has that number, and has not ended", j.Job).WithRemedy("unum wait %[1]d, or unum kill %[1]d", j.Job)
 			}
 		}

@@ -89,13 +89,10 @@ func (n *Node) takers(now clock.Instant) []sched.Load {
 	})
 }
 
-// labelProcessor is a label that nobody sets: each node tells it with its load.
-const labelProcessor = "processor"
-
 // lacksLabel reports whether a member with that load does not have all of these.
 func lacksLabel(m record.Member, l *sched.Load, labels []jobapi.Label) bool {
 	return slices.ContainsFunc(labels, func(w jobapi.Label) bool {
-		if w.Key == labelProcessor {
+		if w.Processor() != "" {
 			return l.Runs() != w.Value
 		}
 		return m.Labels[w.Key] != w.Value
@@ -105,13 +102,7 @@ func lacksLabel(m record.Member, l *sched.Load, labels []jobapi.Label) bool {
 // processorFor returns the processor that a command is for: the one on which it has begun, else
 // the one that it asks for, else that of the node where it is typed.
 func (n *Node) processorFor(d proc.Demand) string {
-	asked := ""
-	for _, w := range d.Labels {
-		if w.Key == labelProcessor {
-			asked = w.Value
-		}
-	}
-	return cmp.Or(d.Processor, asked, n.processor)
+	return cmp.Or(d.Processor, jobapi.ProcessorOf(d.Labels), n.processor)
 }
 
 // place chooses a node for a command.

@@ -16,8 +16,9 @@ import (
 
 // TestProcessors: two nodes hear of each other's, and keep their commands apart.
 func TestProcessors(t *testing.T) {
+	other := map[string]string{"amd64": "arm64", "arm64": "amd64"}[runtime.GOARCH]
 	n1, _ := founded(t)
-	n2, _, _ := join(t, t.Context(), n1, record.RoleStore, func(n *Node) { n.processor = "riscv64" })
+	n2, _, _ := join(t, t.Context(), n1, record.RoleStore, func(n *Node) { n.processor = other })
 	settled(t, n1, 2)
 	settled(t, n2, 2)
 	await(t, "both know both loads", func() bool { return len(n1.takers(clock.Now())) == 2 && len(n2.takers(clock.Now())) == 2 })
@@ -29,13 +30,13 @@ func TestProcessors(t *testing.T) {
 		want ids.Node
 		says string // unum why, or the error
 	}{
-		{"typed on the first", n1, proc.Demand{}, 1, "its processor is riscv64, and the job is for " + runtime.GOARCH},
-		{"typed on the second", n2, proc.Demand{}, 2, "and the job is for riscv64"},
-		{"its own is left out", n1, proc.Demand{NotOn: []ids.Node{1}}, 0, "n2: its processor is riscv64"},
-		{"asked for", n1, proc.Demand{Labels: label("riscv64")}, 2, "n2 takes the job"},
+		{"typed on the first", n1, proc.Demand{}, 1, "its processor is " + other + ", and the job is for " + runtime.GOARCH},
+		{"typed on the second", n2, proc.Demand{}, 2, "and the job is for " + other},
+		{"its own is left out", n1, proc.Demand{NotOn: []ids.Node{1}}, 0, "n2: its processor is " + other},
+		{"asked for", n1, proc.Demand{Labels: label(other)}, 2, "n2 takes the job"},
 		{"nobody has it", n1, proc.Demand{Labels: label("vax")}, 0, "no node that runs commands has these labels"},
-		{"it begins again, by another's choice", n1, proc.Demand{Processor: "riscv64"}, 2, "and the job is for riscv64"},
-		{"it is to leave the only one", n1, proc.Demand{Processor: "riscv64", Not: []ids.Node{2}}, 0, "n1: its processor is " + runtime.GOARCH},
+		{"it begins again, by another's choice", n1, proc.Demand{Processor: other}, 2, "and the job is for " + other},
+		{"it is to leave the only one", n1, proc.Demand{Processor: other, Not: []ids.Node{2}}, 0, "n1: its processor is " + runtime.GOARCH},
 	} {
 		var got ids.Node
 		var says string
@@ -53,10 +54,10 @@ func TestProcessors(t *testing.T) {
 		}
 	}
 
-	if got := n1.member((*n1.known.Load())[2]).Labels["processor"]; got != "riscv64" {
+	if got := n1.member((*n1.known.Load())[2]).Labels["processor"]; got != other {
 		t.Errorf("unum nodes shows %q", got)
 	}
-	if l := load.FromAPI(load.ToAPI(n1.takers(clock.Now()))); l[1].Runs() != "riscv64" {
+	if l := load.FromAPI(load.ToAPI(n1.takers(clock.Now()))); l[1].Runs() != other {
 		t.Errorf("unum each hears %+v", l)
 	}
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"runtime"
@@ -19,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/identity"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/load"
+	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/quorum"
 	"github.com/unum-os/unum/internal/record"
 	"github.com/unum-os/unum/internal/rpc"
@@ -208,7 +210,7 @@ func (n *Node) member(m record.Member) *api.Member {
 	}
 	if l, ok := n.load(m.ID); ok {
 		p.LoadPerCpu, p.Cpus = l.PerCPU(), l.CPUs
-		p.Labels[labelProcessor] = api.Text(l.Runs())
+		p.Labels[jobapi.LabelProcessor] = cmp.Or(p.Labels[jobapi.LabelProcessor], api.Text(l.Runs()))
 	}
 	return p
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/criu"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/people"
 	"github.com/unum-os/unum/internal/proc/pages"
 	"github.com/unum-os/unum/internal/wire"
 )
@@ -88,8 +89,11 @@ func (a *arrival) admit(ctx context.Context) (base context.Context, err error) {
 	if r.Node != m.cfg.Self || len(r.Argv) == 0 {
 		return nil, errs.E(errs.Invalid, "", "", "what is proposed is no job for node %v", m.cfg.Self)
 	}
-	if a.can, err = m.suits(ctx, p, true); err != nil {
+	if a.fit, err = m.suits(ctx, p, true); err != nil {
 		return nil, err
+	}
+	if r.As != nil {
+		r.As.Here = people.Way{people.Group: a.groups}.IDs(r.As.Here)
 	}
 	r.Scratch = m.newScratch(r.Job)
 	a.j = m.newJob(p.launch(), r.Home)

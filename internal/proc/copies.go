@@ -206,7 +206,7 @@ func (m *Manager) sendCopy(ctx context.Context, to ids.Node, r JobRecord, whole 
 				req.From, data = tailPart(dir, i, has.Ends[i], ends[i])
 			}
 		}
-		if req.Whole = whole && len(data) == 0; len(data) == 0 && !whole && has.Record.Incarnation != 0 {
+		if req.Whole = whole && has.Ends[0] >= ends[0] && has.Ends[1] >= ends[1]; len(data) == 0 && !whole && has.Record.Incarnation != 0 {
 			return nil
 		}
 		var now copied

@@ -165,7 +165,7 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 	}
 	// One that has become another user, as by sudo, would leave that one's rights to all that its owner types within it.
 	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && r.Root == nil && !r.Restart && who.UID == r.person().Here.UID {
-		p.Lends = &Root{Node: d.j.m.cfg.Self, As: who}
+		p.Lends = &Root{Node: d.j.m.cfg.Self, As: who, Tree: orAlike(d.j.m.cfg.People).Map().ToTree.IDs(who)}
 	}
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt
 	r.Came, r.Differs, r.Declined, r.View = fmt.Sprintf("it came from node %v: %s", d.j.m.cfg.Self, d.req.Reason), "", "", ""

@@ -111,7 +111,7 @@ func (h *Home) Run(ctx context.Context, peer control.Cred, a *jobapi.Ask, set *r
 	} else if a.Again != nil {
 		r.l.Job, r.begun = ids.Job(a.Again.Job), true
 		ev, _ = r.on(ctx, ids.Node(a.Again.Node))
-	} else if err := r.chooseRoot(peer); err != nil {
+	} else if err := r.chooseRoot(); err != nil {
 		ev = failed(err)
 	} else if id, err := h.cfg.Registry.NewID(ctx); err != nil {
 		ev = failed(errs.Wrap(err, "no job number", ""))

@@ -98,6 +98,14 @@ func TestUnreadInputStaysInSocket(t *testing.T) {
 	}
 }
 
+// TestInputOfTwoCommands: each byte goes to one of them.
+func TestInputOfTwoCommands(t *testing.T) {
+	got := newRig(t).shell(`seq 300000 | { "$U" run wc -c <&0 & "$U" run wc -c; wait; } | awk '{ n += $1 } END { print n }'; seq 300000 | wc -c`)
+	if n := strings.Fields(got.out); len(n) != 2 || n[0] != n[1] {
+		t.Errorf("%+v", got)
+	}
+}
+
 // TestInputWithAnotherReader: when somebody else takes what the command was shown, what comes after it is not lost.
 func TestInputWithAnotherReader(t *testing.T) {
 	r := newRig(t)
@@ -149,6 +157,9 @@ func TestOutputFillsDisk(t *testing.T) {
 func TestFourthDescriptorIsNamed(t *testing.T) {
 	r := newRig(t)
 	if got := r.shell(`"$U" run cat <(echo x)`); got.code != 1 || !strings.Contains(got.err, "will not find /dev/fd/63") {
+		t.Errorf("%+v", got)
+	}
+	if got := r.shell(`"$U" run sh -c 'echo x >&3' 3> /dev/null`); !strings.Contains(got.err, "will not find descriptor 3") {
 		t.Errorf("%+v", got)
 	}
 	if got := r.shell(`"$U" run echo /dev/fd/63`); got.err != "" {

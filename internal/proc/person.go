@@ -57,6 +57,8 @@ type Person struct {
 	Home people.IDs `cbor:"3,keyasint"`           // the caller's numbers on the node where it was typed
 	Here people.IDs `cbor:"4,keyasint"`           // those of its processes; set by the node that runs it
 	Seen uint64     `cbor:"5,keyasint,omitempty"` // the version of the table by which its home went; 0: that had not told its accounts
+
+	Groups []string `cbor:"6,keyasint,omitempty"` // as Name, of its group and then the further ones
 }
 
 // person returns as whom the job runs. Of one that release 091ccdd began only the user's number is known.
@@ -73,6 +75,25 @@ func (l *launch) typedBy(caller people.IDs, m people.Map) {
 	t := m.ToTree.IDs(caller)
 	l.UID, l.GID, l.Groups = t.UID, t.GID, t.Groups
 	l.As = &Person{Name: m.Name(people.User, t.UID), Tree: t, Home: caller, Seen: m.Version}
+	for _, g := range numbersOf(t)[1:] {
+		l.As.Groups = append(l.As.Groups, m.Name(g.Kind, g.Number))
+	}
+}
+
+// taken says which of the job's tree numbers is somebody else's by now; "" if none is.
+func (p *Person) taken(m people.Map) string {
+	names := append([]string{p.Name}, p.Groups...)
+	for i, tree := range numbersOf(p.Tree) {
+		if now := m.Name(tree.Kind, tree.Number); i < len(names) && now != names[i] && now != "" && names[i] != "" {
+			return fmt.Sprintf("the number %d, which was %s's in the tree, is %s's now", tree.Number, names[i], now)
+		}
+	}
+	return ""
+}
+
+// Has reports whether the job runs with a tree number.
+func (r *JobRecord) Has(k people.Kind, tree uint32) bool {
+	return slices.Contains(numbersOf(r.person().Tree), number{k, tree})
 }
 
 // vouch says whose command it is: l has the caller's local numbers until then.
@@ -97,9 +118,9 @@ func (m *Manager) become(l *launch, home ids.Node) error {
 	if l.As == nil { // release 091ccdd has left it in the record, with the numbers of its home
 		l.typedBy(people.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}, ps.Of(home))
 	}
-	if was := *l.As; was.Name != "" && ps.Map().Name(people.User, was.Tree.UID) != was.Name { // an older member may have taken her number
+	if was := *l.As; was.taken(ps.Map()) != "" { // by an older member, perhaps
 		again := *l
-		if again.typedBy(was.Home, ps.Of(home)); again.As.Name == was.Name {
+		if again.typedBy(was.Home, ps.Of(home)); again.As.Name == was.Name && slices.Equal(again.As.Groups, was.Groups) {
 			*l = again
 		}
 	}
@@ -120,8 +141,8 @@ func (m *Manager) become(l *launch, home ids.Node) error {
 
 // changed says how the job's numbers have come to mean somebody else; "" if they have not.
 func (p *Person) changed(m people.Map) string {
-	if now := m.Name(people.User, p.Tree.UID); now != p.Name && now != "" && p.Name != "" {
-		return fmt.Sprintf("the number %d, which was %s's in the tree, is %s's now", p.Tree.UID, p.Name, now)
+	if why := p.taken(m); why != "" {
+		return why
 	}
 	for i, tree := range numbersOf(p.Tree) {
 		k, here := tree.Kind, numbersOf(p.Here)[i].Number
@@ -175,9 +196,9 @@ func (m *Manager) Disown(own people.Map) {
 				why = fmt.Sprintf("its number %d is not that of %s, who began it", here, called(own, number{people.User, began}))
 			}
 		}
-		if root := r.Root; why == "" && root != nil && root.Node != 0 && r.UID != 0 {
+		if root := r.Root; why == "" && root != nil && root.Node != 0 && root.Tree.UID != 0 {
 			if its := orAlike(m.cfg.People).Of(root.Node); its.Version >= p.Seen { // else this node is behind
-				there := Person{Tree: people.IDs{UID: r.UID}, Here: people.IDs{UID: root.As.UID}}
+				there := Person{Tree: root.Tree, Here: root.As}
 				on, why = root.Node, there.changed(its)
 			}
 		}
@@ -191,49 +212,61 @@ func (m *Manager) Disown(own people.Map) {
 type worn struct {
 	Local number `cbor:"1,keyasint"`
 	Tree  uint32 `cbor:"2,keyasint"`
+	// Further says that they have it only as a further group. That can be changed: programs hardly keep it in mind.
+	Further bool `cbor:"3,keyasint,omitempty"`
 }
 
 // wears notes in a proposal the numbers of the processes below a shim, which their images keep.
 func (m *Manager) wears(p *proposal, shim int) *proposal {
 	as := p.Record.person()
 	own, all := orAlike(m.cfg.People).Map(), numbersOf(as.Here)
+	first := map[number]bool{all[0]: true, all[1]: true}
 	for pids := procinfo.Children(shim); len(pids) > 0; pids = append(pids[1:], procinfo.Children(pids[0])...) {
 		status := procinfo.StatusOf(pids[0])
 		for field, k := range map[string]people.Kind{"Uid": people.User, "Gid": people.Group, "Groups": people.Group} {
 			for _, word := range status.Words(field) {
-				n, _ := strconv.ParseUint(word, 10, 32)
-				all = append(all, number{k, uint32(n)})
+				v, _ := strconv.ParseUint(word, 10, 32)
+				n := number{k, uint32(v)}
+				all, first[n] = append(all, n), first[n] || field != "Groups"
 			}
 		}
 	}
 	seen := map[number]bool{}
 	for _, n := range all {
 		if n.Number != 0 && !seen[n] {
-			seen[n], p.Wears = true, append(p.Wears, worn{n, own.ToTree.Of(n.Kind, n.Number)})
+			seen[n], p.Wears = true, append(p.Wears, worn{n, own.ToTree.Of(n.Kind, n.Number), !first[n]})
 		}
 	}
 	p.GID = own.ToTree.Of(people.Group, p.GID)
 	return p
 }
 
-// samePeople refuses the images of processes whose numbers mean somebody else here.
-func (m *Manager) samePeople(ctx context.Context, p *proposal) error {
+// samePeople refuses the images of processes whose user or group has another number here, and returns
+// the numbers here of their further groups, where they are others.
+func (m *Manager) samePeople(ctx context.Context, p *proposal) (map[uint32]uint32, error) {
 	ctx, cancel := context.WithTimeout(ctx, sureLimit)
 	defer cancel()
+	groups := map[uint32]uint32{}
 	for _, w := range p.Wears {
-		k, local := w.Local.Kind, people.IDs{UID: w.Local.Number}
-		if k == people.Group {
-			local = people.IDs{GID: w.Local.Number}
-		}
-		own, err := orAlike(m.cfg.People).Sure(ctx, func(people.Map) people.IDs { return local })
+		k := w.Local.Kind
+		own, err := orAlike(m.cfg.People).Sure(ctx, func(own people.Map) people.IDs {
+			if k == people.Group {
+				return people.IDs{GID: own.ToLocal.Of(k, w.Tree)}
+			}
+			return people.IDs{UID: own.ToLocal.Of(k, w.Tree)}
+		})
 		if err != nil {
-			return err
+			return nil, err
 		}
-		if here := own.ToLocal.Of(k, w.Tree); here != w.Local.Number {
-			return errs.E(errs.NotSupported, "", "", "its processes have the number %d for %s, which has %d there", w.Local.Number, called(own, number{k, w.Tree}), here)
+		switch here := own.ToLocal.Of(k, w.Tree); {
+		case here == w.Local.Number:
+		case w.Further:
+			groups[w.Local.Number] = here
+		default:
+			return nil, errs.E(errs.NotSupported, "", "", "its processes have the number %d for %s, which has %d there", w.Local.Number, called(own, number{k, w.Tree}), here)
 		}
 	}
-	return nil
+	return groups, nil
 }
 
 // actingOn returns as which of her tree numbers a user asks about a job: the job's, if that is one of them.

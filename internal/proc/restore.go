@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,8 +28,8 @@ import (
 type restore struct {
 	m    *Manager
 	j    *job
-	can  criu.Abilities
 	pack *packed
+	fit
 
 	workshop
 	given  []*os.File
@@ -38,18 +39,24 @@ type restore struct {
 	spent  bool // it may have run here, or has taken its locks from the old node
 }
 
-// suits returns what CRIU can do here, or why the job cannot go on here. With prudent it must find room too.
-func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (can criu.Abilities, err error) {
+// fit is how a job goes on at this node.
+type fit struct {
+	can    criu.Abilities
+	groups map[uint32]uint32 // the numbers here of its further groups, by those in its images
+}
+
+// suits returns that, or why the job cannot go on here. With prudent it must find room too.
+func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (f fit, err error) {
 	if p.Mount != m.cfg.Mount {
-		return can, errs.E(errs.NotSupported, "", "", "the tree is mounted at %s there, not at %s", m.cfg.Mount, p.Mount)
+		return f, errs.E(errs.NotSupported, "", "", "the tree is mounted at %s there, not at %s", m.cfg.Mount, p.Mount)
 	}
 	if err := otherProcessor(&p.Record); err != nil {
-		return can, err
+		return f, err
 	}
-	if err = m.samePeople(ctx, p); err != nil {
-		return can, err
+	if f.groups, err = m.samePeople(ctx, p); err != nil {
+		return f, err
 	}
-	if can, err = m.criu.Abilities(ctx); err == nil {
+	if f.can, err = m.criu.Abilities(ctx); err == nil {
 		err = m.criu.Runs(ctx, p.CPU)
 	}
 	if r := &p.Record; err == nil && prudent && m.cfg.Accept != nil {
@@ -60,8 +67,11 @@ func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (can cri
 			p.Record.Root, err = p.Lends, nil
 		}
 	}
-	return can, err
+	return f, err
 }
+
+// group returns the number here of a group in the images.
+func (f *fit) group(n uint32) uint32 { return cmp.Or(f.groups[n], n) }
 
 // launch returns as much of one as a job needs that is made of images.
 func (p *proposal) launch() launch {
@@ -203,8 +213,13 @@ func (s *restore) unpack(ctx context.Context) (map[string]int, error) {
 	if err := s.j.alike(ctx, holds, true); err != nil {
 		return nil, err
 	}
-	if err := s.beside(bundleFile, func(r io.Reader) error { return s.j.record().Scratch.Unpack(r, holds.Scratch()) }); err != nil {
+	if err := s.beside(bundleFile, func(r io.Reader) error { return s.j.record().Scratch.Unpack(r, holds.Scratch(), s.group) }); err != nil {
 		return nil, err
+	}
+	if len(s.groups) > 0 {
+		if err := s.images.Regroup(s.group); err != nil {
+			return nil, err
+		}
 	}
 	keys := map[string]int{}
 	for fd, ino := range s.pack.Pipes {
@@ -228,7 +243,7 @@ func (s *restore) unpack(ctx context.Context) (map[string]int, error) {
 				open, err = m.cfg.Tree.Reopen(ctx, m.cfg.Mount, ids.Inode(f.Ino), f.Write)
 			} else {
 				err = s.beside(namelessFile(i), func(r io.Reader) (err error) {
-					open, err = scratch.Nameless(r, f.Mode, f.UID, f.GID)
+					open, err = scratch.Nameless(r, f.Mode, f.UID, s.group(f.GID))
 					return err
 				})
 			}

@@ -107,7 +107,7 @@ func (r *revival) load(ctx context.Context) (err error) {
 	c := r.from
 	resumed := &Resumed{Number: c.Number, Time: c.Time, Node: m.cfg.Self}
 	if c.portrait != nil {
-		if r.can, err = m.suits(ctx, &c.Was, false); err != nil {
+		if r.fit, err = m.suits(ctx, &c.Was, false); err != nil {
 			return err
 		}
 		if r.images, err = criu.NewImages(); err != nil {

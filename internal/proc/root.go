@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 
@@ -17,15 +18,19 @@ import (
 	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/shim"
 	"github.com/unum-os/unum/internal/procinfo"
+	"github.com/unum-os/unum/internal/sched"
 )
 
 // Root says whose files a job sees, wherever it runs: one node's, or a directory of the tree. docs/roots.md has the rules.
 type Root struct {
-	Node ids.Node     `cbor:"1,keyasint,omitempty"`
-	As   exportfs.Who `cbor:"2,keyasint,omitzero"` // its user there
+	Node ids.Node   `cbor:"1,keyasint,omitempty"`
+	As   people.IDs `cbor:"2,keyasint,omitzero"` // its user there
+	Tree people.IDs `cbor:"5,keyasint,omitzero"` // for whom those numbers have stood
 
 	Dir   string `cbor:"3,keyasint,omitempty"`
 	Fixed bool   `cbor:"4,keyasint,omitempty"` // it is an image's
+
+	Processor string `cbor:"6,keyasint,omitempty"` // that its programs are for; "": not known
 }
 
 // inTree returns the shim's word for a root in the tree, else nil.
@@ -37,9 +42,9 @@ func (r *Root) inTree() *shim.Root {
 }
 
 // chooseRoot says in the launch whose files the command is to see.
-func (r *run) chooseRoot(peer control.Cred) error {
+func (r *run) chooseRoot() error {
 	a, l, h := r.ask, &r.l, r.h
-	home := &Root{Node: h.cfg.Self, As: exportfs.Who{UID: peer.UID, GID: peer.GID, Groups: peer.Groups}}
+	home := &Root{Node: h.cfg.Self, As: l.As.Home, Tree: l.As.Tree, Processor: runtime.GOARCH}
 	within := h.cfg.Here.rootOf(l.Parent, l.UID) // those are the files that its caller sees
 	switch {
 	case a.Like != nil && len(a.Like.Files) > jobapi.MaxStamps:
@@ -55,6 +60,9 @@ func (r *run) chooseRoot(peer control.Cred) error {
 		return errs.E(errs.Invalid, "", "", "a root is here, home, or a directory in /unum")
 	default:
 		l.Root = &Root{Dir: a.Root, Fixed: a.Fixed}
+		if a.Fixed { // see package image
+			_, l.Root.Processor, _ = strings.Cut(filepath.Base(a.Root), "-")
+		}
 		if p := &l.Program; !p.InTree() {
 			p.Cwd, p.CwdGone = []byte("/"), false
 		}
@@ -146,6 +154,8 @@ func (j *job) giveRoot(spec *shim.Spec, root *Root, unlike string) (err error) {
 	}
 	var whose string
 	switch m := j.m; {
+	case root.Processor != "" && root.Processor != runtime.GOARCH:
+		return errs.E(errs.NotSupported, "", "", "%s", sched.OtherProcessor(runtime.GOARCH, root.Processor))
 	case root.Dir != "":
 		spec.Root, whose = root.inTree(), "those in "+root.Dir
 	case root.Node == m.cfg.Self:
@@ -154,7 +164,7 @@ func (j *job) giveRoot(spec *shim.Spec, root *Root, unlike string) (err error) {
 	default:
 		ps := orAlike(m.cfg.People)
 		way := ps.Map().From(ps.Of(root.Node))
-		view, err := j.borrow(root.Node, exportfs.Person{There: root.As, Here: exportfs.Who{UID: spec.UID, GID: spec.GID, Groups: spec.Groups},
+		view, err := j.borrow(root.Node, exportfs.Person{There: root.As, Here: spec.Who(),
 			Users: way[people.User], Groups: way[people.Group]})
 		if err != nil {
 			return err
@@ -290,13 +300,13 @@ func (j *job) alike(ctx context.Context, holds *held.Survey, still bool) error {
 }
 
 // whoIs returns the user of a process.
-func whoIs(pid int) exportfs.Who {
+func whoIs(pid int) people.IDs {
 	const nobody = 65534 // of one that has ended
 	s := procinfo.StatusOf(pid)
 	if s == "" {
-		return exportfs.Who{UID: nobody, GID: nobody}
+		return people.IDs{UID: nobody, GID: nobody}
 	}
-	who := exportfs.Who{UID: uint32(s.Number("Uid", 0)), GID: uint32(s.Number("Gid", 0))}
+	who := people.IDs{UID: uint32(s.Number("Uid", 0)), GID: uint32(s.Number("Gid", 0))}
 	for _, g := range s.Words("Groups") {
 		n, _ := strconv.ParseUint(g, 10, 32)
 		who.Groups = append(who.Groups, uint32(n))

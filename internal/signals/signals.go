@@ -104,3 +104,12 @@ func Take(ctx context.Context, more ...os.Signal) (context.Context, <-chan os.Si
 	e.listen(more...)
 	return context.WithoutCancel(ctx), taker
 }
+
+// Retry repeats a system call that a signal has ended, as one may in /unum: the Go runtime sends itself some.
+func Retry(call func() error) error {
+	for {
+		if err := call(); err != syscall.EINTR {
+			return err
+		}
+	}
+}

@@ -8,11 +8,11 @@
 #define F_GETFD 1
 
 // The Go runtime reserves some 730 MiB of addresses before anything of ours runs, and dies with a trace of
-// its own if it may not.
-#define LEAST (750*1024*1024)
+// its own if it may not. At some starts it takes 64 more: its heap begins at a random place.
+#define LEAST (832*1024*1024)
 
 DATA sentence<>+0(SB)/64, $"unum: the limit of address space is too small for Unum itself, w"
-DATA sentence<>+64(SB)/48, $"hich needs 750 MiB (ulimit -v 768000) at least.\n"
+DATA sentence<>+64(SB)/48, $"hich needs 832 MiB (ulimit -v 851968) at least.\n"
 GLOBL sentence<>(SB), RODATA, $112
 
 // unum_entry is where the program begins, if it is linked with -E unum_entry.

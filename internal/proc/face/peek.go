@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"strconv"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -25,6 +26,8 @@ type peeker struct {
 	owed  []byte     // taken out in their place, when another reader had them
 	plain bool       // all that comes is the command's
 	over  bool
+	has   bool // its turn
+	turn  int  // the descriptor that has the lock then, or -1
 }
 
 // newPeeker returns nil for an input that cannot be looked at.
@@ -42,8 +45,15 @@ func (k *peeker) Read(p []byte) (int, error) {
 	for {
 		n, err := k.next(p)
 		switch err {
+		case errTurn:
+			k.awaitTurn()
+			continue
 		case errPlain:
-			return k.descriptor.Read(p)
+			n, err = k.descriptor.Read(p)
+			k.mu.Lock()
+			defer k.mu.Unlock()
+			k.endTurn()
+			return n, err
 		case errUnread:
 			err = k.ring.AwaitUse()
 		case unix.EAGAIN:
@@ -60,7 +70,31 @@ func (k *peeker) Read(p []byte) (int, error) {
 var (
 	errPlain  = errors.New("the input is simply read")
 	errUnread = errors.New("the command has not read what it was given")
+	errTurn   = errors.New("it is not this reader's turn")
 )
+
+// awaitTurn returns when no other unum run has a copy of what is in the pipe: both commands would get those bytes.
+// The lock needs an open file of its own, which a socket or another user's pipe does not give.
+func (k *peeker) awaitTurn() {
+	turn := -1
+	if fd, err := unix.Open("/proc/self/fd/"+strconv.Itoa(k.fd), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil {
+		for unix.Flock(fd, unix.LOCK_EX) == unix.EINTR {
+		}
+		turn = fd
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.turn, k.has = turn, true; k.over {
+		k.endTurn()
+	}
+}
+
+func (k *peeker) endTurn() {
+	if k.has && k.turn >= 0 {
+		unix.Close(k.turn)
+	}
+	k.has = false
+}
 
 // next is Read that does not wait, but says for what.
 func (k *peeker) next(p []byte) (n int, err error) {
@@ -74,19 +108,36 @@ func (k *peeker) next(p []byte) (n int, err error) {
 		n = copy(p, k.owed)
 		k.owed = k.owed[n:]
 		return n, nil
+	case len(k.seen) > 0 && !k.plain:
+		return 0, errUnread
+	case !k.has:
+		return 0, errTurn
 	case k.plain:
 		return 0, errPlain
-	case len(k.seen) > 0:
-		return 0, errUnread
 	}
 	switch n, err = k.get(p, false); err {
 	case nil:
-		k.seen = bytes.Clone(p[:n])
-	case io.EOF, unix.EAGAIN:
+		if k.seen = bytes.Clone(p[:n]); k.allThere(n) { // the end need not wait for the command's word
+			err = io.EOF
+		}
+	case io.EOF:
+		k.endTurn()
+	case unix.EAGAIN:
 	default: // read says what is wrong, if anything is
 		k.plain, err = true, errPlain
 	}
 	return n, err
+}
+
+// allThere reports whether the input has n bytes, and will never have more.
+func (k *peeker) allThere(n int) bool {
+	var fs unix.Statfs_t
+	poll := []unix.PollFd{{Fd: int32(k.fd)}}
+	if unix.Poll(poll, 0); poll[0].Revents&unix.POLLHUP == 0 || unix.Fstatfs(k.fd, &fs) != nil || fs.Type != unix.PIPEFS_MAGIC {
+		return false
+	}
+	has, err := unix.IoctlGetInt(k.fd, unix.TIOCINQ)
+	return err == nil && has == n
 }
 
 // takeUsed takes out of the input what the command has read.
@@ -105,7 +156,9 @@ func (k *peeker) takeUsed() {
 	if !bytes.Equal(got[:n], want) {
 		k.seen, k.owed, k.plain = nil, got[:n], true
 	}
-	k.plain = k.plain || used == ring.Uncounted
+	if k.plain = k.plain || used == ring.Uncounted; len(want) > 0 && len(k.seen) == 0 {
+		k.endTurn()
+	}
 }
 
 // get returns the first bytes of the input, and takes them out or not. It does not wait, whatever the caller's
@@ -161,4 +214,5 @@ func (k *peeker) end() {
 		k.takeUsed()
 	}
 	k.over = true
+	k.endTurn()
 }

@@ -1,6 +1,7 @@
 package face
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"os"
@@ -9,6 +10,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/proc/jobapi"
@@ -27,13 +30,16 @@ var Program string
 
 // resolveRoot turns a root as people name it into one as the daemon takes it.
 func resolveRoot(ctx context.Context, a *jobapi.Ask) error {
-	if a.On == "" || isWorker(a) { // who names a node means its files, whatever his shell has
-		a.Root = cmp.Or(a.Root, a.Program.Getenv(RootEnv))
+	what, want := "--root "+a.Root, "want here, home, a directory in /unum or an archive"
+	if a.Root == "" && (a.On == "" || isWorker(a)) { // who names a node means its files, whatever his shell has
+		a.Root = a.Program.Getenv(RootEnv)
+		what, want = RootEnv+"="+a.Root, want+", by its whole path"
 	}
 	if a.Root == "" || a.Root == jobapi.RootHere || a.Root == jobapi.RootHome {
 		return nil
 	}
-	what := "--root " + a.Root
+	// What is typed inside the job has its root anyway, and may not find the path.
+	a.Program.Env = slices.DeleteFunc(slices.Clone(a.Program.Env), func(e []byte) bool { return bytes.HasPrefix(e, []byte(RootEnv+"=")) })
 	path, err := filepath.Abs(a.Root)
 	if err == nil {
 		path, err = filepath.EvalSymlinks(path)
@@ -44,9 +50,11 @@ func resolveRoot(ctx context.Context, a *jobapi.Ask) error {
 	}
 	switch {
 	case os.IsNotExist(err):
-		return errs.E(errs.NotFound, "", what, "want here, home, a directory in /unum or an archive: there is no such file")
+		return errs.E(errs.NotFound, "", what, "%s: there is no such file", want)
 	case err != nil:
 		return errs.Wrap(err, "", what)
+	case st.IsDir() && exists(path+"/oci-layout"):
+		return errs.E(errs.Invalid, "", what, "an OCI image has to be one file").WithRemedy("tar -cf image.tar -C %s .", path)
 	case st.IsDir() && !strings.HasPrefix(path+"/", jobapi.Tree):
 		return errs.E(errs.Invalid, "", what, "a directory has to be in /unum, where all nodes find it").WithRemedy("cp -a %s /unum/", path)
 	case st.IsDir():
@@ -54,7 +62,7 @@ func resolveRoot(ctx context.Context, a *jobapi.Ask) error {
 		return nil
 	}
 	var said strings.Builder
-	keep := exec.CommandContext(ctx, cmp.Or(Program, "unum"), ImageVerb, path)
+	keep := exec.CommandContext(ctx, cmp.Or(Program, "unum"), ImageVerb, path, processor(a))
 	keep.Stderr = &said
 	dir, err := keep.Output()
 	if err != nil {
@@ -63,6 +71,11 @@ func resolveRoot(ctx context.Context, a *jobapi.Ask) error {
 	a.Root, a.Fixed = strings.TrimSuffix(string(dir), "\n"), true
 	return nil
 }
+
+// processor returns the one that a command is for, unless it names its node.
+func processor(a *jobapi.Ask) string { return cmp.Or(jobapi.ProcessorOf(a.Labels), runtime.GOARCH) }
+
+func exists(path string) bool { return unix.Access(path, unix.F_OK) == nil }
 
 func isWorker(a *jobapi.Ask) bool {
 	return len(a.Program.Argv) > 0 && string(a.Program.Argv[0]) == sweep.Name
@@ -80,7 +93,7 @@ func describe(a *jobapi.Ask) {
 		}
 	case a.On != "":
 		return
-	case slices.ContainsFunc(a.Labels, func(l jobapi.Label) bool { return l.Key == "processor" && l.Value != runtime.GOARCH }):
+	case processor(a) != runtime.GOARCH:
 		return // this machine's programs are of no use there
 	}
 	a.Like = needs.Describe(&p)

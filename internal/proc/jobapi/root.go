@@ -1,6 +1,7 @@
 package jobapi
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -38,3 +39,22 @@ type Stamp struct {
 
 // MaxStamps bounds the files of a Likeness.
 const MaxStamps = 512
+
+// LabelProcessor is a label that nobody need set: each node tells its processor with its load.
+const LabelProcessor = "processor"
+
+// Processor returns the processor that a label names; "" if it is a label like any other.
+func (l Label) Processor() string {
+	if l.Key == LabelProcessor && (l.Value == "amd64" || l.Value == "arm64") {
+		return l.Value
+	}
+	return ""
+}
+
+// ProcessorOf returns the processor that labels ask for; "" if none.
+func ProcessorOf(labels []Label) (asked string) {
+	for _, l := range labels {
+		asked = cmp.Or(l.Processor(), asked)
+	}
+	return asked
+}

@@ -24,7 +24,7 @@ const (
 // what the command needs: it lacks that itself, or has it from a file server.
 func Describe(p *jobapi.Program) *jobapi.Likeness {
 	path := program(p)
-	if path == "" {
+	if path == "" || lacking(p, path) != "" {
 		return nil
 	}
 	d := &describer{p: p, seen: map[string]bool{}}
@@ -38,6 +38,9 @@ func Describe(p *jobapi.Program) *jobapi.Likeness {
 		if i := slices.IndexFunc(p.Argv[1:], func(a []byte) bool { return len(a) > 1 && a[0] == '-' && a[1] != '-' && slices.Contains(a, 'c') }); i >= 0 {
 			d.commands(joined(p.Argv[i+2:]))
 		}
+	}
+	if d.served {
+		return nil
 	}
 	return &d.Likeness
 }
@@ -59,6 +62,7 @@ type describer struct {
 	p      *jobapi.Program
 	seen   map[string]bool // paths, and names that were looked for
 	words  int
+	served bool // one of the files is not lent
 	loader loader
 }
 
@@ -73,6 +77,10 @@ func (d *describer) add(path string, deep bool) {
 	}
 	if clean := filepath.Clean(path); !jobapi.IsOwn(clean) {
 		d.Files = append(d.Files, jobapi.Stamp{Path: path, Size: st.Size, Time: st.Mtim.Sec})
+		if !lent(path, &st) {
+			real, _ := filepath.EvalSymlinks(path) // a link may lead into the tree
+			d.served = d.served || !jobapi.IsOwn(real)
+		}
 	} else if strings.HasPrefix(clean, jobapi.Tree) { // it may be a link that leads out, as a venv's python is
 		if real, err := filepath.EvalSymlinks(path); err == nil && !jobapi.IsOwn(real) {
 			d.add(real, deep)
@@ -141,15 +149,21 @@ func (d *describer) commands(text string) {
 	}
 }
 
-// served are the file systems that another machine or a daemon keeps, and that no node passes on.
-var served = []uint32{unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, unix.AFS_SUPER_MAGIC, unix.AFS_FS_MAGIC,
-	unix.V9FS_MAGIC, unix.FUSE_SUPER_MAGIC}
+// keeping are the file systems without a block device that a node passes on, as package exportfs has them by name.
+var keeping = []uint32{unix.BTRFS_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, unix.TMPFS_MAGIC, unix.RAMFS_MAGIC, zfsMagic, ubifsMagic}
 
-// directory returns what tells a directory from all others, also from those of a cloned machine; "" if it is served or not there.
+const zfsMagic, ubifsMagic = 0x2fc12fc1, 0x24051905
+
+// lent reports whether a node passes a file on: it does not if another machine or a daemon keeps it.
+func lent(path string, st *unix.Stat_t) bool {
+	var fs unix.Statfs_t
+	return unix.Statfs(path, &fs) == nil && (slices.Contains(keeping, uint32(fs.Type)) || unix.Major(st.Dev) != 0 && fs.Type != unix.FUSE_SUPER_MAGIC)
+}
+
+// directory returns what tells a directory from all others, also from those of a cloned machine; "" if it is not lent or not there.
 func directory(path string) string {
 	var st unix.Stat_t
-	var fs unix.Statfs_t
-	if unix.Stat(path, &st) != nil || unix.Statfs(path, &fs) != nil || slices.Contains(served, uint32(fs.Type)) {
+	if unix.Stat(path, &st) != nil || !lent(path, &st) {
 		return ""
 	}
 	return fmt.Sprint(clock.BootID(), " ", st.Dev, " ", st.Ino)

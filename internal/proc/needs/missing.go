@@ -32,14 +32,22 @@ func Missing(p *jobapi.Program, away bool) *Lack {
 	if path == "" {
 		return &Lack{}
 	}
+	if name := lacking(p, path); name != "" {
+		return &Lack{Name: name}
+	}
+	return nil
+}
+
+// lacking returns the program that the file at path is sure to start first, if this node does not have it.
+func lacking(p *jobapi.Program, path string) string {
 	name := within(path)
 	if name == "" {
 		name = typed(p)
 	}
-	if name != "" && find(p, name) == "" {
-		return &Lack{Name: name}
+	if name != "" && find(p, name) != "" {
+		return ""
 	}
-	return nil
+	return name
 }
 
 // Gone reports whether a path leads nowhere.

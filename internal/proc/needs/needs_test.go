@@ -74,8 +74,10 @@ func TestLikeness(t *testing.T) {
 	if got := Unlike(l, dir); got != dir+"/inner" {
 		t.Errorf("with another interpreter: %q", got)
 	}
-	if l := Describe(command(dir, dir, "none")); l != nil {
-		t.Errorf("of no program: %v", l)
+	for _, argv := range [][]string{{"none"}, {"/bin/sh", "-c", "none -c a.c"}} {
+		if l := Describe(command(dir, dir, argv...)); l != nil {
+			t.Errorf("of %q, which is not here: %v", argv, l)
+		}
 	}
 }
 

@@ -228,7 +228,8 @@ func (zeros) Read(p []byte) (int, error) {
 }
 
 // Unpack makes the job's own areas of a bundle, and sees that the paths which it holds are there.
-func (o Own) Unpack(r io.Reader, held []string) error {
+// group gives the number here of a group in the bundle.
+func (o Own) Unpack(r io.Reader, held []string, group func(uint32) uint32) error {
 	var dirs []*tar.Header
 	var size int64
 	records := map[string]map[string]string{}
@@ -241,6 +242,7 @@ func (o Own) Unpack(r io.Reader, held []string) error {
 			if size += cost(h); size > Most {
 				return errs.E(errs.Corrupt, "", "", "the job's temporary files are more than %d MiB", Most>>20)
 			}
+			h.Gid = int(group(uint32(h.Gid)))
 			err = o.place(h, t)
 		}
 		if err != nil {

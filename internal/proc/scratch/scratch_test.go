@@ -87,7 +87,7 @@ func carry(t testing.TB, c Choice, to Own) {
 	t.Helper()
 	var b bytes.Buffer
 	must(t, c.Pack(&b))
-	must(t, to.Unpack(&b, c.Held))
+	must(t, to.Unpack(&b, c.Held, sameGroup))
 }
 
 func TestRoundTrip(t *testing.T) {
@@ -165,7 +165,7 @@ func TestLinksAreNotFollowedAtTheOldNode(t *testing.T) {
 	var b bytes.Buffer
 	must(t, Choice{UID: user, Temp: tmp + "/dir", Held: []string{tmp + "/dir/secret", tmp + "/file", outside + "/secret"}}.Pack(&b))
 	for _, held := range []string{"/dir/secret", "/file", "/gone"} {
-		if err := first.Unpack(bytes.NewReader(b.Bytes()), []string{tmp + held}); !errs.Has(err, errs.Busy) {
+		if err := first.Unpack(bytes.NewReader(b.Bytes()), []string{tmp + held}, sameGroup); !errs.Has(err, errs.Busy) {
 			t.Errorf("%s: %v", held, err)
 		}
 		if got := list(t, first.dir(tmp)); len(got) != 2 || !strings.HasPrefix(got["dir"], "120777") || !strings.HasPrefix(got["file"], "120777") {
@@ -208,7 +208,7 @@ func bad(tmp, outside string) map[string][]byte {
 // unpack is Unpack that sees to it that nothing changes but the job's own areas.
 func unpack(t *testing.T, outside string, b []byte) error {
 	was := list(t, outside)
-	err := first.Unpack(bytes.NewReader(b), nil)
+	err := first.Unpack(bytes.NewReader(b), nil, sameGroup)
 	must(t, first.Remove())
 	if got := names(t, filepath.Dir(outside)); got != "shm tmp tmp2 tmp2/secret" || !maps.Equal(list(t, outside), was) {
 		t.Fatalf("there is %s, and %q", got, list(t, outside))
@@ -338,7 +338,9 @@ func TestLeave(t *testing.T) {
 	if must(t, err, first.Remove()); len(kept)+len(first.Mounts()) > 0 || !maps.Equal(list(t, tmp), got) {
 		t.Errorf("%v, %q", kept, list(t, tmp))
 	}
-	if first.Unpack(bytes.NewReader(bundle(tar.Header{Name: tmp + "/x"})), nil) == nil {
+	if first.Unpack(bytes.NewReader(bundle(tar.Header{Name: tmp + "/x"})), nil, sameGroup) == nil {
 		t.Error("files are put into a user's directory")
 	}
 }
+
+func sameGroup(n uint32) uint32 { return n }

@@ -19,17 +19,36 @@ func renumber(top int, name string, third, fourth map[uint32]uint32) error {
 	if len(third)+len(fourth) == 0 {
 		return nil
 	}
+	return cover(top, name, func(theirs io.Reader) (string, error) {
+		was, err := io.ReadAll(io.LimitReader(theirs, maxAccounts))
+		if text := renumbered(string(was), third, fourth); text != string(was) {
+			return text, err
+		}
+		return "", err
+	})
+}
+
+// resolver gives the root at top this node's way to find machines by name. Images leave that to who runs them.
+func resolver(top int) (err error) {
+	for _, name := range []string{"hosts", "resolv.conf"} {
+		ours, _ := os.ReadFile("/etc/" + name)
+		err = errors.Join(err, cover(top, name, func(io.Reader) (string, error) { return string(ours), nil }))
+	}
+	return err
+}
+
+// cover mounts another text on a file in /etc of the root at top, unless that is "".
+func cover(top int, name string, other func(io.Reader) (string, error)) error {
 	fd, err := unix.Openat2(top, "etc/"+name, &unix.OpenHow{Flags: unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
-	if err == unix.ENOENT || err == unix.EACCES { // it names nobody to the job
+	if err == unix.ENOENT || err == unix.EACCES || err == unix.ENOTDIR { // it tells the job nothing
 		return nil
 	} else if err != nil {
 		return &os.PathError{Op: "open", Path: "/etc/" + name, Err: err}
 	}
 	theirs := os.NewFile(uintptr(fd), "/etc/"+name)
 	defer theirs.Close()
-	was, err := io.ReadAll(io.LimitReader(theirs, maxAccounts))
-	text := renumbered(string(was), third, fourth)
-	if err != nil || text == string(was) {
+	text, err := other(theirs)
+	if err != nil || text == "" {
 		return err
 	}
 	own, err := unix.Openat(top, "."+name, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o644)

@@ -76,9 +76,10 @@ type Run struct {
 
 // Streams says where those of an attached job are. What was on its way is in files beside the images.
 type Streams struct {
-	At    [ring.Streams]uint64 `cbor:"1,keyasint"`           // the offsets of what the rings held
-	Front int                  `cbor:"2,keyasint,omitempty"` // the process group that has the terminal
-	Turn  int                  `cbor:"3,keyasint,omitempty"`
+	At      [ring.Streams]uint64 `cbor:"1,keyasint"`           // the offsets of what the rings held
+	Front   int                  `cbor:"2,keyasint,omitempty"` // the process group that has the terminal
+	Turn    int                  `cbor:"3,keyasint,omitempty"`
+	Metered bool                 `cbor:"4,keyasint,omitempty"` // its caller is still told how much the program reads
 }
 
 // UnreadFile is the name, beside the images, of input that the kernel held for the program.

@@ -106,8 +106,6 @@ func (e *ends) lay(sp *Spec, in *ring.Ring) error {
 			}
 			if e.files[fd], e.pipes[fd] = mine, st.Ino; fd > 0 {
 				e.outlets[fd] = &outlet{f: mine, dead: e.dead}
-			} else if sp.Arrives {
-				in.Use(ring.Uncounted)
 			} else if p.Peeks {
 				e.meter = &meter{pipe: mine, ring: in}
 			}

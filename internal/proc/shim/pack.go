@@ -108,6 +108,7 @@ func (e *ends) pack(set *ring.Set, dir *os.File) (s Streams, err error) {
 	if e.kept[0] != nil {
 		return s, nil
 	}
+	s.Metered = e.meter != nil && set.Rings[0].Used() != ring.Uncounted
 	if e.master != nil {
 		s.Front = e.front()
 		err = errors.Join(e.untype(), put(dir, UnreadFile, e.typed))
@@ -143,6 +144,11 @@ func (e *ends) unpack(set *ring.Set, dir *os.File, s *Streams) (err error) {
 	}
 	if e.master == nil {
 		e.first = append(take(UnreadFile), e.first...)
+		if s.Metered && e.files[0] != nil {
+			e.meter = &meter{pipe: e.files[0], ring: set.Rings[0], fed: s.At[0] - min(uint64(len(e.first)), s.At[0])}
+		} else {
+			set.Rings[0].Use(ring.Uncounted)
+		}
 		return err
 	}
 	e.typed = take(UnreadFile)

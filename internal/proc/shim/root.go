@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/fsuser"
 	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/needs"
 )
@@ -28,15 +29,14 @@ type Root struct {
 }
 
 // unlike returns a path that is not on this node as where the command was typed; "" if there is none.
-func (sp *Spec) unlike() string {
-	if sp.Like == nil {
-		return ""
+func (sp *Spec) unlike() (path string) {
+	if sp.Like != nil {
+		fsuser.As(sp.Who(), func() error { // if that fails the start says so
+			path = needs.Unlike(sp.Like, string(sp.Program.Cwd))
+			return nil
+		})
 	}
-	defer lookAs(nil, 0, 0)
-	if lookAs(sp.Groups, int(sp.UID), int(sp.GID)) != nil {
-		return "" // the start says so
-	}
-	return needs.Unlike(sp.Like, string(sp.Program.Cwd))
+	return path
 }
 
 // enter gives this thread the job's root. That is a directory in memory, in which each name of Root.Dir and of
@@ -80,6 +80,11 @@ func (sp *Spec) enter() error {
 			return &os.PathError{Op: "mount", Path: "/" + name, Err: err}
 		}
 	}
+	if r.Fixed {
+		if err := resolver(top); err != nil {
+			return err
+		}
+	}
 	if err := errors.Join(renumber(top, "passwd", r.Users, r.Groups), renumber(top, "group", r.Groups, nil)); err != nil {
 		return err
 	}
@@ -98,18 +103,23 @@ func (sp *Spec) enter() error {
 
 // list opens Root.Dir and returns its names.
 func (sp *Spec) list() (dir *os.File, names []string, err error) {
-	if sp.Root.Named {
-		defer lookAs(nil, 0, 0)
-		if err := lookAs(sp.Groups, int(sp.UID), int(sp.GID)); err != nil {
-			return nil, nil, err
-		}
+	if !sp.Root.Named {
+		return list(sp.Root.Dir)
 	}
+	err = fsuser.As(sp.Who(), func() error {
+		dir, names, err = list(sp.Root.Dir)
+		return err
+	})
+	return dir, names, err
+}
+
+func list(path string) (dir *os.File, names []string, err error) {
 	// With a dot: who may list it and not enter it gets nothing of what is in it.
-	fd, err := unix.Open(sp.Root.Dir+"/.", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	fd, err := unix.Open(path+"/.", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, nil, &os.PathError{Op: "open", Path: sp.Root.Dir, Err: err}
+		return nil, nil, &os.PathError{Op: "open", Path: path, Err: err}
 	}
-	dir = os.NewFile(uintptr(fd), sp.Root.Dir)
+	dir = os.NewFile(uintptr(fd), path)
 	for err == nil && len(names) <= maxTop {
 		var more []string
 		more, err = dir.Readdirnames(maxTop)

@@ -1,0 +1,96 @@
+package proc
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/people"
+)
+
+// upgrading is a cluster whose members tell their accounts one after the other, as one of them sees it.
+type upgrading struct {
+	self  ids.Node
+	table people.Table
+	told  map[ids.Node]people.Accounts
+}
+
+func (u *upgrading) tell(t *testing.T, n ids.Node, passwd string) {
+	as := people.Accounts{people.Parse(passwd), people.Parse(passwd)} // each has a group of her own
+	table, err := u.table.Enter(n, as, true, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	u.table, u.told[n] = table, as
+}
+
+func (u *upgrading) Map() people.Map          { return u.Of(u.self) }
+func (u *upgrading) Of(n ids.Node) people.Map { return u.table.Map(u.told[n]) }
+func (u *upgrading) Sure(context.Context, func(people.Map) people.IDs) (people.Map, error) {
+	return u.Map(), nil
+}
+
+// A job that bob has begun at n2 as 1001 never goes on at n3 as ana, who has that number on the oldest member.
+func TestJobsKeepTheirPersonInAnUpgrade(t *testing.T) {
+	const ana, bob, both = "ana:x:1001:1::", "bob:x:1001:1::", "ana:x:1001:1::\nbob:x:1002:1::"
+	begin := func() (*upgrading, *Manager) {
+		u := &upgrading{self: 3, told: map[ids.Node]people.Accounts{}}
+		return u, &Manager{cfg: ManagerConfig{Self: 3, People: u, Clock: clock.Real}, jobs: map[ids.Job]*job{}}
+	}
+	runsAs := func(m *Manager, l launch) uint32 {
+		t.Helper()
+		if err := m.become(&l, 2); err != nil {
+			t.Fatal(err)
+		}
+		return l.As.Here.UID
+	}
+
+	t.Run("an older member takes the number", func(t *testing.T) {
+		u, m := begin()
+		u.tell(t, 2, bob)
+		var l launch
+		l.typedBy(people.IDs{UID: 1001}, u.Of(2))
+		u.tell(t, 3, both)
+		u.tell(t, 1, ana)
+		if uid := runsAs(m, l); uid != 1002 {
+			t.Errorf("it begins again as %d", uid)
+		}
+	})
+
+	t.Run("or that of a group", func(t *testing.T) {
+		u, m := begin()
+		u.tell(t, 2, bob)
+		var l launch
+		l.typedBy(people.IDs{UID: 4711, Groups: []uint32{1001}}, u.Of(2))
+		u.tell(t, 3, both)
+		u.tell(t, 1, ana)
+		if err := m.become(&l, 2); err != nil || l.As.Here.Groups[0] != 1002 {
+			t.Errorf("it begins again as %v: %v", l.As.Here, err)
+		}
+	})
+
+	t.Run("its home tells late", func(t *testing.T) {
+		u, m := begin()
+		u.tell(t, 1, ana)
+		u.tell(t, 3, both)
+		left := launch{Job: 1, UID: 1001} // by the release before
+		l := left
+		if err := m.become(&l, 2); err != nil {
+			t.Fatal(err)
+		}
+		j := m.newJob(l, 2)
+		m.jobs[1], j.rec.State = j, Running
+		if m.Disown(u.Map()); j.why != nil {
+			t.Fatalf("it is killed too soon: %s", j.why.Text)
+		}
+		u.tell(t, 2, bob)
+		if m.Disown(u.Map()); j.why == nil || !strings.Contains(j.why.Text, "not that of user bob") {
+			t.Errorf("it goes on as ana: %+v", j.why)
+		}
+		if uid := runsAs(m, left); uid != 1002 {
+			t.Errorf("it begins again as %d", uid)
+		}
+	})
+}
