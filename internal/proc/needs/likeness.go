@@ -87,6 +87,9 @@ func (d *describer) add(path string, deep bool) {
 			return
 		}
 	}
+	if strings.HasPrefix(filepath.Base(path), "ld-linux-") { // the loader needs nothing, and each program names it twice
+		return
+	}
 	f := open(path)
 	if f == nil {
 		return

@@ -53,8 +53,10 @@ func lacking(p *jobapi.Program, path string) string {
 // Gone reports whether a path leads nowhere.
 func Gone(path string) bool {
 	_, err := os.Stat(path)
-	return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR)
+	return nowhere(err)
 }
+
+func nowhere(err error) bool { return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) }
 
 // find returns the file that a command's name stands for, "" if there is none. One that cannot
 // be executed is the last choice, as execvp has it.
@@ -67,7 +69,7 @@ func find(p *jobapi.Program, name string) (last string) {
 		if err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0 {
 			return path
 		}
-		if last == "" && (err == nil || !Gone(path)) {
+		if last == "" && !nowhere(err) {
 			last = path
 		}
 	}
