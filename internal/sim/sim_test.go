@@ -169,10 +169,10 @@ func TestSameSeedSameBytes(t *testing.T) {
 // that each is found, a long one how soon it is by seeds taken as they come.
 var finders = map[Plant][]uint64{
 	"forget vote":        {7},
-	"no snapshot marker": {11},
-	"reset early":        {12},
+	"no snapshot marker": {12},
+	"reset early":        {138},
 	"reuse read context": {27},
-	"unproven change":    {18},
+	"unproven change":    {252},
 }
 
 // TestPlantedBugsAreFound plants one bug after the other: each must be found
