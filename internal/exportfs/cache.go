@@ -198,7 +198,11 @@ func (v *view) expire(o outdated, pages bool) (err error) {
 // pull returns when nothing is cached that had changed at the other node before the call. With wait
 // it waits a while for a change.
 func (v *view) pull(ctx context.Context, wait bool) error {
-	failed := v.pullInodes(ctx, wait)
+	return errors.Join(v.pullInodes(ctx, wait), v.expireStale(ctx))
+}
+
+// expireStale returns when the kernel has forgotten all names that were in v.stale.
+func (v *view) expireStale(ctx context.Context) error {
 	select {
 	case v.naming <- struct{}{}:
 		defer func() { <-v.naming }()
@@ -209,18 +213,39 @@ func (v *view) pull(ctx context.Context, wait bool) error {
 	names := v.stale
 	v.stale = map[dirName]bool{}
 	v.mu.Unlock()
-	return errors.Join(failed, v.expire(outdated{names: names}, false))
+	return v.expire(outdated{names: names}, false)
 }
 
-// claimed is called when a program has got a lock, or has made what may stand for one: it is to read what the last
-// one who had that has written. A name that leads to a replaced file is found stale by that file's attributes.
-func (v *view) claimed(ctx context.Context, names bool) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), followLimit)
-	defer cancel()
-	if names {
-		return v.pull(ctx, false)
+// afterLock is called when a program has got a lock: it is to read what the last holder has written. The lock is
+// the program's by now, so this fails only with the view.
+func (v *view) afterLock() error {
+	for {
+		err := v.sync(context.Background())
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-time.After(askAgain):
+		case <-v.lost:
+			return err
+		}
 	}
-	return v.pullInodes(ctx, false)
+}
+
+// afterMaking is that for a new name, which may stand for a lock. The kernel has its directory locked until the answer, so
+// names are taken back a moment too late; but one that leads to a replaced file is found stale by that file's attributes.
+func (v *view) afterMaking() {
+	ctx, cancel := context.WithTimeout(context.Background(), followLimit)
+	defer cancel()
+	v.pullInodes(ctx, false) // it is made, whatever this says
+	go v.expireStale(context.Background())
+}
+
+// sync is pull at once, in bounded time.
+func (v *view) sync(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, followLimit)
+	defer cancel()
+	return v.pull(ctx, false)
 }
 
 // pullInodes is pull but for names, which it leaves in v.stale: so it waits for no directory that the kernel has locked.

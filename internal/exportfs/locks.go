@@ -136,7 +136,7 @@ func (v *view) SetLock(ctx context.Context, ino ids.Inode, via uint64, l volume.
 		}
 	}
 	if err == nil && l.Type != unix.F_UNLCK {
-		return v.claimed(ctx, true)
+		return v.afterLock()
 	}
 	return err
 }

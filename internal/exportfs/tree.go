@@ -273,7 +273,7 @@ func (t *Tree) made(ctx context.Context, c fusefs.Caller, dir ids.Inode, q reque
 		return e, a, err
 	}
 	if t.view != nil && (q.Op != opCreate || q.Flags&unix.O_EXCL != 0) {
-		t.view.claimed(ctx, false) // it is made, whatever this says; the kernel has dir locked
+		t.view.afterMaking()
 	}
 	return t.named(dir, n, q.Name, &a), a, nil
 }

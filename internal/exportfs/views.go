@@ -232,11 +232,7 @@ func (vs *Views) serve(ctx context.Context, key string, v *View, mount *fusefs.M
 func (v *View) Lost() <-chan struct{} { return v.view.lost }
 
 // Sync returns when all is seen in the view that was done at its node before the call.
-func (v *View) Sync(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, followLimit)
-	defer cancel()
-	return v.view.pull(ctx, false)
-}
+func (v *View) Sync(ctx context.Context) error { return v.view.sync(ctx) }
 
 // Locked reports whether a program may have a lock on a file, by the number that stat shows.
 func (v *View) Locked(stIno uint64) bool { return v.view.locked(ids.Inode(stIno).Shown()) }

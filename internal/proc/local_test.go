@@ -100,9 +100,19 @@ func TestUnreadInputStaysInSocket(t *testing.T) {
 
 // TestInputOfTwoCommands: each byte goes to one of them.
 func TestInputOfTwoCommands(t *testing.T) {
-	got := newRig(t).shell(`seq 300000 | { "$U" run wc -c <&0 & "$U" run wc -c; wait; } | awk '{ n += $1 } END { print n }'; seq 300000 | wc -c`)
+	r := newRig(t)
+	got := r.shell(`seq 300000 | { "$U" run wc -c <&0 & "$U" run wc -c; wait; } | awk '{ n += $1 } END { print n }'; seq 300000 | wc -c`)
 	if n := strings.Fields(got.out); len(n) != 2 || n[0] != n[1] {
 		t.Errorf("%+v", got)
+	}
+	// Neither one that never reads holds the next one up, nor one that has read all.
+	for first, want := range map[string]string{"until read -t 0; do :; done": "a\n", "cat > /dev/null": ""} {
+		got = r.shell(`mkfifo begun over; exec 3< <(echo a); wait $!
+			"$U" run bash -c '` + first + `; echo > begun; read < over' <&3 &
+			read < begun; timeout 60 "$U" run cat <&3 || echo late; echo > over; wait; rm begun over`)
+		if got.out != want {
+			t.Errorf("after %s: %+v", first, got)
+		}
 	}
 }
 
@@ -112,7 +122,7 @@ func TestInputWithAnotherReader(t *testing.T) {
 	got := r.shell(`mkfifo in shown go; exec 3<> in; echo one >&3
 		"$U" run bash -c 'until read -t 0; do :; done; echo > shown; read < go; timeout 60 head -n 2' <&3 &
 		read < shown; read -u 3; echo two >&3; echo > go; wait`)
-	if got.out != "one\ntwo\n" {
+	if got.out != "one\ntwo\n" || !strings.Contains(got.err, "another reader") {
 		t.Errorf("%+v", got)
 	}
 }

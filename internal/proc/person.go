@@ -213,7 +213,8 @@ type worn struct {
 	Local number `cbor:"1,keyasint"`
 	Tree  uint32 `cbor:"2,keyasint"`
 	// Further says that they have it only as a further group. That can be changed: programs hardly keep it in mind.
-	Further bool `cbor:"3,keyasint,omitempty"`
+	Further bool   `cbor:"3,keyasint,omitempty"`
+	Name    string `cbor:"4,keyasint,omitempty"` // whose Tree was
 }
 
 // wears notes in a proposal the numbers of the processes below a shim, which their images keep.
@@ -234,7 +235,8 @@ func (m *Manager) wears(p *proposal, shim int) *proposal {
 	seen := map[number]bool{}
 	for _, n := range all {
 		if n.Number != 0 && !seen[n] {
-			seen[n], p.Wears = true, append(p.Wears, worn{n, own.ToTree.Of(n.Kind, n.Number), !first[n]})
+			tree := own.ToTree.Of(n.Kind, n.Number)
+			seen[n], p.Wears = true, append(p.Wears, worn{n, tree, !first[n], own.Name(n.Kind, tree)})
 		}
 	}
 	p.GID = own.ToTree.Of(people.Group, p.GID)
@@ -258,9 +260,11 @@ func (m *Manager) samePeople(ctx context.Context, p *proposal) (map[uint32]uint3
 		if err != nil {
 			return nil, err
 		}
-		switch here := own.ToLocal.Of(k, w.Tree); {
+		switch here, now := own.ToLocal.Of(k, w.Tree), own.Name(k, w.Tree); {
+		case k == people.Group && w.Name != "" && now != w.Name: // a checkpoint may be older than the table; it goes with its user's number
+			return nil, errs.E(errs.NotSupported, "", "", "its processes are in the group %s, whose number %d in the tree is %s's now", w.Name, w.Tree, now)
 		case here == w.Local.Number:
-		case w.Further:
+		case w.Further && now == w.Name:
 			groups[w.Local.Number] = here
 		default:
 			return nil, errs.E(errs.NotSupported, "", "", "its processes have the number %d for %s, which has %d there", w.Local.Number, called(own, number{k, w.Tree}), here)

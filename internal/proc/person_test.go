@@ -71,6 +71,20 @@ func TestJobsKeepTheirPersonInAnUpgrade(t *testing.T) {
 		}
 	})
 
+	t.Run("a checkpoint has the group's old number", func(t *testing.T) {
+		u, m := begin()
+		u.tell(t, 2, bob)
+		u.tell(t, 3, both)
+		p := &proposal{Wears: []worn{{number{people.Group, 1001}, 1001, true, "bob"}}}
+		if groups, err := m.samePeople(t.Context(), p); err != nil || groups[1001] != 1002 {
+			t.Errorf("%v, %v", groups, err)
+		}
+		u.tell(t, 1, ana)
+		if groups, err := m.samePeople(t.Context(), p); err == nil {
+			t.Errorf("it goes on in ana's group: %v", groups)
+		}
+	})
+
 	t.Run("its home tells late", func(t *testing.T) {
 		u, m := begin()
 		u.tell(t, 1, ana)

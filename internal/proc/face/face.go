@@ -229,7 +229,10 @@ func (s *session) flow() {
 		}
 		go func() {
 			err := s.call.Streams.Rings[0].Fill(in)
-			if err == ring.ErrGone && s.file == nil {
+			if err == nil && s.pipe != nil { // its end has gone ahead
+				s.pipe.ring.AwaitUse()
+				s.pipe.end()
+			} else if err == ring.ErrGone && s.file == nil {
 				s.pipe.end()
 				unix.Close(0) // whoever writes to it shall know
 			} else if err != nil && err != ring.ErrGone {

@@ -3,9 +3,12 @@ package face
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
+	"os"
 	"strconv"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -89,6 +92,17 @@ func (k *peeker) awaitTurn() {
 	}
 }
 
+// unreadTurn is how long a command that reads nothing keeps others from its input. Most never read.
+const unreadTurn = time.Second
+
+func (k *peeker) giveWay() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.over && k.ring.Used() == 0 {
+		k.endTurn()
+	}
+}
+
 func (k *peeker) endTurn() {
 	if k.has && k.turn >= 0 {
 		unix.Close(k.turn)
@@ -117,12 +131,14 @@ func (k *peeker) next(p []byte) (n int, err error) {
 	}
 	switch n, err = k.get(p, false); err {
 	case nil:
+		if k.taken == 0 {
+			time.AfterFunc(unreadTurn, k.giveWay)
+		}
 		if k.seen = bytes.Clone(p[:n]); k.allThere(n) { // the end need not wait for the command's word
 			err = io.EOF
 		}
-	case io.EOF:
+	case io.EOF, unix.EAGAIN:
 		k.endTurn()
-	case unix.EAGAIN:
 	default: // read says what is wrong, if anything is
 		k.plain, err = true, errPlain
 	}
@@ -155,6 +171,7 @@ func (k *peeker) takeUsed() {
 	k.seen, k.taken = k.seen[len(want):], k.taken+uint64(len(want))
 	if !bytes.Equal(got[:n], want) {
 		k.seen, k.owed, k.plain = nil, got[:n], true
+		fmt.Fprintf(os.Stderr, "unum: run: another reader of the command's input has got up to %d bytes that the command got too\n", len(want))
 	}
 	if k.plain = k.plain || used == ring.Uncounted; len(want) > 0 && len(k.seen) == 0 {
 		k.endTurn()

@@ -119,8 +119,8 @@ func (d *describer) add(path string, deep bool) {
 	}
 }
 
-// commands adds the programs that a shell's text may start: every word that is one's name. One too many costs nothing
-// where the machines are alike.
+// commands adds the programs that a shell's text may start: every word that is one's name. One too many mostly costs
+// nothing where the machines are alike.
 func (d *describer) commands(text string) {
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(strings.TrimSpace(line), "#") {

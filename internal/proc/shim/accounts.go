@@ -19,7 +19,14 @@ func renumber(top int, name string, third, fourth map[uint32]uint32) error {
 	if len(third)+len(fourth) == 0 {
 		return nil
 	}
-	return cover(top, name, func(theirs io.Reader) (string, error) {
+	return cover(top, name, func(path string) (string, error) {
+		theirs, err := os.Open(path)
+		if os.IsPermission(err) { // it names nobody to the job
+			return "", nil
+		} else if err != nil {
+			return "", err
+		}
+		defer theirs.Close()
 		was, err := io.ReadAll(io.LimitReader(theirs, maxAccounts))
 		if text := renumbered(string(was), third, fourth); text != string(was) {
 			return text, err
@@ -32,22 +39,28 @@ func renumber(top int, name string, third, fourth map[uint32]uint32) error {
 func resolver(top int) (err error) {
 	for _, name := range []string{"hosts", "resolv.conf"} {
 		ours, _ := os.ReadFile("/etc/" + name)
-		err = errors.Join(err, cover(top, name, func(io.Reader) (string, error) { return string(ours), nil }))
+		err = errors.Join(err, cover(top, name, func(string) (string, error) { return string(ours), nil }))
 	}
 	return err
 }
 
-// cover mounts another text on a file in /etc of the root at top, unless that is "".
-func cover(top int, name string, other func(io.Reader) (string, error)) error {
-	fd, err := unix.Openat2(top, "etc/"+name, &unix.OpenHow{Flags: unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
-	if err == unix.ENOENT || err == unix.EACCES || err == unix.ENOTDIR { // it tells the job nothing
+// cover mounts another text on a regular file in /etc of the root at top, unless that is "". other gets a path to the file,
+// which is not opened here: a user's link may lead to a device.
+func cover(top int, name string, other func(path string) (string, error)) error {
+	fd, err := unix.Openat2(top, "etc/"+name, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+	switch err {
+	case nil:
+	case unix.ENOENT, unix.EACCES, unix.ENOTDIR, unix.ELOOP: // it tells the job nothing
 		return nil
-	} else if err != nil {
+	default:
 		return &os.PathError{Op: "open", Path: "/etc/" + name, Err: err}
 	}
-	theirs := os.NewFile(uintptr(fd), "/etc/"+name)
-	defer theirs.Close()
-	text, err := other(theirs)
+	defer unix.Close(fd)
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		return err
+	}
+	text, err := other("/proc/self/fd/" + strconv.Itoa(fd))
 	if err != nil || text == "" {
 		return err
 	}
