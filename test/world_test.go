@@ -77,10 +77,14 @@ func rootIsChosen(c world) {
 	c.fails("cd /unum/w; unum run --on n2 tool", 127, "not found")
 	c.fails("cd /unum/w; $away --root here tool", 127, "not found")
 	c.fails("unum run --root home --detach --restart true", 125, "ends with its home")
+	c.fails("unum run --on n2 cat bin/tool", 125, "try: --root home")
 	c.fails("unum run --root hom true", 125, "want here, home")
 	// Where the machines are alike a command has its node's files.
 	if got := c.must("n2", `cd /unum/w; echo n2 > /home/old; PATH=$PATH:/bin unum run --not-on n1,n2 cat /home/old`); got != "old\n" {
 		c.t.Errorf("between like machines: %q", got)
+	}
+	if got := c.must("n2", `cd /unum/w; export HOME=/home PATH=$PATH:/bin; unum run --not-on n1,n2 cat ~/old`); got != "n2\n" {
+		c.t.Errorf("between like machines, in the home directory: %q", got)
 	}
 }
 
@@ -180,6 +184,8 @@ func movesWithFiles(c world) {
 	c.says("j=$(unum run --on n1 --detach "+counts+"); "+untilThere("count")+"; for to in n2 n3 n1 n2; do unum migrate $j $to > /dev/null || exit; "+goesOn+
 		"done; unum why $j | grep -c 'those of node n1'; touch stop; unum wait $j; unum logs $j; rm stop count", "1\nTrue #!/usr/bin/env python3\n")
 	c.fails("j=$($away --detach flock lock sh -c 'touch has3; sleep 1000'); "+untilThere("has3")+"; unum migrate $j n3; code=$?; unum kill $j; exit $code", 1, "locked")
+	c.says("j=$(unum run --on n1 --detach sleep 1000); unum migrate $j n2 | grep -c 'has the files of n1'; unum drain n1 --timeout 1ms | grep -c 'runs on n2 with the files of n1'; "+
+		"unum drain n1 --kill > /dev/null; unum undrain n1 > /dev/null; unum wait $j; echo $?", "1\n1\n143\n")
 	// One that has become root would lend root's rights at n1 to all that its owner types within it.
 	c.fails("cp /usr/bin/setpriv bin/sudo; chmod 4755 bin/sudo; j=$("+asZora+"unum run --on n1 --detach sudo --reuid 0 sh -c 'touch is-root; exec sleep 1000'); "+untilThere("is-root")+
 		"; rm bin/sudo; unum migrate $j n2; code=$?; unum kill $j; exit $code", 1, "it needs")

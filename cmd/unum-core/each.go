@@ -59,7 +59,7 @@ once; 125 if Unum failed.`,
 			}
 			cfg.Argv, cfg.Input, cfg.Out, cfg.Err = args, os.Stdin, os.Stdout, os.Stderr
 			if len(cfg.On) > 0 {
-				cfg.Root = cmp.Or(cfg.Root, os.Getenv(face.RootEnv), jobapi.RootHere)
+				cfg.Root = cmp.Or(cfg.Root, jobapi.RootHere)
 			}
 			// The face has put these there for the core.
 			cfg.Env = slices.DeleteFunc(os.Environ(), func(e string) bool {

@@ -407,7 +407,7 @@ func (m *Machine) daemon(context.Context) Finding {
 func (m *Machine) people(context.Context) (out []Finding) {
 	for _, text := range m.People {
 		out = append(out, Finding{Code: "people", Severity: Info, Text: text, Remedy: "unum user map",
-			Effect: "files and commands go by names; a running job does not move to a node where its user or a group of hers has another number"})
+			Effect: "files and commands go by names; a running job does not move to a node where its user or her first group has another number"})
 	}
 	return out
 }

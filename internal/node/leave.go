@@ -300,6 +300,10 @@ func (n *Node) holding(ctx context.Context, due *map[ids.Group]uint64) (string, 
 		}
 		return fmt.Sprintf("for %s (unum kill ends one): %s", what, strings.Join(list[:min(len(list), 10)], " ")), nil
 	}
+	if jobs := n.home.Borrowers(ctx, n.id); len(jobs) > 0 {
+		r := &jobs[0].Record
+		return fmt.Sprintf("for job %d, which runs on %v with this node's files (unum kill ends it)", r.Job, r.Node), nil
+	}
 	if *due == nil {
 		// What this node had taken and is named up to here, others have before it goes.
 		// What a writer that was held up names later is on a majority of the voters that

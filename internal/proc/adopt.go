@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/proc/jobapi"
+	"github.com/unum-os/unum/internal/proc/output"
 	"github.com/unum-os/unum/internal/proc/ring"
 	"github.com/unum-os/unum/internal/proc/shim"
 	"github.com/unum-os/unum/internal/procinfo"
@@ -352,6 +353,9 @@ func (j *job) settle(mt meta) {
 		if wire.Unmarshal(b, &x) == nil {
 			e = &ending{State: Exited, Code: x.Code, Signal: x.Signal}
 		}
+	}
+	if e.State != Exited && j.proc == nil { // no daemon has seen it go
+		output.DropZeros(dir)
 	}
 	if j.proc != nil {
 		j.proc.Wait() // a child only if this process itself let it go before

@@ -146,7 +146,7 @@ func (c *Checkpoint) toAPI() *api.CheckpointResponse {
 // ToAPI returns a move as the API shows it.
 func (m *Moved) ToAPI() *api.MigrateResponse {
 	return &api.MigrateResponse{From: uint64(m.From), To: uint64(m.To), Incarnation: uint64(m.Incarnation), Method: string(m.Method), Why: m.Why,
-		Freeze: durationpb.New(m.Freeze), Total: durationpb.New(m.Total), Bytes: m.Bytes}
+		Freeze: durationpb.New(m.Freeze), Total: durationpb.New(m.Total), Bytes: m.Bytes, Needs: uint64(m.Needs)}
 }
 
 // ToAPI returns a job as the API shows it.

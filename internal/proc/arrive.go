@@ -127,7 +127,7 @@ func (a *arrival) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	a.m.reach(StepFits)
-	return a.t.send(toOld{Fits: true, Lazy: a.can.Lazy})
+	return a.t.send(toOld{Fits: true, Lazy: a.can.Lazy, Needs: a.p.Record.lender()})
 }
 
 // receive takes the pieces.

@@ -447,14 +447,15 @@ func (h *Home) locateOutput(ctx context.Context, id ids.Job) (JobRecord, error) 
 }
 
 // fromCopy gives the rest of a job's output from a copy, if the job's node has failed to with err because it is away. Unless
-// that was all of it, it fails too.
+// that was all of it, it fails too. It also adds what a copy has more of a job that did not end by itself.
 func (h *Home) fromCopy(ctx context.Context, rec JobRecord, uid uint32, has *seen, out func(fd int, data []byte) error, err error) error {
-	if err == nil || rec.Node == 0 || rec.State == Waiting ||
-		!errs.Has(err, errs.Unavailable) && !errs.Has(err, errs.Timeout) && slices.Contains(h.cfg.Members(), rec.Node) {
+	cut := err == nil && (rec.State == Lost || rec.State == Killed) // its node may have lost the end with its power
+	away := err != nil && (errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout) || !slices.Contains(h.cfg.Members(), rec.Node))
+	if !cut && !away || rec.Node == 0 || rec.State == Waiting {
 		return err
 	}
 	c, on := h.bestCopy(ctx, rec.Job, rec.Node)
-	if on == 0 || c.Record.Runs() != rec.Runs() {
+	if on == 0 || c.Record.Runs() != rec.Runs() || cut && c.Ends[0] <= has.at[0] && c.Ends[1] <= has.at[1] {
 		return err
 	}
 	rec.Node = on
@@ -468,7 +469,7 @@ func (h *Home) fromCopy(ctx context.Context, rec JobRecord, uid uint32, has *see
 		return cerr
 	case cerr != nil:
 		return err
-	case all:
+	case all, cut:
 		return nil
 	}
 	return fmt.Errorf("only a part was copied to other nodes: %w", err)

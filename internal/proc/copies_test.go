@@ -69,6 +69,22 @@ func TestOutputOfRunningJobIsCopied(t *testing.T) {
 	}
 }
 
+// TestOutputAfterLossOfPower: its node has the beginning, and zeros; the rest comes from the copy.
+func TestOutputAfterLossOfPower(t *testing.T) {
+	r := newRig(t)
+	id := r.detach("sh", "-c", "echo one; echo two; exec sleep 1000")
+	until(t, "all is copied", func() bool { r.mgrs[2].sendCopies(r.ctx()); return readCopy(r.mgrs[1].copyDir(id)).Ends[0] == 8 })
+	r.mgrs[2].parent(id).kill(r.mgrs[2].killed("as by a loss of power"))
+	r.wait(id)
+	until(t, "the record knows", func() bool { rec, _ := r.reg.Get(r.ctx(), id); return rec.State == Killed })
+	dir := r.mgrs[2].jobDir(id)
+	os.WriteFile(dir+"/out", append([]byte("one\n"), make([]byte, 4092)...), 0o600)
+	output.DropZeros(dir)
+	if got, err := r.printed(id, 0, false); err != nil || got != [3]string{1: "one\ntwo\n"} {
+		t.Errorf("%.100q, %v", got, err)
+	}
+}
+
 // TestCopyIsMadeUp: a node that could not take a copy at the job's end, or has lost what it had, gets it later.
 func TestCopyIsMadeUp(t *testing.T) {
 	r := newRig(t)

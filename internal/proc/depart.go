@@ -196,6 +196,7 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 		return err
 	}
 	d.result.Method, d.result.Why = choose(d.req.Method, p.Holds.Memory, fits.Lazy)
+	d.result.Needs = fits.Needs
 	if p.Record.Detached {
 		if _, err := d.out.output(ctx, m.jobDir(j.l.Job)); err != nil {
 			return err

@@ -162,13 +162,16 @@ func (h *Home) Drain(ctx context.Context, wish Drain) (left []ids.Job, err error
 	}
 }
 
-// look learns which jobs the node has now.
+// look learns which jobs the node has now, and which others have its files.
 func (d *draining) look(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var list listResp
 	if _, err := d.h.cfg.RPC.Call(ctx, d.Node, methodList, listReq{}, nil, &list); err != nil {
 		return err
+	}
+	if !d.Going {
+		list.Jobs = append(list.Jobs, d.h.Borrowers(ctx, d.Node)...)
 	}
 	for _, e := range d.jobs {
 		e.present = false
@@ -187,7 +190,10 @@ func (d *draining) look(ctx context.Context) error {
 			e.doubt = nil
 		}
 		switch {
-		case known, e.spared:
+		case e.spared:
+		case r.Node != d.Node:
+			d.stay(e, fmt.Sprintf("it runs on %v with the files of %v, and would end without them", r.Node, d.Node))
+		case known:
 		case r.IsWorker():
 			d.stay(e, "it is a worker of unum each, which gets no more tasks")
 		case r.administers():
@@ -248,7 +254,7 @@ func (d *draining) stay(e *evacuee, why string) {
 // begin begins the moves that are due, those of jobs that were tried least first.
 func (d *draining) begin(ctx context.Context) {
 	due := slices.DeleteFunc(slices.Clone(d.jobs), func(e *evacuee) bool {
-		return e.moving || e.spared || e.rec.IsWorker() || e.rec.administers() || d.Going && d.bound(e) || !e.termed.IsZero() || time.Now().Before(e.next)
+		return e.moving || e.spared || e.rec.Node != d.Node || e.rec.IsWorker() || e.rec.administers() || d.Going && d.bound(e) || !e.termed.IsZero() || time.Now().Before(e.next)
 	})
 	slices.SortStableFunc(due, func(a, b *evacuee) int { return a.tries - b.tries })
 	for _, e := range due[:min(len(due), drainMoves-d.moves)] {

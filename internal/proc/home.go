@@ -548,7 +548,12 @@ func (c *course) event(e *ending) jobapi.Event {
 	if e.State == Killed && e.Code == 0 {
 		ev.Code, ev.Signal = jobapi.CodeFailed, 0
 	}
-	if h := c.r.h; e.State == 0 && (e.Code == jobapi.CodeNotFound || e.Code == jobapi.CodeNotExecutable) && len(h.cfg.Members()) > 1 {
+	h, root := c.r.h, c.r.l.Root
+	switch {
+	case e.State != 0 || e.Code != jobapi.CodeNotFound && e.Code != jobapi.CodeNotExecutable:
+	case root != nil && root.Dir != "":
+		ev.Text += fmt.Sprintf(" in its root %s (working directory %s)", root.Dir, c.r.l.Program.Cwd)
+	case len(h.cfg.Members()) > 1:
 		ev.Text += " on node " + h.nodeName(c.r.node)
 	}
 	return ev

@@ -256,7 +256,11 @@ func (j *job) sentence(f *shim.Failed) (string, int) {
 	name := string(j.l.Program.Argv[0])
 	switch f.Step {
 	case shim.StepChdir:
-		return fmt.Sprintf("cannot enter the working directory %s on node %v: %s", j.l.Program.Cwd, j.m.cfg.Self, Errno(en)), jobapi.CodeFailed
+		text := fmt.Sprintf("cannot enter the working directory %s on node %v: %s", j.l.Program.Cwd, j.m.cfg.Self, Errno(en))
+		if j.l.Pinned && !j.l.Blind && j.l.Root == nil && j.l.Restart == nil && j.home != j.m.cfg.Self && !jobapi.IsOwn(string(j.l.Program.Cwd)) {
+			text += "\ntry: --root home, which gives it this machine's files; or cd /"
+		}
+		return text, jobapi.CodeFailed
 	case shim.StepExec:
 		if f.Text != "" { // what the command needs
 			return fmt.Sprintf("%s: %s: command not found", name, f.Text), jobapi.CodeNotFound

@@ -95,6 +95,7 @@ type Moved struct {
 	Freeze      time.Duration   `cbor:"6,keyasint"` // from before it stood still until after it ran again
 	Total       time.Duration   `cbor:"7,keyasint"` // until nothing of it was on the old node
 	Bytes       int64           `cbor:"8,keyasint"`
+	Needs       ids.Node        `cbor:"9,keyasint,omitempty"` // another node, whose files it has
 }
 
 // migrateResp is the answer to a migrateReq.
@@ -159,6 +160,7 @@ type toOld struct {
 	Whole   bool     `cbor:"5,keyasint,omitempty"` // it has all its memory
 	Refused *refusal `cbor:"6,keyasint,omitempty"` // nothing is left of it here
 	Spent   bool     `cbor:"7,keyasint,omitempty"` // with Refused: it may have run here, or its locks are gone
+	Needs   ids.Node `cbor:"8,keyasint,omitempty"` // with Fits: see Moved
 }
 
 func (r *refusal) err() error { return errs.E(errs.Class(r.Class), "", "", "%s", r.Text) }

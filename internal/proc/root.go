@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/errs"
@@ -241,11 +242,35 @@ func (j *job) specAgain(spec *shim.Spec, dir *os.File) error {
 // begunAs tells the home of the job's start, or of the end that it has found instead.
 func (j *job) begunAs(e *ending) toHome {
 	r := j.record()
-	m := toHome{Started: e == nil, End: e, Differs: r.Differs}
-	if r.Root != nil && r.Root.Node != j.m.cfg.Self {
-		m.Borrows = r.Root.Node
+	return toHome{Started: e == nil, End: e, Differs: r.Differs, Borrows: r.lender()}
+}
+
+// lender returns the other node whose files the job has; 0 if there is none.
+func (r *JobRecord) lender() ids.Node {
+	if r.Root == nil || r.Root.Node == r.Node {
+		return 0
 	}
-	return m
+	return r.Root.Node
+}
+
+// Borrowers returns the jobs on other nodes that end without a node because they have its files: not those that
+// were typed there and are attached, which do anyway. Nodes that do not answer are left out.
+func (h *Home) Borrowers(ctx context.Context, of ids.Node) (jobs []JobInfo) {
+	var mu sync.Mutex
+	h.askAll(ctx, func(ctx context.Context, n ids.Node) {
+		var list listResp
+		if n != of {
+			h.cfg.RPC.Call(ctx, n, methodList, listReq{}, nil, &list)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		for _, j := range list.Jobs {
+			if r := &j.Record; r.lender() == of && (r.Detached || r.Home != of) {
+				jobs = append(jobs, j)
+			}
+		}
+	})
+	return jobs
 }
 
 // rootGoes returns why a job with that root gets no images.

@@ -14,13 +14,14 @@
 package api
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -3247,6 +3248,7 @@ type MigrateResponse struct {
 	Freeze        *durationpb.Duration   `protobuf:"bytes,6,opt,name=freeze,proto3" json:"freeze,omitempty"` // it stood still for no longer
 	Total         *durationpb.Duration   `protobuf:"bytes,7,opt,name=total,proto3" json:"total,omitempty"`
 	Bytes         int64                  `protobuf:"varint,8,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Needs         uint64                 `protobuf:"varint,9,opt,name=needs,proto3" json:"needs,omitempty"` // another node whose files it has, and without which it ends; 0: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3333,6 +3335,13 @@ func (x *MigrateResponse) GetTotal() *durationpb.Duration {
 func (x *MigrateResponse) GetBytes() int64 {
 	if x != nil {
 		return x.Bytes
+	}
+	return 0
+}
+
+func (x *MigrateResponse) GetNeeds() uint64 {
+	if x != nil {
+		return x.Needs
 	}
 	return 0
 }
@@ -8630,7 +8639,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x0eMigrateRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x16\n" +
-	"\x06method\x18\x03 \x01(\tR\x06method\"\xfb\x01\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\"\x91\x02\n" +
 	"\x0fMigrateResponse\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12 \n" +
@@ -8639,7 +8648,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x03why\x18\x05 \x01(\tR\x03why\x121\n" +
 	"\x06freeze\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x06freeze\x12/\n" +
 	"\x05total\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05total\x12\x14\n" +
-	"\x05bytes\x18\b \x01(\x03R\x05bytes\"7\n" +
+	"\x05bytes\x18\b \x01(\x03R\x05bytes\x12\x14\n" +
+	"\x05needs\x18\t \x01(\x04R\x05needs\"7\n" +
 	"\x11CheckpointRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\fR\x03dir\"\xbd\x03\n" +

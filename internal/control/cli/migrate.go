@@ -57,7 +57,12 @@ func Moved(id ids.Job, m *api.MigrateResponse) string {
 	}
 	line := fmt.Sprintf("job %d moved from %v to %v: it stood still for %v", id, ids.Node(m.From), ids.Node(m.To), m.Freeze.AsDuration().Round(time.Millisecond))
 	if m.Method == string(proc.Lazy) {
-		return fmt.Sprintf("%s, and its memory (%s) had followed after %v", line, Size(m.Bytes), m.Total.AsDuration().Round(10*time.Millisecond))
+		line += fmt.Sprintf(", and its memory (%s) had followed after %v", Size(m.Bytes), m.Total.AsDuration().Round(10*time.Millisecond))
+	} else {
+		line += fmt.Sprintf(", in which %s went over", Size(m.Bytes))
 	}
-	return fmt.Sprintf("%s, in which %s went over", line, Size(m.Bytes))
+	if m.Needs != 0 {
+		line += fmt.Sprintf("; it has the files of %v, and ends if that goes away", ids.Node(m.Needs))
+	}
+	return line
 }

@@ -28,6 +28,7 @@ func IsOwn(path string) bool {
 type Likeness struct {
 	Files []Stamp `cbor:"1,keyasint"`
 	Dir   string  `cbor:"2,keyasint,omitempty"` // tells its working directory from all others; "": any of that name does
+	Home  string  `cbor:"3,keyasint,omitempty"` // the same of HOME, if the command names that
 }
 
 // Stamp is a file of a Likeness.

@@ -33,6 +33,9 @@ func Describe(p *jobapi.Program) *jobapi.Likeness {
 			return nil
 		}
 	}
+	if home := p.Getenv("HOME"); filepath.IsAbs(home) && home != "/" && !jobapi.IsOwn(filepath.Clean(home)) && namesHome(p.Argv[1:], home) {
+		d.Home = directory(home)
+	}
 	d.add(path, true)
 	if isShell(path) {
 		if i := slices.IndexFunc(p.Argv[1:], func(a []byte) bool { return len(a) > 1 && a[0] == '-' && a[1] != '-' && slices.Contains(a, 'c') }); i >= 0 {
@@ -43,6 +46,12 @@ func Describe(p *jobapi.Program) *jobapi.Likeness {
 		return nil
 	}
 	return &d.Likeness
+}
+
+// namesHome reports whether arguments lead into the home directory, as they are or through a shell.
+func namesHome(args [][]byte, home string) bool {
+	text := joined(args)
+	return slices.ContainsFunc([]string{strings.TrimSuffix(home, "/") + "/", home + " ", "~/", "$HOME", "${HOME"}, func(s string) bool { return strings.Contains(text, s) })
 }
 
 func joined(words [][]byte) string {
@@ -173,15 +182,18 @@ func directory(path string) string {
 }
 
 // Unlike returns a path that is not on this machine as a likeness has it; "" if all are.
-func Unlike(l *jobapi.Likeness, cwd string) string {
+func Unlike(l *jobapi.Likeness, p *jobapi.Program) string {
 	for _, f := range l.Files {
 		var st unix.Stat_t
 		if unix.Stat(f.Path, &st) != nil || st.Size != f.Size || st.Mtim.Sec != f.Time {
 			return f.Path
 		}
 	}
-	if l.Dir != "" && directory(cwd) != l.Dir {
+	if cwd := string(p.Cwd); l.Dir != "" && directory(cwd) != l.Dir {
 		return cwd
+	}
+	if home := p.Getenv("HOME"); l.Home != "" && directory(home) != l.Home {
+		return home
 	}
 	return ""
 }

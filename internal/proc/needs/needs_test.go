@@ -41,7 +41,7 @@ func TestLibraries(t *testing.T) {
 				t.Errorf("%s: no %s in %v", path, lib, l)
 			}
 		}
-		if got := Unlike(l, "/"); got != "" || len(libs) < 2 {
+		if got := Unlike(l, command("/", "")); got != "" || len(libs) < 2 {
 			t.Errorf("%s is unlike itself in %q; libraries %q", path, got, libs)
 		}
 	}
@@ -65,18 +65,32 @@ func TestLikeness(t *testing.T) {
 		}
 	}
 	l := Describe(command(dir, dir, "tool"))
-	if same, other := Unlike(l, dir), Unlike(l, "/usr"); same != "" || other != "/usr" {
+	if same, other := Unlike(l, command(dir, "")), Unlike(l, command("/usr", "")); same != "" || other != "/usr" {
 		t.Errorf("in its directory %q, in another %q", same, other)
 	}
 	if err := os.Chtimes(dir+"/inner", time.Time{}, time.Unix(1, 0)); err != nil {
 		t.Fatal(err)
 	}
-	if got := Unlike(l, dir); got != dir+"/inner" {
+	if got := Unlike(l, command(dir, "")); got != dir+"/inner" {
 		t.Errorf("with another interpreter: %q", got)
 	}
 	for _, argv := range [][]string{{"none"}, {"/bin/sh", "-c", "none -c a.c"}} {
 		if l := Describe(command(dir, dir, argv...)); l != nil {
 			t.Errorf("of %q, which is not here: %v", argv, l)
+		}
+	}
+}
+
+func TestHomeThatIsNamed(t *testing.T) {
+	at := func(home string, argv ...string) *jobapi.Program {
+		p := command("/", "/bin", argv...)
+		p.Env = append(p.Env, []byte("HOME="+home))
+		return p
+	}
+	for arg, named := range map[string]bool{"/var": true, "--out=/var/x": true, "echo > ~/x": true, "cd $HOME": true, "/various": false, "a~": false} {
+		l := Describe(at("/var", "cat", arg))
+		if same, other := Unlike(l, at("/var")), Unlike(l, at("/usr")); same != "" || (other != "") != named {
+			t.Errorf("%s: with its home %q, with another %q", arg, same, other)
 		}
 	}
 }

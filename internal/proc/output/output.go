@@ -364,3 +364,18 @@ func Pieces(dir string) ([]string, error) {
 	names, err := list(dir)
 	return slices.DeleteFunc(names, func(name string) bool { return !IsPiece(name) }), err
 }
+
+// DropZeros takes from the end of each stream what a loss of power may have left there: zeros, up to the end of a block.
+func DropZeros(dir string) {
+	const block = 4096
+	for _, name := range Streams {
+		all, _ := NewReader(dir, name, 0).pieces()
+		if len(all) == 0 {
+			continue
+		}
+		path := filepath.Join(dir, file(name, all[len(all)-1]))
+		if b, err := os.ReadFile(path); err == nil && len(b)%block == 0 {
+			os.Truncate(path, int64(len(bytes.TrimRight(b, "\x00"))))
+		}
+	}
+}

@@ -32,7 +32,7 @@ type Root struct {
 func (sp *Spec) unlike() (path string) {
 	if sp.Like != nil {
 		fsuser.As(sp.Who(), func() error { // if that fails the start says so
-			path = needs.Unlike(sp.Like, string(sp.Program.Cwd))
+			path = needs.Unlike(sp.Like, &sp.Program)
 			return nil
 		})
 	}
