@@ -19,7 +19,7 @@ func TestDisksAddUp(t *testing.T) {
 	files := one*11/10/file + 1
 	c.must("n1", "mkdir /unum/much")
 	for i := range files { // one by one: the machine may be busy
-		c.must("n1", fmt.Sprintf("cd /unum/much && head -c %dM /dev/urandom > %d && sha256sum %d >> /unum/sums && sync /unum/sums", file, i, i))
+		c.must("n1", fmt.Sprintf("cd /unum/much && head -c %dM /dev/urandom > %d && md5sum %d >> /unum/sums && sync /unum/sums", file, i, i))
 	}
 	for _, n := range []string{"n1", "n2", "n3", "n4", "n5"} {
 		if r := c.room(n, "/var/lib/unum"); r.Used > r.Size*3/4 {
@@ -28,7 +28,7 @@ func TestDisksAddUp(t *testing.T) {
 	}
 	whole := func(what, node string) {
 		t.Helper()
-		if out, code := c.sh(node, "cd /unum/much && sha256sum --quiet -c /unum/sums"); code != 0 {
+		if out, code := c.sh(node, "cd /unum/much && md5sum --quiet -c /unum/sums"); code != 0 {
 			t.Errorf("%s: %s", what, out)
 		}
 	}
