@@ -147,9 +147,8 @@ func (k *peeker) next(p []byte) (n int, err error) {
 
 // allThere reports whether the input has n bytes, and will never have more.
 func (k *peeker) allThere(n int) bool {
-	var fs unix.Statfs_t
 	poll := []unix.PollFd{{Fd: int32(k.fd)}}
-	if unix.Poll(poll, 0); poll[0].Revents&unix.POLLHUP == 0 || unix.Fstatfs(k.fd, &fs) != nil || fs.Type != unix.PIPEFS_MAGIC {
+	if unix.Poll(poll, 0); poll[0].Revents&unix.POLLHUP == 0 || !nameless(k.fd) {
 		return false
 	}
 	has, err := unix.IoctlGetInt(k.fd, unix.TIOCINQ)
