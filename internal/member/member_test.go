@@ -212,6 +212,7 @@ func TestLife(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	soon(t, 4*time.Second, "all know n4", func() bool { return a.IsAlive(4) && b.IsAlive(4) && d.IsAlive(4) })
 	late.stop()
 	took = soon(t, 4*time.Second, "end of n4", func() bool { return !a.IsAlive(4) && !b.IsAlive(4) && !d.IsAlive(4) })
 	t.Logf("death without a farewell took %v", took)
