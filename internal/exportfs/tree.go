@@ -676,7 +676,7 @@ func (t *Tree) StatFS(context.Context, ids.Inode) (fusefs.StatFS, error) {
 // kernel would let nobody in if it were told more.
 func (t *Tree) GetXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode, name string) ([]byte, error) {
 	_, out, err := t.do(ctx, ino, request{Op: opGetXattr, Name: name}, nil)
-	if isList(name) && (errs.Has(err, errs.NotSupported) || errs.Has(err, errs.Permission)) {
+	if volume.IsList(name) && (errs.Has(err, errs.NotSupported) || errs.Has(err, errs.Permission)) {
 		err = errs.NoData.Err()
 	}
 	return out, err

@@ -2,7 +2,6 @@ package exportfs
 
 import (
 	"context"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -141,10 +140,8 @@ func (v *view) creator(c fusefs.Caller) *people.IDs {
 		return &v.as
 	}
 	who := &people.IDs{UID: v.owners.users.toThere(c.Uid), GID: v.owners.groups.toThere(c.Gid)}
-	for _, word := range procinfo.StatusOf(int(c.Pid)).Words("Groups") {
-		if n, err := strconv.ParseUint(word, 10, 32); err == nil {
-			who.Groups = append(who.Groups, v.owners.groups.toThere(uint32(n)))
-		}
+	for _, g := range procinfo.StatusOf(int(c.Pid)).Groups() {
+		who.Groups = append(who.Groups, v.owners.groups.toThere(g))
 	}
 	return who
 }
@@ -226,7 +223,7 @@ func (v *view) GetXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, nam
 		return nil, errs.NoData.Err()
 	}
 	value, err := v.Tree.GetXattr(ctx, c, ino, name)
-	if isList(name) {
+	if volume.IsList(name) {
 		value = volume.ListRenumbered(value, v.owners.users.toHere, v.owners.groups.toHere)
 	}
 	return value, err
@@ -234,13 +231,11 @@ func (v *view) GetXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, nam
 
 // SetXattr sets an extended attribute.
 func (v *view) SetXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, name string, value []byte, flags uint32) error {
-	if isList(name) {
+	if volume.IsList(name) {
 		value = volume.ListRenumbered(value, v.owners.users.toThere, v.owners.groups.toThere)
 	}
 	return v.Tree.SetXattr(ctx, c, ino, name, value, flags)
 }
-
-func isList(name string) bool { return name == volume.AccessList || name == volume.DefaultList }
 
 // StatFS tells of the file system that has an inode there.
 func (v *view) StatFS(ctx context.Context, ino ids.Inode) (fusefs.StatFS, error) {

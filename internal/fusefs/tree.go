@@ -2,7 +2,6 @@ package fusefs
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -35,7 +34,7 @@ func (c Caller) KeepsSetgid(gid uint32) bool {
 		gid = local
 	}
 	s := procinfo.StatusOf(int(c.Pid))
-	return slices.Contains(s.Words("Groups"), fmt.Sprint(gid)) || s.Bits("CapEff")&(1<<unix.CAP_FSETID) != 0
+	return slices.Contains(s.Groups(), gid) || s.Bits("CapEff")&(1<<unix.CAP_FSETID) != 0
 }
 
 // Op says which kind of call Replied ends.

@@ -2,7 +2,7 @@ package owners
 
 import (
 	"context"
-	"strconv"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -79,12 +79,7 @@ func among(s people.Set, c fusefs.Caller) bool {
 		return false
 	}
 	status := procinfo.StatusOf(int(c.Pid))
-	for _, g := range status.Words("Groups") {
-		if n, _ := strconv.ParseUint(g, 10, 32); s[people.Group][uint32(n)] {
-			return true
-		}
-	}
-	return status == ""
+	return status == "" || slices.ContainsFunc(status.Groups(), func(g uint32) bool { return s[people.Group][g] })
 }
 
 // disks is the border between the tree and the nodes' own disks, each of which has its node's numbers.

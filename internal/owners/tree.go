@@ -248,7 +248,7 @@ func (t *Tree) GetXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, nam
 
 // SetXattr sets an extended attribute.
 func (t *Tree) SetXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, name string, value []byte, flags uint32) (err error) {
-	if isList(name) {
+	if volume.IsList(name) {
 		err = t.b.names(ctx, func(s people.Set) (has bool) {
 			renumber(value, func(k people.Kind, n uint32) uint32 { has = has || s[k][n]; return n })
 			return has
@@ -277,15 +277,13 @@ func (t *Tree) RemoveXattr(ctx context.Context, c fusefs.Caller, ino ids.Inode, 
 	return t.Tree.RemoveXattr(ctx, c, ino, name)
 }
 
-func isList(name string) bool { return name == volume.AccessList || name == volume.DefaultList }
-
 func renumber(list []byte, to func(people.Kind, uint32) uint32) []byte {
 	return volume.ListRenumbered(list, func(n uint32) uint32 { return to(people.User, n) }, func(n uint32) uint32 { return to(people.Group, n) })
 }
 
 // Xattr returns the value of an extended attribute with the users and groups that it names translated.
 func Xattr(w people.Way, name string, value []byte) []byte {
-	if w.Empty() || !isList(name) {
+	if w.Empty() || !volume.IsList(name) {
 		return value
 	}
 	return renumber(value, w.Of)

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strconv"
 	"strings"
 	"sync"
 
@@ -331,10 +330,5 @@ func whoIs(pid int) people.IDs {
 	if s == "" {
 		return people.IDs{UID: nobody, GID: nobody}
 	}
-	who := people.IDs{UID: uint32(s.Number("Uid", 0)), GID: uint32(s.Number("Gid", 0))}
-	for _, g := range s.Words("Groups") {
-		n, _ := strconv.ParseUint(g, 10, 32)
-		who.Groups = append(who.Groups, uint32(n))
-	}
-	return who
+	return people.IDs{UID: uint32(s.Number("Uid", 0)), GID: uint32(s.Number("Gid", 0)), Groups: s.Groups()}
 }

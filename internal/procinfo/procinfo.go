@@ -68,6 +68,16 @@ func (s Status) Number(name string, i int) int {
 	return n
 }
 
+// Groups returns the numbers of the process's further groups.
+func (s Status) Groups() (groups []uint32) {
+	for _, word := range s.Words("Groups") {
+		if n, err := strconv.ParseUint(word, 10, 32); err == nil {
+			groups = append(groups, uint32(n))
+		}
+	}
+	return groups
+}
+
 // Bits returns a set of signals or capabilities.
 func (s Status) Bits(name string) uint64 {
 	n, _ := strconv.ParseUint(strings.Join(s.Words(name), ""), 16, 64)

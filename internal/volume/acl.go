@@ -94,6 +94,9 @@ func (op *Op) PlainList(was uint32) (mode uint32, is bool) {
 	return mode, plain && !r.refused()
 }
 
+// IsList reports whether an extended attribute is an access list.
+func IsList(name string) bool { return name == AccessList || name == DefaultList }
+
 // ListRenumbered returns an access list with other numbers for the users and groups that it names, in
 // their order, as the kernel's tools write it. Two entries that come to name the same become one.
 func ListRenumbered(list []byte, user, group func(uint32) uint32) []byte {

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/proc/ring"
+	"github.com/unum-os/unum/internal/signals"
 )
 
 // peeker reads an input that is a pipe or a socket, and leaves in it what the command has not read: it may be the rest of
@@ -81,8 +82,7 @@ var (
 func (k *peeker) awaitTurn() {
 	turn := -1
 	if fd, err := unix.Open("/proc/self/fd/"+strconv.Itoa(k.fd), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil {
-		for unix.Flock(fd, unix.LOCK_EX) == unix.EINTR {
-		}
+		signals.Retry(func() error { return unix.Flock(fd, unix.LOCK_EX) })
 		turn = fd
 	}
 	k.mu.Lock()
