@@ -1,0 +1,127 @@
+package held
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/procinfo"
+)
+
+// process is one that is looked at.
+type process struct {
+	pid, inner int
+	status     procinfo.Status
+}
+
+func (p *process) path(name string) string { return "/proc/" + strconv.Itoa(p.pid) + "/" + name }
+
+func (p *process) String() string {
+	return fmt.Sprintf("pid %d, %s", p.inner, strings.Join(p.status.Words("Name"), " "))
+}
+
+// children returns those of a process, of each thread the eldest first.
+func children(pid int) (ps []*process) {
+	for _, child := range procinfo.Children(pid) {
+		if status := procinfo.StatusOf(child); status != "" {
+			ps = append(ps, &process{child, status.Inner(), status})
+		}
+	}
+	return ps
+}
+
+// Take surveys a job. still says that CRIU holds its processes.
+func Take(j Job, still bool) (*Survey, error) {
+	roots := slices.DeleteFunc(children(j.Shim), func(p *process) bool { return p.inner == j.Not })
+	i := slices.IndexFunc(roots, func(p *process) bool { return p.inner == j.Program || j.Program == 0 })
+	if i < 0 || roots[i].zombie() {
+		return nil, errs.E(errs.NotFound, "", "", "it is ending")
+	}
+	for k, p := range roots {
+		if k != i && !p.zombie() {
+			return nil, cannot("a process has outlived its parent and is no longer below the program (%v)", p)
+		}
+	}
+	s := &surveyor{images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
+	if err := s.surroundings(j, roots[i]); err != nil {
+		return nil, err
+	}
+	for ps := roots[i : i+1]; len(ps) > 0; ps = ps[1:] {
+		p := ps[0]
+		s.PIDs, s.Here[p.inner] = append(s.PIDs, p.inner), p.pid
+		if !still && p.status.Number("TracerPid", 0) != 0 {
+			return nil, cannot("a process is being traced (%v)", p)
+		}
+		if !p.zombie() {
+			if err := s.process(p); err != nil && (still || errs.Has(err, errs.NotSupported)) { // else it has just ended
+				return nil, err
+			}
+		}
+		ps = append(ps, children(p.pid)...)
+	}
+	if j.Rooted {
+		s.Tied = ""
+	}
+	if err := s.sockets.judge(&s.Survey, still); err != nil {
+		return nil, err
+	}
+	s.Terminal = Terminal(j.Shim)
+	if err := s.terminals.judge(s.Terminal); err != nil {
+		return nil, err
+	}
+	return &s.Survey, nil
+}
+
+func (p *process) zombie() bool { return slices.Contains(p.status.Words("State"), "Z") }
+
+// surroundings notes what the shim has given the program.
+func (s *surveyor) surroundings(j Job, program *process) error {
+	if st, err := look(j.Tree); j.Tree != "" && err == nil {
+		s.tree, s.treePath = device(st), j.Tree
+	}
+	shim := &process{pid: j.Shim}
+	s.spaces = map[string]string{}
+	for _, ns := range []string{"pid", "net", "user", "uts", "cgroup"} {
+		s.spaces[ns], _ = os.Readlink(shim.path("ns/" + ns))
+	}
+	for _, ns := range []string{"ipc", "time"} { // CRIU makes them anew
+		s.spaces[ns], _ = os.Readlink(program.path("ns/" + ns))
+	}
+	mnt, _ := os.Readlink(program.path("ns/mnt"))
+	threads, _ := filepath.Glob(shim.path("task/*/ns/mnt"))
+	if slices.ContainsFunc(threads, func(t string) bool { its, _ := os.Readlink(t); return its == mnt }) {
+		s.spaces["mnt"] = mnt
+	} else {
+		s.spaces["mnt"] = "the shim's"
+	}
+	groups, _ := os.ReadFile(shim.path("cgroup"))
+	s.Groups = strings.Fields(string(groups))
+	b, err := os.ReadFile(program.path("mountinfo"))
+	if err != nil {
+		return errs.E(errs.NotFound, "", "", "it is ending")
+	}
+	s.mounts = map[uint64]bool{}
+	for line := range strings.Lines(string(b)) {
+		id, _, _ := strings.Cut(line, " ")
+		n, _ := strconv.ParseUint(id, 10, 64)
+		s.mounts[n] = true
+	}
+	return nil
+}
+
+func (s *surveyor) process(p *process) error {
+	for ns, want := range s.spaces {
+		if its, err := os.Readlink(p.path("ns/" + ns)); err == nil && its != want {
+			return cannot("a process is in a container or sandbox: it has a %s namespace of its own (%v)", ns, p)
+		}
+	}
+	if root, err := os.Readlink(p.path("root")); err == nil && root != "/" {
+		return cannot("a process has %s for its root (%v)", root, p)
+	}
+	s.Memory += int64(p.status.Number("RssAnon", 0)+p.status.Number("RssShmem", 0)+p.status.Number("VmSwap", 0)) << 10
+	return s.files(p)
+}
