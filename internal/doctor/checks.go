@@ -365,7 +365,7 @@ func (m *Machine) files(context.Context) Finding {
 // tools are needed by the lab only, with their packages in Debian.
 func (m *Machine) tools(context.Context) []Finding {
 	var out []Finding
-	for _, t := range []struct{ name, pkg string }{{"ip", "iproute2"}, {"tc", "iproute2"}, {"mkfs.ext4", "e2fsprogs"}, {"nsenter", "util-linux"}} {
+	for _, t := range []struct{ name, pkg string }{{"ip", "iproute2"}, {"nft", "nftables"}, {"mkfs.ext4", "e2fsprogs"}, {"nsenter", "util-linux"}} {
 		f := Finding{Code: "lab-" + t.name, Severity: Wanted, Effect: "unum lab does not work; nodes do"}
 		path, err := exec.LookPath(t.name)
 		if f.OK = err == nil; f.OK {

@@ -351,7 +351,7 @@ func (l *Lab) Wipe(ctx context.Context, nodes ...string) error {
 		for _, n := range hit {
 			n.Fresh = true
 		}
-		if err := s.powerLoss(hit); err != nil {
+		if err := s.powerLoss(ctx, hit); err != nil {
 			return err
 		}
 		for _, n := range hit {

@@ -272,7 +272,7 @@ func preflight() error {
 	var missing []string
 	pkgs := map[string]bool{}
 	for _, t := range []struct{ prog, pkg string }{
-		{"ip", "iproute2"}, {"tc", "iproute2"}, {"nsenter", "util-linux"}, {"mkfs.ext4", "e2fsprogs"}, {"sh", "dash"},
+		{"ip", "iproute2"}, {"nsenter", "util-linux"}, {"mkfs.ext4", "e2fsprogs"}, {"sh", "dash"},
 	} {
 		if _, err := exec.LookPath(t.prog); err != nil {
 			missing = append(missing, t.prog)

@@ -387,7 +387,18 @@ func FuzzDecodeRequest(f *testing.F) {
 	f.Add([]byte(`{"Op":"exec","Argv":["a"],"TTY":true}`))
 	f.Add([]byte(`{"Sig":9}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		_, _ = decodeRequest(b)
+		req, err := decodeRequest(b)
+		if err != nil {
+			return
+		}
+		// An accepted request survives the way from the client to init unchanged.
+		sent, err := json.Marshal(req)
+		must(t, err)
+		got, err := decodeRequest(sent)
+		must(t, err)
+		if again, _ := json.Marshal(got); !bytes.Equal(again, sent) {
+			t.Fatalf("%s became %s", sent, again)
+		}
 	})
 }
 

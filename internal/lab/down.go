@@ -19,24 +19,24 @@ import (
 )
 
 // Kill takes the power from nodes, all at the same moment as nearly as can be:
-// everything on them stands still, their disks keep only what was synced, and all
-// dies. A node without power stays so.
+// their processes stop, their network goes silent, their disks keep only what was
+// synced, and the processes die. A node without power stays so.
 func (l *Lab) Kill(ctx context.Context, nodes ...string) error {
 	return l.change(ctx, func(s *state) error {
 		hit, err := s.pick("lab kill", nodes)
 		if err != nil {
 			return err
 		}
-		return s.powerLoss(hit)
+		return s.powerLoss(ctx, hit)
 	})
 }
 
 // PowerLossAll takes the power from every node at once.
 func (l *Lab) PowerLossAll(ctx context.Context) error {
-	return l.change(ctx, func(s *state) error { return s.powerLoss(s.Nodes) })
+	return l.change(ctx, func(s *state) error { return s.powerLoss(ctx, s.Nodes) })
 }
 
-func (s *state) powerLoss(nodes []*nodeState) error {
+func (s *state) powerLoss(ctx context.Context, nodes []*nodeState) error {
 	var on []*nodeState
 	for _, n := range nodes {
 		if n.On && n.Proc.alive() {
@@ -63,6 +63,8 @@ func (s *state) powerLoss(nodes []*nodeState) error {
 	// acknowledge what is lost, as no machine without power does. A failure on the way
 	// is told in the end: what was stopped is killed all the same.
 	failed := each(s.freeze)
+	// The kernel closes the connections of killed processes; a machine without power does not.
+	failed = errors.Join(failed, s.unplug(context.WithoutCancel(ctx), on))
 	failed = errors.Join(failed, each(s.cutDiskPower))
 	return errors.Join(failed, each(func(n *nodeState) error {
 		dirs, err := cgroupDirs(s.Name, n.Name)

@@ -51,6 +51,8 @@ func TestMain(m *testing.M) {
 		sendBlob()
 	case len(os.Args) > 2 && os.Args[1] == "__log":
 		os.Exit(keepLogs(os.Args[2]))
+	case len(os.Args) > 2 && os.Args[1] == "__hold":
+		holdTCP(os.Args[2])
 	case len(os.Args) > 2 && os.Args[1] == "__dial":
 		os.Exit(dialTCP(os.Args[2], os.Args[3:]...))
 	}
@@ -299,10 +301,15 @@ func nothingLeft(t *testing.T, name, dir string) {
 			}
 		}
 	}
-	if labs, _ := List(); len(labs) == 0 {
-		_, err := os.Stat(runBase)
-		if labs, _ := List(); err == nil && len(labs) == 0 { // none began meanwhile
+	// The shared directory is briefly empty while another lab comes up or goes down.
+	for end := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+		labs, _ := List()
+		if _, err := os.Stat(runBase); err != nil || len(labs) > 0 {
+			return
+		}
+		if time.Now().After(end) {
 			t.Errorf("left behind: %s", runBase)
+			return
 		}
 	}
 }

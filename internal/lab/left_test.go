@@ -359,7 +359,7 @@ func TestWithoutRights(t *testing.T) {
 	says("capability", up, "may not make namespaces", "--privileged")
 	says("device:fuse", up, "/dev/fuse", "modprobe fuse")
 	says("device:loop-control", up, "/dev/loop-control", "modprobe loop")
-	says("programs", up, "ip, tc, nsenter, mkfs.ext4, sh not found", "apt-get install iproute2 util-linux e2fsprogs dash")
+	says("programs", up, "ip, nsenter, mkfs.ext4, sh not found", "apt-get install iproute2 util-linux e2fsprogs dash")
 	if _, err := Open(name, Hooks{}); !errs.Has(err, errs.NotFound) {
 		t.Errorf("something was made: %v", err)
 	}

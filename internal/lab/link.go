@@ -213,7 +213,7 @@ func enterNet(pid int) error {
 
 // relayMain is what a relay process does.
 func relayMain(spec initSpec) error {
-	tap, err := openTap("d"+strconv.Itoa(spec.Port), !spec.Link.framed())
+	tap, err := openTap(relayPort(spec.Port), !spec.Link.framed())
 	if err != nil {
 		return err
 	}

@@ -3,15 +3,12 @@ package lab
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
 )
@@ -50,13 +47,15 @@ func (n *nodeState) inNet(ctx context.Context, stdin string, argv ...string) err
 
 func port(k int) string { return "p" + strconv.Itoa(k) }
 
+// relayPort names the tap that replaces port k at the bridge while a relay runs.
+func relayPort(k int) string { return "d" + strconv.Itoa(k) }
+
 // makeBridge makes the lab's bridge in the switch.
 func (s *state) makeBridge(ctx context.Context) error {
 	return s.inSwitch(ctx, "link add name br0 type bridge forward_delay 0 mcast_snooping 0\nlink set dev br0 up\n", "ip", "-batch", "-")
 }
 
-// plug connects the nodes' network namespaces to the bridge. Cuts in force are
-// in force before the cable carries anything.
+// plug connects the nodes' network namespaces to the bridge.
 func (s *state) plug(ctx context.Context, nodes []*nodeState) error {
 	var del, add, up strings.Builder
 	for _, n := range nodes {
@@ -73,9 +72,6 @@ func (s *state) plug(ctx context.Context, nodes []*nodeState) error {
 		err = s.inSwitch(ctx, add.String(), "ip", "-batch", "-")
 	}
 	if err != nil {
-		return err
-	}
-	if err := s.applyCuts(ctx, nodes); err != nil {
 		return err
 	}
 	if err := s.inSwitch(ctx, up.String(), "ip", "-batch", "-"); err != nil {
@@ -95,62 +91,50 @@ func macString(m [6]byte) string {
 	return fmt.Sprintf("%02x:%02x:%02x:%02x:%02x:%02x", m[0], m[1], m[2], m[3], m[4], m[5])
 }
 
-// blocked returns from whom nothing reaches node n.
-func (s *state) blocked(n string) []*nodeState {
-	var from []*nodeState
-	for _, o := range s.Nodes {
-		for _, c := range s.Cuts {
-			if slices.Contains(c.A, o.Name) && slices.Contains(c.B, n) ||
-				!c.OneWay && slices.Contains(c.B, o.Name) && slices.Contains(c.A, n) {
-				from = append(from, o)
-				break
-			}
-		}
-	}
-	return from
-}
-
-// applyCuts makes the ports of nodes drop what must not reach them: a classic
-// BPF filter at the port's way out looks at the sender's hardware address. It
-// drops every protocol, silently, as a cut cable does; nft and iptables are not
-// needed, and a node that reboots stays cut.
-func (s *state) applyCuts(ctx context.Context, nodes []*nodeState) error {
-	var clear, batch strings.Builder
-	for _, n := range nodes {
-		from := s.blocked(n.Name)
-		if len(from) == 0 {
-			fmt.Fprintf(&clear, "qdisc del dev %s clsact\n", port(n.Index))
-			continue
-		}
-		fmt.Fprintf(&batch, "qdisc replace dev %s clsact\n", port(n.Index))
-		fmt.Fprintf(&batch, "filter replace dev %s egress pref 1 handle 1 protocol all bpf bytecode \"%s\" direct-action\n",
-			port(n.Index), s.dropFrom(from))
-	}
-	if clear.Len() > 0 {
-		// Fails where there is no filter, which is what is wanted.
-		_ = s.inSwitch(ctx, clear.String(), "tc", "-force", "-batch", "-")
-	}
-	if batch.Len() == 0 {
+// unplug takes the nodes' ports down, so that their peers hear nothing more from them.
+func (s *state) unplug(ctx context.Context, nodes []*nodeState) error {
+	if len(nodes) == 0 || !s.Switch.alive() {
 		return nil
 	}
-	return s.inSwitch(ctx, batch.String(), "tc", "-batch", "-")
+	var down strings.Builder
+	for _, n := range nodes {
+		fmt.Fprintf(&down, "link set dev %s down\n", port(n.Index))
+	}
+	err := s.inSwitch(ctx, down.String(), "ip", "-force", "-batch", "-")
+	if err != nil && strings.Contains(err.Error(), "Cannot find device") {
+		return nil // an interrupted start left the node without a port
+	}
+	return err
 }
 
-// dropFrom returns the filter in tc's notation: load bytes 8 to 11 of the frame,
-// the last four of the source address, which are the node's own (mac); compare.
-func (s *state) dropFrom(from []*nodeState) string {
-	const (
-		loadWord, jumpEq, ret = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
-		pass, drop            = 0xffffffff, 2 // TC_ACT_UNSPEC, TC_ACT_SHOT
-	)
-	n := len(from)
-	ins := []string{fmt.Sprintf("%d 0 0 8", loadWord)}
-	for i, o := range from {
-		m := s.mac(o.Index)
-		ins = append(ins, fmt.Sprintf("%d %d 0 %d", jumpEq, n-i, binary.BigEndian.Uint32(m[2:])))
+// applyCuts replaces the bridge's filter with one for s.Cuts, in one transaction. The
+// rules match the names of ports, so they cover every frame, whatever its addresses,
+// and still hold after a reboot or behind a relay.
+func (s *state) applyCuts(ctx context.Context) error {
+	if _, err := exec.LookPath("nft"); err != nil {
+		return errs.E(errs.NotFound, "lab cut", s.Name, "nft not found in PATH").WithRemedy("apt-get install nftables")
 	}
-	ins = append(ins, fmt.Sprintf("%d 0 0 %d", ret, uint32(pass)), fmt.Sprintf("%d 0 0 %d", ret, drop))
-	return strconv.Itoa(len(ins)) + "," + strings.Join(ins, ",")
+	var rules strings.Builder
+	for _, c := range s.Cuts {
+		a, b := s.portSet(c.A), s.portSet(c.B)
+		fmt.Fprintf(&rules, "iifname %s oifname %s drop\n", a, b)
+		if !c.OneWay {
+			fmt.Fprintf(&rules, "iifname %s oifname %s drop\n", b, a)
+		}
+	}
+	const table = "add table bridge lab\nflush table bridge lab\ntable bridge lab {\nchain cuts {\ntype filter hook forward priority 0\n%s}\n}\n"
+	return s.inSwitch(ctx, fmt.Sprintf(table, &rules), "nft", "-f", "-")
+}
+
+// portSet returns the bridge ports of the named nodes, their relays' included, as an nft set.
+func (s *state) portSet(names []string) string {
+	ports := []string{`"none"`} // nft refuses an empty set
+	for _, n := range s.Nodes {
+		if slices.Contains(names, n.Name) {
+			ports = append(ports, strconv.Quote(port(n.Index)), strconv.Quote(relayPort(n.Index)))
+		}
+	}
+	return "{ " + strings.Join(ports, ", ") + " }"
 }
 
 // Cut drops all traffic between the nodes of a and those of b, both ways, until
@@ -199,7 +183,7 @@ func (l *Lab) cut(ctx context.Context, c cut) error {
 			return nil
 		}
 		s.Cuts = append(s.Cuts, c)
-		return s.applyCuts(ctx, s.powered())
+		return s.applyCuts(ctx)
 	})
 }
 
@@ -231,7 +215,12 @@ func (l *Lab) Heal(ctx context.Context, nodes ...string) error {
 				left = append(left, c)
 			}
 		}
-		s.Cuts = left
+		if len(s.Cuts) > 0 {
+			s.Cuts = left
+			if err := s.applyCuts(ctx); err != nil {
+				return err
+			}
+		}
 		var mended []*nodeState
 		for _, n := range s.Nodes {
 			if _, ok := s.Links[n.Name]; ok && healed(n.Name) {
@@ -242,9 +231,6 @@ func (l *Lab) Heal(ctx context.Context, nodes ...string) error {
 			}
 		}
 		if err := s.save(); err != nil {
-			return err
-		}
-		if err := s.applyCuts(ctx, s.powered()); err != nil {
 			return err
 		}
 		for _, n := range mended {
