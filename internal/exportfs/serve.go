@@ -1,10 +1,12 @@
 package exportfs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"path"
 	"strings"
@@ -40,6 +42,7 @@ type ServerConfig struct {
 	Access func() Access
 	// Keep remembers another access.
 	Keep func(Access) error
+	Log  *slog.Logger // nil: nothing is logged
 }
 
 // Server gives this node's disk to the nodes that may ask its endpoint for it.
@@ -81,6 +84,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 		return nil, errs.Wrap(err, "show this node's disk", cfg.Root)
 	}
 	s := &Server{cfg: cfg, root: root, guests: map[ids.Node]*guest{}}
+	s.watcher.log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	cfg.RPC.Handle(methodDo, s.serve)
 	cfg.RPC.Handle(methodRead, s.serve)
 	cfg.RPC.OnPeer(func(n ids.Node, up bool) {

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"log/slog"
 	"math/rand/v2"
 	"os"
+	"strconv"
 	"sync"
 	"time"
 
@@ -14,7 +16,7 @@ import (
 
 const (
 	// maxWatched bounds the files and directories that are watched for other nodes. The kernel
-	// takes about a KiB for each, and its own limit is for all that root runs. Beyond it a new epoch begins.
+	// takes about a KiB for each, and its own limit is for all that root runs: half of that bounds them too. Beyond it a new epoch begins.
 	maxWatched = 1 << 15
 	// maxChanges is how many changes are kept for views that have not asked yet; one that is further behind forgets all.
 	maxChanges = 1 << 11
@@ -22,6 +24,8 @@ const (
 	changesWait = time.Second
 	// watchFor is how long after the last such question nothing is watched any more.
 	watchFor = time.Minute
+	// warnEvery is the shortest time between two log lines about a lack of watches.
+	warnEvery = time.Minute
 )
 
 // What is watched for.
@@ -46,6 +50,8 @@ type change struct {
 
 // watcher hears of changes to what views have been told.
 type watcher struct {
+	log *slog.Logger
+
 	mu      sync.Mutex // guards what follows
 	file    *os.File   // of inotify; nil: nothing is watched
 	fd      int
@@ -55,6 +61,24 @@ type watcher struct {
 	news    chan struct{} // closed when there are more, or the epoch ends
 	idle    *time.Timer
 	mounts  uint64 // mounts.state at the last question
+	limit   int    // of watches in this epoch
+	warned  time.Time
+}
+
+// watchLimit returns how many watches an epoch may have. The kernel scales its own limit with memory.
+func watchLimit() int {
+	const least = 8192 // that Linux gives by default
+	b, _ := os.ReadFile("/proc/sys/fs/inotify/max_user_watches")
+	kernel, err := strconv.Atoi(string(bytes.TrimSpace(b)))
+	if err != nil {
+		kernel = least
+	}
+	// A user namespace has a limit of its own.
+	b, _ = os.ReadFile("/proc/sys/user/max_inotify_watches")
+	if own, err := strconv.Atoi(string(bytes.TrimSpace(b))); err == nil {
+		kernel = min(kernel, own)
+	}
+	return min(maxWatched, kernel/2)
 }
 
 // open begins an epoch, if there is none. The caller holds w.mu.
@@ -73,6 +97,7 @@ func (w *watcher) open() error {
 		return err
 	}
 	w.file, w.fd, w.now, w.news, w.buf = file, fd, moment{Epoch: rand.Uint64() | 1}, make(chan struct{}), make([]byte, 64<<10)
+	w.limit = watchLimit()
 	w.idle = time.AfterFunc(watchFor, w.close)
 	go conn.Read(func(uintptr) bool {
 		w.mu.Lock()
@@ -147,10 +172,17 @@ func (w *watcher) add(epoch uint64, fd int, kind uint32) int32 {
 		return 0
 	}
 	watch, err := unix.InotifyAddWatch(w.fd, through(fd), mask)
+	if err == unix.ENOSPC { // other programs need the watches more than a cache does
+		if time.Since(w.warned) > warnEvery {
+			w.warned = time.Now()
+			w.log.Warn("no inotify watches left: jobs that use this node's files cache less", "remedy", "raise the sysctl fs.inotify.max_user_watches")
+		}
+		w.end()
+	}
 	if err != nil {
 		return 0
 	}
-	if watch > maxWatched { // they are counted up
+	if watch > w.limit { // they are counted up
 		w.end()
 		return 0
 	}

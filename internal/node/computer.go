@@ -42,7 +42,7 @@ func (n *Node) newUndo() *undo.Tree {
 
 // export lets the other nodes that store use this one's disk.
 func (n *Node) export() (err error) {
-	n.exports, err = exportfs.NewServer(exportfs.ServerConfig{RPC: n.ep, Root: "/",
+	n.exports, err = exportfs.NewServer(exportfs.ServerConfig{RPC: n.ep, Root: "/", Log: n.part("exportfs"),
 		Access: func() exportfs.Access { return n.disk.snapshot().Access },
 		Keep:   func(a exportfs.Access) error { return n.disk.change(&n.cfg, func(d *nodeFile) { d.Access = a }) }})
 	return err
