@@ -69,6 +69,7 @@ type Cmd struct {
 	On    string
 	NotOn []string
 	// Root says whose files it sees, as `unum run --root` does; "": that is chosen.
+	// An image's variables replace those in Env that are the same as this process's.
 	Root string
 	// Name is shown by unum ps.
 	Name string
@@ -285,6 +286,10 @@ func (c *Cmd) ask() (*jobapi.Ask, error) {
 	}
 	for _, s := range c.Environ() {
 		p.Env = append(p.Env, []byte(s))
+		key, value, _ := strings.Cut(s, "=")
+		if own, ok := os.LookupEnv(key); !ok || own != value {
+			a.SetEnv = append(a.SetEnv, s)
+		}
 	}
 	if c.Stdin != nil && c.theirs[0] == nil {
 		w, err := c.pipe(0)

@@ -161,9 +161,21 @@ func rootsInTree(c world, root string) {
 	c.fails(asZora+"unum run --root root.tgz rm /home/old", 1, "Read-only")
 	c.says("echo /etc/hosts | "+asZora+"unum each --root root.tgz cat | cmp - /etc/hosts", "")
 	c.says("ls /unum/.roots/4711 | wc -l", "1\n")
+	imageEnvironment(c)
 	c.fails("mkdir -m 700 /unum/w/closed; mv /unum/w/root /unum/w/closed; ln -s closed/root /unum/w/root; "+asZora+"unum run --root /unum/w/root true", 125, "ermission denied")
 	c.fails("unum run --root . true", 125, "has to be in /unum")
 	c.fails("unum run --root bin/tool true", 125, "bin/tool")
+}
+
+// imageEnvironment: an image's variables replace inherited ones, and -e replaces both.
+func imageEnvironment(c world) {
+	need.Program(c.t, "umoci")
+	onMachine(c.t, `cd "$1"; mkdir -p files/opt/app; cp -L --parents /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*') files
+		printf '#!/bin/sh\necho "$APP $KEPT"\n' > files/opt/app/app; chmod 755 files/opt/app/app
+		umoci init --layout oci; umoci new --image oci:app; umoci insert --image oci:app files /
+		umoci config --image oci:app --config.env PATH=/opt/app:/bin --config.env APP=image; tar -C oci -cf app.tar .`, c.home)
+	c.says("export APP=caller KEPT=kept; $away --root app.tar app; $away --root app.tar -e APP=caller app; echo 1 | unum each --root app.tar app",
+		"image kept\ncaller kept\nimage kept\n")
 }
 
 // counts writes numbers to a file of its machine until it is told, and then reads one that it has had open.

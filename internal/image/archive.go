@@ -166,37 +166,38 @@ func clean(name string) (string, error) {
 	return p, nil
 }
 
-// unpack makes the directory root of an archive, and says whether that was an image. It may make the file spool.
-func unpack(ctx context.Context, content *io.SectionReader, root, spool, processor string) (layered bool, err error) {
+// unpack makes the directory root of an archive, and returns its image, or nil for a plain tar. It may make the file spool.
+func unpack(ctx context.Context, content *io.SectionReader, root, spool, processor string) (im *image, err error) {
 	c, err := survey(ctx, content)
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	if dir := c.layoutBelow(); dir != "" {
-		return false, refuse(errs.Invalid, "it has an OCI image in its directory %.200q, not at its top", dir).WithRemedy("tar -cf image.tar -C DIRECTORY .")
+		return nil, refuse(errs.Invalid, "it has an OCI image in its directory %.200q, not at its top", dir).WithRemedy("tar -cf image.tar -C DIRECTORY .")
 	}
 	layers := []layer{{content: content}}
-	if layered = c.isImage(); layered {
+	if c.isImage() {
 		if c.compressed {
 			f, err := c.spool(ctx, spool)
 			if err != nil {
-				return false, err
+				return nil, err
 			}
 			defer f.Close()
 		}
-		if layers, err = c.layers(ctx, processor); err != nil {
-			return false, err
+		if im, err = c.choose(ctx, processor); err != nil {
+			return nil, err
 		}
+		layers = im.layers
 	}
 	t, err := newTree(ctx, root)
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	defer t.close()
 	for _, l := range layers {
 		if err := t.lay(l.content); err != nil {
-			return false, errs.Wrap(err, "", l.name)
+			return nil, errs.Wrap(err, "", l.name)
 		}
 	}
-	return layered, t.finish()
+	return im, t.finish()
 }

@@ -9,6 +9,7 @@
 //
 //	DIGEST               a root file system; DIGEST is the SHA-256 of the archive's file
 //	DIGEST-PROCESSOR     an image, which may hold other files for another processor
+//	DIGEST-PROCESSOR.env that image's environment; each variable ends with a NUL
 //	.seen-STAMP          a symbolic link to one of those: what a file was found to be
 //	.lock-DIGEST         locked by who unpacks
 //	.work-DIGEST-RANDOM  where that is done

@@ -79,6 +79,9 @@ func samples() []sample {
 	here := runtime.GOARCH
 	absent := layout{}.image("s390x", two)
 	tagged := twice.image(here, one)
+	pulled, both, halves := layout{}, layout{}, layout{}
+	withoutLayer := halves.image(here, two)
+	delete(halves, blobName(two))
 	return []sample{
 		{"plain", tarOf(dir("./"), dir("./d/"), file("./d/f", "x"), file("/e/../g/h", "y")), "d/ d/f=x g/ g/h=y"},
 		{"gzip", gzipped(one), "a=1"},
@@ -106,6 +109,9 @@ func samples() []sample {
 			tarOf(file("d/sub/before", "2"), file("d/.wh..wh..opq", ""), file("d/after", "2"))), "d/ d/after=2 d/sub/ d/sub/before=2 e/ e/old=1"},
 		{"platforms", many.tar(many.index(on(absent, "linux", "s390x", ""), on(many.image(here, two), "linux", here, "v9"),
 			on(many.image(here, one), "linux", here, ""), on(many.image("unknown"), "unknown", "unknown", ""), many.image("riscv64", two))), "a=1"},
+		{"a variant that was not pulled", pulled.tar(pulled.index(on(layout{}.image(here, two), "linux", here, "v2"), on(pulled.image(here, one), "linux", here, ""))), "a=1"},
+		{"a variant without its layer", halves.tar(halves.index(withoutLayer, on(halves.image(here, one), "linux", here, "v2"))), "a=1"},
+		{"one image with gzip and with zstd", both.tar(both.index(both.image(here, gzipped(one)), both.image(here, zstded(one)))), "a=1"},
 		{"one image with two tags", twice.tar(tagged, tagged), "a=1"},
 		{"docker save with a layout that lists nothing", joined(tarOf(file("oci-layout", "{}"), file("index.json", `{"manifests":null}`)), dockerSave(here, one)), "a=1"},
 		{"names of machines", tarOf(symlink("etc/resolv.conf", "/run/x")), "etc/ etc/hosts= etc/resolv.conf="},
@@ -123,6 +129,27 @@ func TestImageForAnotherProcessor(t *testing.T) {
 	for _, processor := range []string{"amd64", "arm64", "amd64"} {
 		if dir := must(Keep(t.Context(), archive, store, processor)); show(dir) != "a="+processor || !strings.HasSuffix(dir, "-"+processor) {
 			t.Errorf("for %s: %s has %s", processor, dir, show(dir))
+		}
+	}
+}
+
+func TestEnvironmentIsKept(t *testing.T) {
+	with := func(env ...string) (archive, store string) {
+		l := layout{}
+		return place(t, l.tar(l.imageWith(env, runtime.GOARCH, tarOf(file("a", "1")))))
+	}
+	archive, store := with("PATH=/opt/bin", "TEXT=two\nlines", "EMPTY=")
+	for _, when := range []string{"unpacked now", "unpacked by a release that kept no environment"} {
+		dir := mustKeep(t, archive, store)
+		if b, err := os.ReadFile(dir + envSuffix); string(b) != "PATH=/opt/bin\x00TEXT=two\nlines\x00EMPTY=\x00" || show(dir) != "a=1" {
+			t.Fatalf("%s: %q, %v, files %s", when, b, err, show(dir))
+		}
+		check(os.Remove(dir + envSuffix))
+	}
+	for _, bad := range []string{"NAME", "=value", "A=1\x00B=2"} {
+		archive, store := with(bad)
+		if _, err := Keep(t.Context(), archive, store, runtime.GOARCH); !errs.Has(err, errs.Invalid) {
+			t.Errorf("%q: %v", bad, err)
 		}
 	}
 }
@@ -242,7 +269,7 @@ func TestRefused(t *testing.T) {
 		{"a missing blob", layout{}.tar(layout{}.image(here, one)), errs.Corrupt, "lacks"},
 		{"no image", layout{}.tar(), errs.Invalid, "no image"},
 		{"another processor", image(func(l layout) []object { return []object{l.image("s390x", one)} }), errs.NotSupported, "linux/s390x"},
-		{"two images", image(func(l layout) []object { return []object{l.image(here, one), l.image(here)} }), errs.Invalid, "2 images"},
+		{"two images", image(func(l layout) []object { return []object{l.image(here, one), l.image(here, one, one)} }), errs.Invalid, "2 images"},
 		{"indexes that multiply", image(func(l layout) []object {
 			d := l.image(here, one)
 			for range 60 {

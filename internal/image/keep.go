@@ -40,6 +40,7 @@ const (
 	seenPrefix = ".seen-"
 	lockPrefix = ".lock-"
 	workPrefix = ".work-"
+	envSuffix  = ".env"
 )
 
 var errChanged = errs.E(errs.Busy, "", "", "it changes while it is read").WithRemedy("again when it is written")
@@ -69,7 +70,7 @@ func keep(ctx context.Context, file, store, processor string) (string, error) {
 		return "", err
 	}
 	seen := was.link(store, processor)
-	if name, err := os.Readlink(seen); err == nil && isDir(filepath.Join(store, name)) {
+	if name, err := os.Readlink(seen); err == nil && complete(store, name) {
 		return filepath.Join(store, name), nil
 	}
 
@@ -131,7 +132,7 @@ func add(ctx context.Context, content *io.SectionReader, store, digest, processo
 	defer removeAll(work)
 
 	root := filepath.Join(work, "root")
-	layered, err := unpack(ctx, content, root, filepath.Join(work, "tar"), processor)
+	im, err := unpack(ctx, content, root, filepath.Join(work, "tar"), processor)
 	if err := unchanged(); err != nil {
 		return "", err
 	}
@@ -144,8 +145,11 @@ func add(ctx context.Context, content *io.SectionReader, store, digest, processo
 		return "", err
 	}
 	name := digest
-	if layered {
+	if im != nil {
 		name += "-" + processor
+		if err := keepEnv(im.env, filepath.Join(work, "env"), filepath.Join(store, name+envSuffix)); err != nil {
+			return "", err
+		}
 	}
 	if err := os.Rename(root, filepath.Join(store, name)); err != nil && kept(store, digest, processor) == "" {
 		return "", err
@@ -153,10 +157,37 @@ func add(ctx context.Context, content *io.SectionReader, store, digest, processo
 	return name, syncDir(store)
 }
 
+// keepEnv stores an image's environment at path, by way of tmp. Each variable ends with a NUL.
+func keepEnv(env []string, tmp, path string) error {
+	var b []byte
+	for _, e := range env {
+		if strings.IndexByte(e, '=') < 1 || strings.Contains(e, "\x00") {
+			return refuse(errs.Invalid, "the image's environment has %.200q, which is not KEY=VALUE", e)
+		}
+		b = append(append(b, e...), 0)
+	}
+	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(b)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(tmp, path)
+}
+
+// complete reports whether the store has all of a root. An image that lacks its environment,
+// as those unpacked by release 0502f17 do, is read once more.
+func complete(store, name string) bool {
+	path := filepath.Join(store, name)
+	return isDir(path) && (!strings.Contains(name, "-") || unix.Access(path+envSuffix, unix.F_OK) == nil)
+}
+
 // kept returns the name under which the store has an archive, or "".
 func kept(store, digest, processor string) string {
 	for _, name := range []string{digest, digest + "-" + processor} {
-		if isDir(filepath.Join(store, name)) {
+		if complete(store, name) {
 			return name
 		}
 	}

@@ -83,8 +83,15 @@ type manifest struct {
 	Layers    []descriptor
 }
 
+// An image is what a root is made of: layers, the lowest first, and the environment of its programs.
+type image struct {
+	layers []layer
+	env    []string
+}
+
 type configuration struct {
 	platform
+	Config struct{ Env []string }
 	RootFS struct {
 		DiffIDs []string `json:"diff_ids"`
 	}
@@ -175,12 +182,14 @@ func (c *catalogue) file(name string) (*io.SectionReader, error) {
 	return io.NewSectionReader(c.tar, m.at, m.size), nil
 }
 
+func blobPath(d descriptor) string { return "blobs/" + strings.Replace(d.Digest, ":", "/", 1) }
+
 // blob returns what a descriptor points to, verified.
 func (c *catalogue) blob(ctx context.Context, d descriptor) (*io.SectionReader, error) {
 	if _, err := hashOf(d.Digest); err != nil {
 		return nil, err
 	}
-	name := "blobs/" + strings.Replace(d.Digest, ":", "/", 1)
+	name := blobPath(d)
 	f, err := c.file(name)
 	if err != nil {
 		return nil, err
@@ -245,7 +254,8 @@ func (c *catalogue) decodeBlob(ctx context.Context, d descriptor, v any) error {
 
 // A choice collects the images of an archive, to find the one that runs here.
 type choice struct {
-	ours      map[string]func() ([]layer, error) // by the name of the configuration and the layers; only of the lowest variant
+	ours      map[string]func() (*image, error) // by their configuration's digest or name; only of the lowest variant
+	missing   error                             // the first blob that a suitable image lacks
 	processor string
 	variant   string
 	others    map[string]bool
@@ -261,17 +271,35 @@ func (ch *choice) suits(p platform) bool {
 }
 
 // offer adds an image. The lowest variant of a processor is the one that every node can run.
-func (ch *choice) offer(name, variant string, layers func() ([]layer, error)) {
+// An index may list one image several times, with differently compressed layers: the first counts.
+func (ch *choice) offer(name, variant string, env []string, layers func() ([]layer, error)) {
 	if len(ch.ours) == 0 || variant < ch.variant {
-		ch.ours, ch.variant = map[string]func() ([]layer, error){}, variant
+		ch.ours, ch.variant = map[string]func() (*image, error){}, variant
 	}
-	if variant == ch.variant {
-		ch.ours[name] = layers
+	if variant == ch.variant && ch.ours[name] == nil {
+		ch.ours[name] = func() (*image, error) {
+			list, err := layers()
+			return &image{list, env}, err
+		}
 	}
 }
 
-// layers returns those of the image for a processor, the lowest first.
-func (c *catalogue) layers(ctx context.Context, processor string) (_ []layer, err error) {
+// lacks reports whether one of the blobs is not in the archive, and notes it. An index may list images that were never pulled.
+func (c *catalogue) lacks(ch *choice, list ...descriptor) bool {
+	for _, d := range list {
+		if _, err := hashOf(d.Digest); err != nil {
+			continue // blob refuses it
+		}
+		if _, err := c.file(blobPath(d)); err != nil {
+			ch.missing = cmp.Or(ch.missing, err)
+			return true
+		}
+	}
+	return false
+}
+
+// choose returns the image for a processor.
+func (c *catalogue) choose(ctx context.Context, processor string) (_ *image, err error) {
 	ch := &choice{processor: processor, others: map[string]bool{}}
 	if c.has(layoutFile) {
 		err = c.searchLayout(ctx, ch)
@@ -285,8 +313,11 @@ func (c *catalogue) layers(ctx context.Context, processor string) (_ []layer, er
 	if len(ch.ours) > 1 {
 		return nil, refuse(errs.Invalid, "it holds %d images for linux/%s", len(ch.ours), processor).WithRemedy("an archive of one of them")
 	}
-	for _, layers := range ch.ours {
-		return layers()
+	for _, read := range ch.ours {
+		return read()
+	}
+	if ch.missing != nil {
+		return nil, ch.missing
 	}
 	if len(ch.others) > 0 {
 		names := slices.Sorted(maps.Keys(ch.others))
@@ -316,6 +347,9 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []descript
 		if c.visits++; c.visits > maxManifests {
 			return refuse(errs.TooLarge, "it has more than %d manifests", maxManifests)
 		}
+		if c.lacks(ch, d) {
+			continue
+		}
 		var m manifest
 		if err := c.decodeBlob(ctx, d, &m); err != nil {
 			return err
@@ -326,7 +360,7 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []descript
 			}
 			continue
 		}
-		if !isOneOf(m.Config.MediaType, "image.config.v1", "container.image.v1") {
+		if !isOneOf(m.Config.MediaType, "image.config.v1", "container.image.v1") || c.lacks(ch, m.Config) {
 			continue
 		}
 		var conf configuration
@@ -339,8 +373,8 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []descript
 		if n := len(conf.RootFS.DiffIDs); n > len(m.Layers) {
 			return refuse(errs.Corrupt, "the image has %d layers and digests for %d", len(m.Layers), n)
 		}
-		if ch.suits(conf.platform) {
-			ch.offer(d.Digest, cmp.Or(d.Platform.Variant, conf.Variant), func() ([]layer, error) { return c.blobLayers(ctx, m.Layers) })
+		if ch.suits(conf.platform) && !c.lacks(ch, m.Layers...) {
+			ch.offer(m.Config.Digest, cmp.Or(d.Platform.Variant, conf.Variant), conf.Config.Env, func() ([]layer, error) { return c.blobLayers(ctx, m.Layers) })
 		}
 	}
 	return nil
@@ -397,7 +431,7 @@ func (c *catalogue) searchSaved(ctx context.Context, ch *choice) error {
 			return refuse(errs.Corrupt, "the image has %d layers and digests for %d", len(s.Layers), len(conf.RootFS.DiffIDs))
 		}
 		if ch.suits(conf.platform) {
-			ch.offer(s.Config, conf.Variant, func() ([]layer, error) { return c.savedLayers(ctx, s.Layers, conf.RootFS.DiffIDs) })
+			ch.offer(s.Config, conf.Variant, conf.Config.Env, func() ([]layer, error) { return c.savedLayers(ctx, s.Layers, conf.RootFS.DiffIDs) })
 		}
 	}
 	return nil

@@ -4,9 +4,11 @@ import (
 	"archive/tar"
 	"bytes"
 	"compress/gzip"
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -92,11 +94,22 @@ func (l layout) blob(kind string, data []byte) object {
 }
 
 func (l layout) image(arch string, layers ...[]byte) object {
+	return l.imageWith(nil, arch, layers...)
+}
+
+func (l layout) imageWith(env []string, arch string, layers ...[]byte) object {
 	var list []object
+	var ids []string
 	for _, data := range layers {
 		list = append(list, l.blob("layer.v1.tar", data))
+		if s, err := decompressed(context.Background(), io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data)))); err == nil {
+			data, _ = io.ReadAll(s) // some tests give damaged layers
+			s.close()
+		}
+		ids = append(ids, digestOf(data))
 	}
-	conf := l.blob("config.v1+json", []byte(text(object{"os": "linux", "architecture": arch})))
+	conf := l.blob("config.v1+json", []byte(text(object{"os": "linux", "architecture": arch,
+		"config": object{"Env": env}, "rootfs": object{"type": "layers", "diff_ids": ids}})))
 	return l.blob("manifest.v1+json", []byte(text(object{"schemaVersion": 2, "config": conf, "layers": list})))
 }
 

@@ -33,7 +33,7 @@ Flags:
                        what it wrote since (unum checkpoint --help)
       --name NAME      a name shown in unum ps --json
       --timeout TIME   end the command after this time, as in 90s or 2h (code 124)
-  -e, --env KEY=VALUE  set a variable of its environment; may be repeated
+  -e, --env KEY=VALUE  set a variable of its environment, also over an image's; may be repeated
       --tty, --no-tty  give the command a terminal, or none, whatever the caller has
   -h, --help           this text
 
@@ -81,7 +81,6 @@ func Usage(verb string) string {
 
 type options struct {
 	ask     jobapi.Ask
-	env     []string
 	tty     *bool
 	shell   bool // keep the caller's output processing: others may be writing
 	command []string
@@ -176,7 +175,7 @@ func parse(args []string) (o options, help bool, err error) {
 				if i := strings.IndexByte(v, '='); i < 1 {
 					err = fmt.Errorf("--env %q: want KEY=VALUE", v)
 				}
-				o.env = append(o.env, v)
+				o.ask.SetEnv = append(o.ask.SetEnv, v)
 			}
 		case "--tty":
 			o.tty = &yes
@@ -217,25 +216,31 @@ func ParseSize(s string) (uint64, error) {
 
 // environment returns the process's, with sets on top.
 func environment(sets []string) [][]byte {
-	env := os.Environ()
-	out := make([][]byte, 0, len(env)+len(sets))
-next:
+	var env [][]byte
+	for _, e := range os.Environ() {
+		env = append(env, []byte(e))
+	}
+	return withVariables(env, sets)
+}
+
+// withVariables returns env with sets on top. Of two sets of one variable the later counts.
+func withVariables(env [][]byte, sets []string) [][]byte {
+	if len(sets) == 0 {
+		return env
+	}
+	key := func(e string) string { k, _, _ := strings.Cut(e, "="); return k }
+	last := make(map[string]int, len(sets))
+	for i, s := range sets {
+		last[key(s)] = i
+	}
+	var out [][]byte
 	for _, e := range env {
-		k, _, _ := strings.Cut(e, "=")
-		for _, s := range sets {
-			if strings.HasPrefix(s, k+"=") {
-				continue next
-			}
+		if _, set := last[key(string(e))]; !set {
+			out = append(out, e)
 		}
-		out = append(out, []byte(e))
 	}
 	for i, s := range sets {
-		k, _, _ := strings.Cut(s, "=")
-		later := false
-		for _, t := range sets[i+1:] {
-			later = later || strings.HasPrefix(t, k+"=")
-		}
-		if !later {
+		if last[key(s)] == i {
 			out = append(out, []byte(s))
 		}
 	}

@@ -107,7 +107,7 @@ func execute(o *options) int {
 	for _, path := range leftBehind(o.command[1:]) {
 		fmt.Fprintf(os.Stderr, "unum: run: the command will not find %s: only descriptors 0, 1 and 2 go along. Put <(...) inside, as in unum run bash -c '...', or use a file in /unum\n", path)
 	}
-	p.Env = environment(o.env)
+	p.Env = environment(a.SetEnv)
 	p.Size = size(p)
 	s := &session{o: o, begun: make(chan struct{}), stops: make(chan *jobapi.Stopped)}
 	if a.Detach {

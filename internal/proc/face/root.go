@@ -69,6 +69,21 @@ func resolveRoot(ctx context.Context, a *jobapi.Ask) error {
 		return errs.E(errs.Invalid, "", "", "%s", cmp.Or(strings.TrimPrefix(strings.TrimSpace(said.String()), "unum: "), what+": "+err.Error()))
 	}
 	a.Root, a.Fixed = strings.TrimSuffix(string(dir), "\n"), true
+	return errs.Wrap(applyImageEnv(a), "read the environment of", path)
+}
+
+// applyImageEnv gives the command the variables of its image. They replace inherited ones,
+// but not those that the caller has set for this command.
+func applyImageEnv(a *jobapi.Ask) error {
+	if !strings.Contains(filepath.Base(a.Root), "-") { // a plain tar; package image describes the names
+		return nil
+	}
+	b, err := os.ReadFile(a.Root + ".env")
+	if err != nil {
+		return err
+	}
+	sets := strings.FieldsFunc(string(b), func(r rune) bool { return r == 0 })
+	a.Program.Env = withVariables(a.Program.Env, append(sets, a.SetEnv...))
 	return nil
 }
 

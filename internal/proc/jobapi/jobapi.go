@@ -193,6 +193,9 @@ type Ask struct {
 	Root  string    `cbor:"13,keyasint,omitempty"`
 	Fixed bool      `cbor:"14,keyasint,omitempty"` // that directory is an image's, which nobody is to change
 	Like  *Likeness `cbor:"15,keyasint,omitempty"`
+	// SetEnv lists the variables of Program.Env that were set for this command, not inherited. They
+	// win over an image's. The daemon does not get the list.
+	SetEnv []string `cbor:"-"`
 
 	// Stops has the command stopped when the asker is found to be, who tells SIGCONT whenever it gets one.
 	Stops bool `cbor:"40,keyasint,omitempty"`
