@@ -27,13 +27,15 @@ func lostCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "lost",
 		Short: "Changes that this node could not write to the tree before it was given up",
-		Long: `A node that is cut off from the others for longer than five seconds counts as
-crashed: others may then change what it had open. What programs on it had written
-and not made durable (fsync) by then is not in the tree; they get an I/O error on
-the files concerned. It is set aside on that node, and stays there until somebody
-has looked at it: restore it beside the tree's own files, compare, and drop it.
-So is what a job had written after the checkpoint from which it has gone on here: it
-writes that again, as a rule, so it can be dropped.
+		Long: `When a node is cut off for more than five seconds, other nodes may take over the
+files it was changing. If they do, or if the volume's leader changes meanwhile, the
+node cannot flush its unsynced writes, and its programs get an I/O error on those
+files. Otherwise the node resumes and loses nothing.
+
+The node keeps such writes on its own disk until you drop them. Restore them to
+another directory, compare them with the files in /unum, and then drop them.
+It also keeps what a job wrote after the checkpoint from which it was restored
+here. The job normally writes that again, so you can drop it.
 
 Root sees all of it, others what was written to their own files.`,
 		Example: "  unum lost list\n  unum lost show 3\n  unum lost restore 3 --to /unum/home/ana/found\n  unum lost drop 3",
