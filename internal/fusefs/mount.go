@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -62,6 +63,9 @@ type Config struct {
 	// Keep, with Guard, is what Inherit returned for Dir: the guard then has the
 	// connection outlive this process, for the next one. Nil: it does not.
 	Keep *Keep
+	// Device is the minor device number that a new mount gets; if that is in use, the next
+	// free one. Zero: any. A mount that is taken over keeps its number.
+	Device uint32
 }
 
 // Mount is a mounted Tree. Make one with New.
@@ -217,7 +221,11 @@ func (m *Mount) Run(ctx context.Context) error {
 		m.probing.Store(false)
 	}
 	close(m.ready)
-	m.log.Info("mounted", "dir", m.cfg.Dir)
+	m.log.Info("mounted", "dir", m.cfg.Dir, "device", m.minor)
+	if want := m.cfg.Device; want != 0 && m.minor != want {
+		m.log.Warn("the mount lacks the usual device number, so jobs with file locks do not move to or from this node automatically; "+
+			"a reboot corrects that unless nodes share the kernel", "dir", m.cfg.Dir, "device", m.minor, "usual", want)
+	}
 	if !m.ExpiresNames() {
 		close(m.tried)
 	} else {
@@ -323,53 +331,88 @@ func (m *Mount) Leave() error {
 // of what an earlier one has left: longer than any request takes.
 const lastsFrom = 30 * time.Second
 
-// mount opens the device and mounts it.
+// mount makes a connection and mounts it.
 func (m *Mount) mount() error {
 	if !filepath.IsAbs(m.cfg.Dir) {
 		return errs.E(errs.Invalid, "mount", m.cfg.Dir, "the directory must be an absolute path")
 	}
-	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	connect := m.connect
+	if m.cfg.Device != 0 {
+		connect = m.connectNumbered
+	}
+	c, err := connect()
 	if err != nil {
-		return errs.E(errs.FromErrno(err.(unix.Errno)), "open", "/dev/fuse", "%w", err).
-			WithRemedy("as root, modprobe fuse (a container needs --device /dev/fuse)")
+		return err
 	}
-	if err := m.attach(fd); err != nil {
-		return errors.Join(errs.E(errs.FromErrno(err.(unix.Errno)), "mount", m.cfg.Dir, "%w", err).
-			WithRemedy("check that the directory exists and that you are root"), unix.Close(fd))
+	if err := m.attach(c.mount); err != nil {
+		c.close()
+		return err
 	}
-	m.fd = fd
+	unix.Close(c.mount)
+	m.fd = c.fuse
 	return nil
 }
 
-// attach mounts the connection fd at the directory. Where a killed daemon has left
-// its mount the new one comes below it first (Linux 6.5), so that no program ever
-// finds the bare directory: it would take it for an empty tree, and write into it.
-// Errors are errnos.
-func (m *Mount) attach(fd int) error {
-	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
+// connection is a FUSE connection whose file system is not attached to a directory yet.
+type connection struct{ fuse, mount int }
+
+func (c connection) close() {
+	unix.Close(c.fuse)
+	unix.Close(c.mount)
+}
+
+// connect makes a connection. The kernel chooses its device number.
+func (m *Mount) connect() (connection, error) {
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return err
+		return connection{}, errs.E(errs.FromErrno(err.(unix.Errno)), "open", "/dev/fuse", "%w", err).
+			WithRemedy("as root, modprobe fuse (a container needs --device /dev/fuse)")
+	}
+	mnt, err := newMount("fuse", "source=unum", "subtype=unum", "fd="+strconv.Itoa(fd), "rootmode=40000",
+		"user_id=0", "group_id=0", "max_read="+strconv.Itoa(maxWrite), "allow_other", "default_permissions")
+	if err != nil {
+		unix.Close(fd)
+		return connection{}, m.mountError(err)
+	}
+	return connection{fd, mnt}, nil
+}
+
+// newMount returns a detached mount of a new file system. Options are KEY=VALUE or FLAG. Errors are errnos.
+func newMount(kind string, options ...string) (int, error) {
+	fs, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, err
 	}
 	defer unix.Close(fs)
-	for _, o := range [][2]string{{"source", "unum"}, {"subtype", "unum"}, {"fd", strconv.Itoa(fd)}, {"rootmode", "40000"},
-		{"user_id", "0"}, {"group_id", "0"}, {"max_read", strconv.Itoa(maxWrite)}} {
-		if err := unix.FsconfigSetString(fs, o[0], o[1]); err != nil {
-			return err
+	for _, o := range options {
+		if key, value, ok := strings.Cut(o, "="); ok {
+			err = unix.FsconfigSetString(fs, key, value)
+		} else {
+			err = unix.FsconfigSetFlag(fs, o)
 		}
-	}
-	for _, o := range []string{"allow_other", "default_permissions"} {
-		if err := unix.FsconfigSetFlag(fs, o); err != nil {
-			return err
+		if err != nil {
+			return -1, err
 		}
 	}
 	if err := unix.FsconfigCreate(fs); err != nil {
-		return err
+		return -1, err
 	}
-	mnt, err := unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, 0) // no nosuid, nodev or noexec: it is a full tree
-	if err != nil {
-		return err
+	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, 0) // no nosuid, nodev or noexec: it is a full tree
+}
+
+// mountError explains an errno; nil stays nil.
+func (m *Mount) mountError(err error) error {
+	if err == nil {
+		return nil
 	}
-	defer unix.Close(mnt)
+	return errs.E(errs.FromErrno(err.(unix.Errno)), "mount", m.cfg.Dir, "%w", err).
+		WithRemedy("check that the directory exists and that you are root")
+}
+
+// attach puts a detached mount at the directory. Where a killed daemon has left
+// its mount the new one comes below it first (Linux 6.5), so that no program ever
+// finds the bare directory: it would take it for an empty tree, and write into it.
+func (m *Mount) attach(mnt int) error {
 	below := false
 	for dead(m.cfg.Dir) {
 		if !below {
@@ -379,14 +422,14 @@ func (m *Mount) attach(fd int) error {
 			}
 		}
 		if err := unix.Unmount(m.cfg.Dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
-			return err
+			return m.mountError(err)
 		}
 		m.log.Info("dead mount taken away", "dir", m.cfg.Dir)
 		if below {
 			return nil
 		}
 	}
-	return unix.MoveMount(mnt, "", unix.AT_FDCWD, m.cfg.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH)
+	return m.mountError(unix.MoveMount(mnt, "", unix.AT_FDCWD, m.cfg.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH))
 }
 
 const moveMountBeneath = 0x200 // MOVE_MOUNT_BENEATH
@@ -631,15 +674,7 @@ func openAbort(minor uint32) (fd int, err error) { return openControl(minor, "ab
 // openControl opens a connection's file in the control file system, through a mount of
 // that to which no name leads.
 func openControl(minor uint32, name string, how int) (fd int, err error) {
-	fs, err := unix.Fsopen("fusectl", unix.FSOPEN_CLOEXEC)
-	if err != nil {
-		return -1, err
-	}
-	defer func() { err = errors.Join(err, unix.Close(fs)) }()
-	if err := unix.FsconfigCreate(fs); err != nil {
-		return -1, err
-	}
-	dir, err := unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, 0)
+	dir, err := newMount("fusectl")
 	if err != nil {
 		return -1, err
 	}

@@ -631,15 +631,11 @@ func TestDeadMountIsReplaced(t *testing.T) {
 	if err := os.WriteFile(bare, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		need.Missing(t, "no /dev/fuse: %v", err)
+	left := New(Config{Dir: dir, Device: testDevice})
+	if err := left.mount(); err != nil {
+		need.Missing(t, "cannot mount: %v", err)
 	}
-	left := New(Config{Dir: dir})
-	if err := left.attach(fd); err != nil {
-		t.Fatal(err)
-	}
-	if err := unix.Close(fd); err != nil { // all that is left of a process that was killed
+	if err := unix.Close(left.fd); err != nil { // all that is left of a process that was killed
 		t.Fatal(err)
 	}
 	seen := map[error]int{}
@@ -660,7 +656,7 @@ func TestDeadMountIsReplaced(t *testing.T) {
 		}
 	}()
 	wait(t, "first look", began)
-	m := New(Config{Dir: dir, Tree: newMemTree(), Guard: true})
+	m := New(Config{Dir: dir, Tree: newMemTree(), Guard: true, Device: testDevice})
 	m.limit = longest
 	ctx, cancel := context.WithCancel(context.Background())
 	ran := make(chan error, 1)

@@ -358,7 +358,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 		return err
 	}
 	*undo = append(*undo, n.exports.Close)
-	n.mount = fusefs.New(fusefs.Config{Dir: cfg.Mount, Tree: n.computer(), Log: n.part("fusefs"), Guard: true, Keep: n.kept})
+	n.mount = fusefs.New(fusefs.Config{Dir: cfg.Mount, Tree: n.computer(), Log: n.part("fusefs"), Guard: true, Keep: n.kept, Device: fusefs.TreeDevice})
 	n.venus.SetKernel(treeKernel{n.mount, n.people})
 	n.direct.SetKernel(n.mount)
 	n.home.Register(n.ctl, n.calls)
