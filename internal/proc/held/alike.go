@@ -88,11 +88,17 @@ func pin(path string, resolve uint64) (int, *unix.Statx_t, error) {
 	return fd, &st, err
 }
 
-// Add gives the machine's own files of a survey their sums. One that is gone by now gets none.
+// compared reports whether the contents of a file must be equal on both machines.
+func (f *File) compared() bool {
+	return f.Place == Machine && !f.Write && f.Mode&unix.S_IFMT == unix.S_IFREG
+}
+
+// Add gives the machine's own files of a survey their sums. A file that has changed or whose
+// process has exited since the survey gets none.
 func (c *Sums) Add(s *Survey) error {
 	for i := range s.Files {
 		f := &s.Files[i]
-		if f.Place != Machine || f.Write || f.Mode&unix.S_IFMT != unix.S_IFREG {
+		if !f.compared() {
 			continue
 		}
 		var err error
@@ -112,6 +118,9 @@ func (c *Sums) Alike(s *Survey, root string, still bool) error {
 		if f.Place != Machine {
 			continue
 		}
+		if still && f.compared() && f.Sum == nil {
+			return errs.E(errs.Busy, "", "", "%s changed while the job was being frozen", f.Path)
+		}
 		path := string(f.Path)
 		shared := root != "" && !jobapi.IsOwn(path)
 		if shared {
@@ -130,7 +139,7 @@ func (c *Sums) Alike(s *Survey, root string, still bool) error {
 		case f.Write:
 			same = !still || int64(st.Size) == f.Size
 		default:
-			if same = int64(st.Size) == f.Size; same && (still || f.Sum != nil) {
+			if same = int64(st.Size) == f.Size; same && f.Sum != nil {
 				sum, err := c.sum("/proc/self/fd/"+strconv.Itoa(at), f.version)
 				same = err == nil && bytes.Equal(sum, f.Sum)
 			}

@@ -56,6 +56,21 @@ func look(path string) (*unix.Statx_t, error) {
 	return &st, unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &st)
 }
 
+// follow describes the file behind a link in /proc that has just read as path. A running process
+// may have replaced the file since, for example by exec; then the file counts as gone.
+func follow(link, path string) (*unix.Statx_t, error) {
+	fd, err := unix.Open(link, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(fd)
+	pinned := "/proc/self/fd/" + strconv.Itoa(fd)
+	if now, err := os.Readlink(pinned); err != nil || now != path {
+		return nil, os.ErrNotExist
+	}
+	return look(pinned)
+}
+
 func device(st *unix.Statx_t) uint64 { return unix.Mkdev(st.Dev_major, st.Dev_minor) }
 
 // What CRIU makes anew by itself.
@@ -99,7 +114,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	case !strings.HasPrefix(path, "/"):
 		return cannot("%s", has(path))
 	}
-	st, err := look(via)
+	st, err := follow(via, path)
 	if err != nil {
 		return err
 	}
@@ -108,6 +123,9 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	path, f.Nameless = strings.CutSuffix(path, " (deleted)")
 	f.Path = []byte(path)
 	f.Read, f.Write = access(p, link, fd)
+	if now, err := look(via); err != nil || device(now) != f.Device || now.Ino != f.Ino {
+		return os.ErrNotExist // the access mode may be that of the descriptor's next file
+	}
 	f.Mapped = fd < 0 && link != "cwd"
 	format := st.Mode & unix.S_IFMT
 	switch {
