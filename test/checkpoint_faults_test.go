@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestJobsGoOnFromCheckpoints takes the power from a node with ten jobs that make checkpoints, and with three that have
-// none yet, have lost theirs, or were watched. UNUM_TORTURE: then each fault at each step of a checkpoint and a restore.
+// TestJobsGoOnFromCheckpoints takes the power from a node with ten jobs that make checkpoints, and with four that have
+// none yet, have lost theirs, were watched, or hold a lock. UNUM_TORTURE: then each fault at each step of a checkpoint and a restore.
 func TestJobsGoOnFromCheckpoints(t *testing.T) {
 	t.Parallel()
 	c := upForMoves(t)
@@ -26,12 +26,14 @@ func (c moves) tenGoOn() {
 	jobs := map[string]string{}
 	for i := range 10 {
 		dir := fmt.Sprint("job", i)
-		jobs[dir] = c.begin(dir, "RUN --checkpoint-every 5s"+books)
+		jobs[dir] = c.begin(dir, "RUN --checkpoint-every 5s"+plainBooks)
 	}
 	young := c.begin("young", "RUN --checkpoint-every 1h"+books)
 	bereft := c.begin("bereft", "RUN --checkpoint-every 1h"+books)
-	watched := c.begin("watched", "RUN --checkpoint-every 1h"+books)
+	watched := c.begin("watched", "RUN --checkpoint-every 1h"+plainBooks)
 	c.checkpoint(watched)
+	locked := c.begin("locked", "RUN --checkpoint-every 1h"+books)
+	c.checkpoint(locked)
 	until(c.t, "what it has written is read", moveMends, func() bool {
 		c.must("n3", "cat /unum/watched/log")
 		return c.checkpoint("show "+watched).Doubt != ""
@@ -51,6 +53,11 @@ func (c moves) tenGoOn() {
 	}
 	c.wentOn(young, "began anew")
 	c.balances("young", young)
+	// The other nodes of a lab have other device numbers, so only its user may resume this one.
+	c.refuses("UNUM wait "+locked, 125, "another device number")
+	c.wentOn(locked, "unum restore "+locked)
+	c.balances("locked", c.restore(locked+" 2>/unum/locked.warning"))
+	c.must("n1", "grep -q 'warning: .*may lose committed data' /unum/locked.warning")
 	c.balances("watched", c.restore("--force "+watched))
 	stopped := c.begin("stopped", "RUN --on n3 --checkpoint-every 1s sh -c 'trap exit TERM; touch ready; while :; do sleep 0.1; done'")
 	c.wentOn(stopped, "was made")
@@ -64,7 +71,7 @@ func (c moves) tenGoOn() {
 	})
 	c.end("unsaved", unsaved)
 	until(c.t, "only the checkpoints are left that may be wanted", moveMends, func() bool {
-		return c.must("n1", "ls -v /unum/.checkpoints/0") == watched+"\n"+stopped+"\n"
+		return c.must("n1", "ls -v /unum/.checkpoints/0") == watched+"\n"+locked+"\n"+stopped+"\n"
 	})
 	mend()
 	c.nothingLeft()
@@ -80,7 +87,7 @@ func (c moves) wentOn(job, says string) {
 // The job ends as if nothing had been.
 func (c moves) checkpointFault(what, step string) {
 	dir := what + "-at-" + step
-	job := c.begin(dir, "RUN --not-on n1 --checkpoint-every 1h"+books)
+	job := c.begin(dir, "RUN --not-on n1 --checkpoint-every 1h"+plainBooks)
 	c.checkpoint(job)
 	c.goesOn(job, 1)
 	node, begin := "n2", func() { go c.sh("n1", "UNUM checkpoint "+job) }

@@ -12,6 +12,9 @@ import (
 // books is a job whose files and output tell of each step that is lost or done twice.
 const books = " /usr/bin/python3 /unum/bin/books.py"
 
+// plainBooks is books without its lock and its shared mapping, for automatic moves between the nodes of a lab.
+const plainBooks = " env PLAIN=1" + books
+
 // saved is what unum checkpoint --json and unum checkpoint show --json say.
 type saved struct {
 	Dir, Doubt      string
@@ -120,7 +123,12 @@ func restoresOnLaterNode(c moves) {
 	job = c.restore("--on n4 /unum/saved/one")
 	c.refuses("flock -n /unum/later/lock true", 1, "")
 	c.must("n4", "UNUM lost list | grep -q 'after its checkpoint'")
+	c.move(job, "n2")
+	plain := c.begin("leaves", "RUN"+plainBooks)
+	c.checkpoint(plain)
+	c.move(plain, "n4")
 	c.must("n4", "UNUM leave") // which moves it
+	c.balances("leaves", plain)
 	c.balances("later", job)
 }
 

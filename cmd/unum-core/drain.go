@@ -53,7 +53,8 @@ Of a job that cannot move it is said why, and its end is waited for. So it is wi
 may miss its machine, as it serves at a port or works in a directory outside /unum; unum migrate
 moves that all the same, and so does --kill. What root has started with --on outside /unum is
 moved by unum migrate alone. Nothing shows that a job will later open a file of its machine.
-Detached jobs on other nodes that have this one's files (--root home) are waited for too.
+Detached jobs on other nodes that have this one's files (--root home) are waited for too, and so
+are jobs whose result a move may change (see unum why), even with --kill.
 
 With --kill what is left after --timeout, or without one when all that can move has, gets
 TERM, and KILL ten seconds later. Jobs with --restart, and tasks of unum each, are killed at

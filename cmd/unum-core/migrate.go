@@ -16,7 +16,10 @@ func migrateCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "migrate ID [NODE]", Short: "Move a running job to another node", Args: cobra.RangeArgs(1, 2),
 		Long: `Move a running job to another node, with all its processes, open files, locks and streams.
 It stands still for a moment, and goes on where it was. If the move fails it goes on at its old node.
-unum ps shows which jobs can move, and unum why says why one cannot.`,
+unum ps shows which jobs can move, and unum why says why one cannot.
+
+If the move may change the job's result, for example because /unum has another device number on the
+new node, the command moves the job and prints a warning.`,
 		Example: "  unum migrate 41 n3\n  unum migrate 41 --to cheapest\n  unum migrate --json 41 gamma",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 && to != "" {

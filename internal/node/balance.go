@@ -128,7 +128,7 @@ func (u *used) running(info *proc.JobInfo) sched.Running {
 
 // bestMove returns the job that gains most by a move and can make it, and the decision; 0: there
 // is none. looking is held.
-func (n *Node) bestMove() (ids.Job, sched.Decision) {
+func (n *Node) bestMove(ctx context.Context) (ids.Job, sched.Decision) {
 	u, now := n.balancer.used.Load(), clock.Now()
 	if u == nil || u.ages == (sched.Ages{}) || n.departing.underway() {
 		return 0, sched.Decision{}
@@ -153,7 +153,7 @@ func (n *Node) bestMove() (ids.Job, sched.Decision) {
 		if i < 0 {
 			break
 		}
-		why := n.manager.Hindrance(jobs[i].Job)
+		why := n.manager.Hindrance(ctx, jobs[i].Job, d.Chosen)
 		if why == "" {
 			return jobs[i].Job, d
 		}
@@ -173,7 +173,7 @@ func (n *Node) balanceIfDue(ctx context.Context) {
 	var job ids.Job
 	var d sched.Decision
 	if k, err := n.record.view().Get(sched.BalanceSetting); err == nil && string(k.Value) == sched.BalanceOn {
-		job, d = n.bestMove()
+		job, d = n.bestMove(ctx)
 	}
 	if b.rules.Due(time.Since(n.began), job != 0) {
 		text, err := n.rebalance(ctx, job, d)
@@ -234,7 +234,7 @@ func (n *Node) serveBalance(ctx context.Context, _ ids.Node, req, _ []byte) (any
 		}
 	}
 	defer n.balancer.looking.Unlock()
-	switch job, d := n.bestMove(); {
+	switch job, d := n.bestMove(ctx); {
 	case n.drained(n.id):
 		return balanceReply{"it is drained"}, nil, nil
 	case job == 0:

@@ -125,8 +125,8 @@ func (a *jobsAPI) ShowCheckpoint(ctx context.Context, req *api.CheckpointRequest
 }
 
 func (a *jobsAPI) Restore(ctx context.Context, req *api.RestoreRequest) (*api.RestoreResponse, error) {
-	j, err := a.h.Restore(ctx, asker(ctx), Named{string(req.Dir), ids.Job(req.Job)}, req.On, req.Force)
-	resp := &api.RestoreResponse{Job: uint64(j.Record.Job), Node: uint64(j.Record.Node)}
+	j, warnings, err := a.h.Restore(ctx, asker(ctx), Named{string(req.Dir), ids.Job(req.Job)}, req.On, req.Force)
+	resp := &api.RestoreResponse{Job: uint64(j.Record.Job), Node: uint64(j.Record.Node), Warnings: warnings}
 	if r := j.Record.Resumed; r != nil {
 		resp.Files, resp.Text = int64(r.Files), r.String()
 	}
@@ -146,7 +146,7 @@ func (c *Checkpoint) toAPI() *api.CheckpointResponse {
 // ToAPI returns a move as the API shows it.
 func (m *Moved) ToAPI() *api.MigrateResponse {
 	return &api.MigrateResponse{From: uint64(m.From), To: uint64(m.To), Incarnation: uint64(m.Incarnation), Method: string(m.Method), Why: m.Why,
-		Freeze: durationpb.New(m.Freeze), Total: durationpb.New(m.Total), Bytes: m.Bytes, Needs: uint64(m.Needs)}
+		Freeze: durationpb.New(m.Freeze), Total: durationpb.New(m.Total), Bytes: m.Bytes, Needs: uint64(m.Needs), Warnings: m.Warnings}
 }
 
 // ToAPI returns a job as the API shows it.

@@ -461,11 +461,13 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 		again = fmt.Sprintf("job %d is in incarnation %d: %s.\n", id, rec.Incarnation, rec.Past)
 	}
 	if rec.State == Running && !asJSON {
-		if now, err := h.job(ctx, listReq{Job: id, Moves: true}); err == nil && now.Obstacle != "" {
+		now, err := h.job(ctx, listReq{Job: id, Moves: true})
+		if err == nil && now.Obstacle != "" {
 			again += fmt.Sprintf("cannot move %d: %s.\n", id, now.Obstacle)
 		} else if now.Tied != "" {
 			again += fmt.Sprintf("job %d can move, but may miss its machine, and so stays unless it is told: %s.\n", id, now.Tied)
 		}
+		again += h.explainRisks(ctx, &now)
 	}
 	if rec.Detached && rec.Node != 0 && rec.State != Lost && !asJSON {
 		now := h.told(ctx, rec)

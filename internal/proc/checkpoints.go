@@ -168,14 +168,14 @@ func (h *Home) Show(ctx context.Context, who direct.Who, n Named) (Checkpoint, e
 }
 
 // Restore has a new, detached job go on from a checkpoint, on the node named or the cheapest. With force it does so
-// whatever others have seen of the old one's files since.
-func (h *Home) Restore(ctx context.Context, who direct.Who, n Named, on string, force bool) (JobInfo, error) {
+// whatever others have seen of the old one's files since. The warnings say how the restore may change the job's result.
+func (h *Home) Restore(ctx context.Context, who direct.Who, n Named, on string, force bool) (_ JobInfo, warnings []string, _ error) {
 	c, dir, err := h.find(ctx, who, &n, mayWrite)
 	if err == nil {
 		err = errs.Wrap(h.restorable(ctx, c, force), "", n.Path)
 	}
 	if err != nil {
-		return JobInfo{}, err
+		return JobInfo{}, nil, err
 	}
 	was := &c.Was.Record
 	r := &run{h: h, l: c.Was.launch(), tell: func(jobapi.Event) {}, ask: &jobapi.Ask{Detach: true, On: on, Restart: was.Restart && was.Every > 0}}
@@ -198,12 +198,13 @@ func (h *Home) Restore(ctx context.Context, who direct.Who, n Named, on string, 
 	}
 	h.restoredAt(l)
 	if l.Job, err = h.cfg.Registry.NewID(ctx); err != nil {
-		return JobInfo{}, errs.Wrap(err, "no job number", "")
+		return JobInfo{}, nil, errs.Wrap(err, "no job number", "")
 	}
 	if ev := r.place(ctx); ev.Ended {
-		return JobInfo{}, errs.E(errs.Busy, "", n.Path, "%s", ev.Text)
+		return JobInfo{}, nil, errs.E(errs.Busy, "", n.Path, "%s", ev.Text)
 	}
-	return h.told(ctx, JobRecord{Job: l.Job, Node: r.node, State: Running}), nil
+	warnings, _ = c.risks().At(deviceAt(ctx, h.cfg.RPC, r.node))
+	return h.told(ctx, JobRecord{Job: l.Job, Node: r.node, State: Running}), warnings, nil
 }
 
 // restorable refuses early what the node that restores would.

@@ -24,6 +24,8 @@ type departure struct {
 	move uint64 // of the offer
 	out  sender
 
+	device uint64 // of the new node's mount
+
 	heard   chan toOld
 	refusal atomic.Pointer[toOld] // the new node's, when ctx has ended by it
 
@@ -159,6 +161,10 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 	if d.req.Unasked && p.Holds.Tied != "" {
 		return nil, errs.E(errs.NotSupported, "", "", "%s", p.Holds.Tied)
 	}
+	d.device = deviceAt(ctx, d.j.m.cfg.RPC, d.req.To)
+	if err := d.weigh(&p.Holds.Risks); err != nil {
+		return nil, err
+	}
 	r := &p.Record
 	if d.req.Drains && r.Root != nil && r.Root.Node == d.j.m.cfg.Self {
 		return nil, errs.E(errs.NotSupported, "", "", "it has this node's files, wherever it runs")
@@ -169,6 +175,9 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 	}
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt
 	r.Came, r.Differs, r.Declined, r.View = fmt.Sprintf("it came from node %v: %s", d.j.m.cfg.Self, d.req.Reason), "", "", ""
+	for _, w := range d.result.Warnings {
+		r.Came += "; warning: " + w
+	}
 	return p, nil
 }
 
@@ -211,6 +220,9 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 	frozen := time.Now()
 	pack, err := d.take(ctx, p.Holds.Memory, d.result.Method == Lazy)
 	if err != nil {
+		return err
+	}
+	if err := d.weigh(&d.holds.Risks); err != nil { // it may have taken a lock since the proposal
 		return err
 	}
 	if pack.Lazy {

@@ -280,6 +280,9 @@ func (d *draining) note(o outcome) {
 		if d.bound(e) {
 			line += fmt.Sprintf("; it was typed on %v, and still ends if that goes down", d.Node)
 		}
+		for _, w := range o.moved.Warnings {
+			line += "; warning: " + w
+		}
 		d.Say(line)
 		return
 	}

@@ -166,6 +166,7 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 	cfg.RPC.HandleStream(streamMove, m.serveMove)
 	cfg.RPC.HandleStream(streamPages, m.servePages)
 	cfg.RPC.Handle(methodMigrate, m.handleMigrate)
+	cfg.RPC.Handle(methodDevice, m.handleDevice)
 	cfg.RPC.Handle(methodSave, m.handleSave)
 	cfg.RPC.Handle(methodTell, m.handleTell)
 	cfg.RPC.Handle(methodList, m.handleList)
@@ -522,7 +523,11 @@ func (m *Manager) obstacles(ctx context.Context, js []JobInfo) {
 	for i := range js {
 		info := &js[i]
 		if j, _, _ := m.find(info.Record.Job); j != nil && info.Record.State == Running && ctx.Err() == nil {
-			why, tied := j.obstacle()
+			why, holds := j.obstacle()
+			tied := holds.Tied
+			if len(js) == 1 { // a list must stay small
+				info.Risks = &holds.Risks
+			}
 			info.Movable, info.Obstacle, info.Tied = why == "", why[:min(len(why), maxDeclined)], tied[:min(len(tied), maxDeclined)]
 		}
 	}
@@ -553,6 +558,7 @@ func (m *Manager) handleList(ctx context.Context, from ids.Node, req, data []byt
 		r, most := &js[i].Record, listArgv/len(js)
 		r.Argv = CutArgv(r.Argv, most)
 		r.Cwd, r.Name, r.Differs, r.Declined = r.Cwd[:min(len(r.Cwd), most)], r.Name[:min(len(r.Name), most)], r.Differs[:min(len(r.Differs), most)], r.Declined[:min(len(r.Declined), most)]
+		r.Came = r.Came[:min(len(r.Came), most)]
 	}
 	return listResp{Jobs: js}, nil, nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/direct"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/proc/held"
 	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/wire"
 )
@@ -218,9 +219,10 @@ type JobInfo struct {
 
 	Moving string `cbor:"5,keyasint,omitempty"` // how far a move has come; "": it is in none
 	// If that was asked for: whether it can move, else why not; and why it should not unasked.
-	Movable  bool   `cbor:"6,keyasint,omitempty"`
-	Obstacle string `cbor:"7,keyasint,omitempty"`
-	Tied     string `cbor:"8,keyasint,omitempty"`
+	Movable  bool        `cbor:"6,keyasint,omitempty"`
+	Obstacle string      `cbor:"7,keyasint,omitempty"`
+	Tied     string      `cbor:"8,keyasint,omitempty"`
+	Risks    *held.Risks `cbor:"9,keyasint,omitempty"`
 }
 
 // listReq asks for the jobs that run on a node, or for one that may have ended there.

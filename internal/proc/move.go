@@ -59,6 +59,8 @@ const (
 type Tree interface {
 	// Locks returns those that processes which stand still hold through their descriptors.
 	Locks(ctx context.Context, open []heir.Descriptor) ([]heir.Lock, error)
+	// Locked returns a file that running processes may have locked since they opened it; 0: none.
+	Locked(open []heir.Descriptor) ids.Inode
 	// Pass lets another node open files that have no name.
 	Pass(ctx context.Context, inos []ids.Inode) error
 	// Inherit lets threads take locks beside those of another node, until drop ends those, or forget.
@@ -95,7 +97,8 @@ type Moved struct {
 	Freeze      time.Duration   `cbor:"6,keyasint"` // from before it stood still until after it ran again
 	Total       time.Duration   `cbor:"7,keyasint"` // until nothing of it was on the old node
 	Bytes       int64           `cbor:"8,keyasint"`
-	Needs       ids.Node        `cbor:"9,keyasint,omitempty"` // another node, whose files it has
+	Needs       ids.Node        `cbor:"9,keyasint,omitempty"`  // another node, whose files it has
+	Warnings    []string        `cbor:"10,keyasint,omitempty"` // how the move may change the job's result
 }
 
 // migrateResp is the answer to a migrateReq.

@@ -456,23 +456,23 @@ func (j *job) leaveScratch() string {
 	return fmt.Sprintf("files that it has left are in %s on node %v: others there have their names", strings.Join(kept, " and "), j.m.cfg.Self)
 }
 
-// obstacle says why the job cannot move, whatever the other node is; "" if nothing shows. tied is
-// held.Survey's.
-func (j *job) obstacle() (why, tied string) {
+// obstacle says why the job cannot move, whatever the other node is; "" if nothing shows. The survey
+// is empty if none was taken.
+func (j *job) obstacle() (why string, _ held.Survey) {
 	j.mu.Lock()
 	p, program, moving, dumped := j.proc, j.program, j.moving, j.waiting != nil
 	j.mu.Unlock()
 	if moving != "" || p == nil || dumped { // for a checkpoint, which nothing has hindered
-		return moving, ""
+		return moving, held.Survey{}
 	}
 	if r := j.record(); r.IsWorker() {
-		return errs.Line(errWorker), ""
+		return errs.Line(errWorker), held.Survey{}
 	}
 	if _, err := criu.Find(); err != nil {
-		return fmt.Sprintf("node %v: %s", j.m.cfg.Self, errs.Line(err)), ""
+		return fmt.Sprintf("node %v: %s", j.m.cfg.Self, errs.Line(err)), held.Survey{}
 	}
 	if !shim.HasDoor(p) {
-		return errs.Line(shim.ErrNoDoor), ""
+		return errs.Line(shim.ErrNoDoor), held.Survey{}
 	}
 	d := &dump{j: j, lends: true, workshop: workshop{job: held.Job{Shim: p.Pid, Program: program, Tree: j.m.cfg.Mount}}}
 	holds, err := d.survey(false)
@@ -480,7 +480,7 @@ func (j *job) obstacle() (why, tied string) {
 		_, err = nameless(holds)
 	}
 	if err != nil {
-		return errs.Line(err), ""
+		return errs.Line(err), held.Survey{}
 	}
-	return "", holds.Tied
+	return "", *holds
 }

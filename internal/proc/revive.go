@@ -76,7 +76,9 @@ func (m *Manager) fitsSaved(l *launch) (e *ending, decided bool) {
 	switch {
 	case err != nil:
 	case c.portrait != nil:
-		_, err = m.suits(ctx, &c.Was, !l.Pinned)
+		if _, err = m.suits(ctx, &c.Was, !l.Pinned); err == nil {
+			err = m.recoversElsewhere(ctx, l, c.portrait)
+		}
 	default:
 		_, err = m.criu.Abilities(ctx)
 	}
@@ -107,6 +109,9 @@ func (r *revival) load(ctx context.Context) (err error) {
 	c := r.from
 	resumed := &Resumed{Number: c.Number, Time: c.Time, Node: m.cfg.Self}
 	if c.portrait != nil {
+		if err := m.mayRecover(&j.l, c.portrait); err != nil {
+			return err
+		}
 		if r.fit, err = m.suits(ctx, &c.Was, false); err != nil {
 			return err
 		}

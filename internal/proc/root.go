@@ -295,8 +295,11 @@ func (d *dump) survey(still bool) (*held.Survey, error) {
 	}
 	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil
 	holds, err := held.Take(d.job, still)
-	if err != nil || root == nil {
-		return holds, err
+	if err != nil {
+		return nil, err
+	}
+	if j.m.noteLocks(holds); root == nil {
+		return holds, nil
 	}
 	for _, f := range holds.Files {
 		if view != nil && f.Place != held.Tree && view.Locked(f.Ino) {

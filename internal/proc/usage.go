@@ -2,6 +2,8 @@ package proc
 
 import (
 	"cmp"
+	"context"
+	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/ids"
@@ -33,11 +35,18 @@ func (m *Manager) Used() (running []JobInfo, ended []time.Duration) {
 	return running, ended
 }
 
-// Hindrance says why a job that runs here is not to be moved unasked; "" if nothing shows.
-func (m *Manager) Hindrance(id ids.Job) string {
+// Hindrance says why a job that runs here must not move to a node automatically; "" if nothing shows.
+func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string {
 	j, _, _ := m.find(id)
 	if j == nil {
 		return "it does not run here"
 	}
-	return cmp.Or(j.obstacle())
+	why, holds := j.obstacle()
+	if why = cmp.Or(why, holds.Tied); why != "" {
+		return why
+	}
+	if warnings, safe := holds.Risks.At(deviceAt(ctx, m.cfg.RPC, to)); !safe {
+		return strings.Join(warnings, "; ")
+	}
+	return ""
 }

@@ -3247,7 +3247,8 @@ type MigrateResponse struct {
 	Freeze        *durationpb.Duration   `protobuf:"bytes,6,opt,name=freeze,proto3" json:"freeze,omitempty"` // it stood still for no longer
 	Total         *durationpb.Duration   `protobuf:"bytes,7,opt,name=total,proto3" json:"total,omitempty"`
 	Bytes         int64                  `protobuf:"varint,8,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Needs         uint64                 `protobuf:"varint,9,opt,name=needs,proto3" json:"needs,omitempty"` // another node whose files it has, and without which it ends; 0: none
+	Needs         uint64                 `protobuf:"varint,9,opt,name=needs,proto3" json:"needs,omitempty"`       // another node whose files it has, and without which it ends; 0: none
+	Warnings      []string               `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"` // how the move may change the job's result
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3343,6 +3344,13 @@ func (x *MigrateResponse) GetNeeds() uint64 {
 		return x.Needs
 	}
 	return 0
+}
+
+func (x *MigrateResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type CheckpointRequest struct {
@@ -3626,8 +3634,9 @@ type RestoreResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
 	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
-	Files         int64                  `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"` // that were put back
-	Text          string                 `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`    // what was done; it goes on from "job 41 "
+	Files         int64                  `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"`      // that were put back
+	Text          string                 `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`         // what was done; it goes on from "job 41 "
+	Warnings      []string               `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"` // how the restore may change the job's result
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3688,6 +3697,13 @@ func (x *RestoreResponse) GetText() string {
 		return x.Text
 	}
 	return ""
+}
+
+func (x *RestoreResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type ForgetRequest struct {
@@ -8638,7 +8654,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x0eMigrateRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x16\n" +
-	"\x06method\x18\x03 \x01(\tR\x06method\"\x91\x02\n" +
+	"\x06method\x18\x03 \x01(\tR\x06method\"\xad\x02\n" +
 	"\x0fMigrateResponse\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12 \n" +
@@ -8648,7 +8664,9 @@ const file_unum_proto_rawDesc = "" +
 	"\x06freeze\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x06freeze\x12/\n" +
 	"\x05total\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05total\x12\x14\n" +
 	"\x05bytes\x18\b \x01(\x03R\x05bytes\x12\x14\n" +
-	"\x05needs\x18\t \x01(\x04R\x05needs\"7\n" +
+	"\x05needs\x18\t \x01(\x04R\x05needs\x12\x1a\n" +
+	"\bwarnings\x18\n" +
+	" \x03(\tR\bwarnings\"7\n" +
 	"\x11CheckpointRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\fR\x03dir\"\xbd\x03\n" +
@@ -8674,12 +8692,13 @@ const file_unum_proto_rawDesc = "" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\fR\x03dir\x12\x0e\n" +
 	"\x02on\x18\x03 \x01(\tR\x02on\x12\x14\n" +
-	"\x05force\x18\x04 \x01(\bR\x05force\"a\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\"}\n" +
 	"\x0fRestoreResponse\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x14\n" +
 	"\x05files\x18\x03 \x01(\x03R\x05files\x12\x12\n" +
-	"\x04text\x18\x04 \x01(\tR\x04text\"!\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\x12\x1a\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"!\n" +
 	"\rForgetRequest\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\"\x10\n" +
 	"\x0eForgetResponse\"\x1f\n" +

@@ -122,7 +122,12 @@ func Restore(ctx context.Context, sock string, out, errOut io.Writer, asJSON boo
 	if !asJSON && r.Text != "" {
 		fmt.Fprintf(errOut, "unum: job %d %s\n", r.Job, r.Text)
 	}
-	return say(out, errOut, "restore", asJSON, map[string]any{"job": r.Job, "node": ids.Node(r.Node).String(), "files_put_back": r.Files}, fmt.Sprint(r.Job))
+	warn(errOut, r.Job, r.Warnings)
+	shown := map[string]any{"job": r.Job, "node": ids.Node(r.Node).String(), "files_put_back": r.Files}
+	if len(r.Warnings) > 0 {
+		shown["warnings"] = r.Warnings
+	}
+	return say(out, errOut, "restore", asJSON, shown, fmt.Sprint(r.Job))
 }
 
 // checkpointNamed returns the job that a name stands for, unless it is a directory's; else the path.

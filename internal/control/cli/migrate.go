@@ -14,15 +14,16 @@ import (
 
 // MovedJSON is a move as `unum migrate --json` prints it.
 type MovedJSON struct {
-	Job         uint64  `json:"job"`
-	From        string  `json:"from"`
-	To          string  `json:"to"`
-	Incarnation uint64  `json:"incarnation"`
-	Method      string  `json:"method"`
-	Why         string  `json:"why"` // that method
-	Freeze      float64 `json:"freeze_ms"`
-	Total       float64 `json:"total_ms"`
-	Bytes       int64   `json:"bytes"`
+	Job         uint64   `json:"job"`
+	From        string   `json:"from"`
+	To          string   `json:"to"`
+	Incarnation uint64   `json:"incarnation"`
+	Method      string   `json:"method"`
+	Why         string   `json:"why"` // that method
+	Freeze      float64  `json:"freeze_ms"`
+	Total       float64  `json:"total_ms"`
+	Bytes       int64    `json:"bytes"`
+	Warnings    []string `json:"warnings,omitempty"` // how the move may change the job's result
 }
 
 // Migrate is `unum migrate JOB NODE`. Its code is 1 when the job is as it was, 125 when that is not known.
@@ -46,8 +47,16 @@ func Migrate(ctx context.Context, sock string, out, errOut io.Writer, asJSON boo
 	if err != nil {
 		return refused(errOut, "migrate", err)
 	}
+	warn(errOut, uint64(id), m.Warnings)
 	return say(out, errOut, "migrate", asJSON, MovedJSON{uint64(id), ids.Node(m.From).String(), ids.Node(m.To).String(), m.Incarnation, m.Method, m.Why,
-		millis(m.Freeze.AsDuration()), millis(m.Total.AsDuration()), m.Bytes}, Moved(id, m))
+		millis(m.Freeze.AsDuration()), millis(m.Total.AsDuration()), m.Bytes, m.Warnings}, Moved(id, m))
+}
+
+// warn prints how a move or a restore may change a job's result.
+func warn(errOut io.Writer, job uint64, warnings []string) {
+	for _, w := range warnings {
+		fmt.Fprintf(errOut, "unum: warning: job %d: %s\n", job, w)
+	}
 }
 
 // Moved says in a line how a job has moved.

@@ -123,5 +123,8 @@ func (s *surveyor) process(p *process) error {
 		return cannot("a process has %s for its root (%v)", root, p)
 	}
 	s.Memory += int64(p.status.Number("RssAnon", 0)+p.status.Number("RssShmem", 0)+p.status.Number("VmSwap", 0)) << 10
+	if err := s.sharedMappings(p); err != nil {
+		return err
+	}
 	return s.files(p)
 }

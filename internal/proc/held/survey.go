@@ -48,6 +48,7 @@ type Survey struct {
 	Memory  int64    `cbor:"5,keyasint"`           // bytes that are in no file
 
 	Terminal string `cbor:"6,keyasint,omitempty"` // its path
+	Risks    Risks  `cbor:"20,keyasint,omitempty"`
 
 	// What means something on this node only.
 	Here map[int]int       `cbor:"-"` // the processes' numbers on the node, by PIDs
