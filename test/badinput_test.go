@@ -13,17 +13,6 @@ import (
 	"time"
 )
 
-// until asks until ok says yes; the deadline is generous, because the machine
-// may be busy with other things.
-func until(t *testing.T, what string, limit time.Duration, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(limit); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not within %v: %s", limit, what)
-		}
-	}
-}
-
 // result is how a command ended.
 type result struct {
 	out, err string

@@ -48,6 +48,12 @@ func needRoot(t *testing.T) {
 // up makes a lab; flags are more of lab up's.
 func up(t *testing.T, nodes int, flags ...string) *cluster {
 	t.Helper()
+	return upWith(t, nil, nodes, flags...)
+}
+
+// upWith is up with more variables in the environment of the nodes' daemons.
+func upWith(t *testing.T, env []string, nodes int, flags ...string) *cluster {
+	t.Helper()
 	needRoot(t)
 	c := &cluster{t: t, bin: builtBinary(t), name: fmt.Sprintf("t%d-%d", os.Getpid(), time.Now().UnixNano()%1e6)}
 	t.Cleanup(func() {
@@ -64,16 +70,27 @@ func up(t *testing.T, nodes int, flags ...string) *cluster {
 		}
 	})
 	args := append([]string{"lab", "up", "--name", c.name, "--nodes", strconv.Itoa(nodes), "--disk-size", "2G"}, flags...)
-	if _, errOut, code := c.unum(90*time.Second, args...); code != 0 {
+	if _, errOut, code := c.unumWith(env, 90*time.Second, args...); code != 0 {
 		t.Fatalf("lab up: %d %s", code, errOut)
 	}
 	return c
 }
 
 func (c *cluster) unum(limit time.Duration, args ...string) (out, errOut string, code int) {
+	return c.unumWith(nil, limit, args...)
+}
+
+func (c *cluster) unumWith(env []string, limit time.Duration, args ...string) (out, errOut string, code int) {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.bin, args...)
+	cmd.Env = append(os.Environ(), env...)
+	if len(args) > 1 && args[0] == "lab" && (args[1] == "exec" || args[1] == "status") && c.bin == builtBinary(c.t) {
+		// Tests make thousands of these calls. Outside a node bin/unum unpacks its core for
+		// each, which costs four times as much as the call itself.
+		cmd.Path = filepath.Join(c.bin, "../../cmd/unum/core/unum-core")
+		cmd.Env = append(cmd.Env, "UNUM_EXE="+c.bin)
+	}
 	var o, e bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &o, &e
 	err := cmd.Run()

@@ -188,16 +188,6 @@ func (h *linHistory) judge(t *testing.T) (all, overlapping int) {
 	return all, overlapping
 }
 
-// await waits until a condition holds.
-func await(t *testing.T, what string, limit time.Duration, f func() bool) {
-	t.Helper()
-	for end := time.Now().Add(limit); !f(); time.Sleep(100 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not in %v: %s", limit, what)
-		}
-	}
-}
-
 // healthy reports whether every node of the lab is.
 func (c *cluster) healthy() bool {
 	out, _, code := c.unum(20*time.Second, "lab", "status", "--name", c.name, "--json")
@@ -283,6 +273,7 @@ func linearizable(t *testing.T, faults []recFault) {
 // see of one directory, and refuses what they see through two mounts of it whose
 // caches nobody empties.
 func TestLinearCheckSeesIncoherence(t *testing.T) {
+	t.Parallel()
 	needRoot(t)
 	self, err := os.Executable()
 	if err != nil {
@@ -334,14 +325,14 @@ func TestLinearCheckSeesIncoherence(t *testing.T) {
 // TestLinearCheckSeesAMissingRecall is the check's own: it refuses what is seen of
 // a product whose leader leaves a recall out, without any fault of the world.
 func TestLinearCheckSeesAMissingRecall(t *testing.T) {
+	t.Parallel()
 	needRoot(t)
 	core := filepath.Join(t.TempDir(), "unum-core")
 	if out, err := exec.Command("go", "build", "-tags", "grpcnotrace,plant", "-o", core, "../cmd/unum-core").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	t.Setenv("UNUM_CORE", core)
 	nodes := []string{"n1", "n2", "n3"}
-	c := up(t, len(nodes))
+	c := upWith(t, []string{"UNUM_CORE=" + core}, len(nodes))
 	s := newStorm(t, c, nodes, seed(t), 0, c.linear)
 	time.Sleep(5 * time.Second) // the length of the run
 	h := s.files()

@@ -86,6 +86,7 @@ func (c *cluster) lost(asked string, ids ...string) {
 // TestJobsOfTheDeadAreLost: whoever dies, in whatever company, and whether it
 // comes back or not, its commands do not stay in the process table.
 func TestJobsOfTheDeadAreLost(t *testing.T) {
+	t.Parallel()
 	c := up(t, 3)
 	// Two at once: for a while nobody can lead the record and note the deaths.
 	j1, j2 := c.hold("n1", "n3"), c.hold("n2", "n3")

@@ -32,11 +32,8 @@ func TestCommandsOutliveTheDaemon(t *testing.T) { // alone: a lease is short
 			if len(late) == 0 {
 				break
 			}
-			if try == 3 && away > 1500*time.Millisecond { // half a lease
-				t.Skipf("this machine is too busy: %s", late[0])
-			}
 			if try == 3 {
-				t.Fatal(strings.Join(late, "\n"))
+				t.Fatalf("%s was healthy after %v:\n%s", node, away, strings.Join(late, "\n"))
 			}
 		}
 	}

@@ -244,6 +244,7 @@ print(n, bad, os.fstat(f).st_size == sum(len(str(i)) + 1 for i in range(n)))
 // their disks hang, and go on. Programs wait: nothing that they have open, locked or written
 // is lost, and commands on other nodes go on. With UNUM_TORTURE a hundred times.
 func TestClusterPauses(t *testing.T) {
+	t.Parallel()
 	pauses := []time.Duration{7 * time.Second, 1500 * time.Millisecond}
 	if torture() {
 		seed := time.Now().UnixNano()

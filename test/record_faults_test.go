@@ -168,23 +168,13 @@ func (s *recStorm) others(victims []string) []string {
 	return slices.DeleteFunc(slices.Clone(s.nodes), func(n string) bool { return slices.Contains(victims, n) })
 }
 
-// wait waits until a condition holds, and reports whether it came to that.
-func (s *recStorm) wait(limit time.Duration, f func() bool) bool {
-	for end := time.Now().Add(limit); !f(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			return false
-		}
-	}
-	return true
-}
-
 // calm waits until all nodes answer what they are asked from now on, and agree
 // who leads.
 func (s *recStorm) calm() (leader string, term uint64) {
 	s.t.Helper()
 	now := linNow()
 	silent := s.nodes
-	if !s.wait(recMends, func() bool {
+	if !holds(recMends, func() bool {
 		silent = slices.DeleteFunc(slices.Clone(silent), func(n string) bool { return s.rec.answers(n, now) })
 		leader, term = s.rec.agreed(s.nodes, now)
 		return len(silent) == 0 && leader != ""
@@ -249,7 +239,7 @@ func (s *recStorm) strike(f *recFault) {
 	// What began before this moment may still have been answered.
 	at := linNow()
 	lacks := "" // what the fault has not shown yet
-	ok := s.wait(recTakes, func() bool { lacks = s.lacks(f, victims, rest, leader, term, at); return lacks == "" })
+	ok := holds(recTakes, func() bool { lacks = s.lacks(f, victims, rest, leader, term, at); return lacks == "" })
 	took := time.Duration(linNow() - at)
 	longer := time.Duration(s.rng.Int64N(int64(recLonger)))
 	if f.pause && s.rng.IntN(4) == 0 {

@@ -658,6 +658,18 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 // one again: the node stays.
 func TestLeavingInVain(t *testing.T) {
 	t.Parallel()
+	// On a slow machine the node may lose its leadership before it proposes to leave.
+	for range 5 {
+		happened := false
+		if !t.Run("try", func(t *testing.T) { happened = leaveInVain(t) }) || happened {
+			return
+		}
+	}
+	t.Fatal("the proposal never reached the node's log")
+}
+
+// leaveInVain reports whether the proposal to leave was in the log when it was given up.
+func leaveInVain(t *testing.T) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
@@ -692,9 +704,7 @@ func TestLeavingInVain(t *testing.T) {
 	if m := after.Members[0]; m.State != record.Active {
 		t.Errorf("n1 is %v", m.State)
 	}
-	if after.Revision < before.Revision+2 {
-		t.Skipf("n1 led no more when it was to leave: revision %d, was %d", after.Revision, before.Revision)
-	}
+	return after.Revision >= before.Revision+2
 }
 
 // TestLeaverIsSettled: a node that is marked as leaving, while nobody has it leave,

@@ -21,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/need"
 	"github.com/unum-os/unum/internal/procinfo"
 )
 
@@ -529,7 +530,7 @@ func TestMany(t *testing.T) {
 // is given. Each of four commands waits until all four have begun.
 func TestRecursiveMake(t *testing.T) {
 	if _, err := exec.LookPath("make"); err != nil {
-		t.Skip("no make")
+		need.Missing(t, "needs make")
 	}
 	r := newRig(t)
 	dir := r.dirs[1]
