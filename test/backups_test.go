@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/need"
 )
 
 // Backups on real nodes: a volume is made again from them, step by step. One that is cut off, or whose command is
@@ -11,6 +13,9 @@ import (
 // which the backup removes is left alone.
 func TestBackups(t *testing.T) {
 	t.Parallel()
+	for _, p := range []string{"bsdtar", "restic", "setfacl"} {
+		need.Program(t, p)
+	}
 	c := up(t, 2)
 	dir := t.TempDir() // which all nodes see
 	sh := func(node, script string) string {
@@ -32,6 +37,7 @@ func TestBackups(t *testing.T) {
 	}
 
 	sh("n1", "UNUM volume create v && cd /unum/v && mkdir -p a/b && seq 100000 > a/b/f && ln a/b/f same && chown 7:8 same && mkfifo a/p && truncate -s 1T a/holes && UNUM volume snapshot v one")
+	backupsWithOtherTools(t, c, dir)
 	refused("UNUM volume snapshot v one", "make snapshot of volume v: it has a snapshot one already")
 	sh("n2", "UNUM volume send v --snapshot one > DIR/1 && UNUM volume receive w < DIR/1")
 	same("n1", "one")
@@ -103,7 +109,7 @@ func TestBackups(t *testing.T) {
 	if got := sh("n2", "cat /unum/d/f && ls /unum/.snapshot"); got != "two\n"+snapshots {
 		t.Errorf("refused, and there is %q", got)
 	}
-	sh("n1", "mv /unum/f /unum/u && cd /unum/u && mkdir unum-receive.unfinished && UNUM volume snapshot u half && rmdir unum* && echo new > new")
+	sh("n1", "mv /unum/f /unum/u && cd /unum/u && mkdir -m 700 unum-receive.unfinished && touch unum-receive.unfinished/lock && UNUM volume snapshot u half && rm -r unum* && echo new > new")
 	refused("UNUM volume restore u half", "not complete")
 	sh("n1", "head -c 2M /dev/urandom > /unum/u/big && UNUM volume snapshot u big && rm /unum/u/big && UNUM volume set u --quota 1MiB")
 	refused("UNUM volume restore u /unum/u/.snapshot/big", "the quota is 1MiB")
@@ -114,4 +120,32 @@ func TestBackups(t *testing.T) {
 
 	// Who reads it goes away: no snapshot is left.
 	sh("n1", "UNUM volume send w 2>/dev/null | head -c 10 > /dev/null; test $(ls /unum/w/.snapshot | wc -l) = 2") // one and two
+}
+
+// backupsWithOtherTools checks what the documentation says about tar and restic, in a volume in which a user has
+// named a file like the receiver's mark.
+func backupsWithOtherTools(t *testing.T, c *cluster, dir string) {
+	c.must("n1", `UNUM volume create tools && cd /unum/tools && chmod 1777 . && setpriv --reuid 1000 --regid 1000 --clear-groups touch unum-receive.unfinished &&
+		echo secret > acl && chmod 600 acl && setfacl -m u:1234:rw acl && echo next > tail &&
+		for at in 0 100000 200000; do printf seven.. | dd of=sparse bs=7 seek=$at oflag=seek_bytes conv=notrunc status=none; done &&
+		UNUM volume snapshot tools a && UNUM volume snapshot tools b && UNUM volume send tools --snapshot a > `+dir+`/tools`)
+	const list = "md5sum * && getfacl -n *"
+	want, tried := c.must("n1", "cd /unum/tools && "+list), 0
+	for line := range strings.Lines(c.must("n1", "UNUM volume send --help")) {
+		if tar, is := strings.CutSuffix(line, " -xpf FILE\n"); is {
+			tried++
+			if got := c.must("n1", "cd $(mktemp -d -p "+dir+") && "+tar+" -xpf ../tools && "+list); got != want {
+				t.Errorf("%s extracts\n%s, want\n%s", tar, got, want)
+			}
+		}
+	}
+	if tried != 2 {
+		t.Errorf("the help has %d commands that extract a backup, want 2", tried)
+	}
+	said := c.must("n1", `export RESTIC_PASSWORD=x RESTIC_REPOSITORY=`+dir+`/repo; restic --no-cache -q init &&
+		for s in a b; do cd /unum/tools/.snapshot/$s && mkdir -p /run/snap && mount --bind . /run/snap && restic --no-cache backup --ignore-inode /run/snap && umount /run/snap || exit; done`)
+	if !strings.Contains(said, " 4 unmodified") {
+		t.Errorf("restic reads the second snapshot again:\n%s", said)
+	}
+	c.must("n1", "UNUM volume delete --force tools")
 }

@@ -46,8 +46,13 @@ on another cluster. It has the volume as it is now, of which a snapshot is made 
 or as it was in the one that --snapshot names. With --since it has only what has changed
 since an earlier snapshot: the next backup takes less time and room so.
 
-A whole backup is a tar archive, which tar --xattrs -xpf FILE opens without Unum too. Volumes that
-stand in this one are not in it: each has its own. That takes an administrator on a storing node.`,
+A whole backup is a tar archive. Without Unum, either of these extracts it, except for sockets:
+
+  tar --xattrs --xattrs-include='*' --acls -xpf FILE
+  bsdtar --xattrs --acls -xpf FILE
+
+Volumes mounted inside this one are not included: each has its own backup. The command needs an
+administrator on a storage node.`,
 		Example: "  unum volume send src > src.backup\n  unum volume send src --since 2026-12-21T18:50:00 > src.2.backup\n" +
 			"  unum volume send src | ssh other sudo unum volume receive src",
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path"
@@ -19,10 +18,6 @@ import (
 	"github.com/unum-os/unum/internal/people"
 )
 
-// Unfinished begins the name of what stands in the root of a volume as long as a backup is being
-// received there. What is not in its place yet is below it.
-const Unfinished = "unum-receive.unfinished"
-
 // anywhere stands for no volume, but any directory: in tests.
 const anywhere = ids.MaxVolume + 1
 
@@ -33,22 +28,16 @@ const (
 	maxAttrs = 64 << 10
 )
 
-// Names below Unfinished; the others are numbers of files that have no name at the moment.
-const (
-	nameLock  = "lock"
-	nameFiles = "files" // a whole backup, until it is complete
-)
-
 // Target is a volume that is being changed by backups.
 type Target struct {
 	// Owners translates the tree's numbers of users and groups, which a backup has, to this machine's.
 	Owners people.Way
 
 	root   *os.File
-	mark   *os.File // the directory of that name, as long as there is one
-	name   string
+	mark   *os.File // see mark.go; nil while there is none
+	name   string   // of the mark
 	lock   *os.File
-	before []string // such directories of earlier ones that were cut off
+	before []string // marks of earlier receivers that were interrupted
 }
 
 // Open takes a volume, whose root is at dir, for a backup. Busy: somebody else has it, or something else is
@@ -72,55 +61,6 @@ func Open(dir string, v ids.Volume) (*Target, error) {
 	return t, nil
 }
 
-// look finds what earlier backups have left, and a name for this one.
-func (t *Target) look() error {
-	names, err := t.names()
-	if err != nil {
-		return err
-	}
-	for _, n := range names {
-		if !strings.HasPrefix(n, Unfinished) {
-			continue
-		}
-		l, err := t.locked(n)
-		if errs.Has(err, errs.NotDir) || errs.Has(err, errs.Loop) { // somebody else's
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		l.Close()
-		t.before = append(t.before, n)
-	}
-	t.name = Unfinished
-	for i := 2; slices.Contains(names, t.name); i++ {
-		t.name = fmt.Sprintf("%s-%d", Unfinished, i)
-	}
-	return nil
-}
-
-// locked returns the lock of a directory of that name, or an error of class Busy.
-func (t *Target) locked(name string) (*os.File, error) {
-	dir, err := into(t.fd(), name)
-	if err != nil {
-		return nil, errs.Wrap(err, "open", name)
-	}
-	defer unix.Close(dir)
-	fd, err := openAt(dir, nameLock, unix.O_CREAT|unix.O_RDWR, 0o600)
-	if err != nil {
-		return nil, errs.Wrap(err, "open", name)
-	}
-	f := os.NewFile(uintptr(fd), nameLock)
-	if err := unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		f.Close()
-		if err == unix.EWOULDBLOCK {
-			err = errs.E(errs.Busy, "", "", "another backup is being received there").WithRemedy("wait for that")
-		}
-		return nil, err
-	}
-	return f, nil
-}
-
 // Cut reports whether an earlier backup was cut off here, and what there is may be neither that nor what was
 // there before.
 func (t *Target) Cut() bool { return len(t.before) > 0 }
@@ -129,7 +69,7 @@ func (t *Target) Cut() bool { return len(t.before) > 0 }
 // cut off.
 func (t *Target) Empty(others func(name string) bool) (bool, error) {
 	names, err := t.names()
-	return !slices.ContainsFunc(names, func(n string) bool { return !strings.HasPrefix(n, Unfinished) && !others(n) }), err
+	return !slices.ContainsFunc(names, func(n string) bool { return !slices.Contains(t.before, n) && !others(n) }), err
 }
 
 func (t *Target) names() ([]string, error) { return namesIn(t.fd()) }
@@ -158,29 +98,6 @@ func (t *Target) Close() error {
 	return err
 }
 
-// begin marks the volume as being changed.
-func (t *Target) begin() error {
-	if err := mkdirAt(t.fd(), t.name, 0o700); err != nil {
-		return errs.Wrap(err, "make", t.name)
-	}
-	var err error
-	if t.lock, err = t.locked(t.name); err != nil {
-		return err
-	}
-	fd, err := openAt(t.fd(), t.name, unix.O_DIRECTORY, 0)
-	t.mark = os.NewFile(uintptr(fd), t.name)
-	return err
-}
-
-// Clear removes what is left of this backup and of earlier ones that were cut off.
-func (t *Target) Clear() error {
-	var err error
-	for _, n := range append(t.before, t.name) {
-		err = errors.Join(err, removeAll(t.fd(), n))
-	}
-	return err
-}
-
 // Apply makes the volume what the backup says, whose head was read. A whole one needs an empty volume, and
 // changes nothing before it is there to its end. One of what has changed needs the volume as it was in the
 // snapshot that it begins at; an error leaves it between the two.
@@ -199,6 +116,8 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 		}
 		defer unix.Close(fd)
 		a.base = fd
+	} else {
+		a.vacate = t.vacate
 	}
 	err := a.all()
 	switch errs.ClassOf(err) {
@@ -237,6 +156,14 @@ func (t *Target) moveUp(from int) error {
 	if err != nil {
 		return err
 	}
+	if err := t.unmark(t.before); err != nil {
+		return err
+	}
+	for _, n := range names {
+		if err := t.vacate(n); err != nil {
+			return err
+		}
+	}
 	there, err := t.names()
 	if err != nil {
 		return err
@@ -264,6 +191,7 @@ type applier struct {
 	buf  []byte
 
 	owners people.Way
+	vacate func(name string) error // frees a name in base; nil if the mark is not there
 
 	// The directories that lead to the last path, open, with the attributes that they get when
 	// the next path leads elsewhere: whatever is done in them changes their time.
@@ -285,9 +213,6 @@ func (a *applier) all() error {
 			return err
 		}
 		if it.file != nil {
-			if err := a.finish(); err != nil {
-				return err
-			}
 			if err := a.put(&it); err != nil {
 				return errs.Wrap(err, "write", strconv.Quote(it.file.Path))
 			}
@@ -361,6 +286,11 @@ func (a *applier) parent(p string) (int, string, error) {
 	if err != nil || len(names) == 0 {
 		return 0, "", errors.Join(errBad, err)
 	}
+	if a.vacate != nil {
+		if err := a.vacate(names[0]); err != nil {
+			return 0, "", err
+		}
+	}
 	last := len(names) - 1
 	n := 0
 	for n < min(last, len(a.names)) && a.names[n] == names[n] {
@@ -391,8 +321,11 @@ func (a *applier) put(it *item) error {
 		if f.kind() != unix.S_IFDIR {
 			return errBad
 		}
-		a.top = f
+		a.top = f // the root also separates notes, so more pieces of a.file may follow
 		return nil
+	}
+	if err := a.finish(); err != nil {
+		return err
 	}
 	dir, name, err := a.parent(f.Path)
 	if err != nil {

@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"maps"
@@ -283,7 +284,11 @@ func found(t testing.TB, dir string) map[string]seen {
 // compare holds a directory against a snapshot.
 func (w *world) compare(what string, s volume.Snapshot, dir string) {
 	w.t.Helper()
-	want, got := w.wanted(s), found(w.t, dir)
+	w.same(what, w.wanted(s), found(w.t, dir))
+}
+
+func (w *world) same(what string, want, got map[string]seen) {
+	w.t.Helper()
 	for _, p := range slices.Sorted(maps.Keys(want)) {
 		a, b := want[p], got[p]
 		if a.what != b.what || a.same != b.same || !maps.Equal(a.xattrs, b.xattrs) || !bytes.Equal(a.data, b.data) {
@@ -304,7 +309,7 @@ func (w *world) compare(what string, s volume.Snapshot, dir string) {
 }
 
 // Names that make trouble, and few enough that they meet.
-var names = []string{"a", "b", "c", "d", "-rf", "\xff\xfe no UTF-8", "a=b %25\n", strings.Repeat("long", 40), strings.Repeat("\xe9", 130)}
+var names = []string{"a", "b", "c", "d", "-rf", "\xff\xfe no UTF-8", "a=b %25\n", Unfinished, Unfinished + "-2", strings.Repeat("long", 40), strings.Repeat("\xe9", 130)}
 
 // change does random things to the volume.
 func (w *world) change(r *rand.Rand, inos *[]ids.Inode) {
@@ -320,7 +325,11 @@ func (w *world) change(r *rand.Rand, inos *[]ids.Inode) {
 	}
 	name := func() string { return names[r.IntN(len(names))] }
 	off := func() uint64 { return uint64(r.IntN(400 << 10)) }
-	switch r.IntN(16) {
+	switch r.IntN(17) {
+	case 16:
+		if ino := some(); kind(ino) != unix.S_IFLNK {
+			w.try(volume.Op{Kind: volume.OpSetXattr, Ino: ino, Name: []string{volume.AccessList, volume.DefaultList}[r.IntN(2)], Value: acl(r)})
+		}
 	case 0, 1, 2, 3:
 		kinds := []uint32{unix.S_IFREG, unix.S_IFREG, unix.S_IFREG, unix.S_IFDIR, unix.S_IFDIR, unix.S_IFDIR, unix.S_IFLNK, unix.S_IFIFO, unix.S_IFCHR, unix.S_IFBLK, unix.S_IFSOCK}
 		op := volume.Op{Kind: volume.OpCreate, Parent: some(), Name: name(), Mode: kinds[r.IntN(len(kinds))] | uint32(r.IntN(0o10000)), Uid: uint32(r.IntN(3)) * 5000000, Gid: uint32(r.IntN(3))}
@@ -374,6 +383,16 @@ func (w *world) change(r *rand.Rand, inos *[]ids.Inode) {
 		}
 		w.try(op)
 	}
+}
+
+// acl returns an ACL with a named user, a named group and random permissions.
+func acl(r *rand.Rand) []byte {
+	const nobody = math.MaxUint32
+	b := binary.LittleEndian.AppendUint32(nil, 2)
+	for _, e := range [][2]uint32{{1, nobody}, {2, 1234}, {4, nobody}, {8, 3000000}, {16, nobody}, {32, nobody}} {
+		b = binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(b, e[0]|r.Uint32N(8)<<16), e[1])
+	}
+	return b
 }
 
 // plain has what root alone may make, and a file system that keeps it.

@@ -81,7 +81,12 @@ func (c *comparer) pair(then, now ids.Inode, path string) error {
 			}
 		}
 		if f.kind() == unix.S_IFREG {
-			if _, err := c.differ(then, now, f.Size, func(off, end uint64, a, b *volume.Extent) error { return c.bytes(off, end, a, b, path) }); err != nil {
+			if _, err := c.differ(then, now, f.Size, func(off, end uint64, a, b *volume.Extent) error {
+				if b == nil {
+					return c.wasZero(then, off, end, path)
+				}
+				return c.bytes(off, end, a, b, path)
+			}); err != nil {
 				return err
 			}
 		}
@@ -92,10 +97,16 @@ func (c *comparer) pair(then, now ids.Inode, path string) error {
 	return c.below(then, now, path)
 }
 
-// bytes compares a range whose extents are others: the same bytes may lie in other blocks.
+// bytes compares a range whose extents are others: the same bytes may lie in other blocks. A hole
+// (a is nil) equals zeros, which a backup may have in its place.
 func (c *comparer) bytes(off, end uint64, a, b *volume.Extent, path string) error {
-	if a == nil || b == nil {
-		return c.differs(path)
+	if a == nil {
+		return c.content(b, off, end, func(is []byte) error {
+			if len(bytes.TrimLeft(is, "\x00")) > 0 {
+				return c.differs(path)
+			}
+			return nil
+		})
 	}
 	return c.content(a, off, end, func(old []byte) error {
 		return c.content(b, off, end, func(is []byte) error {
@@ -105,6 +116,21 @@ func (c *comparer) bytes(off, end uint64, a, b *volume.Extent, path string) erro
 			return nil
 		})
 	})
+}
+
+// wasZero compares a hole with what the file had there.
+func (c *comparer) wasZero(ino ids.Inode, off, end uint64, path string) error {
+	for was := (cursor{s: &c.sender, ino: ino, then: true}); off < end; {
+		e, err := was.at(off)
+		if err != nil || e == nil || e.Off >= end {
+			return err
+		}
+		if err := c.bytes(off, end, nil, e, path); err != nil {
+			return err
+		}
+		off = e.End()
+	}
+	return nil
 }
 
 // below compares two directories, name by name.

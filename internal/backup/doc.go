@@ -8,9 +8,10 @@
 //
 // # The format
 //
-// A backup is a tar archive in the pax format: any tar makes the files of a whole one. Holes
-// are written as GNU tar does in its form 1.0, extended attributes as SCHILY.xattr. A note is a global header
-// with one record, a comment, which every tar skips; in it is CBOR:
+// A backup is a tar archive in the pax format: GNU tar and bsdtar extract a whole one. Holes
+// are written in GNU's sparse format 1.0, rounded to 512 bytes; extended attributes as SCHILY.xattr; ACLs also as
+// SCHILY.acl. A note is a global header with one record, a comment, which every tar skips; in it is CBOR.
+// A directory's entry is repeated where two notes would follow each other.
 //
 //	note: head           the version, which volume, which snapshot, and since which
 //	files and notes      in the order in which they are to be done

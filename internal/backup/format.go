@@ -2,17 +2,27 @@ package backup
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"path"
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/volume"
 )
 
-// version is that of the format. What older programs would misunderstand adds one.
-const version = 1
+const (
+	// version is that of the format. What older programs would misunderstand adds one. 2: the root's entry
+	// may stand between the pieces of a file.
+	version = 2
+	// wholeVersion is the version that whole backups declare: they have no pieces, so older programs read them.
+	wholeVersion = 1
+)
 
 const (
 	// unit is what a tar archive is made of, in bytes: headers, and content filled up to it.
@@ -40,7 +50,10 @@ const (
 
 // Names of pax records. Those of one header are sorted by name.
 const (
+	recAccess   = "SCHILY.acl.access"
+	recDefault  = "SCHILY.acl.default"
 	recAtime    = "atime"
+	recCharset  = "hdrcharset"
 	recComment  = "comment"
 	recGid      = "gid"
 	recLink     = "linkpath"
@@ -267,9 +280,10 @@ func parseMoment(s string) (int64, error) {
 	return n, nil
 }
 
-// An equals sign would end the name of an attribute too early: GNU tar writes it so.
+// An equals sign would end the name of an attribute too early: GNU tar writes it so. bsdtar does not decode
+// it, so a percent sign is escaped only where GNU tar would misread it.
 var (
-	escape   = strings.NewReplacer("%", "%25", "=", "%3D")
+	escape   = strings.NewReplacer("%25", "%2525", "%3D", "%253D", "=", "%3D")
 	unescape = strings.NewReplacer("%25", "%", "%3D", "=")
 )
 
@@ -316,11 +330,11 @@ type part struct{ off, len uint64 }
 // headers returns the headers of a file as tar has them: records and the header itself. stored is how much
 // follows, and sparse that it begins with a map, in the form that GNU tar calls 1.0.
 func headers(f *File, stored uint64, sparse bool) []byte {
-	typ, name, more := typeOf(f.Mode), f.Path, map[string]string{}
+	typ, name, more := typeOf(f.Mode), relative(f.Path), map[string]string{}
 	h := *f
 	switch {
 	case f.link != "":
-		typ, h.Target = typeLink, f.link
+		typ, h.Target = typeLink, relative(f.link)
 	case typ == typeDir:
 		name += "/"
 	}
@@ -329,7 +343,7 @@ func headers(f *File, stored uint64, sparse bool) []byte {
 	}
 	if sparse {
 		more[recMajor], more[recMinor], more[recName], more[recRealSize] = "1", "0", name, strconv.FormatUint(f.Size, 10)
-		name = "GNUSparseFile.0" // what a tar shows that does not know the form
+		name = standIn(name)
 	}
 	put := func(is bool, rec, value string) {
 		if is {
@@ -341,15 +355,37 @@ func headers(f *File, stored uint64, sparse bool) []byte {
 	put(stored > inSize.most(), recSize, strconv.FormatUint(stored, 10))
 	put(uint64(f.Uid) > inUid.most(), recUid, strconv.FormatUint(uint64(f.Uid), 10))
 	put(uint64(f.Gid) > inGid.most(), recGid, strconv.FormatUint(uint64(f.Gid), 10))
-	if f.link == "" {
-		more[recAtime], more[recMtime] = moment(f.Atime), moment(f.Mtime)
-	}
+	// Names are bytes. Without this record bsdtar converts them to the locale, normalizes them, or fails.
+	put(strings.ContainsFunc(more[recPath]+more[recLink]+more[recName], func(r rune) bool { return r >= utf8.RuneSelf }), recCharset, "BINARY")
+	more[recAtime], more[recMtime] = moment(f.Atime), moment(f.Mtime)
 	for _, x := range f.Xattrs {
 		more[recXattr+escape.Replace(x.Name)] = string(x.Value)
+		switch x.Name { // tar programs restore ACLs from the text form
+		case volume.AccessList:
+			more[recAccess] = volume.ListText(x.Value)
+		case volume.DefaultList:
+			more[recDefault] = volume.ListText(x.Value)
+		}
 	}
-	var b []byte
-	if len(more) > 0 {
-		b = wrapped(typeRecords, "PaxHeader", more)
+	return append(wrapped(typeRecords, "PaxHeader", more), header(typ, name, stored, &h)[:]...)
+}
+
+// relative protects a path whose beginning bsdtar would drop as a Windows root: a backslash or a drive letter.
+// Readers of version 1 refuse such a path.
+func relative(p string) string {
+	if strings.HasPrefix(p, `\`) || len(p) > 1 && p[1] == ':' {
+		return "./" + p
 	}
-	return append(b, header(typ, name, stored, &h)[:]...)
+	return p
+}
+
+// standIn returns the name under which a tar that does not know the sparse format extracts the file's map and
+// data. Each file gets its own, and it fits into the header.
+func standIn(name string) string {
+	if s := "GNUSparseFile.0/" + name; len(s) <= inName.room() {
+		return s
+	}
+	sum := sha256.Sum256([]byte(name))
+	s := fmt.Sprintf("GNUSparseFile.%x/%s", sum[:8], path.Base(name))
+	return s[:min(len(s), inName.room())]
 }

@@ -8,7 +8,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,7 +17,6 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/need"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -73,7 +71,7 @@ func b2u(b bool) uint32 {
 func TestFormatIsGolden(t *testing.T) {
 	w := newWorld(t)
 	one, two := story(w)
-	for name, b := range map[string][]byte{"whole.1": w.send(one, nil), "changes.1": w.send(two, &one)} {
+	for name, b := range map[string][]byte{"whole.2": w.send(one, nil), "changes.2": w.send(two, &one)} {
 		file := filepath.Join("testdata", name+".backup")
 		if *update {
 			if err := os.WriteFile(file, b, 0o644); err != nil {
@@ -84,53 +82,20 @@ func TestFormatIsGolden(t *testing.T) {
 			t.Errorf("%s is not what is written now: %v", file, err)
 		}
 	}
-	dir := plain(t)
-	for _, x := range []struct {
-		name string
-		then volume.Snapshot
-	}{{"whole.1", one}, {"changes.1", two}} {
-		f, err := os.Open(filepath.Join("testdata", x.name+".backup"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := receive(t.Context(), f, dir); err != nil {
-			t.Fatal(err)
-		}
-		f.Close()
-		w.compare(x.name, x.then, dir)
-	}
-}
-
-// GNU tar makes the files of a whole backup.
-func TestTarOpensIt(t *testing.T) {
-	need.Program(t, "tar")
-	dir := plain(t)
-	w := newWorld(t)
-	one, _ := story(w)
-	tar := exec.Command("tar", "--xattrs", "--xattrs-include=*", "-xpf", "-", "-C", dir)
-	tar.Stdin = bytes.NewReader(w.send(one, nil))
-	if out, err := tar.CombinedOutput(); err != nil || len(out) > 0 {
-		t.Fatalf("%v: %s", err, out)
-	}
-	if err := unix.Mknod(filepath.Join(dir, "socket"), unix.S_IFSOCK|0o644, 0); err != nil { // tar has none
-		t.Fatal(err)
-	}
-	v := w.view().At(one)
-	for _, name := range []string{"socket", ""} {
-		a, err := v.Lookup(vol.Root(), name)
-		if name == "" {
-			a, err = v.GetAttr(vol.Root())
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		p := filepath.Join(dir, name)
-		ts := []unix.Timespec{unix.NsecToTimespec(a.Atime), unix.NsecToTimespec(a.Mtime)}
-		if err := errors.Join(os.Lchown(p, int(a.Uid), int(a.Gid)), unix.UtimesNanoAt(unix.AT_FDCWD, p, ts, 0)); err != nil {
-			t.Fatal(err)
+	for _, chain := range [][]string{{"whole.1", "changes.1"}, {"whole.1", "changes.2"}, {"whole.2", "changes.2"}} {
+		dir := plain(t)
+		for i, name := range chain {
+			f, err := os.Open(filepath.Join("testdata", name+".backup"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := receive(t.Context(), f, dir); err != nil {
+				t.Fatal(err)
+			}
+			f.Close()
+			w.compare(name, []volume.Snapshot{one, two}[i], dir)
 		}
 	}
-	w.compare("tar", one, dir)
 }
 
 // sumAt is where the note with the checksum begins: what comes after it says nothing new.
@@ -256,8 +221,8 @@ func TestLargeFiles(t *testing.T) {
 	w.op(op)
 	c := cursor{ino: large, s: &sender{ctx: t.Context(), src: w.source(), now: w.snapshot("three")}}
 	for most, want := range map[int][]part{
-		100: {{0, 1}, {10, 1}, {110, 1}, {1110, 1}, {20000, 1}, {20010, 1}, {20110, 1}, {21110, 1}, {40000, 1}, {40010, 1}},
-		4:   {{0, 1111}, {20000, 1111}, {40000, 11}},
+		100: {{0, 512}, {1024, 512}, {19968, 512}, {20992, 512}, {39936, 75}},
+		4:   {{0, 1536}, {19968, 1536}, {39936, 75}},
 		2:   {{0, 40011}},
 	} {
 		if got, err := c.parts(40011, most); err != nil || !slices.Equal(got, want) {

@@ -245,9 +245,10 @@ func (r *Reader) file(h *[unit]byte, recs map[string]string) (item, error) {
 	if f.Path = strings.TrimSuffix(f.Path, "/"); f.Path == "." {
 		f.Path = ""
 	}
+	f.Path = strings.TrimPrefix(f.Path, "./")
 	it := item{file: f}
 	if h[inType.from] == typeLink {
-		f.link, f.Target = f.Target, ""
+		f.link, f.Target = strings.TrimPrefix(f.Target, "./"), ""
 	}
 	if h[inType.from] != typeFile {
 		if stored != 0 {

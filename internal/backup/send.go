@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -45,9 +44,9 @@ type Source struct {
 // Send writes a backup of a volume as it was in a snapshot: of all, or of what has changed since another one.
 func Send(ctx context.Context, w io.Writer, src Source, now volume.Snapshot, since *volume.Snapshot) error {
 	s := &sender{ctx: ctx, src: src, now: now, since: since, out: newWriter(w), links: map[ids.Inode]*link{}}
-	head := &Head{Version: version, Volume: src.Name, Snapshot: Snapshot{now.Name, now.Time}}
-	if since != nil {
-		head.Since = &Snapshot{since.Name, since.Time}
+	head := &Head{Version: wholeVersion, Volume: src.Name, Snapshot: Snapshot{now.Name, now.Time}}
+	if s.out.whole = since == nil; since != nil {
+		head.Version, head.Since = version, &Snapshot{since.Name, since.Time}
 	}
 	err := s.possible()
 	if err == nil {
@@ -105,14 +104,12 @@ func (s *sender) look(f func(then, now volume.View) error) error {
 func (s *sender) possible() error {
 	root := s.src.Volume.Root()
 	err := s.look(func(_, now volume.View) error {
-		ents, err := now.ReadDir(root, Unfinished[:len(Unfinished)-1], pageNames)
-		for _, e := range ents {
-			if strings.HasPrefix(e.Name, Unfinished) {
-				return errs.E(errs.Invalid, "", "", "the volume is not complete in snapshot %s: it has %s, so it was being received or restored", s.now.Name, e.Name).
-					WithRemedy("another snapshot; or the same unum volume receive or restore again, and a new one")
-			}
+		mark, err := markIn(now, root)
+		if err != nil || mark == "" {
+			return err
 		}
-		return err
+		return errs.E(errs.Invalid, "", "", "the volume is not complete in snapshot %s: it has %s, so it was being received or restored", s.now.Name, mark).
+			WithRemedy("another snapshot; or the same unum volume receive or restore again, and a new one")
 	})
 	if err != nil || s.since == nil {
 		return err
@@ -145,19 +142,26 @@ func (s *sender) inTheWay(now volume.View, dir ids.Inode, name, path string, the
 // all goes over the whole volume.
 func (s *sender) all() error {
 	root := s.src.Volume.Root()
+	top := entry{Dirent: volume.Dirent{Ino: root, Mode: unix.S_IFDIR}, placed: true}
+	if err := s.look(func(then, now volume.View) (err error) {
+		if top.now, err = now.GetAttr(root); err != nil {
+			return err
+		}
+		f, err := describe(now, &top.now, "")
+		if err != nil {
+			return err
+		}
+		if s.out.top = headers(f, 0, false); s.since == nil {
+			return nil
+		}
+		return top.was(then)
+	}); err != nil {
+		return err
+	}
 	if s.since != nil {
 		if err := s.leave(root, ""); err != nil {
 			return err
 		}
-	}
-	top := entry{Dirent: volume.Dirent{Ino: root, Mode: unix.S_IFDIR}, placed: true}
-	if err := s.look(func(then, now volume.View) (err error) {
-		if top.now, err = now.GetAttr(root); err == nil && s.since != nil {
-			err = top.was(then)
-		}
-		return err
-	}); err != nil {
-		return err
 	}
 	return s.arrive(&top, "")
 }
@@ -426,8 +430,13 @@ func describe(v volume.View, a *volume.Attr, path string) (*File, error) {
 
 // create says all of a file that was not there then.
 func (s *sender) create(e *entry, path string) error {
+	socket := typeOf(e.Mode) == 0 // tar skips it, so a link entry would lead nowhere
 	if first := s.earlier(e, path); first != "" {
-		_, err := s.out.file(&File{Path: path, Mode: e.now.Mode, Uid: e.now.Uid, Gid: e.now.Gid, link: first}, nil)
+		if socket {
+			return s.out.step(step{Act: actPut, Path: path, Number: uint64(e.Ino)})
+		}
+		a := &e.now
+		_, err := s.out.file(&File{Path: path, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid, Atime: a.Atime, Mtime: a.Mtime, link: first}, nil)
 		return err
 	}
 	var f *File
@@ -440,7 +449,10 @@ func (s *sender) create(e *entry, path string) error {
 	}); err != nil {
 		return err
 	}
-	return s.whole(f, begin)
+	if err := s.whole(f, begin); err != nil || !socket || e.now.Nlink < 2 {
+		return err
+	}
+	return s.out.step(step{Act: actHold, Path: path, Number: uint64(e.Ino)})
 }
 
 // whole writes a file with all its content, whose extents begin has, from the first one on.
@@ -512,7 +524,7 @@ func (c *cursor) read(v volume.View, off uint64) error {
 }
 
 // parts returns where the file has data from here on, up to most ranges. The last one ends where the file does, and
-// may be empty.
+// may be empty. The others are rounded outwards to whole units, because GNU tar reads each from a new one.
 func (c cursor) parts(size uint64, most int) ([]part, error) {
 	for hole := uint64(0); ; hole = max(leastHole, 2*hole) {
 		var ps []part
@@ -522,14 +534,14 @@ func (c cursor) parts(size uint64, most int) ([]part, error) {
 			if err != nil {
 				return nil, err
 			}
-			if e == nil || e.Off >= size {
+			if e == nil || off >= size || e.Off >= size {
 				if len(ps) == 0 || off < size {
 					ps = append(ps, part{size, 0})
 				}
 				return ps, nil
 			}
-			from := max(off, e.Off)
-			off = min(e.End(), size)
+			from := max(off, e.Off&^(unit-1))
+			off = min(e.End()+-e.End()%unit, size)
 			if n := len(ps); n > 0 && from-(ps[n-1].off+ps[n-1].len) <= hole {
 				ps[n-1].len = off - ps[n-1].off
 			} else {

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/unum-os/unum/internal/wire"
 )
@@ -29,6 +30,16 @@ type writer struct {
 	steps []step
 	size  int    // of steps, about
 	top   []byte // the headers of the volume's root
+	noted bool   // the last thing written was a note
+
+	whole bool        // it is a whole backup
+	dirs  []directory // of a whole one: those below the root that lead to the last entry
+}
+
+// directory is an entry that can be written again.
+type directory struct {
+	path    string
+	headers []byte
 }
 
 func newWriter(w io.Writer) *writer { return &writer{w: w, sum: sha256.New()} }
@@ -55,7 +66,29 @@ func wrapped(typ byte, called string, recs map[string]string) []byte {
 	return append(append(h[:], body...), make([]byte, -uint(len(body))%unit)...)
 }
 
+// separate writes an entry if the last thing written was a note: libarchive refuses two global headers in a row.
+// It repeats the directory that holds path, because GNU tar finishes a directory at the first entry outside it.
+func (w *writer) separate(path string) error {
+	if !w.noted {
+		return nil
+	}
+	b := w.top
+	if w.ascend(path); len(w.dirs) > 0 {
+		b = w.dirs[len(w.dirs)-1].headers
+	}
+	_, err := w.Write(b)
+	return err
+}
+
+// ascend forgets the directories that do not lead to path.
+func (w *writer) ascend(path string) {
+	for len(w.dirs) > 0 && !strings.HasPrefix(path, w.dirs[len(w.dirs)-1].path+"/") {
+		w.dirs = w.dirs[:len(w.dirs)-1]
+	}
+}
+
 func (w *writer) note(n note) error {
+	w.noted = true
 	_, err := w.Write(wrapped(typeNote, magic, map[string]string{recComment: string(wire.MustMarshal(n))}))
 	return err
 }
@@ -80,6 +113,13 @@ func (w *writer) flush() error {
 	if len(w.steps) == 0 {
 		return nil
 	}
+	path := w.steps[0].Path
+	if f := w.steps[0].File; f != nil {
+		path = f.Path
+	}
+	if err := w.separate(path); err != nil {
+		return err
+	}
 	err := w.note(note{Steps: w.steps})
 	w.steps, w.size = nil, 0
 	return err
@@ -87,11 +127,11 @@ func (w *writer) flush() error {
 
 // file writes a file's headers. What parts say follows, each as it is, and fill; nil: all of it.
 func (w *writer) file(f *File, parts []part) (stored uint64, err error) {
+	if typeOf(f.Mode) == 0 {
+		return 0, w.step(step{Act: actMake, File: f})
+	}
 	if err := w.flush(); err != nil {
 		return 0, err
-	}
-	if typeOf(f.Mode) == 0 && f.link == "" {
-		return 0, w.step(step{Act: actMake, File: f})
 	}
 	if f.link == "" && f.Mode&0o170000 == 0o100000 {
 		stored = f.Size
@@ -105,8 +145,10 @@ func (w *writer) file(f *File, parts []part) (stored uint64, err error) {
 		}
 	}
 	b := headers(f, stored, parts != nil)
-	if f.Path == "" {
-		w.top = b
+	w.noted = false
+	if w.whole && f.Path != "" && typeOf(f.Mode) == typeDir {
+		w.ascend(f.Path)
+		w.dirs = append(w.dirs, directory{f.Path, b})
 	}
 	if _, err := w.Write(b); err != nil {
 		return 0, err
@@ -130,6 +172,9 @@ func mapOf(parts []part) []byte {
 // note: the root comes a second time.
 func (w *writer) end() error {
 	if err := w.flush(); err != nil {
+		return err
+	}
+	if err := w.separate(""); err != nil {
 		return err
 	}
 	if err := w.note(note{Sum: w.sum.Sum(nil)}); err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/unum-os/unum/internal/errs"
@@ -124,6 +125,21 @@ func ListRenumbered(list []byte, user, group func(uint32) uint32) []byte {
 		}
 	}
 	return out
+}
+
+// ListText returns an ACL in the short text form of acl(5), with numeric IDs.
+func ListText(list []byte) string {
+	kinds := map[uint16]string{tagUserObj: "user", tagUser: "user", tagGroupObj: "group", tagGroup: "group", tagMask: "mask", tagOther: "other"}
+	var entries []string
+	for e := list[min(listHead, len(list)):]; len(e) >= listEntry; e = e[listEntry:] {
+		tag, id := binary.LittleEndian.Uint16(e), ""
+		if tag == tagUser || tag == tagGroup {
+			id = strconv.FormatUint(uint64(binary.LittleEndian.Uint32(e[4:])), 10)
+		}
+		rights := [8]string{"---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"}[e[2]&7]
+		entries = append(entries, kinds[tag]+":"+id+":"+rights)
+	}
+	return strings.Join(entries, ",")
 }
 
 // ListWithMode returns a stored access list as it is for an inode of that mode.
