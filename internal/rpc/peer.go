@@ -49,10 +49,10 @@ const (
 // The protocols of the lanes as ALPN names them, and of joining. Their version also
 // stands for the rules by which replicas apply their logs: nodes with different ones
 // must not share a group. Version 1 knew no access lists, access times and volumes;
-// version 2 is that of the first release.
-var alpn = [numLanes]string{"unum-rpc/3", "unum-bulk/3", "unum-cast/3", "unum-mux/3"}
+// version 2 is that of the first release; version 3 could not compact blocks.
+var alpn = [numLanes]string{"unum-rpc/4", "unum-bulk/4", "unum-cast/4", "unum-mux/4"}
 
-const alpnJoin = "unum-join/3"
+const alpnJoin = "unum-join/4"
 
 // firstReleased is the version of the protocols that the first release speaks.
 const firstReleased = 2
