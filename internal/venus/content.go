@@ -279,6 +279,7 @@ func (c *Client) Fallocate(ctx context.Context, caller fusefs.Caller, ino ids.In
 	}
 	punch := mode&(punchHole|zeroRange) != 0
 	var s session
+	pending := false // the size or the mode changes too
 	for again := true; again; {
 		again = false
 		if punch { // content pending there goes first, then the hole
@@ -286,7 +287,7 @@ func (c *Client) Fallocate(ctx context.Context, caller fusefs.Caller, ino ids.In
 				return err
 			}
 		}
-		err := c.withinQuota(ctx, func() error {
+		err := c.withinQuota(ctx, in, func() error {
 			return c.alter(ctx, in, need{strip: true}, func(p *journal.Pending, _ *change) error {
 				if again = punch && !(p.Empty() && in.shipping == nil); again {
 					return errs.Busy.Err()
@@ -303,14 +304,17 @@ func (c *Client) Fallocate(ctx context.Context, caller fusefs.Caller, ino ids.In
 						return err
 					}
 				}
-				if mode&keepSize == 0 {
-					in.attr.Size = max(in.attr.Size, end)
-				}
 				if caller.Uid != 0 {
 					in.killPriv(p, caller)
 				}
-				p.Grown = true
-				in.modify(now())
+				grows := mode&keepSize == 0 && end > in.attr.Size
+				if grows {
+					in.attr.Size = end
+				}
+				if pending = !punch || grows || !p.Empty(); pending { // otherwise the hole alone sets the times
+					p.Grown = true
+					in.modify(now())
+				}
 				return nil
 			})
 		})
@@ -323,6 +327,11 @@ func (c *Client) Fallocate(ctx context.Context, caller fusefs.Caller, ino ids.In
 		return nil
 	}
 	defer c.holes.Add(-1)
+	if pending { // shipped after the hole, it would set the times back
+		if _, err := c.shipWith(ctx, s, nil); err != nil {
+			return err
+		}
+	}
 	r, _, _, err := c.apply(ctx, s, []volume.Op{{Kind: volume.OpPunch, Ino: ino, Off: off, Len: length, Time: now()}}, terms{own: true, once: once})
 	if err != nil {
 		return err
@@ -339,7 +348,10 @@ func (c *Client) Fallocate(ctx context.Context, caller fusefs.Caller, ino ids.In
 		in.base = in.base.Without(off, end)
 	}
 	if a := r.Results[0].AttrOf(ino); a != nil && a.Version > in.attr.Version {
-		in.attr.Mtime, in.attr.Ctime, in.attr.Alloc, in.attr.Version = max(in.attr.Mtime, a.Mtime), max(in.attr.Ctime, a.Ctime), a.Alloc, a.Version
+		in.attr.Ctime, in.attr.Alloc, in.attr.Version = max(in.attr.Ctime, a.Ctime), a.Alloc, a.Version
+		if in.attr.Mtime = a.Mtime; !in.pending.Empty() || in.shipping != nil { // a mapping was written back meanwhile
+			in.attr.Mtime = in.attr.Ctime
+		}
 	}
 	return nil
 }

@@ -53,4 +53,19 @@ func TestQuota(t *testing.T) {
 	w.ok(err)
 	w.ok(c.Settle(context.Background()))
 	w.ok(write(sparse, sfh, quota))
+
+	// At a full quota the data of a file with holes can be overwritten, also by a node that has not read it.
+	for off := uint64(quota / 2); off < quota-piece; off += piece {
+		w.ok(write(ino, fh, off))
+	}
+	w.ok(write(sparse, sfh, quota))
+	other := w.client(3)
+	other.cfg.Quota, c = c.cfg.Quota, other
+	sfh = w.open(c, sparse)
+	w.ok(write(sparse, sfh, quota))
+	for _, off := range []uint64{quota - 1, quota + 1, 0} {
+		if err := write(sparse, sfh, off); !errs.Has(err, errs.NoSpace) {
+			t.Errorf("partly into a hole, at %d: %v", off, err)
+		}
+	}
 }

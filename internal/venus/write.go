@@ -40,7 +40,7 @@ func (c *Client) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data 
 		n.end = off + uint64(len(data))
 	}
 	maps := false
-	err := c.withinQuota(ctx, func() error {
+	err := c.withinQuota(ctx, in, func() error {
 		return c.alter(ctx, in, n, func(p *journal.Pending, done *change) error {
 			s, _ = c.current()
 			if in.there(ctx) {
