@@ -83,3 +83,42 @@ func TestSpaceComesBack(t *testing.T) {
 		return strings.Count(c.must("n2", "UNUM nodes --json"), `"missing_blocks": 0`) == 3
 	})
 }
+
+// A scratch file is written and removed faster than collections come by themselves, and never meets a full disk.
+// With UNUM_TORTURE most of an open image is then punched out: the disks shrink to the live data, and the image does not change.
+func TestSpaceIsReused(t *testing.T) {
+	t.Parallel()
+	c := up(t, 2, "--disk-size", "512M")
+	nodes := []string{"n1", "n2"}
+	scratch := c.room("n1", "/unum").Avail * 6 / 10
+	for round := range 3 {
+		c.must(nodes[round/2], fmt.Sprintf("head -c %dM /dev/urandom > /unum/scratch && sync /unum/scratch && rm /unum/scratch", scratch))
+	}
+
+	if os.Getenv("UNUM_TORTURE") == "" { // it waits for two collections
+		return
+	}
+	const pieces, keep = 128, 64 << 10 // of 1 MiB; bytes that stay of each
+	c.must("n1", fmt.Sprintf(`head -c %dM /dev/urandom > /unum/image && sync /unum/image && python3 -c '
+import ctypes, os
+fd, L = os.open("/unum/image", os.O_RDWR), ctypes.c_long
+for i in range(%[1]d): assert ctypes.CDLL(None).fallocate(fd, 3, L((i << 20) + %[2]d), L((1 << 20) - %[2]d)) == 0'`, pieces, keep))
+	const look = "stat -c '%s %b %.9Y %.9Z' /unum/image && sha256sum /unum/image"
+	want := c.must("n1", look)
+	c.must("n1", "setsid sleep 600 <> /unum/image > /dev/null 2>&1 &")
+	for _, n := range nodes {
+		until(t, n+" holds little more than the live data", 3*time.Minute, func() bool {
+			var bytes int
+			if _, err := fmt.Sscan(c.must(n, "find /var/lib/unum -name '*.seg' -printf '%b\\n' 2> /dev/null | awk '{ n += $1 } END { print n * 512 }'"), &bytes); err != nil {
+				t.Fatal(err)
+			}
+			return bytes <= pieces*keep*13/10+12<<20 // what segments keep whatever their size
+		})
+	}
+	until(t, "df promises no more space", time.Minute, func() bool { return !strings.Contains(c.must("n1", "UNUM df"), "was removed") })
+	for _, n := range nodes {
+		if got := c.must(n, look); got != want {
+			t.Errorf("%s sees %s, want %s", n, got, want)
+		}
+	}
+}

@@ -118,14 +118,14 @@ func showRoom(out io.Writer, r cli.RoomJSON, rest uint64) error {
 	}
 	fmt.Fprintln(w)
 	if rest > 0 {
-		fmt.Fprintf(w, "about %s of all CONTENT is what was removed: it is given back within ten minutes, but a node's last 64 MiB only when more is written\n", health.Bytes(rest))
+		fmt.Fprintf(w, "about %s of all CONTENT is what was removed or overwritten: it is freed in the background, normally within ten minutes\n", health.Bytes(rest))
 	}
 	fmt.Fprintf(w, "room for %s more of files; %s%s\n", health.Bytes(r.Free), copies, away)
 	return w.Flush()
 }
 
-// removedLeast is how many bytes a node may hold beyond what is needed before df explains them: a
-// segment takes its room 4 MiB at a time.
+// removedLeast is how many bytes a node may hold beyond what is needed before df explains them: the
+// segments may keep so many dead bytes.
 const removedLeast = 8 << 20
 
 // removed returns how much more the nodes hold than files and snapshots need; 0 if that is little, or not known.
@@ -142,7 +142,7 @@ func removed(r cli.RoomJSON) uint64 {
 		}
 		needed += (v.Bytes + v.Snapshots) * min(uint64(v.Copies), nodes)
 	}
-	if held <= needed+max(needed/4, nodes*removedLeast) { // a fifth more may stay for good
+	if held <= needed+max(needed*3/10, nodes*removedLeast) { // so much may stay permanently
 		return 0
 	}
 	return held - needed

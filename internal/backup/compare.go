@@ -81,11 +81,17 @@ func (c *comparer) pair(then, now ids.Inode, path string) error {
 			}
 		}
 		if f.kind() == unix.S_IFREG {
+			was, is := cursor{s: &c.sender, ino: then, then: true}, cursor{s: &c.sender, ino: now}
 			if _, err := c.differ(then, now, f.Size, func(off, end uint64, a, b *volume.Extent) error {
-				if b == nil {
-					return c.wasZero(then, off, end, path)
+				switch { // a hole equals zeros, which a backup may have in its place
+				case b == nil:
+					return c.zero(was, off, end, path)
+				case a == nil:
+					return c.zero(is, off, end, path)
 				}
-				return c.bytes(off, end, a, b, path)
+				return was.content(a, off, end, func(old []byte) error { // the same bytes may lie in other blocks
+					return is.content(b, off, end, func(data []byte) error { return c.unless(bytes.Equal(old, data), path) })
+				})
 			}); err != nil {
 				return err
 			}
@@ -97,35 +103,23 @@ func (c *comparer) pair(then, now ids.Inode, path string) error {
 	return c.below(then, now, path)
 }
 
-// bytes compares a range whose extents are others: the same bytes may lie in other blocks. A hole
-// (a is nil) equals zeros, which a backup may have in its place.
-func (c *comparer) bytes(off, end uint64, a, b *volume.Extent, path string) error {
-	if a == nil {
-		return c.content(b, off, end, func(is []byte) error {
-			if len(bytes.TrimLeft(is, "\x00")) > 0 {
-				return c.differs(path)
-			}
-			return nil
-		})
+func (c *comparer) unless(same bool, path string) error {
+	if same {
+		return nil
 	}
-	return c.content(a, off, end, func(old []byte) error {
-		return c.content(b, off, end, func(is []byte) error {
-			if !bytes.Equal(old, is) {
-				return c.differs(path)
-			}
-			return nil
-		})
-	})
+	return c.differs(path)
 }
 
-// wasZero compares a hole with what the file had there.
-func (c *comparer) wasZero(ino ids.Inode, off, end uint64, path string) error {
-	for was := (cursor{s: &c.sender, ino: ino, then: true}); off < end; {
-		e, err := was.at(off)
+// zero compares a range of a file with a hole.
+func (c *comparer) zero(file cursor, off, end uint64, path string) error {
+	for off < end {
+		e, err := file.at(off)
 		if err != nil || e == nil || e.Off >= end {
 			return err
 		}
-		if err := c.bytes(off, end, nil, e, path); err != nil {
+		if err := file.content(e, max(off, e.Off), min(end, e.End()), func(b []byte) error {
+			return c.unless(len(bytes.TrimLeft(b, "\x00")) == 0, path)
+		}); err != nil {
 			return err
 		}
 		off = e.End()

@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"errors"
 	"flag"
 	"io"
@@ -389,4 +390,32 @@ func FuzzReader(f *testing.F) {
 			}
 		}
 	})
+}
+
+// A backup continues when compaction has moved the bytes of extents that it has read already.
+func TestRelocatedMeanwhile(t *testing.T) {
+	w := newWorld(t)
+	f := w.op(volume.Op{Kind: volume.OpCreate, Parent: vol.Root(), Name: "f", Mode: unix.S_IFREG | 0o644})
+	old := w.block(0, 1000)
+	w.op(volume.Op{Kind: volume.OpWrite, Ino: f, Extents: []volume.Extent{old}})
+	s := w.snapshot("one")
+	want, src := w.send(s, nil), w.source()
+	src.Blocks = borrower(func(n volume.BlockName) ([]byte, error) {
+		if n != *old.Block {
+			return w.blocks[*old.Block][old.From:], nil
+		}
+		w.apply(volume.Command{Relocate: &volume.Relocate{Moves: []volume.Move{{Ino: f, Old: old, To: volume.BlockName{9}}}}})
+		return nil, errs.IO.Err()
+	})
+	var got bytes.Buffer
+	if err := Send(t.Context(), &got, src, s, nil); err != nil || !bytes.Equal(got.Bytes(), want) {
+		t.Errorf("the backup differs: %v", err)
+	}
+}
+
+type borrower func(volume.BlockName) ([]byte, error)
+
+func (f borrower) Borrow(_ context.Context, n volume.BlockName, _ bool) ([]byte, func(), error) {
+	data, err := f(n)
+	return data, func() {}, err
 }

@@ -576,7 +576,7 @@ func (s *sender) copy(c *cursor, off, end uint64) error {
 			continue
 		}
 		to := min(end, e.End())
-		if err := s.content(e, off, to, func(b []byte) error { _, err := s.out.Write(b); return err }); err != nil {
+		if err := c.content(e, off, to, func(b []byte) error { _, err := s.out.Write(b); return err }); err != nil {
 			return err
 		}
 		off = to
@@ -589,15 +589,23 @@ type unread struct{ error }
 
 func (u unread) Unwrap() error { return u.error }
 
-// content calls f with the bytes of a range within an extent.
-func (s *sender) content(e *volume.Extent, off, end uint64, f func(b []byte) error) error {
-	p := e.Part(off, end)
+// content calls f with the bytes of a range within an extent of the cursor's file.
+func (c cursor) content(e *volume.Extent, off, end uint64, f func(b []byte) error) error {
+	s, p := c.s, e.Part(off, end)
 	if p.Block == nil {
 		return f(p.Data)
 	}
 	b, done, err := s.src.Blocks.Borrow(s.ctx, *p.Block, true)
-	if err != nil {
-		return unread{err}
+	if err != nil { // the reader of a backup may pause for long, while compaction moves the bytes
+		c.page, c.end = nil, false
+		now, lerr := c.at(off)
+		if lerr != nil {
+			return lerr
+		}
+		if now == nil || now.Block == nil || *now.Block == *p.Block || now.Off > off || now.End() < end {
+			return unread{err}
+		}
+		return c.content(now, off, end, f)
 	}
 	defer done()
 	if uint64(p.From)+uint64(p.Len) > uint64(len(b)) {
@@ -710,7 +718,7 @@ func (s *sender) change(e *entry, path string) error {
 		if x == nil {
 			return s.out.step(step{Act: actHole, Off: off, Len: end - off})
 		}
-		return s.content(x, off, end, func(b []byte) error {
+		return cursor{s: s, ino: e.Ino}.content(x, off, end, func(b []byte) error {
 			for p := range slices.Chunk(b, maxPiece) {
 				if err := s.out.step(step{Act: actData, Off: off, Data: bytes.Clone(p)}); err != nil {
 					return err

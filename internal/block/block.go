@@ -87,6 +87,8 @@ type Client struct {
 	restore atomic.Pointer[Restore] // as it was last worked out
 
 	freed    atomic.Uint64 // bytes of files that are gone since the last collection began
+	rounds   atomic.Uint64 // grows when a collection begins and when it ends: odd while one runs
+	waiters  atomic.Int64  // calls of Reclaim
 	installs atomic.Uint64 // how often Recheck was called
 	again    atomic.Bool   // the last collection has left what others are to keep, for they did not have it
 
@@ -128,7 +130,7 @@ var defaultTimes = times{
 	rewalk:  10 * time.Second,
 	recount: time.Minute,
 	collect: 20 * time.Second,
-	later:   10 * time.Minute,
+	later:   5 * time.Minute,
 	again:   time.Minute,
 	scrub:   7 * 24 * time.Hour,
 }

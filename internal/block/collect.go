@@ -29,10 +29,36 @@ const (
 	scarceBytes = 512 << 20
 	// collectPart is the part of the time that collections may take, as 1 of so many.
 	collectPart = 10
+	// reclaimBytes is how much must have been removed for a write that lacks space to wait for a collection.
+	reclaimBytes = 1 << 20
+	// reclaimPoll is how often such a write checks whether it can continue.
+	reclaimPoll = 50 * time.Millisecond
 )
 
 // Freed says that so many bytes of files are gone: there may be blocks that nothing names.
 func (c *Client) Freed(bytes uint64) { c.freed.Add(bytes) }
+
+// Reclaim has the garbage that exists now collected without delay. It returns when that is done, when enough
+// reports true, or when ctx ends; at once if there is hardly any garbage.
+func (c *Client) Reclaim(ctx context.Context, enough func() bool) {
+	c.waiters.Add(1)
+	defer c.waiters.Add(-1)
+	last := (c.rounds.Load() + 3) &^ 1 // the end of the first collection that begins from now on
+	for !enough() {
+		freed := c.freed.Load() // first: a collection begins before it resets this
+		if round := c.rounds.Load(); round >= last || round%2 == 0 && freed < reclaimBytes {
+			return
+		}
+		select {
+		case <-time.After(reclaimPoll):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Urgent reports whether a write waits for a collection.
+func (c *Client) Urgent() bool { return c.waiters.Load() > 0 }
 
 // collects gives blocks back whenever that is worth it, until ctx ends.
 func (c *Client) collects(ctx context.Context) {
@@ -54,9 +80,11 @@ func (c *Client) collects(ctx context.Context) {
 			freed = collectBytes
 			c.freed.Store(freed)
 		}
-		if freed == 0 || since < pause || since < collectPart*took && !c.scarce() || freed < collectBytes && since < c.times.later && !c.scarce() {
+		early := freed == 0 || since < pause || since < collectPart*took && !c.scarce() || freed < collectBytes && since < c.times.later && !c.scarce()
+		if early && !(c.Urgent() && freed >= reclaimBytes) {
 			continue
 		}
+		c.rounds.Add(1)
 		c.freed.Add(-freed)
 		last = time.Now()
 		if err := c.collect(ctx, &took); err != nil && ctx.Err() == nil {
@@ -66,6 +94,7 @@ func (c *Client) collects(ctx context.Context) {
 		} else {
 			pause = c.times.collect
 		}
+		c.rounds.Add(1)
 	}
 }
 

@@ -43,6 +43,7 @@ func (c *Client) serve() {
 	c.cfg.RPC.Handle(MethodPut, c.servePut)
 	c.cfg.RPC.Handle(MethodGet, c.serveGet)
 	c.cfg.RPC.Handle(MethodHas, c.serveHas)
+	c.cfg.RPC.Handle(MethodSizes, c.serveSizes)
 	c.cfg.RPC.Handle(MethodCheck, c.serveCheck)
 }
 

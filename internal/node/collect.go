@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/group"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/lost"
+	"github.com/unum-os/unum/internal/venus"
 	"github.com/unum-os/unum/internal/vice"
 	"github.com/unum-os/unum/internal/volume"
 )
@@ -84,7 +85,7 @@ func (n *Node) settled(ctx context.Context) error {
 			if leader == 0 {
 				continue
 			}
-			q := vice.CollectRequest{Caller: vice.Caller{Group: g.ID()}, After: u.Collections}
+			q := vice.CollectRequest{Caller: vice.Caller{Group: g.ID()}, After: u.Collections, Urgent: n.blocks.Urgent()}
 			if _, err := n.ep.Call(ctx, leader, vice.MethodCollect, q, nil, nil); err != nil {
 				n.cfg.Log.Debug("no collection begins yet", "group", uint64(g.ID()), "err", err)
 			}
@@ -99,6 +100,26 @@ func (n *Node) settled(ctx context.Context) error {
 		}
 	}
 }
+
+// leaderBlocks are the blocks of one volume, as its leader wants them.
+type leaderBlocks struct {
+	volumeBlocks
+	n *Node
+}
+
+var _ vice.Compactable = leaderBlocks{}
+
+// Put stores compacted content on a majority. Of two copies both are required: a witness would let the
+// content end up on one disk.
+func (b leaderBlocks) Put(ctx context.Context, data []byte) (volume.BlockName, error) {
+	if b.n.placement().Copies(b.of) <= 2 {
+		return b.PutWhole(ctx, data)
+	}
+	return b.volumeBlocks.Put(ctx, data)
+}
+
+// Room returns the free space for the volume's files.
+func (b leaderBlocks) Room() uint64 { return b.n.space(b.of).free - venus.Reserve }
 
 // keepLost has this node keep the blocks that lost changes lie over, whoever else has them.
 func (n *Node) keepLost() ([]volume.BlockName, error) {

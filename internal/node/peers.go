@@ -52,6 +52,7 @@ func (n *Node) servePeers() {
 		return
 	}
 	n.ep.HandleJoin(n.serveDoor)
+	n.ep.Handle(methodReclaim, reclaimer{n: n}.serve)
 	n.ep.Handle(methodHeed, n.serveHeed)
 	n.ep.Handle(methodYield, n.serveYield)
 	n.ep.Handle(methodBalance, n.serveBalance)

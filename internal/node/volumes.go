@@ -27,8 +27,12 @@ func (n *Node) volumeMachine(v ids.Volume) group.Machine {
 	if n.disk.Role == record.RoleWitness {
 		return nil
 	}
-	return &volume.Machine{OnBlocks: func(names []volume.BlockName) { n.blocks.Ensure(v, names) }, OnFreed: func(bytes uint64) { n.blocks.Freed(bytes) },
-		OnFolded: func(bytes uint64) { n.folded.Add(bytes) }, OnInstalled: func() { n.blocks.Recheck() }}
+	return &volume.Machine{
+		OnBlocks:    func(names []volume.BlockName) { n.blocks.Ensure(v, names) },
+		OnFreed:     func(bytes uint64) { n.blocks.Freed(bytes); n.vice.Freed(v.Group(), bytes) },
+		OnFolded:    func(bytes uint64) { n.folded.Add(bytes) },
+		OnInstalled: func() { n.blocks.Recheck(); n.vice.Freed(v.Group(), vice.FreedUnknown) },
+	}
 }
 
 // adopt makes a replica one of this node's. One goroutine does so at a time.
@@ -49,7 +53,7 @@ func (n *Node) adopt(g *group.Group) {
 // serve has a volume's clients served whenever its replica here leads.
 func (n *Node) serve(g *group.Group) {
 	if v, is := g.ID().Volume(); is {
-		n.vice.Add(g.ID(), g, vice.NewState(n.host.State(), g.Space()), volumeBlocks{n.blocks, v})
+		n.vice.Add(g.ID(), g, vice.NewState(n.host.State(), g.Space()), leaderBlocks{volumeBlocks{n.blocks, v}, n})
 		g.Watch(func(group.Status) { n.vice.Nudge(g.ID()) })
 	}
 }

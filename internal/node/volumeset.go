@@ -176,6 +176,7 @@ func (b volumeBlocks) PutWhole(ctx context.Context, data []byte) (volume.BlockNa
 func (n *Node) ownOf(v ids.Volume, c *venus.Config) {
 	c.Blocks = volumeBlocks{n.blocks, v}
 	c.Space = func() uint64 { return n.space(v).free }
+	c.Reclaim = reclaimer{n, v}.reclaim
 	c.Quota = func() (quota, used uint64) {
 		if quota = n.setOf(v).Quota; quota == 0 {
 			return 0, 0

@@ -41,6 +41,18 @@ func extents(v volume.View, ino ids.Inode, off uint64, f func(e *volume.Extent) 
 
 // Read fills buf from off as far as the file reaches.
 func (t *Tree) Read(ctx context.Context, ino ids.Inode, _, off uint64, buf []byte) (int, error) {
+	var missed *volume.BlockName
+	for {
+		n, block, err := t.read(ctx, ino, off, buf)
+		if block == nil || missed != nil && *missed == *block {
+			return n, err
+		}
+		missed = block // compaction may have moved its bytes since the extents were read
+	}
+}
+
+// read is one attempt of Read. If a block cannot be fetched it returns its name with the error.
+func (t *Tree) read(ctx context.Context, ino ids.Inode, off uint64, buf []byte) (int, *volume.BlockName, error) {
 	var parts []volume.Extent
 	n := 0
 	err := t.see(ctx, ino, func(v volume.View, own ids.Inode) error {
@@ -58,24 +70,24 @@ func (t *Tree) Read(ctx context.Context, ino ids.Inode, _, off uint64, buf []byt
 		})
 	})
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
 	clear(buf[:n])
-	for _, e := range parts { // blocks never change, and are there as long as the snapshot is
+	for _, e := range parts {
 		dst, src := buf[e.Off-off:][:e.Len], e.Data
 		if e.Block != nil {
 			b, err := t.cfg.Blocks.Get(ctx, *e.Block)
 			if err != nil {
-				return 0, err
+				return 0, e.Block, err
 			}
 			if int(e.From)+len(dst) > len(b) {
-				return 0, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, %d are named", e.Block[:4], len(b), int(e.From)+len(dst))
+				return 0, nil, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, %d are named", e.Block[:4], len(b), int(e.From)+len(dst))
 			}
 			src = b[e.From:]
 		}
 		copy(dst, src)
 	}
-	return n, nil
+	return n, nil, nil
 }
 
 // Seek finds data or a hole.

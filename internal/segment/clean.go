@@ -15,6 +15,8 @@ import (
 const (
 	deadShare   = 0.12    // of the bytes of sealed segments may stay dead: less costs too much copying
 	fullShare   = 0.03    // the same on a disk that is full
+	newestShare = 0.02    // of the bytes of all segments may stay dead in the newest one, which cannot be cleaned
+	deadLeast   = 4 << 20 // bytes may stay dead in the newest segment in any case, and as many in the others
 	cleanStep   = 8       // segments cleaned after one walk over the whole index
 	lastReserve = 1 << 20 // bytes of the file system that copies leave free at least
 	yields      = 4       // while others put blocks, copying rests so many times as long as it worked: it has the time
@@ -51,7 +53,7 @@ func (s *Store) Clean(ctx context.Context) (int64, error) {
 		return 0, interrupted(ctx, s.dir)
 	}
 	var freed int64
-	var failed error // why segments could not be removed: others can
+	failed := s.rotate() // and why segments could not be removed: others can
 	tried := map[uint32]bool{}
 	for {
 		victims, err := s.victims(tried)
@@ -71,6 +73,21 @@ func (s *Store) Clean(ctx context.Context) (int64, error) {
 			failed = errors.Join(failed, err)
 		}
 	}
+}
+
+// rotate begins a new segment if much of the newest one is dead, so that it can be cleaned.
+func (s *Store) rotate() error {
+	total := s.Stats().Disk
+	s.mu.Lock()
+	newest := s.usage[s.stats.Segments]
+	if s.closed || newest == nil || newest.dead() <= max(int64(newestShare*float64(total)), deadLeast) {
+		s.mu.Unlock()
+		return nil
+	}
+	u := newUnit()
+	u.seal, u.next = s.stats.Segments, true
+	s.submit(u)
+	return u.err
 }
 
 func interrupted(ctx context.Context, dir string) error {
@@ -110,7 +127,7 @@ func (s *Store) victims(tried map[uint32]bool) ([]uint32, error) {
 		slices.Sort(empty) // so that what is done to the disk can be repeated
 		return empty, nil
 	}
-	most := max(int64(deadShare*float64(size)), s.size)
+	most := max(int64(deadShare*float64(size)), min(s.size, deadLeast))
 	enough := min(most, max(int64(fullShare*float64(size)), (free-s.reserve)/4)) // where room is scarce it is worth more copying
 	if dead <= enough {
 		return nil, nil

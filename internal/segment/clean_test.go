@@ -528,3 +528,25 @@ func benchmarkClean(b *testing.B, part int64) {
 	b.ReportMetric((written+2*float64(st.Moved-before.Moved))/written, "read+written/put")
 	b.ReportMetric(float64(st.Disk)/float64(st.Live), "disk/live")
 }
+
+// Dead blocks in the newest segment are given back too, and the store opens afterwards.
+func TestCleanNewest(t *testing.T) {
+	m := disk.NewMem()
+	s := open(t, Config{Dir: "/s", FS: m})
+	all := fill(t, s, 20, 500_000)
+	drop(s, all, func(i int) bool { return i == 7 })
+	clean(t, s)
+	if st := s.Stats(); st.Disk > 600_000 {
+		t.Errorf("%+v", st)
+	}
+	wantBlock(t, open(t, Config{Dir: "/s", FS: m.Crash(0)}), all[7])
+
+	all = fill(t, s, 20, 500_000)
+	drop(s, all, func(int) bool { return false })
+	clean(t, s)
+	s = open(t, Config{Dir: "/s", FS: m.Crash(0)}) // with an empty segment only
+	if st := s.Stats(); st.Damaged > 0 || s.last != 3 {
+		t.Errorf("%+v", st)
+	}
+	put(t, s, all[0])
+}

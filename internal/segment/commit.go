@@ -34,6 +34,7 @@ type unit struct {
 	err  error
 	size int64
 	seal uint32 // nothing more is to come into this segment; 0: none
+	next bool   // and the next one is to begin now
 }
 
 func newUnit() *unit { return &unit{lead: make(chan struct{}, 1), done: make(chan struct{})} }
@@ -265,6 +266,9 @@ func (s *Store) commit(batch []*unit) (syncs uint64) {
 		recs = append(recs, u.recs...)
 		if s.active != nil && s.active.num == u.seal {
 			s.seal()
+		}
+		if u.next && s.active == nil && s.last == u.seal {
+			u.err = s.create(0, s.copyReserve())
 		}
 	}
 	for len(recs) > 0 {

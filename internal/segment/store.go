@@ -342,6 +342,13 @@ func (s *Store) Stats() Stats {
 	return st
 }
 
+// Size returns the length of a block's payload on the disk, or 0 if the store lacks it.
+func (s *Store) Size(name Name) uint32 {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return uint32(s.index[name].len.bytes())
+}
+
 // Free returns the bytes that may still be put before the reserve is touched.
 func (s *Store) Free() (int64, error) {
 	n, err := s.free()

@@ -150,8 +150,10 @@ func (c *Client) SetAttr(ctx context.Context, who fusefs.Caller, ino ids.Inode, 
 		if a.Size > volume.MaxFile {
 			return fusefs.Entry{}, errs.TooLarge.Err()
 		}
-		if err := c.room(ctx, 0); err != nil && a.Size > first.Attr.Size {
-			return fusefs.Entry{}, err
+		if a.Size > first.Attr.Size {
+			if err := c.room(ctx, 0); err != nil {
+				return fusefs.Entry{}, err
+			}
 		}
 	}
 	if a.Mask&(volume.SetMtime|volume.SetSize) == volume.SetMtime { // what was changed before does not move it later

@@ -149,17 +149,5 @@ func (in *inode) killPriv(p *journal.Pending, by fusefs.Caller) {
 	}
 }
 
-// room refuses what could not be stored: a write that would not fit on one of
-// the storing nodes beside what is pending (ENOSPC comes at the write).
-func (c *Client) room(ctx context.Context, more int) error {
-	if free := c.cfg.Space(); free <= Reserve+uint64(c.dirty.Load())+uint64(more) {
-		return errs.E(errs.NoSpace, "write", "", "a storing node has %d MiB left, %d are kept in reserve", free>>20, Reserve>>20)
-	}
-	if c.dirty.Load() > c.most.Load() {
-		return c.ship(ctx)
-	}
-	return nil
-}
-
 // now is the time an operation is stamped with.
 func now() int64 { return clock.Wall().UnixNano() }

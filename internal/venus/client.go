@@ -119,6 +119,9 @@ type Config struct {
 	Members func() []ids.Node // nodes that may know the group's leader, nearest first
 	Space   func() uint64     // least free bytes among the storing nodes
 	Used    func() uint64     // bytes of content on the node that has it; nil: what the volume has
+	// Reclaim has the storage nodes that lack need bytes collect their garbage now, and returns Space afterwards.
+	// With flush, other nodes first ship their pending removals. Nil: writes do not wait for a collection.
+	Reclaim func(ctx context.Context, need uint64, flush bool) (free uint64)
 	// Quota returns how many bytes the volume's files may take and do take, as this node knows
 	// it; 0: as many as there is space for. Nil: there is none.
 	Quota func() (quota, used uint64)
@@ -176,6 +179,9 @@ type Client struct {
 	stored    atomic.Uint64 // and as it was when the ship under way began to store blocks: see volume.Command.Stored
 	holes     atomic.Int64  // being made, perhaps since an earlier process: see fold
 	foldAt    int           // foldAt, but in tests
+
+	relocations atomic.Uint64 // the volume's, as the leader said last: see relocated.go
+	removed     atomic.Int64  // clock.Instant at which a program last removed a name here: see room
 
 	reserving atomic.Bool                 // more numbers for new inodes are asked for
 	numbering sync.Mutex                  // they come one after the other
@@ -270,6 +276,7 @@ func (c *Client) Run(ctx context.Context) error {
 	wg.Go(func() { c.keepSession(ctx) })
 	wg.Go(func() { c.shipRegularly(ctx) })
 	wg.Go(func() { c.sweepRegularly(ctx) })
+	wg.Go(func() { c.followRelocations(ctx) })
 	wg.Wait()
 	for { // a session that was lost is given up whole
 		c.mu.Lock()

@@ -15,40 +15,49 @@ import (
 
 // load makes the file's committed extents known, and returns with in.mu held unless it
 // fails. The caller is admitted, so the lease stays for as long as the session does.
-func (c *Client) load(ctx context.Context, in *inode) (err error) {
+func (c *Client) load(ctx context.Context, in *inode) error {
+	return c.loadUntil(ctx, in, func(bool) bool { return in.loaded })
+}
+
+// loadUntil is load that fetches the extents until done, which runs under in.mu, is content.
+func (c *Client) loadUntil(ctx context.Context, in *inode, done func(fetched bool) bool) (err error) {
 	in.mu.Lock()
-	defer func() {
-		if err != nil {
-			in.mu.Unlock()
-		}
-	}()
 	epoch := c.epoch()
-	for !in.loaded {
+	for fetched := false; err == nil && !done(fetched); {
 		if in.loading {
-			if err := in.wait(ctx); err != nil {
-				return err
-			}
-			continue
-		}
-		in.loading = true
-		gen := in.loads
-		in.mu.Unlock()
-		base, err := c.fetchExtents(ctx, in.ino, epoch)
-		in.mu.Lock()
-		base = base.After(in.during) // to do them twice changes nothing
-		in.loading, in.during = false, nil
-		in.changed()
-		if err != nil {
-			return err
-		}
-		if c.epoch() != epoch || in.hold.Purging() {
-			return lostErr()
-		}
-		if in.loads == gen {
-			in.base, in.loaded = base, true
+			err = in.wait(ctx)
+		} else {
+			fetched, err = c.fetchBase(ctx, in, epoch)
 		}
 	}
-	return nil
+	if err != nil {
+		in.mu.Unlock()
+	}
+	return err
+}
+
+// fetchBase replaces in.base with the leader's extents, unless they are outdated when they arrive. The caller holds
+// in.mu, which is released meanwhile, and has seen that nobody is loading.
+func (c *Client) fetchBase(ctx context.Context, in *inode, epoch uint64) (fetched bool, err error) {
+	in.loading = true
+	gen := in.loads
+	in.mu.Unlock()
+	base, err := c.fetchExtents(ctx, in.ino, epoch)
+	in.mu.Lock()
+	base = base.After(in.during) // to do them twice changes nothing
+	in.loading, in.during = false, nil
+	in.changed()
+	if err != nil {
+		return false, err
+	}
+	if c.epoch() != epoch || in.hold.Purging() {
+		return false, lostErr()
+	}
+	if in.loads != gen {
+		return false, nil
+	}
+	in.base, in.loaded = base, true
+	return true, nil
 }
 
 // fetchExtents asks the leader for all extents. It fails when the session is
@@ -174,7 +183,10 @@ func (c *Client) readAt(ctx context.Context, in *inode, off uint64, buf []byte) 
 	for _, p := range pieces { // blocks never change
 		b, done, err := c.borrow(ctx, &p)
 		if err != nil && c.epoch() != epoch {
-			err = lostErr()
+			return 0, lostErr()
+		}
+		if err != nil && c.relocated(ctx, in, p.name, off, end) {
+			return c.readAt(ctx, in, off, buf)
 		}
 		if err != nil {
 			return 0, err

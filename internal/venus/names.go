@@ -4,6 +4,7 @@ import (
 	"context"
 	"syscall"
 
+	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
@@ -325,6 +326,7 @@ func (c *Client) remove(ctx context.Context, op volume.Op) error {
 	ctx, cancel := steady(ctx)
 	defer cancel()
 	op.Time = now()
+	c.removed.Store(int64(clock.Now()))
 	d := c.inode(op.Parent)
 	m := mutation{dirs: []*inode{d}, delta: func(d *inode, _ *volume.Result) {
 		d.lacks(op.Name)

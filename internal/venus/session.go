@@ -159,6 +159,7 @@ func (c *Client) renew(ctx context.Context, s session) error {
 		return nil
 	}
 	c.collected.Store(r.Collections)
+	c.relocations.Store(r.Relocations)
 	if e := int64(sent.Add(vice.ClientTerm)); e > c.expires.Load() {
 		c.expires.Store(e)
 	}

@@ -215,6 +215,9 @@ func (c *Client) store(ctx context.Context, s session, put func(context.Context,
 	c.while(ctx, s.epoch, cancel) // purge may wait for who ships
 	for wait := askFirst; ; wait = min(2*wait, askMost) {
 		name, err := put(ctx, data)
+		if errs.Has(err, errs.NoSpace) && c.cfg.Reclaim != nil && c.reclaim(ctx, uint64(len(data)), false) > Reserve { // gossip was behind
+			name, err = put(ctx, data)
+		}
 		if err == nil {
 			c.steps.Add(1)
 		}

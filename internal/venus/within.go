@@ -56,7 +56,7 @@ func (t *Tree) Entries(ctx context.Context, dir ids.Inode) ([]volume.Dirent, err
 func (t *Tree) Content(ctx context.Context, ino ids.Inode) (a volume.Attr, es []volume.Extent, err error) {
 	err = t.admitted(ctx, ino, false, func(ctx context.Context, c *Client, in *inode) error {
 		for range ownTries {
-			if err := c.load(ctx, in); err != nil {
+			if err := c.reload(ctx, in); err != nil { // the caller keeps the names, so they must be current
 				return err
 			}
 			settled := in.pending.Empty() && in.shipping == nil

@@ -13,6 +13,9 @@ import (
 // volume.StoredFor of them to store what it ships has to store it again.
 const collectEvery = 15 * time.Second
 
+// collectUrgent replaces collectEvery while a write waits for space.
+const collectUrgent = 2 * time.Second
+
 // collect begins another collection, if the last one is the one that the caller knows, and long
 // enough ago. Any member may ask.
 func (s *Server) collect(ctx context.Context, _ ids.Node, q *CollectRequest) (Empty, error) {
@@ -24,8 +27,12 @@ func (s *Server) collect(ctx context.Context, _ ids.Node, q *CollectRequest) (Em
 	if err != nil || u.Collections != q.After {
 		return Empty{}, err
 	}
+	gap := collectEvery
+	if q.Urgent {
+		gap = collectUrgent
+	}
 	l.mu.Lock()
-	early := clock.Now().Sub(l.collected) < collectEvery
+	early := clock.Now().Sub(l.collected) < gap
 	if !early {
 		l.collected = clock.Now()
 	}

@@ -166,7 +166,7 @@ func (f *folder) files(inos []ids.Inode) error {
 			}
 		}
 	}
-	return f.rest()
+	return f.l.rest(&f.woke)
 }
 
 func (f *folder) file(ino ids.Inode) error {
@@ -246,7 +246,7 @@ func (f *folder) move() error {
 	if len(f.open.folds) > 0 {
 		f.first = f.open.folds[0].Ino
 	}
-	return f.rest()
+	return f.l.rest(&f.woke)
 }
 
 func (f *folder) store() error {
@@ -271,12 +271,12 @@ func (f *folder) store() error {
 	return <-errc
 }
 
-// rest leaves processor and disks to others.
-func (f *folder) rest() error {
-	if !sleep(f.l.ctx, min(foldRest*time.Since(f.woke), foldNap)) {
-		return context.Cause(f.l.ctx)
+// rest leaves processor and disks to others after background work that began at woke, which it resets.
+func (l *leadership) rest(woke *time.Time) error {
+	if !sleep(l.ctx, min(foldRest*time.Since(*woke), foldNap)) {
+		return context.Cause(l.ctx)
 	}
-	f.woke = time.Now()
+	*woke = time.Now()
 	return nil
 }
 

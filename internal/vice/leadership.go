@@ -115,6 +115,7 @@ func (l *leadership) run() {
 	}
 	close(l.ready)
 	l.wg.Go(l.clear)
+	l.wg.Go(l.compact)
 	log.Info("serving", "after", clock.Now().Sub(elected).Round(time.Millisecond))
 	tick, minute, fold := time.NewTicker(expireTick), time.NewTicker(time.Minute), time.NewTicker(l.s.cfg.FoldAfter)
 	defer tick.Stop()

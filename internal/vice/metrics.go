@@ -21,6 +21,9 @@ type counts struct {
 	folded  atomic.Uint64 // bytes
 	folds   atomic.Uint64
 	recalls prometheus.Histogram
+
+	compactions atomic.Uint64
+	compacted   atomic.Uint64 // bytes
 }
 
 // done counts operations that were decided.
@@ -53,6 +56,8 @@ func (s *Servers) Collectors() []prometheus.Collector {
 		metric.Counter("unum_vice_sessions_ended_total", "Sessions that this node ended as leader: not renewed, or replaced.", &s.count.ended),
 		metric.Counter("unum_vice_folds_total", "Times that this node, as leader, has looked for content to move from the metadata to blocks.", &s.count.folds),
 		metric.Counter("unum_vice_folded_bytes_total", "Content moved from the metadata to blocks, where this node leads.", &s.count.folded),
+		metric.Counter("unum_vice_compactions_total", "Compaction passes that this node ran as leader.", &s.count.compactions),
+		metric.Counter("unum_vice_compacted_bytes_total", "Live bytes that this node, as leader, copied out of partly dead blocks.", &s.count.compacted),
 		metric.Counters("unum_vice_operations_total", "Operations on the tree decided here, by kind; refused ones included.", "kind", func(yield func(string, float64)) {
 			for k, word := range opWords {
 				if word != "" {

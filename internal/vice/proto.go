@@ -124,6 +124,7 @@ type RenewRequest struct {
 type RenewReply struct {
 	Term        uint64 `cbor:"1,keyasint"`
 	Collections uint64 `cbor:"2,keyasint,omitempty"` // number of the volume's last: see volume.Command.Collect
+	Relocations uint64 `cbor:"3,keyasint,omitempty"` // as in volume.Usage
 }
 
 // AcquireRequest asks for a lease on an inode and its attributes. Open says that
@@ -369,7 +370,8 @@ type FenceRequest struct {
 // blocks that nothing names. The log says when it has begun.
 type CollectRequest struct {
 	Caller
-	After uint64 `cbor:"3,keyasint"`
+	After  uint64 `cbor:"3,keyasint"`
+	Urgent bool   `cbor:"4,keyasint,omitempty"` // a write waits for the space
 }
 
 // SnapshotRequest asks for a snapshot of the volume. The same name and time make a repeated

@@ -103,7 +103,7 @@ func (s *Server) renew(ctx context.Context, from ids.Node, q *RenewRequest) (Ren
 		wakeAll(l.locks)
 	}
 	l.grown(q.Session, q.Acked)
-	return RenewReply{Term: l.term, Collections: u.Collections}, nil
+	return RenewReply{Term: l.term, Collections: u.Collections, Relocations: u.Relocations}, nil
 }
 
 // acquire gives a lease and the attributes under it.

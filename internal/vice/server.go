@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/clock"
@@ -94,6 +95,7 @@ type Server struct {
 	cfg   Config
 	nudge chan struct{}
 	count *counts
+	freed atomic.Uint64 // bytes of files dropped since this server's last compaction
 
 	mu   sync.Mutex
 	lead *leadership // nil while another leads
@@ -107,7 +109,9 @@ func New(cfg Config) *Server {
 	if cfg.FoldBlock == 0 {
 		cfg.FoldBlock = journal.SharedBlock
 	}
-	return &Server{cfg: cfg, nudge: make(chan struct{}, 1), count: newCounts()}
+	s := &Server{cfg: cfg, nudge: make(chan struct{}, 1), count: newCounts()}
+	s.Freed(FreedUnknown)
+	return s
 }
 
 // Serve registers the methods of the leaders of all groups; of returns the server of

@@ -11,7 +11,8 @@
 // author believed of the name space; when it no longer holds the operation is
 // refused with class NameTooOld. A snapshot is the volume as it was at one moment.
 // Its heir is the newest one before it: what it keeps goes there when it is dropped.
-// A fold moves content that came with the log from the state to blocks.
+// A fold moves content that came with the log from the state to blocks. A relocation
+// points extents at copies of their bytes in other blocks.
 //
 // # Keys
 //
@@ -56,8 +57,8 @@
 //     the first later one keeps, also one that is being dropped; else what the key says.
 //     So whatever changes one of them first keeps it for the newest snapshot, unless no
 //     snapshot has the inode under a name (txn.preserve). All changes go through txn's
-//     set, save, delete and clear, or txn.rangeDelete; but for a fold, after which the
-//     same keys have the same bytes.
+//     set, save, delete and clear, or txn.rangeDelete; but for a fold or a relocation, after
+//     which the same keys have the same bytes.
 //   - An inode is in a snapshot if it had a name then: orphans are not.
 //   - WalkBlocks names each block that the present or a snapshot has. One that it has
 //     ceased to name it names again only if it is written again.

@@ -107,14 +107,14 @@ func DecodeCommand(b []byte) (*Command, error) {
 	}
 	kinds := 0
 	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
-		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0} {
+		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil} {
 		if is {
 			kinds++
 		}
 	}
 	switch {
 	case kinds != 1:
-		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold; want one", kinds)
+		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate; want one", kinds)
 	case c.Open != nil && c.Open.Node == 0:
 		return nil, errs.E(errs.Invalid, "command", "", "session of no node")
 	case c.Rules > Rules:
@@ -132,6 +132,11 @@ func DecodeCommand(b []byte) (*Command, error) {
 			return nil, errs.E(errs.Invalid, "command", "", "fold of inode %d to no block", c.Fold[i].Ino)
 		case e.check().refused():
 			return nil, errs.E(errs.Invalid, "command", "", "fold of inode %d: %s", c.Fold[i].Ino, e.check().why)
+		}
+	}
+	if c.Relocate != nil {
+		if err := c.Relocate.check(); err != nil {
+			return nil, err
 		}
 	}
 	if c.Snapshot != nil || c.DropSnapshot != "" {
@@ -185,6 +190,10 @@ func (t *txn) command(cmd []byte) *Results {
 	case len(c.Fold) > 0:
 		if res = t.judgeBlocks(c); res == nil {
 			res = t.fold(c.Fold)
+		}
+	case c.Relocate != nil:
+		if res = t.judgeBlocks(c); res == nil {
+			res = t.relocate(c.Relocate)
 		}
 	default:
 		t.rules = c.Rules
@@ -249,7 +258,7 @@ func (t *txn) batch(c *Command) *Results {
 
 // judgeBlocks refuses a command that names blocks which may be gone.
 func (t *txn) judgeBlocks(c *Command) *Results {
-	names := len(c.Fold) > 0 || slices.ContainsFunc(c.Ops, func(op Op) bool {
+	names := len(c.Fold) > 0 || c.Relocate != nil || slices.ContainsFunc(c.Ops, func(op Op) bool {
 		return slices.ContainsFunc(op.Extents, func(e Extent) bool { return e.Block != nil })
 	})
 	if !names {

@@ -408,7 +408,10 @@ func TestExtentsAgainstBytes(t *testing.T) {
 		offset := rapid.IntRange(0, size)
 		last := r.attr(ino)
 		var folds []Fold // that were made of what the file had at some time
+		var moves []Move // likewise
 		rt.Repeat(map[string]func(*rapid.T){
+			"plan":     func(*rapid.T) { moves = append(moves, r.moves()...) },
+			"relocate": func(*rapid.T) { r.relocate(moves) },
 			"look": func(rt *rapid.T) {
 				folds = append(folds, r.folds(ino, rapid.IntRange(0, 60).Draw(rt, "least"))...)
 			},

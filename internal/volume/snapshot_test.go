@@ -106,7 +106,7 @@ func see(t fataler, v View) image {
 	im := image{inodes: map[ids.Inode]sight{}, refs: map[ref]bool{}}
 	im.usage, err = v.Stat()
 	must(err)
-	im.usage.Collections = 0
+	im.usage.Collections, im.usage.Relocations = 0, 0
 	var walk func(ino ids.Inode)
 	walk = func(ino ids.Inode) {
 		if _, ok := im.inodes[ino]; ok {
@@ -381,7 +381,10 @@ func TestSnapshotsAgainstImages(t *testing.T) {
 			files[ino] = c
 		}
 		var folds []Fold
+		var moves []Move
 		foldOne := func(rt *rapid.T) {
+			r.relocate(moves) // planned at the last call
+			moves = r.moves()
 			if all := slices.Sorted(maps.Keys(files)); len(all) > 0 {
 				folds = append(folds, r.folds(some(rt, all), rapid.IntRange(0, 60).Draw(rt, "least"))...)
 			}

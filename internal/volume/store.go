@@ -280,6 +280,8 @@ type counters struct {
 	Below   ids.Inode `cbor:"7,keyasint,omitempty"`
 	Later   []uint64  `cbor:"8,keyasint,omitempty"`
 	Remains uint64    `cbor:"9,keyasint,omitempty"` // how many inodes are to be taken apart
+
+	Relocations uint64 `cbor:"10,keyasint,omitempty"` // how many Relocate commands were applied
 }
 
 // session is the record of an open session.

@@ -261,7 +261,7 @@ func (r *Result) AttrOf(ino ids.Inode) *Attr {
 }
 
 // Command is one entry of a volume's log. Exactly one of Open, End, Ops, Barrier, Reach,
-// Away, Back, Collect, Snapshot, DropSnapshot, Fold.
+// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate.
 type Command struct {
 	Open *OpenSession `cbor:"1,keyasint,omitempty"`
 	End  ids.Session  `cbor:"2,keyasint,omitempty"`
@@ -301,6 +301,8 @@ type Command struct {
 	// Brief has the results of Ops tell an inode's attributes only once, with the last operation that
 	// touches it; and with each that moves a directory. Every replica stores the results.
 	Brief bool `cbor:"17,keyasint,omitempty"`
+	// Relocate points extents at other blocks with the same bytes. Contents and attributes do not change.
+	Relocate *Relocate `cbor:"18,keyasint,omitempty"`
 }
 
 // Fold says that the block of Extent has the bytes that the file has there, in its Version. There are

@@ -51,8 +51,8 @@ func (a *Attrs) Get(ino ids.Inode) (at Attr, bare bool, err error) {
 func (a *Attrs) Close() error { return a.it.Close() }
 
 // PastBytes returns how many bytes snapshots alone keep: the content of what was changed or removed
-// since. It looks at that alone, until ctx ends; whole: that was all. A block counts once, and
-// not while the file has a part of it. The view's reader has to give one moment.
+// since. It looks at that alone, until ctx ends; whole: that was all. A block counts once, without
+// the parts that the file still has. The view's reader has to give one moment.
 func (v View) PastBytes(ctx context.Context) (n uint64, whole bool, err error) {
 	defer caught(&err)
 	s := &v.s
@@ -76,8 +76,8 @@ func (v View) PastBytes(ctx context.Context) (n uint64, whole bool, err error) {
 			switch {
 			case e.Block == nil:
 				n += uint64(e.Len)
-			case blocks.Takes(*e.Block) && !s.uses(now, inoOf(k[9:]), &e):
-				blocks.Add(*e.Block, e.From+e.Len)
+			case blocks.Takes(*e.Block):
+				blocks.Add(*e.Block, e.From+e.Len-s.uses(now, inoOf(k[9:]), &e))
 			}
 			return ctx.Err() == nil
 		})
@@ -105,9 +105,9 @@ func (s *store) remains(ctx context.Context, blocks *Sample, n *uint64) {
 	})
 }
 
-// uses reports whether ino has a part of the block of e, which it had, in its old place yet. it is
+// uses returns how many bytes of the block of e, up to the end of e, ino still has in their old place. it is
 // over all extents.
-func (s *store) uses(it *pebble.Iterator, ino ids.Inode, e *Extent) bool {
+func (s *store) uses(it *pebble.Iterator, ino ids.Inode, e *Extent) (n uint32) {
 	file := s.key(tagExtent, uint64(ino))
 	from := e.Off - min(e.Off, uint64(e.From))
 	for ok := it.SeekGE(s.key(tagExtent, uint64(ino), from)); ok && bytes.HasPrefix(it.Key(), file); ok = it.Next() {
@@ -117,15 +117,15 @@ func (s *store) uses(it *pebble.Iterator, ino ids.Inode, e *Extent) bool {
 		}
 		var p Extent
 		s.decode(it.Key(), val, &p)
-		if p.Block != nil && *p.Block == *e.Block {
-			return true
-		}
-		if p.Off >= from+MaxBlock {
+		if p.Off >= e.End() {
 			break
+		}
+		if p.Block != nil && *p.Block == *e.Block {
+			n += p.Part(from, e.End()).Len
 		}
 	}
 	if err := it.Error(); err != nil {
 		fail(readClass(err), file, err)
 	}
-	return false
+	return min(n, e.From+e.Len)
 }

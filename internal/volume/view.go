@@ -245,6 +245,7 @@ type Usage struct {
 	Retired bool `cbor:"3,keyasint,omitempty"` // it takes no new files any more
 
 	Collections uint64 `cbor:"4,keyasint,omitempty"` // number of the last one: see Command.Collect
+	Relocations uint64 `cbor:"5,keyasint,omitempty"` // grows whenever extents may have moved to other blocks
 }
 
 // Stat returns the exact usage at the reader's moment.
@@ -255,7 +256,7 @@ func (v View) Stat() (u Usage, err error) {
 		return Usage{Inodes: p.Inodes, Bytes: p.Bytes}, nil
 	}
 	c := v.s.counters()
-	return Usage{Inodes: c.Inodes, Bytes: c.Bytes, Retired: c.Retired, Collections: c.Collections}, nil
+	return Usage{Inodes: c.Inodes, Bytes: c.Bytes, Retired: c.Retired, Collections: c.Collections, Relocations: c.Relocations}, nil
 }
 
 // WalkBlocks calls fn for the block of every extent of the volume and of all its
@@ -263,14 +264,19 @@ func (v View) Stat() (u Usage, err error) {
 // for each extent that names it; need is how many of its bytes that extent relies on:
 // it is at least so long. The view's reader has to give one moment: while a snapshot is
 // dropped, what names a block moves.
-func (v View) WalkBlocks(fn func(name BlockName, need uint32) bool) (err error) {
+func (v View) WalkBlocks(fn func(name BlockName, need uint32) bool) error {
+	return v.WalkExtents(func(_ ids.Inode, e *Extent) bool { return fn(*e.Block, e.From+e.Len) })
+}
+
+// WalkExtents is WalkBlocks with the extents themselves and their files.
+func (v View) WalkExtents(fn func(ino ids.Inode, e *Extent) bool) (err error) {
 	defer caught(&err)
 	v.s.then = nil
 	more := true
 	tell := func(k, val []byte) bool {
 		var e Extent
 		v.s.decode(k, val, &e)
-		more = e.Block == nil || fn(*e.Block, e.From+e.Len)
+		more = e.Block == nil || fn(inoOf(k), &e)
 		return more
 	}
 	lo := v.s.key(tagExtent)
@@ -282,7 +288,7 @@ func (v View) WalkBlocks(fn func(name BlockName, need uint32) bool) (err error) 
 		past := v.s.kept(s.id, lo)
 		v.s.scan(past, after(past), func(k, val []byte) bool {
 			old, there := pastValue(val)
-			return !there || tell(k, old)
+			return !there || tell(k[9:], old) // behind the snapshot's number and the tag
 		})
 	}
 	return nil

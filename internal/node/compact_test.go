@@ -1,0 +1,104 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// An open image is overwritten at random while it is compacted, the leadership moves, and at last the leader stops.
+// The image equals its model, and the disks end below 1.3 times its size.
+func TestCompactionAcrossLeaders(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+	defer cancel()
+	ok := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	const fold = 600 * time.Millisecond
+	cfg := config(t)
+	cfg.fold = fold
+	ok(Found(cfg))
+	n1, stop1 := start(t, cfg)
+	settled(t, n1, 1)
+	nodes := []*Node{n1}
+	for range 2 {
+		_, cfg, stop := join(t, ctx, n1, record.RoleStore)
+		stop()
+		cfg.fold = fold
+		n, _ := start(t, cfg)
+		nodes = append(nodes, n)
+	}
+	for _, n := range nodes {
+		voters(t, n, 1, 2, 3)
+	}
+	writer := nodes[2].venus
+	e, o, err := writer.Create(ctx, fusefs.Caller{}, ids.RootInode, "image", 0o644, 2)
+	ok(err)
+	const size, page = 32 << 20, 64 << 10
+	ino, model, random := e.Attr.Ino, make([]byte, size), rand.NewChaCha8([32]byte{})
+	write := func(off, n int) {
+		random.Read(model[off : off+n])
+		_, err := writer.Write(ctx, ino, o.Handle, uint64(off), model[off:off+n], fusefs.WriteInfo{})
+		ok(err)
+		writer.Replied(fusefs.OpWrite, ino)
+	}
+	for off := 0; off < size; off += volume.MaxBlock {
+		write(off, volume.MaxBlock)
+	}
+	overwrite := func(pages int) {
+		for range pages {
+			write(int(random.Uint64()%(size-page)), page)
+		}
+		ok(writer.Fsync(ctx, ino, o.Handle, false))
+	}
+	usage := func() volume.Usage {
+		u, err := nodes[2].usage(nodes[2].root)
+		ok(err)
+		return u
+	}
+	lead := func(to *Node) {
+		await(t, "the leadership moves", func() bool {
+			if i := slices.IndexFunc(nodes, func(n *Node) bool { return n.root.IsLeader() }); i >= 0 && nodes[i] != to {
+				_ = nodes[i].root.TransferLeadership(ctx, to.id) // tried until it works
+			}
+			return to.root.IsLeader()
+		})
+	}
+	for _, leader := range []*Node{nodes[1], n1} {
+		lead(leader)
+		overwrite(size / page / 2)
+		before := usage().Relocations
+		await(t, "the leader relocates blocks while the image is written", func() bool { overwrite(4); return usage().Relocations > before })
+	}
+	overwrite(size / page / 2)
+	stop1()
+	overwrite(4)
+
+	for _, n := range nodes[1:] {
+		await(t, "the disk holds at most 1.3 times the image", func() bool {
+			n.blocks.Reclaim(ctx, func() bool { return false }) // saves the wait for the next collection
+			return n.segs.Stats().Disk <= size*13/10
+		})
+	}
+	for _, n := range []*Node{nodes[2], nodes[1]} {
+		got := make([]byte, size)
+		_, err := n.venus.Read(ctx, ino, 0, 0, got)
+		ok(err)
+		n.venus.Replied(fusefs.OpRead, ino)
+		if !bytes.Equal(got, model) {
+			t.Errorf("%v reads something else than was written", n.id)
+		}
+	}
+}
