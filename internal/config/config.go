@@ -143,7 +143,7 @@ func setShare(p *float64, v string) error {
 
 func setLevel(p *slog.Level, v string) error {
 	var name string
-	if err := setOneOf(&name, v, "debug", "info", "warn", "error"); err != nil {
+	if err := setOneOf(&name, strings.ToLower(v), "debug", "info", "warn", "error"); err != nil {
 		return err
 	}
 	return p.UnmarshalText([]byte(name))

@@ -23,7 +23,7 @@ func write(t *testing.T, text string) string {
 // TestOrder: the flag goes over the file, the file over the default, and each
 // value says where it came from.
 func TestOrder(t *testing.T) {
-	p := write(t, "# mine\nmount = \"/tree\"\nshare = 0.5\n\nlog-level = \"debug\"\nlabels = [\"place=attic\", \"owner=ana\"]\nmetrics = \"\"\n")
+	p := write(t, "# mine\nmount = \"/tree\"\nshare = 0.5\n\nlog-level = \"DEBUG\"\nlabels = [\"place=attic\", \"owner=ana\"]\nmetrics = \"\"\n")
 	fl := &Flags{}
 	for _, f := range fl.List() {
 		if f.Name() == "mount" {
