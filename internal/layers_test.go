@@ -12,7 +12,7 @@ import (
 // of one line may import each other.
 var layers = [][]string{
 	{"ids", "errs", "health", "wire", "clock", "disk", "plain", "metric", "need"},
-	{"signals", "comm", "procinfo"},
+	{"signals", "comm", "procinfo", "cgroup"},
 	{"heir"},
 	{"image"},
 	{"criu"},

@@ -78,24 +78,26 @@ func TestReproducible(t *testing.T) {
 	}
 }
 
-// TestUnitFile lets systemd judge the unit.
+// TestUnitFile lets systemd judge the units.
 func TestUnitFile(t *testing.T) {
 	need.Program(t, "systemd-analyze")
-	b, err := os.ReadFile("unum.service")
-	if err != nil {
-		t.Fatal(err)
+	dir, args := t.TempDir(), []string{"verify", "--man=no"}
+	for _, name := range []string{"unum.service", "unum-jobs.service"} {
+		b, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// It looks for the program too, which is not installed here.
+		text := strings.ReplaceAll(string(b), "ExecStart=/usr/bin/unum ", "ExecStart=/bin/true ")
+		if name == "unum.service" && text == string(b) {
+			t.Fatal("the unit does not start /usr/bin/unum")
+		}
+		args = append(args, filepath.Join(dir, name))
+		if err := os.WriteFile(args[len(args)-1], []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
 	}
-	// It looks for the program and the manual too, which are not installed here.
-	text := strings.ReplaceAll(string(b), "/usr/bin/unum", "/bin/true")
-	text = strings.ReplaceAll(text, "Documentation=man:unum(1) man:unum-up(1)\n", "")
-	if text == string(b) {
-		t.Fatal("the unit does not start /usr/bin/unum")
-	}
-	p := filepath.Join(t.TempDir(), "unum.service")
-	if err := os.WriteFile(p, []byte(text), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if out, err := exec.Command("systemd-analyze", "verify", p).CombinedOutput(); err != nil || strings.Contains(string(out), "unum") {
+	if out, err := exec.Command("systemd-analyze", args...).CombinedOutput(); err != nil || strings.Contains(string(out), "unum") {
 		t.Errorf("%v: %s", err, out)
 	}
 }
@@ -159,7 +161,7 @@ func TestPackage(t *testing.T) {
 echo 'PRUNEFS="nfs fuse.sshfs"' > "$R/etc/updatedb.conf"
 at dpkg --no-triggers -i /run/unum.deb || die install
 changed > "$W/installed"
-for f in /usr/bin/unum /lib/systemd/system/unum.service /etc/unum/unum.toml /usr/share/man/man1/unum-up.1.gz /usr/share/doc/unum/copyright \
+for f in /usr/bin/unum /lib/systemd/system/unum{,-jobs}.service /usr/share/doc/unum/docs/install.md /etc/unum/unum.toml /usr/share/man/man1/unum-up.1.gz /usr/share/doc/unum/copyright \
   /usr/share/bash-completion/completions/unum /usr/share/zsh/vendor-completions/_unum /usr/share/fish/vendor_completions.d/unum.fish; do
   [ -f "$R$f" ] || die "no $f"
 done

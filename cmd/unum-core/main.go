@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/lab"
 	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/proc"
 	"github.com/unum-os/unum/internal/proc/face"
 	"github.com/unum-os/unum/internal/signals"
 )
@@ -37,7 +38,7 @@ func exit(n int) error {
 
 func main() {
 	comm.Set()
-	fusefs.GuardMain()
+	fusefs.GuardMain(func(dir string) { proc.KillShims(proc.ShimMount, dir) })
 	lab.InitMain()
 	face.Program = os.Getenv("UNUM_EXE")
 	ctx := signals.Context(context.Background())

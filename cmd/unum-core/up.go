@@ -49,6 +49,7 @@ type starting struct {
 	peer   string      // of up --peer
 	role   record.Role // to become; 0: what the directory or the token says
 	guest  bool        // of join --no-store
+	logTo  io.Writer   // nil: standard error
 }
 
 // startWait is the default of --wait of up and join: longer than an election and
@@ -134,7 +135,7 @@ func (s *starting) load() (node.Config, error) {
 		}
 	}
 	c := node.Config{Without: lost, Peer: s.peer, Role: s.role, Dir: l.Dir, Mount: l.Mount, Addr: l.Addr, Share: l.Share, Metrics: l.Metrics, Labels: l.Labels, JobOutput: int64(l.JobOutput),
-		Settings: l.Values(), Build: version(), Socket: control.Path(), Log: logger(l.Settings), ClockFile: os.Getenv("UNUM_CLOCK_FILE")}
+		Settings: l.Values(), Build: version(), Socket: control.Path(), Log: logger(l.Settings, s.logTo), ClockFile: os.Getenv("UNUM_CLOCK_FILE")}
 	if c.Hostname, err = os.Hostname(); err != nil {
 		return c, err
 	}
@@ -148,12 +149,15 @@ func (s *starting) load() (node.Config, error) {
 	return c, check(role)
 }
 
-func logger(s config.Settings) *slog.Logger {
+func logger(s config.Settings, out io.Writer) *slog.Logger {
+	if out == nil {
+		out = os.Stderr
+	}
 	o := &slog.HandlerOptions{Level: s.LogLevel}
 	if s.LogFormat == "json" {
-		return slog.New(slog.NewJSONHandler(os.Stderr, o))
+		return slog.New(slog.NewJSONHandler(out, o))
 	}
-	return slog.New(slog.NewTextHandler(os.Stderr, o))
+	return slog.New(slog.NewTextHandler(out, o))
 }
 
 // hold takes the pid file for what do does, and gives it back after.
@@ -167,9 +171,60 @@ func hold(do func() error) error {
 	return errors.Join(err, pf.Release())
 }
 
+// readyLimit is how long the supervisor waits for a node to become healthy. The machine's boot
+// waits as long, and must finish although the other nodes are off.
+const readyLimit = 30 * time.Second
+
+// windDown waits until the daemon is told to end, and does with mount and jobs what the cause
+// calls for. It ends the process if the next daemon takes both over. run is the node's context.
+func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace, drain <-chan os.Signal) {
+	handOver := func(code int) {
+		if err := n.HandOver(); err != nil {
+			log.Warn("the next daemon cannot take over the mount", "err", err)
+			return
+		}
+		log.Info("the mount and the commands are left to the next daemon", "for", fusefs.KeepFor)
+		os.Exit(code) // all locks go at once, and nothing is taken down
+	}
+	moveJobs := func(reason string) {
+		if err := n.ShutDown(run, reason); err != nil {
+			log.Warn("not all jobs have moved", "err", err)
+		}
+	}
+	select {
+	case <-replace:
+		if supervised() {
+			handOver(codeKept)
+		} else {
+			handOver(0)
+		}
+		return
+	case <-ctx.Done():
+	}
+	cause := daemon.Stopped
+	if sig, _ := signals.Ended(ctx); sig == syscall.SIGTERM || sig == syscall.SIGHUP { // a login session gets both
+		var err error
+		if cause, err = daemon.WhyEnding(run); err != nil {
+			log.Warn("systemd does not say why the daemon ends, so no job moves", "err", err)
+		}
+	}
+	switch {
+	case cause == daemon.ShutDown:
+		moveJobs("that machine was shut down")
+		n.KillJobs("the machine was shut down")
+	case len(drain) > 0:
+		moveJobs("the daemon of that node was stopped")
+		n.KillJobs("the daemon was stopped by unum down --drain, or by the removal of the package")
+	case cause == daemon.Restarted:
+		handOver(0)
+		moveJobs("the daemon of that node was restarted")
+	}
+}
+
 // serve runs the node in the foreground, and tells the supervisor, if there is
 // one. A person reads news, if there is any, when the node is healthy.
 func serve(ctx context.Context, c node.Config, super daemon.Notifier, news string) error {
+	c.JobsGroup = daemon.JobsGroup(ctx)
 	n, err := node.Open(c)
 	if err != nil {
 		return err
@@ -179,38 +234,23 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 			c.Log.Warn("the supervisor was not told", "err", err)
 		}
 	}
-	replace := make(chan os.Signal, 1)
+	replace, drain := make(chan os.Signal, 1), make(chan os.Signal, 1)
 	signal.Notify(replace, daemon.SignalHandOver)
+	signal.Notify(drain, daemon.SignalDrain)
 	run, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	go func() {
-		select {
-		case <-replace:
-		case <-ctx.Done():
-			term := errors.Is(context.Cause(ctx), signals.Signal(syscall.SIGTERM))
-			if !term || !daemon.Restarting(run) {
-				if term && daemon.ShuttingDown(run) {
-					if err := n.ShutDown(run); err != nil {
-						c.Log.Warn("not all jobs have moved before the machine shuts down", "err", err)
-					}
-				}
-				end()
-				return
-			}
-		}
-		if err := n.HandOver(); err != nil {
-			c.Log.Warn("the next daemon begins anew", "err", err)
-			end()
-			return
-		}
-		c.Log.Info("the mount and the commands are left to the next daemon", "for", fusefs.KeepFor)
-		os.Exit(0) // all locks go at once, and nothing is taken down
+		defer end()
+		windDown(ctx, run, n, c.Log, replace, drain)
 	}()
+	late := time.AfterFunc(readyLimit, func() { tell("READY=1") })
+	defer late.Stop()
 	leaveOut(ctx, c)
 	done := make(chan error, 1)
 	go func() { done <- n.Run(run) }()
 	go func() {
 		if waitHealthy(ctx, c.Socket, func(why string) { tell("STATUS=" + why) }) == nil {
+			late.Stop()
 			tell("READY=1", "STATUS=healthy")
 			if news != "" {
 				fmt.Println(news)
@@ -255,7 +295,11 @@ func greeting(c node.Config) string {
 
 // askHealthy returns nil when the daemon behind the socket is healthy.
 func askHealthy(ctx context.Context, sock string) error {
-	return cli.Healthy(ctx, sock)
+	err := cli.Healthy(ctx, sock)
+	if errors.Is(err, control.ErrNoDaemon) {
+		return errors.New("the daemon is starting")
+	}
+	return err
 }
 
 // lookLimit bounds one question to a daemon that starts whether it is healthy.
@@ -284,22 +328,33 @@ func waitHealthy(ctx context.Context, sock string, tell func(why string)) error 
 	}
 }
 
-// background starts the node that is in c.Dir, or a new one, as a process of its
-// own.
+// background starts the node that is in c.Dir, or a new one: through systemd if it can, else as
+// a process of its own.
 func (s *starting) background(ctx context.Context, c node.Config) error {
-	argv := append([]string{c.Exe, "up", "--config", s.file}, s.flags.Args()...)
-	if s.lost != "" {
-		argv = append(argv, "--without", s.lost)
-	}
-	if s.peer != "" {
-		argv = append(argv, "--peer", s.peer)
-	}
 	was, err := node.Exists(c.Dir)
 	if err != nil {
 		return err
 	}
-	pid, err := daemon.Start(ctx, daemon.Spec{Argv: argv, Env: os.Environ(), Log: s.log, Wait: time.Duration(s.wait), Tell: os.Stderr,
-		Healthy: func(ctx context.Context) error { return askHealthy(ctx, c.Socket) }})
+	spec := daemon.Spec{Argv: append([]string{c.Exe, "up", "--config", s.file}, s.flags.Args()...), Log: s.log, Wait: time.Duration(s.wait), Tell: os.Stderr,
+		Healthy: func(ctx context.Context) error { return askHealthy(ctx, c.Socket) }}
+	var pid int
+	how := "unum: " + daemon.Service + " runs the node, and starts it at every boot"
+	if why := unitObstacle(ctx, c); why == nil {
+		pid, err = s.startUnit(ctx, c, spec)
+	} else {
+		how = fmt.Sprintf("unum: the node runs without systemd's unit, so nothing starts it after a reboot: %v", why)
+		if s.lost != "" {
+			spec.Argv = append(spec.Argv, "--without", s.lost)
+		}
+		if s.peer != "" {
+			spec.Argv = append(spec.Argv, "--peer", s.peer)
+		}
+		spec.Env = os.Environ()
+		pid, err = daemon.Start(ctx, spec)
+	}
+	if pid > 0 {
+		fmt.Println(how)
+	}
 	if is, _ := node.Exists(c.Dir); is && !was { // also if it is not healthy: the next up finds a node
 		fmt.Println(founded(c))
 	}
@@ -325,7 +380,10 @@ const codeLeft = 3
 const exitCodes = `
 In the foreground it ends with code 0 after SIGTERM, 128+n after another signal,
 and 3 when this machine has left its cluster. With -d: 0 when the node is healthy,
-1 when it runs but is not healthy in time, 125 when it does not run.`
+1 when it runs but is not healthy in time, 125 when it does not run.
+
+Where the package is installed and systemd runs, -d starts and enables unum.service,
+which then uses the same settings at every boot.`
 
 // without is said of up.
 const without = `
@@ -358,6 +416,53 @@ func meet(ctx context.Context, addr string) error {
 	})
 }
 
+// up starts the node, and makes it first if there is none.
+func (s *starting) up(ctx context.Context) error {
+	if _, runs, err := daemon.Running(pidPath()); err != nil {
+		return err
+	} else if runs && s.peer != "" && s.lost == "" && len(s.flags.Args()) == 0 {
+		return meet(ctx, s.peer)
+	}
+	super := daemon.NewNotifier()
+	c, err := s.load()
+	if err != nil {
+		return err
+	}
+	if s.detach {
+		// A plain word rather than a log's; and systemd would start it again without these flags.
+		if err := hold(func() error { _, err := isNode(c); return err }); err != nil {
+			return err
+		}
+		return s.background(ctx, c)
+	}
+	return hold(func() error {
+		was, err := isNode(c)
+		if err != nil {
+			return err
+		}
+		if was {
+			return serve(ctx, c, super, "")
+		}
+		if err := node.Found(c); err != nil {
+			return err
+		}
+		return serve(ctx, c, super, founded(c))
+	})
+}
+
+// isNode reports whether c.Dir holds a node, and refuses the flags that need one if it does not.
+func isNode(c node.Config) (bool, error) {
+	switch is, err := node.Exists(c.Dir); {
+	case is || err != nil:
+		return is, err
+	case c.Peer != "":
+		return false, errs.E(errs.NotFound, "look for the others", c.Dir, "there is no node here").WithRemedy("give its directory by --dir; unum join ADDR TOKEN joins a cluster")
+	case c.Without != 0:
+		return false, errs.E(errs.NotFound, "go on alone", c.Dir, "there is no node here").WithRemedy("give its directory by --dir; where there is none, unum up without --without makes a new cluster, unum join ADDR TOKEN joins one")
+	}
+	return false, nil
+}
+
 func upCommand() *cobra.Command {
 	var s starting
 	cmd := &cobra.Command{
@@ -367,37 +472,10 @@ func upCommand() *cobra.Command {
 		Example: "  unum up\n  unum up -d\n  unum up --without n2\n  unum up --peer 192.168.1.20\n  unum up --dir /srv/unum --labels place=attic,failure-domain=rack1",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if _, runs, err := daemon.Running(pidPath()); err != nil {
-				return err
-			} else if runs && s.peer != "" && s.lost == "" && len(s.flags.Args()) == 0 {
-				return meet(cmd.Context(), s.peer)
+			if !s.detach && supervised() {
+				return s.runAsService(cmd.Context(), cmd.Flags().Changed("log-file"))
 			}
-			super := daemon.NewNotifier()
-			c, err := s.load()
-			if err != nil {
-				return err
-			}
-			if s.detach {
-				if err := hold(func() error { return nil }); err != nil { // a plain word rather than a log's
-					return err
-				}
-				return s.background(cmd.Context(), c)
-			}
-			return hold(func() error {
-				if was, err := node.Exists(c.Dir); err != nil {
-					return err
-				} else if !was && c.Peer != "" {
-					return errs.E(errs.NotFound, "look for the others", c.Dir, "there is no node here").WithRemedy("give its directory by --dir; unum join ADDR TOKEN joins a cluster")
-				} else if !was && c.Without != 0 {
-					return errs.E(errs.NotFound, "go on alone", c.Dir, "there is no node here").WithRemedy("give its directory by --dir; where there is none, unum up without --without makes a new cluster, unum join ADDR TOKEN joins one")
-				} else if !was {
-					if err := node.Found(c); err != nil {
-						return err
-					}
-					return serve(cmd.Context(), c, super, founded(c))
-				}
-				return serve(cmd.Context(), c, super, "")
-			})
+			return s.up(cmd.Context())
 		},
 	}
 	nodeFlags(cmd, &s)

@@ -63,7 +63,7 @@ func Connect(ctx context.Context, path string) (*net.UnixConn, error) {
 		why := err
 		switch {
 		case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ECONNREFUSED):
-			why = errors.New("no daemon is running on this machine")
+			why = ErrNoDaemon
 		case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
 			return nil, errs.E(errs.Permission, "", "", "the daemon's socket %s is not open to this user", path)
 		}
@@ -75,6 +75,9 @@ func Connect(ctx context.Context, path string) (*net.UnixConn, error) {
 	}
 	return c.(*net.UnixConn), nil
 }
+
+// ErrNoDaemon is in the error of a call to a socket on which nobody listens.
+var ErrNoDaemon = errors.New("no daemon is running on this machine")
 
 type wrapped struct {
 	err  error

@@ -287,7 +287,8 @@ func TestUnit(t *testing.T) {
 		"0::/system.slice/ssh.service\n":                                "",
 		"0::/user.slice/user-0.slice/session-1.scope\n":                 "",
 		"3:cpu:/unum.service\n":                                         "",
-		"rubbish":                                                       "",
+		"0::/unum-jobs.service/unum/c-n1/shim-7\n":                      "",
+		"rubbish": "",
 	} {
 		if got := unit(text); got != want {
 			t.Errorf("%q: %q, want %q", text, got, want)
@@ -295,15 +296,43 @@ func TestUnit(t *testing.T) {
 	}
 }
 
-// TestRestarts: what systemd is at when it ends the daemon.
-func TestRestarts(t *testing.T) {
-	const jobs = "1201 nginx.service restart waiting\n1207 unum.service %s running\n"
-	for job, want := range map[string]bool{"restart": true, "stop": false, "start": false} {
-		if got := restarts(fmt.Sprintf(jobs, job), "unum.service"); got != want {
-			t.Errorf("%s: %v", job, got)
+// TestCause: what systemd is doing when it ends the daemon.
+func TestCause(t *testing.T) {
+	const other = "1201 nginx.service restart waiting\n"
+	for _, c := range []struct {
+		jobs, unit string
+		want       Cause
+	}{
+		{"1207 unum.service restart running\n", Service, Restarted},
+		{"1207 unum.service restart running\n", "", Stopped},
+		{"1207 unum.service stop running\n", Service, Stopped},
+		{"1207 unum.service stop running\n1300 shutdown.target start waiting\n", Service, ShutDown},
+		{"1300 shutdown.target start waiting\n1301 session-3.scope stop running\n", "", ShutDown},
+		{"No jobs running.\n", Service, Stopped},
+	} {
+		if got := cause(other+c.jobs, c.unit); got != c.want {
+			t.Errorf("%q, unit %q: %v, want %v", c.jobs, c.unit, got, c.want)
 		}
 	}
-	if restarts("No jobs running.\n", "unum.service") {
-		t.Error("without a job")
+}
+
+// TestDropIn: systemd must read each argument as it was typed. test/guests has it do so.
+func TestDropIn(t *testing.T) {
+	text := dropInText([]string{"/usr/bin/unum", "up", "--config", "", "--dir", "/srv/a b/100%$HOME\"\\\nExecStart=/bin/false"}, []string{"UNUM_CRIU=/opt/$x"}, "/srv/100%")
+	want := `"/usr/bin/unum" "up" "--config" "" "--dir" "/srv/a b/100%%$$HOME\"\\\nExecStart=/bin/false"`
+	if got := execStarts(text); len(got) != 1 || got[0] != want {
+		t.Errorf("command lines %q, want %s", got, want)
+	}
+	for _, line := range []string{`RequiresMountsFor="/srv/100%%"`, `Environment="UNUM_CRIU=/opt/$x"`, "ExecStart="} {
+		if !strings.Contains(text, "\n"+line+"\n") {
+			t.Errorf("no line %s in\n%s", line, text)
+		}
+	}
+}
+
+// TestTestsLeaveTheUnitAlone: a program other than the package's never gets the machine's unit.
+func TestTestsLeaveTheUnitAlone(t *testing.T) {
+	if UnitObstacle(t.Context(), os.Args[0]) == nil {
+		t.Error("the unit would be started for this test's program")
 	}
 }

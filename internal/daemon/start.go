@@ -46,7 +46,7 @@ type Spec struct {
 // not healthy in time, or ctx ends, it goes on in the background: the pid comes
 // with an error of class Timeout, or the context's.
 func Start(ctx context.Context, s Spec) (pid int, err error) {
-	log, from, err := openLog(s.Log)
+	log, from, err := OpenLog(s.Log)
 	if err != nil {
 		return 0, err
 	}
@@ -61,7 +61,11 @@ func Start(ctx context.Context, s Spec) (pid int, err error) {
 	}
 	ended := make(chan error, 1) // nobody may be left to hear it
 	go func() { ended <- cmd.Wait() }()
-	pid = cmd.Process.Pid
+	return s.await(ctx, from, ended, func() int { return cmd.Process.Pid })
+}
+
+// await waits until the process is healthy or has ended. from is the size of its log before the start.
+func (s Spec) await(ctx context.Context, from int64, ended <-chan error, process func() int) (int, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, s.Wait, errs.Timeout.Err())
 	defer cancel()
 	w := waiting{out: s.Tell}
@@ -74,11 +78,11 @@ func Start(ctx context.Context, s Spec) (pid int, err error) {
 			if err == nil {
 				err = errors.New("it stopped by itself")
 			}
-			return 0, errs.E(errs.Unavailable, "start the node", "", "it ended before it was healthy (%v)%s", err, tail(s.Log, from))
+			return 0, s.endedEarly(err, from)
 		default:
 		}
 		if why == nil {
-			return pid, nil
+			return process(), nil
 		}
 		// What a look says that was cut short is no news.
 		if ctx.Err() == nil {
@@ -87,6 +91,7 @@ func Start(ctx context.Context, s Spec) (pid int, err error) {
 		select {
 		case <-look.C:
 		case <-ctx.Done():
+			pid := process()
 			if !errors.Is(context.Cause(ctx), errs.Timeout.Err()) {
 				return pid, context.Cause(ctx)
 			}
@@ -94,6 +99,10 @@ func Start(ctx context.Context, s Spec) (pid int, err error) {
 				WithRemedy("unum status; the log is %s", s.Log)
 		}
 	}
+}
+
+func (s Spec) endedEarly(how error, from int64) error {
+	return errs.E(errs.Unavailable, "start the node", "", "it ended before it was healthy (%v)%s", how, tail(s.Log, from))
 }
 
 // askLimit is how long one look waits for the daemon's answer.
@@ -107,8 +116,8 @@ func ask(ctx context.Context, healthy func(context.Context) error) error {
 	return healthy(ctx)
 }
 
-// openLog opens a log to append to and returns its size.
-func openLog(path string) (*os.File, int64, error) {
+// OpenLog opens a log to append to and returns its size.
+func OpenLog(path string) (*os.File, int64, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, 0, errs.Wrap(err, "make the log's directory", filepath.Dir(path))
 	}

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
-	"strings"
 	"syscall"
 	"time"
 
@@ -26,8 +24,20 @@ func Stop(ctx context.Context, path string, wait time.Duration, tell io.Writer) 
 // SignalHandOver has a daemon end and leave all that it can to the next one.
 const SignalHandOver = syscall.SIGUSR1
 
-// HandOver is Stop for a daemon that is started again soon. One that systemd supervises is
-// restarted through systemd: class Invalid.
+// SignalDrain has a daemon move its jobs to other nodes, and kill the rest, when it is next stopped.
+const SignalDrain = syscall.SIGUSR2
+
+// Drain is Stop for a daemon that must leave no job behind.
+func Drain(ctx context.Context, path string, wait time.Duration, tell io.Writer) (int, error) {
+	if pid, runs, err := Running(path); err == nil && runs && pid > 0 {
+		if err := terminate(path, pid, SignalDrain); err != nil {
+			return pid, err
+		}
+	}
+	return Stop(ctx, path, wait, tell)
+}
+
+// HandOver is Stop for a daemon that is started again soon.
 func HandOver(ctx context.Context, path string, wait time.Duration, tell io.Writer) (int, error) {
 	return end(ctx, path, SignalHandOver, wait, tell)
 }
@@ -45,11 +55,9 @@ func end(ctx context.Context, path string, how syscall.Signal, wait time.Duratio
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, errs.Timeout.Err())
 	defer cancel()
-	if unit := unitOf(pid); unit != "" && how == SignalHandOver {
-		return pid, errs.E(errs.Invalid, "stop the node", unit, "systemd starts it again").WithRemedy("systemctl restart %s", unit)
-	} else if unit != "" {
-		if b, err := exec.CommandContext(ctx, "systemctl", "stop", "--no-block", unit).CombinedOutput(); err != nil {
-			return pid, errs.E(errs.Unavailable, "stop the node", unit, "systemctl: %v: %s", err, strings.TrimSpace(string(b)))
+	if unit := UnitOf(pid); unit != "" && how != SignalHandOver {
+		if _, err := systemctl(ctx, systemdLimit, "stop", "--no-block", unit); err != nil {
+			return pid, errs.E(errs.Unavailable, "stop the node", unit, "%v", err).WithRemedy("sudo unum down")
 		}
 	} else if err := terminate(path, pid, how); err != nil {
 		return pid, err
@@ -95,75 +103,4 @@ func terminate(path string, pid int, how syscall.Signal) error {
 		return (&errs.Error{Op: "stop the node", Subject: fmt.Sprintf("process %d", pid), Class: errs.ClassOf(err), Err: err}).WithRemedy("sudo unum down")
 	}
 	return nil
-}
-
-// systemdLimit bounds a question to systemd.
-const systemdLimit = time.Second
-
-// Restarting reports whether systemd ends this process to start it again. It does not say
-// so to the process, but it knows what it is at.
-func Restarting(ctx context.Context) bool {
-	unit := unitOf(os.Getpid())
-	if unit == "" {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, systemdLimit)
-	defer cancel()
-	b, err := exec.CommandContext(ctx, "systemctl", "list-jobs", "--no-legend", "--plain").Output()
-	return err == nil && restarts(string(b), unit)
-}
-
-// ShuttingDown reports whether systemd ends this process because the machine goes down.
-func ShuttingDown(ctx context.Context) bool {
-	if unitOf(os.Getpid()) == "" {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, shutdownAsk)
-	defer cancel()
-	b, _ := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // it fails for all states but "running"
-	return strings.TrimSpace(string(b)) == "stopping"
-}
-
-// shutdownAsk bounds the question to systemd whether the machine goes down: it has much to do then.
-const shutdownAsk = 3 * time.Second
-
-// restarts looks for a unit's job in what systemctl list-jobs says.
-func restarts(jobs, unit string) bool {
-	for line := range strings.Lines(jobs) {
-		if f := strings.Fields(line); len(f) >= 3 && f[1] == unit && f[2] == "restart" {
-			return true
-		}
-	}
-	return false
-}
-
-// unitOf returns the systemd service to which a process belongs, "" if systemd
-// does not run here or the process is in no service of that kind.
-func unitOf(pid int) string {
-	if _, err := os.Stat("/run/systemd/system"); err != nil {
-		return ""
-	}
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
-	if err != nil {
-		return ""
-	}
-	return unit(string(b))
-}
-
-// unit finds unum's own service in the text of /proc/PID/cgroup. A daemon that
-// somebody started by hand within another service (sshd's, a terminal's) is not
-// that service.
-func unit(cgroups string) string {
-	for line := range strings.Lines(cgroups) {
-		f := strings.SplitN(strings.TrimSuffix(line, "\n"), ":", 3)
-		if len(f) != 3 || f[1] != "" && f[1] != "name=systemd" {
-			continue
-		}
-		for part := range strings.SplitSeq(f[2], "/") {
-			if strings.HasPrefix(part, "unum") && strings.HasSuffix(part, ".service") {
-				return part
-			}
-		}
-	}
-	return ""
 }

@@ -79,8 +79,9 @@ var fuseDevice = unix.Mkdev(10, 229)
 
 // GuardMain does nothing in most processes. In one that a Mount with
 // Config.Guard started, it does the guard's work and exits. It must be the
-// first call of main.
-func GuardMain() {
+// first call of main. If the serving process dies and no other takes the mount over, the guard
+// calls each of orphaned with the directory before it ends the connection.
+func GuardMain(orphaned ...func(dir string)) {
 	v, ok := os.LookupEnv(guardEnv)
 	if !ok {
 		return
@@ -95,11 +96,11 @@ func GuardMain() {
 	if err != nil || kerr != nil {
 		os.Exit(2)
 	}
-	os.Exit(keepWatch(pid, d, k))
+	os.Exit(keepWatch(pid, d, k, orphaned))
 }
 
 // keepWatch returns the guard's exit status when its work is done.
-func keepWatch(pid int, limit, keep time.Duration) int {
+func keepWatch(pid int, limit, keep time.Duration, orphaned []func(dir string)) int {
 	// They are meant for the process that serves, and end this one with it.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
 	start, status, left := clock.Now(), 0, false
@@ -123,6 +124,9 @@ func keepWatch(pid int, limit, keep time.Duration) int {
 		}
 		if err != nil || n > 0 || os.Getppid() != pid || ending(pid) {
 			outlive(pid, keep)
+			for _, f := range orphaned {
+				f(os.Args[3])
+			}
 			break
 		}
 	}

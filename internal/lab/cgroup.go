@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/cgroup"
 	"github.com/unum-os/unum/internal/errs"
 )
 
@@ -76,14 +77,21 @@ func cgroupDirs(name, member string) ([]string, error) {
 // returns those made. A hierarchy that refuses (read-only, delegated) is left
 // out; without any the lab still works, but finds processes by name only.
 func makeCgroups(name, member string) ([]string, error) {
-	dirs, err := cgroupDirs(name, member)
+	hs, err := hierarchies()
 	if err != nil {
 		return nil, err
 	}
 	var made []string
-	for _, d := range dirs {
+	for _, h := range hs {
+		d := filepath.Join(h.Mount, "unum-lab", name, member)
+		if h.Type == "cgroup2" && len(cgroupPids([]string{d})) == 0 {
+			_ = removeCgroup(d) // of the node's last boot: a group that has delegated controllers takes no process
+		}
 		if makeAll(d, 0o755) != nil {
 			continue
+		}
+		if h.Type == "cgroup2" {
+			_ = cgroup.Make(h.Mount, filepath.Join("unum-lab", name)) // without controllers the node only lacks limits
 		}
 		// A cpuset takes no process before it has CPUs and memory.
 		for _, f := range []string{"cpuset.cpus", "cpuset.mems"} {

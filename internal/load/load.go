@@ -66,6 +66,9 @@ type Config struct {
 	// Share, between 0 and 1, is this node's part of a machine that several nodes
 	// share; 0: it has the machine for itself.
 	Share float64
+	// Jobs is the path of the control group (version 2) that holds the node's jobs. Its limits
+	// count, and those above it. Empty: those of this process.
+	Jobs string
 	// Own returns the use of the node's own jobs: never less than that is
 	// reported. May be nil. Called by the goroutine that samples.
 	Own func() Usage
@@ -117,6 +120,9 @@ func New(cfg Config) *Meter {
 	m := &Meter{cfg: cfg, cpus: float64(runtime.NumCPU()), speed: cpuSpeed(), warned: map[string]bool{}, buf: make([]byte, 64<<10)}
 	if cfg.Share == 0 {
 		m.group = findCgroup(cfg.proc)
+	}
+	if g := m.group; g != nil && g.v2 && cfg.Jobs != "" {
+		g.cpu.rel, g.cpuacct.rel, g.memory.rel = cfg.Jobs, cfg.Jobs, cfg.Jobs
 	}
 	m.Sample(clock.Now())
 	return m
@@ -172,7 +178,8 @@ func (m *Meter) Sample(now clock.Instant) sched.Load {
 	case m.cpuLimit.ok:
 		l.CPUs = min(m.cpuLimit.cpus, m.cpus)
 		c.used = m.cpuUsed()
-		l.Used, running = rate(c.used, m.last.used), float64(own.Jobs)
+		l.Used = rate(c.used, m.last.used)
+		running = max(float64(own.Jobs), l.Used*l.CPUs) // throttled threads do not count as running
 		l.MemTotal, l.MemUsed = mem.total, mem.total-mem.available
 	default:
 		c.cpu = m.cpuTimes()
@@ -183,7 +190,9 @@ func (m *Meter) Sample(now clock.Instant) sched.Load {
 		l.MemTotal, l.MemUsed = mem.total, mem.total-mem.available
 	}
 	if m.memLimit.ok && m.memLimit.bytes < l.MemTotal {
-		l.MemTotal, l.MemUsed = m.memLimit.bytes, m.memUsed()
+		// Programs outside the group may leave less than its limit does.
+		l.MemTotal = m.memLimit.bytes
+		l.MemUsed = max(m.memUsed(), l.MemTotal-min(l.MemTotal, mem.available))
 	}
 	l.Used = max(l.Used, rate(own.CPU, m.last.own))
 	l.MemUsed = min(max(l.MemUsed, own.Memory), l.MemTotal)

@@ -162,6 +162,24 @@ func TestSampleUnderALimit(t *testing.T) {
 	}
 }
 
+// TestSampleOfTheJobsGroup: the limits are those of the jobs, not of the daemon; and the jobs
+// have no more memory than the machine has left.
+func TestSampleOfTheJobsGroup(t *testing.T) {
+	f, cg := machine(t), fakeProc{t, t.TempDir()}
+	f.put("self/mountinfo", "30 25 0:26 / %s rw shared:4 - cgroup2 cgroup2 rw\n", cg.dir)
+	f.put("self/cgroup", "0::/daemon\n")
+	cg.put("daemon/cpu.max", "10000 100000\n")
+	cg.put("jobs/cpu.max", "200000 100000\n")
+	cg.put("jobs/cpu.stat", "usage_usec 0\n")
+	cg.put("jobs/n1/memory.max", "%d\n", 900<<10)
+	cg.put("jobs/n1/memory.current", "%d\n", 100<<10)
+	m := meter(f, Config{Jobs: "/jobs/n1"}, 4)
+	cg.put("jobs/cpu.stat", "usage_usec 2000000\n")
+	if l := m.Sample(at(1000)); l.CPUs != 2 || l.Used != 1 || l.Runnable != 2 || l.MemTotal != 900<<10 || l.MemUsed != 300<<10 {
+		t.Errorf("%+v", l)
+	}
+}
+
 func TestAMountOfASubtree(t *testing.T) {
 	g := parseCgroup("1 1 0:1 /docker/x /sys/fs/cgroup ro - cgroup2 cgroup2 rw\n", "0::/docker/x/y\n")
 	if g == nil || !g.v2 || g.cpu != (place{"/sys/fs/cgroup", "/y"}) {

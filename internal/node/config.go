@@ -45,6 +45,8 @@ type Config struct {
 
 	// JobOutput is how many bytes are kept of each stream of a detached job.
 	JobOutput int64
+	// JobsGroup is the control group (version 2) that holds the jobs' groups; empty: the root.
+	JobsGroup string
 	// Repair makes Join set a damaged node in Dir aside first.
 	Repair bool
 	// FS is the disk on which Dir lies, all of it but the output of jobs; nil: the

@@ -206,9 +206,9 @@ func (n *Node) canShed() bool {
 		slices.ContainsFunc(n.takers(clock.Now()), func(l sched.Load) bool { return l.Node != n.id && l.Runs() == n.processor })
 }
 
-// ShutDown drains this node, whose machine goes down, until it runs again; one that somebody has
+// ShutDown drains this node, whose daemon is about to end, until it runs again; one that somebody has
 // drained stays so. It returns when what can move has, after a minute at most. The caller then ends Run.
-func (n *Node) ShutDown(ctx context.Context) error {
+func (n *Node) ShutDown(ctx context.Context, reason string) error {
 	if !n.canShed() {
 		return nil
 	}
@@ -224,8 +224,8 @@ func (n *Node) ShutDown(ctx context.Context) error {
 	n.spread(mctx)
 	ctx, cancel = context.WithTimeout(ctx, shutdownLimit)
 	defer cancel()
-	_, err := n.home.Drain(ctx, proc.Drain{Node: n.id, Reason: "that machine was shut down", Going: true, Tied: true,
-		Say: func(line string) { n.cfg.Log.Info("the machine shuts down", "drain", line) }})
+	_, err := n.home.Drain(ctx, proc.Drain{Node: n.id, Reason: reason, Going: true, Tied: true,
+		Say: func(line string) { n.cfg.Log.Info("moving jobs before the daemon ends", "drain", line) }})
 	return err
 }
 

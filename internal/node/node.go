@@ -346,9 +346,11 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	n.undo = n.newUndo()
 	shelf := &proc.Shelf{Files: n.direct, Undo: n.undo, Mount: cfg.Mount, Settle: n.venus.Settle}
 	n.borrow()
+	jobs := filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String())
 	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
-		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String()), Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
-		Stores: n.liveStores, Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Views: n.views, Reach: cfg.holder(), People: jobPeople{n.people}})
+		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: jobs, CgroupParent: cfg.JobsGroup, Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
+		MountState: &proc.MountState{Inherited: n.kept.Inherited(), Died: n.kept.Lost != 0, Up: n.mounted.Load},
+		Stores:     n.liveStores, Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Views: n.views, Reach: cfg.holder(), People: jobPeople{n.people}})
 	if err != nil {
 		return err
 	}
@@ -364,7 +366,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	n.home.Register(n.ctl, n.calls)
 	n.manager.Register(n.ctl)
 	api.RegisterLostServer(n.calls, &lostAPI{n: n})
-	n.meter = load.New(load.Config{Node: n.id, Dir: cfg.Dir, Share: cfg.Share, Log: n.part("load")})
+	n.meter = load.New(load.Config{Node: n.id, Dir: cfg.Dir, Share: cfg.Share, Jobs: filepath.Join("/", cfg.JobsGroup, jobs), Log: n.part("load")})
 	n.members.OnBroadcast(wordLoad, func(from ids.Node, b []byte) {
 		var l sched.Load
 		if err := wire.Unmarshal(b, &l); err != nil || l.Node != from {

@@ -24,6 +24,10 @@ const niceness = -10
 // timer that is finer. Commands get the usual back (package proc/shim).
 const slack = time.Millisecond
 
+// oomScore makes the kernel's OOM killer take a job before the daemon, which it can still kill
+// if nothing else helps. Jobs get the usual score back (package proc).
+const oomScore = -900
+
 // favour gives every thread of this process precedence over commands, and
 // coarse timers. Threads started later inherit both. Without the right to do so
 // nothing changes.
@@ -34,6 +38,9 @@ func favour(log *slog.Logger) {
 	eachThread(log, "timers not made coarse", func(tid int) error {
 		return os.WriteFile(fmt.Sprintf("/proc/%d/timerslack_ns", tid), []byte(strconv.FormatInt(slack.Nanoseconds(), 10)), 0)
 	})
+	if err := os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.Itoa(oomScore)), 0); err != nil {
+		log.Debug("not protected from the OOM killer", "err", err)
+	}
 	// With autogroups (sched(7)) niceness counts within one login session only,
 	// and between these the group's own does.
 	if err := os.WriteFile("/proc/self/autogroup", []byte(strconv.Itoa(niceness)), 0); err != nil {

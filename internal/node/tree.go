@@ -77,6 +77,13 @@ func (n *Node) HandOver() error {
 	}
 }
 
+// KillJobs kills the jobs that run on this node, and records why.
+func (n *Node) KillJobs(why string) {
+	if n.manager != nil {
+		n.manager.KillAll(why)
+	}
+}
+
 // walkBlocks names every block of all volumes, also of those whose replicas are not
 // open yet, as at the start.
 func (n *Node) walkBlocks(yield func(ids.Volume, volume.BlockName) bool) error {

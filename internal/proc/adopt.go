@@ -133,7 +133,7 @@ func (m *Manager) adoptAll(ctx context.Context) {
 	}
 	for _, mt := range left {
 		j := m.newJob(launch{Job: mt.Record.Job, Incarnation: mt.Record.Incarnation, Detach: true, Timeout: mt.Limit}, mt.Record.Home)
-		j.rec, j.from, j.until, j.adopted, j.cg = mt.Record, clock.Instant(mt.From), clock.Instant(mt.Until), &mt, m.cg.find(groupName(mt.Shim), time.Duration(mt.Past))
+		j.rec, j.from, j.until, j.adopted, j.cg = mt.Record, clock.Instant(mt.From), clock.Instant(mt.Until), &mt, m.cg.find(mt.Shim, time.Duration(mt.Past))
 		fd, alive := -1, false
 		if mt.Boot == clock.BootID() && born(mt.Shim) == mt.Born && mt.Born != 0 {
 			if mt.PGID == 0 {
@@ -150,6 +150,11 @@ func (m *Manager) adoptAll(ctx context.Context) {
 				unix.Close(fd)
 				continue
 			}
+		}
+		paused := j.paused()
+		stranded := m.remounted() && !paused && mt.Boot == clock.BootID()
+		if stranded && (alive || m.cfg.MountState.Died) {
+			j.kill(m.killed(m.mountLost()))
 		}
 		m.mu.Lock()
 		leave, err := m.admitLocked(j)
@@ -170,7 +175,12 @@ func (m *Manager) adoptAll(ctx context.Context) {
 				if nums := m.nums.holderOf(mt.Shim); nums != nil {
 					defer nums.Close()
 				}
-				go j.inquire(ctx)
+				go func() {
+					if paused {
+						j.resume(ctx, mt.Shim)
+					}
+					j.inquire(ctx)
+				}()
 				stop := j.limit()
 				if mt.Record.Restart {
 					done := make(chan struct{})
@@ -183,7 +193,7 @@ func (m *Manager) adoptAll(ctx context.Context) {
 					return
 				}
 			}
-			j.settle(mt) // that what it wrote is safe may have to wait for the tree; the manager does not
+			j.settle(mt, stranded) // that what it wrote is safe may have to wait for the tree; the manager does not
 		}()
 	}
 }
@@ -213,7 +223,7 @@ func (m *Manager) takeBack(ctx context.Context, c *control.Conn, req []byte) err
 	}
 	j := m.newJob(launch{Job: mt.Record.Job, Incarnation: mt.Record.Incarnation, Timeout: mt.Limit}, mt.Record.Home)
 	j.rec, j.from, j.until = mt.Record, clock.Instant(mt.From), clock.Instant(mt.Until)
-	j.proc, j.program, j.link, j.set, j.cg = p, b.Program, link, set, m.cg.find(groupName(p.Pid), time.Duration(mt.Past))
+	j.proc, j.program, j.link, j.set, j.cg = p, b.Program, link, set, m.cg.find(p.Pid, time.Duration(mt.Past))
 	j.exists, j.nums = true, m.nums.holderOf(p.Pid)
 	j.l.Program = jobapi.Program{Argv: b.Argv, Size: mt.Size}
 	j.rec.Differs = cmp.Or(j.rec.Differs, j.differs(b.Size))
@@ -224,6 +234,9 @@ func (m *Manager) takeBack(ctx context.Context, c *control.Conn, req []byte) err
 		set.Close()
 		j.nums.Close()
 		return err
+	}
+	if m.remounted() {
+		j.kill(m.killed(m.mountLost()))
 	}
 	m.cfg.Registry.Put(j.record()) // the daemon before may have had no time to
 	go func() {
@@ -341,8 +354,9 @@ func awaitPidfd(ctx context.Context, fd int) bool {
 	return false
 }
 
-// settle makes the record of an adopted job final, from what its shim left.
-func (j *job) settle(mt meta) {
+// settle makes the record of an adopted job final, from what its shim left. A stranded job may
+// have run without the mount.
+func (j *job) settle(mt meta, stranded bool) {
 	dir := j.m.jobDir(mt.Record.Job)
 	e := &ending{State: Lost, Text: fmt.Sprintf("node %v went down while it ran", j.m.cfg.Self)}
 	if mt.Boot == clock.BootID() {
@@ -351,7 +365,7 @@ func (j *job) settle(mt meta) {
 	if b, err := os.ReadFile(filepath.Join(dir, shim.ExitFile)); err == nil && mt.Boot == clock.BootID() { // else what it wrote may have gone with the power
 		var x shim.Exited
 		if wire.Unmarshal(b, &x) == nil {
-			e = &ending{State: Exited, Code: x.Code, Signal: x.Signal}
+			e = &ending{State: Exited, Code: x.Code, Signal: x.Signal, Peak: x.Peak}
 		}
 	}
 	if e.State != Exited && j.proc == nil { // no daemon has seen it go
@@ -366,9 +380,14 @@ func (j *job) settle(mt meta) {
 			e.Text = left
 		}
 	}
+	if j.cg.starved() {
+		j.blameMemory(e)
+	}
 	var unsafe error
 	if e.State == Exited {
-		unsafe = j.secure()
+		if unsafe = j.secure(); unsafe == nil && stranded {
+			unsafe = errors.New(j.m.mountLost())
+		}
 		j.lastCopy()
 	}
 	if err := j.cg.remove(); err != nil {

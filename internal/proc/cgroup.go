@@ -1,14 +1,18 @@
 package proc
 
 import (
-	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	unified "github.com/unum-os/unum/internal/cgroup"
 	"github.com/unum-os/unum/internal/procinfo"
 )
 
@@ -16,76 +20,97 @@ import (
 // each hierarchy that is mounted. It is empty on a machine that has none.
 type cgroups struct {
 	v1 []string // base directories of the hierarchies used, freezer, pids, ...
-	v2 string   // base directory in the unified hierarchy, if it has controllers
+	v2 string   // base directory in the unified hierarchy
 
-	depth int // how many directories base is below the hierarchy's root
+	top, base string // v2 is base below top, which is not ours
 }
 
 // v1Controllers are the hierarchies a job is put in: to count its time, to find
 // its processes, and for limits to come.
 var v1Controllers = []string{"cpuacct", "memory", "pids", "freezer"}
 
-// openCgroups makes the base directories. The error says which hierarchies could
-// not be used; the rest can.
-func openCgroups(base string) (*cgroups, error) {
-	c := &cgroups{depth: 1 + strings.Count(base, "/")}
+// The memory that all jobs together leave to the daemon and the system: a sixteenth of the
+// machine's within these bounds, in bytes, but never more than half. Without a limit the kernel
+// evicts every cached page of the machine before it kills a job that takes all memory.
+const (
+	minMemoryReserve = 384 << 20 // the least memory that jobs leave, in bytes: a daemon and a small system
+	maxMemoryReserve = 1 << 30   // the most memory that jobs leave, in bytes: a busy daemon with its caches
+)
+
+// jobsMemory returns how much of total the jobs may use.
+func jobsMemory(total uint64) uint64 {
+	return total - min(max(total/16, minMemoryReserve), maxMemoryReserve, total/2)
+}
+
+// openCgroups makes the base directories; in the unified hierarchy, below the group parent.
+// The error says which hierarchies could not be used; the rest can.
+func openCgroups(parent, base string) (*cgroups, error) {
+	c := &cgroups{base: base}
 	b, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		return c, err
 	}
 	var problems error
 	seen := map[string]bool{}
-	for line := range strings.SplitSeq(string(b), "\n") {
+	for line := range strings.Lines(string(b)) {
 		f := strings.Fields(line)
-		if len(f) < 4 {
+		if len(f) < 4 || f[2] != "cgroup" || seen[f[1]] ||
+			!slices.ContainsFunc(strings.Split(f[3], ","), func(o string) bool { return slices.Contains(v1Controllers, o) }) {
 			continue
 		}
-		switch f[2] {
-		case "cgroup":
-			opts := strings.Split(f[3], ",")
-			for _, want := range v1Controllers {
-				for _, o := range opts {
-					if o == want && !seen[f[1]] {
-						seen[f[1]] = true
-						d := filepath.Join(f[1], base)
-						if err := os.MkdirAll(d, 0o755); err != nil {
-							problems = errors.Join(problems, err)
-							continue
-						}
-						c.v1 = append(c.v1, d)
-					}
-				}
-			}
-		case "cgroup2":
-			ctl, err := os.ReadFile(filepath.Join(f[1], "cgroup.controllers"))
-			if err != nil || (!bytes.Contains(ctl, []byte("memory")) && !bytes.Contains(ctl, []byte("pids"))) || c.v2 != "" {
-				continue
-			}
-			d := f[1]
-			for _, part := range strings.Split(base, "/") {
-				// Without the controllers the group still finds and counts.
-				for _, k := range []string{"+cpu", "+memory", "+pids"} {
-					os.WriteFile(filepath.Join(d, "cgroup.subtree_control"), []byte(k), 0)
-				}
-				d = filepath.Join(d, part)
-				if err := os.Mkdir(d, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
-					problems = errors.Join(problems, err)
-					d = ""
-					break
-				}
-			}
+		seen[f[1]] = true
+		d := filepath.Join(f[1], base)
+		if err := os.MkdirAll(d, 0o755); err != nil {
+			problems = errors.Join(problems, err)
+			continue
+		}
+		c.v1 = append(c.v1, d)
+	}
+	if mount := unified.Mount(); mount != "" {
+		c.top = filepath.Join(mount, parent)
+		problems = errors.Join(problems, c.makeUnified())
+		if d := filepath.Join(c.top, base); exists(d) {
 			c.v2 = d
 		}
 	}
 	return c, problems
 }
 
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// makeUnified makes the base directory in the unified hierarchy, and limits its memory.
+func (c *cgroups) makeUnified() error {
+	err := unified.Make(c.top, c.base)
+	limit := filepath.Join(c.top, c.base, "memory.max")
+	var info unix.Sysinfo_t
+	if !exists(limit) || unix.Sysinfo(&info) != nil {
+		return err
+	}
+	total := uint64(info.Totalram) * uint64(info.Unit)
+	b, _ := os.ReadFile(filepath.Join(unified.Mount(), "memory.max")) // a container's, which the daemon shares
+	if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64); err == nil {
+		total = min(total, n)
+	}
+	return errors.Join(err, os.WriteFile(limit, fmt.Append(nil, jobsMemory(total)), 0))
+}
+
+// bases returns the base directories.
+func (c *cgroups) bases() []string {
+	if c.v2 == "" {
+		return c.v1
+	}
+	return append(slices.Clip(c.v1), c.v2)
+}
+
 // close removes the base directories where nothing is left in them, and those
 // made on the way to them, which other nodes of this machine may use.
 func (c *cgroups) close() {
-	for _, d := range append(c.v1[:len(c.v1):len(c.v1)], c.v2) {
-		for range c.depth {
-			if d == "" || os.Remove(d) != nil {
+	for _, d := range c.bases() {
+		for range 1 + strings.Count(c.base, "/") {
+			if os.Remove(d) != nil {
 				break
 			}
 			d = filepath.Dir(d)
@@ -95,10 +120,7 @@ func (c *cgroups) close() {
 
 // sweep removes groups that an earlier life of the daemon left and nothing is in.
 func (c *cgroups) sweep() {
-	for _, base := range append(c.v1[:len(c.v1):len(c.v1)], c.v2) {
-		if base == "" {
-			continue
-		}
+	for _, base := range c.bases() {
 		es, err := os.ReadDir(base)
 		if err != nil {
 			continue
@@ -124,11 +146,10 @@ func (g *cgroup) anew() *cgroup { return &cgroup{g.dirs, g.past + g.cpu()} }
 func (c *cgroups) make(name string, pid int) (*cgroup, error) {
 	g := &cgroup{}
 	var problems error
-	bases := c.v1
-	if c.v2 != "" {
-		bases = append(bases[:len(bases):len(bases)], c.v2)
+	if c.v2 != "" && !exists(c.v2) { // systemd removes the groups of a unit that restarts
+		problems = c.makeUnified()
 	}
-	for _, base := range bases {
+	for _, base := range c.bases() {
 		d := filepath.Join(base, name)
 		if err := os.Mkdir(d, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
 			problems = errors.Join(problems, err)
@@ -142,21 +163,61 @@ func (c *cgroups) make(name string, pid int) (*cgroup, error) {
 	return g, problems
 }
 
-// find returns the groups a job was put in by an earlier life of the daemon.
-func (c *cgroups) find(name string, past time.Duration) *cgroup {
-	g := &cgroup{past: past}
-	bases := c.v1
-	if c.v2 != "" {
-		bases = append(bases[:len(bases):len(bases)], c.v2)
-	}
-	for _, base := range bases {
+// find returns the groups into which an earlier daemon has put a shim.
+func (c *cgroups) find(shim int, past time.Duration) *cgroup {
+	g, name := &cgroup{past: past}, groupName(shim)
+	for _, base := range c.bases() {
 		d := filepath.Join(base, name)
-		if _, err := os.Stat(d); err == nil {
+		if was := unified.Of(shim); base == c.v2 && filepath.Base(was) == name {
+			d = filepath.Join(unified.Mount(), was) // only one of the two daemons may run under systemd
+		}
+		if exists(d) {
 			g.dirs = append(g.dirs, d)
 		}
 	}
 	return g
 }
+
+// file returns the path of a file of the group in the unified hierarchy, or "".
+func (g *cgroup) file(name string) string {
+	if len(g.dirs) == 0 {
+		return ""
+	}
+	if path := filepath.Join(g.dirs[len(g.dirs)-1], name); exists(path) {
+		return path
+	}
+	return ""
+}
+
+// setNice gives the group the CPU weight of a nice value, which by itself counts only inside the group.
+func (g *cgroup) setNice(nice int) {
+	if path := g.file("cpu.weight.nice"); path != "" {
+		_ = os.WriteFile(path, fmt.Append(nil, nice), 0) // the job then has the default weight
+	}
+}
+
+// freezeLimit is how long the processes of a group may take to freeze.
+const freezeLimit = 5 * time.Second
+
+// freeze returns when no process of the group runs. Unlike SIGSTOP, no process can tell, and
+// unlike the freezer of version 1, SIGKILL still works.
+func (g *cgroup) freeze() error {
+	path := g.file("cgroup.freeze")
+	if path == "" {
+		return errors.New("this machine has no control groups of version 2")
+	}
+	if err := os.WriteFile(path, []byte("1"), 0); err != nil {
+		return err
+	}
+	for end := time.Now().Add(freezeLimit); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+		if b, err := os.ReadFile(g.file("cgroup.events")); err != nil || strings.Contains(string(b), "frozen 1") {
+			return err
+		}
+	}
+	return fmt.Errorf("its processes did not freeze within %v", freezeLimit)
+}
+
+func (g *cgroup) thaw() error { return os.WriteFile(g.file("cgroup.freeze"), []byte("0"), 0) }
 
 // pids returns the processes in the group.
 func (g *cgroup) pids() []int {

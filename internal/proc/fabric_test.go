@@ -450,7 +450,7 @@ func (r *rig) up() {
 		wg.Wait()
 		streams.Wait()
 		// The base of this rig's groups, shared by its nodes.
-		for _, h := range []string{"cpuacct", "memory", "pids", "freezer", ""} {
+		for _, h := range []string{"cpuacct", "memory", "pids", "freezer", "unified", ""} {
 			os.Remove(filepath.Join("/sys/fs/cgroup", h, r.cgroup))
 		}
 	}

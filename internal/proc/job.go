@@ -209,7 +209,7 @@ func (j *job) await() *ending {
 		return nil
 	}
 	exited := err == nil && m.Exited != nil
-	starved := exited && m.Exited.Signal == int(unix.SIGKILL) && j.cg.starved() // while it has its control group
+	starved := j.cg.starved() // while it has its control group
 	if exited && !detached {
 		close(j.dead) // the shim has seen to that
 	} else {
@@ -229,7 +229,10 @@ func (j *job) await() *ending {
 			}
 		})
 	}
-	unsafe := j.secure()
+	var unsafe error
+	if exited || !j.m.stopping() { // the last node to stop has no majority to wait for
+		unsafe = j.secure()
+	}
 	if exited {
 		j.lastCopy()
 	}
@@ -242,9 +245,9 @@ func (j *job) await() *ending {
 	switch {
 	case exited:
 		if e == nil || e.Code != codeTimeout {
-			e = &ending{State: Exited, Code: m.Exited.Code, Signal: m.Exited.Signal, Text: left, Taken: m.Exited.Taken, Peak: m.Exited.Peak, Starved: starved}
-			if starved && detached {
-				e.Text = strings.TrimSuffix(e.cause(j.m.cfg.Self.String())+"; "+left, "; ")
+			e = &ending{State: Exited, Code: m.Exited.Code, Signal: m.Exited.Signal, Text: left, Taken: m.Exited.Taken, Peak: m.Exited.Peak}
+			if starved {
+				j.blameMemory(e)
 			}
 		}
 		j.rec.CPU = j.rec.CPUBefore + m.Exited.CPU
@@ -257,9 +260,25 @@ func (j *job) await() *ending {
 		if j.rec.Detached {
 			e.Text = fmt.Sprintf("the job was killed on node %v", j.m.cfg.Self)
 		}
+		if starved {
+			j.blameMemory(e)
+		}
 	}
 	j.finish(e)
 	return e
+}
+
+// blameMemory adds to the end of a job that the kernel has killed one of its processes to free memory.
+func (j *job) blameMemory(e *ending) {
+	e.Starved = true
+	text := fmt.Sprintf("a process of the job was killed on node %v for want of memory", j.m.cfg.Self)
+	switch {
+	case e.State != Exited:
+		e.Text = ""
+	case e.Signal == int(unix.SIGKILL):
+		text = e.cause(j.m.cfg.Self.String())
+	}
+	e.Text = strings.TrimSuffix(text+"; "+e.Text, "; ")
 }
 
 // halted tells the home that the program was stopped, also if it has to come back first.
@@ -313,6 +332,9 @@ func (j *job) finish(e *ending) {
 	j.fate = e
 	close(j.over)
 	j.m.count.ended(e.State)
+	if e.State != Exited || e.Starved {
+		j.m.cfg.Log.Info("job ended abnormally", "job", j.l.Job, "reason", e.Text)
+	}
 	r := j.rec
 	j.m.cfg.Registry.Put(r)
 }

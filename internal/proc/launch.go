@@ -35,6 +35,7 @@ func (j *job) start(dir *os.File, logs ...ids.Inode) *ending {
 	if err != nil {
 		return j.notStarted("cannot start the shim: "+err.Error(), jobapi.CodeFailed)
 	}
+	v.cg.setNice(j.l.Program.Nice)
 	spec := j.spec(nums)
 	spec.Look, spec.Away = !j.l.Pinned && !j.l.Blind, j.home != j.m.cfg.Self
 	spec.Program.Env = j.environment()
@@ -245,6 +246,11 @@ func (j *job) environment() [][]byte {
 	out = append(out, fmt.Appendf(nil, "UNUM_JOB=%d", j.l.Job), fmt.Appendf(nil, "UNUM_NODE=%v", j.m.cfg.Self))
 	if j.m.cfg.Socket != "" {
 		out = append(out, []byte("UNUM_SOCKET="+j.m.cfg.Socket))
+	}
+	// Root's systemctl refuses a private connection to a systemd whose PID it cannot see.
+	const forceBus = "SYSTEMCTL_FORCE_BUS"
+	if j.l.As.Here.UID == 0 && j.l.Program.Getenv(forceBus) == "" && exists("/run/systemd/system") {
+		out = append(out, []byte(forceBus+"=1"))
 	}
 	return out
 }

@@ -44,6 +44,8 @@ type ManagerConfig struct {
 	// Cgroup is the path of the node's control group below each hierarchy's root,
 	// as in "unum/n2".
 	Cgroup string
+	// CgroupParent, if set, takes the place of the root in the unified hierarchy.
+	CgroupParent string
 	// Accept decides by this node's own fresh numbers whether a job may start
 	// here: nil, or an error of class Busy. Nil accepts all.
 	Accept func(Demand) error
@@ -71,6 +73,8 @@ type ManagerConfig struct {
 	// Tree is the file tree, for jobs that move, and Mount where it is. Nil: there is none.
 	Tree  Tree
 	Mount string
+	// MountState describes that mount. Nil: jobs do not depend on one.
+	MountState *MountState
 	// Shelf is where checkpoints are kept. Nil: there are none.
 	Shelf *Shelf
 	// Views gives jobs the files of other nodes. Nil: they get none.
@@ -181,11 +185,13 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 
 // Run adopts the detached jobs of an earlier life, then serves until ctx ends.
 // It returns when attached jobs have been killed and everything it started has
-// ended, but for what does not die (evictTimeout); detached jobs run on.
-func (m *Manager) Run(ctx context.Context) error {
+// ended, but for what does not die (evictTimeout). For detached jobs see leaveMount.
+func (m *Manager) Run(until context.Context) error {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(until))
+	defer cancel()
 	defer unix.Close(m.exe)
 	if m.cfg.Cgroup != "" {
-		cg, err := openCgroups(m.cfg.Cgroup)
+		cg, err := openCgroups(m.cfg.CgroupParent, m.cfg.Cgroup)
 		if err != nil {
 			m.cfg.Log.Warn("some control groups cannot be used", "err", err)
 		}
@@ -230,11 +236,13 @@ func (m *Manager) Run(ctx context.Context) error {
 			}
 		}
 	})
-	<-ctx.Done()
-	defer time.AfterFunc(evictTimeout, func() { close(m.late) }).Stop()
+	<-until.Done()
 	m.mu.Lock()
 	m.base = nil
 	m.mu.Unlock()
+	m.leaveMount()
+	cancel()
+	defer time.AfterFunc(evictTimeout, func() { close(m.late) }).Stop()
 	m.wg.Wait()
 	wg.Wait()
 	close(m.ready)

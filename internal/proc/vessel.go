@@ -166,10 +166,11 @@ func (m *Manager) spawn() (*vessel, error) {
 		set.Close()
 		return nil, err
 	}
-	p, err := os.StartProcess(fmt.Sprintf("/proc/self/fd/%d", m.exe), []string{"unum-job", shim.Arg}, &os.ProcAttr{
+	p, err := os.StartProcess(fmt.Sprintf("/proc/self/fd/%d", m.exe), []string{shimName, shim.Arg}, &os.ProcAttr{
 		// One waits for the program's end, one is enough for all else, and few start sooner.
-		Dir: "/", Env: []string{"GOMAXPROCS=2"}, Files: slices.Concat([]*os.File{null, null, null, theirs}, streams, []*os.File{nums}, door),
-		Sys: &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID},
+		Dir: "/", Env: []string{"GOMAXPROCS=2", ShimMount + "=" + m.cfg.Mount, ShimSocket + "=" + m.cfg.Socket},
+		Files: slices.Concat([]*os.File{null, null, null, theirs}, streams, []*os.File{nums}, door),
+		Sys:   &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID},
 	})
 	if err != nil {
 		link.Close()
@@ -177,6 +178,8 @@ func (m *Manager) spawn() (*vessel, error) {
 		nums.Close()
 		return nil, err
 	}
+	// Jobs must not inherit the daemon's protection from the OOM killer. Raising the score cannot fail.
+	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", p.Pid), []byte("0"), 0)
 	cg, err := m.cg.make(groupName(p.Pid), p.Pid)
 	if err != nil {
 		m.cfg.Log.Warn("control group cannot be used", "err", err)

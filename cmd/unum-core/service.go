@@ -1,0 +1,111 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+
+	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/daemon"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/node"
+)
+
+// Exit codes of a daemon that systemd runs and must not restart; see packaging/unum.service.
+const (
+	codeTaken = 4 // a daemon that was started otherwise runs already
+	codeKept  = 5 // unum down --keep
+)
+
+// oneTime holds the flags of up -d that the unit must not repeat at later starts.
+type oneTime struct{ Without, Peer string }
+
+func oneTimePath() string { return filepath.Join(filepath.Dir(control.DefaultPath), "start.json") }
+
+// supervised reports whether systemd runs this process as a node's daemon.
+func supervised() bool { return daemon.UnitOf(os.Getpid()) != "" }
+
+// unitObstacle says why the package's unit cannot run this node; nil if it can.
+func unitObstacle(ctx context.Context, c node.Config) error {
+	if c.Socket != control.DefaultPath {
+		return errors.New("UNUM_SOCKET names another socket than the unit's")
+	}
+	for _, name := range []string{"UNUM_CORE", "UNUM_CLOCK_FILE"} {
+		if os.Getenv(name) != "" {
+			return errors.New(name + " is set")
+		}
+	}
+	return daemon.UnitObstacle(ctx, c.Exe)
+}
+
+// startUnit starts the node through systemd.
+func (s *starting) startUnit(ctx context.Context, c node.Config, spec daemon.Spec) (pid int, err error) {
+	if spec.Log, err = filepath.Abs(spec.Log); err != nil {
+		return 0, err
+	}
+	spec.Argv = append(spec.Argv, "--log-file", spec.Log)
+	if criu, set := os.LookupEnv("UNUM_CRIU"); set {
+		spec.Env = []string{"UNUM_CRIU=" + criu}
+	}
+	b, err := json.Marshal(oneTime{s.lost, s.peer})
+	if err == nil {
+		err = os.WriteFile(oneTimePath(), b, 0o600)
+	}
+	if err != nil {
+		return 0, err
+	}
+	if pid, err = daemon.StartUnit(ctx, spec, c.Dir); pid == 0 && err != nil && !errs.Has(err, errs.Timeout) {
+		os.Remove(oneTimePath())
+	}
+	return pid, err
+}
+
+// takeOneTime consumes the flags that startUnit has left for this start.
+func (s *starting) takeOneTime() error {
+	b, err := os.ReadFile(oneTimePath())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	var flags oneTime
+	if err == nil {
+		err = errors.Join(json.Unmarshal(b, &flags), os.Remove(oneTimePath()))
+	}
+	s.lost, s.peer = flags.Without, flags.Peer
+	return errs.Wrap(err, "read the flags of this start", oneTimePath())
+}
+
+// runAsService runs up under systemd. With --log-file the log goes there as well as to the journal.
+func (s *starting) runAsService(ctx context.Context, logFile bool) error {
+	if pid, runs, err := daemon.Running(pidPath()); err == nil && runs {
+		fmt.Fprintf(os.Stderr, "unum: the node runs already, outside this unit: process %d\ntry: sudo unum down && sudo unum up -d\n", pid)
+		return coded(codeTaken)
+	}
+	copied := io.Discard
+	if logFile {
+		f, _, err := daemon.OpenLog(s.log)
+		if err == nil {
+			copied, err = f, debug.SetCrashOutput(f, debug.CrashOptions{})
+		}
+		if err != nil { // a full /var/log must not keep the node down
+			fmt.Fprintf(os.Stderr, "unum: %v\n", err)
+		}
+	}
+	s.logTo = io.MultiWriter(os.Stderr, copied)
+	var err error
+	if daemon.UnitOf(os.Getpid()) == daemon.Service {
+		err = s.takeOneTime()
+	}
+	if err == nil {
+		err = s.up(ctx)
+	}
+	if err != nil {
+		fmt.Fprintf(copied, "unum: %v\n", err)
+	}
+	return err
+}

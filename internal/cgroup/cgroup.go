@@ -1,0 +1,116 @@
+// Package cgroup finds and prepares groups in the unified hierarchy of control groups (version 2).
+package cgroup
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// controllers are those that Make enables.
+var controllers = []string{"memory", "cpu", "pids"}
+
+// leaf is the child into which evacuate moves a group's own processes. Container runtimes know the name.
+const leaf = "init"
+
+// evacuations bounds the rounds in which evacuate moves processes, which may fork meanwhile.
+const evacuations = 10
+
+// Mount returns where the unified hierarchy is mounted, or "".
+func Mount() string {
+	b, _ := os.ReadFile("/proc/self/mounts")
+	for line := range strings.Lines(string(b)) {
+		if f := strings.Fields(line); len(f) > 2 && f[2] == "cgroup2" {
+			return f[1]
+		}
+	}
+	return ""
+}
+
+// Of returns the path of a process's group in the unified hierarchy, or "".
+func Of(pid int) string {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+	for line := range strings.Lines(string(b)) {
+		if path, ok := strings.CutPrefix(line, "0::"); ok {
+			return strings.TrimSuffix(path, "\n")
+		}
+	}
+	return ""
+}
+
+// Make creates the group at path below the group top, and gives it and its future children the
+// controllers that top has. If only the controllers fail, the group exists all the same: it
+// still lists, freezes and times its processes.
+func Make(top, path string) error {
+	if err := os.MkdirAll(filepath.Join(top, path), 0o755); err != nil {
+		return err
+	}
+	dir, problems := top, delegate(top)
+	for part := range strings.SplitSeq(path, "/") {
+		dir = filepath.Join(dir, part)
+		problems = errors.Join(problems, delegate(dir))
+	}
+	return problems
+}
+
+// delegate enables the controllers for the children of dir. Only the machine's root group may
+// have both controllers and processes, so elsewhere (the top of a container, a systemd unit)
+// the processes move into a child first. Otherwise the kernel would accept cpu and pids, and
+// make every child a group for threads that takes no process.
+func delegate(dir string) error {
+	has, enabled := words(dir, "cgroup.controllers"), words(dir, "cgroup.subtree_control")
+	var want []string
+	for _, c := range controllers {
+		if slices.Contains(has, c) && !slices.Contains(enabled, c) {
+			want = append(want, "+"+c)
+		}
+	}
+	if len(want) == 0 {
+		return nil
+	}
+	if isRoot := words(dir, "cgroup.type") == nil; !isRoot {
+		if err := evacuate(dir); err != nil {
+			return err
+		}
+	}
+	var problems error
+	for _, c := range want { // one by one: cpu is refused while real-time threads run
+		problems = errors.Join(problems, write(dir, "cgroup.subtree_control", c))
+	}
+	return problems
+}
+
+// evacuate moves the processes of dir into its child leaf.
+func evacuate(dir string) error {
+	for range evacuations {
+		pids := words(dir, "cgroup.procs")
+		if len(pids) == 0 {
+			return nil
+		}
+		if slices.Contains(pids, "0") { // of another PID namespace
+			break
+		}
+		if err := os.MkdirAll(filepath.Join(dir, leaf), 0o755); err != nil {
+			return err
+		}
+		for _, pid := range pids {
+			_ = write(filepath.Join(dir, leaf), "cgroup.procs", pid) // it may have exited; the next round tells
+		}
+	}
+	return fmt.Errorf("control group %s has processes that cannot be moved, so its children get no controllers", dir)
+}
+
+func words(dir, file string) []string {
+	b, err := os.ReadFile(filepath.Join(dir, file))
+	if err != nil {
+		return nil
+	}
+	return strings.Fields(string(b))
+}
+
+func write(dir, file, text string) error {
+	return os.WriteFile(filepath.Join(dir, file), []byte(text), 0)
+}

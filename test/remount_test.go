@@ -1,0 +1,62 @@
+package test
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestNoJobWithoutTheMount ends the daemon in each way that takes /unum along. A job that ran on
+// would get errors, or write into the bare directory, and could still exit with 0.
+func TestNoJobWithoutTheMount(t *testing.T) {
+	t.Parallel()
+	c := up(t, 1)
+	const start = "UNUM up -d --config '' --log-file /var/lib/unum/log"
+	detach := func(dir, script string) string {
+		t.Helper()
+		job := strings.TrimSpace(c.must("n1", "rm -f /run/ready; cd "+dir+"; UNUM run --detach sh -c '"+script+"'"))
+		c.must("n1", "until test -e /run/ready; do sleep 0.02; done")
+		return job
+	}
+	ended := func(job, why string) {
+		t.Helper()
+		if r := c.run("n1", "UNUM wait "+job); r.code != 125 || !strings.Contains(r.err, why) {
+			t.Errorf("job %s should have been ended because %q: %v", job, why, r)
+		}
+	}
+	const idle = ": > /run/ready; exec sleep 1000"
+
+	holders := []string{
+		detach("/unum", idle),
+		detach("/", "exec 3> /unum/open; "+idle),
+		detach("/", `cp /bin/sh /unum/sh; exec /unum/sh -c ": > /run/ready; sleep 1000; true"`),
+	}
+	waits := detach("/", ": > /run/ready; until test -e /run/go; do sleep 0.02; done; echo reattached > /unum/out")
+	if r := c.run("n1", "UNUM down && touch /run/go && ! pgrep -fx 'sleep 1000'"); r.code != 0 || !strings.Contains(r.err, "3 ended, 1 left") {
+		t.Errorf("down: %v", r)
+	}
+	if out := c.must("n1", start); !strings.Contains(out, "without systemd's unit") {
+		t.Errorf("up -d does not say that nothing starts the node at boot: %s", out)
+	}
+	for _, job := range holders {
+		ended(job, "the daemon was stopped, which unmounts /unum, and the job had its working directory or an open file there")
+	}
+	if out := c.must("n1", "UNUM wait "+waits+" && cat /unum/out"); out != "reattached\n" {
+		t.Errorf("the paused job wrote %q", out)
+	}
+
+	// The guard dies too, so the mount is lost on any kernel.
+	stranded := detach("/", idle)
+	c.must("n1", `pid=$(cat /run/unum/unum.pid); kill -STOP $pid; kill -KILL $(pgrep -f '^unum-guard ') $pid
+		while kill -0 $pid 2>/dev/null; do sleep 0.02; done; `+start)
+	ended(stranded, "it lost /unum when the node's daemon ended")
+
+	// What the package does before its removal, with and without a daemon.
+	running := detach("/", idle)
+	c.must("n1", "UNUM down --drain && ! pgrep -fx 'sleep 1000' && "+start)
+	ended(running, "unum down --drain")
+	detach("/", idle)
+	if r := c.run("n1", "UNUM down && UNUM down --drain"); r.code != 1 || !strings.Contains(r.out, "(sleep)") {
+		t.Errorf("down --drain does not name the paused job that it kills: %v", r)
+	}
+	c.must("n1", "while pgrep -fx 'sleep 1000'; do sleep 0.02; done")
+}
