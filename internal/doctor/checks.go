@@ -177,7 +177,7 @@ var (
 )
 
 func (m *Machine) cgroups(context.Context) Finding {
-	f := Finding{Code: "cgroups", Severity: Wanted, Effect: "jobs are not accounted for, and processes that leave their session are not found"}
+	f := Finding{Code: "cgroups", Severity: Wanted, Effect: "jobs are not accounted for or limited, and processes that leave their session are not found"}
 	b, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		f.Text = err.Error()
@@ -236,7 +236,7 @@ func judge(v1 []string, v2 string, controllers []string) (bool, string) {
 	l1, l2 := lack(wantV1, v1), lack(wantV2, controllers)
 	switch {
 	case len(l1) == 0:
-		return true, "control groups version 1 with " + strings.Join(wantV1, ", ")
+		return true, "control groups version 1 with " + strings.Join(wantV1, ", ") + "; only version 2 keeps a job from taking the daemon's memory and CPU time"
 	case len(l2) == 0 && v2 != "":
 		return true, "control groups version 2 with " + strings.Join(wantV2, ", ")
 	case len(v1) > 0:
@@ -367,7 +367,7 @@ func (m *Machine) tools(context.Context) []Finding {
 	var out []Finding
 	for _, t := range []struct{ name, pkg string }{{"ip", "iproute2"}, {"nft", "nftables"}, {"mkfs.ext4", "e2fsprogs"}, {"nsenter", "util-linux"}} {
 		f := Finding{Code: "lab-" + t.name, Severity: Wanted, Effect: "unum lab does not work; nodes do"}
-		path, err := exec.LookPath(t.name)
+		path, err := findTool(t.name)
 		if f.OK = err == nil; f.OK {
 			f.Text = path
 		} else {

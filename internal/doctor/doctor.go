@@ -82,8 +82,8 @@ type Machine struct {
 func (m *Machine) Examine(ctx context.Context) []Finding {
 	var out []Finding
 	for _, check := range []func(context.Context) []Finding{
-		one(m.settings), one(m.root), one(m.kernel), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), m.criu, m.clock,
-		one(m.directory), m.disk, one(m.port), one(m.files), one(m.updatedb), m.tools, m.people, one(m.daemon),
+		one(m.settings), one(m.root), one(m.kernel), m.kernelFeatures, one(m.processor), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), m.criuAdvice, m.clock,
+		one(m.directory), m.disk, one(m.port), one(m.files), one(m.updatedb), m.tools, m.people, m.service, one(m.daemon),
 	} {
 		for _, f := range check(ctx) {
 			if f.OK {

@@ -188,6 +188,8 @@ func TestWhatIsWrong(t *testing.T) {
 	}
 	// Without a PATH no tool is found.
 	t.Setenv("PATH", t.TempDir())
+	defer func(dirs []string) { sbin = dirs }(sbin)
+	sbin = nil
 	t.Setenv(criu.Env, "criu")
 	fs = m.Examine(t.Context())
 	for _, code := range []string{"lab-ip", "lab-nft", "lab-mkfs.ext4", "lab-nsenter", "criu"} {
