@@ -137,20 +137,43 @@ func (c moves) strike(f moveFault, hog bool) (mend func()) {
 	}
 }
 
-// jobsMemory is the control group of all jobs of n3, as that node sees it.
-const jobsMemory = "/sys/fs/cgroup/memory/unum/*-n3"
+// memoryGroup holds shell commands for the memory controller of one version of control groups.
+type memoryGroup struct {
+	dir     string // of all jobs of n3, as that node sees it
+	reclaim string // frees what can be freed
+	usage   string // the file with the bytes in use
+	limit   string // the file with their limit
+	hits    string // prints how often the limit was reached
+}
+
+var memoryGroups = []memoryGroup{
+	{"/sys/fs/cgroup/memory/unum/*-n3", "echo 0 > memory.force_empty", "memory.usage_in_bytes", "memory.limit_in_bytes", "cat memory.failcnt"},
+	{"/sys/fs/cgroup/unum/*-n3", "{ cat memory.current > memory.reclaim || true; }", "memory.current", "memory.max", "grep '^max ' memory.events"},
+}
+
+// jobsMemory returns the version that n3 has; nil if it has neither.
+func (c moves) jobsMemory() *memoryGroup {
+	for _, g := range memoryGroups {
+		if _, code := c.sh("n3", "test -w "+g.dir+"/"+g.limit); code == 0 {
+			return &g
+		}
+	}
+	return nil
+}
 
 // squeeze leaves the jobs of n3 8 MiB more than they have. With hog another takes more than that, for which
 // the kernel kills the largest process. relieve ends it, and sees that memory has run out.
 func (c moves) squeeze(hog bool) (relieve func()) {
-	const in = "cd " + jobsMemory + " && "
+	g := c.jobsMemory()
+	in := "cd " + g.dir + " && "
+	limit, hits := strings.TrimSpace(c.must("n3", in+"cat "+g.limit)), c.must("n3", in+g.hits)
 	// What can be reclaimed would be room too.
-	c.must("n3", in+"echo 0 > memory.force_empty && echo 0 > memory.failcnt && echo $(($(cat memory.usage_in_bytes) + (8 << 20))) > memory.limit_in_bytes")
+	c.must("n3", in+g.reclaim+" && echo $(($(cat "+g.usage+") + (8 << 20))) > "+g.limit)
 	if hog {
-		c.sh("n3", in+"echo $$ > cgroup.procs && exec head -c 24M /dev/zero > /dev/shm/hog")
+		c.sh("n3", in+"mkdir -p hog && echo $$ > hog/cgroup.procs && exec head -c 24M /dev/zero > /dev/shm/hog")
 	}
 	return func() {
-		if c.must("n3", in+"echo -1 > memory.limit_in_bytes && rm -f /dev/shm/hog && cat memory.failcnt") == "0\n" {
+		if c.must("n3", in+"echo "+limit+" > "+g.limit+" && rm -f /dev/shm/hog && "+g.hits) == hits {
 			c.t.Error("memory has not run out")
 		}
 	}
@@ -160,8 +183,8 @@ func (c moves) fault(k moveCase) {
 	t, dir := c.t, k.String()
 	mib := 8
 	if k.what == "memory" {
-		if _, code := c.sh("n3", "test -w "+jobsMemory+"/memory.limit_in_bytes && [ $(wc -l < /proc/swaps) = 1 ]"); code != 0 {
-			t.Skip("needs the memory controller of control groups v1, and no swap")
+		if _, code := c.sh("n3", "[ $(wc -l < /proc/swaps) = 1 ]"); code != 0 || c.jobsMemory() == nil {
+			t.Skip("needs the memory controller of control groups, and no swap")
 		}
 		mib = 64
 	}

@@ -46,22 +46,34 @@ func frozenStays(c moves) {
 	if !torture() {
 		c.t.Skip("takes 40 s: UNUM_TORTURE")
 	}
-	if _, code := c.sh("n2", "test -d /sys/fs/cgroup/freezer"); code != 0 {
-		c.t.Skip("needs the freezer of control groups v1")
-	}
 	job := c.begin("frozen", "RUN /unum/bin/counter ready 1")
-	group := "/sys/fs/cgroup/freezer" + strings.TrimSpace(c.must("n2", "grep :freezer: /proc/$(pgrep -x counter)/cgroup | cut -d: -f3"))
-	c.must("n2", "mkdir "+group+"/own && pgrep -x counter > "+group+"/own/cgroup.procs")
-	for _, f := range [][2]string{{group + "/own", "does not stand still"}, {group, "has not answered"}} {
-		func() {
-			state := f[0] + "/freezer.state"
-			c.must("n2", "echo FROZEN > "+state)
-			defer c.must("n2", "echo THAWED > "+state)
-			until(c.t, "it is frozen", moveMends, func() bool { return c.must("n2", "cat "+state) == "FROZEN\n" })
-			c.stays(job, f[1], "it goes on at n2")
-		}()
+	tried := false
+	for _, v := range []struct{ find, line, file, freeze, thaw, frozen string }{
+		{"-t cgroup -O freezer", ":freezer:", "freezer.state", "FROZEN", "THAWED", "grep -x FROZEN freezer.state"},
+		{"-t cgroup2", "^0::", "cgroup.freeze", "1", "0", "grep -x 'frozen 1' cgroup.events"},
+	} {
+		mount, code := c.sh("n2", "findmnt -n -o TARGET "+v.find)
+		if code != 0 {
+			continue
+		}
+		tried = true
+		mounts := strings.Fields(mount) // the last is the node's own
+		group := mounts[len(mounts)-1] + strings.TrimSpace(c.must("n2", "grep "+v.line+" /proc/$(pgrep -x counter)/cgroup | cut -d: -f3"))
+		c.must("n2", "mkdir "+group+"/own && pgrep -x counter > "+group+"/own/cgroup.procs")
+		for _, f := range [][2]string{{group + "/own", "does not stand still"}, {group, "has not answered"}} {
+			func() {
+				in := "cd " + f[0] + " && "
+				c.must("n2", in+"echo "+v.freeze+" > "+v.file)
+				defer c.must("n2", in+"echo "+v.thaw+" > "+v.file)
+				until(c.t, "it is frozen", moveMends, func() bool { _, code := c.sh("n2", in+v.frozen); return code == 0 })
+				c.stays(job, f[1], "it goes on at n2")
+			}()
+		}
+		c.must("n2", "pgrep -x counter > "+group+"/cgroup.procs && rmdir "+group+"/own")
 	}
-	c.must("n2", "pgrep -x counter > "+group+"/cgroup.procs && rmdir "+group+"/own")
+	if !tried {
+		c.t.Error("the node has no freezer of either version")
+	}
 	c.move(job, "n3")
 	c.counted("frozen", job)
 }
