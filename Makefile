@@ -13,7 +13,7 @@ TAGS = grpcnotrace
 # Tests and linters get the same flags, so that each package is compiled once.
 export GOFLAGS += -trimpath -tags=$(TAGS)
 
-.PHONY: lint build test test-race torture demo unit cluster deps clean check deb proto bench-economy
+.PHONY: lint build test test-race test-guests torture demo unit cluster deps clean check deb proto bench-economy
 
 build: bin/unum
 
@@ -33,12 +33,19 @@ test: build
 	@[ "$$(id -u)" = 0 ] && echo "as root: the tests on real clusters run" || echo "as $$(id -un): tests that need root are skipped, and named at the end"
 	@GO="$(GO)" scripts/test $(TESTFLAGS)
 
+# The package on two emulated Debian 12 machines. Needs root; not part of CI.
+GUESTS ?= /var/cache/unum-guests
+test-guests: build
+	@scripts/deps guests
+	test/guests/mkimage $(GUESTS)
+	deb=$$(packaging/build-deb bin) && UNUM_DEB=$$deb UNUM_GUESTS=$(abspath $(GUESTS)) $(GO) test -v -count=1 -timeout 2h ./test/guests $(TESTFLAGS)
+
 # The quick tests of the concurrent packages under the race detector, which needs cgo.
 RACE = $(addprefix ./internal/,rpc member group segment block vice)
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -short -count=1 -p 3 $(RACE)
 
-SCRIPTS = .ci/run scripts/test scripts/torture scripts/deps
+SCRIPTS = .ci/run scripts/test scripts/torture scripts/deps test/guests/mkimage
 lint:
 	@test -z "$$(gofmt -l .)" || { echo "gofmt:"; gofmt -l .; exit 1; }
 	scripts/proto --check

@@ -1,0 +1,287 @@
+package guests
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+)
+
+// world is the cluster that all scenarios share: booting is what takes long.
+type world struct {
+	alpha, beta *guest
+	witnessDir  string
+	witness     *os.Process
+}
+
+func TestStockDebian(t *testing.T) {
+	if image == "" {
+		t.Skip("boots emulated machines: make test-guests")
+	}
+	w := &world{alpha: newGuest(t, "alpha", 1), beta: newGuest(t, "beta", 2), witnessDir: t.TempDir()}
+	t.Cleanup(func() {
+		if w.witness != nil {
+			w.witness.Kill()
+			w.witness.Wait()
+		}
+	})
+	for _, s := range []struct {
+		name   string
+		run    func(*testing.T)
+		needed bool // by the scenarios that follow
+	}{
+		{"install", w.install, true},
+		{"failed-start", w.failedStart, false},
+		{"start", w.start, true},
+		{"doctor", w.doctor, false},
+		{"systemctl", w.systemctl, false},
+		{"sqlite", w.sqlite, false},
+		{"memory", w.memory, false},
+		{"cpu", w.cpu, false},
+		{"restart", w.restart, false},
+		{"crash", w.crash, false},
+		{"one-time-flag", w.oneTimeFlag, false},
+		{"shutdown-by-hand", w.shutdownByHand, false},
+		{"boot", w.bootAlone, true},
+		{"shutdown", w.shutdown, false},
+		{"purge", w.purge, false},
+		{"container", w.container, false},
+		{"lab", w.lab, false},
+	} {
+		ok := t.Run(s.name, func(t *testing.T) {
+			defer func() {
+				if t.Failed() {
+					w.alpha.report(t)
+					w.beta.report(t)
+				}
+			}()
+			s.run(t)
+		})
+		if !ok && s.needed {
+			return
+		}
+	}
+}
+
+// asAna is the start of a command of an ordinary user, with the PATH that Debian gives her.
+const asAna = "setpriv --reuid ana --regid ana --init-groups env HOME=/home/ana PATH=/usr/local/bin:/usr/bin:/bin "
+
+func (w *world) install(t *testing.T) {
+	var wg sync.WaitGroup
+	for _, g := range []*guest{w.alpha, w.beta} {
+		wg.Go(func() {
+			t.Run(g.name, func(t *testing.T) {
+				g.boot(t)
+				g.put(t, deb, "unum.deb")
+				g.put(t, "../../bin/unum", "/opt/unum")
+				g.must(t, "chmod +x /opt/unum; dpkg --force-unsafe-io -i unum.deb; test -f /usr/share/doc/unum/docs/install.md; uname -r; stat -fc %T /sys/fs/cgroup", "\n6.1.", "cgroup2fs")
+			})
+		})
+	}
+	wg.Wait()
+}
+
+// failedStart: a daemon that cannot start leaves the unit as it was, and systemd reads odd flags as typed.
+func (w *world) failedStart(t *testing.T) {
+	const dir = `'/srv/a b%n$HOME"'`
+	w.alpha.expect(t, "unum up -d --wait 4m --dir "+dir+" --addr 10.77.0.11:22", 125, "it ended before it was healthy", "address already in use")
+	w.alpha.must(t, "test -f "+dir+"/node.json; test ! -e /etc/systemd/system/unum.service.d/10-unum-up.conf")
+	w.alpha.expect(t, "systemctl is-enabled unum", 1, "disabled")
+	w.alpha.expect(t, "systemctl is-active unum", 3)
+}
+
+// underUnit succeeds if the enabled unit runs the daemon.
+const underUnit = `systemctl --quiet is-enabled unum && test "$(systemctl show -P MainPID unum)" = "$(cat /run/unum/unum.pid)"`
+
+func (w *world) start(t *testing.T) {
+	if out := w.alpha.must(t, "unum up -d --wait 4m", "unum.service runs the node", "/unum is mounted"); strings.Contains(out, "no daemon") {
+		t.Errorf("a normal start prints:\n%s", out)
+	}
+	w.alpha.expect(t, "unum up -d", 125, "it runs already")
+	token := w.alpha.must(t, "unum token --quiet")
+	w.beta.must(t, "unum join -d --wait 4m --labels place=attic alpha:7400 "+token, "unum.service runs the node")
+	w.beta.expect(t, "grep -rlF "+token+" /etc/systemd /run/unum /var/log/unum /proc/$(cat /run/unum/unum.pid)/cmdline", 1)
+	w.witness = startWitness(t, w.witnessDir, w.alpha.addr()+":7400", w.alpha.must(t, "unum token --quiet --witness"))
+	for _, g := range []*guest{w.alpha, w.beta} {
+		g.expect(t, underUnit, 0)
+	}
+	w.alpha.until(t, "unum nodes | grep -q witness && unum status --healthy && ! unum status | grep few-voters")
+	w.alpha.must(t, "install -d -o ana /unum/ana")
+}
+
+func (w *world) doctor(t *testing.T) {
+	w.beta.must(t, asAna+"unum doctor", "Linux 6.6", "Linux 6.9", "ok      lab-nft", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")
+}
+
+// systemctl: package scripts restart services this way, and exit with 0 if they cannot.
+func (w *world) systemctl(t *testing.T) {
+	const pid = "systemctl show -P MainPID ssh"
+	before := w.beta.must(t, pid)
+	w.alpha.must(t, "cd /; unum run --on beta sh -c 'systemctl is-active ssh && deb-systemd-invoke restart ssh.service'", "active")
+	if after := w.beta.must(t, pid); after == before {
+		t.Errorf("sshd was not restarted: it is still process %s", after)
+	}
+}
+
+// detach starts a script as ana's job in /unum/ana.
+func (g *guest) detach(t *testing.T, flags, script string) string {
+	t.Helper()
+	return g.must(t, "cd /unum/ana; "+asAna+"unum run --detach "+flags+" sh -c '"+script+"'")
+}
+
+// sqlite: SQLite tells files apart by device and inode. If a move changed the device, a second
+// connection would not exclude the first, and committed rows would vanish.
+func (w *world) sqlite(t *testing.T) {
+	script := "pragma journal_mode=wal;\ncreate table t(x);\n.shell touch ready; until test -e go; do sleep 5; done\n" +
+		strings.Repeat("insert into t values(1);\n.connection 1\n.open x.db\ninsert into t values(1);\n.connection 0\n.connection close 1\n", 10)
+	w.alpha.must(t, "cat > /unum/ana/rows.sql <<'END'\n"+script+"END")
+	job := w.alpha.detach(t, "--on alpha", "exec sqlite3 -bail x.db < rows.sql")
+	w.alpha.until(t, "test -e /unum/ana/ready")
+	w.alpha.must(t, "unum migrate "+job+" beta")
+	w.alpha.must(t, "touch /unum/ana/go; unum wait "+job)
+	if rows := w.alpha.must(t, "sqlite3 /unum/ana/x.db 'select count(*) from t'"); rows != "20" {
+		t.Errorf("%s of 20 committed rows", rows)
+	}
+	if a, b := w.alpha.must(t, "stat -c %d /unum"), w.beta.must(t, "stat -c %d /unum"); a != b {
+		t.Errorf("/unum is device %s on alpha and %s on beta", a, b)
+	}
+}
+
+// memory: a job that takes all memory dies alone, and is told why.
+func (w *world) memory(t *testing.T) {
+	daemon := w.beta.must(t, "cat /run/unum/unum.pid")
+	other := w.alpha.detach(t, "--on beta", "until test -e /tmp/fed; do sleep 2; done; cat /proc/self/oom_score_adj")
+	hog := w.alpha.detach(t, "--on beta", "exec tail /dev/zero")
+	w.alpha.expect(t, "unum wait "+hog, 137, "for want of memory")
+	w.beta.must(t, "touch /tmp/fed; test $(cat /run/unum/unum.pid) = "+daemon+"; cat /proc/"+daemon+"/oom_score_adj", "-900")
+	if score := w.alpha.must(t, "unum wait "+other+"; unum logs "+other); score != "0" {
+		t.Errorf("a job's OOM score adjustment is %s", score)
+	}
+	w.beta.must(t, "dmesg", "Memory cgroup out of memory") // the machine itself never ran out
+}
+
+// cpu: the administrator's limit reaches the jobs and not the daemon, and placement sees it.
+func (w *world) cpu(t *testing.T) {
+	w.beta.must(t, "systemctl set-property --runtime unum-jobs CPUQuota=25% MemoryMax=300M")
+	defer w.beta.must(t, "systemctl set-property --runtime unum-jobs CPUQuota= MemoryMax=")
+	job := w.beta.must(t, "cd /; nice -n 19 unum run --detach --on beta sh -c 'echo $(cut -d: -f3 /proc/self/cgroup); while :; do :; done'")
+	defer w.beta.run("unum kill " + job + "; unum wait " + job)
+	w.beta.until(t, "unum logs "+job+" | grep -q ^/unum-jobs.service/")
+	w.beta.must(t, "cd /sys/fs/cgroup$(unum logs "+job+"); cat cgroup.controllers cpu.weight.nice", "cpu memory pids\n19")
+	w.beta.until(t, "grep -q '^nr_throttled [1-9]' /sys/fs/cgroup/unum-jobs.service/cpu.stat")
+	w.beta.must(t, "cd /sys/fs/cgroup$(cut -d: -f3 /proc/$(cat /run/unum/unum.pid)/cgroup); cat cpu.max cpu.weight", "max 100000\n1000")
+	w.alpha.until(t, `unum nodes --json | tr -d ' \n' | grep '"cpus":0.25,'`)
+}
+
+// counter starts ana's job that appends 1, 2, ... to a file, ignoring errors, until finish.
+func (g *guest) counter(t *testing.T, on *guest, name string) string {
+	t.Helper()
+	job := g.detach(t, "--on "+on.name, fmt.Sprintf("i=0; until test -e %[1]s.stop; do i=$((i+1)); echo $i >> %[1]s; sleep 3; done; echo $i", name))
+	g.until(t, "test -s /unum/ana/"+name)
+	return job
+}
+
+// finish ends a counter, which must have moved to g and written every number.
+func (g *guest) finish(t *testing.T, job, name string) {
+	t.Helper()
+	g.must(t, "unum why "+job+"; unum ps; pgrep -f 'sh -c i=0.*"+name+"[.]stop'")
+	g.must(t, fmt.Sprintf("cd /unum/ana; touch %[1]s.stop; unum wait %[2]s; seq $(unum logs %[2]s) | diff - %[1]s", name, job))
+}
+
+// local starts root's job for this machine, which no drain moves.
+func (g *guest) local(t *testing.T, script string) string {
+	t.Helper()
+	return g.must(t, "cd /; unum run --detach --on "+g.name+" sh -c '"+script+"'")
+}
+
+// restart: Linux 6.1 cannot keep the mount, so each job moves, is reattached, or ends with the reason.
+func (w *world) restart(t *testing.T) {
+	moves := w.alpha.counter(t, w.beta, "restart")
+	holds := w.beta.local(t, "exec 3> /unum/held; sleep 1001")
+	waits := w.beta.local(t, "until test -e /tmp/restarted; do sleep 2; done; echo again > /unum/reattached")
+	w.beta.until(t, "test -e /unum/held")
+	w.beta.must(t, "systemctl restart unum; touch /tmp/restarted")
+	w.beta.until(t, "unum status --healthy")
+	w.alpha.expect(t, "unum wait "+holds, 125, "the daemon was stopped, which unmounts /unum")
+	w.alpha.must(t, "unum wait "+waits+"; cat /unum/reattached", "again")
+	w.alpha.finish(t, moves, "restart")
+	w.beta.expect(t, "unum down --keep", 125, "Linux 6.9")
+}
+
+// crash: the mount dies with the daemon.
+func (w *world) crash(t *testing.T) {
+	job := w.beta.local(t, "exec sleep 1002")
+	w.beta.must(t, "kill -KILL $(cat /run/unum/unum.pid)")
+	w.beta.until(t, "! pgrep -fx 'sleep 1002' && unum status --healthy")
+	w.beta.until(t, "unum wait "+job+" 2>&1 | grep 'it lost /unum'")
+}
+
+// oneTimeFlag: --without reaches the daemon once, and its refusal leaves the unit as it was.
+func (w *world) oneTimeFlag(t *testing.T) {
+	w.beta.must(t, "unum down")
+	w.beta.expect(t, "unum up -d --wait 4m --without n9", 125, "it ended before it was healthy", "n9")
+	w.beta.must(t, "test ! -e /run/unum/start.json; systemctl is-enabled unum; systemctl cat unum", "place=attic")
+}
+
+// shutdownByHand: a daemon in a login session says that it is, keeps the unit from looping, and drains too.
+func (w *world) shutdownByHand(t *testing.T) {
+	w.beta.must(t, "unum down || true; /opt/unum up -d --wait 4m --log-file /dev/console", "without systemd's unit", "runs /usr/bin/unum, not /opt/unum")
+	w.beta.expect(t, "systemctl start unum", 1)
+	w.beta.must(t, "systemctl show -p ActiveState,NRestarts unum", "ActiveState=failed", "NRestarts=0")
+	job := w.alpha.counter(t, w.beta, "hand")
+	w.beta.powerOff(t)
+	w.alpha.finish(t, job, "hand")
+}
+
+// bootAlone: the boot finishes without a majority, and the node comes back with its flags.
+func (w *world) bootAlone(t *testing.T) {
+	w.beta.powerOff(t) // unless it is off already
+	func() {
+		for _, p := range []*os.Process{w.alpha.qemu, w.witness} {
+			p.Signal(syscall.SIGSTOP)
+			defer p.Signal(syscall.SIGCONT)
+		}
+		w.beta.boot(t)
+		w.beta.must(t, "systemctl is-system-running --wait || systemctl --failed; systemctl is-active multi-user.target unum; "+underUnit)
+		w.beta.expect(t, "unum status --healthy", 125, "no leader")
+	}()
+	w.beta.until(t, "unum status --healthy && ! unum nodes | grep drained")
+	w.beta.must(t, "unum config", "place=attic")
+	w.alpha.until(t, "unum status --healthy")
+}
+
+func (w *world) shutdown(t *testing.T) {
+	job := w.beta.counter(t, w.alpha, "unit")
+	w.alpha.powerOff(t)
+	w.beta.finish(t, job, "unit")
+}
+
+// purge leaves no job, whether it ran or was paused, and no unit.
+func (w *world) purge(t *testing.T) {
+	w.beta.local(t, "exec sleep 1003")
+	w.beta.must(t, "dpkg --purge unum", "its jobs move to other nodes, or are killed", "unum remove", "is kept in /var/lib/unum")
+	w.beta.expect(t, "pgrep -af '^(unum|sleep (1003|infinity))' || find /etc/systemd /sys/fs/cgroup -name 'unum*.service*' | grep .", 1)
+}
+
+// container: a node whose top control group has processes, as in a privileged container.
+func (w *world) container(t *testing.T) {
+	w.beta.must(t, `mkdir /sys/fs/cgroup/box; echo 600M > /sys/fs/cgroup/box/memory.max; echo $$ > /sys/fs/cgroup/box/cgroup.procs
+		exec unshare --cgroup --net --mount sh -ec '
+		ip link set lo up; mount -t tmpfs none /run; umount /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup; cd /
+		/opt/unum up -d --wait 4m --dir /srv/box --addr 127.0.0.1:7400
+		trap "/opt/unum down" EXIT
+		cat /sys/fs/cgroup/cgroup.type
+		/opt/unum wait $(/opt/unum run --detach tail /dev/zero) || echo code $?'`,
+		"systemd does not run here", "\ndomain\n", "for want of memory", "code 137")
+}
+
+// lab: a lab's node has controllers too, also after its next boot.
+func (w *world) lab(t *testing.T) {
+	defer w.beta.must(t, "/opt/unum lab down; test ! -e /sys/fs/cgroup/unum-lab")
+	const controllers = `/opt/unum lab exec n1 -- unum run sh -c 'cat /sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/cgroup.controllers'`
+	w.beta.must(t, "cd /; /opt/unum lab up --nodes 1 --disk-size 1G --timeout 4m; "+controllers, "cpu memory pids")
+	w.beta.must(t, "cd /; /opt/unum lab kill n1; /opt/unum lab start n1")
+	w.beta.until(t, "cd /; "+controllers+" | grep 'cpu memory pids'")
+}
