@@ -25,7 +25,8 @@ type Stage string
 
 // The stages that matter here.
 const (
-	Frozen   Stage = "query-ext-files" // of a dump: the processes stand still, nothing is written yet
+	begun    Stage = "pre-dump"        // of a dump: the processes still run
+	Frozen   Stage = "query-ext-files" // the processes stand still, nothing is written yet
 	Dumped   Stage = "post-dump"       // the images are complete
 	Restored Stage = "post-restore"    // the processes are there, with their files; they die with the worker
 	Complete Stage = "pre-resume"      // and have their users and timers: nothing more can fail
@@ -36,6 +37,9 @@ const (
 // kernel, and the others stand meanwhile.
 const seizeLimit = 3
 
+// seizeWarning is how long before seizeLimit a worker counts as about to give up.
+const seizeWarning = 750 * time.Millisecond
+
 // ErrDied says that a worker ended without saying how far it had come.
 var ErrDied = errs.E(errs.IO, "", "", "CRIU has died")
 
@@ -43,6 +47,7 @@ var ErrDied = errs.E(errs.IO, "", "", "CRIU has died")
 type Worker struct {
 	sock   *os.File
 	images *Images
+	pid    int      // on the node; 0 before its first message
 	waits  bool     // at a stage
 	extern []string // to be said when it goes on
 }
@@ -54,11 +59,15 @@ func NewWorker(images *Images) (w *Worker, theirs *os.File, err error) {
 		return nil, nil, &os.SyscallError{Syscall: "socketpair", Err: err}
 	}
 	unix.SetNonblock(pair[0], true)
+	unix.SetsockoptInt(pair[0], unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
 	return &Worker{sock: os.NewFile(uintptr(pair[0]), "criu"), images: images}, os.NewFile(uintptr(pair[1]), "criu"), nil
 }
 
 // Socket returns this end, for who is to keep it open beyond the daemon's death.
 func (w *Worker) Socket() *os.File { return w.sock }
+
+// PID returns the worker's number on the node, once it has reached a stage.
+func (w *Worker) PID() int { return w.pid }
 
 // Close closes this end.
 func (w *Worker) Close() { w.sock.Close() }
@@ -80,6 +89,27 @@ func (w *Worker) Dump(pid int, lazy bool) error {
 	o := options(lazy)
 	o.Pid, o.Timeout, o.LeaveRunning = new(int32(pid)), new(uint32(seizeLimit)), new(true)
 	return w.send(&rpc.CriuReq{Type: new(rpc.CriuReqType_DUMP), Opts: o})
+}
+
+// Freeze lets a dump proceed to Frozen, and calls stopped with the worker's PID. It also does so when the worker is about
+// to give up on a process and to release the others.
+func (w *Worker) Freeze(ctx context.Context, stopped func(pid int) error) error {
+	if err := w.Until(ctx, begun); err != nil {
+		return err
+	}
+	pid, warned := w.pid, make(chan struct{})
+	late := time.AfterFunc(seizeLimit*time.Second-seizeWarning, func() {
+		defer close(warned)
+		stopped(pid) // the dump fails, or stopped is called again
+	})
+	err := w.Until(ctx, Frozen)
+	if !late.Stop() {
+		<-warned
+	}
+	if err != nil {
+		return err
+	}
+	return stopped(pid)
 }
 
 // FileKey names a file that is not dumped, and is given to the restore: by its mount and inode.
@@ -137,7 +167,7 @@ func (w *Worker) Until(ctx context.Context, stage Stage) error {
 				return err
 			}
 		}
-		n, err := w.sock.Read(buf)
+		n, err := w.receive(buf)
 		var resp rpc.CriuResp
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
@@ -160,6 +190,30 @@ func (w *Worker) Until(ctx context.Context, stage Stage) error {
 			return nil
 		}
 	}
+}
+
+// receive reads a message, and notes its sender.
+func (w *Worker) receive(buf []byte) (n int, err error) {
+	rc, err := w.sock.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	oob, size := make([]byte, unix.CmsgSpace(unix.SizeofUcred)), 0
+	if err := rc.Read(func(fd uintptr) bool {
+		n, size, _, _, err = unix.Recvmsg(int(fd), buf, oob, unix.MSG_CMSG_CLOEXEC)
+		return err != unix.EAGAIN
+	}); err != nil {
+		return 0, err
+	}
+	if err != nil || n == 0 {
+		return 0, ErrDied
+	}
+	if ms, _ := unix.ParseSocketControlMessage(oob[:size]); len(ms) > 0 {
+		if sender, err := unix.ParseUnixCredentials(&ms[0]); err == nil {
+			w.pid = int(sender.Pid)
+		}
+	}
+	return n, nil
 }
 
 // complaint returns the first thing that a worker has failed at.

@@ -63,7 +63,9 @@ func (d *dump) look(ctx context.Context) (*proposal, error) {
 	if d.door, d.job, err = j.knock(); err != nil {
 		return nil, err
 	}
+	resume := j.waits.Pause() // else a thread may be traced just now
 	holds, err := d.survey(false)
+	resume()
 	if err != nil {
 		return nil, err
 	}
@@ -113,10 +115,8 @@ func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, erro
 		return nil, err
 	}
 	p := &packed{Lazy: lazy, Pipes: d.door.Pipes, Logs: m.logsOf(j.l.Job)}
-	if err := d.worker.Dump(d.job.Program, p.Lazy); err != nil {
-		return nil, err
-	}
-	if err := d.worker.Until(ctx, criu.Frozen); err != nil {
+	frozen, err := d.stop(ctx, p.Lazy)
+	if err != nil {
 		return nil, err
 	}
 	m.reach(StepFrozen)
@@ -132,6 +132,9 @@ func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, erro
 	beside := make(chan error, 1)
 	go func() { beside <- d.gather(ctx, p) }()
 	if err := errors.Join(d.worker.Until(ctx, criu.Dumped), <-beside); err != nil {
+		return nil, err
+	}
+	if err := d.saveWaits(frozen); err != nil {
 		return nil, err
 	}
 	streams, err := d.door.Do(shim.Order{Pack: true})

@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/proc/jobapi"
 	"github.com/unum-os/unum/internal/proc/ring"
 	"github.com/unum-os/unum/internal/proc/shim"
+	"github.com/unum-os/unum/internal/proc/waits"
 )
 
 // maxEarly bounds the signals that wait for the program to exist.
@@ -79,6 +80,8 @@ type job struct {
 	arriving  bool   // it does not run here yet
 	departure *departure
 	waiting   *waiting
+
+	waits waits.Keeper // has its own lock
 }
 
 func (m *Manager) newJob(l launch, home ids.Node) *job {

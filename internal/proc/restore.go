@@ -292,6 +292,9 @@ func (s *restore) resume(ctx context.Context) error {
 		s.spent = err == criu.ErrDied // else it has killed them, or holds them until they are
 		return err
 	}
+	if err := s.restoreWaits(); err != nil { // CRIU has rewound the calls: at worst they take longer
+		m.cfg.Log.Warn("the timeouts of a restored job start again", "job", j.l.Job, "err", err)
+	}
 	m.reach(StepComplete)
 	s.spent = true
 	if s.drop != nil {

@@ -1,0 +1,64 @@
+package proc
+
+import (
+	"context"
+	"errors"
+	"os"
+
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/proc/waits"
+	"github.com/unum-os/unum/internal/wire"
+)
+
+// waitsFile is the name, beside the images, of the system calls that the dump has interrupted.
+const waitsFile = "waits"
+
+// stop has CRIU stop the job's threads, so that they repeat their blocking calls when they continue, here or elsewhere.
+func (d *dump) stop(ctx context.Context, lazy bool) (*waits.Freeze, error) {
+	if err := context.Cause(ctx); err != nil {
+		return nil, err
+	}
+	// To give up half-way would release threads that are not repaired.
+	ctx, cancel := criuTime(context.WithoutCancel(ctx), 0)
+	defer cancel()
+	defer d.j.waits.Pause()()
+	f := d.j.waits.Begin(waits.Job{Shim: d.job.Shim, Over: d.j.dead})
+	if err := d.worker.Dump(d.job.Program, lazy); err != nil {
+		return nil, err
+	}
+	return f, d.worker.Freeze(ctx, func(pid int) error { return d.waitsError(f.Repair(pid)) })
+}
+
+// saveWaits puts the interrupted calls beside the complete images.
+func (d *dump) saveWaits(f *waits.Freeze) error {
+	list, err := f.Dumped(d.worker.PID())
+	if err != nil {
+		return d.waitsError(err)
+	}
+	b, err := wire.Marshal(list)
+	return errors.Join(err, os.WriteFile(d.images.Path(waitsFile), b, 0o600))
+}
+
+// restoreWaits gives the restored threads their deadlines, while the worker waits at Complete.
+func (s *restore) restoreWaits() error {
+	b, err := os.ReadFile(s.images.Path(waitsFile))
+	if errors.Is(err, os.ErrNotExist) { // an earlier release has made the images
+		return nil
+	}
+	var list []waits.Wait
+	if err == nil {
+		err = wire.Unmarshal(b, &list)
+	}
+	if err != nil {
+		return err
+	}
+	return s.waitsError(s.j.waits.Restored(waits.Job{Shim: s.job.Shim, Over: s.j.dead}, s.worker.PID(), list))
+}
+
+func (w *workshop) waitsError(err error) error {
+	if err != nil && !w.worker.Waits() {
+		return criu.ErrDied
+	}
+	return errs.Wrap(err, "preserve its blocking system calls", "")
+}
