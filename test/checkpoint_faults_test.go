@@ -58,7 +58,14 @@ func (c moves) tenGoOn() {
 	c.wentOn(locked, "unum restore "+locked)
 	c.balances("locked", c.restore(locked+" 2>/unum/locked.warning"))
 	c.must("n1", "grep -q 'warning: .*may lose committed data' /unum/locked.warning")
-	c.balances("watched", c.restore("--force "+watched))
+	warns := func() bool {
+		return strings.Contains(c.must("n1", "UNUM status; true")+c.must("n3", "UNUM status; true"), "changes-lost")
+	}
+	if warns() {
+		c.t.Error("a node warns of changes that the jobs have made again")
+	}
+	c.balances("watched", c.restore("--force --on n3 "+watched))
+	until(c.t, "it warns of the changes that somebody had seen", moveMends, warns)
 	stopped := c.begin("stopped", "RUN --on n3 --checkpoint-every 1s sh -c 'trap exit TERM; touch ready; while :; do sleep 0.1; done'")
 	c.wentOn(stopped, "was made")
 	c.must("n1", fmt.Sprintf("UNUM kill %s; UNUM wait %[1]s; UNUM checkpoint show %[1]s", stopped))

@@ -24,6 +24,8 @@ type Rest struct {
 	Owner   uint32      `cbor:"6,keyasint"` // uid of all its files
 	Files   int         `cbor:"7,keyasint"`
 	Bytes   int64       `cbor:"8,keyasint"` // of content that is in it
+	// Redone says that only a job had seen these changes, and that it makes them again from its checkpoint.
+	Redone bool `cbor:"9,keyasint,omitempty"`
 
 	Part bool `cbor:"-"` // the daemon ended while it wrote it
 	Held bool `cbor:"-"` // in memory only

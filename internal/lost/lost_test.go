@@ -71,7 +71,7 @@ func TestKeepReadDrop(t *testing.T) {
 	s := open(t, m)
 	s.Keep(Rest{Group: 2, Session: 11, Time: 99, Why: "cut off"}, []File{sample("a", 1), sample("b", 2), sample("c", 1)})
 	list := s.List()
-	if len(list) != 2 || list[0].Files+list[1].Files != 3 || list[0].Held || s.Summary() != (Summary{Rests: 2, Bytes: 39}) {
+	if len(list) != 2 || list[0].Files+list[1].Files != 3 || list[0].Held || s.Summary() != (Summary{Rests: 2, Alarming: 2, Bytes: 39}) {
 		t.Fatalf("%+v %+v", list, s.Summary())
 	}
 	again := open(t, m.Crash(0)) // all of it is durable
@@ -177,6 +177,23 @@ func TestFullDisk(t *testing.T) {
 }
 
 // Beyond the bounds nothing more is taken, and that is counted.
+// What a job redoes after its checkpoint is no cause for a warning, until it threatens to fill the store.
+func TestRedoneChangesAlarmLate(t *testing.T) {
+	m := newDisk(t)
+	s := open(t, m)
+	for i := range maxRests/2 + 1 {
+		if n := s.Summary(); n.Alarming != 0 || i == 1 && open(t, m).Summary() != n {
+			t.Fatalf("%+v", n)
+		}
+		if _, err := s.Put(Rest{Redone: true}, []File{sample("a", 1)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := s.Summary(); n.Alarming != n.Rests {
+		t.Errorf("%+v", n)
+	}
+}
+
 func TestBounds(t *testing.T) {
 	s := open(t, newDisk(t))
 	big := make([]byte, 1<<20)

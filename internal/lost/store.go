@@ -264,8 +264,10 @@ func (s *Store) Run(ctx context.Context) error {
 // Summary is what health says of the rests.
 type Summary struct {
 	Rests, Held int
-	Bytes       int64
-	Dropped     int64 // for which there was no room, since the daemon's start
+	// Alarming counts the rests that somebody has to look at: those that are not Redone, or all once half of the room is used.
+	Alarming int
+	Bytes    int64
+	Dropped  int64 // for which there was no room, since the daemon's start
 }
 
 // Summary counts the rests.
@@ -279,6 +281,12 @@ func (s *Store) Summary() (n Summary) {
 		if k.Held {
 			n.Held++
 		}
+		if !k.Redone {
+			n.Alarming++
+		}
+	}
+	if n.Rests > maxRests/2 || n.Bytes > maxBytes/2 {
+		n.Alarming = n.Rests
 	}
 	return n
 }

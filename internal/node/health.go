@@ -87,7 +87,7 @@ func (n *Node) conditions() []health.Condition {
 		}
 		in.People = n.peopleDiffer()
 		l := n.lost.Summary()
-		in.Lost, in.LostHeld, in.LostGone = l.Rests, l.Held, l.Dropped
+		in.Lost, in.LostHeld, in.LostGone = l.Alarming, l.Held, l.Dropped
 	}
 	in.Misses = n.allMisses()
 	if err := n.outcast.Load(); err != nil {

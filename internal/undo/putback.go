@@ -131,7 +131,7 @@ func (p *plan) begin(why string, since clock.Instant) error {
 		return err
 	}
 	if len(files) > 0 {
-		rests, err := p.cfg.SetAside(lost.Rest{Group: files[0].Attr.Ino.Volume().Group(), Time: clock.Wall().UnixNano(), Why: why}, files)
+		rests, err := p.cfg.SetAside(lost.Rest{Group: files[0].Attr.Ino.Volume().Group(), Time: clock.Wall().UnixNano(), Why: why, Redone: p.doubt == ""}, files)
 		if err != nil {
 			return err
 		}
