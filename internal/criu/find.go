@@ -86,7 +86,8 @@ func first(candidates [][]string, limit time.Duration) (Tool, error) {
 		}
 	}
 	why = append(why, "CRIU is not installed")
-	return Tool{}, errs.E(errs.NotSupported, "", "", "%s", why[0]).WithRemedy("sudo unum doctor --fix")
+	remedy, _ := Remedy()
+	return Tool{}, errs.E(errs.NotSupported, "", "", "%s", why[0]).WithRemedy("%s", remedy)
 }
 
 // An answer is the version that a file has said.

@@ -41,7 +41,8 @@ func TestFindSaysWhyNot(t *testing.T) {
 			putScript(t, path, text)
 		}
 		t.Setenv(Env, path)
-		want = strings.Replace(want, "PATH", path, 1) + "\ntry: sudo unum doctor --fix"
+		remedy, _ := Remedy()
+		want = strings.Replace(want, "PATH", path, 1) + "\ntry: " + remedy
 		if _, err := Find(); !errs.Has(err, errs.NotSupported) || err.Error() != want {
 			t.Errorf("%q: %v", text, err)
 		}

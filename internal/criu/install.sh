@@ -14,7 +14,7 @@ private=/usr/local/lib/unum/criu
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 
 fail() { echo "$1" >&2; exit "${2:-1}"; }
-cannot() { fail "$1: install CRIU $least or newer by the means of your distribution" 3; }
+cannot() { fail "$1: install CRIU $least or newer by the means of your distribution (unum doctor says how)" 3; }
 
 # good COMMAND...: it runs, and is new enough.
 good() {

@@ -143,7 +143,7 @@ func TestInstallElsewhere(t *testing.T) {
 	m := newMirror(t, nil)
 	m.write("etc/sources.list", "deb copy:"+m.root+"/another noble main\n")
 	for _, lack := range []string{"uses no mirror of Debian", "has no apt"} {
-		want := "this machine " + lack + ": install CRIU " + least + " or newer by the means of your distribution"
+		want := "this machine " + lack + ": install CRIU " + least + " or newer by the means of your distribution (unum doctor says how)"
 		if err := install(t.Context(), m.dir, io.Discard); !errs.Has(err, errs.NotSupported) || err.Error() != want {
 			t.Error(err)
 		}

@@ -2,12 +2,15 @@ package criu
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
 	"sync"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
 )
@@ -46,10 +49,15 @@ func (m *Machine) Abilities(ctx context.Context) (Abilities, error) {
 	}
 	defer im.Close()
 	a := Abilities{Tool: tool}
-	if err := tool.run(ctx, im, "cpuinfo", "dump"); err != nil {
-		return a, errs.E(errs.NotSupported, "", "", "CRIU does not work: %w", err).WithRemedy("unum doctor")
+	switch err = tool.run(ctx, im, "cpuinfo", "dump"); {
+	case err == nil:
+		a.CPU, err = os.ReadFile(im.Path(cpuImage))
+	case err == errNoVerb:
+		a.CPU, err = describeProcessor()
+	default:
+		err = errs.E(errs.NotSupported, "", "", "CRIU does not work: %w", err).WithRemedy("unum doctor")
 	}
-	if a.CPU, err = os.ReadFile(im.Path(cpuImage)); err != nil {
+	if err != nil {
 		return a, err
 	}
 	if a.Lazy = tool.run(ctx, im, "check", "--feature", "uffd-noncoop") == nil; ctx.Err() != nil {
@@ -66,6 +74,9 @@ func (m *Machine) Runs(ctx context.Context, cpu []byte) error {
 	if err != nil || slices.Equal(a.CPU, cpu) {
 		return err
 	}
+	if isText(a.CPU) || isText(cpu) {
+		return compareText(a.CPU, cpu)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.runs[string(cpu)] {
@@ -80,7 +91,10 @@ func (m *Machine) Runs(ctx context.Context, cpu []byte) error {
 		return err
 	}
 	if err := a.Tool.run(ctx, im, "cpuinfo", "check"); err != nil {
-		return errs.E(errs.NotSupported, "", "", "its processor is another model, and lacks something that the job may use (%w)", err)
+		if a.Class() != (Abilities{CPU: cpu}).Class() {
+			return otherRegisters(err)
+		}
+		return lacksFeature(err)
 	}
 	if m.runs == nil {
 		m.runs = map[string]bool{}
@@ -89,6 +103,9 @@ func (m *Machine) Runs(ctx context.Context, cpu []byte) error {
 	return nil
 }
 
+// errNoVerb says that CRIU lacks a verb on this architecture. It then exits with -ENOTSUP, and prints no error.
+var errNoVerb = errors.New("CRIU does not support that on this architecture")
+
 // run runs a verb of CRIU's in a directory of images.
 func (t Tool) run(ctx context.Context, im *Images, args ...string) error {
 	c := exec.CommandContext(ctx, t.Argv[0], slices.Concat(t.Argv[1:], args, []string{"-D", "/proc/self/fd/3"})...)
@@ -96,6 +113,9 @@ func (t Tool) run(ctx context.Context, im *Images, args ...string) error {
 	out, err := c.CombinedOutput()
 	if err == nil {
 		return nil
+	}
+	if c.ProcessState.ExitCode() == 256-int(unix.ENOTSUP) {
+		return errNoVerb
 	}
 	return fmt.Errorf("%s", firstError(string(out), strings.Join(args, " ")+": "+err.Error()))
 }

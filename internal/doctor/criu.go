@@ -22,15 +22,38 @@ func (m *Machine) criu(ctx context.Context) []Finding {
 	tool, err := criu.Find()
 	if err != nil {
 		f.Text, f.Remedy, _ = strings.Cut(err.Error(), "\ntry: ")
-		if os.Getenv(criu.Env) == "" {
-			f.Mend = criu.Install
-		} else { // a private copy would not be looked at
+		if os.Getenv(criu.Env) != "" { // a private copy would not be looked at
 			f.Remedy = "unset " + criu.Env + ", or name another program by it"
+		} else if _, installs := criu.Remedy(); installs {
+			f.Mend = criu.Install
 		}
 		return []Finding{f}
 	}
 	f.OK, f.Text = true, "CRIU "+tool.Version+" at "+tool.Argv[len(tool.Argv)-1]
-	return []Finding{f, criuCheck(ctx, tool), criuNotes("/run")}
+	fs := []Finding{f, criuCheck(ctx, tool)}
+	if fs[1].OK {
+		fs = append(fs, criuProcessor(ctx))
+	}
+	if criu.ScalableVectors() > 0 {
+		fs = append(fs, Finding{Code: "criu-sve", Severity: Info, Text: "this processor has SVE, whose registers CRIU does not save",
+			Effect: "a move or a checkpoint is refused while a thread computes with them in use", Remedy: "start the kernel with arm64.nosve"})
+	}
+	return append(fs, criuNotes("/run"))
+}
+
+// criuProcessor asks what a node asks before its first move.
+func criuProcessor(ctx context.Context) Finding {
+	f := Finding{Code: "criu-processor", Severity: Wanted}
+	ctx, cancel := context.WithTimeout(ctx, tryLimit)
+	defer cancel()
+	a, err := new(criu.Machine).Abilities(ctx)
+	if err != nil {
+		f.Text, _, _ = strings.Cut(err.Error(), "\ntry: ")
+		f.Effect, f.Remedy = withoutCRIU, "install a CRIU that supports this processor"
+		return f
+	}
+	f.OK, f.Text = true, "jobs move only to and from nodes that also have "+a.Class()
+	return f
 }
 
 // criuCheck has CRIU try the kernel.

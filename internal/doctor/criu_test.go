@@ -39,8 +39,23 @@ func TestCRIUIsAdvice(t *testing.T) {
 func TestRealCRIU(t *testing.T) {
 	need.CRIU(t, criu.Find)
 	fs := new(Machine).criu(t.Context())
-	if !find(t, fs, "criu").OK || !find(t, fs, "criu-check").OK {
+	if !find(t, fs, "criu").OK || !find(t, fs, "criu-check").OK || !find(t, fs, "criu-processor").OK {
 		t.Errorf("%+v", fs)
+	}
+}
+
+// TestCRIUThatCannotDescribeTheProcessor passes its own check, and still moves no job.
+func TestCRIUThatCannotDescribeTheProcessor(t *testing.T) {
+	need.Root(t, "for criu check")
+	path := t.TempDir() + "/criu"
+	write := exec.Command("sh", "-c", `cat >"$0" && chmod 755 "$0"`, path)
+	write.Stdin = strings.NewReader("#!/bin/sh\necho Version: 4.2; [ $1 != cpuinfo ]\n")
+	if err := write.Run(); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv(criu.Env, path)
+	if f := find(t, new(Machine).criu(t.Context()), "criu-processor"); f.OK || !strings.Contains(f.Effect, "cannot be moved") {
+		t.Errorf("%+v", f)
 	}
 }
 
