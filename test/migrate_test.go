@@ -158,7 +158,7 @@ func hops(few, many int) int {
 var richPrograms = []struct{ name, command, want string }{
 	{"c", "RUN /unum/bin/state", "child 3, pending 1\n"},
 	{"user", "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --groups 55 /proc/self/fd/9 run --detach --on n2 sh -c '/unum/bin/state; id -u; id -G; exit 7'", "child 3, pending 1\n1234\n1234 55\n"},
-	{"go", "RUN " + asWorker + "echoes GODEBUG=multipathtcp=0 /unum/bin/worker", "all came back\n"},
+	{"go", "RUN " + asWorker + "echoes /unum/bin/worker", "all came back\n"},
 	{"python", "RUN /usr/bin/python3 /unum/bin/pool.py", "328350\n"},
 	{"pipeline", "RUN bash /unum/bin/pipeline.sh", "0\n"},
 	{"sqlite", "RUN bash /unum/bin/rows.sh", "wal\n1\nok\n"},

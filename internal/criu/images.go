@@ -12,8 +12,6 @@ import (
 	core "github.com/checkpoint-restore/go-criu/v8/crit/images/criu-core"
 	"github.com/checkpoint-restore/go-criu/v8/crit/images/fdinfo"
 	filelock "github.com/checkpoint-restore/go-criu/v8/crit/images/file-lock"
-	"github.com/checkpoint-restore/go-criu/v8/crit/images/mm"
-	"github.com/checkpoint-restore/go-criu/v8/crit/images/pagemap"
 	pipedata "github.com/checkpoint-restore/go-criu/v8/crit/images/pipe-data"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -236,42 +234,39 @@ type Run struct {
 
 // Flags of an entry of a page map.
 const (
-	pageLazy    = 1 << 1 // the pages may come later
-	pagePresent = 1 << 2 // they are in the images
+	pageInherited = 1 << 0 // the pages are those of the parent process (inherited.go)
+	pageLazy      = 1 << 1 // they may come later
+	pagePresent   = 1 << 2 // they are in the images
 )
 
 // Lazy returns the memory of a process that a lazy dump has left out, by address.
 func (im *Images) Lazy(pid int) ([]Run, error) {
-	e, _ := im.open(fmt.Sprintf("pagemap-%d.img", pid))
-	e.next(new(pagemap.PagemapHead))
+	m, err := im.pageMap(pid)
+	if err != nil {
+		return nil, err
+	}
 	var runs []Run
-	for p := new(pagemap.PagemapEntry); e.next(p); {
-		if p.GetFlags()&(pageLazy|pagePresent) == pageLazy {
-			pages, size := max(p.GetNrPages(), uint64(p.GetCompatNrPages())), uint64(os.Getpagesize())
-			if pages > ^p.GetVaddr()/size {
-				return nil, errs.E(errs.Corrupt, "read image", e.name, "%d pages at %#x", pages, p.GetVaddr())
-			}
-			runs = append(runs, Run{p.GetVaddr(), pages * size})
+	for _, e := range m.entries {
+		if e.flags&(pageLazy|pagePresent) == pageLazy {
+			runs = append(runs, e.Run)
 		}
 	}
-	return slices.Clip(runs), e.err
+	return slices.Clip(runs), nil
 }
 
 // Wiped returns the memory of a process of which a child gets zeros (MADV_WIPEONFORK).
 func (im *Images) Wiped(pid int) ([]Run, error) {
-	e, _ := im.open(fmt.Sprintf("mm-%d.img", pid))
-	var m mm.MmEntry
+	m, err := im.mappings(pid)
 	var runs []Run
-	e.next(&m)
 	for _, v := range m.GetVmas() {
 		if v.GetMadv()&(1<<unix.MADV_WIPEONFORK) != 0 {
 			if v.GetEnd() < v.GetStart() {
-				return nil, errs.E(errs.Corrupt, "read image", e.name, "a mapping from %#x to %#x", v.GetStart(), v.GetEnd())
+				return nil, errs.E(errs.Corrupt, "read image", "", "process %d has a mapping from %#x to %#x", pid, v.GetStart(), v.GetEnd())
 			}
 			runs = append(runs, Run{v.GetStart(), v.GetEnd() - v.GetStart()})
 		}
 	}
-	return runs, e.err
+	return runs, err
 }
 
 // LazySocket is the name, among the images, at which a lazy restore connects. It sends for each

@@ -48,7 +48,7 @@ func image(parts ...any) []byte {
 	return b
 }
 
-func pageMap(pages uint64) []byte {
+func somePageMap(pages uint64) []byte {
 	entry := func(addr, pages uint64, flags uint32) proto.Message {
 		return &pagemap.PagemapEntry{Vaddr: &addr, CompatNrPages: new(uint32(0)), NrPages: &pages, Flags: &flags}
 	}
@@ -67,11 +67,11 @@ func files(path string, size *uint64) []byte {
 
 func TestImages(t *testing.T) {
 	im := someImages(t)
-	im.put(t, "pagemap-1.img", pageMap(2))
+	im.put(t, "pagemap-1.img", somePageMap(2))
 	if runs, err := im.Lazy(1); err != nil || !slices.Equal(runs, []Run{{3 << 20, 2 * uint64(os.Getpagesize())}}) {
 		t.Errorf("%v, %v", runs, err)
 	}
-	for _, b := range [][]byte{pageMap(1 << 60), pageMap(2)[:len(pageMap(2))-1], []byte("some")} {
+	for _, b := range [][]byte{somePageMap(1 << 60), somePageMap(2)[:len(somePageMap(2))-1], []byte("some")} {
 		im.put(t, "pagemap-1.img", b)
 		if runs, err := im.Lazy(1); !errs.Has(err, errs.Corrupt) {
 			t.Errorf("%x: %v, %v", b, runs, err)
@@ -110,12 +110,12 @@ func TestImages(t *testing.T) {
 
 // FuzzImages has any bytes be each image that is read.
 func FuzzImages(f *testing.F) {
-	for _, b := range [][]byte{nil, pageMap(2), pageMap(1<<52 - 1), pipes(), files("/a", nil), image("\xff\xff\xff\xff")} {
+	for _, b := range [][]byte{nil, somePageMap(2), somePageMap(1<<52 - 1), pipes(), files("/a", nil), image("\xff\xff\xff\xff")} {
 		f.Add(b)
 	}
 	im := someImages(f)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		for _, name := range []string{"pagemap-1.img", "mm-1.img", "pipes-data.img", "files.img", "filelocks.img"} {
+		for _, name := range []string{"pagemap-1.img", "mm-1.img", "pipes-data.img", "files.img", "filelocks.img", "pstree.img"} {
 			im.put(t, name, b)
 		}
 		lazy, lerr := im.Lazy(1)
@@ -134,7 +134,8 @@ func FuzzImages(f *testing.F) {
 		if rerr == nil && im.Refile(same) != nil {
 			t.Error("what was written cannot be read")
 		}
-		for _, err := range []error{lerr, werr, uerr, rerr, im.AddLocks([]heir.Lock{{Kind: heir.Flock}})} {
+		_, ferr := im.Footprint()
+		for _, err := range []error{lerr, werr, uerr, rerr, ferr, im.AddLocks([]heir.Lock{{Kind: heir.Flock}})} {
 			if err != nil && !errs.Has(err, errs.Corrupt) {
 				t.Error(err)
 			}

@@ -25,7 +25,7 @@ type Stage string
 
 // The stages that matter here.
 const (
-	begun    Stage = "pre-dump"        // of a dump: the processes still run
+	Begun    Stage = "pre-dump"        // of a dump: the processes still run
 	Frozen   Stage = "query-ext-files" // the processes stand still, nothing is written yet
 	Dumped   Stage = "post-dump"       // the images are complete
 	Restored Stage = "post-restore"    // the processes are there, with their files; they die with the worker
@@ -91,12 +91,9 @@ func (w *Worker) Dump(pid int, lazy bool) error {
 	return w.send(&rpc.CriuReq{Type: new(rpc.CriuReqType_DUMP), Opts: o})
 }
 
-// Freeze lets a dump proceed to Frozen, and calls stopped with the worker's PID. It also does so when the worker is about
+// Freeze lets a dump proceed from Begun to Frozen, and calls stopped with the worker's PID. It also does so when the worker is about
 // to give up on a process and to release the others.
 func (w *Worker) Freeze(ctx context.Context, stopped func(pid int) error) error {
-	if err := w.Until(ctx, begun); err != nil {
-		return err
-	}
 	pid, warned := w.pid, make(chan struct{})
 	late := time.AfterFunc(seizeLimit*time.Second-seizeWarning, func() {
 		defer close(warned)
@@ -124,6 +121,9 @@ func (w *Worker) Leave(keys []string) { w.extern = keys }
 // Restore asks for the processes, as children of the worker's parent. given are the worker's
 // descriptors that stand for files and pipes, by their keys.
 func (w *Worker) Restore(given map[string]int, lazy bool) error {
+	if err := w.images.linkAncestors(); err != nil {
+		return err
+	}
 	o := options(lazy)
 	o.RstSibling = new(true)
 	for key, fd := range given {

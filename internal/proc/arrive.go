@@ -2,6 +2,7 @@ package proc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -14,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/people"
 	"github.com/unum-os/unum/internal/proc/pages"
+	"github.com/unum-os/unum/internal/procinfo"
 	"github.com/unum-os/unum/internal/wire"
 )
 
@@ -153,6 +155,12 @@ func (a *arrival) receive(context.Context) error {
 
 // ready makes the processes, and says so.
 func (a *arrival) ready(ctx context.Context) error {
+	if !a.pack.Lazy { // the proposal had only an estimate
+		size, err := a.images.Footprint()
+		if err = errors.Join(err, a.m.roomFor(size, "the job")); err != nil {
+			return err
+		}
+	}
 	if err := a.make(ctx, a.fetch); err != nil {
 		return err
 	}
@@ -181,7 +189,8 @@ func (a *arrival) fetch(ctx context.Context) error {
 	}
 	l.SetUnlinkOnClose(false) // by then its path may be of other images
 	conn.SetDeadline(time.Time{})
-	a.pages = pages.Fetch(layout, l, conn, a.door)
+	shim := a.job.Shim
+	a.pages = pages.Fetch(layout, l, conn, a.door, func() map[int]int { return procinfo.Descendants(shim) })
 	return nil
 }
 

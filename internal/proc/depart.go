@@ -12,7 +12,6 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/proc/pages"
 	"github.com/unum-os/unum/internal/proc/shim"
 	"github.com/unum-os/unum/internal/wire"
 )
@@ -31,7 +30,6 @@ type departure struct {
 
 	offered bool // the record may have the offer
 	left    bool // the job does not go on here, or may not
-	layout  *pages.Layout
 	result  Moved
 }
 
@@ -182,21 +180,28 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 }
 
 // choose says how the memory moves, and why.
-func choose(asked Method, memory int64, can bool) (Method, string) {
-	switch {
-	case !can && (asked == Lazy || asked == "" && memory >= lazyFrom):
+func choose(asked Method, m memory, free int64, can bool) (Method, string) {
+	switch lazy := asked == Lazy || asked == "" && m.sum >= lazyFrom; {
+	case lazy && !m.readable:
+		return Straight, "it has protected pages, which this kernel lets only CRIU read"
+	case asked == "" && m.forked() && m.Own <= free:
+		return Straight, fmt.Sprintf("its processes share memory by fork, and would need %d MiB more after a lazy move", m.Copies>>20)
+	case lazy && !can:
 		return Straight, "the kernel there cannot let memory follow"
 	case asked != "":
 		return asked, "that was asked for"
-	case memory >= lazyFrom:
-		return Lazy, fmt.Sprintf("it would stand still for %d MiB; from %d on they follow", memory>>20, lazyFrom>>20)
+	case lazy:
+		return Lazy, fmt.Sprintf("it would stand still for %d MiB; from %d on they follow", m.sum>>20, lazyFrom>>20)
 	}
 	return Straight, fmt.Sprintf("it has less than %d MiB", lazyFrom>>20)
 }
 
 // handOver returns when the job runs at the new node.
 func (d *departure) handOver(ctx context.Context, p *proposal) error {
-	j, m := d.j, d.j.m
+	j, m, free := d.j, d.j.m, freeMemory()
+	if method, _ := choose(d.req.Method, d.memory, free, true); method == Straight && d.memory.forked() {
+		p.Holds.Memory = d.memory.Own // the restore shares those pages again
+	}
 	if err := d.out.t.sendWith(toNew{Proposal: p}, nil); err != nil {
 		return err
 	}
@@ -204,7 +209,7 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 	if err != nil {
 		return err
 	}
-	d.result.Method, d.result.Why = choose(d.req.Method, p.Holds.Memory, fits.Lazy)
+	d.result.Method, d.result.Why = choose(d.req.Method, d.memory, free, fits.Lazy)
 	d.result.Needs = fits.Needs
 	if p.Record.Detached {
 		if _, err := d.out.output(ctx, m.jobDir(j.l.Job)); err != nil {
@@ -218,7 +223,7 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 	m.reach(StepOffered)
 
 	frozen := time.Now()
-	pack, err := d.take(ctx, p.Holds.Memory, d.result.Method == Lazy)
+	pack, err := d.take(ctx, d.result.Method == Lazy)
 	if err != nil {
 		return err
 	}
@@ -226,12 +231,8 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 		return err
 	}
 	if pack.Lazy {
-		layout, err := pages.NewLayout(d.images, d.holds.PIDs)
-		if err != nil {
-			return err
-		}
 		j.mu.Lock()
-		j.departure, d.layout = d, layout
+		j.departure = d
 		j.mu.Unlock()
 	}
 	m.reach(StepDumped)

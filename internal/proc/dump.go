@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/proc/held"
+	"github.com/unum-os/unum/internal/proc/pages"
 	"github.com/unum-os/unum/internal/proc/scratch"
 	"github.com/unum-os/unum/internal/proc/shim"
 )
@@ -45,8 +46,10 @@ type dump struct {
 	lends   bool // the job may go on with this node's files
 
 	workshop
-	holds  *held.Survey // while it stands still
-	copied map[int]bool // those of its files that are of the tree, and copied all the same
+	memory memory        // before it stands still
+	holds  *held.Survey  // while it stands still
+	layout *pages.Layout // of the memory that follows it; nil: none does
+	copied map[int]bool  // those of its files that are of the tree, and copied all the same
 }
 
 // look finds out what can be while the job runs.
@@ -78,6 +81,7 @@ func (d *dump) look(ctx context.Context) (*proposal, error) {
 	if err := errors.Join(m.sums.Add(holds), d.j.safe(ctx)); err != nil {
 		return nil, err
 	}
+	d.memory = measure(holds)
 	r.Argv = CutArgv(r.Argv, listArgv)
 	return m.wears(&proposal{Record: r, GID: d.door.GID, Stdio: d.door.Stdio, Temp: d.door.Temp, Limit: j.l.Timeout, CPU: can.CPU, Holds: *holds, Mount: m.cfg.Mount}, d.job.Shim), nil
 }
@@ -93,10 +97,15 @@ func (d *dump) scratch(holds *held.Survey) scratch.Choice {
 }
 
 // take has the job stand still, and makes its images; with lazy they lack most of its memory.
-func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, error) {
+func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 	j, m := d.j, d.j.m
-	ctx, cancel := criuTime(ctx, memory)
+	ctx, cancel := criuTime(ctx, d.memory.sum)
 	defer cancel()
+	if !lazy {
+		if err := m.roomFor(d.memory.images(), "a copy of the job's memory"); err != nil {
+			return nil, err
+		}
+	}
 	can, err := m.criu.Abilities(ctx)
 	if err != nil {
 		return nil, err
@@ -115,7 +124,8 @@ func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, erro
 		return nil, err
 	}
 	p := &packed{Lazy: lazy, Pipes: d.door.Pipes, Logs: m.logsOf(j.l.Job)}
-	frozen, err := d.stop(ctx, p.Lazy)
+	reads := lazy || d.memory.forked() // the daemon reads the memory, not CRIU
+	frozen, err := d.stop(ctx, reads)
 	if err != nil {
 		return nil, err
 	}
@@ -129,6 +139,11 @@ func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, erro
 		return nil, err
 	}
 	d.worker.Leave(keys)
+	if d.holds.Multipath {
+		if err := d.worker.AcceptMultipath(); err != nil {
+			return nil, errs.Wrap(err, "dump its Multipath TCP listeners", "")
+		}
+	}
 	beside := make(chan error, 1)
 	go func() { beside <- d.gather(ctx, p) }()
 	if err := errors.Join(d.worker.Until(ctx, criu.Dumped), <-beside); err != nil {
@@ -136,6 +151,11 @@ func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, erro
 	}
 	if err := d.saveWaits(frozen); err != nil {
 		return nil, err
+	}
+	if reads {
+		if err := d.takeMemory(ctx, lazy); err != nil {
+			return nil, err
+		}
 	}
 	streams, err := d.door.Do(shim.Order{Pack: true})
 	if err != nil {
@@ -154,6 +174,22 @@ func (d *dump) take(ctx context.Context, memory int64, lazy bool) (*packed, erro
 		p.Left = int64(max(until.Sub(clock.Now()), 1))
 	}
 	return p, nil
+}
+
+// takeMemory finds the memory that CRIU has left out. Unless it is to follow the job, it completes the images.
+func (d *dump) takeMemory(ctx context.Context, lazy bool) error {
+	if !pages.Readable(d.holds.Here) {
+		return errs.E(errs.Busy, "", "", "it has just made some of its memory unreadable; try again")
+	}
+	layout, err := pages.NewLayout(d.images, d.holds.PIDs)
+	if err != nil {
+		return err
+	}
+	if layout.Forked = d.memory.Copies >= lazyFrom; lazy {
+		d.layout = layout
+		return nil
+	}
+	return layout.Complete(ctx, d.images, d.holds.Here, max(freeMemory(), lazyFrom))
 }
 
 // nameless is the function of that name, after it has been decided which files are copied: for a checkpoint those of

@@ -16,7 +16,10 @@ const waitsFile = "waits"
 
 // stop has CRIU stop the job's threads, so that they repeat their blocking calls when they continue, here or elsewhere.
 func (d *dump) stop(ctx context.Context, lazy bool) (*waits.Freeze, error) {
-	if err := context.Cause(ctx); err != nil {
+	if err := d.worker.Dump(d.job.Program, lazy); err != nil {
+		return nil, err
+	}
+	if err := d.worker.Until(ctx, criu.Begun); err != nil {
 		return nil, err
 	}
 	// To give up half-way would release threads that are not repaired.
@@ -24,10 +27,11 @@ func (d *dump) stop(ctx context.Context, lazy bool) (*waits.Freeze, error) {
 	defer cancel()
 	defer d.j.waits.Pause()()
 	f := d.j.waits.Begin(waits.Job{Shim: d.job.Shim, Over: d.j.dead})
-	if err := d.worker.Dump(d.job.Program, lazy); err != nil {
-		return nil, err
+	err := d.worker.Freeze(ctx, func(pid int) error { return d.waitsError(f.Repair(pid)) })
+	if err == nil && f.Scalable {
+		err = errs.E(errs.Busy, "", "", "a thread is computing with the processor's SVE or SME registers, which CRIU does not save").WithRemedy("unum doctor")
 	}
-	return f, d.worker.Freeze(ctx, func(pid int) error { return d.waitsError(f.Repair(pid)) })
+	return f, err
 }
 
 // saveWaits puts the interrupted calls beside the complete images.

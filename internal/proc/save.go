@@ -255,9 +255,14 @@ func (s *saving) begin(ctx context.Context, dirs []ids.Inode) (logs []ids.Inode,
 // freeze has the job stand still and takes all of it, and sees that what it changes from then on is noted in logs.
 func (s *saving) freeze(ctx context.Context, logs []ids.Inode) error {
 	j, st := s.j, &s.portrait
-	p, err := s.take(ctx, st.Was.Holds.Memory, false)
+	p, err := s.take(ctx, false)
 	if err != nil {
 		return err
+	}
+	if s.memory.forked() { // what a node must have free for the restore
+		if st.Was.Holds.Memory, err = s.images.Footprint(); err != nil {
+			return err
+		}
 	}
 	j.m.reach(StepDumped)
 	for i := range p.Locks {

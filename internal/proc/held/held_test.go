@@ -21,7 +21,6 @@ import (
 
 // The test binary is also a job's shim and its program, by its first argument.
 func TestMain(m *testing.M) {
-	os.Setenv("GODEBUG", "multipathtcp=0") // or no server in Go could move
 	if len(os.Args) > 1 && (os.Args[1] == "shim" || os.Args[1] == "program") {
 		if err := act(os.Args[1], os.Args[2:]); err != nil {
 			fmt.Println(err)

@@ -13,9 +13,10 @@ import (
 
 // sockets are those of a job. A connection goes along only if both its ends do.
 type sockets struct {
-	ends  []end
-	paths [][]byte
-	tied  string
+	ends      []end
+	paths     [][]byte
+	tied      string
+	multipath bool
 }
 
 // end is a socket of IP that has a peer.
@@ -68,7 +69,10 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 		return nil
 	}
 	if proto, _ := unix.GetsockoptInt(sock, unix.SOL_SOCKET, unix.SO_PROTOCOL); proto == unix.IPPROTO_MPTCP {
-		return cannot("it uses Multipath TCP %s, as servers in Go do unless they are started with GODEBUG=multipathtcp=0", who)
+		if peer != nil {
+			return cannot("it has a Multipath TCP connection %s", who)
+		}
+		ss.multipath = true
 	}
 	self, other := address(name), address(peer)
 	switch info, err := unix.GetsockoptTCPInfo(sock, unix.IPPROTO_TCP, unix.TCP_INFO); {
@@ -89,7 +93,7 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 
 // judge says whether each connection has both ends in the job.
 func (ss *sockets) judge(s *Survey, still bool) error {
-	s.Sockets = ss.paths
+	s.Sockets, s.Multipath = ss.paths, ss.multipath
 	if ss.tied != "" {
 		s.Tied = ss.tied
 	}

@@ -51,8 +51,9 @@ type Survey struct {
 	Risks    Risks  `cbor:"20,keyasint,omitempty"`
 
 	// What means something on this node only.
-	Here map[int]int       `cbor:"-"` // the processes' numbers on the node, by PIDs
-	Open []heir.Descriptor `cbor:"-"` // of files in the tree
+	Multipath bool              `cbor:"-"` // it listens with Multipath TCP
+	Here      map[int]int       `cbor:"-"` // the processes' numbers on the node, by PIDs
+	Open      []heir.Descriptor `cbor:"-"` // of files in the tree
 	// Tied says why the job may miss this machine although it can move; "": nothing shows that.
 	Tied string `cbor:"-"`
 }

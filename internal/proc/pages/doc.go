@@ -14,7 +14,7 @@
 //     takes no page.
 //
 // What the kernel does not tell, and so is wrong if it happens while memory is still to come:
-//   - MADV_WIPEONFORK that is given after the restore: a child gets what had not come, not zeros.
+//   - A change of MADV_WIPEONFORK within moments after a fork: the mark is read just after the fork is reported.
 //   - The order of two threads' changes at the same addresses. It is made out where an mremap goes
 //     to the place of a span, and the next news of that place is of that span; else it is taken
 //     to be the order in which they are heard.

@@ -43,11 +43,13 @@ type Fetcher struct {
 	layout *Layout
 	conn   net.Conn
 	keeper Keeper
-	wanted chan int // chunks to be asked for; it has room for all
-	coming chan int // and those that were, in their order
-	ctx    context.Context
-	end    context.CancelCauseFunc // with io.EOF when all is there
-	wg     sync.WaitGroup
+	// processes returns the numbers on this node of the job's present ones, by those in the job.
+	processes func() map[int]int
+	wanted    chan int // chunks to be asked for; it has room for all
+	coming    chan int // and those that were, in their order
+	ctx       context.Context
+	end       context.CancelCauseFunc // with io.EOF when all is there
+	wg        sync.WaitGroup
 
 	mu      sync.Mutex // guards what follows, and is held while pages are filled and events are noted
 	chunks  []state
@@ -63,9 +65,9 @@ type Fetcher struct {
 
 // Fetch begins to serve the restore that connects at l, with chunks from conn. Both are the
 // Fetcher's from then on.
-func Fetch(layout *Layout, l *net.UnixListener, conn net.Conn, keeper Keeper) *Fetcher {
+func Fetch(layout *Layout, l *net.UnixListener, conn net.Conn, keeper Keeper, processes func() map[int]int) *Fetcher {
 	n := layout.chunks()
-	f := &Fetcher{layout: layout, conn: conn, keeper: keeper, wanted: make(chan int, n), coming: make(chan int, n), chunks: make([]state, n)}
+	f := &Fetcher{layout: layout, conn: conn, keeper: keeper, processes: processes, wanted: make(chan int, n), coming: make(chan int, n), chunks: make([]state, n)}
 	f.unmet = map[int]bool{}
 	for _, p := range layout.procs {
 		if p.size > 0 {
@@ -134,7 +136,7 @@ func (f *Fetcher) adopt(pid, fd int) error {
 	defer f.mu.Unlock()
 	for _, p := range f.layout.procs {
 		if p.pid == pid {
-			if err := f.open(fd, p.spans, false); err != nil {
+			if err := f.open(fd, p.spans, pid); err != nil {
 				return err
 			}
 			delete(f.unmet, pid)

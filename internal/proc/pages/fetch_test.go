@@ -18,6 +18,7 @@ import (
 
 	"github.com/unum-os/unum/internal/criu"
 	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // As in testdata/job.c.
@@ -123,6 +124,18 @@ type move struct {
 	link   net.Conn // the old node's end
 }
 
+// processes finds the player by its socket among this process's children.
+func (m *move) processes() map[int]int {
+	pids := map[int]int{}
+	for _, pid := range procinfo.Children(os.Getpid()) {
+		if args, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); strings.Contains(string(args), m.socket) {
+			pids = procinfo.Descendants(pid)
+			pids[jobPID] = pid
+		}
+	}
+	return pids
+}
+
 func begin(t *testing.T, source *player, each time.Duration) *move {
 	m := &move{keeper: &keeper{kept: map[int]int{}}, socket: filepath.Join(t.TempDir(), "s")}
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: m.socket})
@@ -136,7 +149,7 @@ func begin(t *testing.T, source *player, each time.Duration) *move {
 		defer m.link.Close()
 		jobLayout().Serve(slow{m.link, each}, map[int]int{jobPID: source.cmd.Process.Pid})
 	})
-	m.Fetcher = Fetch(jobLayout(), l, conn, m.keeper)
+	m.Fetcher = Fetch(jobLayout(), l, conn, m.keeper, m.processes)
 	t.Cleanup(func() {
 		m.Close()
 		wg.Wait()
@@ -192,6 +205,52 @@ func TestFetch(t *testing.T) {
 			p.end()
 		})
 	}
+
+	t.Run("MADV_WIPEONFORK after the restore", func(t *testing.T) {
+		m := begin(t, source, 0)
+		p := play(t, exe, "wipe", "0", m.socket)
+		p.tell()
+		p.hear()
+		if err := <-m.wait(); err != nil {
+			t.Fatal(err)
+		}
+		m.Close()
+		p.end()
+	})
+
+	t.Run("MADV_WIPEONFORK in a new process", func(t *testing.T) {
+		m := begin(t, source, 0)
+		play(t, exe, "wipe", "1", m.socket).tell()
+		ctx, stop := m.Guard(t.Context())
+		defer stop()
+		select {
+		case <-ctx.Done():
+		case <-time.After(patience):
+		}
+		if err := context.Cause(ctx); err == nil || !strings.Contains(err.Error(), "--method straight") {
+			t.Errorf("its child may get memory that it must not see: %v", err)
+		}
+	})
+
+	t.Run("closed pages", func(t *testing.T) {
+		pid := source.cmd.Process.Pid
+		mem, err := os.Open(fmt.Sprintf("/proc/%d/mem", pid))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer mem.Close()
+		_, err = mem.ReadAt(make([]byte, 1), int64(jobBase+900*pageSize))
+		if got := Readable(map[int]int{jobPID: pid}); got != (err == nil) {
+			t.Errorf("Readable is %v, and reading gives %v", got, err)
+		}
+		// As under proc_mem.force_override=ptrace. The guard pages of threads have no content to lose.
+		strict := strings.NewReader("")
+		m := begin(t, source, 0)
+		guarded := play(t, exe, "guard", "0", m.socket)
+		if readable(pid, strict) || !readable(guarded.cmd.Process.Pid, strict) {
+			t.Error("want only the process whose closed pages have content to be unreadable")
+		}
+	})
 
 	t.Run("late userfaultfd", func(t *testing.T) {
 		m := begin(t, source, 0)

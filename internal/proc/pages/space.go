@@ -2,6 +2,7 @@ package pages
 
 import (
 	"context"
+	"errors"
 	"os"
 	"runtime"
 	"slices"
@@ -17,6 +18,7 @@ var pageSize = uint64(os.Getpagesize())
 // space is the memory of one process. Fetcher.mu guards it.
 type space struct {
 	id      int
+	pid     int // in the job; 0: not known
 	file    *os.File
 	fd      uffd
 	spans   spans
@@ -30,15 +32,16 @@ type space struct {
 // remap says that memory has got other addresses.
 type remap struct{ from, to, size uint64 }
 
-// open begins to serve a space. f.mu is held.
-func (f *Fetcher) open(fd int, ss spans, child bool) error {
+// open begins to serve a space; pid is 0 for one that came by fork. f.mu is held.
+func (f *Fetcher) open(fd int, ss spans, pid int) error {
+	child := pid == 0
 	if f.ctx.Err() != nil && !child { // of a child it is kept until the job is dead
 		unix.Close(fd)
 		return context.Cause(f.ctx)
 	}
 	unix.SetNonblock(fd, true)
 	f.made++
-	s := &space{id: f.made, file: os.NewFile(uintptr(fd), "userfaultfd"), fd: uffd(fd), child: child, moved: map[[2]uint64]int{}}
+	s := &space{id: f.made, pid: pid, file: os.NewFile(uintptr(fd), "userfaultfd"), fd: uffd(fd), child: child, moved: map[[2]uint64]int{}}
 	f.change(s, ss)
 	f.spaces = append(f.spaces, s)
 	rc, err := s.file.SyscallConn()
@@ -112,7 +115,8 @@ func (f *Fetcher) hear(s *space) error {
 			for _, r := range s.early {
 				ss = ss.move(r.from, r.to, r.size)
 			}
-			if err := f.open(int(a), ss, true); err != nil {
+			ss, err := f.inherit(s, ss)
+			if err := errors.Join(err, f.open(int(a), ss, 0)); err != nil {
 				return err
 			}
 		case eventRemap:

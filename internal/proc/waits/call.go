@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/ptrace"
+	"github.com/unum-os/unum/internal/criu/ptrace"
 )
 
 // mark is added to the number of a call that has a deadline.
@@ -34,13 +34,14 @@ type call struct {
 	kind   *kind // nil: it needs no repair
 	number int32
 	marked bool
+	before sample // zero unless it is of this very call
 	args   [6]uint64
 	at     uint64     // the address of its instruction
 	code   unix.Errno // the result with which it was interrupted; 0 on arm64 if the kernel has rewound it
 }
 
-// interrupted returns the call of a stopped thread, or nil.
-func interrupted(t thread, via ptrace.Thread) (*call, error) {
+// interrupted returns the call of a stopped thread, or nil. before describes the thread before the stop.
+func interrupted(t thread, via ptrace.Thread, before sample) (*call, error) {
 	r, err := ptrace.GetRegs(via)
 	if err != nil {
 		if errors.Is(err, ptrace.ErrForeign) || errors.Is(err, unix.ESRCH) { // or it has not stopped yet
@@ -51,6 +52,9 @@ func interrupted(t thread, via ptrace.Thread) (*call, error) {
 	c := &call{thread: t, via: via, regs: r, number: int32(*r.Number()), marked: *r.Number()&^(1<<32-1) == mark,
 		args: r.Args(), at: *r.PC() - ptrace.CallSize(), code: unix.Errno(-*r.Result())}
 	c.kind = kinds[c.number]
+	if before.current(t) {
+		c.before = before
+	}
 	switch {
 	case !ptrace.ARM64:
 		if c.number >= 0 && (c.code == unix.EINTR && c.kind != nil || c.code == restartSys || c.code == restartNoHand || c.code == restartBlock) {
@@ -61,18 +65,30 @@ func interrupted(t thread, via ptrace.Thread) (*call, error) {
 		c.at, c.code = *r.PC(), 0
 		return c, nil
 	case c.code == unix.EINTR && t.memory().IsCall(c.at):
-		// The result has overwritten the first argument. /proc shows the kernel's copy, but only during a call.
-		if err := ptrace.SetCurrentCall(via, c.number); err != nil {
+		if known, err := c.recoverFirstArgument(); !known {
 			return nil, err
 		}
-		b, ok := t.blocked()
-		if err := ptrace.SetCurrentCall(via, -1); err != nil || !ok {
-			return nil, err
-		}
-		c.args[0] = b.args[0]
 		return c, nil
 	}
 	return nil, nil
+}
+
+// recoverFirstArgument finds the one that the result has overwritten on arm64.
+func (c *call) recoverFirstArgument() (known bool, err error) {
+	if c.before.switches != 0 {
+		c.args[0] = c.before.args[0]
+		return true, nil
+	}
+	// /proc shows the kernel's copy, but only during a call. Newer kernels overwrite that copy here.
+	if err := ptrace.SetCurrentCall(c.via, c.number); err != nil {
+		return false, err
+	}
+	b, ok := c.blocked()
+	if err := ptrace.SetCurrentCall(c.via, -1); err != nil || !ok || b.args[0] == c.args[0] {
+		return false, err
+	}
+	c.args[0] = b.args[0]
+	return true, nil
 }
 
 // repeat makes the thread repeat the call when it continues, unless a signal interrupts it.

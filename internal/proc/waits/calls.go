@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/ptrace"
+	"github.com/unum-os/unum/internal/criu/ptrace"
 )
 
 // kind describes a blocking system call.

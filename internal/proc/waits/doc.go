@@ -11,7 +11,8 @@
 // Invariants:
 //   - A wait never ends early: every deadline is an upper bound.
 //   - A deadline is set once for each call, so repeated freezes do not postpone it.
-//   - A signal with a handler still interrupts a call, also if it arrives during the freeze.
+//   - A signal with a handler still interrupts a call, also if it arrives during the freeze. On arm64 it must
+//     arrive before Freeze.Dumped or Keeper.Restored.
 //
 // On failure: if the daemon restarts, its deadlines are lost, and each repeated call runs for its whole timeout.
 package waits

@@ -5,8 +5,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/criu/ptrace"
 	"github.com/unum-os/unum/internal/procinfo"
-	"github.com/unum-os/unum/internal/ptrace"
 )
 
 // Wait is an interrupted call of a dumped thread.
@@ -26,13 +26,16 @@ type Job struct {
 
 // Freeze is one dump of a job.
 type Freeze struct {
+	// Scalable says that a thread has live SVE or SME registers. CRIU would lose them, so the dump must not proceed.
+	Scalable bool
+
 	keeper *Keeper
 	job    Job
 	before map[thread]sample
 	waits  []Wait
 }
 
-// Begin is called just before CRIU stops the job. The Keeper is paused from then until the last Repair.
+// Begin is called while CRIU waits to stop the job. The Keeper is paused from then until the last Repair.
 func (k *Keeper) Begin(job Job) *Freeze {
 	return &Freeze{keeper: k, job: job, before: sampleAll(threads(job.Shim))}
 }
@@ -62,14 +65,20 @@ func (f *Freeze) Repair(criu int) error {
 		}
 	}
 	return held(f.job, criu, func(p *ptrace.Proxy, t thread, inner int) error {
-		if _, ok := t.blocked(); !ok && !ptrace.ARM64 {
+		if t.idle(f.before[t]) {
 			return nil
 		}
-		c, err := interrupted(t, p.Thread(inner))
+		if ptrace.ARM64 && !f.Scalable {
+			var err error
+			if f.Scalable, err = ptrace.HasScalableState(p.Thread(inner)); err != nil {
+				return err
+			}
+		}
+		c, err := interrupted(t, p.Thread(inner), f.before[t])
 		if c == nil {
 			return err
 		}
-		due, err := f.keeper.repair(c, f.before[t])
+		due, err := f.keeper.repair(c)
 		if err != nil || c.code != restartSys && c.code != restartNoHand {
 			return err
 		}

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/ptrace"
+	"github.com/unum-os/unum/internal/criu/ptrace"
 )
 
 const (
@@ -40,12 +40,9 @@ func (k *Keeper) Pause() (resume func()) {
 	return k.mu.Unlock
 }
 
-// repair makes an interrupted call repeat, and returns its deadline if it needs one. before describes the thread
-// before the stop. k.mu is held.
-func (k *Keeper) repair(c *call, before sample) (due time.Time, err error) {
-	if switches(c.status()) != before.switches+1 { // it has run since, so this may be another call
-		before = sample{}
-	}
+// repair makes an interrupted call repeat, and returns its deadline if it needs one. k.mu is held.
+func (k *Keeper) repair(c *call) (due time.Time, err error) {
+	before := c.before
 	if c.kind == restartSyscall {
 		if c.kind = c.original(before.wchan); c.kind == nil {
 			return due, nil
@@ -127,7 +124,7 @@ func (k *Keeper) expire(t thread, d *deadline, over <-chan struct{}) bool {
 	}
 	before := sampleAll([]thread{t})[t]
 	err := ptrace.Trace(t.tid, func(via *ptrace.Tracee) error {
-		c, err := interrupted(t, via)
+		c, err := interrupted(t, via, before)
 		if c == nil {
 			return err
 		}
@@ -135,7 +132,7 @@ func (k *Keeper) expire(t thread, d *deadline, over <-chan struct{}) bool {
 			return c.finish(c.expired())
 		}
 		// This is a later call from the same place, and the stop has interrupted it.
-		due, err := k.repair(c, before)
+		due, err := k.repair(c)
 		if !due.IsZero() {
 			k.watch(c, due, switches(t.status())+1, over)
 		}

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/criu/ptrace"
 	"github.com/unum-os/unum/internal/procinfo"
-	"github.com/unum-os/unum/internal/ptrace"
 )
 
 // thread names one by its numbers on the node.
@@ -68,10 +68,31 @@ func (t thread) blocked() (b blocked, ok bool) {
 
 // sample describes a sleeping thread before a freeze wakes it.
 type sample struct {
+	blocked
 	switches int
 	ran      time.Duration // when it last ran, by the scheduler's clock; 0: not known
 	since    time.Time     // it has slept at least since then; zero: not known
 	wchan    string
+}
+
+// current reports whether a stopped thread has done nothing but stop since the sample.
+func (s sample) current(t thread) bool {
+	return s.switches != 0 && switches(t.status()) == s.switches+1
+}
+
+// idle reports whether a stopped thread is known to need nothing, without the cost of reading its registers. Large
+// thread pools wait on a futex without a timeout, which CRIU repeats, and signals go to the main thread first.
+func (t thread) idle(before sample) bool {
+	b, inCall := t.blocked()
+	switch {
+	case ptrace.ARM64 && before.current(t):
+		b = before.blocked
+	case ptrace.ARM64:
+		return false
+	case !inCall:
+		return true
+	}
+	return kinds[b.number] == futex && b.args[3] == 0 && t.tid != t.pid
 }
 
 // sampleAll describes those of the threads that are in a call of interest.
@@ -85,11 +106,11 @@ func sampleAll(threads []thread) map[thread]sample {
 			continue
 		}
 		if k != restartSyscall {
-			if d, ok := k.timeout(&call{thread: t, args: b.args}); !ok || d < shortest {
+			if d, ok := k.timeout(&call{thread: t, args: b.args}); !ok || d < shortest && !ptrace.ARM64 { // there the stop hides the call
 				continue
 			}
 		}
-		s := sample{switches: switches(t.status()), ran: lastRun(t.read("sched"))}
+		s := sample{blocked: b, switches: switches(t.status()), ran: lastRun(t.read("sched"))}
 		if k == restartSyscall {
 			if s.wchan = t.read("wchan"); s.wchan == "0" || strings.Contains(s.wchan, "stop") || strings.Contains(s.wchan, "signal") {
 				s.wchan = ""

@@ -1,17 +1,19 @@
 package waits
 
 import (
+	"encoding/binary"
 	"fmt"
 	"os"
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/ptrace"
+	"github.com/unum-os/unum/internal/criu/ptrace"
 )
 
 // The test binary is also the program that is frozen: a waiter, with one thread in each kind of call.
@@ -117,6 +119,17 @@ func waiter(mode string, d time.Duration) {
 			{"semop", 65, 193, [6]uintptr{sems, to([3]int16{0, -1, 0}), 1}, unix.EINTR},
 			{"ppoll", 271, 73, [6]uintptr{}, unix.EINTR},
 		}
+	case "vectors": // of arm64: ptrue p0.b; str w0, [x0]; b .
+		code := must(unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE|unix.PROT_EXEC, unix.MAP_PRIVATE|unix.MAP_ANON))
+		binary.Encode(code, binary.LittleEndian, []uint32{0x2518e3e0, 0xb9000000, 0x14000000})
+		entry, began := unsafe.Pointer(&code[0]), new(atomic.Uint32)
+		closure := &entry
+		go (*(*func(*atomic.Uint32))(unsafe.Pointer(&closure)))(began)
+		for began.Load() == 0 {
+			time.Sleep(time.Millisecond)
+		}
+		fmt.Println("threads")
+		select {}
 	case "again": // the first call returns at once after the freeze, and the second looks the same
 		pair := must(unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0))
 		must(0, unix.Dup3(pair[1], wakeFD, 0))

@@ -1,6 +1,7 @@
 package waits
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/criu/ptrace"
 	"github.com/unum-os/unum/internal/need"
 	"github.com/unum-os/unum/internal/procinfo"
 )
@@ -84,7 +86,7 @@ func start(t *testing.T, mode string, d time.Duration) *subject {
 	out := must(os.OpenFile(s.output, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600))
 	defer out.Close()
 	cmd := exec.Command("sh", "-c", `"$@"; exec sleep 1000`, "sh", os.Args[0], d.String())
-	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), waiterEnv+"="+mode, "GOGC=off", "GODEBUG=asyncpreemptoff=1,containermaxprocs=0"), out, out
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), waiterEnv+"="+mode, "GOGC=off", "GOMAXPROCS=2", "GODEBUG=asyncpreemptoff=1"), out, out
 	must(0, cmd.Start())
 	s.pid = cmd.Process.Pid
 	s.until("it has begun", func() bool { return len(s.lines()) > 0 })
@@ -129,14 +131,15 @@ func (s *subject) worker(images *criu.Images) (*criu.Worker, func()) {
 }
 
 // freeze takes the waiter to a stage of a dump, calls during, and lets it continue.
-func (s *subject) freeze(stage criu.Stage, during func(*criu.Images, []Wait)) {
+func (s *subject) freeze(stage criu.Stage, during func(*criu.Images, []Wait)) *Freeze {
 	images := must(criu.NewImages())
 	s.Cleanup(images.Close)
 	w, end := s.worker(images)
 	defer end()
+	s.must(w.Dump(s.pid, false))
+	s.must(w.Until(s.Context(), criu.Begun))
 	resume := s.keeper.Pause()
 	f := s.keeper.Begin(s.job())
-	s.must(w.Dump(s.pid, false))
 	s.must(w.Freeze(s.Context(), f.Repair))
 	resume()
 	var waits []Wait
@@ -147,6 +150,7 @@ func (s *subject) freeze(stage criu.Stage, during func(*criu.Images, []Wait)) {
 	if during != nil {
 		during(images, waits)
 	}
+	return f
 }
 
 // move replaces the waiter by its restored copy, and calls during before that runs.
@@ -168,8 +172,11 @@ func (s *subject) move(during func()) {
 	defer end()
 	s.must(w.Restore(nil, false))
 	s.must(w.Until(s.Context(), criu.Complete))
+	if during != nil && ptrace.ARM64 { // there a later signal does not interrupt
+		during()
+	}
 	s.must(s.keeper.Restored(s.job(), w.PID(), waits))
-	if during != nil {
+	if during != nil && !ptrace.ARM64 {
 		during()
 	}
 	s.must(w.Until(s.Context(), criu.End))
@@ -194,7 +201,8 @@ func (s *subject) check() {
 	}
 }
 
-const timeout = 3 * time.Second
+// timeout is that of the calls. On a slow machine it must be longer, or they end before the first freeze.
+var timeout = must(time.ParseDuration(cmp.Or(os.Getenv("UNUM_TEST_WAIT"), "3s")))
 
 func TestCheckpointsNeitherShortenNorPostponeAWait(t *testing.T) {
 	if isolated(t) {
@@ -265,6 +273,22 @@ func TestALaterCallKeepsItsOwnTimeout(t *testing.T) {
 	s.until("both calls have returned", func() bool { return len(s.lines()) == 3 })
 	if lines := s.lines(); lines[2] != "epoll_pwait ok" && lines[1] != "epoll_pwait ok" { // the first may time out on a slow machine
 		t.Errorf("%q", lines[1:])
+	}
+}
+
+func TestLiveVectorRegistersAreSeen(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	s := start(t, "timed", time.Hour)
+	if s.freeze(criu.Frozen, nil).Scalable {
+		t.Error("threads that sleep have none")
+	}
+	if criu.ScalableVectors() > 0 {
+		unix.Kill(s.threads[0], unix.SIGKILL)
+		if s = start(t, "vectors", 0); !s.freeze(criu.Frozen, nil).Scalable {
+			t.Error("a dump would lose them")
+		}
 	}
 }
 

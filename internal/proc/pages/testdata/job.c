@@ -86,6 +86,15 @@ static void story(void) {
 	reap(pid);
 }
 
+// wipe marks memory that has not come; with a seed, in a child.
+static void wipe(void) {
+	int pid = seed ? child() : 0;
+	if (pid) reap(pid), _exit(0);
+	must(!madvise(at(100), 200 * P, MADV_WIPEONFORK));
+	if (!(pid = child())) set(100, 200, ZEROS), check(0, ZONE), _exit(0);
+	reap(pid);
+}
+
 static int any(int zone, unsigned *r) { return zone * ZONE + rand_r(r) % ZONE + (rand_r(r) % 8 ? 0 : PAGES); }
 
 static void *thread(void *arg) {
@@ -162,9 +171,12 @@ int main(int argc, char **argv) {
 	}
 	seed = atoi(argv[2]);
 	must(!madvise(at(WIPED), (ZONE - WIPED) * P, MADV_WIPEONFORK));
+	if (!strcmp(argv[1], "guard")) must(mmap(NULL, P, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0) != MAP_FAILED);
 	give(argv[3]);
 	say(), hear();
-	if (strcmp(argv[1], "read")) {
+	if (!strcmp(argv[1], "wipe")) {
+		wipe();
+	} else if (strcmp(argv[1], "read")) {
 		int changes = !strcmp(argv[1], "change");
 		pthread_t ts[THREADS];
 		for (intptr_t i = 0; i < THREADS; i++) must(!pthread_create(ts + i, NULL, changes ? thread : allocate, (void *)(i + 1)));

@@ -16,8 +16,11 @@ const ARM64 = runtime.GOARCH == "arm64"
 
 // The register sets.
 const (
-	setGeneral = 1     // NT_PRSTATUS
-	setSyscall = 0x404 // NT_ARM_SYSTEM_CALL
+	setGeneral      = 1     // NT_PRSTATUS
+	setSyscall      = 0x404 // NT_ARM_SYSTEM_CALL
+	setSVE          = 0x405 // NT_ARM_SVE
+	setStreamingSVE = 0x40b // NT_ARM_SSVE
+	setZA           = 0x40c // NT_ARM_ZA
 )
 
 // layout says where in Regs the registers are.
@@ -58,6 +61,23 @@ func SetRegs(t Thread, r Regs) error {
 func SetCurrentCall(t Thread, number int32) error {
 	_, err := t.regset(unix.PTRACE_SETREGSET, setSyscall, order.AppendUint32(nil, uint32(number)))
 	return err
+}
+
+// HasScalableState reports whether an arm64 thread has live SVE or SME registers. A system call discards the first kind.
+func HasScalableState(t Thread) (bool, error) {
+	for _, set := range []int{setSVE, setStreamingSVE, setZA} {
+		var header [16]byte // size, largest size, vector length, largest length, flags
+		_, err := t.regset(unix.PTRACE_GETREGSET, set, header[:])
+		switch {
+		case errors.Is(err, unix.EINVAL), errors.Is(err, unix.ESRCH): // the processor lacks it, or the thread has not stopped yet
+			return false, nil
+		case err != nil:
+			return false, err
+		case set == setZA && order.Uint32(header[:]) > uint32(len(header)), set != setZA && order.Uint16(header[12:])&1 != 0:
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // PC is the program counter.
