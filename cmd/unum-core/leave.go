@@ -165,7 +165,7 @@ func removeCommand() *cobra.Command {
 		Long: `Put a node out of the cluster that will not come back: its votes go to others, it
 is refused from now on, and what it alone had is lost. Its machine can join again
 with an empty directory, as a new node. For a node that is alive use unum leave,
-there.`,
+there. A majority of the voters must be up; if it is lost, use unum recover.`,
 		Example: "  unum remove n3           # or its host name\n  unum remove --force n3   # though it is alive",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

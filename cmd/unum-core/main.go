@@ -72,7 +72,7 @@ one process table.`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
-	root.AddCommand(upCommand(), joinCommand(), witnessCommand(), downCommand(), leaveCommand(), removeCommand(), tokenCommand(), statusCommand(), nodesCommand(),
+	root.AddCommand(upCommand(), joinCommand(), witnessCommand(), downCommand(), leaveCommand(), removeCommand(), recoverCommand(), tokenCommand(), statusCommand(), nodesCommand(),
 		configCommand(), doctorCommand(), versionCommand(), manCommand(), imageCommand(), lab.Command(labHooks()))
 	root.AddCommand(volumeCommand(), fsckCommand(), recordCommand(), userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand(), lostCommand(), dfCommand(), duCommand())
 	root.AddCommand(eachCommand(), psCommand(), killCommand(), waitCommand(), logsCommand(), attachCommand(), topCommand(), whyCommand(), migrateCommand(), checkpointCommand(), restoreCommand(), drainCommand(), undrainCommand(), balanceCommand(), policyCommand(), simCommand())

@@ -277,11 +277,9 @@ func (d *decision) quorum(g Group) {
 	}
 	var missing []string
 	var start []string
-	var lost ids.Node // the last of the missing
 	denied, astray := false, false
 	for _, v := range g.Voters {
 		if m := d.member(v); !d.alive(v) {
-			lost = v
 			denied = denied || m.Denies
 			astray = astray || m.astray()
 			missing = append(missing, m.name()+" "+m.silence())
@@ -306,12 +304,35 @@ func (d *decision) quorum(g Group) {
 	case denied:
 		d.say(NoQuorum, g.subject(), askedWhy, "%s; %s", have, strings.Join(missing, "; "))
 	case len(g.Voters) == 2:
-		d.say(NoQuorum, g.subject(), fmt.Sprintf("%s: of two voters both must be up; if it is lost for good: unum down, then unum up --without %v, and this node goes on alone", strings.Join(start, ", or "), lost),
+		d.say(NoQuorum, g.subject(), fmt.Sprintf("%s: of two voters both must be up; if it is lost permanently: %s", strings.Join(start, ", or "), d.recovery(g)),
 			"%s; %s", have, missing[0])
 	default:
-		d.say(NoQuorum, g.subject(), fmt.Sprintf("%s, or see why the network does not reach them; %d of %d voters must be up", strings.Join(start, ", or "), len(g.Voters)/2+1, len(g.Voters)),
-			"%s; %s", have, strings.Join(missing, "; "))
+		remedy := fmt.Sprintf("%s, or see why the network does not reach them; %d of %d voters must be up", strings.Join(start, ", or "), len(g.Voters)/2+1, len(g.Voters))
+		if alive*2 <= len(g.Voters) {
+			remedy += "; if they are lost permanently: " + d.recovery(g)
+		}
+		d.say(NoQuorum, g.subject(), remedy, "%s; %s", have, strings.Join(missing, "; "))
 	}
+}
+
+// recovery is the command that continues without the missing nodes. It must name all that have
+// replicas, not only the voters of g.
+func (d *decision) recovery(g Group) string {
+	lost := slices.Clone(g.Voters)
+	for _, m := range d.in.Members {
+		if m.Stores || m.Witness || m.Guest {
+			lost = append(lost, m.ID)
+		}
+	}
+	slices.Sort(lost)
+	command := "sudo unum recover"
+	for _, n := range slices.DeleteFunc(slices.Compact(lost), d.alive) {
+		command += " " + n.String()
+	}
+	if d.member(d.in.Self).Witness {
+		command += ", on a storage node"
+	}
+	return command
 }
 
 // voters is about who votes, and who could.

@@ -89,7 +89,7 @@ func TestDecide(t *testing.T) {
 			in.die(2, 5*time.Second)
 			in.Members[1].Successor = 3
 			in.Groups[0].Leader = 0
-		}, []string{"no-quorum group 1;bring back what the missing ones had on their disks: of two voters both must be up;unum up --without n2", "member-dead n2;", "two-nodes cluster;"}},
+		}, []string{"no-quorum group 1;bring back what the missing ones had on their disks: of two voters both must be up;sudo unum recover n2", "member-dead n2;", "two-nodes cluster;"}},
 		{"another has moved to its address", func(in *Input) { in.die(3, time.Second); in.Members[2].Displaced = 2; in.grow() }, []string{"member-dead n3;n3 (c) is silent for 1s;unum up on n3 (c)"}},
 		{"nobody listens there", func(in *Input) {
 			in.die(3, time.Second)

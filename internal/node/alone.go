@@ -10,33 +10,71 @@ import (
 	"github.com/unum-os/unum/internal/record"
 )
 
-// goAlone makes this node the only voter, if it was started so. If the other one answers it is
-// refused: that is not lost, and may have put this one out. Then there would be two clusters of
-// one name, each with a tree of its own.
-func (n *Node) goAlone(h *group.Host) error {
+// unum up --without is the recovery of recover.go for the one case that needs no confirmation:
+// each of two voters has every acknowledged entry.
+
+// mayGoAlone refuses to start without another node unless that loses nothing. It runs before the
+// groups are opened.
+func (n *Node) mayGoAlone(h *group.Host) error {
 	lost := n.cfg.Without
 	if lost == 0 {
 		return nil
 	}
-	doors := append(slices.Clone(n.disk.snapshot().Doors), n.resolve(lost)...)
-	if m, err := record.NewView(h.State(), group.NewSpace(ids.RecordGroup)).Member(lost); err == nil {
-		doors = append(doors, m.Addr)
+	refuse := func(format string, a ...any) *errs.Error {
+		return errs.E(errs.Invalid, "go on alone", n.id.String(), format, a...)
 	}
-	slices.Sort(doors)
-	ctx, cancel := context.WithTimeout(context.Background(), doorLimit)
-	defer cancel()
-	switch err := n.askAtTheDoor(ctx, slices.Compact(doors)); {
-	case err == nil:
-		return errs.E(errs.Busy, "go on alone", n.id.String(), "%v answers: it is not lost", lost).
-			WithRemedy("sudo unum up -d; or, if it is to go for good, first there: sudo unum down")
-	case errs.Has(err, errs.Unauthorized), errs.Has(err, errs.Stale):
-		return errs.E(errs.Unauthorized, "go on alone", n.id.String(), "the others have gone on without this node: %s", errs.Line(err)).
-			WithRemedy("join as a new node: unum token on a machine of the cluster; here, mv %s %s.old, then what that has printed", n.cfg.Dir, n.cfg.Dir)
+	switch {
+	case n.disk.Role == record.RoleWitness:
+		return refuse("a witness has no state")
+	case lost == n.id:
+		return refuse("%v is this node", lost)
 	}
+	members, err := record.NewView(h.State(), group.NewSpace(ids.RecordGroup)).Members()
+	if err != nil {
+		return err
+	}
+	known := map[ids.Node]record.Member{}
+	for _, m := range members {
+		known[m.ID] = m
+	}
+	n.known.Store(&known)
+	if n.fenced(lost) && known[lost].State == record.Removed { // an earlier start has decided
+		return nil
+	}
+	if err := n.confirmLost(context.Background(), []ids.Node{lost}, false); err != nil {
+		return errs.Wrap(err, "go on alone", n.id.String())
+	}
+	votes := false
 	for _, g := range h.Groups() {
-		if err := h.GoAlone(g, lost); err != nil {
+		voters, outgoing, err := h.LastVoters(g)
+		if err != nil {
 			return err
 		}
+		all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(voters, outgoing))))
+		if !slices.Contains(voters, n.id) || len(outgoing) > 0 && !slices.Contains(outgoing, n.id) ||
+			slices.ContainsFunc(all, func(p ids.Node) bool { return p != n.id && p != lost }) {
+			return refuse("the voters of group %d are %v, not %v and %v alone", g, all, n.id, lost).
+				WithRemedy("if the majority is lost permanently: sudo unum recover NODE..., naming all lost nodes; else sudo unum up -d, then sudo unum remove %v", lost)
+		}
+		votes = votes || slices.Contains(all, lost)
 	}
-	return nil
+	if !votes && known[lost].ID == 0 { // a future member may get this ID
+		return nil
+	}
+	return n.fence([]ids.Node{lost})
+}
+
+// goAlone recovers without the node that mayGoAlone has accepted as lost.
+func (n *Node) goAlone(ctx context.Context) {
+	if !n.fenced(n.cfg.Without) {
+		return
+	}
+	r := &recovery{n: n, lost: []ids.Node{n.cfg.Without}, survivors: []ids.Node{n.id}, lossless: true}
+	for ; ctx.Err() == nil; pause(ctx, stewardTick) {
+		err := r.run(ctx)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		n.cfg.Log.Warn("this node does not go on alone yet", "err", err)
+	}
 }

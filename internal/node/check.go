@@ -119,6 +119,7 @@ func (n *Node) checkNames(ctx context.Context, q volumeMsg, tell func(keys int))
 type check struct {
 	n            *Node
 	read, repair bool
+	all          bool // list more than maxFaults damaged files
 	send         func(*api.CheckResponse) error
 	silent       map[ids.Node]error // why they are asked no more
 }
@@ -138,7 +139,7 @@ func (a *volumesAPI) Check(req *api.CheckRequest, s grpc.ServerStreamingServer[a
 			return errs.E(errs.NotFound, "check volume", name, "there is no such volume").WithRemedy("unum volume list")
 		}
 	}
-	c := &check{n: n, read: req.Read, repair: req.Repair, send: s.Send, silent: map[ids.Node]error{}}
+	c := &check{n: n, read: req.Read, repair: req.Repair, all: req.All, send: s.Send, silent: map[ids.Node]error{}}
 	for _, p := range n.holders() {
 		if !n.alive(p) {
 			c.silent[p] = errs.E(errs.Unavailable, "", "", "it does not answer")

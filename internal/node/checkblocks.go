@@ -236,7 +236,7 @@ func (c *check) note(d *doubt, now answers, files map[fileID]*damagedFile, done 
 	for _, u := range d.uses {
 		id := fileID{u.Snapshot, u.Ino}
 		f := files[id]
-		if f == nil && len(files) >= maxFaults {
+		if f == nil && !c.all && len(files) >= maxFaults {
 			done.More++
 			continue
 		}
@@ -391,7 +391,7 @@ func (c *check) tell(ctx context.Context, v record.Volume, files map[fileID]*dam
 		who := c.subject(ctx, v, n.snapshot, n.path, id.ino)
 		say := func(state, remedy, format string, args ...any) {
 			if err == nil {
-				err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(n.snapshot), Path: []byte(c.path(ctx, v, n.snapshot, n.path)), Inode: uint64(id.ino),
+				err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(n.snapshot), Path: []byte(c.path(ctx, v, n.snapshot, n.path)), Inode: uint64(id.ino), Lost: f.bytes,
 					Text: api.Text(who + ": " + fmt.Sprintf(format, args...)), Remedy: remedy, State: state}})
 			}
 		}

@@ -30,6 +30,9 @@ func permit(role identity.Role, what string) bool {
 
 // permitted is the endpoint's question; what is refused goes into the audit.
 func (n *Node) permitted(p identity.Peer, what string) error {
+	if n.fenced(p.Node) { // its connections are about to be closed
+		return errs.E(errs.Unauthorized, "", "", "%v was declared lost", p.Node)
+	}
 	if !n.isKnown(p.Node) {
 		if slices.Contains(toStrangers, what) {
 			return nil

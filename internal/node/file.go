@@ -36,6 +36,8 @@ type nodeFile struct {
 	Revision uint64 `json:"revision,omitempty"`
 	// Access is who besides root may use this node's disk from others.
 	Access exportfs.Access `json:"disk_access,omitzero"`
+	// Lost are the nodes that a recovery has declared lost. This node refuses them.
+	Lost []ids.Node `json:"lost,omitempty"`
 }
 
 // remembered is node.json of a running node. What it begins with stays as it is;

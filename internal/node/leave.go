@@ -238,9 +238,16 @@ func (n *Node) Remove(ctx context.Context, p ids.Node, force bool) error {
 				live++
 			}
 		}
-		if m.State.Belongs() && slices.Contains(st.Voters, p) && live*2 <= len(st.Voters) {
-			return errs.E(errs.NoQuorum, "remove node", p.String(), "without it %d of %d voters of group %d are alive: too few to take its vote away", live, len(st.Voters), g.ID()).
-				WithRemedy("start the others; or, of two nodes, unum down, then unum up --without %v", p)
+		needed := slices.Contains(st.Voters, p) || g.ID() == ids.RecordGroup && len(st.Voters) > 0
+		if m.State.Belongs() && needed && live*2 <= len(st.Voters) {
+			lost := []ids.Node{p}
+			for _, o := range n.current() {
+				if o.Role != record.RoleClient && !n.alive(o.ID) {
+					lost = append(lost, o.ID)
+				}
+			}
+			return errs.E(errs.NoQuorum, "remove node", p.String(), "without it %d of %d voters of group %d are alive: too few to remove it", live, len(st.Voters), g.ID()).
+				WithRemedy("start the missing nodes; or, if they are lost permanently and stay off: %s", recoverCommand(lost))
 		}
 	}
 	_, err := n.tell(ctx, record.Command{UpdateMember: &record.UpdateMember{Node: p, State: record.Removed}})

@@ -275,7 +275,7 @@ func (n *Node) openGroups(undo *[]func() error) (err error) {
 		recm = &record.Machine{OnChange: func(uint64) { n.refreshMembers(); n.rung.ring() }}
 	}
 	n.host, n.rec, n.root, err = n.cfg.openHost(group.Config{Self: n.id, Dir: n.cfg.path(dirGroups), Transport: transport{n.ep}, Log: n.part("group"),
-		Witness: witness, IsWitness: n.witness, FS: vfs.OnDiskFull(n.cfg.FS, n.ballast.give), Tick: n.cfg.tick, Unknown: func(ids.Group) { poke(n.news) }}, recm, n.volumeMachine(0), n.goAlone)
+		Witness: witness, IsWitness: n.witness, FS: vfs.OnDiskFull(n.cfg.FS, n.ballast.give), Tick: n.cfg.tick, Unknown: func(ids.Group) { poke(n.news) }}, recm, n.volumeMachine(0), n.mayGoAlone)
 	if err != nil {
 		return err
 	}

@@ -42,6 +42,7 @@ func (n *Node) servePeers() {
 	n.ep.Handle(methodEntrust, n.serveEntrust)
 	n.ep.Handle(methodMoved, n.serveMoved)
 	n.ep.Handle(methodGoing, n.serveGoing)
+	n.ep.Handle(methodSurvive, n.serveSurvive)
 	n.ep.Handle(methodClock, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
 		return clockReply{n.cfg.Clock.Wall().UnixNano()}, nil, nil
 	})

@@ -3,12 +3,12 @@ package node
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/group"
 	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
 	"github.com/unum-os/unum/internal/quorum"
 	"github.com/unum-os/unum/internal/record"
 )
@@ -53,6 +53,11 @@ func (n *Node) steward(ctx context.Context) error {
 	s := steward{n: n, buried: map[ids.Node]time.Time{}, silent: map[ids.Node]time.Time{}, keys: guardian{given: map[ids.Node]uint64{}, since: n.began}}
 	tick := time.NewTicker(stewardTick)
 	defer tick.Stop()
+	var alone sync.WaitGroup
+	defer alone.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	alone.Go(func() { n.goAlone(ctx) })
 	for ctx.Err() == nil {
 		if err := n.tendVolumes(); errs.Has(err, errs.Corrupt) {
 			return n.cfg.damaged(dirGroups, err)
@@ -131,7 +136,6 @@ func (s *steward) look(ctx context.Context) bool {
 	}
 	if n.rec != nil && n.rec.IsLeader() && n.disk.Role == record.RoleStore {
 		busy = n.admit(ctx, members) || busy
-		busy = s.putOut(ctx, n.cfg.Without) || busy
 		busy = s.arrange(ctx, members) || busy
 		if time.Since(n.began) > settling {
 			s.bury(ctx, members)
@@ -140,52 +144,46 @@ func (s *steward) look(ctx context.Context) bool {
 	return busy
 }
 
-// wonder has a node that hears of nobody ask why, as a machine without a certificate:
-// if it was removed, the others end its connections without a word. It asks soon if one
-// of them is there and refuses it, else after a grace.
+// wonder asks, as a machine without a certificate, whether this node is still a member: the
+// others end a removed node's connections without a reason. It asks soon if a member refuses it,
+// even if others answer, for lost nodes that return after a recovery hear each other. Otherwise
+// it asks when it has heard of nobody for a grace.
 func (s *steward) wonder(ctx context.Context, members []record.Member) {
-	n, others, wait, refused := s.n, 0, time.Duration(0), false
+	n, others, wait, heard := s.n, 0, time.Duration(0), false
+	var refusing []string // their addresses
 	for _, m := range members {
 		if m.ID == n.id {
 			continue
 		}
-		if others++; s.silent[m.ID].IsZero() {
-			n.outcast.Store(nil)
-			return
-		}
+		others++
+		heard = heard || s.silent[m.ID].IsZero()
 		wait = max(wait, n.grace-time.Since(s.silent[m.ID]))
-		f, failing := n.ep.Failing(m.ID)
-		refused = refused || failing && f.Refused()
+		if f, failing := n.ep.Failing(m.ID); failing && f.Refused() && !s.silent[m.ID].IsZero() {
+			refusing = append(refusing, n.resolve(m.ID)...)
+		}
+	}
+	if heard && len(refusing) == 0 {
+		n.outcast.Store(nil)
+		return
 	}
 	again := n.grace
-	if refused && n.outcast.Load() == nil {
+	if len(refusing) > 0 && n.outcast.Load() == nil {
 		wait, again = 0, min(again, doorEvery)
 	}
 	if others == 0 || wait > 0 || time.Since(s.asked) < again {
 		return
 	}
+	doors := refusing
+	if !heard {
+		doors = n.doors()
+	}
 	ctx, cancel := context.WithTimeout(ctx, doorLimit)
 	defer cancel()
-	err := n.askAtTheDoor(ctx, n.doors())
+	err := n.askAtTheDoor(ctx, doors)
 	s.asked = time.Now()
 	if (errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.Stale)) && n.outcast.Swap(&err) == nil {
 		n.cfg.Log.Error("this node is no member any more", "err", err)
 	}
-}
-
-// putOut has the node without which this one was told to go on removed, and
-// reports whether that is still to be done.
-func (s *steward) putOut(ctx context.Context, lost ids.Node) bool {
-	n := s.n
-	if m := (*n.known.Load())[lost]; !m.State.Belongs() {
-		return false
-	}
-	root := principal.Principal{Node: n.id} // who started this node so
-	_, err := n.record.do(ctx, record.Command{Who: root, UpdateMember: &record.UpdateMember{Node: lost, State: record.Removed}})
-	if err != nil && ctx.Err() == nil {
-		n.cfg.Log.Warn("the lost node is not put out yet", "member", lost.String(), "err", err)
-	}
-	return err != nil
 }
 
 // renew asks for the next certificate when it is time.

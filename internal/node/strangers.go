@@ -132,6 +132,9 @@ func (n *Node) isKnown(p ids.Node) bool {
 // certificate says no more than that somebody who could sign had signed. A peer
 // that is about to be dialled has shown nothing yet.
 func (n *Node) allowed(p identity.Peer) bool {
+	if n.fenced(p.Node) {
+		return false
+	}
 	m, ok := n.believed(p.Node)
 	if !ok {
 		return n.strangers.meet(p.Node)

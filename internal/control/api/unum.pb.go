@@ -138,7 +138,7 @@ func (x Job_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Job_State.Descriptor instead.
 func (Job_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{43, 0}
+	return file_unum_proto_rawDescGZIP(), []int{45, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -681,6 +681,134 @@ func (x *RemoveRequest) GetForce() bool {
 	return false
 }
 
+type RecoverRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lost          []string               `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"`            // IDs or host names
+	Confirmed     bool                   `protobuf:"varint,2,opt,name=confirmed,proto3" json:"confirmed,omitempty"` // the lost nodes stay off; if not set, nothing changes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoverRequest) Reset() {
+	*x = RecoverRequest{}
+	mi := &file_unum_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoverRequest) ProtoMessage() {}
+
+func (x *RecoverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoverRequest.ProtoReflect.Descriptor instead.
+func (*RecoverRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *RecoverRequest) GetLost() []string {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+func (x *RecoverRequest) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
+}
+
+type RecoverResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lost          []string               `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"` // as people know them: "n2 (beta)"
+	Survivors     []string               `protobuf:"bytes,2,rep,name=survivors,proto3" json:"survivors,omitempty"`
+	Volumes       []string               `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`                            // that are available again; only if confirmed
+	LostVolumes   []string               `protobuf:"bytes,4,rep,name=lost_volumes,json=lostVolumes,proto3" json:"lost_volumes,omitempty"` // of which no survivor has a replica; only if confirmed
+	Warnings      []string               `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoverResponse) Reset() {
+	*x = RecoverResponse{}
+	mi := &file_unum_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoverResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoverResponse) ProtoMessage() {}
+
+func (x *RecoverResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoverResponse.ProtoReflect.Descriptor instead.
+func (*RecoverResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *RecoverResponse) GetLost() []string {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+func (x *RecoverResponse) GetSurvivors() []string {
+	if x != nil {
+		return x.Survivors
+	}
+	return nil
+}
+
+func (x *RecoverResponse) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *RecoverResponse) GetLostVolumes() []string {
+	if x != nil {
+		return x.LostVolumes
+	}
+	return nil
+}
+
+func (x *RecoverResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 type RemoveResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Warning       string                 `protobuf:"bytes,1,opt,name=warning,proto3" json:"warning,omitempty"` // what is stored seems not to fit on the nodes that stay; "": it does, or that is not known
@@ -690,7 +818,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_unum_proto_msgTypes[10]
+	mi := &file_unum_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -702,7 +830,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[10]
+	mi := &file_unum_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -715,7 +843,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{10}
+	return file_unum_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RemoveResponse) GetWarning() string {
@@ -734,7 +862,7 @@ type MeetRequest struct {
 
 func (x *MeetRequest) Reset() {
 	*x = MeetRequest{}
-	mi := &file_unum_proto_msgTypes[11]
+	mi := &file_unum_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -746,7 +874,7 @@ func (x *MeetRequest) String() string {
 func (*MeetRequest) ProtoMessage() {}
 
 func (x *MeetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[11]
+	mi := &file_unum_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -759,7 +887,7 @@ func (x *MeetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetRequest.ProtoReflect.Descriptor instead.
 func (*MeetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{11}
+	return file_unum_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MeetRequest) GetAddr() string {
@@ -779,7 +907,7 @@ type MeetResponse struct {
 
 func (x *MeetResponse) Reset() {
 	*x = MeetResponse{}
-	mi := &file_unum_proto_msgTypes[12]
+	mi := &file_unum_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +919,7 @@ func (x *MeetResponse) String() string {
 func (*MeetResponse) ProtoMessage() {}
 
 func (x *MeetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[12]
+	mi := &file_unum_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +932,7 @@ func (x *MeetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeetResponse.ProtoReflect.Descriptor instead.
 func (*MeetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{12}
+	return file_unum_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MeetResponse) GetNode() uint64 {
@@ -829,7 +957,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_unum_proto_msgTypes[13]
+	mi := &file_unum_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -841,7 +969,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[13]
+	mi := &file_unum_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -854,7 +982,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{13}
+	return file_unum_proto_rawDescGZIP(), []int{15}
 }
 
 type HandOverResponse struct {
@@ -865,7 +993,7 @@ type HandOverResponse struct {
 
 func (x *HandOverResponse) Reset() {
 	*x = HandOverResponse{}
-	mi := &file_unum_proto_msgTypes[14]
+	mi := &file_unum_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -877,7 +1005,7 @@ func (x *HandOverResponse) String() string {
 func (*HandOverResponse) ProtoMessage() {}
 
 func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[14]
+	mi := &file_unum_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -890,7 +1018,7 @@ func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverResponse.ProtoReflect.Descriptor instead.
 func (*HandOverResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{14}
+	return file_unum_proto_rawDescGZIP(), []int{16}
 }
 
 type LoadsRequest struct {
@@ -901,7 +1029,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_unum_proto_msgTypes[15]
+	mi := &file_unum_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -913,7 +1041,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[15]
+	mi := &file_unum_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -926,7 +1054,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{15}
+	return file_unum_proto_rawDescGZIP(), []int{17}
 }
 
 type LoadsResponse struct {
@@ -942,7 +1070,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_unum_proto_msgTypes[16]
+	mi := &file_unum_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -954,7 +1082,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[16]
+	mi := &file_unum_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -967,7 +1095,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{16}
+	return file_unum_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LoadsResponse) GetNode() uint64 {
@@ -1014,7 +1142,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1026,7 +1154,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1039,7 +1167,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{17}
+	return file_unum_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResolveRequest) GetNames() []string {
@@ -1058,7 +1186,7 @@ type ResolveResponse struct {
 
 func (x *ResolveResponse) Reset() {
 	*x = ResolveResponse{}
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1198,7 @@ func (x *ResolveResponse) String() string {
 func (*ResolveResponse) ProtoMessage() {}
 
 func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1211,7 @@ func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveResponse.ProtoReflect.Descriptor instead.
 func (*ResolveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{18}
+	return file_unum_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResolveResponse) GetNodes() []uint64 {
@@ -1116,7 +1244,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1128,7 +1256,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1141,7 +1269,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{19}
+	return file_unum_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Load) GetNode() uint64 {
@@ -1251,7 +1379,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1263,7 +1391,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1276,7 +1404,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{20}
+	return file_unum_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DigestRequest) GetGroup() uint64 {
@@ -1296,7 +1424,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1436,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1449,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{21}
+	return file_unum_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DigestResponse) GetIndex() uint64 {
@@ -1347,7 +1475,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1487,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1500,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{22}
+	return file_unum_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StatusRequest) GetLocal() bool {
@@ -1398,7 +1526,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1538,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1551,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{23}
+	return file_unum_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StatusResponse) GetNode() uint64 {
@@ -1497,7 +1625,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1509,7 +1637,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1522,7 +1650,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{24}
+	return file_unum_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Condition) GetCode() string {
@@ -1584,7 +1712,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1724,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1737,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{25}
+	return file_unum_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Member) GetId() uint64 {
@@ -1739,7 +1867,7 @@ type Self struct {
 
 func (x *Self) Reset() {
 	*x = Self{}
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1879,7 @@ func (x *Self) String() string {
 func (*Self) ProtoMessage() {}
 
 func (x *Self) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1892,7 @@ func (x *Self) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Self.ProtoReflect.Descriptor instead.
 func (*Self) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{26}
+	return file_unum_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Self) GetMounted() bool {
@@ -1877,7 +2005,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1889,7 +2017,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1902,7 +2030,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{27}
+	return file_unum_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Restore) GetBlocks() uint64 {
@@ -1978,7 +2106,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1990,7 +2118,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2003,7 +2131,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{28}
+	return file_unum_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Group) GetId() uint64 {
@@ -2070,7 +2198,7 @@ type HealthyRequest struct {
 
 func (x *HealthyRequest) Reset() {
 	*x = HealthyRequest{}
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2210,7 @@ func (x *HealthyRequest) String() string {
 func (*HealthyRequest) ProtoMessage() {}
 
 func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2223,7 @@ func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyRequest.ProtoReflect.Descriptor instead.
 func (*HealthyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{29}
+	return file_unum_proto_rawDescGZIP(), []int{31}
 }
 
 type HealthyResponse struct {
@@ -2106,7 +2234,7 @@ type HealthyResponse struct {
 
 func (x *HealthyResponse) Reset() {
 	*x = HealthyResponse{}
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2118,7 +2246,7 @@ func (x *HealthyResponse) String() string {
 func (*HealthyResponse) ProtoMessage() {}
 
 func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2131,7 +2259,7 @@ func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyResponse.ProtoReflect.Descriptor instead.
 func (*HealthyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{30}
+	return file_unum_proto_rawDescGZIP(), []int{32}
 }
 
 type TokenRequest struct {
@@ -2145,7 +2273,7 @@ type TokenRequest struct {
 
 func (x *TokenRequest) Reset() {
 	*x = TokenRequest{}
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2157,7 +2285,7 @@ func (x *TokenRequest) String() string {
 func (*TokenRequest) ProtoMessage() {}
 
 func (x *TokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2170,7 +2298,7 @@ func (x *TokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRequest.ProtoReflect.Descriptor instead.
 func (*TokenRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{31}
+	return file_unum_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TokenRequest) GetUses() uint32 {
@@ -2204,7 +2332,7 @@ type TokenResponse struct {
 
 func (x *TokenResponse) Reset() {
 	*x = TokenResponse{}
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2216,7 +2344,7 @@ func (x *TokenResponse) String() string {
 func (*TokenResponse) ProtoMessage() {}
 
 func (x *TokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2229,7 +2357,7 @@ func (x *TokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenResponse.ProtoReflect.Descriptor instead.
 func (*TokenResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{32}
+	return file_unum_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *TokenResponse) GetToken() string {
@@ -2254,7 +2382,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2266,7 +2394,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2279,7 +2407,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{33}
+	return file_unum_proto_rawDescGZIP(), []int{35}
 }
 
 type TokensResponse struct {
@@ -2291,7 +2419,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2303,7 +2431,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2316,7 +2444,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{34}
+	return file_unum_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *TokensResponse) GetTokens() []*JoinToken {
@@ -2339,7 +2467,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2351,7 +2479,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2364,7 +2492,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{35}
+	return file_unum_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *JoinToken) GetId() string {
@@ -2404,7 +2532,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2544,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2557,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{36}
+	return file_unum_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RevokeRequest) GetToken() string {
@@ -2447,7 +2575,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2587,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2600,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{37}
+	return file_unum_proto_rawDescGZIP(), []int{39}
 }
 
 type VersionRequest struct {
@@ -2483,7 +2611,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2623,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2636,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{38}
+	return file_unum_proto_rawDescGZIP(), []int{40}
 }
 
 type VersionResponse struct {
@@ -2523,7 +2651,7 @@ type VersionResponse struct {
 
 func (x *VersionResponse) Reset() {
 	*x = VersionResponse{}
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2535,7 +2663,7 @@ func (x *VersionResponse) String() string {
 func (*VersionResponse) ProtoMessage() {}
 
 func (x *VersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2548,7 +2676,7 @@ func (x *VersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionResponse.ProtoReflect.Descriptor instead.
 func (*VersionResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{39}
+	return file_unum_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VersionResponse) GetMajor() uint32 {
@@ -2587,7 +2715,7 @@ type ConfigRequest struct {
 
 func (x *ConfigRequest) Reset() {
 	*x = ConfigRequest{}
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2599,7 +2727,7 @@ func (x *ConfigRequest) String() string {
 func (*ConfigRequest) ProtoMessage() {}
 
 func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2612,7 +2740,7 @@ func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigRequest.ProtoReflect.Descriptor instead.
 func (*ConfigRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{40}
+	return file_unum_proto_rawDescGZIP(), []int{42}
 }
 
 type ConfigResponse struct {
@@ -2624,7 +2752,7 @@ type ConfigResponse struct {
 
 func (x *ConfigResponse) Reset() {
 	*x = ConfigResponse{}
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2636,7 +2764,7 @@ func (x *ConfigResponse) String() string {
 func (*ConfigResponse) ProtoMessage() {}
 
 func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2649,7 +2777,7 @@ func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigResponse.ProtoReflect.Descriptor instead.
 func (*ConfigResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{41}
+	return file_unum_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ConfigResponse) GetSettings() []*Setting {
@@ -2671,7 +2799,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2683,7 +2811,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2696,7 +2824,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{42}
+	return file_unum_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Setting) GetName() string {
@@ -2758,7 +2886,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2770,7 +2898,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2783,7 +2911,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{43}
+	return file_unum_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Job) GetId() uint64 {
@@ -2985,7 +3113,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2997,7 +3125,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3010,7 +3138,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{44}
+	return file_unum_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListJobsRequest) GetAll() bool {
@@ -3040,7 +3168,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3052,7 +3180,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3065,7 +3193,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{45}
+	return file_unum_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListJobsResponse) GetJobs() []*Job {
@@ -3099,7 +3227,7 @@ type KillRequest struct {
 
 func (x *KillRequest) Reset() {
 	*x = KillRequest{}
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3111,7 +3239,7 @@ func (x *KillRequest) String() string {
 func (*KillRequest) ProtoMessage() {}
 
 func (x *KillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3124,7 +3252,7 @@ func (x *KillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillRequest.ProtoReflect.Descriptor instead.
 func (*KillRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{46}
+	return file_unum_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *KillRequest) GetJob() uint64 {
@@ -3149,7 +3277,7 @@ type KillResponse struct {
 
 func (x *KillResponse) Reset() {
 	*x = KillResponse{}
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3161,7 +3289,7 @@ func (x *KillResponse) String() string {
 func (*KillResponse) ProtoMessage() {}
 
 func (x *KillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3174,7 +3302,7 @@ func (x *KillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillResponse.ProtoReflect.Descriptor instead.
 func (*KillResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{47}
+	return file_unum_proto_rawDescGZIP(), []int{49}
 }
 
 type MigrateRequest struct {
@@ -3188,7 +3316,7 @@ type MigrateRequest struct {
 
 func (x *MigrateRequest) Reset() {
 	*x = MigrateRequest{}
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3200,7 +3328,7 @@ func (x *MigrateRequest) String() string {
 func (*MigrateRequest) ProtoMessage() {}
 
 func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3213,7 +3341,7 @@ func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateRequest.ProtoReflect.Descriptor instead.
 func (*MigrateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{48}
+	return file_unum_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MigrateRequest) GetJob() uint64 {
@@ -3255,7 +3383,7 @@ type MigrateResponse struct {
 
 func (x *MigrateResponse) Reset() {
 	*x = MigrateResponse{}
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3395,7 @@ func (x *MigrateResponse) String() string {
 func (*MigrateResponse) ProtoMessage() {}
 
 func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3408,7 @@ func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateResponse.ProtoReflect.Descriptor instead.
 func (*MigrateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{49}
+	return file_unum_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MigrateResponse) GetFrom() uint64 {
@@ -3363,7 +3491,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3375,7 +3503,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3388,7 +3516,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{50}
+	return file_unum_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CheckpointRequest) GetJob() uint64 {
@@ -3429,7 +3557,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3569,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3582,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{51}
+	return file_unum_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CheckpointResponse) GetDir() []byte {
@@ -3574,7 +3702,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3586,7 +3714,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3599,7 +3727,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{52}
+	return file_unum_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RestoreRequest) GetJob() uint64 {
@@ -3643,7 +3771,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3655,7 +3783,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3668,7 +3796,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{53}
+	return file_unum_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RestoreResponse) GetJob() uint64 {
@@ -3715,7 +3843,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3727,7 +3855,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3740,7 +3868,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{54}
+	return file_unum_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ForgetRequest) GetJob() uint64 {
@@ -3758,7 +3886,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3770,7 +3898,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3783,7 +3911,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{55}
+	return file_unum_proto_rawDescGZIP(), []int{57}
 }
 
 type WaitRequest struct {
@@ -3795,7 +3923,7 @@ type WaitRequest struct {
 
 func (x *WaitRequest) Reset() {
 	*x = WaitRequest{}
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3807,7 +3935,7 @@ func (x *WaitRequest) String() string {
 func (*WaitRequest) ProtoMessage() {}
 
 func (x *WaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3820,7 +3948,7 @@ func (x *WaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitRequest.ProtoReflect.Descriptor instead.
 func (*WaitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{56}
+	return file_unum_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WaitRequest) GetJob() uint64 {
@@ -3839,7 +3967,7 @@ type WaitResponse struct {
 
 func (x *WaitResponse) Reset() {
 	*x = WaitResponse{}
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3851,7 +3979,7 @@ func (x *WaitResponse) String() string {
 func (*WaitResponse) ProtoMessage() {}
 
 func (x *WaitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3864,7 +3992,7 @@ func (x *WaitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitResponse.ProtoReflect.Descriptor instead.
 func (*WaitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{57}
+	return file_unum_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WaitResponse) GetJob() *Job {
@@ -3888,7 +4016,7 @@ type LogsRequest struct {
 
 func (x *LogsRequest) Reset() {
 	*x = LogsRequest{}
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3900,7 +4028,7 @@ func (x *LogsRequest) String() string {
 func (*LogsRequest) ProtoMessage() {}
 
 func (x *LogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3913,7 +4041,7 @@ func (x *LogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsRequest.ProtoReflect.Descriptor instead.
 func (*LogsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{58}
+	return file_unum_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LogsRequest) GetJob() uint64 {
@@ -3967,7 +4095,7 @@ type LogsResponse struct {
 
 func (x *LogsResponse) Reset() {
 	*x = LogsResponse{}
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4107,7 @@ func (x *LogsResponse) String() string {
 func (*LogsResponse) ProtoMessage() {}
 
 func (x *LogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4120,7 @@ func (x *LogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsResponse.ProtoReflect.Descriptor instead.
 func (*LogsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{59}
+	return file_unum_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LogsResponse) GetFd() int32 {
@@ -4040,7 +4168,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4052,7 +4180,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4065,7 +4193,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{60}
+	return file_unum_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WhyRequest) GetJob() uint64 {
@@ -4091,7 +4219,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4103,7 +4231,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4116,7 +4244,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{61}
+	return file_unum_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *WhyResponse) GetText() string {
@@ -4141,7 +4269,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4153,7 +4281,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4166,7 +4294,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{62}
+	return file_unum_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Key) GetKey() string {
@@ -4221,7 +4349,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4233,7 +4361,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4246,7 +4374,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{63}
+	return file_unum_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -4273,7 +4401,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4285,7 +4413,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4298,7 +4426,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{64}
+	return file_unum_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *GetResponse) GetKey() *Key {
@@ -4326,7 +4454,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4338,7 +4466,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4351,7 +4479,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{65}
+	return file_unum_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PutRequest) GetKey() string {
@@ -4384,7 +4512,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4396,7 +4524,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4409,7 +4537,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{66}
+	return file_unum_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PutResponse) GetMod() uint64 {
@@ -4429,7 +4557,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4441,7 +4569,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4454,7 +4582,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{67}
+	return file_unum_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DeleteRequest) GetKey() string {
@@ -4480,7 +4608,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4492,7 +4620,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4505,7 +4633,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{68}
+	return file_unum_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DeleteResponse) GetRevision() uint64 {
@@ -4527,7 +4655,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4667,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4680,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{69}
+	return file_unum_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -4594,7 +4722,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4606,7 +4734,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4619,7 +4747,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{70}
+	return file_unum_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListResponse) GetKeys() []*Key {
@@ -4654,7 +4782,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +4794,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +4807,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{71}
+	return file_unum_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -4715,7 +4843,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +4855,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +4868,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{72}
+	return file_unum_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WatchResponse) GetRevision() uint64 {
@@ -4768,7 +4896,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4780,7 +4908,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4793,7 +4921,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{73}
+	return file_unum_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Event) GetKind() string {
@@ -4828,7 +4956,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4840,7 +4968,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4853,7 +4981,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{74}
+	return file_unum_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AuditRequest) GetAfter() uint64 {
@@ -4886,7 +5014,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +5026,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +5039,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{75}
+	return file_unum_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *AuditResponse) GetEntries() []*AuditEntry {
@@ -4937,7 +5065,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4949,7 +5077,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4962,7 +5090,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{76}
+	return file_unum_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *AuditEntry) GetSeq() uint64 {
@@ -5036,7 +5164,7 @@ type Person struct {
 
 func (x *Person) Reset() {
 	*x = Person{}
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5048,7 +5176,7 @@ func (x *Person) String() string {
 func (*Person) ProtoMessage() {}
 
 func (x *Person) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5061,7 +5189,7 @@ func (x *Person) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Person.ProtoReflect.Descriptor instead.
 func (*Person) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{77}
+	return file_unum_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Person) GetName() string {
@@ -5114,7 +5242,7 @@ type PeopleRequest struct {
 
 func (x *PeopleRequest) Reset() {
 	*x = PeopleRequest{}
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5126,7 +5254,7 @@ func (x *PeopleRequest) String() string {
 func (*PeopleRequest) ProtoMessage() {}
 
 func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5139,7 +5267,7 @@ func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeopleRequest.ProtoReflect.Descriptor instead.
 func (*PeopleRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{78}
+	return file_unum_proto_rawDescGZIP(), []int{80}
 }
 
 type PeopleResponse struct {
@@ -5154,7 +5282,7 @@ type PeopleResponse struct {
 
 func (x *PeopleResponse) Reset() {
 	*x = PeopleResponse{}
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5166,7 +5294,7 @@ func (x *PeopleResponse) String() string {
 func (*PeopleResponse) ProtoMessage() {}
 
 func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5179,7 +5307,7 @@ func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeopleResponse.ProtoReflect.Descriptor instead.
 func (*PeopleResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{79}
+	return file_unum_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PeopleResponse) GetPeople() []*Person {
@@ -5214,7 +5342,7 @@ type MapUserRequest struct {
 
 func (x *MapUserRequest) Reset() {
 	*x = MapUserRequest{}
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5226,7 +5354,7 @@ func (x *MapUserRequest) String() string {
 func (*MapUserRequest) ProtoMessage() {}
 
 func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5239,7 +5367,7 @@ func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapUserRequest.ProtoReflect.Descriptor instead.
 func (*MapUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{80}
+	return file_unum_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *MapUserRequest) GetName() string {
@@ -5272,7 +5400,7 @@ type MapUserResponse struct {
 
 func (x *MapUserResponse) Reset() {
 	*x = MapUserResponse{}
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5284,7 +5412,7 @@ func (x *MapUserResponse) String() string {
 func (*MapUserResponse) ProtoMessage() {}
 
 func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5297,7 +5425,7 @@ func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapUserResponse.ProtoReflect.Descriptor instead.
 func (*MapUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{81}
+	return file_unum_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *MapUserResponse) GetWas() string {
@@ -5321,7 +5449,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5333,7 +5461,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5346,7 +5474,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{82}
+	return file_unum_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *User) GetName() string {
@@ -5399,7 +5527,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5411,7 +5539,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5424,7 +5552,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{83}
+	return file_unum_proto_rawDescGZIP(), []int{85}
 }
 
 type ListUsersResponse struct {
@@ -5436,7 +5564,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5448,7 +5576,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5461,7 +5589,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{84}
+	return file_unum_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -5480,7 +5608,7 @@ type PutUserRequest struct {
 
 func (x *PutUserRequest) Reset() {
 	*x = PutUserRequest{}
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5492,7 +5620,7 @@ func (x *PutUserRequest) String() string {
 func (*PutUserRequest) ProtoMessage() {}
 
 func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5505,7 +5633,7 @@ func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserRequest.ProtoReflect.Descriptor instead.
 func (*PutUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{85}
+	return file_unum_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *PutUserRequest) GetUser() *User {
@@ -5523,7 +5651,7 @@ type PutUserResponse struct {
 
 func (x *PutUserResponse) Reset() {
 	*x = PutUserResponse{}
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5535,7 +5663,7 @@ func (x *PutUserResponse) String() string {
 func (*PutUserResponse) ProtoMessage() {}
 
 func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5548,7 +5676,7 @@ func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserResponse.ProtoReflect.Descriptor instead.
 func (*PutUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{86}
+	return file_unum_proto_rawDescGZIP(), []int{88}
 }
 
 type DropUserRequest struct {
@@ -5560,7 +5688,7 @@ type DropUserRequest struct {
 
 func (x *DropUserRequest) Reset() {
 	*x = DropUserRequest{}
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5572,7 +5700,7 @@ func (x *DropUserRequest) String() string {
 func (*DropUserRequest) ProtoMessage() {}
 
 func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5585,7 +5713,7 @@ func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserRequest.ProtoReflect.Descriptor instead.
 func (*DropUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{87}
+	return file_unum_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DropUserRequest) GetName() string {
@@ -5603,7 +5731,7 @@ type DropUserResponse struct {
 
 func (x *DropUserResponse) Reset() {
 	*x = DropUserResponse{}
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5615,7 +5743,7 @@ func (x *DropUserResponse) String() string {
 func (*DropUserResponse) ProtoMessage() {}
 
 func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5628,7 +5756,7 @@ func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserResponse.ProtoReflect.Descriptor instead.
 func (*DropUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{88}
+	return file_unum_proto_rawDescGZIP(), []int{90}
 }
 
 type InviteRequest struct {
@@ -5641,7 +5769,7 @@ type InviteRequest struct {
 
 func (x *InviteRequest) Reset() {
 	*x = InviteRequest{}
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5653,7 +5781,7 @@ func (x *InviteRequest) String() string {
 func (*InviteRequest) ProtoMessage() {}
 
 func (x *InviteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5666,7 +5794,7 @@ func (x *InviteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteRequest.ProtoReflect.Descriptor instead.
 func (*InviteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{89}
+	return file_unum_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *InviteRequest) GetUser() string {
@@ -5692,7 +5820,7 @@ type InviteResponse struct {
 
 func (x *InviteResponse) Reset() {
 	*x = InviteResponse{}
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5704,7 +5832,7 @@ func (x *InviteResponse) String() string {
 func (*InviteResponse) ProtoMessage() {}
 
 func (x *InviteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5717,7 +5845,7 @@ func (x *InviteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteResponse.ProtoReflect.Descriptor instead.
 func (*InviteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{90}
+	return file_unum_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *InviteResponse) GetToken() string {
@@ -5736,7 +5864,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5748,7 +5876,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5761,7 +5889,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{91}
+	return file_unum_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *LoginRequest) GetToken() string {
@@ -5781,7 +5909,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5793,7 +5921,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5806,7 +5934,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{92}
+	return file_unum_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -5831,7 +5959,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5843,7 +5971,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5856,7 +5984,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{93}
+	return file_unum_proto_rawDescGZIP(), []int{95}
 }
 
 type LogoutResponse struct {
@@ -5867,7 +5995,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5879,7 +6007,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5892,7 +6020,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{94}
+	return file_unum_proto_rawDescGZIP(), []int{96}
 }
 
 type WhoamiRequest struct {
@@ -5903,7 +6031,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5915,7 +6043,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5928,7 +6056,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{95}
+	return file_unum_proto_rawDescGZIP(), []int{97}
 }
 
 type WhoamiResponse struct {
@@ -5943,7 +6071,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5955,7 +6083,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5968,7 +6096,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{96}
+	return file_unum_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -6007,7 +6135,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6019,7 +6147,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6032,7 +6160,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{97}
+	return file_unum_proto_rawDescGZIP(), []int{99}
 }
 
 type ListLostResponse struct {
@@ -6044,7 +6172,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6056,7 +6184,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6069,7 +6197,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -6096,7 +6224,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6108,7 +6236,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6121,7 +6249,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -6190,7 +6318,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6202,7 +6330,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6215,7 +6343,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -6245,7 +6373,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6257,7 +6385,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6270,7 +6398,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -6324,7 +6452,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6336,7 +6464,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6349,7 +6477,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -6438,7 +6566,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6450,7 +6578,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6463,7 +6591,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -6481,7 +6609,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6493,7 +6621,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6506,7 +6634,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 type CheckRequest struct {
@@ -6514,13 +6642,14 @@ type CheckRequest struct {
 	Volumes       []string               `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"` // their names; none: all
 	Read          bool                   `protobuf:"varint,2,opt,name=read,proto3" json:"read,omitempty"`      // read every copy of the content, and the names in snapshots
 	Repair        bool                   `protobuf:"varint,3,opt,name=repair,proto3" json:"repair,omitempty"`  // bring what can be brought
+	All           bool                   `protobuf:"varint,4,opt,name=all,proto3" json:"all,omitempty"`        // list every file with damaged content, however many there are
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6532,7 +6661,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6545,7 +6674,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -6569,6 +6698,13 @@ func (x *CheckRequest) GetRepair() bool {
 	return false
 }
 
+func (x *CheckRequest) GetAll() bool {
+	if x != nil {
+		return x.All
+	}
+	return false
+}
+
 // CheckResponse has one of these, or says how far it is.
 type CheckResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6581,7 +6717,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6593,7 +6729,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6606,7 +6742,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -6640,13 +6776,14 @@ type Fault struct {
 	Text          string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`     // a sentence that has the path in it
 	Remedy        string                 `protobuf:"bytes,6,opt,name=remedy,proto3" json:"remedy,omitempty"` // what to do
 	State         string                 `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`   // left, mended; or unknown: a node did not answer
+	Lost          uint64                 `protobuf:"varint,8,opt,name=lost,proto3" json:"lost,omitempty"`    // bytes of the file of which no node has a good copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6658,7 +6795,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6671,7 +6808,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Fault) GetVolume() string {
@@ -6723,6 +6860,13 @@ func (x *Fault) GetState() string {
 	return ""
 }
 
+func (x *Fault) GetLost() uint64 {
+	if x != nil {
+		return x.Lost
+	}
+	return 0
+}
+
 type CheckedVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -6736,7 +6880,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6748,7 +6892,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6761,7 +6905,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -6807,7 +6951,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6819,7 +6963,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6832,7 +6976,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 type RoomResponse struct {
@@ -6851,7 +6995,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6863,7 +7007,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6876,7 +7020,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -6943,7 +7087,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6955,7 +7099,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6968,7 +7112,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -7026,7 +7170,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7038,7 +7182,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7051,7 +7195,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -7094,7 +7238,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7106,7 +7250,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7119,7 +7263,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -7160,7 +7304,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7172,7 +7316,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7185,7 +7329,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -7211,7 +7355,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7223,7 +7367,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7236,7 +7380,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -7302,7 +7446,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7314,7 +7458,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7327,7 +7471,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -7385,7 +7529,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7397,7 +7541,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7410,7 +7554,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -7452,7 +7596,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7464,7 +7608,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7477,7 +7621,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -7503,7 +7647,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7515,7 +7659,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7528,7 +7672,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{119}
+	return file_unum_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -7547,7 +7691,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7559,7 +7703,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7572,7 +7716,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -7592,7 +7736,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7604,7 +7748,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7617,7 +7761,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{121}
+	return file_unum_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -7642,7 +7786,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7654,7 +7798,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7667,7 +7811,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{122}
+	return file_unum_proto_rawDescGZIP(), []int{124}
 }
 
 type SendRequest struct {
@@ -7682,7 +7826,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7694,7 +7838,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7707,7 +7851,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{123}
+	return file_unum_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -7747,7 +7891,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7759,7 +7903,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7772,7 +7916,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{124}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -7793,7 +7937,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7805,7 +7949,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7818,7 +7962,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{125}
+	return file_unum_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -7852,7 +7996,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7864,7 +8008,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7877,7 +8021,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{126}
+	return file_unum_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -7915,7 +8059,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7927,7 +8071,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7940,7 +8084,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{127}
+	return file_unum_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -8042,7 +8186,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8054,7 +8198,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8067,7 +8211,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{128}
+	return file_unum_proto_rawDescGZIP(), []int{130}
 }
 
 type ListVolumesResponse struct {
@@ -8079,7 +8223,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8091,7 +8235,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8104,7 +8248,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{129}
+	return file_unum_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -8124,7 +8268,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8136,7 +8280,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8149,7 +8293,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{130}
+	return file_unum_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -8179,7 +8323,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8191,7 +8335,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8204,7 +8348,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{131}
+	return file_unum_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -8244,7 +8388,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8256,7 +8400,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8269,7 +8413,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{132}
+	return file_unum_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -8288,7 +8432,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8300,7 +8444,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8313,7 +8457,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{133}
+	return file_unum_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -8333,7 +8477,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8345,7 +8489,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8358,7 +8502,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{134}
+	return file_unum_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -8383,7 +8527,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8395,7 +8539,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8408,7 +8552,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{135}
+	return file_unum_proto_rawDescGZIP(), []int{137}
 }
 
 var File_unum_proto protoreflect.FileDescriptor
@@ -8449,7 +8593,16 @@ const file_unum_proto_rawDesc = "" +
 	"\x04text\x18\x01 \x01(\tR\x04text\"9\n" +
 	"\rRemoveRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"*\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"B\n" +
+	"\x0eRecoverRequest\x12\x12\n" +
+	"\x04lost\x18\x01 \x03(\tR\x04lost\x12\x1c\n" +
+	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\"\x9c\x01\n" +
+	"\x0fRecoverResponse\x12\x12\n" +
+	"\x04lost\x18\x01 \x03(\tR\x04lost\x12\x1c\n" +
+	"\tsurvivors\x18\x02 \x03(\tR\tsurvivors\x12\x18\n" +
+	"\avolumes\x18\x03 \x03(\tR\avolumes\x12!\n" +
+	"\flost_volumes\x18\x04 \x03(\tR\vlostVolumes\x12\x1a\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"*\n" +
 	"\x0eRemoveResponse\x12\x18\n" +
 	"\awarning\x18\x01 \x01(\tR\awarning\"!\n" +
 	"\vMeetRequest\x12\x12\n" +
@@ -8888,15 +9041,16 @@ const file_unum_proto_rawDesc = "" +
 	"\x04bare\x18\v \x01(\bR\x04bare\"!\n" +
 	"\x0fDropLostRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"\x12\n" +
-	"\x10DropLostResponse\"T\n" +
+	"\x10DropLostResponse\"f\n" +
 	"\fCheckRequest\x12\x18\n" +
 	"\avolumes\x18\x01 \x03(\tR\avolumes\x12\x12\n" +
 	"\x04read\x18\x02 \x01(\bR\x04read\x12\x16\n" +
-	"\x06repair\x18\x03 \x01(\bR\x06repair\"{\n" +
+	"\x06repair\x18\x03 \x01(\bR\x06repair\x12\x10\n" +
+	"\x03all\x18\x04 \x01(\bR\x03all\"{\n" +
 	"\rCheckResponse\x12\x14\n" +
 	"\x05doing\x18\x01 \x01(\tR\x05doing\x12$\n" +
 	"\x05fault\x18\x02 \x01(\v2\x0e.unum.v1.FaultR\x05fault\x12.\n" +
-	"\x06volume\x18\x03 \x01(\v2\x16.unum.v1.CheckedVolumeR\x06volume\"\xa7\x01\n" +
+	"\x06volume\x18\x03 \x01(\v2\x16.unum.v1.CheckedVolumeR\x06volume\"\xbb\x01\n" +
 	"\x05Fault\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x12\n" +
@@ -8904,7 +9058,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x05inode\x18\x04 \x01(\x04R\x05inode\x12\x12\n" +
 	"\x04text\x18\x05 \x01(\tR\x04text\x12\x16\n" +
 	"\x06remedy\x18\x06 \x01(\tR\x06remedy\x12\x14\n" +
-	"\x05state\x18\a \x01(\tR\x05state\"}\n" +
+	"\x05state\x18\a \x01(\tR\x05state\x12\x12\n" +
+	"\x04lost\x18\b \x01(\x04R\x04lost\"}\n" +
 	"\rCheckedVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05files\x18\x02 \x01(\x04R\x05files\x12\x16\n" +
@@ -9034,7 +9189,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05STORE\x10\x01\x12\n" +
 	"\n" +
 	"\x06CLIENT\x10\x02\x12\v\n" +
-	"\aWITNESS\x10\x032\xfa\a\n" +
+	"\aWITNESS\x10\x032\xb8\b\n" +
 	"\x04Node\x129\n" +
 	"\x06Status\x12\x16.unum.v1.StatusRequest\x1a\x17.unum.v1.StatusResponse\x12<\n" +
 	"\aHealthy\x12\x17.unum.v1.HealthyRequest\x1a\x18.unum.v1.HealthyResponse\x126\n" +
@@ -9044,7 +9199,8 @@ const file_unum_proto_rawDesc = "" +
 	"\aVersion\x12\x17.unum.v1.VersionRequest\x1a\x18.unum.v1.VersionResponse\x129\n" +
 	"\x06Config\x12\x16.unum.v1.ConfigRequest\x1a\x17.unum.v1.ConfigResponse\x128\n" +
 	"\x05Leave\x12\x15.unum.v1.LeaveRequest\x1a\x16.unum.v1.LeaveResponse0\x01\x129\n" +
-	"\x06Remove\x12\x16.unum.v1.RemoveRequest\x1a\x17.unum.v1.RemoveResponse\x123\n" +
+	"\x06Remove\x12\x16.unum.v1.RemoveRequest\x1a\x17.unum.v1.RemoveResponse\x12<\n" +
+	"\aRecover\x12\x17.unum.v1.RecoverRequest\x1a\x18.unum.v1.RecoverResponse\x123\n" +
 	"\x04Meet\x12\x14.unum.v1.MeetRequest\x1a\x15.unum.v1.MeetResponse\x12?\n" +
 	"\bHandOver\x12\x18.unum.v1.HandOverRequest\x1a\x19.unum.v1.HandOverResponse\x126\n" +
 	"\x05Loads\x12\x15.unum.v1.LoadsRequest\x1a\x16.unum.v1.LoadsResponse\x12<\n" +
@@ -9113,7 +9269,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 140)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 142)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                      // 0: unum.v1.Role
 	(Job_State)(0),                 // 1: unum.v1.Job.State
@@ -9127,322 +9283,326 @@ var file_unum_proto_goTypes = []any{
 	(*LeaveRequest)(nil),           // 9: unum.v1.LeaveRequest
 	(*LeaveResponse)(nil),          // 10: unum.v1.LeaveResponse
 	(*RemoveRequest)(nil),          // 11: unum.v1.RemoveRequest
-	(*RemoveResponse)(nil),         // 12: unum.v1.RemoveResponse
-	(*MeetRequest)(nil),            // 13: unum.v1.MeetRequest
-	(*MeetResponse)(nil),           // 14: unum.v1.MeetResponse
-	(*HandOverRequest)(nil),        // 15: unum.v1.HandOverRequest
-	(*HandOverResponse)(nil),       // 16: unum.v1.HandOverResponse
-	(*LoadsRequest)(nil),           // 17: unum.v1.LoadsRequest
-	(*LoadsResponse)(nil),          // 18: unum.v1.LoadsResponse
-	(*ResolveRequest)(nil),         // 19: unum.v1.ResolveRequest
-	(*ResolveResponse)(nil),        // 20: unum.v1.ResolveResponse
-	(*Load)(nil),                   // 21: unum.v1.Load
-	(*DigestRequest)(nil),          // 22: unum.v1.DigestRequest
-	(*DigestResponse)(nil),         // 23: unum.v1.DigestResponse
-	(*StatusRequest)(nil),          // 24: unum.v1.StatusRequest
-	(*StatusResponse)(nil),         // 25: unum.v1.StatusResponse
-	(*Condition)(nil),              // 26: unum.v1.Condition
-	(*Member)(nil),                 // 27: unum.v1.Member
-	(*Self)(nil),                   // 28: unum.v1.Self
-	(*Restore)(nil),                // 29: unum.v1.Restore
-	(*Group)(nil),                  // 30: unum.v1.Group
-	(*HealthyRequest)(nil),         // 31: unum.v1.HealthyRequest
-	(*HealthyResponse)(nil),        // 32: unum.v1.HealthyResponse
-	(*TokenRequest)(nil),           // 33: unum.v1.TokenRequest
-	(*TokenResponse)(nil),          // 34: unum.v1.TokenResponse
-	(*TokensRequest)(nil),          // 35: unum.v1.TokensRequest
-	(*TokensResponse)(nil),         // 36: unum.v1.TokensResponse
-	(*JoinToken)(nil),              // 37: unum.v1.JoinToken
-	(*RevokeRequest)(nil),          // 38: unum.v1.RevokeRequest
-	(*RevokeResponse)(nil),         // 39: unum.v1.RevokeResponse
-	(*VersionRequest)(nil),         // 40: unum.v1.VersionRequest
-	(*VersionResponse)(nil),        // 41: unum.v1.VersionResponse
-	(*ConfigRequest)(nil),          // 42: unum.v1.ConfigRequest
-	(*ConfigResponse)(nil),         // 43: unum.v1.ConfigResponse
-	(*Setting)(nil),                // 44: unum.v1.Setting
-	(*Job)(nil),                    // 45: unum.v1.Job
-	(*ListJobsRequest)(nil),        // 46: unum.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),       // 47: unum.v1.ListJobsResponse
-	(*KillRequest)(nil),            // 48: unum.v1.KillRequest
-	(*KillResponse)(nil),           // 49: unum.v1.KillResponse
-	(*MigrateRequest)(nil),         // 50: unum.v1.MigrateRequest
-	(*MigrateResponse)(nil),        // 51: unum.v1.MigrateResponse
-	(*CheckpointRequest)(nil),      // 52: unum.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),     // 53: unum.v1.CheckpointResponse
-	(*RestoreRequest)(nil),         // 54: unum.v1.RestoreRequest
-	(*RestoreResponse)(nil),        // 55: unum.v1.RestoreResponse
-	(*ForgetRequest)(nil),          // 56: unum.v1.ForgetRequest
-	(*ForgetResponse)(nil),         // 57: unum.v1.ForgetResponse
-	(*WaitRequest)(nil),            // 58: unum.v1.WaitRequest
-	(*WaitResponse)(nil),           // 59: unum.v1.WaitResponse
-	(*LogsRequest)(nil),            // 60: unum.v1.LogsRequest
-	(*LogsResponse)(nil),           // 61: unum.v1.LogsResponse
-	(*WhyRequest)(nil),             // 62: unum.v1.WhyRequest
-	(*WhyResponse)(nil),            // 63: unum.v1.WhyResponse
-	(*Key)(nil),                    // 64: unum.v1.Key
-	(*GetRequest)(nil),             // 65: unum.v1.GetRequest
-	(*GetResponse)(nil),            // 66: unum.v1.GetResponse
-	(*PutRequest)(nil),             // 67: unum.v1.PutRequest
-	(*PutResponse)(nil),            // 68: unum.v1.PutResponse
-	(*DeleteRequest)(nil),          // 69: unum.v1.DeleteRequest
-	(*DeleteResponse)(nil),         // 70: unum.v1.DeleteResponse
-	(*ListRequest)(nil),            // 71: unum.v1.ListRequest
-	(*ListResponse)(nil),           // 72: unum.v1.ListResponse
-	(*WatchRequest)(nil),           // 73: unum.v1.WatchRequest
-	(*WatchResponse)(nil),          // 74: unum.v1.WatchResponse
-	(*Event)(nil),                  // 75: unum.v1.Event
-	(*AuditRequest)(nil),           // 76: unum.v1.AuditRequest
-	(*AuditResponse)(nil),          // 77: unum.v1.AuditResponse
-	(*AuditEntry)(nil),             // 78: unum.v1.AuditEntry
-	(*Person)(nil),                 // 79: unum.v1.Person
-	(*PeopleRequest)(nil),          // 80: unum.v1.PeopleRequest
-	(*PeopleResponse)(nil),         // 81: unum.v1.PeopleResponse
-	(*MapUserRequest)(nil),         // 82: unum.v1.MapUserRequest
-	(*MapUserResponse)(nil),        // 83: unum.v1.MapUserResponse
-	(*User)(nil),                   // 84: unum.v1.User
-	(*ListUsersRequest)(nil),       // 85: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),      // 86: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),         // 87: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),        // 88: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),        // 89: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),       // 90: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),          // 91: unum.v1.InviteRequest
-	(*InviteResponse)(nil),         // 92: unum.v1.InviteResponse
-	(*LoginRequest)(nil),           // 93: unum.v1.LoginRequest
-	(*LoginResponse)(nil),          // 94: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),          // 95: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),         // 96: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),          // 97: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),         // 98: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),        // 99: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),       // 100: unum.v1.ListLostResponse
-	(*LostRest)(nil),               // 101: unum.v1.LostRest
-	(*ReadLostRequest)(nil),        // 102: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),       // 103: unum.v1.ReadLostResponse
-	(*LostFile)(nil),               // 104: unum.v1.LostFile
-	(*DropLostRequest)(nil),        // 105: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),       // 106: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),           // 107: unum.v1.CheckRequest
-	(*CheckResponse)(nil),          // 108: unum.v1.CheckResponse
-	(*Fault)(nil),                  // 109: unum.v1.Fault
-	(*CheckedVolume)(nil),          // 110: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),            // 111: unum.v1.RoomRequest
-	(*RoomResponse)(nil),           // 112: unum.v1.RoomResponse
-	(*Disk)(nil),                   // 113: unum.v1.Disk
-	(*VolumeRoom)(nil),             // 114: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),           // 115: unum.v1.UsageRequest
-	(*UsageResponse)(nil),          // 116: unum.v1.UsageResponse
-	(*UsageEntry)(nil),             // 117: unum.v1.UsageEntry
-	(*Snapshot)(nil),               // 118: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),        // 119: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),       // 120: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),   // 121: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),  // 122: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),  // 123: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil), // 124: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),            // 125: unum.v1.SendRequest
-	(*SendResponse)(nil),           // 126: unum.v1.SendResponse
-	(*CompareRequest)(nil),         // 127: unum.v1.CompareRequest
-	(*CompareResponse)(nil),        // 128: unum.v1.CompareResponse
-	(*Volume)(nil),                 // 129: unum.v1.Volume
-	(*ListVolumesRequest)(nil),     // 130: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),    // 131: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),    // 132: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),       // 133: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),      // 134: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),   // 135: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),    // 136: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),   // 137: unum.v1.DeleteVolumeResponse
-	nil,                            // 138: unum.v1.Member.LabelsEntry
-	nil,                            // 139: unum.v1.Person.AccountsEntry
-	nil,                            // 140: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                            // 141: unum.v1.PeopleResponse.LocalGidsEntry
-	(*durationpb.Duration)(nil),    // 142: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),  // 143: google.protobuf.Timestamp
+	(*RecoverRequest)(nil),         // 12: unum.v1.RecoverRequest
+	(*RecoverResponse)(nil),        // 13: unum.v1.RecoverResponse
+	(*RemoveResponse)(nil),         // 14: unum.v1.RemoveResponse
+	(*MeetRequest)(nil),            // 15: unum.v1.MeetRequest
+	(*MeetResponse)(nil),           // 16: unum.v1.MeetResponse
+	(*HandOverRequest)(nil),        // 17: unum.v1.HandOverRequest
+	(*HandOverResponse)(nil),       // 18: unum.v1.HandOverResponse
+	(*LoadsRequest)(nil),           // 19: unum.v1.LoadsRequest
+	(*LoadsResponse)(nil),          // 20: unum.v1.LoadsResponse
+	(*ResolveRequest)(nil),         // 21: unum.v1.ResolveRequest
+	(*ResolveResponse)(nil),        // 22: unum.v1.ResolveResponse
+	(*Load)(nil),                   // 23: unum.v1.Load
+	(*DigestRequest)(nil),          // 24: unum.v1.DigestRequest
+	(*DigestResponse)(nil),         // 25: unum.v1.DigestResponse
+	(*StatusRequest)(nil),          // 26: unum.v1.StatusRequest
+	(*StatusResponse)(nil),         // 27: unum.v1.StatusResponse
+	(*Condition)(nil),              // 28: unum.v1.Condition
+	(*Member)(nil),                 // 29: unum.v1.Member
+	(*Self)(nil),                   // 30: unum.v1.Self
+	(*Restore)(nil),                // 31: unum.v1.Restore
+	(*Group)(nil),                  // 32: unum.v1.Group
+	(*HealthyRequest)(nil),         // 33: unum.v1.HealthyRequest
+	(*HealthyResponse)(nil),        // 34: unum.v1.HealthyResponse
+	(*TokenRequest)(nil),           // 35: unum.v1.TokenRequest
+	(*TokenResponse)(nil),          // 36: unum.v1.TokenResponse
+	(*TokensRequest)(nil),          // 37: unum.v1.TokensRequest
+	(*TokensResponse)(nil),         // 38: unum.v1.TokensResponse
+	(*JoinToken)(nil),              // 39: unum.v1.JoinToken
+	(*RevokeRequest)(nil),          // 40: unum.v1.RevokeRequest
+	(*RevokeResponse)(nil),         // 41: unum.v1.RevokeResponse
+	(*VersionRequest)(nil),         // 42: unum.v1.VersionRequest
+	(*VersionResponse)(nil),        // 43: unum.v1.VersionResponse
+	(*ConfigRequest)(nil),          // 44: unum.v1.ConfigRequest
+	(*ConfigResponse)(nil),         // 45: unum.v1.ConfigResponse
+	(*Setting)(nil),                // 46: unum.v1.Setting
+	(*Job)(nil),                    // 47: unum.v1.Job
+	(*ListJobsRequest)(nil),        // 48: unum.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),       // 49: unum.v1.ListJobsResponse
+	(*KillRequest)(nil),            // 50: unum.v1.KillRequest
+	(*KillResponse)(nil),           // 51: unum.v1.KillResponse
+	(*MigrateRequest)(nil),         // 52: unum.v1.MigrateRequest
+	(*MigrateResponse)(nil),        // 53: unum.v1.MigrateResponse
+	(*CheckpointRequest)(nil),      // 54: unum.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),     // 55: unum.v1.CheckpointResponse
+	(*RestoreRequest)(nil),         // 56: unum.v1.RestoreRequest
+	(*RestoreResponse)(nil),        // 57: unum.v1.RestoreResponse
+	(*ForgetRequest)(nil),          // 58: unum.v1.ForgetRequest
+	(*ForgetResponse)(nil),         // 59: unum.v1.ForgetResponse
+	(*WaitRequest)(nil),            // 60: unum.v1.WaitRequest
+	(*WaitResponse)(nil),           // 61: unum.v1.WaitResponse
+	(*LogsRequest)(nil),            // 62: unum.v1.LogsRequest
+	(*LogsResponse)(nil),           // 63: unum.v1.LogsResponse
+	(*WhyRequest)(nil),             // 64: unum.v1.WhyRequest
+	(*WhyResponse)(nil),            // 65: unum.v1.WhyResponse
+	(*Key)(nil),                    // 66: unum.v1.Key
+	(*GetRequest)(nil),             // 67: unum.v1.GetRequest
+	(*GetResponse)(nil),            // 68: unum.v1.GetResponse
+	(*PutRequest)(nil),             // 69: unum.v1.PutRequest
+	(*PutResponse)(nil),            // 70: unum.v1.PutResponse
+	(*DeleteRequest)(nil),          // 71: unum.v1.DeleteRequest
+	(*DeleteResponse)(nil),         // 72: unum.v1.DeleteResponse
+	(*ListRequest)(nil),            // 73: unum.v1.ListRequest
+	(*ListResponse)(nil),           // 74: unum.v1.ListResponse
+	(*WatchRequest)(nil),           // 75: unum.v1.WatchRequest
+	(*WatchResponse)(nil),          // 76: unum.v1.WatchResponse
+	(*Event)(nil),                  // 77: unum.v1.Event
+	(*AuditRequest)(nil),           // 78: unum.v1.AuditRequest
+	(*AuditResponse)(nil),          // 79: unum.v1.AuditResponse
+	(*AuditEntry)(nil),             // 80: unum.v1.AuditEntry
+	(*Person)(nil),                 // 81: unum.v1.Person
+	(*PeopleRequest)(nil),          // 82: unum.v1.PeopleRequest
+	(*PeopleResponse)(nil),         // 83: unum.v1.PeopleResponse
+	(*MapUserRequest)(nil),         // 84: unum.v1.MapUserRequest
+	(*MapUserResponse)(nil),        // 85: unum.v1.MapUserResponse
+	(*User)(nil),                   // 86: unum.v1.User
+	(*ListUsersRequest)(nil),       // 87: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),      // 88: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),         // 89: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),        // 90: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),        // 91: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),       // 92: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),          // 93: unum.v1.InviteRequest
+	(*InviteResponse)(nil),         // 94: unum.v1.InviteResponse
+	(*LoginRequest)(nil),           // 95: unum.v1.LoginRequest
+	(*LoginResponse)(nil),          // 96: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),          // 97: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),         // 98: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),          // 99: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),         // 100: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),        // 101: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),       // 102: unum.v1.ListLostResponse
+	(*LostRest)(nil),               // 103: unum.v1.LostRest
+	(*ReadLostRequest)(nil),        // 104: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),       // 105: unum.v1.ReadLostResponse
+	(*LostFile)(nil),               // 106: unum.v1.LostFile
+	(*DropLostRequest)(nil),        // 107: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),       // 108: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),           // 109: unum.v1.CheckRequest
+	(*CheckResponse)(nil),          // 110: unum.v1.CheckResponse
+	(*Fault)(nil),                  // 111: unum.v1.Fault
+	(*CheckedVolume)(nil),          // 112: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),            // 113: unum.v1.RoomRequest
+	(*RoomResponse)(nil),           // 114: unum.v1.RoomResponse
+	(*Disk)(nil),                   // 115: unum.v1.Disk
+	(*VolumeRoom)(nil),             // 116: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),           // 117: unum.v1.UsageRequest
+	(*UsageResponse)(nil),          // 118: unum.v1.UsageResponse
+	(*UsageEntry)(nil),             // 119: unum.v1.UsageEntry
+	(*Snapshot)(nil),               // 120: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),        // 121: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),       // 122: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),   // 123: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),  // 124: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),  // 125: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil), // 126: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),            // 127: unum.v1.SendRequest
+	(*SendResponse)(nil),           // 128: unum.v1.SendResponse
+	(*CompareRequest)(nil),         // 129: unum.v1.CompareRequest
+	(*CompareResponse)(nil),        // 130: unum.v1.CompareResponse
+	(*Volume)(nil),                 // 131: unum.v1.Volume
+	(*ListVolumesRequest)(nil),     // 132: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),    // 133: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),    // 134: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),       // 135: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),      // 136: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),   // 137: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),    // 138: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),   // 139: unum.v1.DeleteVolumeResponse
+	nil,                            // 140: unum.v1.Member.LabelsEntry
+	nil,                            // 141: unum.v1.Person.AccountsEntry
+	nil,                            // 142: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                            // 143: unum.v1.PeopleResponse.LocalGidsEntry
+	(*durationpb.Duration)(nil),    // 144: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),  // 145: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	142, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
-	21,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	142, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
-	27,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
-	26,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
-	28,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	142, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	138, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
-	30,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	142, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	143, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
-	29,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	142, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	142, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	142, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	142, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	144, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	23,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
+	144, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	29,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
+	28,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
+	30,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
+	144, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	140, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	32,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
+	144, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	145, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	31,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
+	144, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	144, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	144, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	144, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
-	37,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
+	39,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	143, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
-	44,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
+	145, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	46,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	143, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	143, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	142, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
-	45,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	142, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	142, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	143, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	142, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
-	45,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
-	64,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
-	64,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
-	75,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
-	78,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	143, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	139, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
-	79,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	140, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	141, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
-	84,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	84,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	142, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	84,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	143, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	84,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	143, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	101, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	143, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	104, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	143, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	143, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	109, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	110, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	113, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	114, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	129, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	117, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	143, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	143, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	118, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	118, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	143, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	129, // 63: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	129, // 64: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	129, // 65: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	24,  // 66: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	31,  // 67: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	33,  // 68: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	35,  // 69: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	38,  // 70: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	40,  // 71: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	42,  // 72: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	145, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	145, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	144, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	47,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
+	144, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	144, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	145, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	144, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	47,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
+	66,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
+	66,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
+	77,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
+	80,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
+	145, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	141, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	81,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
+	142, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	143, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	86,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	86,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	144, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	86,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	145, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	86,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	145, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	103, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	145, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	106, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	145, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	145, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	111, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	112, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	115, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	116, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	131, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	119, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	145, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	145, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	120, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	120, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	145, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	131, // 63: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	131, // 64: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	131, // 65: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	26,  // 66: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	33,  // 67: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	35,  // 68: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	37,  // 69: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	40,  // 70: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	42,  // 71: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	44,  // 72: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
 	9,   // 73: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
 	11,  // 74: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	13,  // 75: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	15,  // 76: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	17,  // 77: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	19,  // 78: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	22,  // 79: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	3,   // 80: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	5,   // 81: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	7,   // 82: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	46,  // 83: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	48,  // 84: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	56,  // 85: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	58,  // 86: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	60,  // 87: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	62,  // 88: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	50,  // 89: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	52,  // 90: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	52,  // 91: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	54,  // 92: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	65,  // 93: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	67,  // 94: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	69,  // 95: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	71,  // 96: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	73,  // 97: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	76,  // 98: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	85,  // 99: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	87,  // 100: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	89,  // 101: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	91,  // 102: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	93,  // 103: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	95,  // 104: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	97,  // 105: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	80,  // 106: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	82,  // 107: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	99,  // 108: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	102, // 109: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	105, // 110: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	130, // 111: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	132, // 112: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	136, // 113: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	133, // 114: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	119, // 115: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	121, // 116: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	123, // 117: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	107, // 118: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	111, // 119: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	115, // 120: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	125, // 121: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	127, // 122: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	25,  // 123: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	32,  // 124: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	34,  // 125: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	36,  // 126: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	39,  // 127: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	41,  // 128: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	43,  // 129: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	10,  // 130: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	12,  // 131: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	14,  // 132: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	16,  // 133: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	18,  // 134: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	20,  // 135: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	23,  // 136: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	4,   // 137: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	6,   // 138: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	8,   // 139: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	47,  // 140: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	49,  // 141: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	57,  // 142: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	59,  // 143: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	61,  // 144: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	63,  // 145: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	51,  // 146: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	53,  // 147: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	53,  // 148: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	55,  // 149: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	66,  // 150: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	68,  // 151: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	70,  // 152: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	72,  // 153: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	74,  // 154: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	77,  // 155: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	86,  // 156: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	88,  // 157: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	90,  // 158: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	92,  // 159: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	94,  // 160: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	96,  // 161: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	98,  // 162: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	81,  // 163: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	83,  // 164: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	100, // 165: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	103, // 166: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	106, // 167: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	131, // 168: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	135, // 169: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	137, // 170: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	134, // 171: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	120, // 172: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	122, // 173: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	124, // 174: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	108, // 175: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	112, // 176: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	116, // 177: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	126, // 178: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	128, // 179: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	123, // [123:180] is the sub-list for method output_type
-	66,  // [66:123] is the sub-list for method input_type
+	12,  // 75: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	15,  // 76: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	17,  // 77: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	19,  // 78: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	21,  // 79: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	24,  // 80: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	3,   // 81: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	5,   // 82: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	7,   // 83: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	48,  // 84: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	50,  // 85: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	58,  // 86: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	60,  // 87: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	62,  // 88: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	64,  // 89: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	52,  // 90: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	54,  // 91: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	54,  // 92: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	56,  // 93: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	67,  // 94: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	69,  // 95: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	71,  // 96: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	73,  // 97: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	75,  // 98: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	78,  // 99: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	87,  // 100: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	89,  // 101: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	91,  // 102: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	93,  // 103: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	95,  // 104: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	97,  // 105: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	99,  // 106: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	82,  // 107: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	84,  // 108: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	101, // 109: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	104, // 110: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	107, // 111: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	132, // 112: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	134, // 113: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	138, // 114: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	135, // 115: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	121, // 116: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	123, // 117: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	125, // 118: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	109, // 119: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	113, // 120: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	117, // 121: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	127, // 122: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	129, // 123: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	27,  // 124: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	34,  // 125: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	36,  // 126: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	38,  // 127: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	41,  // 128: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	43,  // 129: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	45,  // 130: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	10,  // 131: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	14,  // 132: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	13,  // 133: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	16,  // 134: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	18,  // 135: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	20,  // 136: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	22,  // 137: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	25,  // 138: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	4,   // 139: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	6,   // 140: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	8,   // 141: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	49,  // 142: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	51,  // 143: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	59,  // 144: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	61,  // 145: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	63,  // 146: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	65,  // 147: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	53,  // 148: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	55,  // 149: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	55,  // 150: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	57,  // 151: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	68,  // 152: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	70,  // 153: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	72,  // 154: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	74,  // 155: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	76,  // 156: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	79,  // 157: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	88,  // 158: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	90,  // 159: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	92,  // 160: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	94,  // 161: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	96,  // 162: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	98,  // 163: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	100, // 164: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	83,  // 165: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	85,  // 166: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	102, // 167: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	105, // 168: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	108, // 169: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	133, // 170: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	137, // 171: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	139, // 172: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	136, // 173: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	122, // 174: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	124, // 175: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	126, // 176: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	110, // 177: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	114, // 178: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	118, // 179: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	128, // 180: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	130, // 181: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	124, // [124:182] is the sub-list for method output_type
+	66,  // [66:124] is the sub-list for method input_type
 	66,  // [66:66] is the sub-list for extension type_name
 	66,  // [66:66] is the sub-list for extension extendee
 	0,   // [0:66] is the sub-list for field type_name
@@ -9453,16 +9613,16 @@ func file_unum_proto_init() {
 	if File_unum_proto != nil {
 		return
 	}
-	file_unum_proto_msgTypes[65].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[67].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[131].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[69].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[133].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   140,
+			NumMessages:   142,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

@@ -35,6 +35,7 @@ const (
 	Node_Config_FullMethodName   = "/unum.v1.Node/Config"
 	Node_Leave_FullMethodName    = "/unum.v1.Node/Leave"
 	Node_Remove_FullMethodName   = "/unum.v1.Node/Remove"
+	Node_Recover_FullMethodName  = "/unum.v1.Node/Recover"
 	Node_Meet_FullMethodName     = "/unum.v1.Node/Meet"
 	Node_HandOver_FullMethodName = "/unum.v1.Node/HandOver"
 	Node_Loads_FullMethodName    = "/unum.v1.Node/Loads"
@@ -72,6 +73,9 @@ type NodeClient interface {
 	Leave(ctx context.Context, in *LeaveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LeaveResponse], error)
 	// Remove puts a node out that will not come back. Root only.
 	Remove(ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption) (*RemoveResponse, error)
+	// Recover continues the cluster without nodes that are permanently lost and were its
+	// majority. It can be repeated. Root only.
+	Recover(ctx context.Context, in *RecoverRequest, opts ...grpc.CallOption) (*RecoverResponse, error)
 	// Meet tells this node where another machine of its cluster is now. It looks there, and
 	// has of that one where the others are. Root only.
 	Meet(ctx context.Context, in *MeetRequest, opts ...grpc.CallOption) (*MeetResponse, error)
@@ -204,6 +208,16 @@ func (c *nodeClient) Remove(ctx context.Context, in *RemoveRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *nodeClient) Recover(ctx context.Context, in *RecoverRequest, opts ...grpc.CallOption) (*RecoverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecoverResponse)
+	err := c.cc.Invoke(ctx, Node_Recover_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *nodeClient) Meet(ctx context.Context, in *MeetRequest, opts ...grpc.CallOption) (*MeetResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MeetResponse)
@@ -329,6 +343,9 @@ type NodeServer interface {
 	Leave(*LeaveRequest, grpc.ServerStreamingServer[LeaveResponse]) error
 	// Remove puts a node out that will not come back. Root only.
 	Remove(context.Context, *RemoveRequest) (*RemoveResponse, error)
+	// Recover continues the cluster without nodes that are permanently lost and were its
+	// majority. It can be repeated. Root only.
+	Recover(context.Context, *RecoverRequest) (*RecoverResponse, error)
 	// Meet tells this node where another machine of its cluster is now. It looks there, and
 	// has of that one where the others are. Root only.
 	Meet(context.Context, *MeetRequest) (*MeetResponse, error)
@@ -388,6 +405,9 @@ func (UnimplementedNodeServer) Leave(*LeaveRequest, grpc.ServerStreamingServer[L
 }
 func (UnimplementedNodeServer) Remove(context.Context, *RemoveRequest) (*RemoveResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Remove not implemented")
+}
+func (UnimplementedNodeServer) Recover(context.Context, *RecoverRequest) (*RecoverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Recover not implemented")
 }
 func (UnimplementedNodeServer) Meet(context.Context, *MeetRequest) (*MeetResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Meet not implemented")
@@ -589,6 +609,24 @@ func _Node_Remove_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Node_Recover_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecoverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServer).Recover(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Node_Recover_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServer).Recover(ctx, req.(*RecoverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Node_Meet_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MeetRequest)
 	if err := dec(in); err != nil {
@@ -757,6 +795,10 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Remove",
 			Handler:    _Node_Remove_Handler,
+		},
+		{
+			MethodName: "Recover",
+			Handler:    _Node_Recover_Handler,
 		},
 		{
 			MethodName: "Meet",

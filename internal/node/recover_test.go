@@ -1,0 +1,346 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/health"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/segment"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// fleet is a cluster whose nodes a test stops and starts.
+type fleet struct {
+	t    *testing.T
+	ctx  context.Context
+	node map[ids.Node]*Node
+	cfg  map[ids.Node]Config
+	halt map[ids.Node]func()
+}
+
+// newFleet starts n1 and then a node for each role.
+func newFleet(t *testing.T, roles ...record.Role) *fleet {
+	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
+	t.Cleanup(cancel)
+	f := &fleet{t, asRoot(ctx, nil), map[ids.Node]*Node{}, map[ids.Node]Config{1: config(t)}, map[ids.Node]func(){}}
+	if err := Found(f.cfg[1]); err != nil {
+		t.Fatal(err)
+	}
+	f.start(1)
+	settled(t, f.node[1], 1)
+	for _, role := range roles {
+		n, cfg, stop := join(t, ctx, f.node[1], role)
+		f.node[n.id], f.cfg[n.id], f.halt[n.id] = n, cfg, stop
+	}
+	for _, n := range f.node {
+		settled(t, n, len(f.node))
+	}
+	return f
+}
+
+func (f *fleet) start(nodes ...ids.Node) {
+	for _, p := range nodes {
+		f.node[p], f.halt[p] = start(f.t, f.cfg[p])
+	}
+}
+
+func (f *fleet) stop(nodes ...ids.Node) {
+	done := make(chan struct{})
+	for _, p := range nodes {
+		go func() { f.halt[p](); done <- struct{}{} }()
+	}
+	for range nodes {
+		<-done
+	}
+}
+
+func (f *fleet) recover(on ids.Node, confirmed bool, lost ...string) (*api.RecoverResponse, error) {
+	return (&nodeAPI{n: f.node[on]}).Recover(f.ctx, &api.RecoverRequest{Lost: lost, Confirmed: confirmed})
+}
+
+// refuses checks that a recovery is refused, with these words.
+func (f *fleet) refuses(on ids.Node, class errs.Class, words string, lost ...string) {
+	f.t.Helper()
+	if _, err := f.recover(on, true, lost...); !errs.Has(err, class) || !strings.Contains(err.Error(), words) {
+		f.t.Fatalf("recovery on %v without %v: %v; want %v with %q", on, lost, err, class, words)
+	}
+	if lost := f.node[on].disk.snapshot().Lost; class != errs.Unauthorized && len(lost) > 0 {
+		f.t.Fatalf("a refused recovery has declared %v lost", lost)
+	}
+}
+
+// volume creates a volume in the top directory.
+func (f *fleet) volume(on ids.Node, name string) ids.Volume {
+	f.t.Helper()
+	v, err := (&volumesAPI{n: f.node[on]}).Create(f.ctx, &api.CreateVolumeRequest{Name: name, At: []byte(filepath.Join(f.cfg[on].Mount, name))})
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return ids.Volume(v.Volume.Id)
+}
+
+// bulk is content that is too long for the log, so that it needs a block of its own.
+func bulk(name string) string { return strings.Repeat(name+" ", 100<<10/len(name)) }
+
+// readsBulk checks the content of a file that was put with bulk.
+func readsBulk(t *testing.T, ctx context.Context, n *Node, v ids.Volume, name string) {
+	t.Helper()
+	e, err := n.venus.Lookup(ctx, fusefs.Caller{}, v.Root(), name)
+	if err != nil {
+		t.Fatalf("%s on %v: %v", name, n.id, err)
+	}
+	o, err := n.venus.Open(ctx, fusefs.Caller{}, e.Attr.Ino, syscall.O_RDONLY, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.venus.Release(e.Attr.Ino, o.Handle, 0, false)
+	b := make([]byte, 1<<20)
+	got, err := n.venus.Read(ctx, e.Attr.Ino, o.Handle, 0, b)
+	n.venus.Replied(fusefs.OpRead, e.Attr.Ino)
+	if err != nil || string(b[:got]) != bulk(name) {
+		t.Fatalf("%s on %v: %d bytes, %v", name, n.id, got, err)
+	}
+}
+
+// blockOf waits until n has a file's name and returns its first block.
+func blockOf(t *testing.T, n *Node, v ids.Volume, name string) (b segment.Name) {
+	t.Helper()
+	await(t, "the replica has "+name, func() bool {
+		return nil == n.lookAt(v, func(now volume.View) error {
+			a, err := now.Lookup(v.Root(), name)
+			if err != nil {
+				return err
+			}
+			es, _, err := now.Extents(a.Ino, 0, 1, 1<<20)
+			if err != nil || len(es) == 0 || es[0].Block == nil {
+				return errs.NotFound.Err()
+			}
+			b = segment.Name(*es[0].Block)
+			return nil
+		})
+	})
+	return b
+}
+
+// lostFiles collects the files of which content is lost, and fails on any other fault.
+type lostFiles struct {
+	grpc.ServerStream
+	f     *fleet
+	paths []string
+}
+
+func (s *lostFiles) Context() context.Context { return s.f.ctx }
+
+func (s *lostFiles) Send(m *api.CheckResponse) error {
+	if m.Fault != nil && m.Fault.Lost > 0 {
+		s.paths = append(s.paths, string(m.Fault.Path))
+	} else if m.Fault != nil && m.Fault.State == stateUnknown {
+		s.f.t.Error(m.Fault.Text)
+	}
+	return nil
+}
+
+// Two of three nodes are lost. The recovery is interrupted and repeated; the lost nodes return
+// as a majority and change nothing; a new machine joins.
+func TestRecoverOneOfThree(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, record.RoleStore, record.RoleStore)
+	voters(t, f.node[3], 1, 2, 3)
+	v := f.volume(1, "v")
+	put(t, f.ctx, f.node[1], 0, "first", bulk("first"))
+	put(t, f.ctx, f.node[2], v, "second", bulk("second"))
+	a, b := blockOf(t, f.node[3], 0, "first"), blockOf(t, f.node[3], v, "second")
+	await(t, "n3 has the blocks", func() bool { return f.node[3].segs.Has(a) && f.node[3].segs.Has(b) })
+	f.refuses(3, errs.Busy, "answers: it is not lost", "n1", "n2")
+	f.refuses(3, errs.Invalid, "is this node", "n3")
+	f.refuses(3, errs.NotFound, "no node n9", "n9")
+	f.stop(1)
+	f.refuses(3, errs.Invalid, "unum remove", "n1")
+	f.stop(2)
+
+	n3 := f.node[3]
+	await(t, "status advises the recovery", func() bool {
+		c := find(n3.conditions(), health.NoQuorum, "group 1")
+		return c != nil && strings.HasSuffix(c.Remedy, "sudo unum recover n1 n2")
+	})
+	if err := n3.Remove(f.ctx, 2, true); !errs.Has(err, errs.NoQuorum) || !strings.HasSuffix(err.Error(), "sudo unum recover n1 n2") {
+		t.Errorf("remove --force: %v", err)
+	}
+	if r, err := f.recover(3, false, "n1", "n2"); err != nil || len(r.Warnings) > 0 || n3.fenced(1) {
+		t.Fatalf("unconfirmed: %v, %v", r, err)
+	}
+
+	// The first attempt ends when only the cluster state is back.
+	r, err := n3.planRecovery(f.ctx, []string{"n1", "n2"})
+	if err == nil {
+		err = r.await(f.ctx, func() (string, error) { return r.rescue(f.ctx, []ids.Group{ids.RecordGroup}) })
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.stop(3)
+	f.start(1, 2) // the lost majority returns, with later terms and longer logs
+	put(t, f.ctx, f.node[1], 0, "forked", bulk("forked"))
+	put(t, f.ctx, f.node[2], v, "forked", bulk("forked"))
+	f.start(3)
+	n3 = f.node[3]
+	for range 2 {
+		if r, err := f.recover(3, true, "n1", "n2"); err != nil || !slices.Equal(r.Volumes, []string{"root", "v"}) {
+			t.Fatalf("%v, %v", r, err)
+		}
+	}
+	voters(t, n3, 3)
+	put(t, f.ctx, n3, v, "third", bulk("third"))
+	await(t, "a lost node knows that it is removed", func() bool { return find(f.node[1].conditions(), health.Removed, "n1") != nil })
+	f.refuses(1, errs.Unauthorized, "continued without this node", "n3")
+
+	n4, _, _ := join(t, f.ctx, n3, record.RoleStore)
+	settled(t, n4, 2)
+	voters(t, n4, 3, 4)
+	for _, n := range []*Node{n3, n4} {
+		readsBulk(t, f.ctx, n, 0, "first")
+		readsBulk(t, f.ctx, n, v, "second")
+		readsBulk(t, f.ctx, n, v, "third")
+		for _, in := range []ids.Volume{0, v} {
+			if _, err := n.venus.Lookup(f.ctx, fusefs.Caller{}, in.Root(), "forked"); !errs.Has(err, errs.NotFound) {
+				t.Errorf("what the lost nodes wrote later is on %v: %v", n.id, err)
+			}
+		}
+	}
+}
+
+// Three of five nodes are lost. The recovery runs on a survivor that has missed files and a whole
+// volume. The other survivor's state wins, the blocks of both count, and the rest is listed.
+func TestRecoverTwoOfFive(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, slices.Repeat([]record.Role{record.RoleStore}, 4)...)
+	for _, n := range f.node {
+		voters(t, n, 1, 2, 3, 4, 5)
+	}
+	type file struct {
+		v    ids.Volume
+		name string
+	}
+	blocks := map[file]segment.Name{}
+	write := func(v ids.Volume, names ...string) {
+		for _, name := range names {
+			put(t, f.ctx, f.node[1], v, name, bulk(name))
+			blocks[file{v, name}] = blockOf(t, f.node[5], v, name)
+		}
+	}
+	write(0, "on-n4", "on-n5", "nowhere")
+	if _, err := (&volumesAPI{n: f.node[1]}).Snapshot(f.ctx, &api.SnapshotRequest{Volume: record.RootVolume, Name: "s"}); err != nil {
+		t.Fatal(err)
+	}
+	f.stop(4)
+	v := f.volume(1, "v")
+	write(0, "late")
+	write(v, "in-v")
+	f.stop(1, 2, 3)
+	f.refuses(5, errs.Unavailable, "sudo unum recover n1 n2 n3 n4", "n1", "n2", "n3")
+	f.stop(5)
+
+	// Each survivor gets exactly the blocks that the test wants it to have.
+	for _, p := range []ids.Node{4, 5} {
+		cfg := f.cfg[p]
+		if err := os.RemoveAll(cfg.path(dirBlocks)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f.start(4, 5)
+	for x, b := range blocks {
+		p := map[string]ids.Node{"on-n4": 4, "on-n5": 5, "late": 5, "in-v": 5}[x.name]
+		if p != 0 {
+			if err := f.node[p].segs.Put(b, []byte(bulk(x.name))); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	r, err := f.recover(4, true, "n1", "n2", "n3")
+	if err != nil || !slices.Equal(r.Volumes, []string{"root", "v"}) || len(r.LostVolumes)+len(r.Warnings) > 0 {
+		t.Fatalf("%v, %v", r, err)
+	}
+	lost := &lostFiles{f: f}
+	if err := (&volumesAPI{n: f.node[4]}).Check(&api.CheckRequest{Volumes: r.Volumes, All: true}, lost); err != nil {
+		t.Fatal(err)
+	}
+	if want := []string{filepath.Join(f.cfg[4].Mount, "nowhere")}; !slices.Equal(lost.paths, want) {
+		t.Errorf("lost are %q, want %q", lost.paths, want)
+	}
+	for _, p := range []ids.Node{4, 5} {
+		n := f.node[p]
+		voters(t, n, 4, 5)
+		for x := range maps.Keys(blocks) {
+			if x.name != "nowhere" {
+				readsBulk(t, f.ctx, n, x.v, x.name)
+			}
+		}
+		put(t, f.ctx, n, v, fmt.Sprint("from-", p), bulk("after"))
+		if err := n.lookAt(0, func(now volume.View) error {
+			ss, err := now.Snapshots()
+			if len(ss) != 1 {
+				t.Errorf("%v has snapshots %v", p, ss)
+			}
+			return err
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// All voters are lost. A learner and a witness survive; the learner lacks one volume and the key
+// of the certificate authority, and the recovery says so.
+func TestRecoverWithoutVoters(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, record.RoleStore, record.RoleStore)
+	voters(t, f.node[1], 1, 2, 3)
+	for _, role := range []record.Role{record.RoleStore, record.RoleWitness} {
+		n, cfg, stop := join(t, f.ctx, f.node[1], role)
+		f.node[n.id], f.cfg[n.id], f.halt[n.id] = n, cfg, stop
+	}
+	v := f.volume(1, "v")
+	put(t, f.ctx, f.node[1], 0, "small", "content")
+	for _, p := range []ids.Node{4, 5} {
+		settled(t, f.node[p], 5)
+		await(t, "it has the volume", func() bool { return f.node[p].host.Group(v.Group()) != nil })
+	}
+	await(t, "n4 has the file", func() bool {
+		return nil == f.node[4].lookAt(0, func(now volume.View) error { _, err := now.Lookup(ids.RootInode, "small"); return err })
+	})
+	f.stop(1, 2, 3, 4)
+	f.node[4], f.halt[4] = start(t, f.cfg[4], func(n *Node) { // as if its first snapshot had not arrived
+		if err := n.host.Drop(v.Group()); err != nil {
+			t.Fatal(err)
+		}
+	})
+	f.refuses(5, errs.Invalid, "surviving storage node", "n1", "n2", "n3")
+	r, err := f.recover(4, true, "n1", "n2", "n3")
+	if err != nil || !slices.Equal(r.Volumes, []string{"root"}) || !slices.Equal(r.LostVolumes, []string{"v"}) ||
+		len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "no machine can join") {
+		t.Fatalf("%v, %v", r, err)
+	}
+	n4 := f.node[4]
+	if _, err := n4.venus.Lookup(f.ctx, fusefs.Caller{}, ids.RootInode, "small"); err != nil {
+		t.Error(err)
+	}
+	if _, err := (&volumesAPI{n: n4}).Delete(f.ctx, &api.DeleteVolumeRequest{Name: "v", Force: true}); err != nil {
+		t.Errorf("the lost volume cannot be deleted: %v", err)
+	}
+	put(t, f.ctx, n4, 0, "after", bulk("after"))
+	readsBulk(t, f.ctx, n4, 0, "after")
+}

@@ -1,0 +1,105 @@
+package node
+
+import (
+	"context"
+	"slices"
+
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/quorum"
+	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/wire"
+)
+
+// methodSurvive is a survivor's part of a recovery (recover.go): survivorRequest -> survey.
+const methodSurvive = "node.survive"
+
+// survivorRequest asks for a survey, after the steps that are set.
+type survivorRequest struct {
+	Lost   []ids.Node    `cbor:"1,keyasint,omitempty"` // refuse these nodes from now on
+	Forget []ids.Group   `cbor:"2,keyasint,omitempty"` // drop what is cached of these groups, whose latest entries may be lost
+	Group  ids.Group     `cbor:"3,keyasint,omitempty"`
+	Force  *quorum.Force `cbor:"4,keyasint,omitempty"` // of Group
+}
+
+// survey is what a survivor has.
+type survey struct {
+	Replicas    map[ids.Group]quorum.Replica `cbor:"1,keyasint"`
+	Members     *memberList                  `cbor:"2,keyasint,omitempty"` // nil on a witness
+	Lost        []ids.Node                   `cbor:"3,keyasint,omitempty"` // that it refuses
+	Signs       bool                         `cbor:"4,keyasint,omitempty"` // it has the key of the certificate authority
+	Certificate int64                        `cbor:"5,keyasint"`           // when its own expires, Unix seconds
+}
+
+func (n *Node) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var q survivorRequest
+	if err := wire.Unmarshal(req, &q); err != nil {
+		return nil, nil, err
+	}
+	if err := n.fence(q.Lost); err != nil {
+		return nil, nil, err
+	}
+	for _, g := range q.Forget {
+		if err := n.forgetGroup(g); err != nil {
+			return nil, nil, err
+		}
+	}
+	s := survey{Replicas: map[ids.Group]quorum.Replica{}, Lost: n.disk.snapshot().Lost, Certificate: n.holder.NotAfter().Unix()}
+	for _, g := range n.groups() {
+		var err error
+		if q.Force != nil && g.ID() == q.Group {
+			err = g.Force(ctx, *q.Force, q.Lost)
+		}
+		if err == nil {
+			s.Replicas[g.ID()], err = g.Replica(ctx)
+		}
+		if errs.Has(err, errs.NotFound) { // the volume was just deleted
+			delete(s.Replicas, g.ID())
+		} else if err != nil {
+			return nil, nil, err
+		}
+	}
+	if n.disk.Role == record.RoleStore {
+		l, err := n.memberList()
+		if err != nil {
+			return nil, nil, err
+		}
+		_, err = n.loadAuthority()
+		s.Members, s.Signs = &l, err == nil
+	}
+	return s, nil, nil
+}
+
+// fence makes this node refuse the lost nodes permanently. The cluster state cannot do that: it
+// says so only after the groups were changed, and a lost node must not reach them in between.
+func (n *Node) fence(lost []ids.Node) error {
+	if slices.Contains(lost, n.id) {
+		return errs.E(errs.Invalid, "", "", "%v is not lost", n.id)
+	}
+	if !slices.ContainsFunc(lost, func(p ids.Node) bool { return !n.fenced(p) }) {
+		return nil
+	}
+	n.cfg.Log.Warn("lost nodes are refused from now on", "nodes", lost)
+	return n.disk.change(&n.cfg, func(d *nodeFile) { d.Lost = slices.Compact(slices.Sorted(slices.Values(slices.Concat(d.Lost, lost)))) })
+}
+
+// fenced reports whether a recovery has declared p lost.
+func (n *Node) fenced(p ids.Node) bool { return slices.Contains(n.disk.now.Load().Lost, p) }
+
+// forgetGroup drops what this node has learned of a group from its leaders: they may have been
+// ahead of every surviving replica.
+func (n *Node) forgetGroup(g ids.Group) error {
+	if v, is := g.Volume(); is {
+		if n.venus != nil {
+			n.venus.Abandon(v, "the cluster was recovered after the loss of its majority")
+		}
+		return nil
+	}
+	n.roster.Lock()
+	n.revision = 0
+	n.roster.Unlock()
+	if n.disk.snapshot().Revision == 0 {
+		return nil
+	}
+	return n.disk.change(&n.cfg, func(d *nodeFile) { d.Revision = 0 })
+}
