@@ -38,7 +38,7 @@ keeps a volume as it was at a moment. Where a command takes a VOLUME, that is it
 or the path of its root.`,
 		Example: "  unum volume create src\n  unum volume list\n  unum volume snapshot src\n  unum volume delete src",
 	}
-	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeSnapshot(), volumeSnapshots(), volumeRestore(), volumeSend(), volumeReceive())
+	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeSnapshot(), volumeSnapshots(), volumeRestore(), volumeSend(), volumeReceive(), volumeExport())
 	return root
 }
 

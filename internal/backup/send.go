@@ -39,6 +39,9 @@ type Source struct {
 	// Look calls f with the volume's metadata as it is at one moment.
 	Look   func(f func(volume.View) error) error
 	Blocks Blocks
+	// Omit, if set, is told of each file whose content is missing or damaged, and a whole
+	// backup continues without the file. Otherwise such a file is an error.
+	Omit func(path string)
 }
 
 // Send writes a backup of a volume as it was in a snapshot: of all, or of what has changed since another one.
@@ -87,7 +90,10 @@ func (s *sender) look(f func(then, now volume.View) error) error {
 		return context.Cause(s.ctx)
 	}
 	return s.src.Look(func(v volume.View) error {
-		then, now := v, v.At(s.now)
+		then, now := v, v
+		if s.now.ID != 0 { // else the present, of a source that does not change
+			now = v.At(s.now)
+		}
 		if s.since != nil {
 			then = v.At(*s.since)
 		}
@@ -378,6 +384,11 @@ func (s *sender) arrive(e *entry, path string) error {
 		}
 		for i := range names {
 			n := &names[i]
+			if omit, err := s.omits(n, join(path, n.Name)); err != nil {
+				return err
+			} else if omit {
+				continue
+			}
 			if err := s.arrive(n, join(path, n.Name)); err != nil {
 				return err
 			}

@@ -1,0 +1,165 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/backup"
+	"github.com/unum-os/unum/internal/block"
+	"github.com/unum-os/unum/internal/disk"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/group"
+	"github.com/unum-os/unum/internal/identity"
+	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/segment"
+	"github.com/unum-os/unum/internal/volume"
+)
+
+// Offline is the data directory of a stopped storage node, opened for reading. Nothing in the
+// directory changes, so it can be a copy or on a read-only mount.
+type Offline struct {
+	host    *group.Host
+	blocks  localBlocks
+	volumes []record.Volume
+	open    []io.Closer
+}
+
+// OpenOffline opens a data directory and keeps its node from starting until Close. Errors: Busy
+// if the node runs, NotFound, Invalid for a node that stores no files, Corrupt.
+func OpenOffline(dir string) (_ *Offline, err error) {
+	o := &Offline{}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, o.Close())
+		}
+	}()
+	c := Config{Dir: dir, FS: disk.Overlay(disk.Real), Log: slog.New(slog.DiscardHandler)}
+	read := func(name string, err error) error { return errs.Wrap(err, "read", c.path(name)) }
+	lock, err := disk.Share(c.path(fileLock))
+	if errs.Has(err, errs.Busy) {
+		return nil, errs.E(errs.Busy, "read", dir, "its node is running").WithRemedy("sudo unum volume send, if the cluster has a majority; else sudo unum down first")
+	} else if err != nil {
+		return nil, read(fileLock, err)
+	}
+	o.open = append(o.open, lock)
+	b, err := identity.Load(c.FS, c.path(fileNode))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, errs.E(errs.NotFound, "read", dir, "there is no node in this directory").WithRemedy("give the data directory with --dir")
+	} else if err != nil {
+		return nil, read(fileNode, err)
+	}
+	d, err := decodeNodeFile(b)
+	if err != nil {
+		return nil, read(fileNode, err)
+	}
+	if d.Role != record.RoleStore {
+		return nil, errs.E(errs.Invalid, "read", dir, "%v is a %v node and has no files", d.Node, d.Role)
+	}
+	if b, err = identity.Load(c.FS, c.path(fileVolume)); err == nil {
+		o.blocks.key, err = decodeKey(b)
+	}
+	if err != nil {
+		return nil, read(fileVolume, err)
+	}
+	for _, db := range []string{dirGroups + "/raftlog", dirGroups + "/state"} { // an empty one would be made in its place
+		if _, err := c.FS.Stat(c.path(db)); err != nil {
+			return nil, read(db, err)
+		}
+	}
+	if o.host, err = group.New(group.Config{Self: d.Node, Dir: c.path(dirGroups), Transport: noTransport{}, FS: c.FS}); err != nil {
+		return nil, read(dirGroups, err)
+	}
+	o.open = append(o.open, o.host)
+	if o.blocks.segs, err = segment.Open(segment.Config{Dir: c.path(dirBlocks), FS: c.FS}); err != nil {
+		return nil, err
+	}
+	o.open = append(o.open, o.blocks.segs)
+	state, err := o.host.Replay(ids.RecordGroup, &record.Machine{})
+	if err != nil {
+		return nil, read(dirGroups, err)
+	}
+	defer state.Close()
+	vs, err := record.NewView(state, group.NewSpace(ids.RecordGroup)).Volumes()
+	if err != nil {
+		return nil, read(dirGroups, err)
+	}
+	o.volumes = withRoot(vs)
+	return o, nil
+}
+
+// Close releases the directory.
+func (o *Offline) Close() (err error) {
+	for _, c := range slices.Backward(o.open) {
+		err = errors.Join(err, c.Close())
+	}
+	o.open = nil
+	return err
+}
+
+// Volumes returns the names of the volumes.
+func (o *Offline) Volumes() (names []string) {
+	for _, v := range o.volumes {
+		names = append(names, v.Name)
+	}
+	return names
+}
+
+// Export writes a whole backup of a volume: of one of its snapshots or, if snapshot is empty, of
+// the latest state that the directory has. A file is left out if any of its content is missing or
+// damaged, and omitted is called with each of its paths.
+func (o *Offline) Export(ctx context.Context, w io.Writer, name, snapshot string, omitted func(path string)) error {
+	i := slices.IndexFunc(o.volumes, func(v record.Volume) bool { return v.Name == name })
+	if i < 0 {
+		return errs.E(errs.NotFound, "", "", "there is no such volume; the directory has %q", o.Volumes())
+	}
+	id := o.volumes[i].ID
+	state, err := o.host.Replay(id.Group(), &volume.Machine{})
+	if err != nil {
+		return err
+	}
+	defer state.Close()
+	view := volume.NewView(state, group.NewSpace(id.Group()))
+	now := time.Now()
+	at := volume.Snapshot{Name: "export-" + now.Format("2006-01-02T15:04:05"), Time: now.UnixNano()}
+	if snapshot != "" {
+		all, err := view.Snapshots()
+		if err != nil {
+			return err
+		}
+		var names []string
+		for _, s := range all {
+			names = append(names, s.Name)
+		}
+		i := slices.Index(names, snapshot)
+		if i < 0 {
+			return errs.E(errs.NotFound, "", "", "there is no snapshot %s; the volume has %q", snapshot, names)
+		}
+		at = all[i]
+	}
+	return backup.Send(ctx, w, backup.Source{
+		Volume: id, Name: name, Blocks: o.blocks,
+		Look: func(f func(volume.View) error) error { return f(view) },
+		Omit: omitted,
+	}, at, nil)
+}
+
+// localBlocks reads blocks from one node's disk alone.
+type localBlocks struct {
+	segs *segment.Store
+	key  [32]byte
+}
+
+// Borrow implements backup.Blocks.
+func (l localBlocks) Borrow(_ context.Context, name volume.BlockName, _ bool) ([]byte, func(), error) {
+	b, err := l.segs.Get(name, nil)
+	if err == nil && block.NameOf(l.key, b) != name {
+		err = errs.E(errs.Corrupt, "read block", "", "its content does not match its name")
+	}
+	return b, func() {}, err
+}
