@@ -28,8 +28,8 @@ func eachCommand() *cobra.Command {
 		Short: "Run a command for each line of input, over the cluster",
 		Long: `Run a command for each line of input, over the cluster. {} in its arguments stands
 for the line; without a {} the line is its last argument. Without a COMMAND each line is
-one, for a shell. Empty lines at the end are none; a list of Windows (CR LF, a byte-order
-mark, UTF-16) gives the same lines. With --null all is taken as it is.
+one, for a shell. Empty lines at the end are none; LF, CR LF and CR each end a line, and
+a byte-order mark or UTF-16 changes nothing. With --null all is taken as it is.
 
 Each runs where it costs least, as under unum run, in this directory and with this
 environment; its input is empty. There run as many at once as the nodes have processors

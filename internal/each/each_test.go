@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 	"time"
 
@@ -243,12 +244,13 @@ func TestLines(t *testing.T) {
 		{in: "a\r\nb\r\n\r\nc\r\n\r\n\r\n", want: "a|b||c|"},
 		{in: "a\r\n", want: "a|"},
 		{in: "a\r\nb", want: "a|b|"},
-		{in: "Icon\r\na\nb\n", want: "Icon\r|a|b|"},
-		{in: "a\nIcon\r\nb\n", want: "a|Icon\r|b|"},
+		{in: "a\r\nb\nc\n", want: "a|b|c|"},
+		{in: "a\nb\r\nc\rd\n", want: "a|b|c|d|"},
+		{in: "a\rb\r\rc\r", want: "a|b||c|"},
 		{in: "\ufeffa\r\x00\x00b\x00\x00", want: "\ufeffa\r||b||", null: true},
 	} {
 		var got strings.Builder
-		for line, err := range lines(strings.NewReader(c.in), c.null) {
+		for line, err := range lines(iotest.OneByteReader(strings.NewReader(c.in)), c.null) {
 			if err != nil {
 				t.Errorf("%q: %v", c.in, err)
 			}

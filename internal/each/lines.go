@@ -12,8 +12,8 @@ import (
 
 // lines gives the lines of a list, and at last what kept it from reading on, if that was
 // not the end. Those that end with a NUL were written by a program and are taken as they
-// are. Others are as people save them: if the first two end in CR LF all do, and empty
-// ones at the end are none.
+// are. Others are as people save them: LF, CR LF and CR each end a line, and empty lines
+// at the end are dropped.
 func lines(r io.Reader, null bool) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		if null {
@@ -24,35 +24,8 @@ func lines(r io.Reader, null bool) iter.Seq2[[]byte, error] {
 			}
 			return
 		}
-		end, empty := "\n", 0
-		give := func(line []byte) bool {
-			if line = bytes.TrimSuffix(line, []byte(end)); len(line) == 0 {
-				empty++
-				return true
-			}
-			for ; empty > 0; empty-- {
-				if !yield(nil, nil) {
-					return false
-				}
-			}
-			return yield(line, nil)
-		}
-		var first []byte // ends in CR LF, as one odd name may: the second line decides
-		n := 0
-		for line, err := range split(plain.NewReader(r), '\n') {
-			if n++; n == 1 && bytes.HasSuffix(line, []byte("\r\n")) {
-				first = line
-				continue
-			}
-			if first != nil {
-				if !bytes.HasSuffix(line, []byte("\n")) || bytes.HasSuffix(line, []byte("\r\n")) {
-					end = "\r\n"
-				}
-				if !give(first) {
-					return
-				}
-				first = nil
-			}
+		empty := 0
+		for line, err := range split(&newlines{r: plain.NewReader(r)}, '\n') {
 			if errs.Has(err, errs.Invalid) {
 				err = errs.E(errs.Invalid, "", "", "there is a NUL in it").WithRemedy("--null, if lines end with it, as those of find -print0; else save the list as UTF-8")
 			}
@@ -60,15 +33,41 @@ func lines(r io.Reader, null bool) iter.Seq2[[]byte, error] {
 				yield(nil, err)
 				return
 			}
-			if !give(line) {
+			if line = bytes.TrimSuffix(line, []byte("\n")); len(line) == 0 {
+				empty++
+				continue
+			}
+			for ; empty > 0; empty-- {
+				if !yield(nil, nil) {
+					return
+				}
+			}
+			if !yield(line, nil) {
 				return
 			}
 		}
-		if first != nil {
-			end = "\r\n"
-			give(first)
-		}
 	}
+}
+
+// newlines turns CR LF and a lone CR into LF, without waiting for the byte after a CR.
+type newlines struct {
+	r       io.Reader
+	afterCR bool
+}
+
+func (n *newlines) Read(p []byte) (int, error) {
+	got, err := n.r.Read(p)
+	out := p[:0]
+	for _, b := range p[:got] {
+		switch {
+		case b == '\r':
+			out = append(out, '\n')
+		case b != '\n' || !n.afterCR:
+			out = append(out, b)
+		}
+		n.afterCR = b == '\r'
+	}
+	return len(out), err
 }
 
 // split gives what ends with end, and at last what has none or an error.
