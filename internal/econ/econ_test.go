@@ -200,9 +200,14 @@ func TestReadTrace(t *testing.T) {
 		strings.Replace(line, "90", "NaN", 1):                                                 "t:1: field 6",
 		strings.Replace(line, "100 2 ", "100 999999999 ", 1):                                  "more than 4096",
 		line + strings.Replace(strings.Replace(line, " 2 10", " 9 10", 1), "2048", "2049", 1): "number 9, needs 3 MiB of memory; the largest machine has 2",
-		"; nothing\n": "no job",
-		`[{"id":7}]`:  "job 7",
-		"[1]":         "ps --all --json",
+		"; nothing\n":  "no job",
+		`[{"id":7}]`:   "job 7",
+		"[1]":          "a job is not an object; the output of unum ps --all --json",
+		`[{"id":"7"}]`: `near byte 10, the value of "id" is not a whole number from 0`,
+		`[{"home":1}]`: `the value of "home" is not a string`,
+		`[{"id":7`:     "ends in the middle",
+		`[{id:7}]`:     "not JSON near byte 3",
+		`[{"id":7,"home":"n1","cpu_seconds":1,"ended":"x","started":"today"}]`: `started is "today"`,
 	} {
 		if _, err := ReadTrace(strings.NewReader(text), "t", machines); !errs.Has(err, errs.Invalid) || !strings.Contains(err.Error(), say) {
 			t.Errorf("%q: %v", text, err)

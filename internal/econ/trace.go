@@ -4,8 +4,10 @@ import (
 	"bufio"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -123,15 +125,15 @@ func readSWF(r io.Reader, name string, machines int) (jobs []Job, err error) {
 // readRecord reads the cluster's own list of jobs.
 func readRecord(r io.Reader, name string, machines int) (jobs []Job, err error) {
 	var rows []struct {
-		ID      uint64    `json:"id"`
-		Home    string    `json:"home"`
-		CPU     float64   `json:"cpu_seconds"`
-		RSS     int64     `json:"rss_bytes"`
-		Started time.Time `json:"started"`
-		Ended   string    `json:"ended"`
+		ID      uint64  `json:"id"`
+		Home    string  `json:"home"`
+		CPU     float64 `json:"cpu_seconds"`
+		RSS     int64   `json:"rss_bytes"`
+		Started string  `json:"started"`
+		Ended   string  `json:"ended"`
 	}
 	if err := json.NewDecoder(r).Decode(&rows); err != nil {
-		return nil, errs.E(errs.Invalid, "read trace", name, "%v; the output of unum ps --all --json is expected", err)
+		return nil, errs.E(errs.Invalid, "read trace", name, "%s; the output of unum ps --all --json is expected", jsonFault(err))
 	}
 	if len(rows) > maxTrace {
 		return nil, errs.E(errs.Invalid, "read trace", name, "more than %d jobs", maxTrace)
@@ -142,10 +144,34 @@ func readRecord(r io.Reader, name string, machines int) (jobs []Job, err error) 
 			return nil, errs.E(errs.Invalid, "read trace", fmt.Sprintf("%s: job %d", name, row.ID), "home %.40q, %g CPU seconds; a node like n1 and a number from 0 are expected", row.Home, row.CPU)
 		}
 		if row.Ended != "" && row.CPU > 0 {
-			jobs = append(jobs, Job{ID: int(row.ID), At: float64(row.Started.UnixNano()) / 1e9, CPU: row.CPU, Memory: uint64(max(row.RSS, 0)), Home: (int(home) + machines - 1) % machines})
+			started, err := time.Parse(time.RFC3339, row.Started)
+			if err != nil {
+				return nil, errs.E(errs.Invalid, "read trace", fmt.Sprintf("%s: job %d", name, row.ID), "started is %.40q; a time like 2026-12-21T18:50:00Z is expected", row.Started)
+			}
+			jobs = append(jobs, Job{ID: int(row.ID), At: float64(started.UnixNano()) / 1e9, CPU: row.CPU, Memory: uint64(max(row.RSS, 0)), Home: (int(home) + machines - 1) % machines})
 		}
 	}
 	return jobs, nil
+}
+
+// jsonFault says what is wrong with a JSON trace in the terms of JSON, not of Go.
+func jsonFault(err error) string {
+	var syntax *json.SyntaxError
+	var kind *json.UnmarshalTypeError
+	switch {
+	case errors.Is(err, io.ErrUnexpectedEOF):
+		return "the file ends in the middle of the list"
+	case errors.As(err, &syntax):
+		return fmt.Sprintf("it is not JSON near byte %d: %v", syntax.Offset, err)
+	case !errors.As(err, &kind):
+		return err.Error()
+	}
+	what, want := "a job", "an object"
+	if kind.Field != "" {
+		what = "the value of " + strconv.Quote(kind.Field)
+		want = map[reflect.Kind]string{reflect.String: "a string", reflect.Float64: "a number", reflect.Int64: "a whole number", reflect.Uint64: "a whole number from 0"}[kind.Type.Kind()]
+	}
+	return fmt.Sprintf("near byte %d, %s is not %s", kind.Offset, what, want)
 }
 
 // Part returns the i-th of n parts of a trace as a scenario for machines.
