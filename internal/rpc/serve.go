@@ -296,6 +296,9 @@ func JoinAt(ctx context.Context, clk clock.Clock, addr string, authority [32]byt
 		if ctx.Err() != nil {
 			return nil, nil, ctxError(ctx, "join", addr)
 		}
+		if e := unresolved(err, "join", addr); e != nil {
+			return nil, nil, e
+		}
 		if c := classOf(err); c != errs.Unknown && c != errs.IO {
 			return nil, nil, errs.Wrap(err, "join", addr)
 		}
