@@ -2,6 +2,7 @@ package test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -138,4 +139,143 @@ func TestUpgrade(t *testing.T) {
 			t.Fatalf("job %s goes on no more: %s", job, on("n1", now, "ps", "--all"))
 		}
 	}
+}
+
+// secondRelease is the commit of the release with data directory format 5.
+const secondRelease = "0502f17"
+
+// submit starts detached jobs and puts keys until its standard input ends, and prints those that
+// were acknowledged. Its argument names the node.
+const submit = `
+{ cat >/dev/null; touch /run/enough; } <&0 &
+exec </dev/null
+cd /
+i=0
+until [ -e /run/enough ]; do
+	i=$((i+1))
+	id=$(timeout 20 $unum run --detach --on . true $0-$i) && echo job $id $0-$i
+	timeout 20 $unum record put settings/load-$0-$i $i >/dev/null && echo key settings/load-$0-$i $i
+	sleep 1
+done`
+
+// TestUpgradeUnderLoad upgrades a cluster of the second release node by node, while every node
+// appends to a file, starts jobs and puts keys. Nothing that was acknowledged is lost. The release
+// is built from the history, unless UNUM_RELEASE names its binary.
+func TestUpgradeUnderLoad(t *testing.T) {
+	if !torture() {
+		t.Skip("builds a release and upgrades it: with UNUM_TORTURE=1")
+	}
+	need.Root(t, "a lab")
+	now, old := builtBinary(t), os.Getenv("UNUM_RELEASE")
+	if old == "" {
+		dir := t.TempDir()
+		if out, err := exec.Command("sh", "-ec", `git -C .. archive --prefix=old/ "$0" | tar -x -C "$1"; make -C "$1/old" build`, secondRelease, dir).CombinedOutput(); err != nil {
+			t.Fatalf("build %s: %v\n%s", secondRelease, err, out)
+		}
+		old = filepath.Join(dir, "old/bin/unum")
+	}
+	c := &cluster{t: t, bin: old, name: fmt.Sprintf("v%d", os.Getpid())}
+	t.Cleanup(func() { c.lab("down") })
+	c.lab("up", "--nodes", "3")
+	nodes := []string{"n3", "n2", "n1"}
+	c.must("n1", `cd /unum && mkdir d && UNUM volume create vol && cd d && for i in $(seq 50); do echo file $i > f$i; done && ln f1 hard && ln -s f2 soft &&
+		setfacl -m u:12:r f3 && head -c 5000000 /dev/urandom > big && cp -a . ../vol/d && sync && UNUM volume snapshot vol s && rm ../vol/d/big && sync`)
+	state := func(node string) string {
+		return c.must(node, "python3 - <<'END'\n"+strings.Replace(tell, "    ds.sort()", `    ds[:] = sorted(x for x in ds if x != "load")`, 1)+"END\nsha256sum /unum/vol/.snapshot/s/d/big")
+	}
+	c.must("n1", "mkdir /unum/load /unum/vol/load") // a writer cannot make these in the bare mount point
+	ended := strings.TrimSpace(c.must("n2", "cd /unum && UNUM run --detach sh -c 'exit 7'"))
+	c.sh("n2", "UNUM wait "+ended)
+	restarts := strings.TrimSpace(c.must("n3", "cd /unum && UNUM run --detach --restart sh -c 'while :; do date >> /unum/load/job; sleep 0.2; done'"))
+	before := state("n1")
+
+	var ledgers []*ledger
+	var stops []func() string
+	for i, n := range nodes {
+		l := c.write(n, []string{"/unum/load/", "/unum/vol/load/"}[i%2]+n)
+		ledgers = append(ledgers, l)
+		// The link says which release's commands the node uses.
+		c.must(n, "ln -s "+old+" /run/unum-now")
+		cmd := exec.Command(old, "lab", "exec", "--name", c.name, n, "--", "env", "unum=/run/unum-now", "bash", "-c", submit, n)
+		var out strings.Builder
+		cmd.Stdout = &out
+		in, err := cmd.StdinPipe()
+		if err == nil {
+			err = cmd.Start()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		stops = append(stops, func() string { in.Close(); cmd.Wait(); return out.String() })
+	}
+	progress := func(what string, ls ...*ledger) {
+		for _, l := range ls {
+			l.more(t, what, 100)
+		}
+	}
+	progress("before the upgrade", ledgers...)
+	for i, n := range nodes {
+		stop := "UNUM down --keep || UNUM down" // the first needs Linux 6.9, and a majority
+		if i == 1 {
+			stop = "UNUM down"
+		}
+		c.must(n, fmt.Sprintf("cd /; { %s; } && ln -sf %s /run/unum-now && { %[2]s up -d --config '' --share 0.34 --wait 1s || [ $? = 1 ]; }", stop, now))
+		if i == 0 { // the old release has the majority
+			progress(n+" is upgraded", ledgers[1:]...)
+		} else {
+			progress(n+" is upgraded", ledgers[:i+1]...)
+		}
+	}
+	var acked []string
+	for i := range nodes {
+		ledgers[i].end()
+		acked = append(acked, strings.Split(strings.TrimSpace(stops[i]()), "\n")...)
+	}
+
+	for _, n := range nodes {
+		for _, l := range ledgers {
+			l.whole(t, "after the upgrade", n)
+		}
+		if after := state(n); after != before {
+			t.Errorf("%s has other files:\n%s\nwere\n%s", n, after, before)
+		}
+	}
+	type job struct {
+		ID       uint64
+		Command  string
+		ExitCode *int `json:"exit_code"`
+	}
+	var list []job
+	if err := json.Unmarshal([]byte(c.must("n1", now+" ps --all --json")), &list); err != nil {
+		t.Fatal(err)
+	}
+	jobs := map[string]job{}
+	for _, j := range list {
+		jobs[fmt.Sprint(j.ID)] = j
+	}
+	count := map[string]int{}
+	for _, line := range acked {
+		f := strings.Fields(line)
+		if len(f) != 3 {
+			t.Fatalf("a node has had nothing acknowledged: %q", line)
+		}
+		if count[f[0]]++; f[0] == "job" && jobs[f[1]].Command != "true "+f[2] {
+			t.Errorf("%s is now %+v", line, jobs[f[1]])
+		}
+		if f[0] == "key" {
+			if got, _ := c.sh("n1", now+" record get "+f[1]); strings.TrimSpace(got) != f[2] {
+				t.Errorf("%s is now %q", line, got)
+			}
+		}
+	}
+	if count["job"] == 0 || count["key"] == 0 {
+		t.Errorf("too little load: %v", count)
+	}
+	if j := jobs[ended]; j.ExitCode == nil || *j.ExitCode != 7 {
+		t.Errorf("job %s, which had ended with 7, is now %+v", ended, j)
+	}
+	size := c.must("n1", "wc -l < /unum/load/job")
+	until(t, "job "+restarts+" continues", time.Minute, func() bool { return c.must("n1", "wc -l < /unum/load/job") != size })
+	c.must("n2", now+" fsck --read")
+	t.Logf("acknowledged and kept: %d, %d and %d lines; %v", ledgers[0].count(), ledgers[1].count(), ledgers[2].count(), count)
 }
