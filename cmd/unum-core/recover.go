@@ -179,7 +179,7 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 		fmt.Fprintf(os.Stderr, "unum: %v\n", err)
 	}
 	if len(lost) > 0 {
-		fmt.Fprintf(os.Stderr, "unum: no survivor has all the content of %s, listed above; restore them from a backup or remove them\n", many(uint64(len(lost)), "file", "files"))
+		fmt.Fprintf(os.Stderr, "unum: no survivor has all the content of %s, listed above; restore each from a backup or remove it\n", many(uint64(len(lost)), "file", "files"))
 	}
 	switch {
 	case code&fsckCodes["unknown"] != 0:

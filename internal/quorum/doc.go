@@ -22,6 +22,8 @@
 //   - The node that leads most groups hands one over to one that leads at least two
 //     fewer: so the leaderships end up spread, and stay where they are then.
 //
+// When the majority is lost, Rescue chooses the replica from which a group continues.
+//
 // Nothing here depends on the order of maps; equal input gives an equal step.
 //
 // # Failure
