@@ -24,7 +24,7 @@ import (
 
 // What releases have stored opens whole in every later one. testdata has, for each release,
 // the data directory of a cluster of one (but for its ballast), and the list of its tree as
-// programs saw it there.
+// programs saw it there. testdata/make-sample makes both.
 func TestStoredByReleases(t *testing.T) {
 	t.Parallel()
 	lists, err := filepath.Glob("testdata/*.txt")
@@ -42,7 +42,12 @@ func TestStoredByReleases(t *testing.T) {
 			if err := unpack(release+".tar.gz", cfg.Dir); err != nil {
 				t.Fatal(err)
 			}
-			n, _ := start(t, cfg)
+			// An export reads the directory as the release left it, before a start raises its format.
+			files, omitted := exported(t, cfg.Dir, "root", "")
+			if large := fmt.Sprintf(" %x ", sha256.Sum256([]byte(files["home/d/large"]))); !strings.Contains(string(want), large) || len(omitted) > 0 {
+				t.Errorf("the export has %d bytes of home/d/large, and leaves out %q", len(files["home/d/large"]), omitted)
+			}
+			n, stop := start(t, cfg)
 			await(t, "there is a session", n.venus.Ready)
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
@@ -59,6 +64,16 @@ func TestStoredByReleases(t *testing.T) {
 			}
 			if j, err := n.record.view().Job(1); err != nil || len(j.Argv) != 3 {
 				t.Errorf("a job that has ended: %+v, %v", j, err)
+			}
+			if filepath.Base(release) == "091ccdd" { // it had neither settings of volumes nor snapshots
+				return
+			}
+			if set := n.setOf(1); !set.Packed || set.Quota != 1<<30 {
+				t.Errorf("the settings of a volume: %+v", set)
+			}
+			stop()
+			if kept, _ := exported(t, cfg.Dir, "root", "kept"); kept["home/d/changed"] != "before\n" || kept["home/d/removed"] != strings.Repeat("removed\n", 12500) {
+				t.Errorf("the snapshot has %q, and %d bytes of the removed file", kept["home/d/changed"], len(kept["home/d/removed"]))
 			}
 		})
 	}
