@@ -157,7 +157,7 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 			case f.Lost > 0:
 				lost[id] = true
 				code |= fsckCodes["left"]
-				if len(f.Path) == 0 { // such as a removed file that was still open
+				if len(f.Path) == 0 { // the place of its volume is not known
 					fmt.Printf("inode %d of volume %s\n", f.Inode, f.Volume)
 				} else {
 					fmt.Println(pathLine(string(f.Path)))

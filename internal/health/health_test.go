@@ -124,7 +124,7 @@ func TestDecide(t *testing.T) {
 			in.die(3, 14*time.Second)
 			in.Groups[1].Leader, in.Leader, in.Session = 0, 0, false
 			in.bury()
-		}, []string{"no-quorum group 2;1 of its 3 voters are alive; n2 (b) silent for 7s; n3 (c) silent for 14s;unum up on n2 (b), or unum up on n3 (c), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others), or see why the network does not reach them; 2 of 3 voters must be up",
+		}, []string{"no-quorum group 2;1 of its 3 voters are alive; n2 (b) silent for 7s; n3 (c) silent for 14s;unum up on n2 (b), or unum up on n3 (c), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others), or see why the network does not reach them; 2 of 3 voters must be up; if they are lost permanently: sudo unum recover n2 n3",
 			"no-session n1;no leader;", "member-dead n2;", "member-dead n3;", "no-replacement group 1;", "no-replacement group 1;", "no-replacement group 2;", "no-replacement group 2;"}},
 		{"two of four have found each other", func(in *Input) {
 			in.grow()

@@ -389,9 +389,13 @@ func (c *check) tell(ctx context.Context, v record.Volume, files map[fileID]*dam
 			continue
 		}
 		who := c.subject(ctx, v, n.snapshot, n.path, id.ino)
+		lost := f.bytes
+		if n.path == "" { // a removed file that was still open
+			lost = 0
+		}
 		say := func(state, remedy, format string, args ...any) {
 			if err == nil {
-				err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(n.snapshot), Path: []byte(c.path(ctx, v, n.snapshot, n.path)), Inode: uint64(id.ino), Lost: f.bytes,
+				err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(n.snapshot), Path: []byte(c.path(ctx, v, n.snapshot, n.path)), Inode: uint64(id.ino), Lost: lost,
 					Text: api.Text(who + ": " + fmt.Sprintf(format, args...)), Remedy: remedy, State: state}})
 			}
 		}

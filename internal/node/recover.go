@@ -66,7 +66,11 @@ func (a *nodeAPI) Recover(ctx context.Context, req *api.RecoverRequest) (*api.Re
 
 func (r *recovery) names(nodes []ids.Node) (out []string) {
 	for _, p := range nodes {
-		out = append(out, api.Text(r.n.name(p)))
+		name := p.String()
+		if r.n.hostname(p) != name {
+			name = r.n.name(p)
+		}
+		out = append(out, api.Text(name))
 	}
 	return out
 }

@@ -6776,7 +6776,7 @@ type Fault struct {
 	Text          string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`     // a sentence that has the path in it
 	Remedy        string                 `protobuf:"bytes,6,opt,name=remedy,proto3" json:"remedy,omitempty"` // what to do
 	State         string                 `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`   // left, mended; or unknown: a node did not answer
-	Lost          uint64                 `protobuf:"varint,8,opt,name=lost,proto3" json:"lost,omitempty"`    // bytes of the file of which no node has a good copy
+	Lost          uint64                 `protobuf:"varint,8,opt,name=lost,proto3" json:"lost,omitempty"`    // bytes of the file of which no node has a good copy; 0 for a removed file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
