@@ -50,6 +50,7 @@ func TestMajorityLost(t *testing.T) {
 	until(t, "the survivor's daemon stops", time.Minute, func() bool { _, code := c.sh("n1", "UNUM down"); return code == 0 })
 
 	says("UNUM up -d --without n2", 125, "sudo unum recover")
+	says("UNUM up -d --without n2,n3", 125, "sudo unum recover n2 n3")
 	says(`mkdir $T/ro $T/out && mount --bind -o ro /var/lib/unum $T/ro && cd $T/out &&
 		UNUM volume export root --dir ../ro > ../root.backup; code=$?; umount ../ro; [ $code = 0 ] && tar -xf ../root.backup && head -1 ../sums | sha256sum -c`, 0, "f: OK")
 	says("UNUM volume export scratch 2>$T/left >$T/scratch.backup", 4)

@@ -30,8 +30,9 @@ func recoverCommand() *cobra.Command {
 		Use:   "recover NODE...",
 		Short: "Continue without a majority that is lost permanently",
 		Long: `Continue the cluster without the named nodes, which were its majority and are lost
-permanently. Run it on one surviving storage node. All other survivors must be running;
-this node is started if it is not. The most recent state that any survivor has is kept.
+permanently. Run it on one surviving storage node. All survivors must be running, though
+they cannot be healthy; the command starts this one unless systemd manages it. The most
+recent state that any survivor has is kept.
 
 The lost nodes must stay off. The last writes that they acknowledged may be missing, and
 the cluster refuses them from then on. The command asks for confirmation, unless --yes is
@@ -81,6 +82,10 @@ but not all files could be checked (12: both); 125: the recovery was refused or 
 func startSurvivor(ctx context.Context) error {
 	if _, runs, err := daemon.Running(pidPath()); err != nil || runs || os.Geteuid() != 0 {
 		return err
+	}
+	if daemon.Configured() && unitObstacle(ctx, node.Config{Socket: control.Path(), Exe: os.Getenv("UNUM_EXE")}) == nil {
+		return errs.E(errs.Unavailable, "recover", "", "this node is stopped, and its settings are those of %s", daemon.Service).
+			WithRemedy("sudo systemctl start unum, then repeat this command")
 	}
 	l, err := config.Load(config.DefaultFile, &config.Flags{})
 	if err != nil {

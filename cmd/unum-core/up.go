@@ -129,6 +129,10 @@ func (s *starting) load() (node.Config, error) {
 		return node.Config{}, err
 	}
 	var lost ids.Node
+	if strings.Contains(s.lost, ",") {
+		return node.Config{}, errs.E(errs.Invalid, "go on alone", "", "--without takes the other one of two nodes; the loss of several may lose writes and must be confirmed").
+			WithRemedy("sudo unum recover %s", strings.ReplaceAll(s.lost, ",", " "))
+	}
 	if s.lost != "" {
 		if lost, err = ids.ParseNode(s.lost); err != nil {
 			return node.Config{}, err
@@ -391,6 +395,7 @@ Of two nodes without a witness each has everything, but one alone must not
 write: it cannot know that the other does not. If the other is lost for good,
 --without says so: this node goes on alone, nothing is lost, and the other is
 refused from then on. Bring it back as a new one: empty its directory, unum join.
+If a larger cluster has lost its majority, use unum recover.
 `
 
 // peer is said of up.

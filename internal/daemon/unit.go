@@ -149,6 +149,12 @@ func failure(p map[string]string) error {
 	return errors.New("see systemctl status unum")
 }
 
+// Configured reports whether StartUnit has saved settings, which its next call would replace.
+func Configured() bool {
+	_, err := os.Stat(dropIn)
+	return err == nil
+}
+
 // install writes the drop-in and enables Service. undo is valid even after an error.
 func install(ctx context.Context, text string) (undo func() error, err error) {
 	nothing := func() error { return nil }
