@@ -2,11 +2,14 @@ package volume
 
 import (
 	"crypto/sha256"
+	"encoding/hex"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/wire"
 )
 
 // moves plans to copy every extent of the present and of the snapshots into a block of its own.
@@ -89,5 +92,15 @@ func TestRelocate(t *testing.T) {
 	}
 	if res := r.apply(Command{Relocate: &Relocate{Moves: moves}}); errs.Class(res.Err) != errs.BlockTooOld {
 		t.Errorf("a move to a block that may be collected: %+v", res)
+	}
+}
+
+// The command is in logs on disk, so its encoding must not change.
+func TestRelocateIsGolden(t *testing.T) {
+	c := Command{Relocate: &Relocate{Freed: 7, Moves: []Move{{Ino: 2, Old: Extent{Off: 3, Len: 4, Block: &BlockName{}, From: 5}, To: BlockName{}, At: 6}}}}
+	name := "5820" + strings.Repeat("00", len(BlockName{}))
+	want := "a112a20181a4010202a40103020404" + name + "050503" + name + "04060207"
+	if got := hex.EncodeToString(wire.MustMarshal(c)); got != want {
+		t.Errorf("%s, want\n%s", got, want)
 	}
 }
