@@ -147,5 +147,13 @@ func backupsWithOtherTools(t *testing.T, c *cluster, dir string) {
 	if !strings.Contains(said, " 4 unmodified") {
 		t.Errorf("restic reads the second snapshot again:\n%s", said)
 	}
-	c.must("n1", "UNUM volume delete --force tools")
+	// A user's directory named .snapshot is received too: as a new one, as a renamed one, and in a whole backup.
+	got := c.must("n1", `set -e; cd /unum/tools; copy() { UNUM volume snapshot tools $1; UNUM volume send tools --snapshot $1 $3 | UNUM volume receive $2; } > /dev/null
+		copy c copy; mkdir d; echo mine > d/f; mv -T d .snapshot; copy d copy --since=c; cat /unum/copy/.snapshot/f
+		mv .snapshot d; copy e copy --since=d; mv -T d .snapshot; copy f copy --since=e; cat /unum/copy/.snapshot/f
+		UNUM volume delete --force copy > /dev/null; copy g copy; cat /unum/copy/.snapshot/f`)
+	if got != "mine\nmine\nmine\n" {
+		t.Errorf("the copies of .snapshot/f have %q", got)
+	}
+	c.must("n1", "UNUM volume delete --force tools && UNUM volume delete --force copy")
 }

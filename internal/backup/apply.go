@@ -174,7 +174,7 @@ func (t *Target) moveUp(from int) error {
 		}
 	}
 	for _, n := range names {
-		if err := renameAt(from, n, t.fd(), n); err != nil {
+		if err := moveDir(from, n, t.fd(), n); err != nil {
 			return errs.Wrap(err, "move to its place", strconv.Quote(n))
 		}
 	}
@@ -339,6 +339,9 @@ func (a *applier) put(it *item) error {
 			return err
 		}
 		fd, err := into(dir, name)
+		if err == errOther && mkdirAt(a.mark, nameNew, 0o700) == nil && moveDir(a.mark, nameNew, dir, name) == nil { // it was the list of snapshots
+			fd, err = into(dir, name)
+		}
 		if err != nil {
 			return err
 		}
@@ -554,7 +557,7 @@ func (a *applier) step(s *step) error {
 			return err
 		}
 		if st.Mode&unix.S_IFMT == unix.S_IFDIR {
-			return renameAt(a.mark, number, dir, name)
+			return moveDir(a.mark, number, dir, name)
 		}
 		return linkAt(a.mark, number, dir, name)
 	case actMake:

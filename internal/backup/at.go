@@ -2,6 +2,7 @@ package backup
 
 import (
 	"errors"
+	"slices"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -43,6 +44,19 @@ func mkdirAt(dir int, name string, mode uint32) error {
 // renameAt moves a file to where nothing is yet.
 func renameAt(from int, name string, to int, as string) error {
 	return again(func() error { return unix.Renameat2(from, name, to, as, unix.RENAME_NOREPLACE) })
+}
+
+// moveDir is renameAt for what may be a directory named .snapshot. A volume's root answers to that name though it
+// does not list it, and only a plain rename puts a real directory there.
+func moveDir(from int, name string, to int, as string) error {
+	err := renameAt(from, name, to, as)
+	if err != unix.EEXIST {
+		return err
+	}
+	if names, lerr := namesIn(to); lerr != nil || slices.Contains(names, as) {
+		return errors.Join(err, lerr)
+	}
+	return again(func() error { return unix.Renameat(from, name, to, as) })
 }
 
 func linkAt(from int, name string, to int, as string) error {

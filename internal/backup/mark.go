@@ -24,6 +24,7 @@ const Unfinished = "unum-receive.unfinished"
 // Names in a mark; the others are numbers of files that have no name at the moment.
 const (
 	nameLock  = "lock"
+	nameNew   = "new"   // a directory that cannot be made in its place: see moveDir
 	nameFiles = "files" // a whole backup, until it is complete
 )
 
