@@ -23,6 +23,7 @@ type Proxy struct {
 // scratchSize has room for an iovec and a register set, in bytes.
 const scratchSize = iovecSize + len(Regs{})*8
 
+// iovecSize is that of a struct iovec, in bytes.
 const iovecSize = 16
 
 // restartSys is the kernel's ERESTARTSYS.

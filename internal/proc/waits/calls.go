@@ -137,9 +137,9 @@ func sleepTimeout(c *call) (time.Duration, bool) {
 
 // The futex operations that wait, and the flags that may be added to them.
 const (
-	futexWait       = 0
-	futexWaitBitset = 9
-	futexFlags      = 128 | 256
+	futexWait       = 0         // FUTEX_WAIT
+	futexWaitBitset = 9         // FUTEX_WAIT_BITSET
+	futexFlags      = 128 | 256 // FUTEX_PRIVATE_FLAG and FUTEX_CLOCK_REALTIME
 )
 
 func futexTimeout(c *call) (time.Duration, bool) {
