@@ -88,6 +88,7 @@ type Client struct {
 
 	freed    atomic.Uint64 // bytes of files that are gone since the last collection began
 	rounds   atomic.Uint64 // grows when a collection begins and when it ends: odd while one runs
+	swept    atomic.Int64  // the clock.Instant at which the last successful collection began
 	waiters  atomic.Int64  // calls of Reclaim
 	installs atomic.Uint64 // how often Recheck was called
 	again    atomic.Bool   // the last collection has left what others are to keep, for they did not have it

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/placement"
@@ -60,6 +61,9 @@ func (c *Client) Reclaim(ctx context.Context, enough func() bool) {
 // Urgent reports whether a write waits for a collection.
 func (c *Client) Urgent() bool { return c.waiters.Load() > 0 }
 
+// Collected returns when the last successful collection began; 0 if there was none.
+func (c *Client) Collected() clock.Instant { return clock.Instant(c.swept.Load()) }
+
 // collects gives blocks back whenever that is worth it, until ctx ends.
 func (c *Client) collects(ctx context.Context) {
 	if c.cfg.Settled == nil {
@@ -87,11 +91,13 @@ func (c *Client) collects(ctx context.Context) {
 		c.rounds.Add(1)
 		c.freed.Add(-freed)
 		last = time.Now()
+		began := clock.Now()
 		if err := c.collect(ctx, &took); err != nil && ctx.Err() == nil {
 			c.log.Warn("blocks that nothing names are not given back yet", "err", err)
 			c.freed.Add(freed)
 			pause = min(2*pause, c.times.later)
 		} else {
+			c.swept.Store(int64(began))
 			pause = c.times.collect
 		}
 		c.rounds.Add(1)

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/vice"
@@ -22,6 +23,10 @@ type compactable struct {
 	*blocks
 	during func() // runs between a pass's planning and its commit
 	copied atomic.Int64
+
+	full      bool         // the disks have no free space
+	looks     atomic.Int64 // calls of Room
+	collected atomic.Int64 // a clock.Instant
 }
 
 func (b *compactable) Borrow(ctx context.Context, n volume.BlockName, _ bool) ([]byte, func(), error) {
@@ -43,7 +48,14 @@ func (b *compactable) Sizes(_ context.Context, names []volume.BlockName) (sizes 
 	return sizes, nil
 }
 
-func (*compactable) Room() uint64 { return 1 << 40 }
+func (b *compactable) Room() uint64 {
+	if b.looks.Add(1); b.full {
+		return 0
+	}
+	return 1 << 40
+}
+
+func (b *compactable) Collected() clock.Instant { return clock.Instant(b.collected.Load()) }
 
 // compacting replaces the leader with one that starts with a compaction pass.
 func (w *world) compacting(b *compactable) (stop func()) {
@@ -139,6 +151,27 @@ func TestCompactionAgainstModel(t *testing.T) {
 	defer w.compacting(&compactable{blocks: w.b, during: func() {}})()
 	w.until(func() bool { u, err := w.totals(); return err == nil && w.named() <= int(u.Bytes)*11/10 })
 	w.same(w.client(2), ino, model)
+}
+
+// While no collection succeeds, all passes together copy no more than one may. A collection lets them continue.
+func TestCompactionWaitsForCollection(t *testing.T) {
+	t.Parallel()
+	w, r := newWorld(t), rand.New(rand.NewPCG(3, 3))
+	c := w.client(1)
+	const blocks, keep, budget = 64, volume.MaxBlock * 3 / 4, 32 << 20
+	ino, fh := w.file(c, "image")
+	for i := range uint64(blocks) {
+		w.write(c, ino, fh, i*volume.MaxBlock, randomBytes(r, volume.MaxBlock))
+		w.ok(c.Fallocate(w.ctx, who, ino, fh, i*volume.MaxBlock+keep, volume.MaxBlock-keep, punchHole))
+	}
+	b := &compactable{blocks: w.b, during: func() {}, full: true}
+	defer w.compacting(b)()
+	w.until(func() bool { return b.looks.Load() > 3 || b.copied.Load() > budget })
+	if n := b.copied.Load(); n == 0 || n > budget {
+		t.Fatalf("%d bytes were copied without a collection", n)
+	}
+	b.collected.Store(int64(clock.Now()))
+	w.until(func() bool { return w.named() <= blocks*keep*11/10 })
 }
 
 // Compaction changes no attribute, recalls no lease, and copies once what a file shares with its snapshots. A

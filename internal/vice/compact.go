@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unum-os/unum/internal/clock"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/journal"
 	"github.com/unum-os/unum/internal/volume"
@@ -24,8 +25,8 @@ const (
 	compactLooks = 6
 	// compactStep is about how many live bytes are copied at a time.
 	compactStep = 8 << 20
-	// compactRoom is how many bytes a pass may always write, out of the storage nodes' reserve if the disks are
-	// full. Otherwise it may use half of the free space until the old blocks are collected.
+	// compactRoom is how many bytes compaction may write before the old blocks are collected, out of the storage
+	// nodes' reserve if the disks are full. It may use half of the free space if that is more.
 	compactRoom = 32 << 20
 	// FreedUnknown, as the number of freed bytes, makes a pass due.
 	FreedUnknown = 1 << 52
@@ -39,6 +40,23 @@ type Compactable interface {
 	Sizes(ctx context.Context, names []volume.BlockName) ([]uint32, error)
 	// Room returns the free space for the volume's files, in bytes.
 	Room() uint64
+	// Collected returns when the last successful collection began.
+	Collected() clock.Instant
+}
+
+// budget limits the copies whose old blocks are still on the disks. It outlasts a pass, because collections may stall.
+type budget struct {
+	spent uint64        // bytes
+	last  clock.Instant // when the latest of them were committed
+}
+
+// left returns how many more bytes may be copied.
+func (b *budget) left(blocks Compactable) uint64 {
+	if blocks.Collected() > b.last {
+		b.spent = 0
+	}
+	most := max(compactRoom, (blocks.Room()+b.spent)/2)
+	return most - min(most, b.spent)
 }
 
 // Freed notes that the replica has dropped so many bytes of files. Followers count too, so a new leader knows
@@ -58,6 +76,7 @@ func (l *leadership) compact() {
 	}
 	every := s.cfg.FoldAfter / compactLooks
 	pause, waited := every, 0
+	var copies budget
 	for last := s.freed.Load(); sleep(l.ctx, pause); {
 		freed := s.freed.Load()
 		busy := freed != last
@@ -68,8 +87,12 @@ func (l *leadership) compact() {
 		if waited++; busy && waited < compactLooks {
 			continue
 		}
+		room := copies.left(blocks)
+		if room < compactStep {
+			continue
+		}
 		freed, last, waited = s.freed.Swap(0), 0, 0
-		p := pass{l: l, blocks: blocks, room: max(compactRoom, blocks.Room()/2), woke: time.Now()}
+		p := pass{l: l, blocks: blocks, budget: &copies, room: room, woke: time.Now()}
 		if err := p.run(); err == nil {
 			pause = every
 		} else {
@@ -85,6 +108,7 @@ func (l *leadership) compact() {
 type pass struct {
 	l      *leadership
 	blocks Compactable
+	budget *budget
 	room   uint64 // bytes that it may still write
 	woke   time.Time
 	missed error // why a block was skipped that a later pass may get
@@ -225,17 +249,21 @@ func (p *pass) step(sources []source) error {
 	// present with separate copies.
 	for len(copied) > 0 {
 		var c volume.Relocate
+		live, began := uint64(0), clock.Now()
 		for len(copied) > 0 && (len(c.Moves) == 0 || len(c.Moves)+len(copied[0].moves) <= volume.MaxMoves) {
 			src := &copied[0]
 			n := min(len(src.moves), volume.MaxMoves)
 			c.Moves, src.moves = append(c.Moves, src.moves[:n]...), src.moves[n:]
 			if len(src.moves) == 0 {
+				live += uint64(src.live())
 				c.Freed, copied = c.Freed+uint64(src.size), copied[1:]
 			}
 		}
 		if _, err := p.l.propose(p.l.ctx, &volume.Command{Stored: u.Collections, Relocate: &c}); err != nil {
 			return err
 		}
+		// Only committed moves count: they schedule the collection that refills the budget.
+		p.budget.spent, p.budget.last = p.budget.spent+live, began
 	}
 	return p.l.rest(&p.woke)
 }
