@@ -331,7 +331,7 @@ func restoreLost(ctx context.Context, id uint64, dir string) (err error) {
 		}
 		if len(p.Data) == 0 && !holed {
 			holed = true
-			fmt.Printf("%s: not all of what was in it before is left, for others have changed it since; that reads as zeros\n", lostName(filepath.Join(dir, name), as.Inode))
+			fmt.Printf("%s: not all of what was in it before is left: no node stores it any more; that reads as zeros\n", lostName(filepath.Join(dir, name), as.Inode))
 		}
 		_, err := f.WriteAt(p.Data, int64(p.Offset))
 		return err

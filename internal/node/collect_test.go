@@ -128,7 +128,7 @@ func TestLostChangesOverWhatIsGone(t *testing.T) {
 	n, _ := founded(t)
 	gone := volume.BlockName{1}
 	n.setAside(lost.Rest{Group: ids.RootGroup, Files: 2}, []lost.File{
-		{Path: "f", Known: true, Content: true, Committed: []volume.Extent{{Len: 100, Block: &gone}}, Changed: []volume.Extent{{Off: 10, Len: 3, Data: []byte("new")}}},
+		{Path: "f", Attr: volume.Attr{Ino: ids.RootInode + 100}, Cut: 100, Known: true, Content: true, Committed: []volume.Extent{{Len: 100, Block: &gone}}, Changed: []volume.Extent{{Off: 10, Len: 3, Data: []byte("new")}}},
 		{Path: "g", Known: true, Content: true, Changed: []volume.Extent{{Len: 4, Data: []byte("more")}}},
 	})
 	r := &reading{ctx: asRoot(t.Context(), n)}

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/lost"
 	"github.com/unum-os/unum/internal/people"
+	"github.com/unum-os/unum/internal/venus"
 	"github.com/unum-os/unum/internal/volume"
 )
 
@@ -64,30 +65,23 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 		return err
 	}
 	ask := true
+	send := func(e volume.Extent, data []byte) error {
+		return out.Send(&api.ReadLostResponse{Offset: e.Off, Length: uint64(e.Len), Data: data})
+	}
+	var base *venus.LostBase // of the current file
 	piece := func(e volume.Extent, changed bool) error {
-		p := &api.ReadLostResponse{Offset: e.Off, Length: uint64(e.Len)}
 		switch {
-		case !req.Content && changed:
-		case !req.Content || e.Hole():
-			return nil
-		case e.Block != nil:
-			b, err := a.n.blocks.Get(ctx, *e.Block)
-			if errs.Has(err, errs.IO) && !changed { // nobody has it any more: what was changed is there all the same
-				break
-			}
-			if err != nil {
-				return err
-			}
-			if uint64(e.From)+uint64(e.Len) > uint64(len(b)) {
-				return errs.E(errs.Corrupt, "read", "", "a block has %d bytes, %d are named", len(b), uint64(e.From)+uint64(e.Len))
-			}
-			p.Data = b[e.From:][:e.Len]
-		default:
-			p.Data = e.Data
+		case req.Content && changed:
+			return send(e, e.Data)
+		case req.Content:
+			return base.Read(ctx, e, send)
+		case changed:
+			return send(e, nil)
 		}
-		return out.Send(p)
+		return nil
 	}
 	return a.n.lost.Read(req.Id, lost.Visitor{Piece: piece, File: func(f lost.File) error {
+		base = &venus.LostBase{File: f, Get: a.n.blocks.Get, Committed: a.n.venus.Committed}
 		at := &f.Attr
 		x := &api.LostFile{Path: []byte(f.Path), Inode: uint64(at.Ino), Size: at.Size, Mode: at.Mode, Uid: a.n.localID(people.User, at.Uid), Gid: a.n.localID(people.Group, at.Gid),
 			Atime: timestamppb.New(time.Unix(0, at.Atime)), Mtime: timestamppb.New(time.Unix(0, at.Mtime)), Attributes: !f.Content}

@@ -461,7 +461,7 @@ func (c *Client) Committed(ctx context.Context, f *lost.File) (es []volume.Exten
 		return nil, false, err
 	}
 	defer in.done()
-	if err := c.load(ctx, in); err != nil {
+	if err := c.reload(ctx, in); err != nil { // cached extents may predate a compaction
 		return nil, false, err
 	}
 	defer in.mu.Unlock()

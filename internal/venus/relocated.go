@@ -64,16 +64,19 @@ func (c *Client) reload(ctx context.Context, in *inode) error {
 	return c.loadUntil(ctx, in, func(fetched bool) bool { return fetched })
 }
 
+// namesBlock reports whether an extent within [off, end) names the block.
+func namesBlock(base journal.Extents, block volume.BlockName, off, end uint64) bool {
+	for i := base.From(off); i < len(base) && base[i].Off < end; i++ {
+		if base[i].Block != nil && *base[i].Block == block {
+			return true
+		}
+	}
+	return false
+}
+
 // relocated reports whether the file has stopped naming a block within [off, end). The caller is admitted.
 func (c *Client) relocated(ctx context.Context, in *inode, block volume.BlockName, off, end uint64) bool {
-	gone := func(base journal.Extents) bool {
-		for i := base.From(off); i < len(base) && base[i].Off < end; i++ {
-			if base[i].Block != nil && *base[i].Block == block {
-				return false
-			}
-		}
-		return true
-	}
+	gone := func(base journal.Extents) bool { return !namesBlock(base, block, off, end) }
 	// Another read may have replaced the extents already.
 	if c.loadUntil(ctx, in, func(fetched bool) bool { return fetched || in.loaded && gone(in.base) }) != nil {
 		return false
