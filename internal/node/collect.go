@@ -109,13 +109,9 @@ type leaderBlocks struct {
 
 var _ vice.Compactable = leaderBlocks{}
 
-// Put stores compacted content on a majority. Of two copies both are required: a witness would let the
-// content end up on one disk.
+// Put stores compacted content with all its copies. With fewer, compaction would make old data less safe than it was.
 func (b leaderBlocks) Put(ctx context.Context, data []byte) (volume.BlockName, error) {
-	if b.n.placement().Copies(b.of) <= 2 {
-		return b.PutWhole(ctx, data)
-	}
-	return b.volumeBlocks.Put(ctx, data)
+	return b.PutWhole(ctx, data)
 }
 
 // Room returns the free space for the volume's files.

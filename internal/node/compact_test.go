@@ -14,8 +14,8 @@ import (
 	"github.com/unum-os/unum/internal/volume"
 )
 
-// An open image is overwritten at random while it is compacted, the leadership moves, and at last the leader stops.
-// The image equals its model, and the disks end below 1.3 times its size.
+// An open image is overwritten at random while it is compacted, the leadership moves, and at last the leader restarts.
+// No copy is stored while a node is down, the image equals its model, and the disks end below 1.3 times its size.
 func TestCompactionAcrossLeaders(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
@@ -85,12 +85,18 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 	overwrite(size / page / 2)
 	stop1()
 	overwrite(4)
+	blocks := leaderBlocks{volumeBlocks{nodes[1].blocks, 0}, nodes[1]}
+	if _, err := blocks.Put(ctx, []byte("compacted")); err == nil {
+		t.Error("compaction accepts two copies of three")
+	}
+	start(t, cfg)
 
 	for _, n := range nodes[1:] {
 		await(t, "the disk holds at most 1.3 times the image", func() bool {
 			n.blocks.Reclaim(ctx, func() bool { return false }) // saves the wait for the next collection
 			return n.segs.Stats().Disk <= size*13/10
 		})
+		await(t, "the collection is reported", func() bool { return n.blocks.Collected() != 0 })
 	}
 	for _, n := range []*Node{nodes[2], nodes[1]} {
 		got := make([]byte, size)
