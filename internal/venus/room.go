@@ -20,9 +20,12 @@ const (
 func (c *Client) room(ctx context.Context, more int) error {
 	need := func() uint64 { return uint64(c.dirty.Load()) + uint64(more) }
 	free := c.cfg.Space()
-	for again := c.cfg.Reclaim != nil; again && free <= Reserve+need() && ctx.Err() == nil; {
-		again = clock.Now().Sub(clock.Instant(c.removed.Load())) < removedWithin
-		if err := c.Settle(ctx); err != nil && !errs.Has(err, errs.NoSpace) { // removals may be pending
+	removed := clock.Instant(c.removed.Load()) // later removals do not prolong the wait
+	for again := c.cfg.Reclaim != nil; again && free <= Reserve+need() && c.couldFit(more, free) && ctx.Err() == nil; {
+		again = clock.Now().Sub(removed) < removedWithin
+		if err := c.Settle(ctx); errs.Has(err, errs.Timeout) { // removals may be pending
+			break
+		} else if err != nil && !errs.Has(err, errs.NoSpace) {
 			return err
 		}
 		if free = c.reclaim(ctx, need(), true); again && free <= Reserve+need() {
@@ -36,6 +39,13 @@ func (c *Client) room(ctx context.Context, more int) error {
 		return c.ship(ctx)
 	}
 	return nil
+}
+
+// couldFit reports whether so many bytes might fit if all stored content were garbage.
+func (c *Client) couldFit(bytes int, free uint64) bool {
+	// Used is measured with the root volume's copies; a volume with fewer gets more out of the same disks.
+	const copiesRatio = 5
+	return c.cfg.Used == nil || uint64(bytes) <= free+copiesRatio*c.cfg.Used()
 }
 
 // reclaim calls Config.Reclaim.
