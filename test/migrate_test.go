@@ -432,7 +432,6 @@ func movesAreRefused(c moves) {
 		{"exec 9</dev/fuse", `it has /dev/fuse open \(pid \d+, fd 9\)`, true},
 		{"exec 9>>/run/mine", `it has /run/mine open \(pid \d+, fd 9\) for writing`, true},
 		{"exec 9<>/dev/tcp/127.0.0.1/7401", `it is connected to 127.0.0.1:7401, which is not in the job`, true},
-		{"(sleep 999 &)", `a process has outlived its parent`, true},
 		{"unshare -m sh -c \"touch own; exec sleep 999\" & until [ -e own ]; do sleep 0.1; done", `a mnt namespace of its own`, true},
 		{"exec 9</run/mine", `node n3: it needs /run/mine, which is not there`, false},
 		{"exec 9</run/differs", `node n3: it needs /run/differs, which is another file there`, false},

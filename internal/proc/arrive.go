@@ -169,7 +169,11 @@ func (a *arrival) ready(ctx context.Context) error {
 
 // fetch begins to bring the memory that the images lack.
 func (a *arrival) fetch(ctx context.Context) error {
-	layout, err := pages.NewLayout(a.images, a.pack.Holds.PIDs)
+	pids, err := a.images.PIDs() // with the stand-in, if the job has orphans
+	if err != nil {
+		return err
+	}
+	layout, err := pages.NewLayout(a.images, pids)
 	if err != nil {
 		return err
 	}

@@ -50,6 +50,8 @@ type dump struct {
 	holds  *held.Survey  // while it stands still
 	layout *pages.Layout // of the memory that follows it; nil: none does
 	copied map[int]bool  // those of its files that are of the tree, and copied all the same
+
+	orphans *fostering
 }
 
 // look finds out what can be while the job runs.
@@ -123,6 +125,7 @@ func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 	if err != nil {
 		return nil, err
 	}
+	d.job.Not = started.Tool
 	p := &packed{Lazy: lazy, Pipes: d.door.Pipes, Logs: m.logsOf(j.l.Job)}
 	reads := lazy || d.memory.forked() // the daemon reads the memory, not CRIU
 	frozen, err := d.stop(ctx, reads)
@@ -130,15 +133,18 @@ func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 		return nil, err
 	}
 	m.reach(StepFrozen)
-	d.job.Not = started.Tool
 	if d.holds, err = d.survey(true); err != nil {
+		return nil, err
+	}
+	terminals, err := d.prepareTerminals()
+	if err != nil {
 		return nil, err
 	}
 	keys, err := d.nameless(d.holds)
 	if err != nil {
 		return nil, err
 	}
-	d.worker.Leave(keys)
+	d.worker.Leave(append(keys, terminals...))
 	if d.holds.Multipath {
 		if err := d.worker.AcceptMultipath(); err != nil {
 			return nil, errs.Wrap(err, "dump its Multipath TCP listeners", "")
@@ -150,6 +156,9 @@ func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 		return nil, err
 	}
 	if err := d.saveWaits(frozen); err != nil {
+		return nil, err
+	}
+	if err := errors.Join(d.nameTerminals(), d.orphans.finish(d.holds)); err != nil {
 		return nil, err
 	}
 	if reads {

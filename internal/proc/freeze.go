@@ -27,7 +27,15 @@ func (d *dump) stop(ctx context.Context, lazy bool) (*waits.Freeze, error) {
 	defer cancel()
 	defer d.j.waits.Pause()()
 	f := d.j.waits.Begin(waits.Job{Shim: d.job.Shim, Over: d.j.dead})
-	err := d.worker.Freeze(ctx, func(pid int) error { return d.waitsError(f.Repair(pid)) })
+	d.orphans = &fostering{job: d.job, images: d.images}
+	if err := d.orphans.start(d.worker.PID()); err != nil {
+		return nil, err
+	}
+	defer d.orphans.end()
+	err := d.worker.Freeze(ctx, func(pid int) error {
+		traced := d.orphans.end() // first: the worker can have only one tracer
+		return errors.Join(d.waitsError(f.Repair(pid)), traced)
+	})
 	if err == nil && f.Scalable {
 		err = errs.E(errs.Busy, "", "", "a thread is computing with the processor's SVE or SME registers, which CRIU does not save").WithRemedy("unum doctor")
 	}

@@ -41,8 +41,9 @@ type restore struct {
 
 // fit is how a job goes on at this node.
 type fit struct {
-	can    criu.Abilities
-	groups map[uint32]uint32 // the numbers here of its further groups, by those in its images
+	can      criu.Abilities
+	groups   map[uint32]uint32 // the numbers here of its further groups, by those in its images
+	terminal int               // the number of its terminal, which it keeps
 }
 
 // suits returns that, or why the job cannot go on here. With prudent it must find room too.
@@ -50,6 +51,7 @@ func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (f fit, 
 	if p.Mount != m.cfg.Mount {
 		return f, errs.E(errs.NotSupported, "", "", "the tree is mounted at %s there, not at %s", m.cfg.Mount, p.Mount)
 	}
+	f.terminal = held.TerminalNumber(p.Holds.Terminal)
 	if err := otherProcessor(&p.Record); err != nil {
 		return f, err
 	}
@@ -131,7 +133,7 @@ func (s *restore) open(dir *os.File) (err error) {
 		files = append(files, dir)
 	}
 	spec := j.spec(s.m.number())
-	spec.Arrives = true
+	spec.Arrives, spec.Terminal = true, s.terminal
 	if err := j.giveRoot(spec, j.record().Root, ""); err != nil {
 		return err
 	}
@@ -170,7 +172,7 @@ func (s *restore) make(ctx context.Context, fetch func(context.Context) error) e
 	if s.worker, theirs, err = criu.NewWorker(s.images); err != nil {
 		return err
 	}
-	tool := &shim.Tool{Argv: s.can.Tool.Argv, Mounts: s.j.record().Scratch.Mounts()}
+	tool := &shim.Tool{Argv: s.can.Tool.Argv, Mounts: s.j.record().Scratch.Mounts(), Ptys: p.Holds.Ptys}
 	started, err := s.door.Do(shim.Order{Restore: tool}, append([]*os.File{theirs, s.worker.Socket(), s.images.Dir}, s.given...)...)
 	theirs.Close()
 	if err != nil {
@@ -256,8 +258,8 @@ func (s *restore) unpack(ctx context.Context) (map[string]int, error) {
 	}
 	groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", s.job.Shim))
 	return keys, s.images.Refile(func(path string) (string, bool) {
-		if path == holds.Terminal {
-			return held.Terminal(s.job.Shim), true
+		if strings.HasPrefix(path, "/dev/pts/") { // it is made anew, with the default mode
+			return path, true
 		}
 		if strings.HasPrefix(path, "/sys/") {
 			return holds.Regroup(path, strings.Fields(string(groups))), true

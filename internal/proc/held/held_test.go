@@ -165,7 +165,6 @@ func TestRefused(t *testing.T) {
 		"both=" + tty:                     "it has " + tty + " open (pid #, fd 100), a terminal that is not the job's",
 		"namespace":                       "it has uts:[",
 		"sandbox":                         "a process is in a container or sandbox: it has a uts namespace of its own (pid ",
-		"orphan":                          "a process has outlived its parent and is no longer below the program (pid ",
 		"serve-unix=@/s":                  "it serves at @/s, where others on this machine look for it (pid #, fd 100)",
 		"dial-unix=@/outside":             "it is connected to @/outside, a program outside the job (pid #, fd 100)",
 		"dial-tcp=" + tcp.Addr().String(): "it is connected to " + tcp.Addr().String() + ", which is not in the job (pid #, fd 100)",

@@ -34,23 +34,48 @@ func children(pid int) (ps []*process) {
 	return ps
 }
 
-// Take surveys a job. still says that CRIU holds its processes.
-func Take(j Job, still bool) (*Survey, error) {
-	roots := slices.DeleteFunc(children(j.Shim), func(p *process) bool { return p.inner == j.Not })
-	i := slices.IndexFunc(roots, func(p *process) bool { return p.inner == j.Program || j.Program == 0 })
-	if i < 0 || roots[i].zombie() {
-		return nil, errs.E(errs.NotFound, "", "", "it is ending")
-	}
-	for k, p := range roots {
-		if k != i && !p.zombie() {
-			return nil, cannot("a process has outlived its parent and is no longer below the program (%v)", p)
+// roots returns the job's processes that are children of the shim: the program, then the orphans that are
+// alive. It returns none if the program has ended.
+func roots(j Job) []*process {
+	isProgram := func(p *process) bool { return p.inner == j.Program || j.Program == 0 }
+	ps := slices.DeleteFunc(children(j.Shim), func(p *process) bool { return p.inner == j.Not || p.zombie() })
+	if j.Images != 0 { // until a restore is complete, a stand-in is the parent of a program that has orphans
+		for i, p := range ps {
+			if below := children(p.pid); slices.ContainsFunc(below, isProgram) {
+				ps = slices.Replace(ps, i, i+1, below...)
+				break
+			}
 		}
 	}
+	i := slices.IndexFunc(ps, isProgram)
+	if i < 0 {
+		return nil
+	}
+	ps[0], ps[i] = ps[i], ps[0]
+	return ps
+}
+
+// Orphans returns the job's processes whose parent has exited, by their PIDs in the job.
+func Orphans(j Job) (pids []int) {
+	for i, p := range roots(j) {
+		if i > 0 {
+			pids = append(pids, p.inner)
+		}
+	}
+	return pids
+}
+
+// Take surveys a job. still says that CRIU holds its processes.
+func Take(j Job, still bool) (*Survey, error) {
+	ps := roots(j)
+	if len(ps) == 0 {
+		return nil, errs.E(errs.NotFound, "", "", "it is ending")
+	}
 	s := &surveyor{images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
-	if err := s.surroundings(j, roots[i]); err != nil {
+	if err := s.surroundings(j, ps[0]); err != nil {
 		return nil, err
 	}
-	for ps := roots[i : i+1]; len(ps) > 0; ps = ps[1:] {
+	for ; len(ps) > 0; ps = ps[1:] {
 		p := ps[0]
 		s.PIDs, s.Here[p.inner] = append(s.PIDs, p.inner), p.pid
 		if !still && p.status.Number("TracerPid", 0) != 0 {
@@ -70,7 +95,7 @@ func Take(j Job, still bool) (*Survey, error) {
 		return nil, err
 	}
 	s.Terminal = Terminal(j.Shim)
-	if err := s.terminals.judge(s.Terminal); err != nil {
+	if err := s.terminals.judge(&s.Survey); err != nil {
 		return nil, err
 	}
 	return &s.Survey, nil

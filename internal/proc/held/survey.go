@@ -5,6 +5,7 @@ import (
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/heir"
+	"github.com/unum-os/unum/internal/proc/jobapi"
 )
 
 // Place says how a file comes to another node.
@@ -47,13 +48,15 @@ type Survey struct {
 	Groups  []string `cbor:"4,keyasint,omitempty"` // its control groups: lines of /proc/PID/cgroup
 	Memory  int64    `cbor:"5,keyasint"`           // bytes that are in no file
 
-	Terminal string `cbor:"6,keyasint,omitempty"` // its path
-	Risks    Risks  `cbor:"20,keyasint,omitempty"`
+	Terminal string       `cbor:"6,keyasint,omitempty"`  // its path
+	Ptys     []jobapi.Pty `cbor:"21,keyasint,omitempty"` // the pseudo-terminals that it has made
+	Risks    Risks        `cbor:"20,keyasint,omitempty"`
 
 	// What means something on this node only.
 	Multipath bool              `cbor:"-"` // it listens with Multipath TCP
 	Here      map[int]int       `cbor:"-"` // the processes' numbers on the node, by PIDs
 	Open      []heir.Descriptor `cbor:"-"` // of files in the tree
+	Aliases   []Alias           `cbor:"-"` // its descriptors of /dev/tty
 	// Tied says why the job may miss this machine although it can move; "": nothing shows that.
 	Tied string `cbor:"-"`
 }

@@ -37,6 +37,8 @@ type Order struct {
 	Gone  bool  `cbor:"4,keyasint,omitempty"` // it does: keep its memory, without a lease
 	Stay  *Stay `cbor:"5,keyasint,omitempty"` // it does not, and never will
 
+	Drain []jobapi.Pty `cbor:"11,keyasint,omitempty"` // after Dump, when the processes are frozen: put what is queued in these beside the images
+
 	// Where it arrives.
 	Restore *Tool `cbor:"6,keyasint,omitempty"`
 	Keep    int   `cbor:"7,keyasint,omitempty"`  // keep the descriptor that comes with it open, by this number
@@ -50,6 +52,7 @@ type Order struct {
 type Tool struct {
 	Argv   []string          `cbor:"1,keyasint"`
 	Mounts map[string]string `cbor:"2,keyasint,omitempty"` // directories that stand for others in the job, by those
+	Ptys   []jobapi.Pty      `cbor:"3,keyasint,omitempty"` // of a restore: the pseudo-terminals that it creates
 }
 
 const (

@@ -71,6 +71,7 @@ type shim struct {
 
 	thread int               // that has the job's mounts
 	own    map[string]string // Tool.Mounts of its restore
+	pts    devpts            // of a job that arrives, until it runs
 	renew  func(int64)       // moves the end of the lease
 
 	mu      sync.Mutex // guards what follows, and writes on link
@@ -120,7 +121,12 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	if len(r.fds) == 1 {
 		s.dir = r.fds[0]
 	}
-	if err := s.ends.lay(&s.spec, s.set.Rings[0]); err != nil {
+	if s.spec.Arrives {
+		err = s.layArriving()
+	} else {
+		err = s.ends.lay(&s.spec, s.set.Rings[0])
+	}
+	if err != nil {
 		s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: err.Error()})
 	}
 	s.thread, s.renew = unix.Gettid(), func(int64) {}

@@ -21,6 +21,7 @@ import (
 type leaving struct {
 	tool    *tool
 	images  *os.File
+	ptys    []queues       // taken out of its pseudo-terminals
 	halted  []int          // processes that were stopped before
 	stopped []int          // and those that were for Yield
 	yielded bool           // it may run elsewhere
@@ -82,6 +83,9 @@ func (s *shim) leave(o *Order, files []*os.File, a *Answer) (err error) {
 		s.stay(o.Stay.Note)
 		return nil
 	case l == nil || l.tool == nil:
+	case o.Drain != nil && l.ptys == nil:
+		l.ptys, err = drainPtys(o.Drain, l.images)
+		return err
 	case o.Pack:
 		a.Streams, err = s.ends.pack(s.set, l.images)
 		s.mu.Lock()
@@ -160,6 +164,7 @@ func (s *shim) stay(note []byte) {
 	s.mu.Lock()
 	l.yielded = false
 	s.mu.Unlock()
+	refillPtys(l.ptys) // it fails only if the terminal is gone
 	// Before CRIU lets go: then the signal to stop is taken back, and nobody has seen a stop.
 	// Children first, for the case that it has.
 	slices.SortFunc(l.stopped, func(a, b int) int { return b - a })
@@ -214,6 +219,8 @@ type arrival struct {
 	kept   map[int][]*os.File
 	run    chan *Run
 	whole  bool
+
+	release func() // frees the pseudo-terminal numbers that CRIU must not get
 }
 
 // arrive returns when the job has been restored and is this node's. It closes done when that
@@ -238,6 +245,13 @@ func (a *arrival) do(o *Order, files []*os.File, answer *Answer) (err error) {
 	switch {
 	case o.Restore != nil && a.images == nil && len(files) >= toolFiles:
 		a.images, a.s.own = files[2], o.Restore.Mounts
+		var numbers []int
+		for _, p := range o.Restore.Ptys {
+			numbers = append(numbers, p.Number)
+		}
+		if a.release, err = a.s.pts.reserve(numbers...); err != nil {
+			return err
+		}
 		if a.tool, err = a.s.startTool(o.Restore, files, true); err == nil {
 			answer.Tool = a.tool.pid
 		}
@@ -251,7 +265,9 @@ func (a *arrival) do(o *Order, files []*os.File, answer *Answer) (err error) {
 		ring.Close(a.kept[o.Drop])
 		delete(a.kept, o.Drop)
 	case o.Run != nil:
-		if err = a.s.ends.unpack(a.s.set, a.images, &o.Run.Streams); err == nil {
+		a.release()
+		a.s.pts.dir.Close()
+		if err = errors.Join(restorePtys(a.images), a.s.ends.unpack(a.s.set, a.images, &o.Run.Streams)); err == nil {
 			a.run <- o.Run
 		}
 	case o.Whole:

@@ -64,8 +64,9 @@ type Spec struct {
 	Away bool `cbor:"10,keyasint,omitempty"` // it was typed on another node
 	Only bool `cbor:"11,keyasint,omitempty"` // look, and start nothing
 
-	Job     uint64 `cbor:"13,keyasint,omitempty"` // its number, for who comes through the door
-	Arrives bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count
+	Job      uint64 `cbor:"13,keyasint,omitempty"` // its number, for who comes through the door
+	Arrives  bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count
+	Terminal int    `cbor:"17,keyasint,omitempty"` // with Arrives: the number of its terminal, if it has one
 
 	Root *Root `cbor:"15,keyasint,omitempty"` // nil: the node's
 	// Like, without Root: if the node's files are not so, the shim says that and waits for another Spec.

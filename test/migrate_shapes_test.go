@@ -1,0 +1,77 @@
+package test
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/need"
+)
+
+// untilStop is the shell's way to tell that it is ready, and to wait for the test.
+const untilStop = "touch ready; until [ -e stop ]; do sleep 0.1; done"
+
+// TestOrphansAndTerminalsMove moves jobs that have orphaned processes or pseudo-terminals of their own, by both
+// methods, and then restores them from a checkpoint. The nodes share /dev/pts, so at the destination the numbers
+// of a job's terminals are in use. UNUM_TORTURE: R and mpirun too.
+func TestOrphansAndTerminalsMove(t *testing.T) {
+	t.Parallel()
+	need.CRIU(t, criu.Find)
+	c := moves{up(t, 2)}
+	src, err := filepath.Abs("testdata/migrate")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.must("n1", "cp -r "+src+" /unum/bin")
+	c.ownTemp("n1", "n2")
+	const user = "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --clear-groups /proc/self/fd/9 run --detach --on n2 "
+	for _, p := range []struct {
+		name, command, want string
+		slow                bool
+	}{
+		{"orphans", user + "/usr/bin/python3 /unum/bin/orphans.py", "changed: [] False []\ncode 7\n", false},
+		{"ptys", user + "/usr/bin/python3 /unum/bin/ptys.py 50", "terminals kept\ncode 7\n", false},
+		{"tmux", `RUN sh -c 'tmux -f /dev/null new -d "read word; echo got \$word > answer; tmux wait -S said; sleep 1000"; ` + untilStop +
+			`; tmux send hello Enter; tmux wait said; cat answer'`, "got hello\ncode 0\n", false},
+		{"Rscript", `RUN Rscript -e 'cl <- parallel::makeCluster(2); invisible(file.create("ready")); while (!file.exists("stop")) Sys.sleep(.1); ` +
+			`cat(unlist(parallel::parLapply(cl, 1:3, function(x) x * x)), fill = TRUE); parallel::stopCluster(cl)'`, "1 4 9\ncode 0\n", true},
+		{"mpirun", "RUN mpirun --allow-run-as-root --oversubscribe -np 2 sh -c 'touch rank$OMPI_COMM_WORLD_RANK; until [ -e rank0 -a -e rank1 ]; do sleep 0.1; done; " +
+			untilStop + "; echo done'", "done\ndone\ncode 0\n", true},
+	} {
+		if p.slow && !torture() {
+			continue
+		}
+		t.Run(p.name, func(t *testing.T) {
+			c := c.within(t)
+			job := c.begin(p.name, p.command)
+			if why := c.must("n1", "UNUM why "+job); strings.Contains(why, "cannot move") {
+				t.Fatal(why)
+			}
+			c.move(job, "n1", "--method straight")
+			c.move(job, "n2", "--method lazy")
+			c.checkpoint(job)
+			c.kill(job)
+			if got := c.end(p.name, c.restore("--on n1 "+job)); got != p.want {
+				t.Errorf("%q, want %q", got, p.want)
+			}
+		})
+	}
+	t.Run("attached", func(t *testing.T) {
+		c := c.within(t)
+		c.must("n1", "mkdir -p /unum/term")
+		s := c.sit(t, "n1", "UNUM run --name shapes --on n2 ")
+		s.begin("RUN bash --norc --noprofile --noediting -i")
+		s.code()
+		job := c.named("shapes")
+		s.do("exec 7<>/dev/tty; tty > before; (/usr/bin/python3 /unum/bin/ptys.py 2 > said 2>&1 &)")
+		c.await("term/ready")
+		c.move(job, "n1")
+		c.move(job, "n2")
+		s.do("test -t 7 && tty > after; touch stop; until [ -s said ]; do sleep 0.1; done; touch over")
+		c.await("term/over")
+		if got := c.must("n1", "cd /unum/term; diff before after; cat said"); got != "terminals kept\n" {
+			t.Error(got)
+		}
+	})
+}
