@@ -30,8 +30,8 @@ type PSResp struct {
 func (h *Home) PS(ctx context.Context, all bool) PSResp { return h.ps(ctx, all, listReq{}) }
 
 // ps is PS, or with a job asks the nodes for that one, also if it has ended.
-func (h *Home) ps(ctx context.Context, all bool, req listReq) PSResp {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+func (h *Home) ps(asked context.Context, all bool, req listReq) PSResp {
+	ctx, cancel := context.WithTimeout(asked, askTimeout)
 	defer cancel()
 	var (
 		resp PSResp
@@ -46,7 +46,10 @@ func (h *Home) ps(ctx context.Context, all bool, req listReq) PSResp {
 		go func() {
 			defer wg.Done()
 			var r listResp
-			_, err := h.cfg.RPC.Call(ctx, n, methodList, req, nil, &r)
+			_, err := h.cfg.RPC.Call(ctx, n, methodList, listReq{Job: req.Job}, nil, &r)
+			if err == nil && req.Moves && len(r.Jobs) > 0 {
+				r = h.surveyed(asked, n, req, r)
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
@@ -87,6 +90,17 @@ func (h *Home) ps(ctx context.Context, all bool, req listReq) PSResp {
 	resp.Jobs = slices.CompactFunc(resp.Jobs, func(a, b JobInfo) bool { return a.Record.Job == b.Record.Job })
 	sort.Slice(resp.Silent, func(a, b int) bool { return resp.Silent[a] < resp.Silent[b] })
 	return resp
+}
+
+// surveyed asks a node that has answered whether its jobs can move. That takes longer than a node may take to count
+// as responsive. If it fails, the plain answer stands.
+func (h *Home) surveyed(ctx context.Context, n ids.Node, req listReq, plain listResp) (r listResp) {
+	ctx, cancel := context.WithTimeout(ctx, obstacleTime+askTimeout)
+	defer cancel()
+	if _, err := h.cfg.RPC.Call(ctx, n, methodList, req, nil, &r); err != nil {
+		return plain
+	}
+	return r
 }
 
 // locateFor is how long a job is looked for that nobody knows, while a node does not answer

@@ -93,8 +93,11 @@ const coarse = 20 * time.Millisecond
 
 // scratch says what in /tmp may be the job's.
 func (d *dump) scratch(holds *held.Survey) scratch.Choice {
-	r := d.j.record()
-	return scratch.Choice{Own: r.Scratch, Held: holds.Scratch(), Temp: string(d.door.Temp), UID: r.person().Here.UID,
+	r, temp := d.j.record(), ""
+	if d.door != nil { // unum ps does not ask the shim
+		temp = string(d.door.Temp)
+	}
+	return scratch.Choice{Own: r.Scratch, Held: holds.Scratch(), Temp: temp, UID: r.person().Here.UID,
 		Since: time.Now().Add(-clock.Now().Sub(d.j.from) - coarse)}
 }
 
@@ -229,6 +232,9 @@ func nameless(holds *held.Survey) (keys []string, err error) {
 		return nil, errs.E(errs.NotSupported, "", "", "it has %d files open that were removed, limit %d", len(keys), shim.MaxGiven)
 	case size > scratch.Most:
 		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d MiB in files outside the tree that were removed", scratch.Most>>20)
+	}
+	for _, f := range holds.Relinked() { // CRIU would take them for removed
+		keys = append(keys, criu.FileKey(f.Mount, f.Ino))
 	}
 	return keys, nil
 }

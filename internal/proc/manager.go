@@ -520,9 +520,9 @@ func (m *Manager) serveIO(ctx context.Context, from ids.Node, conn net.Conn) {
 	}
 }
 
-// obstacleTime is for how long a node looks whether its jobs can move, for one list: well within
-// askTimeout. Of the rest it is not said.
-const obstacleTime = 500 * time.Millisecond
+// obstacleTime is for how long a node looks whether its jobs can move, for one list. The jobs that it
+// has not reached by then get no verdict.
+const obstacleTime = 10 * time.Second
 
 // obstacles says of jobs whether they can move.
 func (m *Manager) obstacles(ctx context.Context, js []JobInfo) {

@@ -479,6 +479,9 @@ func (j *job) obstacle() (why string, _ held.Survey) {
 	if err == nil {
 		_, err = nameless(holds)
 	}
+	if err == nil {
+		_, err = d.scratch(holds).Size()
+	}
 	if err != nil {
 		return errs.Line(err), held.Survey{}
 	}

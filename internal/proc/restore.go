@@ -55,6 +55,9 @@ func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (f fit, 
 	if err := otherProcessor(&p.Record); err != nil {
 		return f, err
 	}
+	if err := p.Holds.Fits(); err != nil {
+		return f, err
+	}
 	if f.groups, err = m.samePeople(ctx, p); err != nil {
 		return f, err
 	}
@@ -203,6 +206,9 @@ func (s *restore) make(ctx context.Context, fetch func(context.Context) error) e
 	if err == nil {
 		err = holds.Same(&p.Holds)
 	}
+	if err == nil {
+		err = holds.Reinstate(&p.Holds, s.images.ProtectionKeys)
+	}
 	if err == nil && s.pages != nil {
 		err = s.pages.Ready()
 	}
@@ -256,6 +262,9 @@ func (s *restore) unpack(ctx context.Context) (map[string]int, error) {
 		}
 		keys[criu.FileKey(f.Mount, f.Ino)] = same[id]
 	}
+	if err := s.relink(); err != nil {
+		return nil, err
+	}
 	groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", s.job.Shim))
 	return keys, s.images.Refile(func(path string) (string, bool) {
 		if strings.HasPrefix(path, "/dev/pts/") { // it is made anew, with the default mode
@@ -266,6 +275,18 @@ func (s *restore) unpack(ctx context.Context) (map[string]int, error) {
 		}
 		return path, m.cfg.Mount != "" && strings.HasPrefix(path+"/", m.cfg.Mount+"/")
 	})
+}
+
+// relink has CRIU open each file whose name was removed by the name that it still has.
+func (s *restore) relink() error {
+	paths := map[string]string{}
+	for _, f := range s.pack.Holds.Relinked() {
+		paths[criu.FileKey(f.Mount, f.Ino)] = string(f.Path)
+	}
+	if len(paths) == 0 {
+		return nil
+	}
+	return s.images.Name(paths)
 }
 
 // beside reads a file beside the images, and removes it.

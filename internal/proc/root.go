@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -298,6 +299,7 @@ func (d *dump) survey(still bool) (*held.Survey, error) {
 	if err != nil {
 		return nil, err
 	}
+	holds.Tied = cmp.Or(holds.Tied, holds.Risks.Copied)
 	if j.m.noteLocks(holds); root == nil {
 		return holds, nil
 	}

@@ -19,6 +19,8 @@ type Stat struct {
 	Threads  uint64
 	Born     uint64 // in clock ticks after boot: it tells a process from others that have had its number
 	RSS      uint64 // in pages
+
+	ExitSignal int // that its parent gets
 }
 
 // StatOf returns that of a process.
@@ -29,14 +31,14 @@ func StatOf(pid int) Stat {
 
 func parseStat(b []byte) Stat {
 	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:])) // its name may have any byte
-	if len(f) < 22 {
+	if len(f) < 36 {
 		return Stat{}
 	}
 	number := func(i int) uint64 {
 		n, _ := strconv.ParseUint(f[i], 10, 64)
 		return n
 	}
-	return Stat{State: f[0][0], Terminal: number(4), Flags: number(6), Threads: number(17), Born: number(19), RSS: number(21)}
+	return Stat{State: f[0][0], Terminal: number(4), Flags: number(6), Threads: number(17), Born: number(19), RSS: number(21), ExitSignal: int(number(35))}
 }
 
 // Status is the text of /proc/PID/status.

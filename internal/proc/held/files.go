@@ -105,9 +105,16 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	}
 	kind, what, _ := strings.Cut(path, ":")
 	switch what = strings.Trim(what, "[]"); {
+	case kind == "anon_inode" && what == "inotify" && s.images == 0:
+		return s.inotify(p, fd, has("an inotify"))
+	case kind == "anon_inode" && what == "pidfd" && s.images == 0:
+		return s.pidfd(p, fd, has("a pidfd"))
 	case kind == "pipe", kind == "socket" && s.images != 0, kind == "anon_inode" && slices.Contains(plainInodes, what):
 		return nil
 	case kind == "socket" && fd >= 0:
+		if err := s.socket(p, fd); err != nil {
+			return err
+		}
 		return s.sockets.add(p, fd, s.spaces["pid"])
 	case kind == "anon_inode":
 		return cannot("%s", has("an "+what))
@@ -131,6 +138,10 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	switch {
 	case f.Nameless && !s.mounts[f.Mount] && hasPrefix(path, plainMemory...):
 		return nil
+	case f.Nameless && !s.mounts[f.Mount] && path == "/secretmem":
+		return cannot("%s", has("memory from memfd_secret"))
+	case !s.mounts[f.Mount] && isQueue(p, fd):
+		return cannot("%s", has("the POSIX message queue "+path))
 	case s.images != 0 && (f.Device == s.images || path == "/" && !s.mounts[f.Mount]): // CRIU's log, and its /proc
 		return nil
 	case hasPrefix(path, "/proc/", "/sys/") && slices.Contains(byOpener, filepath.Base(path)):
@@ -138,7 +149,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	case format == unix.S_IFCHR && (slices.Contains(plainDevices, path) || hasPrefix(path, "/dev/pts/")), hasPrefix(path+"/", "/proc/", "/sys/"):
 		f.Place, f.Nameless = Kernel, false
 		s.terminals.add(p, fd, path, has(path))
-	case format == unix.S_IFCHR, format == unix.S_IFBLK, inTree && hasPrefix(path+"/", s.treePath+"/@/"):
+	case format == unix.S_IFCHR, format == unix.S_IFBLK, format == unix.S_IFSOCK, format == unix.S_IFLNK && !inTree, inTree && hasPrefix(path+"/", s.treePath+"/@/"):
 		return cannot("%s", has(path))
 	case f.Nameless && format != unix.S_IFREG:
 		return cannot("%s, which was removed", has(path))
@@ -164,6 +175,12 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 			s.Tied = has(path) + ", which is this machine's own"
 		}
 	}
+	if s.images == 0 && (f.Place == Copied || f.Place == Machine) {
+		if err := s.outside(p, fd, &f, st.Nlink, has); err != nil {
+			return err
+		}
+		path = string(f.Path)
+	}
 	if !f.Nameless && !s.mounts[f.Mount] && !hasPrefix(path, "/dev/pts/") {
 		return cannot("%s, which was opened outside the job", has(path))
 	}
@@ -172,6 +189,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		s.Files[i].Read = s.Files[i].Read || f.Read
 		s.Files[i].Write = s.Files[i].Write || f.Write
 		s.Files[i].Mapped = s.Files[i].Mapped || f.Mapped
+		s.Files[i].Relinked = s.Files[i].Relinked || f.Relinked
 		return nil
 	}
 	s.seen[key] = len(s.Files)

@@ -18,7 +18,7 @@ func TestSurveyOfChangingProcessIsAlike(t *testing.T) {
 	script := t.TempDir() + "/loop"
 	must(t, os.WriteFile(script, []byte(`exec 3</bin/sh 3</bin/cat 3</dev/null 3</bin/sh 3</bin/cat 3</dev/null; exec env sh "$0"`), 0o644))
 	c := exec.Command("sh", "-c", "sh "+script+" & echo; wait")
-	c.Dir, c.SysProcAttr = "/", &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID}
+	c.Dir, c.SysProcAttr = "/", &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWIPC}
 	out, err := c.StdoutPipe()
 	must(t, err, c.Start())
 	defer c.Wait()

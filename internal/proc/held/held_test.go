@@ -79,7 +79,19 @@ func act(role string, words []string) error {
 			err = keep(unix.MemfdCreate("m", 0))
 		case "namespace":
 			err = keep(unix.Open("/proc/self/ns/uts", unix.O_RDONLY, 0))
-		case "dial-tcp", "dial-unix":
+		case "watch":
+			fd, _ := unix.InotifyInit()
+			_, err = unix.InotifyAddWatch(fd, arg, unix.IN_MODIFY)
+			err = keep(fd, err)
+		case "pidfd":
+			err = keep(unix.PidfdOpen(1, 0))
+		case "datagrams":
+			var server, client int
+			server, _ = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
+			client, _ = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
+			_, err = unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
+			err = errors.Join(err, unix.Bind(server, &unix.SockaddrUnix{Name: arg}), unix.Connect(client, &unix.SockaddrUnix{Name: arg}))
+		case "dial-tcp", "dial-unix", "dial-unixgram":
 			err = socket(net.Dial(verb[5:], arg))
 		case "serve-tcp", "serve-unix":
 			err = socket(net.Listen(verb[6:], arg))
@@ -126,7 +138,7 @@ func machine(t *testing.T) string {
 func start(t *testing.T, dir, words string) Job {
 	t.Helper()
 	c := exec.Command("/proc/self/exe", append([]string{"shim"}, strings.Fields(strings.ReplaceAll(words, "@", dir))...)...)
-	c.Dir, c.SysProcAttr = "/", &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID}
+	c.Dir, c.SysProcAttr = "/", &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWIPC}
 	c.StdinPipe()
 	out, _ := c.StdoutPipe()
 	must(t, c.Start())

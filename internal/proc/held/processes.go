@@ -67,11 +67,16 @@ func Orphans(j Job) (pids []int) {
 
 // Take surveys a job. still says that CRIU holds its processes.
 func Take(j Job, still bool) (*Survey, error) {
+	for _, p := range children(j.Shim) { // roots would skip such a process as a zombie
+		if err := p.headless(still); err != nil {
+			return nil, err
+		}
+	}
 	ps := roots(j)
 	if len(ps) == 0 {
 		return nil, errs.E(errs.NotFound, "", "", "it is ending")
 	}
-	s := &surveyor{images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
+	s := &surveyor{still: still, images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
 	if err := s.surroundings(j, ps[0]); err != nil {
 		return nil, err
 	}
@@ -90,6 +95,9 @@ func Take(j Job, still bool) (*Survey, error) {
 	}
 	if j.Rooted {
 		s.Tied = ""
+	}
+	if err := s.states(j); err != nil {
+		return nil, err
 	}
 	if err := s.sockets.judge(&s.Survey, still); err != nil {
 		return nil, err

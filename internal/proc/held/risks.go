@@ -25,6 +25,9 @@ type Risks struct {
 	Device uint64 `cbor:"2,keyasint,omitempty"`
 	// OnOtherDevice is a reason that applies where that number differs: a lock or a shared mapping.
 	OnOtherDevice string `cbor:"3,keyasint,omitempty"`
+	// Copied is a reason why the job may notice that a temporary file has become a copy. Few programs do, so
+	// the job only counts as tied to its machine: it still moves rather than being killed.
+	Copied string `cbor:"4,keyasint,omitempty"`
 }
 
 // Add notes a reason that applies at every destination: a clause such as "pid 7 loses its sandbox".
@@ -47,6 +50,9 @@ func clip(s string) string { return strings.ToValidUTF8(s[:min(len(s), maxRiskTe
 // warnings for the user, and whether an automatic move is safe all the same.
 func (r *Risks) At(device uint64) (warnings []string, safe bool) {
 	warnings, safe = slices.Clone(r.Always), len(r.Always) == 0
+	if r.Copied != "" {
+		warnings = append(warnings, r.Copied)
+	}
 	if r.Device == 0 || r.Device == device {
 		return warnings, safe
 	}

@@ -35,6 +35,7 @@ type File struct {
 	Device   uint64 `cbor:"12,keyasint"`
 	Read     bool   `cbor:"13,keyasint,omitempty"` // it is open for reading, or mapped
 	Mapped   bool   `cbor:"14,keyasint,omitempty"`
+	Relinked bool   `cbor:"15,keyasint,omitempty"` // it was opened under a name that is removed; Path is another one
 
 	Via     string `cbor:"-"` // a link in /proc that leads to it
 	version version
@@ -51,6 +52,13 @@ type Survey struct {
 	Terminal string       `cbor:"6,keyasint,omitempty"`  // its path
 	Ptys     []jobapi.Pty `cbor:"21,keyasint,omitempty"` // the pseudo-terminals that it has made
 	Risks    Risks        `cbor:"20,keyasint,omitempty"`
+
+	// What CRIU does not restore, and Reinstate does.
+	Settings []Settings   `cbor:"30,keyasint,omitempty"`
+	Ranges   []Range      `cbor:"31,keyasint,omitempty"` // only of a frozen job
+	Listed   []Descriptor `cbor:"32,keyasint,omitempty"` // of directories outside the shared file system, read to the end
+
+	Watched [][]byte `cbor:"33,keyasint,omitempty"` // the paths in /tmp and the like that it watches by inotify
 
 	// What means something on this node only.
 	Multipath bool              `cbor:"-"` // it listens with Multipath TCP
@@ -91,6 +99,9 @@ type surveyor struct {
 	mounts    map[uint64]bool   // of the job
 	spaces    map[string]string // the namespaces that each process is to be in
 	seen      map[fileKey]int   // in Files
+	still     bool
+	links     links
+	datagrams datagrams
 	sockets   sockets
 	terminals terminals
 }
@@ -101,6 +112,9 @@ func (s *Survey) Scratch() (paths []string) {
 		if f.Place == Copied && !f.Nameless {
 			paths = append(paths, string(f.Path))
 		}
+	}
+	for _, path := range s.Watched {
+		paths = append(paths, string(path))
 	}
 	for _, path := range s.Sockets {
 		paths = append(paths, filepath.Dir(string(path)))

@@ -53,7 +53,15 @@ type packer struct {
 const entryCost = 8 << 10
 
 // cost returns what an entry counts for. A file with holes may have any size, and no sum is to overflow.
-func cost(h *tar.Header) int64 { return min(max(h.Size, 0), Most) + entryCost }
+func cost(h *tar.Header) int64 {
+	n := min(max(h.Size, 0), Most) + entryCost
+	for key, value := range h.PAXRecords {
+		if strings.HasPrefix(key, xattrRecord) {
+			n += int64(len(key) + len(value))
+		}
+	}
+	return n
+}
 
 func (p *packer) all() error {
 	p.done = map[string]bool{}
@@ -201,6 +209,11 @@ func (p *packer) entry(name, path string) error {
 		return nil
 	}
 	p.done[path], h.PAXRecords = true, p.known.records(path, st, p.own)
+	if (h.Typeflag == tar.TypeReg || h.Typeflag == tar.TypeDir) && name != "." {
+		if err := readXattrs(f, h); err != nil {
+			return err
+		}
+	}
 	if p.size += cost(h); p.size > Most {
 		return errs.E(errs.NotSupported, "", "", "more than %d MiB in %s may be its own, %s among them", Most>>20, p.area, path)
 	}
@@ -321,6 +334,9 @@ func (o Own) place(h *tar.Header, data io.Reader) error {
 		}
 	default:
 		err = errs.E(errs.Corrupt, "", "", "%q is of an unknown kind", h.Name)
+	}
+	if err == nil {
+		err = writeXattrs(path, h)
 	}
 	if err == nil {
 		err = os.Lchown(path, h.Uid, h.Gid)

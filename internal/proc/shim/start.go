@@ -37,6 +37,7 @@ type child struct {
 	env     **byte
 	report  int // write end of the pipe that tells a failure
 	share   uintptr
+	keyring uintptr        // its tag
 	head    [4]byte        // of a file that the kernel does not execute; written by the child, for itself
 	look    bool           // file is wanted
 	file    syscall.Stat_t // of the program; written by the child, so only where memory is shared
@@ -69,7 +70,7 @@ func start(sp *Spec, share uintptr) (pid int, size int64, failed *Failed) {
 		}
 		return 0, 0, f
 	}
-	c := &child{share: share, look: share != 0 && p.Size != 0, tty: -1, nice: p.Nice, umask: p.Umask & 0o777, groups: sp.Groups, uid: int(sp.UID), gid: int(sp.GID)}
+	c := &child{share: share, keyring: keyringTag(), look: share != 0 && p.Size != 0, tty: -1, nice: p.Nice, umask: p.Umask & 0o777, groups: sp.Groups, uid: int(sp.UID), gid: int(sp.GID)}
 	for fd, kind := range p.Stdio {
 		c.closed[fd] = kind == jobapi.Closed
 		if kind == jobapi.TTY && c.tty < 0 && !p.Back {
@@ -296,7 +297,7 @@ func become(c *child) {
 	syscall.RawSyscall(syscall.SYS_PRCTL, unix.PR_SET_TIMERSLACK, usualSlack, 0)
 	syscall.RawSyscall(syscall.SYS_UMASK, uintptr(c.umask), 0, 0)
 	// Root's session has keys, and those of the job before: a new one, whatever the kernel says.
-	syscall.RawSyscall(syscall.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0)
+	newKeyring(c.keyring)
 	if _, _, en = syscall.RawSyscall(syscall.SYS_SETGROUPS, uintptr(len(c.groups)), uintptr(unsafe.Pointer(unsafe.SliceData(c.groups))), 0); en != 0 {
 		goto failed
 	}

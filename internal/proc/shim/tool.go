@@ -126,7 +126,7 @@ func ToolMain(args []string) {
 	}
 	// What restored processes have from CRIU is as become has it.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, usualSlack, 0, 0, 0)
-	unix.RawSyscall(unix.SYS_KEYCTL, unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0)
+	newKeyring(keyringTag())
 	var files syscall.Rlimit
 	if syscall.Getrlimit(unix.RLIMIT_NOFILE, &files) == nil {
 		files.Cur = files.Max

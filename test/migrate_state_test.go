@@ -1,0 +1,166 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/need"
+)
+
+// TestProcessState covers the table "Process state" in docs/migration.md: what a move or a checkpoint carries,
+// refuses and loses.
+func TestProcessState(t *testing.T) {
+	t.Parallel()
+	need.CRIU(t, criu.Find)
+	c := moves{up(t, 2)}
+	src, err := filepath.Abs("testdata/state")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.must("n1", "cp -r "+src+" /unum/bin && cd /unum/bin && for c in *.c; do gcc -w -pthread -o ${c%.c} $c || exit; done")
+	c.ownTemp("n1", "n2")
+	for name, f := range map[string]func(moves){"carried": stateIsCarried, "lost": stateIsLost, "refused": stateIsRefused,
+		"programs": programsKeepState, "copies": copiesAreNamed} {
+		t.Run(name, func(t *testing.T) { f(c.within(t)) })
+	}
+}
+
+// machineRows are the rows of rows.c that depend on the kernel's version, its configuration or the processor.
+var machineRows = []string{"slice", "affinity", "speculation", "numa", "mbind", "mseal", "pkeys", "keyed", "unusedkey", "mdwe", "landlock", "ownkeyring"}
+
+// rows ends a job that runs rows.c, and checks that each of its rows has the wanted verdict.
+func (c moves) rows(dir, job string, want func(row string) string, mayLack ...string) {
+	c.t.Helper()
+	out := c.end(dir, job)
+	rows := regexp.MustCompile(`(?m)^(\S+) (kept|lost|unsupported)$`).FindAllStringSubmatch(out, -1)
+	if len(rows) < 5 || !strings.HasSuffix(out, "code 0\n") {
+		c.t.Fatalf("%s: %s", dir, out)
+	}
+	for _, r := range rows {
+		if r[2] == "unsupported" && slices.Contains(append(mayLack, machineRows...), r[1]) {
+			c.t.Logf("%s: %s", dir, r[0])
+		} else if r[2] != want(r[1]) {
+			c.t.Errorf("%s: %s", dir, r[0])
+		}
+	}
+}
+
+// stateIsCarried moves a job twice and restores it from a checkpoint. CRIU treats a job's first process unlike the others.
+func stateIsCarried(c moves) {
+	for dir, v := range map[string]struct {
+		command string
+		mayLack []string
+	}{
+		"first":  {command: "RUN /unum/bin/rows kept"},
+		"thread": {command: "RUN /unum/bin/rows thread"},
+		"child": {"exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --clear-groups /proc/self/fd/9 run --detach --on n2 sh -c '/unum/bin/rows kept; exit'",
+			[]string{"capabilities", "seccomp"}},
+	} {
+		job := c.begin(dir, v.command)
+		c.move(job, "n1", "--method lazy")
+		c.move(job, "n2")
+		c.checkpoint(job)
+		c.kill(job)
+		c.rows(dir, c.restore("--on n1 "+job+" 2>/dev/null"), func(string) string { return "kept" }, v.mayLack...)
+	}
+}
+
+// stateIsLost pins the rows that the guide lists as lost, so that the list stays true.
+func stateIsLost(c moves) {
+	job := c.begin("lost", "RUN /unum/bin/rows lost")
+	if why := c.must("n1", "UNUM why "+job); !regexp.MustCompile("not moved automatically.*Landlock").MatchString(why) {
+		c.t.Errorf("why: %s", why)
+	}
+	c.refuses("UNUM migrate "+job+" n1 2>&1", 0, "may be in a Landlock sandbox")
+	c.rows("lost", job, func(row string) string { return map[bool]string{true: "kept", false: "lost"}[row == "nonewprivs"] })
+}
+
+// stateIsRefused checks that ps, migrate and checkpoint agree, and that the job then ends as it would have.
+func stateIsRefused(c moves) {
+	says := map[string]string{
+		"main-thread":    "the main thread of a process has exited",
+		"thread-files":   "a thread has its own descriptor table",
+		"thread-cwd":     "a thread has its own working directory",
+		"thread-net":     "a thread has its own net namespace",
+		"pid-namespace":  "a thread has its own pid namespace for its children",
+		"clone-vm":       "shares its memory or its working directory with its parent",
+		"exit-signal":    "does not send SIGCHLD",
+		"deadline":       "SCHED_DEADLINE",
+		"mqueue":         "the POSIX message queue /q",
+		"mqueue-removed": "the POSIX message queue /q",
+		"undo":           "SEM_UNDO",
+		"keyring":        "keys in its session keyring",
+		"vsock":          "a socket of address family 40",
+		"secret":         "memfd_secret",
+		"directory":      "a directory that it has partly read",
+		"inotify":        "events that it has not read",
+		"other-name":     "has a name in another directory",
+	}
+	jobs := map[string]string{}
+	for what := range says {
+		jobs[what] = c.begin(what, "RUN /unum/bin/holds "+what)
+	}
+	for what, v := range map[string][2]string{
+		"below-shell": {"sh -c '/unum/bin/holds main-thread; exit'", says["main-thread"]},
+		"database":    {"/usr/bin/python3 /unum/bin/database.py", "an SQLite database"},
+		"removed":     {"sh -c 'exec 9>/tmp/large; rm /tmp/large; truncate -s 2G /proc/self/fd/9; " + untilStop + "'", "more than 1024 MiB"},
+	} {
+		jobs[what], says[what] = c.begin(what, "RUN "+v[0]), v[1]
+	}
+	ps := c.must("n1", "UNUM ps")
+	for what, job := range jobs {
+		out, _ := c.sh("n1", fmt.Sprintf("exec 2>&1; UNUM migrate %s n1; echo code $?; UNUM checkpoint %[1]s; echo code $?", job))
+		line := regexp.MustCompile(`(?m)^` + job + ` .*`).FindString(ps)
+		switch end := c.end(what, job); {
+		case end == "code 77\n" && slices.Contains([]string{"secret", "deadline", "keyring", "vsock"}, what):
+			c.t.Logf("%s: unsupported", what)
+		case end != "code 0\n", strings.Count(out, says[what]) != 2, strings.Contains(out, "code 0"), !strings.Contains(line, " no "):
+			c.t.Errorf("%s ends with %q:\n%s%s", what, end, out, line)
+		}
+	}
+}
+
+// programsKeepState runs real programs that depend on state which CRIU alone loses.
+func programsKeepState(c moves) {
+	need.Program(c.t, "node")
+	status, err := os.ReadFile("/proc/self/status")
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	cpu := string(regexp.MustCompile(`Cpus_allowed_list:\s*(\d+)`).FindSubmatch(status)[1])
+	for dir, p := range map[string][2]string{
+		"pool":    {"/usr/bin/python3 /unum/bin/respawn.py", "2470\n"},
+		"wasm":    {"node /unum/bin/wasm.js", "compiled\n"},
+		"taskset": {"taskset -c " + cpu + " ionice -c 3 setarch -R sh -c '" + untilStop + "; nproc; ionice; cat /proc/self/personality'", "1\nidle\n00040000\n"},
+	} {
+		job := c.begin(dir, "RUN "+p[0])
+		c.move(job, "n1")
+		if got := c.end(dir, job); got != p[1]+"code 0\n" {
+			c.t.Errorf("%s: %q", dir, got)
+		}
+	}
+}
+
+// copiesAreNamed: tail -F would print a copied log again, so migrate warns and the job counts as tied to its machine.
+func copiesAreNamed(c moves) {
+	c.must("n2", "echo one > /tmp/log; echo '"+untilStop+"' > /tmp/script")
+	const says = "take the copy for a replaced file"
+	tail := c.begin("tail", "RUN sh -c 'tail -F /tmp/log > seen & until [ -s seen ]; do sleep 0.1; done; "+untilStop+"'")
+	c.refuses("UNUM why "+tail, 0, "may miss its machine")
+	c.refuses("UNUM migrate "+tail+" n1 2>&1", 0, says)
+	c.kill(tail)
+	script := c.begin("script", "RUN bash /tmp/script")
+	if why := c.must("n1", "UNUM why "+script); strings.Contains(why, says) {
+		c.t.Errorf("a shell's script ties it: %s", why)
+	}
+	c.kill(script)
+	large := c.begin("large", "RUN sh -c 'truncate -s 2G /tmp/large; "+untilStop+"; rm /tmp/large'")
+	c.refuses("UNUM why "+large, 0, "cannot move "+large+": more than 1024 MiB in /tmp")
+	c.end("large", large)
+}
