@@ -35,7 +35,7 @@ func Dial(ctx context.Context, path string) (*Client, error) {
 
 // RemedyStart is what to type where no daemon runs: this process does not know
 // whether the machine is a node.
-const RemedyStart = "unum up, if this machine is a node; if not, unum up makes a new cluster of it, unum join ADDR TOKEN a node of another's"
+const RemedyStart = "unum up -d, if this machine is a node; if not, unum up -d makes a new cluster of it, unum join ADDR TOKEN -d a node of another's"
 
 // RemedyLeft is what to type in its place on a machine that has left its cluster.
 const RemedyLeft = "unum join ADDR TOKEN: this machine has left its cluster"
