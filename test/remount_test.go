@@ -50,6 +50,13 @@ func TestNoJobWithoutTheMount(t *testing.T) {
 		while kill -0 $pid 2>/dev/null; do sleep 0.02; done; `+start)
 	ended(stranded, "it lost /unum when the node's daemon ended")
 
+	if torture() { // the guard waits 30 s for the next daemon
+		orphan := detach("/", idle)
+		c.must("n1", "kill -KILL $(cat /run/unum/unum.pid); while pgrep -fx 'sleep 1000' >/dev/null; do sleep 0.2; done")
+		c.must("n1", start)
+		ended(orphan, "it lost /unum when the node's daemon ended")
+	}
+
 	// What the package does before its removal, with and without a daemon.
 	running := detach("/", idle)
 	c.must("n1", "UNUM down --drain && ! pgrep -fx 'sleep 1000' && "+start)
