@@ -44,13 +44,14 @@ func sleeperStays(c moves) {
 // frozenStays has somebody freeze a job's control group: first one with its program alone, then that with its shim too.
 func frozenStays(c moves) {
 	if !torture() {
-		c.t.Skip("takes 40 s: UNUM_TORTURE")
+		c.t.Skip("takes 40 s for each freezer: UNUM_TORTURE")
 	}
 	job := c.begin("frozen", "RUN /unum/bin/counter ready 1")
 	tried := false
-	for _, v := range []struct{ find, line, file, freeze, thaw, frozen string }{
-		{"-t cgroup -O freezer", ":freezer:", "freezer.state", "FROZEN", "THAWED", "grep -x FROZEN freezer.state"},
-		{"-t cgroup2", "^0::", "cgroup.freeze", "1", "0", "grep -x 'frozen 1' cgroup.events"},
+	for _, v := range []struct{ find, line, file, freeze, thaw, frozen, refusal string }{
+		{"-t cgroup -O freezer", ":freezer:", "freezer.state", "FROZEN", "THAWED", "grep -x FROZEN freezer.state", "does not stand still"},
+		// Version 2 lets a tracer stop a frozen process, but CRIU cannot run its code there.
+		{"-t cgroup2", "^0::", "cgroup.freeze", "1", "0", "grep -x 'frozen 1' cgroup.events", "CRIU has not done it"},
 	} {
 		mount, code := c.sh("n2", "findmnt -n -o TARGET "+v.find)
 		if code != 0 {
@@ -60,7 +61,7 @@ func frozenStays(c moves) {
 		mounts := strings.Fields(mount) // the last is the node's own
 		group := mounts[len(mounts)-1] + strings.TrimSpace(c.must("n2", "grep "+v.line+" /proc/$(pgrep -x counter)/cgroup | cut -d: -f3"))
 		c.must("n2", "mkdir "+group+"/own && pgrep -x counter > "+group+"/own/cgroup.procs")
-		for _, f := range [][2]string{{group + "/own", "does not stand still"}, {group, "has not answered"}} {
+		for _, f := range [][2]string{{group + "/own", v.refusal}, {group, "has not answered"}} {
 			func() {
 				in := "cd " + f[0] + " && "
 				c.must("n2", in+"echo "+v.freeze+" > "+v.file)
