@@ -473,6 +473,9 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 	again := ""
 	if rec.Past != "" && !asJSON {
 		again = fmt.Sprintf("job %d is in incarnation %d: %s.\n", id, rec.Incarnation, rec.Past)
+		if rec.Moves > 0 {
+			again += fmt.Sprintf("Each move begins an incarnation too; unum ps counts only the starts, of which there were %d.\n", uint64(rec.Incarnation)-uint64(rec.Moves))
+		}
 	}
 	if rec.State == Running && !asJSON {
 		now, err := h.job(ctx, listReq{Job: id, Moves: true})

@@ -113,6 +113,7 @@ func (j *job) newShim() error {
 	if err != nil {
 		return errs.Wrap(err, "start the shim", "")
 	}
+	v.cg.setNice(j.l.Program.Nice)
 	j.mu.Lock()
 	j.proc, j.cg, j.set, j.nums = v.proc, v.cg, v.set, v.nums
 	if j.why != nil {
