@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -245,13 +246,20 @@ func TestUpgradeUnderLoad(t *testing.T) {
 		Command  string
 		ExitCode *int `json:"exit_code"`
 	}
-	var list []job
-	if err := json.Unmarshal([]byte(c.must("n1", now+" ps --all --json")), &list); err != nil {
-		t.Fatal(err)
-	}
 	jobs := map[string]job{}
-	for _, j := range list {
-		jobs[fmt.Sprint(j.ID)] = j
+	// A daemon reports the jobs of its predecessor a few seconds after its start.
+	for end, missing := time.Now().Add(30*time.Second), true; missing && time.Now().Before(end); {
+		var list []job
+		if err := json.Unmarshal([]byte(c.must("n2", now+" ps --all --json")), &list); err != nil {
+			t.Fatal(err)
+		}
+		for _, j := range list {
+			jobs[fmt.Sprint(j.ID)] = j
+		}
+		missing = slices.ContainsFunc(acked, func(line string) bool {
+			f := strings.Fields(line)
+			return len(f) == 3 && f[0] == "job" && jobs[f[1]].ID == 0
+		})
 	}
 	count := map[string]int{}
 	for _, line := range acked {

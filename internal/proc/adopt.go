@@ -315,6 +315,7 @@ func (m *Manager) orphans(ctx context.Context, began int64) {
 				r.Text = fmt.Sprintf("the daemon of node %v was restarted", m.cfg.Self)
 				m.cfg.Registry.Put(r)
 			}
+			m.reportUnrecorded(rs, began)
 			return
 		}
 		m.cfg.Log.Debug("jobs of an earlier life cannot be asked for", "err", err)

@@ -1,0 +1,39 @@
+package proc
+
+import (
+	"context"
+	"testing"
+
+	"github.com/unum-os/unum/internal/ids"
+)
+
+// The next daemon reports a job of which the cluster state never heard.
+func TestUnrecordedJobIsReported(t *testing.T) {
+	r := newRig(t)
+	id := r.detach("sh", "-c", "exit 7")
+	r.wait(id)
+	r.stop()
+	if err := r.reg.Forget(context.Background(), id); err != nil {
+		t.Fatal(err)
+	}
+	r.up()
+	until(t, "the cluster state has the job", func() bool {
+		j, err := r.reg.Get(context.Background(), id)
+		return err == nil && j.ExitCode() == 7
+	})
+}
+
+func TestUnrecordedLeavesOldJobsOut(t *testing.T) {
+	job := func(n int) JobRecord { return JobRecord{Job: ids.Job(n), State: Exited, End: int64(n)} }
+	var listed []JobRecord
+	for n := range keepEnded {
+		listed = append(listed, job(10+n))
+	}
+	ended := []JobRecord{job(5), job(10), job(5000)}
+	if got := unrecorded(ended, listed); len(got) != 1 || got[0].Job != 5000 {
+		t.Errorf("with a full list: %+v", got)
+	}
+	if got := unrecorded(ended, listed[:3]); len(got) != 2 || got[0].Job != 5 {
+		t.Errorf("with a short list: %+v", got)
+	}
+}
