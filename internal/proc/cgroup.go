@@ -196,6 +196,22 @@ func (g *cgroup) setNice(nice int) {
 	}
 }
 
+// followNice is setNice for a restored program, which is given by its PID in the job's namespace.
+func (g *cgroup) followNice(program int) {
+	if g.file("cpu.weight.nice") == "" {
+		return
+	}
+	for _, pid := range g.pids() {
+		if procinfo.StatusOf(pid).Inner() != program {
+			continue
+		}
+		if priority, err := unix.Getpriority(unix.PRIO_PROCESS, pid); err == nil {
+			g.setNice(20 - priority) // the system call's encoding
+		}
+		return
+	}
+}
+
 // freezeLimit is how long the processes of a group may take to freeze.
 const freezeLimit = 5 * time.Second
 

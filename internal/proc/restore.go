@@ -113,7 +113,6 @@ func (j *job) newShim() error {
 	if err != nil {
 		return errs.Wrap(err, "start the shim", "")
 	}
-	v.cg.setNice(j.l.Program.Nice)
 	j.mu.Lock()
 	j.proc, j.cg, j.set, j.nums = v.proc, v.cg, v.set, v.nums
 	if j.why != nil {
@@ -340,6 +339,7 @@ func (s *restore) resume(ctx context.Context) error {
 	j.rec.CPUBefore = p.CPU
 	run := &shim.Run{Program: j.program, Deadline: deadline(j.lease), Streams: p.Streams}
 	j.mu.Unlock()
+	j.cg.followNice(s.job.Program)
 	run.Note = j.shimNote()
 	if _, err := s.door.Do(shim.Order{Run: run}); err != nil {
 		return err
