@@ -206,17 +206,19 @@ func TestFetch(t *testing.T) {
 		})
 	}
 
-	t.Run("MADV_WIPEONFORK after the restore", func(t *testing.T) {
-		m := begin(t, source, 0)
-		p := play(t, exe, "wipe", "0", m.socket)
-		p.tell()
-		p.hear()
-		if err := <-m.wait(); err != nil {
-			t.Fatal(err)
-		}
-		m.Close()
-		p.end()
-	})
+	for mode, when := range map[string]string{"wipe": "after the restore", "late": "right after a fork"} {
+		t.Run("MADV_WIPEONFORK "+when, func(t *testing.T) {
+			m := begin(t, source, 0)
+			p := play(t, exe, mode, "0", m.socket)
+			p.tell()
+			p.hear()
+			if err := <-m.wait(); err != nil {
+				t.Fatal(err)
+			}
+			m.Close()
+			p.end()
+		})
+	}
 
 	t.Run("MADV_WIPEONFORK in a new process", func(t *testing.T) {
 		m := begin(t, source, 0)

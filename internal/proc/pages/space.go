@@ -19,6 +19,7 @@ var pageSize = uint64(os.Getpagesize())
 type space struct {
 	id      int
 	pid     int // in the job; 0: not known
+	here    int // the same on this node; 0: not looked up
 	file    *os.File
 	fd      uffd
 	spans   spans
@@ -98,6 +99,10 @@ func (f *Fetcher) change(s *space, ss spans) {
 // hear notes all that the kernel has to say of a space. f.mu is held.
 func (f *Fetcher) hear(s *space) error {
 	for {
+		if s.fd.idle() { // else the event read below might be one that beforeFork has not seen coming
+			return nil
+		}
+		own := f.beforeFork(s)
 		e, err := s.fd.event()
 		switch {
 		case err == unix.EAGAIN:
@@ -115,7 +120,7 @@ func (f *Fetcher) hear(s *space) error {
 			for _, r := range s.early {
 				ss = ss.move(r.from, r.to, r.size)
 			}
-			ss, err := f.inherit(s, ss)
+			ss, err := f.inherit(s, ss, own)
 			if err := errors.Join(err, f.open(int(a), ss, 0)); err != nil {
 				return err
 			}

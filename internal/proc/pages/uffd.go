@@ -71,5 +71,11 @@ func (u uffd) zero(addr, size uint64) error { return u.ioctl(ioctlZero, &[5]uint
 // looks at that before it looks at what is asked.
 func (u uffd) changing() bool { return u.zero(0, 0) == unix.EAGAIN }
 
+// idle reports whether there is no event to read.
+func (u uffd) idle() bool {
+	n, err := unix.Poll([]unix.PollFd{{Fd: int32(u), Events: unix.POLLIN}}, 0)
+	return err == nil && n == 0
+}
+
 // wake has who waits for these pages try again.
 func (u uffd) wake(addr, size uint64) { u.ioctl(ioctlWake, &[5]uint64{addr, size}) }

@@ -1,19 +1,45 @@
 package pages
 
 import (
+	"fmt"
+	"os"
 	"slices"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/errs"
 )
 
+// beforeFork returns the mappings of a space whose process waits in fork, or nil. The kernel reports MADV_WIPEONFORK
+// only in smaps, and the parent may change its marks as soon as the event is read. f.mu is held.
+func (f *Fetcher) beforeFork(s *space) []mapping {
+	if s.missing == 0 || s.pid == 0 || !s.fd.changing() {
+		return nil
+	}
+	if s.here == 0 {
+		s.here = f.processes()[s.pid]
+	}
+	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", s.here))
+	for _, t := range threads { // smaps is too slow to read for every munmap
+		b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%s/syscall", s.here, t.Name()))
+		var call int
+		if _, err := fmt.Sscan(string(b), &call); err == nil && (call == unix.SYS_CLONE || call == unix.SYS_CLONE3 || call == sysFork) {
+			return mappings(s.here, "smaps")
+		}
+	}
+	return nil
+}
+
+// sysFork is the number of fork on amd64. arm64 has only clone.
+const sysFork = 57
+
 // inherit returns the spans that a child of a space gets: not those that were marked with MADV_WIPEONFORK after the
-// restore. The kernel reports that mark only in smaps. f.mu is held.
-func (f *Fetcher) inherit(s *space, ss spans) (spans, error) {
+// restore. own is the result of beforeFork. f.mu is held.
+func (f *Fetcher) inherit(s *space, ss spans, own []mapping) (spans, error) {
 	if s.missing == 0 {
 		return ss, nil
 	}
-	pids := f.processes()
-	if own := mappings(pids[s.pid], "smaps"); len(own) > 0 {
+	if len(own) > 0 {
 		for _, m := range own {
 			if m.wiped {
 				ss = ss.cut(m.Addr, m.Size)
@@ -21,13 +47,16 @@ func (f *Fetcher) inherit(s *space, ss spans) (spans, error) {
 		}
 		return ss, nil
 	}
-	// The parent was itself forked here, or has ended, and the kernel does not say which process it or the child is.
+	// The parent was itself forked here, or was not seen waiting. The kernel does not say which process it or the child is.
+	pids := f.processes()
 	for _, other := range f.spaces {
-		delete(pids, other.pid)
+		if other != s {
+			delete(pids, other.pid)
+		}
 	}
 	for _, pid := range pids {
 		if slices.ContainsFunc(mappings(pid, "smaps"), func(m mapping) bool { return m.wiped && f.lacks(ss, m.Addr, m.Size) }) {
-			return ss, errs.E(errs.NotSupported, "", "", "a new process has used MADV_WIPEONFORK on memory that had not arrived; move such a job with --method straight")
+			return ss, errs.E(errs.NotSupported, "", "", "a process has used MADV_WIPEONFORK on memory that had not arrived; move such a job with --method straight")
 		}
 	}
 	return ss, nil

@@ -95,6 +95,17 @@ static void wipe(void) {
 	reap(pid);
 }
 
+// late changes the mark right after each fork, which must not affect the child.
+static void late(void) {
+	for (int page = ZONE, wiped = 0; page < PAGES; page += 128, wiped = !wiped) {
+		if (wiped) must(!madvise(at(page), P, MADV_WIPEONFORK));
+		int pid = child();
+		if (!pid) set(page, wiped, ZEROS), check(page, 1), _exit(0);
+		must(!madvise(at(page), P, wiped ? MADV_KEEPONFORK : MADV_WIPEONFORK));
+		reap(pid);
+	}
+}
+
 static int any(int zone, unsigned *r) { return zone * ZONE + rand_r(r) % ZONE + (rand_r(r) % 8 ? 0 : PAGES); }
 
 static void *thread(void *arg) {
@@ -176,6 +187,8 @@ int main(int argc, char **argv) {
 	say(), hear();
 	if (!strcmp(argv[1], "wipe")) {
 		wipe();
+	} else if (!strcmp(argv[1], "late")) {
+		late();
 	} else if (strcmp(argv[1], "read")) {
 		int changes = !strcmp(argv[1], "change");
 		pthread_t ts[THREADS];
