@@ -181,7 +181,7 @@ func (j *job) pause() error {
 	}
 	dev, err := deviceOf(dir)
 	if err == nil {
-		err = cg.freeze()
+		err = j.waits.Suspend(p.Pid, cg.freeze)
 	}
 	if err != nil {
 		return fmt.Errorf("the job cannot be paused: %w", err)
