@@ -74,6 +74,9 @@ func (d *dump) look(ctx context.Context) (*proposal, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := d.checkTerminals(holds); err != nil {
+		return nil, err
+	}
 	if _, err := d.scratch(holds).Size(); err != nil {
 		return nil, err
 	}
@@ -111,6 +114,15 @@ func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 			return nil, err
 		}
 	}
+	reads := lazy || d.memory.forked() // the daemon reads the memory, not CRIU
+	j.mu.Lock()
+	cg := j.cg
+	j.mu.Unlock()
+	if !reads {
+		if err := cg.roomForImages(d.memory.images()); err != nil {
+			return nil, err
+		}
+	}
 	can, err := m.criu.Abilities(ctx)
 	if err != nil {
 		return nil, err
@@ -130,7 +142,6 @@ func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 	}
 	d.job.Not = started.Tool
 	p := &packed{Lazy: lazy, Pipes: d.door.Pipes, Logs: m.logsOf(j.l.Job)}
-	reads := lazy || d.memory.forked() // the daemon reads the memory, not CRIU
 	frozen, err := d.stop(ctx, reads)
 	if err != nil {
 		return nil, err
@@ -180,7 +191,7 @@ func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 		}
 	}
 	j.mu.Lock()
-	cg, until := j.cg, j.until
+	until := j.until
 	j.mu.Unlock()
 	if p.Holds, p.Streams, p.CPU = *d.holds, streams.Streams, int64(cg.cpu()); until != 0 {
 		p.Left = int64(max(until.Sub(clock.Now()), 1))

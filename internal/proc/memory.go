@@ -1,7 +1,11 @@
 package proc
 
 import (
+	"math"
 	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/proc/held"
@@ -50,4 +54,45 @@ func (m *Manager) roomFor(size int64, what string) error {
 		return errs.E(errs.NoSpace, "", "", "node %v has %d MiB of memory to spare, and %s needs %d MiB", m.cfg.Self, free>>20, what, size>>20)
 	}
 	return nil
+}
+
+// criuMemory is what CRIU itself needs in a job's control group, in bytes.
+const criuMemory = 8 << 20
+
+// roomForImages returns an error if the job's memory limits leave no room for images of that size. CRIU runs in the
+// job's group, so the kernel would kill the job for the images that CRIU writes.
+func (g *cgroup) roomForImages(size int64) error {
+	for _, dir := range g.dirs {
+		for ; exists(filepath.Join(dir, "cgroup.procs")); dir = filepath.Dir(dir) {
+			if room := groupRoom(dir); size+criuMemory > room {
+				return errs.E(errs.NoSpace, "", "", "the memory limit of %s leaves %d MiB, and a copy of the job's memory needs %d MiB", dir, room>>20, (size+criuMemory)>>20).
+					WithRemedy("raise that limit; a move with --method lazy needs no copy")
+			}
+		}
+	}
+	return nil
+}
+
+// groupRoom returns how many more bytes one control group's own limit allows, if its cached files are evicted.
+func groupRoom(dir string) int64 {
+	read := func(name string) string {
+		b, _ := os.ReadFile(filepath.Join(dir, name))
+		return strings.TrimSpace(string(b))
+	}
+	limit, usage, prefix := read("memory.max"), read("memory.current"), ""
+	if limit == "" { // version 1
+		limit, usage, prefix = read("memory.limit_in_bytes"), read("memory.usage_in_bytes"), "total_"
+	}
+	most, err := strconv.ParseInt(limit, 10, 64)
+	if err != nil {
+		return math.MaxInt64
+	}
+	used, _ := strconv.ParseInt(usage, 10, 64)
+	for line := range strings.SplitSeq(read("memory.stat"), "\n") {
+		if key, value, _ := strings.Cut(line, " "); key == prefix+"active_file" || key == prefix+"inactive_file" {
+			cached, _ := strconv.ParseInt(value, 10, 64)
+			used -= cached
+		}
+	}
+	return max(most-max(used, 0), 0)
 }

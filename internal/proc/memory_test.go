@@ -1,6 +1,8 @@
 package proc
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/unum-os/unum/internal/errs"
@@ -37,5 +39,29 @@ func TestImagesNeedFreeMemory(t *testing.T) {
 	}
 	if err := m.roomFor(2*lazyFrom, "it"); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestImagesNeedRoomInEveryGroupAbove(t *testing.T) {
+	for version, files := range map[string]map[string]string{
+		"1": {"memory.limit_in_bytes": "800000000", "memory.usage_in_bytes": "700000000", "job/memory.limit_in_bytes": "9223372036854771712",
+			"memory.stat": "active_file 600000000\ntotal_active_file 50000000\ntotal_inactive_file 150000000"},
+		"2": {"memory.max": "800000000", "memory.current": "700000000", "job/memory.max": "max",
+			"memory.stat": "shmem 400000000\nactive_file 50000000\ninactive_file 150000000"},
+	} {
+		dir := t.TempDir()
+		g := &cgroup{dirs: []string{filepath.Join(dir, "job")}}
+		if err := os.Mkdir(g.dirs[0], 0o755); err != nil {
+			t.Fatal(err)
+		}
+		files["cgroup.procs"], files["job/cgroup.procs"] = "", ""
+		for name, text := range files {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text+"\n"), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if fits, exceeds := g.roomForImages(280e6), g.roomForImages(300e6); fits != nil || !errs.Has(exceeds, errs.NoSpace) {
+			t.Errorf("version %s: %v; %v", version, fits, exceeds)
+		}
 	}
 }

@@ -2,8 +2,18 @@ package proc
 
 import (
 	"github.com/unum-os/unum/internal/criu"
+	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/proc/held"
 	"github.com/unum-os/unum/internal/proc/shim"
 )
+
+// checkTerminals refuses pseudo-terminals whose queues the job's shim cannot save.
+func (d *dump) checkTerminals(holds *held.Survey) error {
+	if len(holds.Ptys) > 0 && !d.door.Drains {
+		return errs.E(errs.NotSupported, "", "", "it has a pseudo-terminal of its own, and was started by an older Unum")
+	}
+	return nil
+}
 
 // prepareTerminals gets a frozen job's terminals ready for the dump, and returns the keys of the files to leave out.
 func (d *dump) prepareTerminals() (keys []string, err error) {

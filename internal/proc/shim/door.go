@@ -97,6 +97,7 @@ type Greeting struct {
 	Pipes   [ring.Streams]uint64 `cbor:"5,keyasint"`           // the inodes of those that are pipes
 	Temp    []byte               `cbor:"6,keyasint,omitempty"` // the program's TMPDIR
 	Yielded bool                 `cbor:"7,keyasint,omitempty"` // an earlier daemon has left it in doubt
+	Drains  bool                 `cbor:"8,keyasint,omitempty"` // it knows Order.Drain, unlike a shim of release 0502f17
 }
 
 // Answer is that to an Order.
@@ -247,7 +248,7 @@ func (s *shim) greeting() Greeting {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := &s.spec.Program
-	g := Greeting{Job: s.spec.Job, Program: s.program, GID: s.spec.GID, Stdio: p.Stdio, Temp: []byte(p.Getenv("TMPDIR")), Yielded: s.leaving != nil}
+	g := Greeting{Job: s.spec.Job, Program: s.program, GID: s.spec.GID, Stdio: p.Stdio, Temp: []byte(p.Getenv("TMPDIR")), Yielded: s.leaving != nil, Drains: true}
 	for fd, kind := range p.Stdio {
 		if kind == jobapi.Pipe {
 			g.Pipes[fd] = s.ends.pipes[fd]
