@@ -26,7 +26,7 @@ func TestProcessState(t *testing.T) {
 	c.must("n1", "cp -r "+src+" /unum/bin && cd /unum/bin && for c in *.c; do gcc -w -pthread -o ${c%.c} $c || exit; done")
 	c.ownTemp("n1", "n2")
 	for name, f := range map[string]func(moves){"carried": stateIsCarried, "lost": stateIsLost, "refused": stateIsRefused,
-		"programs": programsKeepState, "copies": copiesAreNamed} {
+		"programs": programsKeepState, "copies": copiesAreNamed, "watched": psOpensNothing} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
 }
@@ -163,4 +163,13 @@ func copiesAreNamed(c moves) {
 	large := c.begin("large", "RUN sh -c 'truncate -s 2G /tmp/large; "+untilStop+"; rm /tmp/large'")
 	c.refuses("UNUM why "+large, 0, "cannot move "+large+": more than 1024 MiB in /tmp")
 	c.end("large", large)
+}
+
+// psOpensNothing: a job that watches a temporary directory gets no event from unum ps.
+func psOpensNothing(c moves) {
+	job := c.begin("watched", "RUN /usr/bin/python3 /unum/bin/watch.py")
+	c.must("n1", "UNUM ps")
+	if got := c.end("watched", job); got != "quiet\ncode 0\n" {
+		c.t.Errorf("%q", got)
+	}
 }

@@ -525,13 +525,13 @@ func (m *Manager) serveIO(ctx context.Context, from ids.Node, conn net.Conn) {
 const obstacleTime = 10 * time.Second
 
 // obstacles says of jobs whether they can move.
-func (m *Manager) obstacles(ctx context.Context, js []JobInfo) {
+func (m *Manager) obstacles(ctx context.Context, js []JobInfo, walk bool) {
 	ctx, cancel := context.WithTimeout(ctx, obstacleTime)
 	defer cancel()
 	for i := range js {
 		info := &js[i]
 		if j, _, _ := m.find(info.Record.Job); j != nil && info.Record.State == Running && ctx.Err() == nil {
-			why, holds := j.obstacle()
+			why, holds := j.obstacle(walk)
 			tied := holds.Tied
 			if len(js) == 1 { // a list must stay small
 				info.Risks = &holds.Risks
@@ -560,7 +560,7 @@ func (m *Manager) handleList(ctx context.Context, from ids.Node, req, data []byt
 		js = append(js, JobInfo{Record: ended, CPU: ended.CPU})
 	}
 	if r.Moves {
-		m.obstacles(ctx, js)
+		m.obstacles(ctx, js, r.Job != 0)
 	}
 	for i := range js {
 		r, most := &js[i].Record, listArgv/len(js)

@@ -457,8 +457,9 @@ func (j *job) leaveScratch() string {
 }
 
 // obstacle says why the job cannot move, whatever the other node is; "" if nothing shows. The survey
-// is empty if none was taken.
-func (j *job) obstacle() (why string, _ held.Survey) {
+// is empty if none was taken. Only with walk does it look through the temporary files: that takes long, and a job
+// that watches them notices.
+func (j *job) obstacle(walk bool) (why string, _ held.Survey) {
 	j.mu.Lock()
 	p, program, moving, dumped := j.proc, j.program, j.moving, j.waiting != nil
 	j.mu.Unlock()
@@ -479,7 +480,7 @@ func (j *job) obstacle() (why string, _ held.Survey) {
 	if err == nil {
 		_, err = nameless(holds)
 	}
-	if err == nil {
+	if err == nil && walk {
 		_, err = d.scratch(holds).Size()
 	}
 	if err != nil {

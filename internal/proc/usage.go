@@ -41,7 +41,7 @@ func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string
 	if j == nil {
 		return "it does not run here"
 	}
-	why, holds := j.obstacle()
+	why, holds := j.obstacle(false)
 	if why = cmp.Or(why, holds.Tied); why != "" {
 		return why
 	}

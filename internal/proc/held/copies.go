@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -129,13 +130,18 @@ func (p *process) isShell() bool {
 	return slices.Contains([]string{"sh", "bash", "dash", "zsh", "ksh"}, filepath.Base(exe))
 }
 
+// isJVMCounters reports whether it is the file of performance counters that a JVM locks, and no other process wants.
+func (f *File) isJVMCounters() bool {
+	return strings.HasPrefix(filepath.Base(filepath.Dir(string(f.Path))), "hsperfdata_")
+}
+
 // copied judges a descriptor of a named regular file in /tmp or /dev/shm.
 func (s *surveyor) copied(p *process, fd int, f *File, has string) error {
 	switch {
 	case f.Write && f.isDatabase():
 		return cannot("%s, an SQLite database, and SQLite refuses to write to a copy; keep it in the shared file system", has)
-	case locks(p, fd):
-		s.Risks.Copied = clip(has + " and locked, and a program may take the copy for a replaced file")
+	case locks(p, fd) && !f.isJVMCounters():
+		s.Risks.Add(has + " and locked, and a lock on the copy does not exclude programs that use the original")
 	case f.Read && !f.Write && fd != 0 && (fd < firstScriptFD || !p.isShell()):
 		s.Risks.Copied = clip(has + " for reading, and programs such as tar and tail -F take the copy for a replaced file")
 	}

@@ -67,6 +67,8 @@ func act(role string, words []string) error {
 		switch verb, arg, _ := strings.Cut(w, "="); verb {
 		case "read", "write", "both", "name":
 			err = keep(unix.Open(arg, map[string]int{"write": unix.O_WRONLY, "both": unix.O_RDWR, "name": unix.O_PATH}[verb]|unix.O_NOCTTY, 0))
+		case "lock":
+			err = unix.Flock(next-1, unix.LOCK_EX)
 		case "remove":
 			err = os.Remove(arg)
 		case "cd":

@@ -1,6 +1,7 @@
 package held
 
 import (
+	"os"
 	"strings"
 	"testing"
 
@@ -31,6 +32,16 @@ func TestRisksAt(t *testing.T) {
 		warnings, safe := c.risks.At(c.device)
 		if len(warnings) != c.warnings || safe != c.safe || !strings.Contains(strings.Join(warnings, "\n"), c.says) {
 			t.Errorf("%s: %q, safe: %v", name, warnings, safe)
+		}
+	}
+}
+
+func TestLockedTemporaryFileIsARisk(t *testing.T) {
+	for words, want := range map[string]bool{"both=@/tmp/a": true, "both=@/tmp/a lock": false, "both=@/tmp/hsperfdata_root/7 lock": true} {
+		dir := machine(t)
+		must(t, os.Mkdir(dir+"/tmp/hsperfdata_root", 0o755), os.WriteFile(dir+"/tmp/hsperfdata_root/7", nil, 0o600))
+		if warnings, safe := take(t, start(t, dir, words)).Risks.At(0); safe != want {
+			t.Errorf("%s: safe is %v, with %q", words, safe, warnings)
 		}
 	}
 }
