@@ -1,6 +1,7 @@
 package test
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"net"
@@ -74,11 +75,18 @@ func sleepersSleepOn(c moves) {
 	}
 }
 
-// timeoutsHold has a wait that is longer than the time between two checkpoints, and moves meanwhile.
+// timeoutsHold has waits that are longer than the time between two checkpoints, and moves meanwhile.
 func timeoutsHold(c moves) {
-	job := c.begin("timeouts", `RUN --checkpoint-every 1s perl -MIO::Poll -e 'open F, ">ready"; close F; $t = time; $n = IO::Poll->new->poll(4); print "$n ", time - $t >= 4, "\n"'`)
-	c.sh("n1", "UNUM migrate "+job+" n3") // on a slow machine it may have ended
-	if got := c.end("timeouts", job); got != "0 1\ncode 0\n" {
+	job := c.begin("timeouts", `RUN --checkpoint-every 1s perl -MIO::Poll -MTime::HiRes=clock_gettime,CLOCK_MONOTONIC -e 'open F, ">ready"; close F; `+
+		`do { $t = clock_gettime(CLOCK_MONOTONIC); $n = IO::Poll->new->poll(3); $t = clock_gettime(CLOCK_MONOTONIC) - $t; `+
+		`print "$n after $t s\n" if $n || $t < 3 } until -e "stop"'`)
+	until(c.t, "it has two checkpoints", moveMends, func() bool {
+		var s saved
+		out, _ := c.sh("n1", "UNUM checkpoint show --json "+job)
+		return json.Unmarshal([]byte(out), &s) == nil && s.Number >= 2
+	})
+	until(c.t, "it moves between two checkpoints", moveMends, func() bool { _, code := c.sh("n1", "UNUM migrate "+job+" n3"); return code == 0 })
+	if got := c.end("timeouts", job); got != "code 0\n" {
 		c.t.Errorf("%q", got)
 	}
 }

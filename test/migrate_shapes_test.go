@@ -31,6 +31,7 @@ func TestOrphansAndTerminalsMove(t *testing.T) {
 		slow                bool
 	}{
 		{"orphans", user + "/usr/bin/python3 /unum/bin/orphans.py", "changed: [] False []\ncode 7\n", false},
+		{"large-orphan", "RUN /usr/bin/python3 /unum/bin/large_orphan.py", "orphan True\nprogram True\ncode 0\n", false},
 		{"ptys", user + "/usr/bin/python3 /unum/bin/ptys.py 50", "terminals kept\ncode 7\n", false},
 		{"tmux", `RUN sh -c 'tmux -f /dev/null new -d "read word; echo got \$word > answer; tmux wait -S said; sleep 1000"; ` + untilStop +
 			`; tmux send hello Enter; tmux wait said; cat answer'`, "got hello\ncode 0\n", false},
