@@ -215,8 +215,8 @@ func (g *cgroup) followNice(program int) {
 // freezeLimit is how long the processes of a group may take to freeze.
 const freezeLimit = 5 * time.Second
 
-// freeze returns when no process of the group runs. Unlike SIGSTOP, no process can tell, and
-// unlike the freezer of version 1, SIGKILL still works.
+// freeze returns when no process of the group runs. It interrupts blocking calls as SIGSTOP does (see
+// waits.Keeper.Suspend), but no parent is told. Unlike with the freezer of version 1, SIGKILL still works.
 func (g *cgroup) freeze() error {
 	path := g.file("cgroup.freeze")
 	if path == "" {
