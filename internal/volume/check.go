@@ -399,6 +399,21 @@ func (v View) Paths(inos []ids.Inode) (at map[ids.Inode]string, err error) {
 		}
 		return true
 	})
+	// subdirs returns the names of a directory's subdirectories. It reads each directory once.
+	listed := map[ids.Inode]map[ids.Inode]string{}
+	subdirs := func(dir ids.Inode) map[ids.Inode]string {
+		if listed[dir] == nil {
+			listed[dir] = map[ids.Inode]string{}
+			lo := v.s.key(tagEntry, uint64(dir))
+			v.s.scan(lo, after(lo), func(k, val []byte) bool {
+				if len(val) == 12 && binary.BigEndian.Uint32(val[8:]) == sIFDIR {
+					listed[dir][ids.Inode(binary.BigEndian.Uint64(val))] = string(k[8:])
+				}
+				return true
+			})
+		}
+		return listed[dir]
+	}
 	// where returns the path of a directory, by its parents.
 	var where func(dir ids.Inode, depth int) (string, bool)
 	where = func(dir ids.Inode, depth int) (string, bool) {
@@ -410,14 +425,7 @@ func (v View) Paths(inos []ids.Inode) (at map[ids.Inode]string, err error) {
 		if !ok || depth > maxClimb {
 			return "", false
 		}
-		name := ""
-		lo := v.s.key(tagEntry, uint64(n.Attr.Parent))
-		v.s.scan(lo, after(lo), func(k, val []byte) bool {
-			if len(val) == 12 && ids.Inode(binary.BigEndian.Uint64(val)) == dir {
-				name = string(k[8:])
-			}
-			return name == ""
-		})
+		name := subdirs(n.Attr.Parent)[dir]
 		up, ok := where(n.Attr.Parent, depth+1)
 		if !ok || name == "" {
 			return "", false
