@@ -11,6 +11,9 @@ import (
 	"path/filepath"
 	"runtime/debug"
 
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/config"
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/daemon"
 	"github.com/unum-os/unum/internal/errs"
@@ -44,12 +47,49 @@ func unitObstacle(ctx context.Context, c node.Config) error {
 	return daemon.UnitObstacle(ctx, c.Exe)
 }
 
+// savedUnit returns the unit's saved configuration if this start would replace it, else nil.
+func savedUnit(ctx context.Context) (*daemon.Saved, error) {
+	if !daemon.Configured() || unitObstacle(ctx, node.Config{Socket: control.Path(), Exe: os.Getenv("UNUM_EXE")}) != nil {
+		return nil, nil
+	}
+	return daemon.ReadSaved()
+}
+
+// inherit takes the saved settings if the command line gives none, so that down and up -d
+// restart the same node.
+func (s *starting) inherit(saved *daemon.Saved) error {
+	if saved == nil || len(s.flags.Args()) > 0 || s.file != config.DefaultFile {
+		return nil
+	}
+	var was starting
+	var cmd cobra.Command
+	nodeFlags(&cmd, &was)
+	if err := cmd.ParseFlags(saved.Argv[2:]); err != nil {
+		return errs.Wrap(err, "read the node's saved settings", saved.File)
+	}
+	s.file, s.flags, s.env = was.file, was.flags, saved.Env
+	if s.log == defaultLog {
+		s.log = was.log
+	}
+	return nil
+}
+
+// mayFound refuses a new cluster in dir that would displace another directory's node from the unit.
+func mayFound(dir string, saved *daemon.Saved) error {
+	if saved == nil || filepath.Clean(saved.Dir) == filepath.Clean(dir) {
+		return nil
+	}
+	return errs.E(errs.Exists, "make a new cluster", dir, "%s runs the node in %s", daemon.Service, saved.Dir).
+		WithRemedy("add --dir %s; or, to make a new cluster, first: sudo rm %s", saved.Dir, saved.File)
+}
+
 // startUnit starts the node through systemd.
 func (s *starting) startUnit(ctx context.Context, c node.Config, spec daemon.Spec) (pid int, err error) {
 	if spec.Log, err = filepath.Abs(spec.Log); err != nil {
 		return 0, err
 	}
 	spec.Argv = append(spec.Argv, "--log-file", spec.Log)
+	spec.Env = s.env
 	if criu, set := os.LookupEnv("UNUM_CRIU"); set {
 		spec.Env = []string{"UNUM_CRIU=" + criu}
 	}

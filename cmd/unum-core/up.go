@@ -49,6 +49,7 @@ type starting struct {
 	peer   string      // of up --peer
 	role   record.Role // to become; 0: what the directory or the token says
 	guest  bool        // of join --no-store
+	env    []string    // inherited from the unit's last start
 	logTo  io.Writer   // nil: standard error
 }
 
@@ -428,6 +429,16 @@ func (s *starting) up(ctx context.Context) error {
 	} else if runs && s.peer != "" && s.lost == "" && len(s.flags.Args()) == 0 {
 		return meet(ctx, s.peer)
 	}
+	var saved *daemon.Saved
+	if s.detach {
+		var err error
+		if saved, err = savedUnit(ctx); err != nil {
+			return err
+		}
+		if err := s.inherit(saved); err != nil {
+			return err
+		}
+	}
 	super := daemon.NewNotifier()
 	c, err := s.load()
 	if err != nil {
@@ -435,7 +446,12 @@ func (s *starting) up(ctx context.Context) error {
 	}
 	if s.detach {
 		// A plain word rather than a log's; and systemd would start it again without these flags.
-		if err := hold(func() error { _, err := isNode(c); return err }); err != nil {
+		if err := hold(func() error {
+			if is, err := isNode(c); is || err != nil {
+				return err
+			}
+			return mayFound(c.Dir, saved)
+		}); err != nil {
 			return err
 		}
 		return s.background(ctx, c)

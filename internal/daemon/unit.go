@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -39,11 +40,19 @@ func UnitObstacle(ctx context.Context, exe string) error {
 	if err != nil || len(commands) == 0 {
 		return errors.New(Service + " is not installed, or is masked")
 	}
-	if program, _, _ := strings.Cut(commands[0], " "); !sameFile(program, exe) {
-		return fmt.Errorf("%s runs %s, not %s", Service, program, exe)
-	}
 	own, _ := os.ReadFile(dropIn)
-	if len(commands) > 1+len(execStarts(string(own))) {
+	return foreignCommand(commands, string(own), exe)
+}
+
+// foreignCommand refuses command lines that come neither from the package nor from our own drop-in.
+func foreignCommand(commands []string, own, exe string) error {
+	program, args, _ := strings.Cut(commands[0], " ")
+	switch {
+	case !sameFile(program, exe):
+		return fmt.Errorf("%s runs %s, not %s", Service, program, exe)
+	case strings.TrimSpace(args) != "up":
+		return fmt.Errorf("%s has an edited command line (start that with systemctl)", Service)
+	case len(commands) > 1+len(execStarts(own)):
 		return fmt.Errorf("a drop-in of %s sets its command line (start that with systemctl)", Service)
 	}
 	return nil
@@ -69,7 +78,7 @@ func execStarts(files string) (commands []string) {
 // dropInText makes the drop-in that runs argv with env once the file system of dir is mounted.
 func dropInText(argv, env []string, dir string) string {
 	var b strings.Builder
-	b.WriteString("# Written by unum up -d, join -d or witness -d; the next one replaces it.\n")
+	b.WriteString("# Written by unum up -d, join -d or witness -d; the next one with a setting flag replaces it.\n")
 	b.WriteString("# Put lasting settings into /etc/unum/unum.toml, or use systemctl edit unum.\n")
 	fmt.Fprintf(&b, "[Unit]\nRequiresMountsFor=%s\n\n[Service]\n", quote(dir))
 	for _, v := range env {
@@ -85,6 +94,52 @@ func dropInText(argv, env []string, dir string) string {
 // quote makes one word of a unit file, in which systemd expands no specifier.
 func quote(s string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, "%", "%%", "\n", `\n`, "\r", `\r`).Replace(s) + `"`
+}
+
+// Saved is what the last StartUnit has configured.
+type Saved struct {
+	File      string // that holds it
+	Argv, Env []string
+	Dir       string
+}
+
+// ReadSaved returns the configuration of the last StartUnit; nil if there is none.
+func ReadSaved() (*Saved, error) {
+	text, err := os.ReadFile(dropIn)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return parseDropIn(string(text))
+}
+
+// parseDropIn inverts dropInText. It refuses a file whose settings it would not write back unchanged.
+func parseDropIn(text string) (*Saved, error) {
+	s := &Saved{File: dropIn}
+	word := regexp.MustCompile(`"((?:[^"\\]|\\.)*)"`)
+	unquote := strings.NewReplacer(`\\`, `\`, `\"`, `"`, "%%", "%", `\n`, "\n", `\r`, "\r")
+	for line := range strings.Lines(text) {
+		key, value, _ := strings.Cut(line, "=")
+		for _, m := range word.FindAllStringSubmatch(value, -1) {
+			switch w := unquote.Replace(m[1]); {
+			case key == "RequiresMountsFor":
+				s.Dir = w
+			case key == "Environment":
+				s.Env = append(s.Env, w)
+			case key == "ExecStart" && len(s.Argv) == 0:
+				s.Argv = []string{w}
+			case key == "ExecStart":
+				s.Argv = append(s.Argv, strings.ReplaceAll(w, "$$", "$"))
+			}
+		}
+	}
+	settings := func(text string) string { _, s, _ := strings.Cut(text, "\n[Unit]\n"); return s }
+	if len(s.Argv) < 2 || settings(text) != settings(dropInText(s.Argv, s.Env, s.Dir)) {
+		return nil, errs.E(errs.Invalid, "read the node's saved settings", dropIn, "the file was edited").
+			WithRemedy("sudo systemctl start unum; or remove the file and give all settings again")
+	}
+	return s, nil
 }
 
 // StartUnit is Start by way of Service, which it also enables, so that every boot runs s.Argv
