@@ -39,8 +39,8 @@ the cluster refuses them from then on. The command asks for confirmation, unless
 given. If it is interrupted, run it again.
 
 It prints the files whose content no survivor has, one per line. Exit code 0: there are
-none; 4: some files or volumes are lost, and the rest is back; 8: the cluster is back,
-but not all files could be checked (12: both); 125: the recovery was refused or did not finish.`,
+none; 4: some files or volumes are lost or damaged, and the rest is back; 8: the cluster is
+back, but not all files could be checked (12: both); 125: the recovery was refused or did not finish.`,
 		Example: "  sudo unum recover n2 n3\n  sudo unum recover --yes beta gamma delta > lost-files",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -58,6 +58,7 @@ but not all files could be checked (12: both); 125: the recovery was refused or 
 			fmt.Fprintf(os.Stderr, "unum: lost: %s\nunum: surviving: %s\n", lost, strings.Join(r.Survivors, ", "))
 			fmt.Fprintln(os.Stderr, "unum: warning: the last writes that the lost nodes acknowledged may be missing, and files that programs have open in /unum will give errors")
 			fmt.Fprintln(os.Stderr, "unum: warning: the lost nodes must stay off; the cluster will refuse them, and this cannot be undone")
+			fmt.Fprintln(os.Stderr, "unum: warning: recently revoked tokens and removed users may be valid again")
 			for _, w := range r.Warnings {
 				fmt.Fprintf(os.Stderr, "unum: warning: %s\n", w)
 			}
@@ -149,6 +150,7 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 		inode            uint64
 	}
 	lost := map[file]bool{}
+	damaged := false
 	err := cli.Ask(ctx, control.Path(), func(c *api.Client) error {
 		s, err := c.Volumes.Check(ctx, &api.CheckRequest{Volumes: r.Volumes, All: true})
 		for err == nil {
@@ -168,8 +170,9 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 					fmt.Println(pathLine(string(f.Path)))
 				}
 			default:
-				if f.State == "unknown" {
+				if f.State != "mended" && !f.Harmless {
 					code |= fsckCodes[f.State]
+					damaged = damaged || f.State == "left"
 				}
 				fmt.Fprintf(os.Stderr, "unum: %s\n", pathLine(f.Text))
 			}
@@ -185,6 +188,9 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 	}
 	if len(lost) > 0 {
 		fmt.Fprintf(os.Stderr, "unum: no survivor has all the content of %s, listed above; restore each from a backup or remove it\n", many(uint64(len(lost)), "file", "files"))
+	}
+	if damaged {
+		fmt.Fprintln(os.Stderr, "unum: some metadata is damaged, as reported above\n  try: sudo unum fsck")
 	}
 	switch {
 	case code&fsckCodes["unknown"] != 0:

@@ -12,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/block"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/record"
 	"github.com/unum-os/unum/internal/volume"
@@ -346,6 +347,7 @@ func (c *check) tell(ctx context.Context, v record.Volume, files map[fileID]*dam
 	}
 	type named struct{ snapshot, path string }
 	at := map[fileID]named{}
+	removed := map[fileID]bool{} // but possibly still open; a file below a damaged directory has no path either
 	err := c.n.lookAt(v.ID, func(now volume.View) error {
 		left := slices.Collect(maps.Keys(files))
 		find := func(view volume.View, snapshot string, which func(fileID) bool) error {
@@ -375,6 +377,10 @@ func (c *check) tell(ctx context.Context, v record.Volume, files map[fileID]*dam
 				err = find(now.At(s), s.Name, func(f fileID) bool { return f.snapshot >= s.ID })
 			}
 		}
+		for _, f := range left {
+			a, aerr := now.GetAttr(f.ino)
+			removed[f] = aerr == nil && a.Nlink == 0 || errs.Has(aerr, errs.NotFound)
+		}
 		return errors.Join(err, serr)
 	})
 	if err != nil {
@@ -390,13 +396,13 @@ func (c *check) tell(ctx context.Context, v record.Volume, files map[fileID]*dam
 		}
 		who := c.subject(ctx, v, n.snapshot, n.path, id.ino)
 		lost := f.bytes
-		if n.path == "" { // a removed file that was still open
+		if removed[id] {
 			lost = 0
 		}
 		say := func(state, remedy, format string, args ...any) {
 			if err == nil {
 				err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(n.snapshot), Path: []byte(c.path(ctx, v, n.snapshot, n.path)), Inode: uint64(id.ino), Lost: lost,
-					Text: api.Text(who + ": " + fmt.Sprintf(format, args...)), Remedy: remedy, State: state}})
+					Text: api.Text(who + ": " + fmt.Sprintf(format, args...)), Remedy: remedy, State: state, Harmless: lost == 0 && state != stateUnknown}})
 			}
 		}
 		if f.bytes > 0 {

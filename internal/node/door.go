@@ -37,7 +37,7 @@ func (n *Node) permitted(p identity.Peer, what string) error {
 		if slices.Contains(toStrangers, what) {
 			return nil
 		}
-		n.strangers.meet(p.Node)
+		n.strangers.meet(p)
 		return errs.E(errs.Unavailable, "", "", "%v is not known here yet", p.Node)
 	}
 	if permit(p.Role, what) {

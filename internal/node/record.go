@@ -309,6 +309,13 @@ func (g *registry) take() (ids.Job, bool) {
 	return g.next - 1, true
 }
 
+// dropRange gives up the unused IDs, whose grant a recovered cluster state may lack.
+func (g *registry) dropRange() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.next = g.last
+}
+
 // numbers sees to it that this node owns so many pages of process numbers, if there are as
 // many, and returns all that it owns.
 func (g *registry) numbers(ctx context.Context, pages, below uint32) ([]uint32, error) {

@@ -104,11 +104,13 @@ func (n *Node) planRecovery(ctx context.Context, names []string) (*recovery, err
 	if err := n.confirmLost(ctx, r.lost, true); err != nil {
 		return nil, err
 	}
+	repeated := !slices.ContainsFunc(r.lost, func(p ids.Node) bool { return !n.fenced(p) })
 	if err := r.findSurvivors(ctx); err != nil {
 		return nil, err
 	}
-	// A recovery that has begun is finished even if its groups have leaders by now.
-	begun := slices.ContainsFunc(r.lost, n.fenced)
+	// A recovery that has begun is finished even if its groups have leaders by now. The nodes
+	// that an earlier recovery has removed do not justify declaring others lost.
+	begun := repeated || slices.ContainsFunc(r.lost, func(p ids.Node) bool { return n.fenced(p) && (*n.known.Load())[p].State.Belongs() })
 	err := r.await(ctx, func() (string, error) {
 		if err := r.survey(ctx, survivorRequest{}); err != nil {
 			return "", err
@@ -247,6 +249,10 @@ func (r *recovery) findSurvivors(ctx context.Context) error {
 		}) {
 			return err
 		}
+	}
+	if later := n.strangers.running(n.isKnown); len(later) > 0 {
+		return errs.E(errs.Invalid, "", "", "%v is running and joined later than this node's cluster state, so it has more recent data", later[0]).
+			WithRemedy("if it is a storage node: sudo unum down here, then unum recover there, naming %v as lost too; otherwise stop it and repeat this command after %v", n.id, forgottenAfter)
 	}
 	for _, p := range r.lost {
 		if _, known := (*n.known.Load())[p]; !known {
@@ -437,6 +443,11 @@ func (r *recovery) remove(ctx context.Context) (waiting string, err error) {
 		err = n.refreshMembers()
 	}
 	known := *n.known.Load()
+	// The lost nodes may have granted job IDs that no survivor knows of. Skipping them precedes
+	// the removal so that a repeated recovery neither omits it nor does it again.
+	if err == nil && !r.lossless && slices.ContainsFunc(r.lost, func(p ids.Node) bool { return known[p].State.Belongs() }) {
+		_, err = n.record.do(ctx, record.Command{GrantJobs: record.MaxGrant})
+	}
 	update := func(p ids.Node, s record.State) {
 		if err == nil { // as root of this node, who alone can ask for a recovery
 			_, err = n.record.do(ctx, record.Command{Who: principal.Principal{Node: n.id}, UpdateMember: &record.UpdateMember{Node: p, State: s}})

@@ -222,6 +222,29 @@ func TestRecoverOneOfThree(t *testing.T) {
 			}
 		}
 	}
+
+	// The finished recovery does not permit another one while the cluster has a majority.
+	n5, _, stop := join(t, f.ctx, n3, record.RoleClient)
+	stop()
+	if _, err := f.recover(3, true, n5.id.String()); !errs.Has(err, errs.Invalid) || !strings.Contains(err.Error(), "needs no recovery") || n3.fenced(n5.id) {
+		t.Errorf("recovery of a healthy cluster: %v", err)
+	}
+}
+
+// A survivor that was off while another node joined must not impose its old state.
+func TestRecoverBehindLaterMember(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, record.RoleStore, record.RoleStore)
+	voters(t, f.node[3], 1, 2, 3)
+	f.stop(3)
+	n4, _, _ := join(t, f.ctx, f.node[1], record.RoleStore)
+	await(t, "n4 knows n3", func() bool { return n4.isKnown(n4.id) && n4.isKnown(3) })
+	f.stop(1, 2)
+	f.start(3)
+	n3, began := f.node[3], time.Now()
+	await(t, "n4 contacts n3", func() bool { return len(n3.strangers.running(n3.isKnown)) > 0 })
+	t.Logf("n4 contacted n3 after %v", time.Since(began))
+	f.refuses(3, errs.Invalid, "n4 is running and joined later", "n1", "n2")
 }
 
 // Three of five nodes are lost. The recovery runs on a survivor that has missed files and a whole
@@ -329,12 +352,19 @@ func TestRecoverWithoutVoters(t *testing.T) {
 		}
 	})
 	f.refuses(5, errs.Invalid, "surviving storage node", "n1", "n2", "n3")
+	jobs := f.node[4].jobs
+	jobs.mu.Lock()
+	jobs.next, jobs.last = 5001, 6001 // a grant that only the lost nodes have stored
+	jobs.mu.Unlock()
 	r, err := f.recover(4, true, "n1", "n2", "n3")
 	if err != nil || !slices.Equal(r.Volumes, []string{"root"}) || !slices.Equal(r.LostVolumes, []string{"v"}) ||
 		len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "no machine can join") {
 		t.Fatalf("%v, %v", r, err)
 	}
 	n4 := f.node[4]
+	if id, err := jobs.NewID(f.ctx); err != nil || id <= record.MaxGrant {
+		t.Errorf("the first job ID after the recovery is %d, %v", id, err)
+	}
 	if _, err := n4.venus.Lookup(f.ctx, fusefs.Caller{}, ids.RootInode, "small"); err != nil {
 		t.Error(err)
 	}

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -36,6 +37,7 @@ const (
 // stranger is one of them.
 type stranger struct {
 	first, last time.Time // when it was met
+	shown       time.Time // when it last showed its certificate; zero: it was only dialled
 	nobody      time.Time // when that was found; zero: not yet
 }
 
@@ -51,7 +53,8 @@ func newStrangers() *strangers {
 }
 
 // meet notes a stranger, and reports whether it may be somebody.
-func (s *strangers) meet(p ids.Node) bool {
+func (s *strangers) meet(peer identity.Peer) bool {
+	p := peer.Node
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -67,6 +70,9 @@ func (s *strangers) meet(p ids.Node) bool {
 		s.by[p] = x
 	}
 	x.last = now
+	if peer.Role != "" {
+		x.shown = now
+	}
 	if !x.nobody.IsZero() {
 		return false
 	}
@@ -92,6 +98,19 @@ func (s *strangers) waiting(known func(ids.Node) bool) bool {
 		}
 	}
 	return any
+}
+
+// running returns the strangers that have shown a certificate recently and may be members.
+func (s *strangers) running(known func(ids.Node) bool) (nodes []ids.Node) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for p, x := range s.by {
+		if time.Since(x.shown) <= forgottenAfter && x.nobody.IsZero() && !known(p) {
+			nodes = append(nodes, p)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
 }
 
 // judge finds those to be nobody that were met before a read barrier began, and
@@ -137,7 +156,7 @@ func (n *Node) allowed(p identity.Peer) bool {
 	}
 	m, ok := n.believed(p.Node)
 	if !ok {
-		return n.strangers.meet(p.Node)
+		return n.strangers.meet(p)
 	}
 	if p.Role != "" && m.Joined != 0 && (m.Key != p.Key || m.Role.String() != string(p.Role)) {
 		return false

@@ -101,35 +101,35 @@ func TestStrangers(t *testing.T) {
 	s := newStrangers()
 	nobody := func(ids.Node) bool { return false }
 	before := time.Now().Add(-time.Second)
-	if !s.meet(7) {
+	if !s.meet(identity.Peer{Node: 7}) {
 		t.Fatal("refused at first sight")
 	}
-	if got := s.judge(before, nobody); len(got) != 0 || !s.meet(7) {
+	if got := s.judge(before, nobody); len(got) != 0 || !s.meet(identity.Peer{Node: 7}) {
 		t.Fatalf("judged by what was read before it came: %v", got)
 	}
 	after := time.Now().Add(time.Second)
 	if got := s.judge(after, func(ids.Node) bool { return true }); len(got) != 0 {
 		t.Fatalf("a member is nobody: %v", got)
 	}
-	if got := s.judge(after, nobody); !slices.Equal(got, []ids.Node{7}) || s.meet(7) {
+	if got := s.judge(after, nobody); !slices.Equal(got, []ids.Node{7}) || s.meet(identity.Peer{Node: 7}) {
 		t.Fatalf("not refused: %v", got)
 	}
 	if s.waiting(nobody) {
 		t.Error("it is looked up again")
 	}
 	s.by[7].nobody = time.Now().Add(-2 * refusedFor)
-	if !s.meet(7) || !s.waiting(nobody) {
+	if !s.meet(identity.Peer{Node: 7}) || !s.waiting(nobody) {
 		t.Error("refused for good")
 	}
 	if s.waiting(func(ids.Node) bool { return true }) || len(s.by) != 0 {
 		t.Error("a member is looked up")
 	}
 	for i := range maxStrangers {
-		if !s.meet(ids.Node(i + 10)) {
+		if !s.meet(identity.Peer{Node: ids.Node(i + 10)}) {
 			t.Fatalf("stranger %d is refused", i)
 		}
 	}
-	if s.meet(9) || !s.meet(10) {
+	if s.meet(identity.Peer{Node: 9}) || !s.meet(identity.Peer{Node: 10}) {
 		t.Error("their number is not bounded")
 	}
 	for _, x := range s.by {

@@ -95,6 +95,9 @@ func (n *Node) forgetGroup(g ids.Group) error {
 		}
 		return nil
 	}
+	if n.jobs != nil {
+		n.jobs.dropRange()
+	}
 	n.roster.Lock()
 	n.revision = 0
 	n.roster.Unlock()

@@ -6773,10 +6773,11 @@ type Fault struct {
 	Snapshot      string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"` // empty: the present
 	Path          []byte                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`         // of the file or directory; empty if it is not known, or not about one
 	Inode         uint64                 `protobuf:"varint,4,opt,name=inode,proto3" json:"inode,omitempty"`
-	Text          string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`     // a sentence that has the path in it
-	Remedy        string                 `protobuf:"bytes,6,opt,name=remedy,proto3" json:"remedy,omitempty"` // what to do
-	State         string                 `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`   // left, mended; or unknown: a node did not answer
-	Lost          uint64                 `protobuf:"varint,8,opt,name=lost,proto3" json:"lost,omitempty"`    // bytes of the file of which no node has a good copy; 0 for a removed file
+	Text          string                 `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`          // a sentence that has the path in it
+	Remedy        string                 `protobuf:"bytes,6,opt,name=remedy,proto3" json:"remedy,omitempty"`      // what to do
+	State         string                 `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`        // left, mended; or unknown: a node did not answer
+	Lost          uint64                 `protobuf:"varint,8,opt,name=lost,proto3" json:"lost,omitempty"`         // bytes of the file of which no node has a good copy; 0 for a removed file
+	Harmless      bool                   `protobuf:"varint,9,opt,name=harmless,proto3" json:"harmless,omitempty"` // no data is missing: other nodes have a good copy, or the file was removed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6865,6 +6866,13 @@ func (x *Fault) GetLost() uint64 {
 		return x.Lost
 	}
 	return 0
+}
+
+func (x *Fault) GetHarmless() bool {
+	if x != nil {
+		return x.Harmless
+	}
+	return false
 }
 
 type CheckedVolume struct {
@@ -9050,7 +9058,7 @@ const file_unum_proto_rawDesc = "" +
 	"\rCheckResponse\x12\x14\n" +
 	"\x05doing\x18\x01 \x01(\tR\x05doing\x12$\n" +
 	"\x05fault\x18\x02 \x01(\v2\x0e.unum.v1.FaultR\x05fault\x12.\n" +
-	"\x06volume\x18\x03 \x01(\v2\x16.unum.v1.CheckedVolumeR\x06volume\"\xbb\x01\n" +
+	"\x06volume\x18\x03 \x01(\v2\x16.unum.v1.CheckedVolumeR\x06volume\"\xd7\x01\n" +
 	"\x05Fault\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x12\n" +
@@ -9059,7 +9067,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x04text\x18\x05 \x01(\tR\x04text\x12\x16\n" +
 	"\x06remedy\x18\x06 \x01(\tR\x06remedy\x12\x14\n" +
 	"\x05state\x18\a \x01(\tR\x05state\x12\x12\n" +
-	"\x04lost\x18\b \x01(\x04R\x04lost\"}\n" +
+	"\x04lost\x18\b \x01(\x04R\x04lost\x12\x1a\n" +
+	"\bharmless\x18\t \x01(\bR\bharmless\"}\n" +
 	"\rCheckedVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05files\x18\x02 \x01(\x04R\x05files\x12\x16\n" +
