@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/cli"
+	"github.com/unum-os/unum/internal/criu/ptrace"
 	"github.com/unum-os/unum/internal/daemon"
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
@@ -180,6 +181,9 @@ func hold(do func() error) error {
 // waits as long, and must finish although the other nodes are off.
 const readyLimit = 30 * time.Second
 
+// dumpLimit is how long a daemon that hands over waits for a dump to let go of CRIU.
+const dumpLimit = 2 * time.Second
+
 // windDown waits until the daemon is told to end, and does with mount and jobs what the cause
 // calls for. It ends the process if the next daemon takes both over. run is the node's context.
 func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace, drain <-chan os.Signal) {
@@ -189,6 +193,8 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace,
 			return
 		}
 		log.Info("the mount and the commands are left to the next daemon", "for", fusefs.KeepFor)
+		time.AfterFunc(dumpLimit, func() { os.Exit(code) })
+		ptrace.Pause()
 		os.Exit(code) // all locks go at once, and nothing is taken down
 	}
 	moveJobs := func(reason string) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync"
 	"time"
 	"unsafe"
 
@@ -31,8 +32,20 @@ const restartSys = 512
 
 var errRunning = errors.New("the tracer is not waiting")
 
+// borrowing is locked for reading during each Borrow.
+var borrowing sync.RWMutex
+
+// Pause waits until no tracer is borrowed, and holds back Borrow until resume is called. A process calls it before it
+// exits: its end kills a borrowed tracer, which then cannot undo what it has done to its own tracees.
+func Pause() (resume func()) {
+	borrowing.Lock()
+	return borrowing.Unlock
+}
+
 // Borrow calls f while a single-threaded tracer is blocked in recv or wait4. The tracer then continues to wait.
 func Borrow(pid int, f func(*Proxy) error) error {
+	borrowing.RLock()
+	defer borrowing.RUnlock()
 	for began := time.Now(); ; time.Sleep(time.Since(began) / 4) {
 		err := Trace(pid, func(t *Tracee) error { return t.lend(f) })
 		if err != errRunning || time.Since(began) > stopLimit {
