@@ -45,7 +45,7 @@ RACE = $(addprefix ./internal/,rpc member group segment block vice)
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -short -count=1 -p 3 $(RACE)
 
-SCRIPTS = .ci/run scripts/test scripts/torture scripts/deps test/guests/mkimage
+SCRIPTS = .ci/run scripts/test scripts/torture scripts/deps test/guests/mkimage internal/node/testdata/make-sample internal/backup/testdata/0502f17/list.sh
 lint:
 	@test -z "$$(gofmt -l .)" || { echo "gofmt:"; gofmt -l .; exit 1; }
 	scripts/proto --check
