@@ -380,7 +380,7 @@ func (c *cluster) workFollows(node, other string) {
 	defer c.must(node, "kill "+pid)
 	where := func(want string) {
 		c.t.Helper()
-		await(c.t, node+" works in "+want, 10*time.Second, func() bool {
+		until(c.t, node+" works in "+want, 10*time.Second, func() bool {
 			return strings.TrimSpace(c.must(node, "readlink /proc/"+pid+"/cwd")) == want
 		})
 	}
@@ -406,11 +406,11 @@ func (c *cluster) mountsFollow(node, other string) {
 		mount --bind . /run/bound && mount -t tmpfs none over && echo mounted > over/g
 		./prog 600 >&- 2>&- & echo $!`))
 	defer c.must(node, "kill "+pid+"; umount /run/bound")
-	await(c.t, "the program runs", 10*time.Second, func() bool {
+	until(c.t, "the program runs", 10*time.Second, func() bool {
 		return strings.TrimSpace(c.must(node, "readlink /proc/"+pid+"/exe")) == "/unum/below/a/b/prog"
 	})
 	c.must(other, "cd /unum/below && mv a c && echo new > c/b/f && mkdir -p a/b && echo another > a/b/f")
-	await(c.t, "all of it has the new path", 10*time.Second, func() bool {
+	until(c.t, "all of it has the new path", 10*time.Second, func() bool {
 		return c.must(node, "readlink /proc/"+pid+"/exe /proc/"+pid+"/cwd") == "/unum/below/c/b/prog\n/unum/below/c/b\n"
 	})
 	const look = "cat /run/bound/f /proc/$PID/cwd/f /unum/below/c/b/over/g /unum/below/a/b/f"

@@ -87,7 +87,7 @@ func outlive(t *testing.T, c *cluster, node string) (late []string, away time.Du
 			}
 		}
 	}()
-	await(t, "all commands run", time.Minute, func() bool { return count("begun") == each*len(kinds) })
+	until(t, "all commands run", time.Minute, func() bool { return count("begun") == each*len(kinds) })
 	exists := func(name string) bool {
 		_, err := os.Stat(filepath.Join(dir, name))
 		return err == nil
@@ -98,7 +98,7 @@ func outlive(t *testing.T, c *cluster, node string) (late []string, away time.Du
 			until [ -e `+dir+`/back ]; do sleep 0.05; done
 			{ cat <&3; cat <&4; ls; head -c 5 n1/fs/etc/passwd; } >`+dir+`/held 2>&1`)
 	})
-	await(t, "somebody is in /unum/@", time.Minute, func() bool { return exists("holds") })
+	until(t, "somebody is in /unum/@", time.Minute, func() bool { return exists("holds") })
 	_, said, code := c.unum(time.Minute, "lab", "restart", "--name", c.name, node)
 	for line := range strings.Lines(said) {
 		if after, ok := strings.CutSuffix(line, "  "+node+" is healthy\n"); ok {

@@ -118,7 +118,7 @@ func signalMarked(t *testing.T, mark string, sig unix.Signal) {
 		}
 		n++
 		if sig == unix.SIGSTOP {
-			await(t, "all threads stand still", time.Minute, func() bool { return standsStill(pid) })
+			until(t, "all threads stand still", time.Minute, func() bool { return standsStill(pid) })
 		}
 	}
 	if n == 0 {
@@ -173,7 +173,7 @@ func TestProgramsGoOnBeforeTheDaemon(t *testing.T) {
 	// when its program goes on.
 	all := func(from int64, begun bool) {
 		t.Helper()
-		await(t, "all is looked at", time.Minute, func() bool {
+		until(t, "all is looked at", time.Minute, func() bool {
 			mu.Lock()
 			defer mu.Unlock()
 			ways := map[string]bool{}
@@ -269,7 +269,7 @@ func TestClusterPauses(t *testing.T) {
 		ends <- end{"command", out, errOut}
 	}()
 	for _, n := range []string{"n1", "n2", "n3"} {
-		await(t, n+" writes", time.Minute, func() bool { return c.run(n, "test -s /unum/"+n).code == 0 })
+		until(t, n+" writes", time.Minute, func() bool { return c.run(n, "test -s /unum/"+n).code == 0 })
 	}
 	for i, d := range pauses {
 		c.must("n1", "true")
@@ -277,7 +277,7 @@ func TestClusterPauses(t *testing.T) {
 		time.Sleep(d) // this is the fault
 		c.lab("resume", "n1", "n2", "n3")
 		sizes := c.must("n1", "cat /unum/n1 /unum/n2 /unum/n3 | wc -c")
-		await(t, "they write again", time.Minute, func() bool { return c.must("n1", "cat /unum/n1 /unum/n2 /unum/n3 | wc -c") != sizes })
+		until(t, "they write again", time.Minute, func() bool { return c.must("n1", "cat /unum/n1 /unum/n2 /unum/n3 | wc -c") != sizes })
 		t.Logf("%d: %v", i+1, d)
 	}
 	c.must("n1", "touch /unum/stop")

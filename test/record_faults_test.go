@@ -101,7 +101,7 @@ func (s *recStorm) killDaemon(victims []string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	await(s.t, "the daemon of "+victims[0]+" is gone", time.Minute, func() bool {
+	until(s.t, "the daemon of "+victims[0]+" is gone", time.Minute, func() bool {
 		st, err := l.Status(s.t.Context())
 		return err == nil && st.Nodes[slices.Index(s.nodes, victims[0])].Daemon == "ended"
 	})

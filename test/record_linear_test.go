@@ -86,11 +86,11 @@ func recStaleIsSeen(t *testing.T, c *cluster, nodes []string) {
 			return !slices.ContainsFunc(nodes, func(n string) bool { return !rec.answers(n, after) })
 		}
 	}
-	await(t, "all nodes answer", recMends, all(rec.from))
+	until(t, "all nodes answer", recMends, all(rec.from))
 	c.lab("cut", nodes[0])
 	// Into the next epoch of keys, of which the node can know nothing.
 	cut := linNow()
-	await(t, "all nodes answer, each for itself", recMends, all(cut+int64(recEpoch)))
+	until(t, "all nodes answer, each for itself", recMends, all(cut+int64(recEpoch)))
 	c.lab("heal")
 	for _, p := range ps {
 		if err := p.stop(); err != nil {
@@ -167,6 +167,6 @@ func recAgree(t *testing.T, c *cluster, nodes []string) {
 		}
 		return true
 	}
-	await(t, "all nodes have applied the same", recMends, same)
+	until(t, "all nodes have applied the same", recMends, same)
 	t.Logf("all nodes agree: %v", digests[nodes[0]])
 }

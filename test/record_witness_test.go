@@ -142,13 +142,13 @@ func TestTwoAndAWitness(t *testing.T) {
 		}
 	}
 	for i, v := range victims {
-		await(t, "all nodes are healthy", recMends, c.healthy)
+		until(t, "all nodes are healthy", recMends, c.healthy)
 		for _, n := range storing { // who reads a block that it lacks has it
 			c.must(n, "cd /unum && { [ ! -e sums ] || sha256sum --quiet -c sums; }")
 		}
 		now := linNow()
 		for _, n := range storing {
-			await(t, n+" writes", recMends, func() bool { _, _, ok := gaps(load[n], now, now); return ok })
+			until(t, n+" writes", recMends, func() bool { _, _, ok := gaps(load[n], now, now); return ok })
 		}
 		time.Sleep(time.Duration(rng.Int64N(int64(time.Second)))) // a moment by chance
 		from := linNow()
@@ -156,11 +156,11 @@ func TestTwoAndAWitness(t *testing.T) {
 		dead := linNow()
 		for _, n := range storing {
 			if n == v {
-				await(t, "the worker of "+n+" is gone", time.Minute, load[n].ended)
+				until(t, "the worker of "+n+" is gone", time.Minute, load[n].ended)
 				continue
 			}
 			var record, file time.Duration
-			await(t, n+" writes while "+v+" is dead", recMends, func() (ok bool) { record, file, ok = gaps(load[n], from, dead); return ok })
+			until(t, n+" writes while "+v+" is dead", recMends, func() (ok bool) { record, file, ok = gaps(load[n], from, dead); return ok })
 			// What is too long for the log needs its own copies, and has them when all was well again.
 			c.must(n, fmt.Sprintf("cd /unum && f=long%d-%s && head -c 1000000 /dev/urandom > $f && sync $f && sha256sum $f >> sums && sha256sum --quiet -c sums", i, n))
 			t.Logf("death %d: %s; no put of %s was acknowledged for %.2f s, no file written for %.2f s", i+1, v, n, record.Seconds(), file.Seconds())

@@ -25,9 +25,3 @@ func until(t *testing.T, what string, limit time.Duration, ok func() bool) {
 		t.Fatalf("not within %v: %s", limit, what)
 	}
 }
-
-// await is until.
-func await(t *testing.T, what string, limit time.Duration, ok func() bool) {
-	t.Helper()
-	until(t, what, limit, ok)
-}
