@@ -107,7 +107,7 @@ func (m Member) revive() string {
 	case m.Displaced > m.ID || m.Successor != 0:
 		return ""
 	}
-	return "unum up on " + m.name()
+	return "unum up -d on " + m.name()
 }
 
 // astray reports whether a dead member may be at another address: nothing says why it is
@@ -484,12 +484,12 @@ func (d *decision) members() {
 			continue
 		}
 		if !d.alive(m.ID) && m.Displaced > m.ID {
-			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; else unum up there", m.ID, m.Displaced),
+			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; else unum up -d there", m.ID, m.Displaced),
 				"%s is gone: %s answers at its address", m.name(), d.member(m.Displaced).name())
 			continue
 		}
 		if !d.alive(m.ID) && m.Successor != 0 {
-			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; else unum up there", m.ID, m.Successor),
+			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; else unum up -d there", m.ID, m.Successor),
 				"%s is %s; %v came after it at its address", m.name(), m.silence(), d.member(m.Successor).name())
 			continue
 		}
@@ -501,7 +501,7 @@ func (d *decision) members() {
 			continue
 		}
 		if !d.alive(m.ID) {
-			remedy := "unum up on " + m.name()
+			remedy := "unum up -d on " + m.name()
 			if !m.Refuses {
 				remedy += ", or see why the network does not reach it"
 			}

@@ -78,7 +78,7 @@ func TestDecide(t *testing.T) {
 		{"two nodes", func(in *Input) { in.shrink(2) }, []string{"two-nodes cluster;the death of either;unum token"}},
 		{"two nodes and a witness", func(in *Input) { in.Members[2].Stores, in.Members[2].Witness = false, true }, nil},
 		{"one of three is dead", func(in *Input) { in.die(3, 14*time.Second); in.bury() },
-			[]string{"member-dead n3;n3 (c) is silent for 14s;unum up on n3 (c)", "no-replacement group 1;n3 (c) votes in group 1;add a storing node", "no-replacement group 2;"}},
+			[]string{"member-dead n3;n3 (c) is silent for 14s;unum up -d on n3 (c)", "no-replacement group 1;n3 (c) votes in group 1;add a storing node", "no-replacement group 2;"}},
 		{"one of three is dead and another could vote", func(in *Input) { in.die(3, time.Minute); in.grow() }, []string{"member-dead n3;"}},
 		{"another is in its place", func(in *Input) { in.die(3, time.Second); in.Members[2].Displaced = 4; in.grow() },
 			[]string{"member-dead n3;n3 (c) is gone: n4 (hostn4) answers at its address;unum remove n3"}},
@@ -90,13 +90,13 @@ func TestDecide(t *testing.T) {
 			in.Members[1].Successor = 3
 			in.Groups[0].Leader = 0
 		}, []string{"no-quorum group 1;bring back what the missing ones had on their disks: of two voters both must be up;sudo unum recover n2", "member-dead n2;", "two-nodes cluster;"}},
-		{"another has moved to its address", func(in *Input) { in.die(3, time.Second); in.Members[2].Displaced = 2; in.grow() }, []string{"member-dead n3;n3 (c) is silent for 1s;unum up on n3 (c)"}},
+		{"another has moved to its address", func(in *Input) { in.die(3, time.Second); in.Members[2].Displaced = 2; in.grow() }, []string{"member-dead n3;n3 (c) is silent for 1s;unum up -d on n3 (c)"}},
 		{"nobody listens there", func(in *Input) {
 			in.die(3, time.Second)
 			in.Members[2].Addr, in.Members[2].Refuses = "c:7400", true
 			in.grow()
 		},
-			[]string{"member-dead n3;nobody listens at c:7400;unum up on n3 (c)"}},
+			[]string{"member-dead n3;nobody listens at c:7400;unum up -d on n3 (c)"}},
 		{"there is no answer", func(in *Input) { in.die(3, time.Second); in.Members[2].Addr = "c:7400"; in.grow() },
 			[]string{"member-dead n3;no answer from c:7400;TCP port 7400 must be open"}},
 		{"one runs an older version", func(in *Input) { in.die(3, time.Second); in.Members[2].Release = -1; in.grow() },
@@ -124,7 +124,7 @@ func TestDecide(t *testing.T) {
 			in.die(3, 14*time.Second)
 			in.Groups[1].Leader, in.Leader, in.Session = 0, 0, false
 			in.bury()
-		}, []string{"no-quorum group 2;1 of its 3 voters are alive; n2 (b) silent for 7s; n3 (c) silent for 14s;unum up on n2 (b), or unum up on n3 (c), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others), or see why the network does not reach them; 2 of 3 voters must be up; if they are lost permanently: sudo unum recover n2 n3",
+		}, []string{"no-quorum group 2;1 of its 3 voters are alive; n2 (b) silent for 7s; n3 (c) silent for 14s;unum up -d on n2 (b), or unum up -d on n3 (c), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others), or see why the network does not reach them; 2 of 3 voters must be up; if they are lost permanently: sudo unum recover n2 n3",
 			"no-session n1;no leader;", "member-dead n2;", "member-dead n3;", "no-replacement group 1;", "no-replacement group 1;", "no-replacement group 2;", "no-replacement group 2;"}},
 		{"two of four have found each other", func(in *Input) {
 			in.grow()
@@ -133,7 +133,7 @@ func TestDecide(t *testing.T) {
 			in.die(4, time.Minute)
 		}, []string{"no-quorum group 1;2 of its 4 voters are alive;unum up --peer ADDR here", "member-dead n3;;unum up --peer ADDR here", "member-dead n4;;unum up --peer ADDR here"}},
 		{"no quorum of two", func(in *Input) { in.shrink(2); in.die(2, 5*time.Second); in.Groups[0].Leader = 0 },
-			[]string{"no-quorum group 1;1 of its 2 voters are alive; n2 (b) silent for 5s;unum up on n2 (b), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others): of two voters both must be up", "member-dead n2;", "two-nodes cluster;see to no-quorum first"}},
+			[]string{"no-quorum group 1;1 of its 2 voters are alive; n2 (b) silent for 5s;unum up -d on n2 (b), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others): of two voters both must be up", "member-dead n2;", "two-nodes cluster;see to no-quorum first"}},
 		{"a voter that is no member any more", func(in *Input) {
 			in.shrink(2)
 			in.Groups[0].Voters = []ids.Node{1, 2, 9}
@@ -271,7 +271,7 @@ func TestAdviceCanBeTaken(t *testing.T) {
 	in.Members[1].Successor, in.Members[2].Displaced = 7, 8
 	in.Groups[0].Leader = 0
 	for _, c := range Decide(in) {
-		if strings.Contains(c.Remedy, "unum up on") {
+		if strings.Contains(c.Remedy, "unum up -d on") {
 			t.Errorf("who has become another is to come up: %+v", c)
 		}
 	}
