@@ -46,7 +46,7 @@ func (c *Client) replaceExtents(ctx context.Context, in *inode) bool {
 	switch {
 	case in.loading: // it may have asked before the relocation
 		return false
-	case !slices.ContainsFunc(in.base, func(e volume.Extent) bool { return e.Block != nil }):
+	case !namesBlocks(in.base):
 		return true
 	case in.idle():
 		in.base, in.loaded = nil, false
@@ -59,9 +59,14 @@ func (c *Client) replaceExtents(ctx context.Context, in *inode) bool {
 	return fresh && err == nil
 }
 
-// reload is load that asks the leader even if the extents are known.
+// reload is load that asks the leader again if the known extents name blocks. Other extents cannot
+// be stale, and the leader may not have heard of a new file yet.
 func (c *Client) reload(ctx context.Context, in *inode) error {
-	return c.loadUntil(ctx, in, func(fetched bool) bool { return fetched })
+	return c.loadUntil(ctx, in, func(fetched bool) bool { return fetched || in.loaded && !namesBlocks(in.base) })
+}
+
+func namesBlocks(base journal.Extents) bool {
+	return slices.ContainsFunc(base, func(e volume.Extent) bool { return e.Block != nil })
 }
 
 // namesBlock reports whether an extent within [off, end) names the block.
