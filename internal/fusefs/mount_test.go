@@ -567,6 +567,7 @@ func TestForeignUnmountAndAbortEndRun(t *testing.T) {
 			case err := <-ran:
 				need.Missing(t, "not mounted: %v", err)
 			}
+			wait(t, "trial", m.tried) // it uses the mount, which is busy meanwhile
 			if err := f(m, dir); err != nil {
 				t.Fatal(err)
 			}
