@@ -136,12 +136,16 @@ func TestForceTakesTheMostRecentLog(t *testing.T) {
 			for id := range ids.Node(5) {
 				all = append(all, start(t, n, id+1, vfs.NewCrashableMem(), func(h *Host) { bootstrap(t, h, 1, 2, 3, 4, 5) }))
 			}
-			put(t, all[:4], "early", 10, 10)
+			full := all // any of them may win an election
+			if witness {
+				full = all[:4]
+			}
+			put(t, full, "early", 10, 10)
 			lead(t, all, all[1])
 			caught(t, all[0], all[1].h.Group(tg).Status().Commit)
 			n.isolate(1, true)
-			put(t, all[1:4], "late", 10, 10)
-			caught(t, all[4], leader(t, all[1:4]).h.Group(tg).Status().Commit)
+			put(t, full[1:], "late", 10, 10)
+			caught(t, all[4], leader(t, full[1:]).h.Group(tg).Status().Commit)
 			n.isolate(5, true)
 			for _, nd := range all[1:4] {
 				nd.crash()
