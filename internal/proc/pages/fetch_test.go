@@ -46,7 +46,11 @@ type player struct {
 }
 
 func play(t *testing.T, exe string, args ...string) *player {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	limit := patience
+	if args[0] == "source" { // it serves all subtests
+		limit *= 20
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	p := &player{t: t, cmd: exec.CommandContext(ctx, exe, args...)}
 	p.cmd.SysProcAttr, p.cmd.Stderr = &syscall.SysProcAttr{Setpgid: true}, &p.said
 	p.cmd.Cancel = func() error { return unix.Kill(-p.cmd.Process.Pid, unix.SIGKILL) }

@@ -98,6 +98,13 @@ func (f *Fetcher) change(s *space, ss spans) {
 
 // hear notes all that the kernel has to say of a space. f.mu is held.
 func (f *Fetcher) hear(s *space) error {
+	// The kernel reports faults before changes. Threads that retried at once could hide the change that they wait for.
+	var retry []uint64
+	defer func() {
+		for _, addr := range retry {
+			s.fd.wake(addr, pageSize)
+		}
+	}()
 	for {
 		if s.fd.idle() { // else the event read below might be one that beforeFork has not seen coming
 			return nil
@@ -114,7 +121,9 @@ func (f *Fetcher) hear(s *space) error {
 		}
 		switch a, b := e.words[0], e.words[1]; e.kind {
 		case eventFault:
-			f.fault(s, b&^(pageSize-1))
+			if addr := b &^ (pageSize - 1); !f.fault(s, addr) {
+				retry = append(retry, addr)
+			}
 		case eventFork:
 			ss := s.spans
 			for _, r := range s.early {
@@ -167,22 +176,19 @@ func (f *Fetcher) settled(s *space) bool {
 	return len(s.early) == 0
 }
 
-// fault answers a process that has touched a page which is not there.
-func (f *Fetcher) fault(s *space, addr uint64) {
+// fault answers a process that has touched a page which is not there. It returns false if the process must try again.
+func (f *Fetcher) fault(s *space, addr uint64) bool {
 	if !f.settled(s) {
-		s.fd.wake(addr, pageSize)
-		return
+		return false
 	}
 	if at, ok := s.spans.find(addr); ok && f.chunks[at/chunkSize] != there {
 		i := int(at / chunkSize)
 		f.want(i)
 		f.next, f.waited = (i+1)%len(f.chunks), time.Now() // it mostly goes on from there
-		return
+		return true
 	}
 	// It was never used. Or it has come meanwhile, or its place is changing: that shows at the next try.
-	if s.fd.zero(addr, pageSize) != nil {
-		s.fd.wake(addr, pageSize)
-	}
+	return s.fd.zero(addr, pageSize) == nil
 }
 
 // land puts a chunk into all spaces, also into those that come to be meanwhile.
