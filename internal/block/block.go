@@ -92,6 +92,7 @@ type Client struct {
 	waiters  atomic.Int64  // calls of Reclaim
 	installs atomic.Uint64 // how often Recheck was called
 	again    atomic.Bool   // the last collection has left what others are to keep, for they did not have it
+	spared   spared        // only the goroutine that collects uses it
 
 	base  context.Context // ends with Run: of work that outlives its caller
 	stop  context.CancelFunc

@@ -79,7 +79,11 @@ func (c *Client) collects(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		freed, since := c.freed.Load(), time.Since(last)
+		since := time.Since(last)
+		if time.Since(c.spared.checked) >= min(since/sparedPart, c.times.again) {
+			c.Freed(c.spared.release(c.cfg.Kept))
+		}
+		freed := c.freed.Load()
 		if since >= c.times.again && c.again.Swap(false) {
 			freed = collectBytes
 			c.freed.Store(freed)
@@ -162,8 +166,9 @@ func (c *Client) named(ctx context.Context, took *time.Duration) (func(segment.N
 		spare = spare[:0]
 	}
 	// First what this node needs for itself: what was lost meanwhile is in one of the two.
+	own := map[volume.BlockName]bool{}
 	if c.cfg.Kept != nil {
-		if err := c.cfg.Kept(add); err != nil {
+		if err := c.cfg.Kept(func(n volume.BlockName) bool { own[n] = true; return ctx.Err() == nil }); err != nil {
 			return nil, err
 		}
 	}
@@ -195,6 +200,13 @@ func (c *Client) named(ctx context.Context, took *time.Duration) (func(segment.N
 	}
 	if c.installs.Load() != installs || c.cfg.Placement() != place { // names have come of which nobody was told
 		return nil, errs.E(errs.Busy, "collect blocks", "", "the metadata was replaced meanwhile")
+	}
+	c.spared.sizes = map[volume.BlockName]uint32{}
+	for n := range own {
+		if size := c.cfg.Local.Size(segment.Name(n)); size > 0 && !f.has(segment.Name(n)) {
+			c.spared.sizes[n] = size
+		}
+		f.add(n)
 	}
 	return f.has, nil
 }
