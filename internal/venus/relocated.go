@@ -21,6 +21,10 @@ const (
 	// up to relocatedNap.
 	relocatedRest = 10
 	relocatedNap  = time.Minute
+	// relocatedFile and relocatedExtent bound the time that counts as such work, for a file and for each of its
+	// extents. The remainder was spent waiting for a leader, and resting for it would only keep old blocks longer.
+	relocatedFile   = 10 * time.Millisecond
+	relocatedExtent = 50 * time.Microsecond
 )
 
 // followRelocations keeps cached extents current until ctx ends.
@@ -33,16 +37,22 @@ func (c *Client) followRelocations(ctx context.Context) {
 			seen, stale = n, slices.Collect(maps.Values(c.inodes))
 			c.mu.Unlock()
 		}
-		began := time.Now()
-		stale = slices.DeleteFunc(stale, func(in *inode) bool { return c.replaceExtents(ctx, in) })
-		rest = min(relocatedRest*time.Since(began), relocatedNap)
+		var worked time.Duration
+		stale = slices.DeleteFunc(stale, func(in *inode) bool {
+			in.mu.Lock()
+			defer in.mu.Unlock()
+			began := time.Now()
+			replaced := c.replaceExtents(ctx, in)
+			worked += min(time.Since(began), relocatedFile+time.Duration(len(in.base))*relocatedExtent)
+			return replaced
+		})
+		rest = min(relocatedRest*worked, relocatedNap)
 	}
 }
 
 // replaceExtents drops the extents of an idle file and fetches those of a file in use. It reports success.
+// The caller holds in.mu.
 func (c *Client) replaceExtents(ctx context.Context, in *inode) bool {
-	in.mu.Lock()
-	defer in.mu.Unlock()
 	switch {
 	case in.loading: // it may have asked before the relocation
 		return false
