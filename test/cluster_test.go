@@ -76,6 +76,19 @@ func upWith(t *testing.T, env []string, nodes int, flags ...string) *cluster {
 	return c
 }
 
+// command returns an invocation of unum outside the nodes.
+func (c *cluster) command(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, c.bin, args...)
+	cmd.Env = os.Environ()
+	if len(args) > 1 && args[0] == "lab" && (args[1] == "exec" || args[1] == "status") && c.bin == builtBinary(c.t) {
+		// Tests make thousands of these calls. Outside a node bin/unum unpacks its core for
+		// each, which costs four times as much as the call itself.
+		cmd.Path = filepath.Join(c.bin, "../../cmd/unum/core/unum-core")
+		cmd.Env = append(cmd.Env, "UNUM_EXE="+c.bin)
+	}
+	return cmd
+}
+
 func (c *cluster) unum(limit time.Duration, args ...string) (out, errOut string, code int) {
 	return c.unumWith(nil, limit, args...)
 }
@@ -83,14 +96,8 @@ func (c *cluster) unum(limit time.Duration, args ...string) (out, errOut string,
 func (c *cluster) unumWith(env []string, limit time.Duration, args ...string) (out, errOut string, code int) {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, c.bin, args...)
-	cmd.Env = append(os.Environ(), env...)
-	if len(args) > 1 && args[0] == "lab" && (args[1] == "exec" || args[1] == "status") && c.bin == builtBinary(c.t) {
-		// Tests make thousands of these calls. Outside a node bin/unum unpacks its core for
-		// each, which costs four times as much as the call itself.
-		cmd.Path = filepath.Join(c.bin, "../../cmd/unum/core/unum-core")
-		cmd.Env = append(cmd.Env, "UNUM_EXE="+c.bin)
-	}
+	cmd := c.command(ctx, args...)
+	cmd.Env = append(cmd.Env, env...)
 	var o, e bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &o, &e
 	err := cmd.Run()

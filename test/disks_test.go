@@ -7,11 +7,15 @@ import (
 	"time"
 )
 
-// TestDisksAddUp: five disks of 1 GiB hold more than one of them, two copies of everything. All of it
+// TestDisksAddUp: five disks hold more than one of them, two copies of everything. All of it
 // is there when a machine dies, and when another leaves, which moves what it kept to the rest.
 func TestDisksAddUp(t *testing.T) {
 	t.Parallel()
-	c := up(t, 5, "--disk-size", "1G")
+	size := "512M"
+	if torture() {
+		size = "1G"
+	}
+	c := up(t, 5, "--disk-size", size)
 	one := c.room("n1", "/var/lib/unum").Size
 	c.must("n1", "UNUM record put settings/copies 2")
 	until(t, "there is room for what two and a half disks hold", time.Minute, func() bool { return c.room("n4", "/unum").Size > one*3/2 })

@@ -49,6 +49,9 @@ func ledgerWorker(args []string) int {
 			continue
 		}
 		fmt.Println(n)
+		if !torture() { // at full speed, three writers take a processor from the other tests
+			time.Sleep(10 * time.Millisecond)
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -28,6 +29,6 @@ func (c *cluster) worker(node, name string, args ...string) *exec.Cmd {
 	if self, err = filepath.EvalSymlinks(self); err != nil {
 		c.t.Fatal(err)
 	}
-	return exec.Command(c.bin, append([]string{"lab", "exec", "--name", c.name, node, "--",
+	return c.command(context.Background(), append([]string{"lab", "exec", "--name", c.name, node, "--",
 		"env", "UNUM_TEST_WORKER=" + name, self}, args...)...)
 }

@@ -266,6 +266,7 @@ func eachLock(t *testing.T, f func(t *testing.T, l heir.Lock)) {
 // A lock goes to and fro, and some moves are given up, while on each node a process tries to get it all
 // the time, and one waits for it. None does before its last holder has ended.
 func TestLockIsNeverFreeInAMove(t *testing.T) {
+	t.Parallel()
 	eachLock(t, func(t *testing.T, l heir.Lock) {
 		w := newWoods(t)
 		nodes := []*host{w.node(2), w.node(3), w.node(4)}
@@ -350,6 +351,7 @@ func TestLockIsNeverFreeInAMove(t *testing.T) {
 }
 
 func TestLockOfALostSessionIsNotInherited(t *testing.T) {
+	t.Parallel()
 	eachLock(t, func(t *testing.T, l heir.Lock) {
 		w := newWoods(t)
 		a, b := w.node(2), w.node(3)
@@ -368,6 +370,7 @@ func TestLockOfALostSessionIsNotInherited(t *testing.T) {
 
 // One of the two nodes loses its session while both have the lock.
 func TestLockOutlivesEitherNode(t *testing.T) {
+	t.Parallel()
 	l := heir.Lock{Kind: heir.Flock, Write: true, End: volume.LockEnd}
 	w := newWoods(t)
 	a, b, third := w.node(2), w.node(3), w.node(4)
@@ -397,6 +400,7 @@ func TestLockOutlivesEitherNode(t *testing.T) {
 
 // What a node has locked in its cache only is inherited, and its cache does not bring back what was succeeded.
 func TestLocksOfTheCacheAreInherited(t *testing.T) {
+	t.Parallel()
 	l := heir.Lock{Kind: heir.Posix, Write: true, Start: 5, End: 9}
 	w := newWoods(t)
 	a, b := w.node(2), w.node(3)
@@ -559,6 +563,7 @@ func (w *woods) closed(h *host, shown ids.Inode) {
 }
 
 func TestRemovedFileMoves(t *testing.T) {
+	t.Parallel()
 	for name, open := range map[string]func(w *woods, p *puppet, a, b *host) int{
 		"never shipped": func(w *woods, p *puppet, a, b *host) int {
 			fd := p.open(a.at("f"), unix.O_RDWR|unix.O_CREAT)

@@ -285,6 +285,7 @@ func TestRecallOfMostNames(t *testing.T) {
 // could ship nothing for so long that the program waits. Each file is there once, and is the one that the
 // program was told of.
 func TestKilledAmongCreates(t *testing.T) {
+	t.Parallel()
 	seed := ownSeed(t)
 	for i := range uint64(many(1, 100)) {
 		t.Run(fmt.Sprint(seed+i), func(t *testing.T) { killedAmongCreates(t, seed+i) })
