@@ -2,10 +2,8 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -216,9 +214,12 @@ func lostRestore() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "restore ID", Short: "Write the files, as programs on this node saw them, below a new directory", Args: cobra.ExactArgs(1),
 		Long: `Write the files, as programs on this node saw them, below a new directory: never
-over what is in the tree. Each is whole, with what was in it already, unless it has
-been changed by others since and its content was not known here, or is not kept
-anywhere any more: then it has what was written here and zeros around it, and that is said.`,
+over what is in the tree. Each file has its earlier content too.
+
+If some of that content is gone, because others have changed the file since or no
+node stores it any more, the file is written as NAME.incomplete with zeros in those
+ranges. The command then lists the ranges and exits with 1. Either way the node
+keeps the changes until you drop them.`,
 		Example: "  unum lost restore 3\n  unum lost restore 3 --to /unum/home/ana/found",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := restID(args[0])
@@ -260,92 +261,6 @@ func openMade(dir string) (*os.Root, error) {
 		return nil, errs.E(errs.Permission, "open the directory", dir, "somebody has put another in its place")
 	}
 	return os.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", d.Fd()))
-}
-
-// restoreLost writes the files of what was lost below dir, which it makes.
-func restoreLost(ctx context.Context, id uint64, dir string) (err error) {
-	made := false
-	var below *os.Root
-	var f *os.File
-	var as *api.LostFile
-	var name string          // below dir
-	var holed bool           // it was said that something is missing in it
-	finish := func() error { // of one file
-		if f == nil {
-			return nil
-		}
-		err := errors.Join(f.Truncate(int64(as.Size)), f.Chmod(fs.FileMode(as.Mode&0o777)))
-		if os.Geteuid() == 0 {
-			err = errors.Join(err, f.Chown(int(as.Uid), int(as.Gid)))
-		}
-		err = errors.Join(err, f.Sync(), f.Close())
-		if err == nil {
-			err = below.Chtimes(name, as.Atime.AsTime(), as.Mtime.AsTime())
-		}
-		f = nil
-		return errs.Wrap(err, "restore", string(as.Path))
-	}
-	err = readLost(ctx, id, true, func(x *api.LostFile) error {
-		if err := finish(); err != nil {
-			return err
-		}
-		if !made {
-			if err := os.Mkdir(dir, 0o700); err != nil {
-				return &errs.Error{Op: "make the directory", Subject: dir, Class: errs.ClassOf(err), Err: err, Remedy: "give a new one where you may write: --to DIR"}
-			}
-			made = true
-			var err error
-			if below, err = openMade(dir); err != nil {
-				return err
-			}
-		}
-		as, holed = x, false
-		name = string(x.Path)
-		if x.Attributes {
-			fmt.Printf("%s: only mode, owner or times were changed (%04o, %d:%d); not written\n", lostName(name, x.Inode), x.Mode&07777, x.Uid, x.Gid)
-			return nil
-		}
-		if name == "" {
-			name = lostName("", x.Inode)
-		}
-		if below.MkdirAll(filepath.Dir(name), 0o755) != nil { // one that was removed had the name of a directory
-			name = lostName("", x.Inode)
-		}
-		f, err = below.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-		if errors.Is(err, fs.ErrExist) { // one had the name of the other before
-			name += "." + lostName("", x.Inode)
-			f, err = below.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-		}
-		if err != nil {
-			return err
-		}
-		note := ""
-		if x.Bare {
-			note = ": only what was written here; the rest has been changed by others since, and reads as zeros"
-		}
-		fmt.Printf("%s%s\n", lostName(filepath.Join(dir, name), x.Inode), note)
-		return nil
-	}, func(p *api.ReadLostResponse) error {
-		if f == nil {
-			return nil
-		}
-		if len(p.Data) == 0 && !holed {
-			holed = true
-			fmt.Printf("%s: not all of what was in it before is left: no node stores it any more; that reads as zeros\n", lostName(filepath.Join(dir, name), as.Inode))
-		}
-		_, err := f.WriteAt(p.Data, int64(p.Offset))
-		return err
-	})
-	if err == nil {
-		err = finish()
-	}
-	if f != nil {
-		err = errors.Join(err, f.Close())
-	}
-	if below != nil {
-		err = errors.Join(err, below.Close())
-	}
-	return errs.Wrap(err, "restore lost changes", fmt.Sprint(id))
 }
 
 func lostDrop() *cobra.Command {
