@@ -51,6 +51,7 @@ func askDaemon(ctx context.Context, m *doctor.Machine) {
 		m.Health = fmt.Errorf("%s", st.Problem)
 	}
 	m.DaemonAddr, m.People = st.Addr, peopleDiffer(st, func(string) bool { return true })
+	m.Mount = st.Mount
 	m.Clocks = map[string]time.Duration{}
 	for _, p := range st.Members {
 		if p.Self == nil || p.Id == st.Node {

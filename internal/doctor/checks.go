@@ -365,8 +365,13 @@ func (m *Machine) files(context.Context) Finding {
 // tools are needed by the lab only, with their packages in Debian.
 func (m *Machine) tools(context.Context) []Finding {
 	var out []Finding
-	for _, t := range []struct{ name, pkg string }{{"ip", "iproute2"}, {"nft", "nftables"}, {"mkfs.ext4", "e2fsprogs"}, {"nsenter", "util-linux"}} {
-		f := Finding{Code: "lab-" + t.name, Severity: Wanted, Effect: "unum lab does not work; nodes do"}
+	for _, t := range []struct{ code, name, pkg string }{
+		{"lab-ip", "ip", "iproute2"},
+		{"lab-tc", "nft", "nftables"}, // traffic control; scripts know this code from release 0502f17, whose labs used tc
+		{"lab-mkfs.ext4", "mkfs.ext4", "e2fsprogs"},
+		{"lab-nsenter", "nsenter", "util-linux"},
+	} {
+		f := Finding{Code: t.code, Severity: Wanted, Effect: "unum lab does not work; nodes do"}
 		path, err := findTool(t.name)
 		if f.OK = err == nil; f.OK {
 			f.Text = path

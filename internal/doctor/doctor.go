@@ -64,6 +64,8 @@ type Machine struct {
 
 	Pid    int   // of the daemon that runs here; 0: none
 	Health error // why the daemon is not healthy; nil if it is, or none runs
+	// Mount is where the daemon has mounted the shared file system; empty: nowhere.
+	Mount string
 	// DaemonAddr is where the daemon is reached by others, host:port.
 	DaemonAddr string
 	// Clocks are how far the clocks of other nodes are from this one's, at least,
@@ -83,7 +85,7 @@ func (m *Machine) Examine(ctx context.Context) []Finding {
 	var out []Finding
 	for _, check := range []func(context.Context) []Finding{
 		one(m.settings), one(m.root), one(m.kernel), m.kernelFeatures, one(m.processor), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), m.criuAdvice, m.clock,
-		one(m.directory), m.disk, one(m.port), one(m.files), one(m.updatedb), m.tools, m.people, m.service, one(m.daemon),
+		one(m.directory), m.disk, one(m.port), one(m.files), one(m.updatedb), m.tools, m.people, m.device, m.service, one(m.daemon),
 	} {
 		for _, f := range check(ctx) {
 			if f.OK {

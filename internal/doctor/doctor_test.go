@@ -192,7 +192,7 @@ func TestWhatIsWrong(t *testing.T) {
 	sbin = nil
 	t.Setenv(criu.Env, "criu")
 	fs = m.Examine(t.Context())
-	for _, code := range []string{"lab-ip", "lab-nft", "lab-mkfs.ext4", "lab-nsenter", "criu"} {
+	for _, code := range []string{"lab-ip", "lab-tc", "lab-mkfs.ext4", "lab-nsenter", "criu"} {
 		if f := find(t, fs, code); f.OK || !strings.Contains(f.Text, "not installed") {
 			t.Errorf("%+v", f)
 		}

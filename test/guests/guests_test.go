@@ -38,6 +38,7 @@ func TestStockDebian(t *testing.T) {
 		{"doctor", w.doctor, false},
 		{"systemctl", w.systemctl, false},
 		{"sqlite", w.sqlite, false},
+		{"tail", w.tail, false},
 		{"memory", w.memory, false},
 		{"cpu", w.cpu, false},
 		{"restart", w.restart, false},
@@ -112,7 +113,7 @@ func (w *world) start(t *testing.T) {
 }
 
 func (w *world) doctor(t *testing.T) {
-	w.beta.must(t, asAna+"unum doctor", "Linux 6.6", "Linux 6.9", "ok      lab-nft", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")
+	w.beta.must(t, asAna+"unum doctor", "Linux 6.6", "Linux 6.9", "ok      lab-tc", "ok      device-number", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")
 }
 
 // systemctl: package scripts restart services this way, and exit with 0 if they cannot.
@@ -146,6 +147,21 @@ func (w *world) sqlite(t *testing.T) {
 	}
 	if a, b := w.alpha.must(t, "stat -c %d /unum"), w.beta.must(t, "stat -c %d /unum"); a != b {
 		t.Errorf("/unum is device %s on alpha and %s on beta", a, b)
+	}
+}
+
+// tail: tail -F checks the device of an idle log at intervals. If a move changed the device, tail would
+// print the log again. The flags make it check many times between the move and the second line.
+func (w *world) tail(t *testing.T) {
+	job := w.alpha.detach(t, "--on alpha", "echo one > log; tail -F -s 0.2 --max-unchanged-stats=1 log > seen 2>&1 & "+
+		"until test -e log.moved; do sleep 2; done; sleep 5; echo two >> log; until grep -q two seen; do sleep 2; done; kill $!")
+	w.alpha.until(t, "grep -q one /unum/ana/seen")
+	if out := w.alpha.must(t, "unum migrate "+job+" beta 2>&1"); strings.Contains(out, "device number") {
+		t.Errorf("migrate warns: %s", out)
+	}
+	w.alpha.must(t, "touch /unum/ana/log.moved; unum wait "+job)
+	if seen := w.alpha.must(t, "cat /unum/ana/seen"); seen != "one\ntwo" {
+		t.Errorf("tail has printed %q", seen)
 	}
 }
 
