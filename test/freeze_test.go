@@ -22,20 +22,11 @@ func TestFreezesChangeNoResult(t *testing.T) {
 	}
 }
 
-// replace kills a job and restores it on n1, once the cluster state has its end.
+// replace kills a job and restores it on n1.
 func (c moves) replace(job string) string {
 	c.t.Helper()
 	c.kill(job)
-	var out string
-	var code int
-	until(c.t, "job "+job+" has ended", moveMends, func() bool {
-		out, code = c.sh("n1", "UNUM restore --on n1 "+job)
-		return !strings.Contains(out, "is still running")
-	})
-	if code != 0 {
-		c.t.Fatalf("unum restore %s: %s", job, out)
-	}
-	return strings.TrimSpace(out)
+	return c.restore("--on n1 " + job)
 }
 
 // sleepers are programs that do not expect EINTR. Each prints a line if its wait ends.

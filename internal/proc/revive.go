@@ -243,7 +243,14 @@ func (r *revival) putBack(ctx context.Context) error {
 
 // isOver returns nil when an earlier job of a checkpoint neither runs nor writes.
 func (m *Manager) isOver(ctx context.Context, id ids.Job) error {
+	ctx, cancel := context.WithTimeout(ctx, goneLimit)
+	defer cancel()
 	r, err := m.cfg.Registry.Get(ctx, id)
+	// unum wait hears of the end from the job's node, before the cluster state has it.
+	for err == nil && !r.State.Finished() && hasEnded(ctx, m.cfg.RPC, &r) {
+		time.Sleep(overAgain)
+		r, err = m.cfg.Registry.Get(ctx, id)
+	}
 	switch {
 	case errs.Has(err, errs.NotFound):
 		return nil
@@ -252,8 +259,6 @@ func (m *Manager) isOver(ctx context.Context, id ids.Job) error {
 	case !r.State.Finished():
 		return errRuns(&r)
 	}
-	ctx, cancel := context.WithTimeout(ctx, goneLimit)
-	defer cancel()
 	for r.State == Lost { // its node may only have been cut off
 		c, cancel := context.WithTimeout(ctx, overTimeout)
 		var list listResp
@@ -273,6 +278,15 @@ func (m *Manager) isOver(ctx context.Context, id ids.Job) error {
 		time.Sleep(overAgain)
 	}
 	return nil
+}
+
+// hasEnded reports whether a job's node says that this incarnation has ended there.
+func hasEnded(ctx context.Context, ep RPC, r *JobRecord) bool {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	var list listResp
+	_, err := ep.Call(ctx, r.Node, methodList, listReq{Job: r.Job}, nil, &list)
+	return err == nil && len(list.Jobs) > 0 && list.Jobs[0].Record.State.Finished() && list.Jobs[0].Record.Incarnation >= r.Incarnation
 }
 
 func errRuns(r *JobRecord) error {
