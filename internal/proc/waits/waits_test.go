@@ -31,7 +31,9 @@ const (
 func TestMain(m *testing.M) {
 	if mode := os.Getenv(waiterEnv); mode != "" {
 		waiter(mode, must(time.ParseDuration(os.Args[1])))
-		os.Exit(0)
+		for { // CRIU cannot dump a process that is exiting, so it ends only with its PID namespace
+			unix.Pause()
+		}
 	}
 	m.Run()
 }
