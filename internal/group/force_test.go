@@ -69,12 +69,13 @@ func TestForce(t *testing.T) {
 	second, learner := joined(2), joined(3)
 	for errs.Has(first.h.Group(tg).Promote(ctx, 2), errs.Busy) {
 	}
-	acked := uint64(0)
-	for i := range 50 {
-		if _, ok, err := propose(ctx, []*node{first, second}, fmt.Sprint("x", i)); err != nil || !ok {
-			t.Fatal(ok, err)
+	put(t, []*node{first, second}, "x", 49, 0)
+	var acked uint64 // how many commands the last acknowledged one found, itself included
+	for ok := false; !ok; {
+		var err error
+		if acked, ok, err = propose(ctx, []*node{first, second}, "last"); err != nil {
+			t.Fatal(err)
 		}
-		acked++
 	}
 	lost := leader(t, []*node{first, second})
 	rest := first
@@ -99,10 +100,11 @@ func TestForce(t *testing.T) {
 	rescue(t, []*node{rest}, lost.id)
 	rest = start(t, n, rest.id, rest.crash(), func(h *Host) { open(t, h) })
 	g := leader(t, []*node{rest}).h.Group(tg)
-	if _, ok, err := propose(ctx, []*node{rest}, "alone"); err != nil || !ok {
-		t.Fatal(ok, err)
+	if _, _, err := g.Propose(ctx, []byte("alone")); err != nil {
+		t.Fatal(err)
 	}
 	same(t, []*node{rest, learner})
+	hasAll(t, rest, "x", 49, 0)
 	if got := count(t, g); got != acked+1 {
 		t.Fatalf("%d commands, want %d", got, acked+1)
 	}
@@ -115,8 +117,8 @@ func TestForce(t *testing.T) {
 	term := g.Status().Term
 	back := start(t, n, lost.id, lostFS, func(h *Host) { open(t, h) })
 	for i := range 20 {
-		if _, ok, err := propose(ctx, []*node{rest}, fmt.Sprint("still alone", i)); err != nil || !ok {
-			t.Fatal(ok, err)
+		if _, _, err := g.Propose(ctx, fmt.Append(nil, "still alone", i)); err != nil {
+			t.Fatal(err)
 		}
 	}
 	if back.h.Group(tg).IsLeader() || g.Status().Term != term {
@@ -142,10 +144,14 @@ func TestForceTakesTheMostRecentLog(t *testing.T) {
 			}
 			put(t, full, "early", 10, 10)
 			lead(t, all, all[1])
-			caught(t, all[0], all[1].h.Group(tg).Status().Commit)
+			same(t, full)
 			n.isolate(1, true)
 			put(t, full[1:], "late", 10, 10)
-			caught(t, all[4], leader(t, full[1:]).h.Group(tg).Status().Commit)
+			late, err := all[1].h.Group(tg).ReadIndex(testCtx(t)) // a new leader's status may not show the commits yet
+			if err != nil {
+				t.Fatal(err)
+			}
+			caught(t, all[4], late)
 			n.isolate(5, true)
 			for _, nd := range all[1:4] {
 				nd.crash()
