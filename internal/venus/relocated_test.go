@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/fusefs"
 	"github.com/unum-os/unum/internal/ids"
 	"github.com/unum-os/unum/internal/vice"
@@ -23,6 +24,7 @@ type compactable struct {
 	*blocks
 	during func() // runs between a pass's planning and its commit
 	copied atomic.Int64
+	off    atomic.Bool // Put fails
 
 	full      bool         // the disks have no free space
 	looks     atomic.Int64 // calls of Room
@@ -35,7 +37,9 @@ func (b *compactable) Borrow(ctx context.Context, n volume.BlockName, _ bool) ([
 }
 
 func (b *compactable) Put(ctx context.Context, data []byte) (volume.BlockName, error) {
-	b.during()
+	if b.during(); b.off.Load() {
+		return volume.BlockName{}, errs.Unavailable.Err()
+	}
 	b.copied.Add(int64(len(data)))
 	return b.blocks.Put(ctx, data)
 }
@@ -131,7 +135,8 @@ func TestCompactionAgainstModel(t *testing.T) {
 		before, err := w.totals()
 		w.ok(err)
 		planned, proceed := make(chan struct{}), make(chan struct{})
-		stop := w.compacting(&compactable{blocks: w.b, during: sync.OnceFunc(func() { close(planned); <-proceed })})
+		b := &compactable{blocks: w.b, during: sync.OnceFunc(func() { close(planned); <-proceed })}
+		stop := w.compacting(b)
 		<-planned
 		for range 30 {
 			change()
@@ -143,6 +148,7 @@ func TestCompactionAgainstModel(t *testing.T) {
 			u, err := w.totals()
 			return err == nil && u.Relocations > before.Relocations
 		})
+		b.off.Store(true) // or this leader might leave the next one nothing to compact
 		w.ok(c.Settle(w.ctx))
 		w.sweep()
 		w.same(c, ino, model)
