@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -74,13 +75,32 @@ func (s *starting) inherit(saved *daemon.Saved) error {
 	return nil
 }
 
-// mayFound refuses a new cluster in dir that would displace another directory's node from the unit.
-func mayFound(dir string, saved *daemon.Saved) error {
-	if saved == nil || filepath.Clean(saved.Dir) == filepath.Clean(dir) {
+// checkDir refuses a start in c.Dir that may displace the unit's node by accident: with a new
+// cluster, or with an old copy. obstacle is the result of unitObstacle.
+func checkDir(c node.Config, isNode bool, saved *daemon.Saved, obstacle error) error {
+	var source string
+	for _, v := range c.Settings {
+		if v.Name == "dir" {
+			source = v.Source
+		}
+	}
+	typed := source == "flag"
+	var edited *daemon.EditedError
+	if errors.As(obstacle, &edited) && !typed && (!isNode || edited.MaySetDir()) {
+		return errs.E(errs.Exists, "start a node", c.Dir, "%s has an edited command line, which may name another data directory", daemon.Service).
+			WithRemedy("sudo systemctl start unum; or name the directory with --dir")
+	}
+	switch {
+	case saved == nil || filepath.Clean(saved.Dir) == filepath.Clean(c.Dir):
+		return nil
+	case !isNode:
+		return errs.E(errs.Exists, "make a new cluster", c.Dir, "%s runs the node in %s", daemon.Service, saved.Dir).
+			WithRemedy("add --dir %s; or, to make a new cluster, first: sudo rm %s", saved.Dir, saved.File)
+	case typed, source != "default" && !slices.Contains(saved.Argv, "--dir"): // the settings file has moved it
 		return nil
 	}
-	return errs.E(errs.Exists, "make a new cluster", dir, "%s runs the node in %s", daemon.Service, saved.Dir).
-		WithRemedy("add --dir %s; or, to make a new cluster, first: sudo rm %s", saved.Dir, saved.File)
+	return errs.E(errs.Exists, "start a node", c.Dir, "%s runs the node in %s", daemon.Service, saved.Dir).
+		WithRemedy("add --dir %s; or, to switch to the other directory, --dir %s", saved.Dir, c.Dir)
 }
 
 // startUnit starts the node through systemd.

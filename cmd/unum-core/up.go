@@ -453,10 +453,11 @@ func (s *starting) up(ctx context.Context) error {
 	if s.detach {
 		// A plain word rather than a log's; and systemd would start it again without these flags.
 		if err := hold(func() error {
-			if is, err := isNode(c); is || err != nil {
+			is, err := isNode(c)
+			if err != nil {
 				return err
 			}
-			return mayFound(c.Dir, saved)
+			return checkDir(c, is, saved, unitObstacle(ctx, c))
 		}); err != nil {
 			return err
 		}

@@ -48,14 +48,27 @@ func UnitObstacle(ctx context.Context, exe string) error {
 func foreignCommand(commands []string, own, exe string) error {
 	program, args, _ := strings.Cut(commands[0], " ")
 	switch {
+	case strings.TrimSpace(args) != "up" || len(commands) > 1+len(execStarts(own)):
+		return &EditedError{commands}
 	case !sameFile(program, exe):
 		return fmt.Errorf("%s runs %s, not %s", Service, program, exe)
-	case strings.TrimSpace(args) != "up":
-		return fmt.Errorf("%s has an edited command line (start that with systemctl)", Service)
-	case len(commands) > 1+len(execStarts(own)):
-		return fmt.Errorf("a drop-in of %s sets its command line (start that with systemctl)", Service)
 	}
 	return nil
+}
+
+// EditedError is the obstacle of a unit whose command line an administrator has set.
+type EditedError struct {
+	Commands []string // of the unit file and its drop-ins
+}
+
+func (*EditedError) Error() string {
+	return Service + " has an edited command line (start that with systemctl)"
+}
+
+// MaySetDir reports whether the command lines may choose a data directory.
+func (e *EditedError) MaySetDir() bool {
+	all := strings.Join(e.Commands, " ")
+	return strings.Contains(all, "--dir") || strings.Contains(all, "--config") || strings.Contains(all, "$")
 }
 
 func sameFile(a, b string) bool {

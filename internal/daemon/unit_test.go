@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"errors"
 	"os"
 	"slices"
 	"strings"
@@ -33,9 +34,10 @@ func TestEditedUnit(t *testing.T) {
 	if err := foreignCommand(append([]string{exe + " up"}, execStarts(own)...), own, exe); err != nil {
 		t.Errorf("the package's unit: %v", err)
 	}
-	for _, commands := range [][]string{{exe + " up --dir /srv/unum"}, {exe + " up", exe + " up --dir /srv/unum"}} {
-		if foreignCommand(commands, "", exe) == nil {
-			t.Errorf("%q would be overridden", commands)
+	for _, commands := range [][]string{{exe + " up --dir /srv/unum"}, {"/usr/bin/nice " + exe + " up $FLAGS"}, {exe + " up", exe + " up --dir /srv/unum"}} {
+		var edited *EditedError
+		if err := foreignCommand(commands, "", exe); !errors.As(err, &edited) || !edited.MaySetDir() {
+			t.Errorf("%q: %v", commands, err)
 		}
 	}
 }
