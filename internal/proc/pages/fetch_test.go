@@ -224,6 +224,41 @@ func TestFetch(t *testing.T) {
 		})
 	}
 
+	t.Run("fork behind many faults", func(t *testing.T) {
+		const threads = 300
+		reads := func() int {
+			b, err := os.ReadFile("/proc/self/io")
+			if err != nil {
+				need.Missing(t, "a kernel with I/O accounting")
+			}
+			return int(procinfo.Status(b).Number("syscr", 0))
+		}
+		m := begin(t, source, 0)
+		p := play(t, exe, "crowd", fmt.Sprint(threads), m.socket)
+		if err := m.Ready(); err != nil {
+			t.Fatal(err)
+		}
+		reads() // may skip, so not under the lock
+		m.mu.Lock()
+		p.tell()
+		fd := m.spaces[0].fd
+		queued := func() bool { return fd.faults() == threads && fd.changing() }
+		for end := time.Now().Add(patience); !queued() && time.Now().Before(end); {
+			time.Sleep(time.Millisecond)
+		}
+		all, before := queued(), reads()
+		m.mu.Unlock()
+		p.hear()
+		if n := reads() - before; !all || n > 20*threads {
+			t.Errorf("%d reads for %d faults and a fork; all were queued: %v", n, threads, all)
+		}
+		if err := <-m.wait(); err != nil {
+			t.Fatal(err)
+		}
+		m.Close()
+		p.end()
+	})
+
 	t.Run("MADV_WIPEONFORK in a new process", func(t *testing.T) {
 		m := begin(t, source, 0)
 		play(t, exe, "wipe", "1", m.socket).tell()

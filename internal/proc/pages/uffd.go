@@ -2,10 +2,14 @@ package pages
 
 import (
 	"encoding/binary"
+	"fmt"
+	"os"
 	"runtime"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/procinfo"
 )
 
 // uffd is a userfaultfd that does not block; see ioctl_userfaultfd(2).
@@ -70,6 +74,12 @@ func (u uffd) zero(addr, size uint64) error { return u.ioctl(ioctlZero, &[5]uint
 // changing reports whether the process has changed its memory and is yet to be heard. The kernel
 // looks at that before it looks at what is asked.
 func (u uffd) changing() bool { return u.zero(0, 0) == unix.EAGAIN }
+
+// faults returns how many page faults are yet to be read. The kernel delivers them before all other events.
+func (u uffd) faults() int {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/self/fdinfo/%d", u))
+	return int(procinfo.Status(b).Number("pending", 0))
+}
 
 // idle reports whether there is no event to read.
 func (u uffd) idle() bool {

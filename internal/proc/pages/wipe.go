@@ -16,6 +16,10 @@ func (f *Fetcher) beforeFork(s *space) []mapping {
 	if s.missing == 0 || s.pid == 0 || !s.fd.changing() {
 		return nil
 	}
+	// The next event is a fault, and there may be one for each thread. A result kept from now could miss a later mark.
+	if s.fd.faults() > 0 {
+		return nil
+	}
 	if s.here == 0 {
 		s.here = f.processes()[s.pid]
 	}

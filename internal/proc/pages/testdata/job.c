@@ -106,6 +106,17 @@ static void late(void) {
 	}
 }
 
+static void *touch(void *arg) { check(ZONE, 1); return arg; }
+
+// crowd forks while as many threads as the seed says wait for a page.
+static void crowd(void) {
+	pthread_t ts[seed];
+	for (unsigned i = 0; i < seed; i++) must(!pthread_create(ts + i, NULL, touch, NULL));
+	int n = seed;
+	seed = 0, wipe();
+	while (n--) pthread_join(ts[n], NULL);
+}
+
 static int any(int zone, unsigned *r) { return zone * ZONE + rand_r(r) % ZONE + (rand_r(r) % 8 ? 0 : PAGES); }
 
 static void *thread(void *arg) {
@@ -189,6 +200,8 @@ int main(int argc, char **argv) {
 		wipe();
 	} else if (!strcmp(argv[1], "late")) {
 		late();
+	} else if (!strcmp(argv[1], "crowd")) {
+		crowd();
 	} else if (strcmp(argv[1], "read")) {
 		int changes = !strcmp(argv[1], "change");
 		pthread_t ts[THREADS];
