@@ -354,6 +354,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	if err != nil {
 		return err
 	}
+	n.jobs.recorded = n.manager.Recorded
 	n.home = proc.NewHome(proc.HomeConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("home"), Place: n.place,
 		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, Here: n.manager, Clock: cfg.Clock, People: jobPeople{n.people}})
 	if err := n.export(); err != nil {

@@ -262,6 +262,8 @@ type registry struct {
 	log *slog.Logger
 	out *proc.Outbox
 
+	recorded func(proc.JobRecord) // gets each report of out that is acknowledged; set before out runs
+
 	fetch chan struct{} // semaphore of one
 
 	mu         sync.Mutex
@@ -341,6 +343,8 @@ func (g *registry) tell(ctx context.Context, rs []proc.JobRecord) error {
 	for i, no := range res.Jobs {
 		if err := no.Error("", ""); err != nil && !errs.Has(err, errs.Stale) { // stale: it knows better already
 			g.log.Warn("the record refuses a job", "job", rs[i].Job, "state", rs[i].State.String(), "err", err)
+		} else if g.recorded != nil {
+			g.recorded(rs[i])
 		}
 	}
 	return nil

@@ -1,6 +1,28 @@
 package proc
 
-import "github.com/unum-os/unum/internal/ids"
+import (
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/unum-os/unum/internal/ids"
+)
+
+// recordedFile marks the directory of a job whose end the cluster state has acknowledged.
+const recordedFile = "recorded"
+
+// Recorded notes that the cluster state has acknowledged r, so that no later daemon reports the
+// job again after it has aged out there.
+func (m *Manager) Recorded(r JobRecord) {
+	if !r.Detached || r.Node != m.cfg.Self || !r.State.Finished() || r.Restart {
+		return
+	}
+	m.mu.Lock() // a new file would fail the removal of a forgotten job's directory
+	defer m.mu.Unlock()
+	if _, ended := m.ended[r.Job]; ended || m.jobs[r.Job] != nil {
+		_ = os.WriteFile(filepath.Join(m.jobDir(r.Job), recordedFile), nil, 0o600) // without it the job's age decides
+	}
+}
 
 // reportUnrecorded tells the cluster state of detached jobs that ended under an earlier daemon and
 // are not among those it lists. A node without a majority still runs jobs, as the last one does
@@ -16,25 +38,28 @@ func (m *Manager) reportUnrecorded(listed []JobRecord, began int64) {
 	}
 	m.mu.Unlock()
 	for _, r := range unrecorded(ended, listed) {
-		m.cfg.Registry.Put(r)
+		if !exists(filepath.Join(m.jobDir(r.Job), recordedFile)) {
+			m.cfg.Registry.Put(r)
+		}
 	}
 }
 
 // unrecorded returns the ended jobs that are not listed, except those that the cluster state may
-// have dropped for their age. A job that a user has forgotten is gone from its node too.
+// have dropped for their age: earlier releases wrote no recordedFile. A job that a user has
+// forgotten is gone from its node too.
 func unrecorded(ended, listed []JobRecord) (missing []JobRecord) {
 	has := map[ids.Job]bool{}
-	finished, oldest := 0, int64(0)
+	var ends []int64
 	for _, r := range listed {
 		if has[r.Job] = true; r.State.Finished() {
-			if finished++; finished == 1 || r.End < oldest {
-				oldest = r.End
-			}
+			ends = append(ends, r.End)
 		}
 	}
-	full := finished >= keepEnded/2 // it keeps as many as a node does, and some may be forgotten since
+	slices.Sort(ends)
+	full := len(ends) >= keepEnded/2 // it keeps as many as a node does, and some may be forgotten since
 	for _, r := range ended {
-		if !has[r.Job] && (!full || r.End > oldest) {
+		// The cluster state drops jobs in order of arrival. Late reports lower the minimum, but not the median.
+		if !has[r.Job] && (!full || r.End > ends[len(ends)/2]) {
 			missing = append(missing, r)
 		}
 	}

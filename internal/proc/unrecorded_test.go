@@ -2,6 +2,7 @@ package proc
 
 import (
 	"context"
+	"os"
 	"testing"
 
 	"github.com/unum-os/unum/internal/ids"
@@ -33,7 +34,28 @@ func TestUnrecordedLeavesOldJobsOut(t *testing.T) {
 	if got := unrecorded(ended, listed); len(got) != 1 || got[0].Job != 5000 {
 		t.Errorf("with a full list: %+v", got)
 	}
+	if got := unrecorded(ended, append(listed, job(1))); len(got) != 1 || got[0].Job != 5000 {
+		t.Errorf("after a late report: %+v", got)
+	}
 	if got := unrecorded(ended, listed[:3]); len(got) != 2 || got[0].Job != 5 {
 		t.Errorf("with a short list: %+v", got)
+	}
+}
+
+func TestRecordedJobIsNotReportedAgain(t *testing.T) {
+	reg := &registry{jobs: map[ids.Job]JobRecord{}}
+	m := &Manager{cfg: ManagerConfig{Self: 1, Dir: t.TempDir(), Registry: reg}, ended: map[ids.Job]JobRecord{}}
+	for id, acknowledged := range map[ids.Job]State{1: Exited, 2: Running} {
+		if err := os.MkdirAll(m.jobDir(id), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		r := JobRecord{Job: id, Node: 1, Detached: true, State: Exited}
+		m.remember(r)
+		r.State = acknowledged
+		m.Recorded(r)
+	}
+	m.reportUnrecorded(nil, 1)
+	if len(reg.jobs) != 1 || reg.jobs[2].State != Exited {
+		t.Errorf("reported: %+v", reg.jobs)
 	}
 }
