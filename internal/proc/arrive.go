@@ -157,7 +157,7 @@ func (a *arrival) receive(context.Context) error {
 func (a *arrival) ready(ctx context.Context) error {
 	if !a.pack.Lazy { // the proposal had only an estimate
 		size, err := a.images.Footprint()
-		if err = errors.Join(err, a.m.roomFor(size, "the job")); err != nil {
+		if err = errors.Join(err, a.m.roomFor(size, 0, "the job")); err != nil {
 			return err
 		}
 	}

@@ -211,6 +211,11 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 	}
 	d.result.Method, d.result.Why = choose(d.req.Method, d.memory, free, fits.Lazy)
 	d.result.Needs = fits.Needs
+	if d.result.Method != Lazy {
+		if err := d.reserve(ctx); err != nil {
+			return err
+		}
+	}
 	if p.Record.Detached {
 		if _, err := d.out.output(ctx, m.jobDir(j.l.Job)); err != nil {
 			return err

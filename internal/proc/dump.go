@@ -52,6 +52,27 @@ type dump struct {
 	copied map[int]bool  // those of its files that are of the tree, and copied all the same
 
 	orphans *fostering
+	release func() // of the memory that reserve has promised; nil: none
+}
+
+func (d *dump) close() {
+	d.workshop.close()
+	if d.release != nil {
+		d.release()
+	}
+}
+
+// reserve waits, while the job runs, until there is memory for its complete images.
+func (d *dump) reserve(ctx context.Context) (err error) {
+	var groups []string
+	if !d.memory.forked() { // CRIU writes the images in the job's group, so the kernel would kill the job for them
+		d.j.mu.Lock()
+		cg := d.j.cg
+		d.j.mu.Unlock()
+		groups = cg.lineage()
+	}
+	d.release, err = d.j.m.reserveImages(ctx, d.memory.images(), groups)
+	return err
 }
 
 // look finds out what can be while the job runs.
@@ -104,25 +125,16 @@ func (d *dump) scratch(holds *held.Survey) scratch.Choice {
 		Since: time.Now().Add(-clock.Now().Sub(d.j.from) - coarse)}
 }
 
-// take has the job stand still, and makes its images; with lazy they lack most of its memory.
+// take has the job stand still, and makes its images; with lazy they lack most of its memory, else
+// reserve comes first.
 func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 	j, m := d.j, d.j.m
 	ctx, cancel := criuTime(ctx, d.memory.sum)
 	defer cancel()
-	if !lazy {
-		if err := m.roomFor(d.memory.images(), "a copy of the job's memory"); err != nil {
-			return nil, err
-		}
-	}
 	reads := lazy || d.memory.forked() // the daemon reads the memory, not CRIU
 	j.mu.Lock()
 	cg := j.cg
 	j.mu.Unlock()
-	if !reads {
-		if err := cg.roomForImages(d.memory.images()); err != nil {
-			return nil, err
-		}
-	}
 	can, err := m.criu.Abilities(ctx)
 	if err != nil {
 		return nil, err

@@ -129,7 +129,8 @@ type Manager struct {
 	criu  criu.Machine
 	sums  held.Sums
 
-	copier copier
+	copier   copier
+	promised promises
 
 	ready chan *vessel  // shims that wait for jobs
 	late  chan struct{} // closed evictTimeout after Run was told to end

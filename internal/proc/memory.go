@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"context"
 	"math"
 	"os"
 	"path/filepath"
@@ -48,9 +49,10 @@ func freeMemory() int64 {
 	return max(int64(procinfo.Status(b).Number("MemAvailable", 0))<<10-spareMemory, 0)
 }
 
-// roomFor returns an error if the machine cannot spare so many bytes. A small amount never fails: the spare covers it.
-func (m *Manager) roomFor(size int64, what string) error {
-	if free := freeMemory(); size > max(free, lazyFrom) {
+// roomFor returns an error if the machine cannot spare so many bytes beyond those promised. A small amount never fails:
+// the spare covers it.
+func (m *Manager) roomFor(size, promised int64, what string) error {
+	if free := max(freeMemory()-promised, 0); size > max(free, lazyFrom) {
 		return errs.E(errs.NoSpace, "", "", "node %v has %d MiB of memory to spare, and %s needs %d MiB", m.cfg.Self, free>>20, what, size>>20)
 	}
 	return nil
@@ -59,18 +61,30 @@ func (m *Manager) roomFor(size int64, what string) error {
 // criuMemory is what CRIU itself needs in a job's control group, in bytes.
 const criuMemory = 8 << 20
 
-// roomForImages returns an error if the job's memory limits leave no room for images of that size. CRIU runs in the
-// job's group, so the kernel would kill the job for the images that CRIU writes.
-func (g *cgroup) roomForImages(size int64) error {
+// lineage returns the directories of the group and of all groups above it.
+func (g *cgroup) lineage() (dirs []string) {
 	for _, dir := range g.dirs {
 		for ; exists(filepath.Join(dir, "cgroup.procs")); dir = filepath.Dir(dir) {
-			if room := groupRoom(dir); size+criuMemory > room {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
+
+// reserveImages waits until the machine and the groups have room for images of that size, and promises it until release.
+func (m *Manager) reserveImages(ctx context.Context, size int64, groups []string) (release func(), err error) {
+	return m.promised.reserve(ctx, size+criuMemory, append(groups, wholeMachine), func(promised map[string]int64) error {
+		if err := m.roomFor(size, promised[wholeMachine], "a copy of the job's memory"); err != nil {
+			return err
+		}
+		for _, dir := range groups {
+			if room := max(groupRoom(dir)-promised[dir], 0); size+criuMemory > room {
 				return errs.E(errs.NoSpace, "", "", "the memory limit of %s leaves %d MiB, and a copy of the job's memory needs %d MiB", dir, room>>20, (size+criuMemory)>>20).
 					WithRemedy("raise that limit; a move with --method lazy needs no copy")
 			}
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // groupRoom returns how many more bytes one control group's own limit allows, if its cached files are evicted.

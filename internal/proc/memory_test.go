@@ -1,9 +1,12 @@
 package proc
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/unum-os/unum/internal/errs"
 	"github.com/unum-os/unum/internal/proc/pages"
@@ -34,11 +37,15 @@ func TestChooseMethod(t *testing.T) {
 
 func TestImagesNeedFreeMemory(t *testing.T) {
 	m := new(Manager)
-	if err := m.roomFor(1<<50, "it"); !errs.Has(err, errs.NoSpace) {
+	if err := m.roomFor(1<<50, 0, "it"); !errs.Has(err, errs.NoSpace) {
 		t.Error(err)
 	}
-	if err := m.roomFor(2*lazyFrom, "it"); err != nil {
+	if err := m.roomFor(2*lazyFrom, 0, "it"); err != nil {
 		t.Error(err)
+	}
+	m.promised.reserve(t.Context(), 1<<50, []string{wholeMachine}, func(map[string]int64) error { return nil })
+	if _, err := m.reserveImages(cancelled(), 2*lazyFrom, nil); !errs.Has(err, errs.NoSpace) {
+		t.Errorf("while another dump has all memory: %v", err)
 	}
 }
 
@@ -60,8 +67,44 @@ func TestImagesNeedRoomInEveryGroupAbove(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if fits, exceeds := g.roomForImages(280e6), g.roomForImages(300e6); fits != nil || !errs.Has(exceeds, errs.NoSpace) {
-			t.Errorf("version %s: %v; %v", version, fits, exceeds)
+		m := new(Manager)
+		_, exceeds := m.reserveImages(t.Context(), 300e6, g.lineage())
+		_, fits := m.reserveImages(t.Context(), 280e6, g.lineage())
+		_, second := m.reserveImages(cancelled(), 100e6, []string{dir})
+		if fits != nil || !errs.Has(exceeds, errs.NoSpace) || !errs.Has(second, errs.NoSpace) {
+			t.Errorf("version %s: %v; %v; %v", version, fits, exceeds, second)
 		}
 	}
+}
+
+func cancelled() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}
+
+func TestDumpsTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p promises
+		reserve := func() (func(), error) {
+			return p.reserve(t.Context(), 3, []string{wholeMachine}, func(promised map[string]int64) error {
+				if promised[wholeMachine]+3 > 4 {
+					return errs.E(errs.NoSpace, "", "", "no room")
+				}
+				return nil
+			})
+		}
+		release, err := reserve()
+		if err != nil {
+			t.Fatal(err)
+		}
+		began := time.Now()
+		time.AfterFunc(time.Second, release)
+		if _, err := reserve(); err != nil || time.Since(began) != time.Second {
+			t.Errorf("the second dump, after %v: %v", time.Since(began), err)
+		}
+		if _, err := reserve(); !errs.Has(err, errs.NoSpace) || time.Since(began) != time.Second+roomWait {
+			t.Errorf("the third dump, after %v: %v", time.Since(began), err)
+		}
+	})
 }

@@ -189,6 +189,9 @@ func (j *job) save(wait context.Context, dir ids.Inode, asked bool) (resp saveRe
 	if err != nil {
 		return resp, err
 	}
+	if err := s.reserve(ctx); err != nil {
+		return resp, cmp.Or(context.Cause(ctx), err)
+	}
 	s.portrait.Was = *p
 	dirs := []ids.Inode{dir}
 	if dir == 0 || p.Record.Every > 0 { // it goes on from the usual one, so that has to be the latest
