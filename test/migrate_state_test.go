@@ -26,13 +26,14 @@ func TestProcessState(t *testing.T) {
 	c.must("n1", "cp -r "+src+" /unum/bin && cd /unum/bin && for c in *.c; do gcc -w -pthread -o ${c%.c} $c || exit; done")
 	c.ownTemp("n1", "n2")
 	for name, f := range map[string]func(moves){"carried": stateIsCarried, "lost": stateIsLost, "refused": stateIsRefused,
-		"programs": programsKeepState, "copies": copiesAreNamed, "watched": psOpensNothing} {
+		"programs": programsKeepState, "keys": privateKeysAreRefused, "terminal": lostTerminalIsARisk, "copies": copiesAreNamed, "watched": psOpensNothing} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
 }
 
 // machineRows are the rows of rows.c that depend on the kernel's version, its configuration or the processor.
-var machineRows = []string{"slice", "affinity", "speculation", "numa", "mbind", "mseal", "pkeys", "keyed", "unusedkey", "mdwe", "landlock", "ownkeyring"}
+var machineRows = []string{"slice", "affinity", "speculation", "numa", "mbind", "mseal", "pkeys", "keyed", "unusedkey", "mdwe", "landlock", "ownkeyring",
+	"ksm", "mergeable", "anonname", "amx"}
 
 // rows ends a job that runs rows.c, and checks that each of its rows has the wanted verdict.
 func (c moves) rows(dir, job string, want func(row string) string, mayLack ...string) {
@@ -59,6 +60,7 @@ func stateIsCarried(c moves) {
 	}{
 		"first":  {command: "RUN /unum/bin/rows kept"},
 		"thread": {command: "RUN /unum/bin/rows thread"},
+		"flags":  {command: "RUN /unum/bin/rows flags"},
 		"child": {"exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --clear-groups /proc/self/fd/9 run --detach --on n2 sh -c '/unum/bin/rows kept; exit'",
 			[]string{"capabilities", "seccomp"}},
 	} {
@@ -122,6 +124,34 @@ func stateIsRefused(c moves) {
 			c.t.Logf("%s: unsupported", what)
 		case end != "code 0\n", strings.Count(out, says[what]) != 2, strings.Contains(out, "code 0"), !strings.Contains(line, " no "):
 			c.t.Errorf("%s ends with %q:\n%s%s", what, end, out, line)
+		}
+	}
+}
+
+// privateKeysAreRefused: only a thread can read its keyrings, so the refusal comes at the freeze, and the job goes on.
+func privateKeysAreRefused(c moves) {
+	for _, what := range []string{"process-keyring", "thread-keyring"} {
+		job := c.begin(what, "exec 9<UNUM; setpriv --reuid 1235 --regid 1235 --clear-groups /proc/self/fd/9 run --detach --on n2 /unum/bin/holds "+what)
+		out, code := c.sh("n1", "UNUM migrate "+job+" n1 2>&1")
+		if end := c.end(what, job); end == "code 77\n" {
+			c.t.Logf("%s: unsupported", what)
+		} else if end != "code 0\n" || code != 1 || !strings.Contains(out, "keys in a process or thread keyring") {
+			c.t.Errorf("%s ends with %q; migrate with %d: %s", what, end, code, out)
+		}
+	}
+}
+
+// lostTerminalIsARisk: on a job's own pseudo-terminal only the session leader can open /dev/tty after a move.
+func lostTerminalIsARisk(c moves) {
+	const says = "cannot open /dev/tty"
+	for dir, child := range map[string]string{"leader": "False", "member": "True"} {
+		job := c.begin(dir, "RUN /usr/bin/python3 /unum/bin/terminal.py "+child)
+		why := c.must("n1", "UNUM why "+job)
+		warning := c.must("n1", "UNUM migrate "+job+" n1 2>&1")
+		end := c.end(dir, job)
+		risk := dir == "member"
+		if regexp.MustCompile("not moved automatically.*"+says).MatchString(why) != risk || strings.Contains(warning, says) != risk || (end != "code 0\n") != risk {
+			c.t.Errorf("%s: %s%s%s", dir, why, warning, end)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/proc/pages"
 	"github.com/unum-os/unum/internal/proc/scratch"
 	"github.com/unum-os/unum/internal/proc/shim"
+	"github.com/unum-os/unum/internal/proc/waits"
 )
 
 // workshop is what CRIU's work on a job needs, either way.
@@ -181,10 +182,7 @@ func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 	if err := errors.Join(d.worker.Until(ctx, criu.Dumped), <-beside); err != nil {
 		return nil, err
 	}
-	if err := d.saveWaits(frozen); err != nil {
-		return nil, err
-	}
-	if err := errors.Join(d.nameTerminals(), d.orphans.finish(d.holds)); err != nil {
+	if err := d.complete(frozen); err != nil {
 		return nil, err
 	}
 	if reads {
@@ -209,6 +207,17 @@ func (d *dump) take(ctx context.Context, lazy bool) (*packed, error) {
 		p.Left = int64(max(until.Sub(clock.Now()), 1))
 	}
 	return p, nil
+}
+
+// complete adds what CRIU has not dumped, while CRIU still holds the job.
+func (d *dump) complete(frozen *waits.Freeze) error {
+	err := errors.Join(d.nameTerminals(), d.orphans.finish(d.holds))
+	if err == nil { // only now is it known that CRIU holds every process
+		if err = d.holds.Probe(d.worker.PID()); err != nil && !d.worker.Waits() {
+			return criu.ErrDied
+		}
+	}
+	return errors.Join(err, d.saveWaits(frozen)) // a job that goes on here needs that too
 }
 
 // takeMemory finds the memory that CRIU has left out. Unless it is to follow the job, it completes the images.

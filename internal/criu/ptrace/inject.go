@@ -12,8 +12,12 @@ import (
 
 // Caller makes system calls in a thread.
 type Caller struct {
-	tracee *Tracee
-	regs   Regs // with which the thread repeats its own call
+	thread interface {
+		Thread
+		Step() error
+	}
+	Memory Memory // of its process
+	regs   Regs   // their program counter is at a system call instruction
 }
 
 // Inject calls f while a thread waits on a futex with all signals blocked, as in CRIU's restorer. The thread then
@@ -65,7 +69,7 @@ func inject(tid int, f func(*Caller) error) error {
 				return errNoFutex
 			}
 			r.SetCall(pc, number, r.Args())
-			err = f(&Caller{t, r})
+			err = f(&Caller{t, Memory(tid), r})
 			if broken := SetRegs(t, r); broken != nil {
 				return fmt.Errorf("reset the registers of thread %d: %w", tid, broken)
 			}
@@ -78,7 +82,7 @@ func inject(tid int, f func(*Caller) error) error {
 func (c *Caller) Call(number uint64, args ...uint64) (uint64, error) {
 	var all [6]uint64
 	copy(all[:], args)
-	t, r := c.tracee, c.regs
+	t, r := c.thread, c.regs
 	r.SetCall(*r.PC(), number, all)
 	for _, step := range []func() error{func() error { return SetRegs(t, r) }, t.Step, t.Step, func() (err error) { r, err = GetRegs(t); return err }} {
 		if err := step(); err != nil {
@@ -96,5 +100,5 @@ func (c *Caller) Call(number uint64, args ...uint64) (uint64, error) {
 func (c *Caller) Put(b []byte) (uint64, error) {
 	const redZone = 128
 	at := (c.regs.SP() - redZone - uint64(len(b))) &^ 15
-	return at, Memory(c.tracee.tid).Write(at, b)
+	return at, c.Memory.Write(at, b)
 }

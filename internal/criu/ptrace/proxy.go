@@ -97,15 +97,18 @@ func (t *Tracee) lend(f func(*Proxy) error) error {
 }
 
 // ptrace makes that system call in the tracer.
-func (p *Proxy) ptrace(args [6]uint64) error {
+func (p *Proxy) ptrace(args [6]uint64) error { return p.call(unix.SYS_PTRACE, args) }
+
+// call makes a system call in the tracer.
+func (p *Proxy) call(number uint64, args [6]uint64) error {
 	t, r := p.tracer, p.regs
-	r.SetCall(*r.PC(), unix.SYS_PTRACE, args)
+	r.SetCall(*r.PC(), number, args)
 	for _, step := range []func() error{func() error { return SetRegs(t, r) }, t.Step, t.Step, func() (err error) { r, err = GetRegs(t); return err }} {
 		if p.broken == nil {
 			p.broken = step()
 		}
 	}
-	if p.broken == nil && *r.Result() != 0 {
+	if p.broken == nil && int64(*r.Result()) < 0 {
 		return os.NewSyscallError("ptrace", unix.Errno(-*r.Result()))
 	}
 	return p.broken

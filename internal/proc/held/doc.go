@@ -3,7 +3,8 @@
 // asks no file system that may not answer, but to compare the contents of a machine's own files.
 //
 // It also notes the attributes of threads and mappings that CRIU drops, and gives them back after a
-// restore (Reinstate). docs/migration.md has the table of what is carried, refused and lost.
+// restore (Reinstate). Some of them only the process itself can read (Probe).
+// docs/migration.md has the table of what is carried, refused and lost.
 //
 // Words: a survey is what was found; a file's place says how it comes to the other node.
 //

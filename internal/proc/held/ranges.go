@@ -20,9 +20,10 @@ type Range struct {
 	Key    uint64 `cbor:"5,keyasint,omitempty"` // its protection key
 	Sealed bool   `cbor:"6,keyasint,omitempty"`
 	Policy string `cbor:"7,keyasint,omitempty"` // as numa_maps has it
+	Name   string `cbor:"8,keyasint,omitempty"` // of private anonymous memory
 }
 
-// maxRanges is how many mappings with a protection key, a seal or a NUMA policy a job that moves may have.
+// maxRanges is how many mappings with a name, a protection key, a seal or a NUMA policy a job that moves may have.
 const maxRanges = 10000
 
 // ranges notes those of a frozen process.
@@ -36,7 +37,7 @@ func (s *surveyor) ranges(p *process) error {
 		s.Ranges = append(s.Ranges, r)
 	}
 	if len(s.Ranges) > maxRanges {
-		return cannot("it has more than %d mappings with a protection key, a seal or a NUMA policy", maxRanges)
+		return cannot("it has more than %d mappings with a name, a protection key, a seal or a NUMA policy", maxRanges)
 	}
 	return nil
 }
@@ -69,10 +70,14 @@ func parseRanges(smaps, numaMaps string) (found []Range) {
 			}
 			f := strings.Fields(rest)
 			kernels = len(f) == 5 && hasPrefix(f[4], "[v", "[uprobes]")
+			if len(f) >= 5 && strings.HasPrefix(f[4], "[anon:") {
+				_, name, _ := strings.Cut(rest, "[anon:")
+				r.Name = strings.TrimSuffix(name, "]\n")
+			}
 		case word == "ProtectionKey:" && r.Prot != unix.PROT_EXEC: // the kernel gives execute-only memory a key by itself
 			r.Key, _ = strconv.ParseUint(strings.TrimSpace(rest), 10, 8)
 		case word == "VmFlags:": // the last line of a mapping
-			if r.Sealed = strings.Contains(" "+rest, " sl "); !kernels && (r.Sealed || r.Key != 0 || r.Policy != "") {
+			if r.Sealed = strings.Contains(" "+rest, " sl "); !kernels && (r.Sealed || r.Key != 0 || r.Policy != "" || r.Name != "") {
 				found = append(found, r)
 			}
 		}

@@ -73,3 +73,10 @@ func TestFits(t *testing.T) {
 		}
 	}
 }
+
+func TestNamesOfMappings(t *testing.T) {
+	const smaps = "1000-2000 ---p 00000000 00:00 0    [anon: Go: heap]\nVmFlags: mr \n2000-3000 ---p 00000000 08:01 7    /x [anon:y]\nVmFlags: mr \n"
+	if got := parseRanges(smaps, ""); len(got) != 1 || got[0] != (Range{Start: 0x1000, Size: 0x1000, Name: " Go: heap"}) {
+		t.Errorf("%+v", got)
+	}
+}

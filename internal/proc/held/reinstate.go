@@ -61,7 +61,7 @@ func (p *process) reinstate(memory *memoryState, set *Settings) error {
 	if err := set.impose(p); err != nil {
 		return err
 	}
-	if memory.keys == 0 && len(memory.ranges) == 0 && set.Personality|set.StoreBypass|set.IndirectBranch == 0 && set.MemoryPolicy == "" {
+	if memory.keys == 0 && len(memory.ranges) == 0 && set.Personality|set.StoreBypass|set.IndirectBranch == 0 && set.MemoryPolicy == "" && set.Flags == (Flags{}) {
 		return nil
 	}
 	err := ptrace.Inject(p.pid, func(c *ptrace.Caller) error {
@@ -101,6 +101,9 @@ func (m *memoryState) restore(c *ptrace.Caller) error {
 				return call(c, "mbind", unix.SYS_MBIND, r.Start, r.Size, mode, nodes, maxListed+1)
 			})
 		}
+		if r.Name != "" && err == nil {
+			err = r.rename(c)
+		}
 		if r.Sealed && err == nil {
 			err = call(c, "mseal", unix.SYS_MSEAL, r.Start, r.Size)
 		}
@@ -109,6 +112,15 @@ func (m *memoryState) restore(c *ptrace.Caller) error {
 		}
 	}
 	return nil
+}
+
+// rename gives an anonymous mapping its name, if this kernel can.
+func (r *Range) rename(c *ptrace.Caller) error {
+	name, err := c.Put([]byte(r.Name + "\x00"))
+	if err == nil {
+		_, err = optional(c, unix.SYS_PRCTL, unix.PR_SET_VMA, unix.PR_SET_VMA_ANON_NAME, r.Start, r.Size, name)
+	}
+	return err
 }
 
 // allocateKeys allocates exactly these protection keys. Linux hands out the lowest free one.
@@ -163,6 +175,9 @@ func (set *Settings) assume(c *ptrace.Caller) (err error) {
 	}
 	if set.Personality != 0 && err == nil {
 		err = call(c, "personality", unix.SYS_PERSONALITY, set.Personality)
+	}
+	if err == nil {
+		err = set.Flags.assume(c)
 	}
 	return err
 }

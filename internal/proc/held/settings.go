@@ -33,6 +33,7 @@ type Settings struct {
 	StoreBypass    uint64 `cbor:"10,keyasint,omitempty"` // PR_SPEC_DISABLE or PR_SPEC_FORCE_DISABLE
 	IndirectBranch uint64 `cbor:"11,keyasint,omitempty"` // the same
 	MemoryPolicy   string `cbor:"12,keyasint,omitempty"` // as numa_maps has it
+	Flags          Flags  `cbor:"13,keyasint,omitempty"` // of a main thread; only after Probe
 }
 
 const (
@@ -204,6 +205,7 @@ func (s *surveyor) state(p *process, shim *process, usual Settings) error {
 	if err := s.arrangement(p, threads); err != nil {
 		return err
 	}
+	s.terminals.controls(p, shim)
 	for _, t := range threads {
 		if set := t.settings().without(usual); set != (Settings{TID: t.inner}) {
 			s.Settings = append(s.Settings, set)

@@ -48,6 +48,16 @@ type terminals struct {
 	masters []jobapi.Pty
 	open    [][2]string // the path, and the sentence that says who has it
 	aliases []Alias
+	members [][2]string // a controlling terminal's path, and a process that has it and does not lead its session
+}
+
+// controls notes the controlling terminal of a process that is in a session of the job's own and does not lead it.
+func (ts *terminals) controls(p, shim *process) {
+	if session := p.status.Number("NSsid", 0); session != p.pid && session != shim.status.Number("NSsid", 0) {
+		if path := terminalPath(procinfo.StatOf(p.pid).Terminal); path != "" {
+			ts.members = append(ts.members, [2]string{path, p.String()})
+		}
+	}
 }
 
 // Alias is a descriptor of /dev/tty.
@@ -110,6 +120,13 @@ func (ts *terminals) judge(s *Survey) error {
 		if !slices.ContainsFunc(ts.open, func(t [2]string) bool { return t[0] == a.Path }) {
 			return cannot("it has its terminal open only as /dev/tty (pid %d, fd %d)", a.PID, a.FD)
 		}
+	}
+	// CRIU gives such a terminal back only to the session leader.
+	if i := slices.IndexFunc(ts.members, func(m [2]string) bool {
+		return slices.ContainsFunc(ts.masters, func(p jobapi.Pty) bool { return p.Number == TerminalNumber(m[0]) })
+	}); i >= 0 {
+		s.Risks.Add(fmt.Sprintf("a move or a restore takes the controlling terminal %s from all but its session leader, so they cannot open /dev/tty (%s)",
+			ts.members[i][0], ts.members[i][1]))
 	}
 	s.Ptys, s.Aliases = ts.masters, ts.aliases
 	for _, t := range ts.open {

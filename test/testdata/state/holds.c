@@ -9,6 +9,7 @@ static int idle(void *_) { return pause(); }
 static void *thread(void *_) {
 	if (is("thread-files")) need(unshare(CLONE_FILES));
 	if (is("thread-cwd")) need(unshare(CLONE_FS));
+	if (is("thread-keyring")) need(syscall(SYS_add_key, "user", "k", "v", 1, -1));
 	if (is("thread-net")) need(unshare(CLONE_NEWNET));
 	await();
 	exit(0);
@@ -30,6 +31,7 @@ int main(int argc, char **argv) {
 	if (is("pid-namespace")) need(unshare(CLONE_NEWPID));
 	if (is("deadline")) need(syscall(SYS_sched_setattr, 0, &(struct schedattr){48, 6, .runtime = 1000000, .deadline = 100000000}, 0));
 	if (is("keyring")) need(syscall(SYS_add_key, "user", "k", "v", 1, -3));
+	if (is("process-keyring")) need(syscall(SYS_add_key, "user", "k", "v", 1, -2));
 	if (is("vsock")) need(socket(AF_VSOCK, SOCK_STREAM, 0));
 	if (is("secret")) need(syscall(447, 0));
 	if (is("directory")) readdir(filled(400));

@@ -119,10 +119,21 @@ ROW(cpuclock, while (clock() < CLOCKS_PER_SEC / 2) {}, return clock() >= CLOCKS_
 ROW(starttime, born = ticks(), return born == ticks())
 ROW(inode, char path[] = "/tmp/inodeXXXXXX"; struct stat st; fstat(copy = mkstemp(path), &st); inode = st.st_ino + (st.st_dev << 40),
     struct stat st; return !fstat(copy, &st) && st.st_ino + (st.st_dev << 40) == inode)
-ROW(ownkeyring, syscall(SYS_add_key, "user", "k", "v", 1, -2), return syscall(SYS_request_key, "user", "k", 0, 0) > 0)
+ROW(ownkeyring, syscall(SYS_keyctl, 1, 0); syscall(SYS_add_key, "user", "k", "v", 1, -3), return syscall(SYS_request_key, "user", "k", 0, 0) > 0)
 ROW(unusedkey, key = pkey_alloc(0, PKEY_DISABLE_ACCESS), void *p = page(); int had = key > 0 && !pkey_mprotect(p, PAGE, RW, key); munmap(p, PAGE); return had)
 ROW(mlockall, mlockall(MCL_FUTURE), void *p = page(); long is = mapping(p, "VmFlags:", " lo "); munmap(p, PAGE); return is)
 ROW(mdwe, prctl(65, 1, 0, 0, 0), return prctl(66, 0, 0, 0, 0))
+ROW(onfault, mlockall(MCL_FUTURE | MCL_ONFAULT), void *p = page(); long is = mapping(p, "VmFlags:", " lf "); munmap(p, PAGE); return is)
+ROW(ksm, prctl(67, 1, 0, 0, 0), return prctl(68, 0, 0, 0, 0))
+static void *mergeable, *labelled;
+ROW(mergeable, madvise(mergeable = page(), PAGE, MADV_MERGEABLE), return mapping(mergeable, "VmFlags:", " mg "))
+ROW(anonname, prctl(0x53564d41, 0, labelled = page(), PAGE, "a b"),
+    FILE *f = fopen("/proc/self/maps", "r"); int n = 0; for (char line[512]; fgets(line, sizeof line, f);) n += !!strstr(line, "[anon:a b]"); fclose(f); return n)
+#ifdef __x86_64__
+ROW(amx, syscall(SYS_arch_prctl, 0x1023, 18), long features = 0; syscall(SYS_arch_prctl, 0x1022, &features); return features)
+#else
+ROW(amx, , return 0)
+#endif
 ROW(nonewprivs, prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), return prctl(PR_GET_NO_NEW_PRIVS, 0, 0, 0, 0))
 ROW(landlock, uint64_t mkdirs = 1 << 7; int rules = syscall(444, &mkdirs, sizeof mkdirs, 0); syscall(446, rules, 0); close(rules),
     int denied = mkdir("made", 0755) < 0 && errno == EACCES; rmdir("made"); return denied)
@@ -131,8 +142,9 @@ static struct row kept[] = {USE(ids), USE(umask), USE(name), USE(limits), USE(ni
 	USE(personality), USE(speculation), USE(numa), USE(mbind), USE(oom), USE(dumpfilter), USE(dumpable), USE(pdeathsig), USE(subreaper), USE(thp),
 	USE(capabilities), USE(securebits), USE(seccomp), USE(signals), USE(altstack), USE(timers), USE(mlock), USE(madvise), USE(mseal), USE(pkeys), USE(keyed),
 	USE(sysvsem), USE(sysvmsg), USE(sysvshm), USE(semaphore), USE(memfd), USE(pipe), USE(inotify), USE(listed),
-	USE(position), USE(robust), USE(membarrier), USE(aio)},
-	lost[] = {USE(cpuclock), USE(starttime), USE(inode), USE(ownkeyring), USE(unusedkey), USE(mlockall), USE(mdwe), USE(nonewprivs), USE(landlock)},
+	USE(position), USE(robust), USE(membarrier), USE(aio), USE(mergeable), USE(anonname), USE(amx), USE(mlockall), USE(mdwe)},
+	flags[] = {USE(ksm), USE(onfault), USE(mdwe), USE(umask), USE(name)},
+	lost[] = {USE(cpuclock), USE(starttime), USE(inode), USE(ownkeyring), USE(unusedkey), USE(nonewprivs), USE(landlock)},
 	threads[] = {USE(affinity), USE(ioprio), USE(slack), USE(personality), USE(numa)};
 
 static void check(struct row *rows, int n, void (*wait)(void)) {
@@ -153,6 +165,7 @@ static void *second(void *_) {
 int main(int argc, char **argv) {
 	if (!strcmp(argv[1], "post")) return sem_post(sem_open(argv[2], 0));
 	if (!strcmp(argv[1], "kept")) check(kept, COUNT(kept), await);
+	if (!strcmp(argv[1], "flags")) check(flags, COUNT(flags), await); // which would hide rows of "kept"
 	if (!strcmp(argv[1], "lost")) check(lost, COUNT(lost), await);
 	if (!strcmp(argv[1], "thread")) { // the main thread must not get the other one's settings
 		long before[COUNT(threads)];
