@@ -518,6 +518,12 @@ func tempFilesMove(c moves) {
 		return c.begin(name, "RUN sh -c 'echo begun > /tmp/"+name+"; "+waits+"; echo done >> /tmp/"+name+"'")
 	}
 	away, back, taken := writes("away"), writes("back"), writes("taken")
+	given := c.begin("given", "RUN sh -c 'f=/tmp/given; echo data > $f; truncate -s 2G $f; chown 1234:55 $f; chmod 640 $f; "+waits+
+		"; stat -c %u:%g:%a:%s $f; head -n 1 $f; [ $(stat -c %b $f) -lt 9000 ] && rm $f'")
+	c.move(given, "n3")
+	if got := c.end("given", given); !strings.Contains(got, "1234:55:640:2147483648\ndata\n") || !strings.Contains(got, "code 0\n") {
+		c.t.Errorf("a sparse file of another owner: %q", got)
+	}
 	for _, job := range []string{idle, away, back, taken} {
 		c.move(job, "n1")
 		c.move(job, "n3")

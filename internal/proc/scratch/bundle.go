@@ -17,11 +17,12 @@ import (
 
 // Choice says what may be a job's.
 type Choice struct {
-	Own   Own
-	Held  []string  // paths of what it has open, or works in
-	Temp  string    // its TMPDIR, which is looked through as the areas are
-	UID   uint32    // its user
-	Since time.Time // its beginning on this node
+	Own    Own
+	Held   []string  // paths of what it has open, or works in
+	Temp   string    // its TMPDIR, which is looked through as the areas are
+	UID    uint32    // its user
+	Groups []uint32  // its groups
+	Since  time.Time // its beginning on this node
 }
 
 // Size returns how many bytes would go along now, or that they are too many.
@@ -47,12 +48,15 @@ type packer struct {
 	own   bool // the job has its own
 	known origins
 	root  int // a descriptor of it, or of what stands for it
+
+	searched map[string]bool // directories of a machine's area
+	examined int             // names in them
 }
 
 // entryCost is what a name counts for, in bytes, so that their number has a bound too.
 const entryCost = 8 << 10
 
-// cost returns what an entry counts for. A file with holes may have any size, and no sum is to overflow.
+// cost returns what an entry counts for. A header may claim any size, and no sum is to overflow.
 func cost(h *tar.Header) int64 {
 	n := min(max(h.Size, 0), Most) + entryCost
 	for key, value := range h.PAXRecords {
@@ -80,36 +84,12 @@ func (p *packer) all() error {
 		p.own, p.names = own, map[uint64]string{}
 		if own {
 			p.known = p.Own.origins(p.area)
-			err = errors.Join(p.add(".", false), p.below(".", func(*unix.Statx_t) bool { return true }))
+			err = p.add(".", true)
 		} else {
 			err = p.choose()
 		}
 		unix.Close(p.root)
 		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// choose adds what may be the job's of a machine's area.
-func (p *packer) choose() error {
-	recent := func(st *unix.Statx_t) bool {
-		at := st.Ctime
-		if st.Mode&unix.S_IFMT == unix.S_IFDIR && st.Mask&unix.STATX_BTIME != 0 {
-			at = st.Btime // others' directories change all the time
-		}
-		return st.Uid == p.UID && !time.Unix(at.Sec, int64(at.Nsec)).Before(p.Since)
-	}
-	if err := p.below(".", recent); err != nil {
-		return err
-	}
-	for _, path := range append([]string{filepath.Clean(p.Temp)}, p.Held...) {
-		if area(path) != p.area || path == p.area {
-			continue
-		}
-		name := path[len(p.area)+1:]
-		if err := errors.Join(p.add(name, false), p.below(name, recent)); err != nil {
 			return err
 		}
 	}
@@ -134,22 +114,6 @@ func statAt(dir *os.File, name string) (*unix.Statx_t, error) {
 	return &st, unix.Statx(int(dir.Fd()), name, unix.AT_EMPTY_PATH|unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &st)
 }
 
-// below adds the entries of a directory that are wanted, each with all that is in it.
-func (p *packer) below(name string, wanted func(*unix.Statx_t) bool) error {
-	dir, err := p.open(name, unix.O_RDONLY|unix.O_DIRECTORY)
-	if dir == nil {
-		return err
-	}
-	defer dir.Close()
-	names, err := dir.Readdirnames(-1)
-	for _, n := range names {
-		if st, gone := statAt(dir, n); err == nil && gone == nil && wanted(st) && !(name == "." && !p.own && strings.HasPrefix(n, Prefix)) {
-			err = p.add(filepath.Join(name, n), true)
-		}
-	}
-	return err
-}
-
 // add adds a name, after the directories above it.
 func (p *packer) add(name string, whole bool) error {
 	path := filepath.Join(p.area, name)
@@ -164,7 +128,7 @@ func (p *packer) add(name string, whole bool) error {
 		}
 	}
 	if whole {
-		return p.below(name, func(*unix.Statx_t) bool { return true })
+		return p.each(name, func(_ *unix.Statx_t, name string, _ *unix.Statx_t) error { return p.add(name, true) })
 	}
 	return nil
 }
@@ -214,6 +178,19 @@ func (p *packer) entry(name, path string) error {
 			return err
 		}
 	}
+	var data *os.File
+	var extents []extent
+	if h.Size > 0 {
+		if data, err = os.OpenFile("/proc/self/fd/"+strconv.Itoa(int(f.Fd())), os.O_RDONLY|unix.O_NOATIME, 0); err != nil { // else it would count as used
+			return err
+		}
+		defer data.Close()
+		if st.Blocks*512 < st.Size {
+			if extents, err = sparsen(h, data); err != nil {
+				return err
+			}
+		}
+	}
 	if p.size += cost(h); p.size > Most {
 		return errs.E(errs.NotSupported, "", "", "more than %d MiB in %s may be its own, %s among them", Most>>20, p.area, path)
 	}
@@ -223,14 +200,10 @@ func (p *packer) entry(name, path string) error {
 	if err := p.tar.WriteHeader(h); err != nil || h.Size == 0 {
 		return err
 	}
-	data, err := os.OpenFile("/proc/self/fd/"+strconv.Itoa(int(f.Fd())), os.O_RDONLY|unix.O_NOATIME, 0) // else it would count as used
-	if err != nil {
-		return err
+	if h.Typeflag == typeSparse {
+		return packExtents(p.tar, data, extents)
 	}
-	defer data.Close()
-	// One that gets shorter meanwhile is not the job's, which stands still.
-	_, err = io.CopyN(p.tar, io.MultiReader(data, zeros{}), h.Size)
-	return err
+	return extent{0, h.Size}.copy(p.tar, data)
 }
 
 type zeros struct{}
@@ -326,10 +299,14 @@ func (o Own) place(h *tar.Header, data io.Reader) error {
 			return err
 		}
 		return os.Link(first, path)
-	case tar.TypeReg:
+	case tar.TypeReg, typeSparse:
 		var f *os.File
 		if f, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err == nil {
-			_, err = io.Copy(f, data)
+			if h.Typeflag == typeSparse {
+				err = unpackExtents(f, h, data)
+			} else {
+				_, err = io.Copy(f, data)
+			}
 			err = errors.Join(err, f.Close())
 		}
 	default:

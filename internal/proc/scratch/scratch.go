@@ -4,8 +4,8 @@
 // that job alone; a bundle is a tar archive of what goes along.
 //
 // Nothing says whose a file in a machine's area is, and a program need not have open what it will
-// use. So all goes along that may be the job's: what it holds, and what its user has written
-// there since it began. It is copied, and stays where it was. At the new node it is put into
+// use. So all goes along that may be the job's: what it holds, and what has changed there
+// since it began and its user could have changed. It is copied, and stays where it was. At the new node it is put into
 // areas of the job's own, where it takes no name from anybody; from there it goes along whole.
 //
 // Invariants: no link is followed, and no other file system entered. An own area lies in a
@@ -32,7 +32,7 @@ var Areas = []string{"/tmp", "/dev/shm"}
 // Prefix begins the name of each directory in a machine's area that holds one of a job's own.
 const Prefix = "unum-job-"
 
-// Most is how much goes along at most, in bytes: the job stands still meanwhile.
+// Most is how much goes along at most, in bytes of data: the job stands still meanwhile.
 const Most = 1 << 30
 
 // area returns that in which a path lies; "" if in none.

@@ -41,7 +41,7 @@ func machine(t testing.TB) (tmp, outside string) {
 	dir, was := t.TempDir(), Areas
 	t.Cleanup(func() { Areas = was })
 	Areas, outside = []string{dir + "/tmp", dir + "/shm"}, dir+"/tmp2"
-	must(t, os.Mkdir(Areas[0], 0o777), os.Mkdir(Areas[1], 0o777), os.Mkdir(outside, 0o777))
+	must(t, os.Mkdir(Areas[0], 0o777), os.Mkdir(Areas[1], 0o777), os.Mkdir(outside, 0o777), unix.Chmod(Areas[0], 0o1777))
 	write(t, outside+"/secret", user, 0o600)
 	return Areas[0], outside
 }
@@ -251,11 +251,14 @@ func TestBound(t *testing.T) {
 	tmp, outside := machine(t)
 	write(t, tmp+"/f", user, 0o600)
 	c := Choice{UID: user}
-	must(t, os.Truncate(tmp+"/f", Most-entryCost))
+	f, err := os.OpenFile(tmp+"/f", os.O_WRONLY, 0)
+	must(t, err)
+	defer f.Close()
+	must(t, unix.Fallocate(int(f.Fd()), 0, 0, Most-entryCost)) // holes would not count
 	if size, err := c.Size(); size != Most || err != nil {
 		t.Errorf("%d, %v", size, err)
 	}
-	must(t, os.Truncate(tmp+"/f", Most-entryCost+1))
+	must(t, unix.Fallocate(int(f.Fd()), 0, 0, Most-entryCost+1))
 	if _, err := c.Size(); !errs.Has(err, errs.NotSupported) || !errs.Has(c.Pack(io.Discard), errs.NotSupported) {
 		t.Error(err)
 	}
@@ -276,7 +279,7 @@ func TestLargestFile(t *testing.T) {
 	if err := os.Truncate(dir+"/f", math.MaxInt64); err != nil {
 		need.Missing(t, "a tmpfs at /dev/shm: %v", err)
 	}
-	if size, err := (Choice{UID: user}).Size(); !errs.Has(err, errs.NotSupported) {
+	if size, err := (Choice{UID: user}).Size(); err != nil || size < entryCost || size > 4<<20 {
 		t.Errorf("%d, %v", size, err)
 	}
 }
