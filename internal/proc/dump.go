@@ -122,7 +122,8 @@ func (d *dump) scratch(holds *held.Survey) scratch.Choice {
 	if d.door != nil { // unum ps does not ask the shim
 		temp = string(d.door.Temp)
 	}
-	return scratch.Choice{Own: r.Scratch, Held: holds.Scratch(), Temp: temp, UID: r.person().Here.UID,
+	who := r.person().Here
+	return scratch.Choice{Own: r.Scratch, Held: holds.Scratch(), Temp: temp, UID: who.UID, Groups: append([]uint32{who.GID}, who.Groups...),
 		Since: time.Now().Add(-clock.Now().Sub(d.j.from) - coarse)}
 }
 

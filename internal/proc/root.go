@@ -289,13 +289,16 @@ func (d *dump) rootGoes(root *Root) error {
 func (d *dump) survey(still bool) (*held.Survey, error) {
 	j := d.j
 	j.mu.Lock()
-	root, view, restart := j.rec.Root, j.view, j.rec.Restart
+	root, view, restart, who := j.rec.Root, j.view, j.rec.Restart, j.rec.person().Here
 	j.mu.Unlock()
 	if err := d.rootGoes(root); err != nil {
 		return nil, err
 	}
 	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil
 	holds, err := held.Take(d.job, still)
+	if err == nil {
+		err = holds.CheckUsers(who.UID, who.GID)
+	}
 	if err != nil {
 		return nil, err
 	}
