@@ -40,6 +40,9 @@ const seizeLimit = 3
 // seizeWarning is how long before seizeLimit a worker counts as about to give up.
 const seizeWarning = 750 * time.Millisecond
 
+// stuckPoll is how often Freeze asks, from then on, whether a process cannot stop.
+const stuckPoll = 50 * time.Millisecond
+
 // ErrDied says that a worker ended without saying how far it had come.
 var ErrDied = errs.E(errs.IO, "", "", "CRIU has died")
 
@@ -92,15 +95,22 @@ func (w *Worker) Dump(pid int, lazy bool) error {
 }
 
 // Freeze lets a dump proceed from Begun to Frozen, and calls stopped with the worker's PID. It also does so when the worker is about
-// to give up on a process and to release the others.
-func (w *Worker) Freeze(ctx context.Context, stopped func(pid int) error) error {
-	pid, warned := w.pid, make(chan struct{})
+// to give up on a process and to release the others, as soon as stuck confirms that: the worker may only be slow.
+func (w *Worker) Freeze(ctx context.Context, stuck func(pid int) bool, stopped func(pid int) error) error {
+	pid, warned, over := w.pid, make(chan struct{}), make(chan struct{})
 	late := time.AfterFunc(seizeLimit*time.Second-seizeWarning, func() {
 		defer close(warned)
+		for !stuck(pid) {
+			select {
+			case <-over:
+				return
+			case <-time.After(stuckPoll):
+			}
+		}
 		stopped(pid) // the dump fails, or stopped is called again
 	})
 	err := w.Until(ctx, Frozen)
-	if !late.Stop() {
+	if close(over); !late.Stop() {
 		<-warned
 	}
 	if err != nil {

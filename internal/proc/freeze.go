@@ -32,7 +32,9 @@ func (d *dump) stop(ctx context.Context, lazy bool) (*waits.Freeze, error) {
 		return nil, err
 	}
 	defer d.orphans.end()
-	err := d.worker.Freeze(ctx, func(pid int) error {
+	// An early repair ends the fostering for good, so a job with orphans gets one only if the dump would fail anyway.
+	stuck := func(pid int) bool { return d.orphans.stop == nil || f.Stuck(pid) }
+	err := d.worker.Freeze(ctx, stuck, func(pid int) error {
 		traced := d.orphans.end() // first: the worker can have only one tracer
 		return errors.Join(d.waitsError(f.Repair(pid)), traced)
 	})

@@ -33,6 +33,7 @@ type Freeze struct {
 	job    Job
 	before map[thread]sample
 	waits  []Wait
+	asleep map[thread]int // the switches of the threads that Stuck last saw in state D
 }
 
 // Begin is called while CRIU waits to stop the job. The Keeper is paused from then until the last Repair.
@@ -53,6 +54,22 @@ func held(job Job, criu int, f func(p *ptrace.Proxy, t thread, inner int) error)
 		}
 		return nil
 	})
+}
+
+// Stuck reports whether a thread that the CRIU with that PID has seized is still in the same uninterruptible sleep as
+// at the previous call.
+func (f *Freeze) Stuck(criu int) (stuck bool) {
+	asleep := map[thread]int{}
+	for _, t := range threads(f.job.Shim) {
+		s := t.status()
+		if state := s.Words("State"); len(state) > 0 && state[0] == "D" && s.Number("TracerPid", 0) == criu {
+			asleep[t] = switches(s)
+			before, seen := f.asleep[t]
+			stuck = stuck || seen && before == asleep[t]
+		}
+	}
+	f.asleep = asleep
+	return stuck
 }
 
 // Repair is called while the CRIU with that PID waits, and has not yet read the registers of the threads that it has

@@ -142,7 +142,7 @@ func (s *subject) freeze(stage criu.Stage, during func(*criu.Images, []Wait)) *F
 	s.must(w.Until(s.Context(), criu.Begun))
 	resume := s.keeper.Pause()
 	f := s.keeper.Begin(s.job())
-	s.must(w.Freeze(s.Context(), f.Repair))
+	s.must(w.Freeze(s.Context(), f.Stuck, f.Repair))
 	resume()
 	var waits []Wait
 	if stage == criu.Dumped {
