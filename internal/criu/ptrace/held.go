@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -22,7 +23,7 @@ func (p *Proxy) Inject(tid int, f func(*Caller) error) error {
 	if err != nil {
 		return err
 	}
-	c := &Caller{t, Memory(tid), saved}
+	c := &Caller{heldThread{t, tid}, Memory(tid), saved}
 	if *c.regs.PC(), err = findCall(tid); err != nil {
 		return err
 	}
@@ -41,6 +42,9 @@ func (p *Proxy) Inject(tid int, f func(*Caller) error) error {
 		err = f(c)
 	}
 	_, broken := t.signalMask(unix.PTRACE_SETSIGMASK, mask)
+	if ARM64 { // at the exit of a call, the kernel would take an x0 of -512 to -516 for a request to restart it
+		broken = errors.Join(broken, SetCurrentCall(t, -1))
+	}
 	if broken = errors.Join(broken, SetRegs(t, saved)); broken != nil {
 		return fmt.Errorf("reset thread %d: %w", tid, broken) // it dies with its tracer
 	}
@@ -68,14 +72,34 @@ func (p *Proxy) withWord(word, number uint64, args [6]uint64) (uint64, error) {
 	return order.Uint64(b), err
 }
 
+// heldThread is a proxied thread that can be run.
+type heldThread struct {
+	proxied
+	here int // its number on the node
+}
+
+// wait returns the thread's next status. It polls, because a blocking wait4 never reports a killed leader while its
+// other threads are zombies, and only the borrowed tracer can reap those.
+func (p heldThread) wait() (unix.WaitStatus, error) {
+	const none = ^uint64(0) // wait4 leaves the word alone if it has nothing to report
+	for began := time.Now(); ; time.Sleep(min(time.Since(began)/4, stopLimit/50)) {
+		word, err := p.withWord(none, unix.SYS_WAIT4, [6]uint64{uint64(p.tid), p.scratch, unix.WALL | unix.WNOHANG})
+		if err != nil || word != none {
+			return unix.WaitStatus(word), err
+		}
+		if state := procinfo.StatOf(p.here).State; state == 0 || state == 'Z' || state == 'X' {
+			return 0, ErrGone
+		}
+	}
+}
+
 // Step is Tracee.Step.
-func (p proxied) Step() error {
+func (p heldThread) Step() error {
 	for signal := unix.Signal(0); ; {
 		if err := p.ptrace([6]uint64{unix.PTRACE_SYSCALL, uint64(p.tid), 0, uint64(signal)}); err != nil {
 			return err
 		}
-		word, err := p.withWord(0, unix.SYS_WAIT4, [6]uint64{uint64(p.tid), p.scratch, unix.WALL})
-		switch ws := unix.WaitStatus(word); {
+		switch ws, err := p.wait(); {
 		case err != nil:
 			return err
 		case !ws.Stopped():
