@@ -63,8 +63,33 @@ func (d *dump) close() {
 	}
 }
 
-// reserve waits, while the job runs, until there is memory for its complete images.
-func (d *dump) reserve(ctx context.Context) (err error) {
+// staleAfter is how long a dump may wait for memory before it measures the job again.
+const staleAfter = 100 * time.Millisecond
+
+// reserve waits, while the job runs, until there is memory for its complete images. The job may grow meanwhile.
+func (d *dump) reserve(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, roomWait) // for all rounds together
+	defer cancel()
+	for {
+		began, was := time.Now(), d.memory
+		if err := d.reserveMeasured(ctx); err != nil || time.Since(began) < staleAfter {
+			return err
+		}
+		resume := d.j.waits.Pause()
+		holds, err := d.survey(false)
+		resume()
+		if err != nil {
+			return err
+		}
+		if d.memory = measure(holds); d.memory.images() <= was.images() && d.memory.forked() == was.forked() {
+			return nil
+		}
+		d.release()
+	}
+}
+
+// reserveMeasured is one round of reserve.
+func (d *dump) reserveMeasured(ctx context.Context) (err error) {
 	var groups []string
 	if !d.memory.forked() { // CRIU writes the images in the job's group, so the kernel would kill the job for them
 		d.j.mu.Lock()
