@@ -169,6 +169,9 @@ func (j *job) makeDir(path string) (dir *os.File, err error) {
 		}
 	}
 	if err == nil {
+		err = os.WriteFile(filepath.Join(path, unrecordedFile), nil, 0o600)
+	}
+	if err == nil {
 		dir, err = os.Open(path)
 	}
 	if err != nil {

@@ -8,8 +8,11 @@ import (
 	"github.com/unum-os/unum/internal/ids"
 )
 
-// recordedFile marks the directory of a job whose end the cluster state has acknowledged.
-const recordedFile = "recorded"
+// These files in a job's directory say whether the cluster state has acknowledged its end. Earlier releases wrote neither.
+const (
+	unrecordedFile = "unrecorded"
+	recordedFile   = "recorded"
+)
 
 // Recorded notes that the cluster state has acknowledged r, so that no later daemon reports the
 // job again after it has aged out there.
@@ -20,7 +23,10 @@ func (m *Manager) Recorded(r JobRecord) {
 	m.mu.Lock() // a new file would fail the removal of a forgotten job's directory
 	defer m.mu.Unlock()
 	if _, ended := m.ended[r.Job]; ended || m.jobs[r.Job] != nil {
-		_ = os.WriteFile(filepath.Join(m.jobDir(r.Job), recordedFile), nil, 0o600) // without it the job's age decides
+		dir := m.jobDir(r.Job)
+		if os.Rename(filepath.Join(dir, unrecordedFile), filepath.Join(dir, recordedFile)) != nil {
+			_ = os.WriteFile(filepath.Join(dir, recordedFile), nil, 0o600) // without it the job may be reported again
+		}
 	}
 }
 
@@ -37,17 +43,18 @@ func (m *Manager) reportUnrecorded(listed []JobRecord, began int64) {
 		}
 	}
 	m.mu.Unlock()
-	for _, r := range unrecorded(ended, listed) {
+	marked := func(id ids.Job) bool { return exists(filepath.Join(m.jobDir(id), unrecordedFile)) }
+	for _, r := range unrecorded(ended, listed, marked) {
 		if !exists(filepath.Join(m.jobDir(r.Job), recordedFile)) {
 			m.cfg.Registry.Put(r)
 		}
 	}
 }
 
-// unrecorded returns the ended jobs that are not listed, except those that the cluster state may
-// have dropped for their age: earlier releases wrote no recordedFile. A job that a user has
+// unrecorded returns the ended jobs that are not listed. Of those not marked with unrecordedFile,
+// it omits the ones that the cluster state may have dropped for their age. A job that a user has
 // forgotten is gone from its node too.
-func unrecorded(ended, listed []JobRecord) (missing []JobRecord) {
+func unrecorded(ended, listed []JobRecord, marked func(ids.Job) bool) (missing []JobRecord) {
 	has := map[ids.Job]bool{}
 	var ends []int64
 	for _, r := range listed {
@@ -59,7 +66,7 @@ func unrecorded(ended, listed []JobRecord) (missing []JobRecord) {
 	full := len(ends) >= keepEnded/2 // it keeps as many as a node does, and some may be forgotten since
 	for _, r := range ended {
 		// The cluster state drops jobs in order of arrival. Late reports lower the minimum, but not the median.
-		if !has[r.Job] && (!full || r.End > ends[len(ends)/2]) {
+		if !has[r.Job] && (!full || r.End > ends[len(ends)/2] || marked(r.Job)) {
 			missing = append(missing, r)
 		}
 	}

@@ -31,13 +31,17 @@ func TestUnrecordedLeavesOldJobsOut(t *testing.T) {
 		listed = append(listed, job(10+n))
 	}
 	ended := []JobRecord{job(5), job(10), job(5000)}
-	if got := unrecorded(ended, listed); len(got) != 1 || got[0].Job != 5000 {
+	old := func(ids.Job) bool { return false }
+	if got := unrecorded(ended, listed, func(ids.Job) bool { return true }); len(got) != 2 || got[0].Job != 5 {
+		t.Errorf("jobs of this release: %+v", got)
+	}
+	if got := unrecorded(ended, listed, old); len(got) != 1 || got[0].Job != 5000 {
 		t.Errorf("with a full list: %+v", got)
 	}
-	if got := unrecorded(ended, append(listed, job(1))); len(got) != 1 || got[0].Job != 5000 {
+	if got := unrecorded(ended, append(listed, job(1)), old); len(got) != 1 || got[0].Job != 5000 {
 		t.Errorf("after a late report: %+v", got)
 	}
-	if got := unrecorded(ended, listed[:3]); len(got) != 2 || got[0].Job != 5 {
+	if got := unrecorded(ended, listed[:3], old); len(got) != 2 || got[0].Job != 5 {
 		t.Errorf("with a short list: %+v", got)
 	}
 }
