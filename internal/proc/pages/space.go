@@ -105,11 +105,12 @@ func (f *Fetcher) hear(s *space) error {
 			s.fd.wake(addr, pageSize)
 		}
 	}()
+	var early earlyScan
 	for {
 		if s.fd.idle() { // else the event read below might be one that beforeFork has not seen coming
 			return nil
 		}
-		own := f.beforeFork(s)
+		own := f.beforeFork(s, &early)
 		e, err := s.fd.event()
 		switch {
 		case err == unix.EAGAIN:
@@ -118,6 +119,9 @@ func (f *Fetcher) hear(s *space) error {
 			continue
 		case err != nil:
 			return errs.Wrap(err, "hear of page faults", "")
+		}
+		if e.kind != eventFault {
+			early = earlyScan{}
 		}
 		switch a, b := e.words[0], e.words[1]; e.kind {
 		case eventFault:

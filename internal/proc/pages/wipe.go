@@ -10,16 +10,32 @@ import (
 	"github.com/unum-os/unum/internal/errs"
 )
 
+// earlyScan is the result of scanning a space while page faults were ahead of its next other event.
+type earlyScan struct {
+	done     bool
+	mappings []mapping
+}
+
 // beforeFork returns the mappings of a space whose process waits in fork, or nil. The kernel reports MADV_WIPEONFORK
 // only in smaps, and the parent may change its marks as soon as the event is read. f.mu is held.
-func (f *Fetcher) beforeFork(s *space) []mapping {
+func (f *Fetcher) beforeFork(s *space, early *earlyScan) []mapping {
 	if s.missing == 0 || s.pid == 0 || !s.fd.changing() {
 		return nil
 	}
-	// The next event is a fault, and there may be one for each thread. A result kept from now could miss a later mark.
+	// There may be a fault for each thread, so one scan serves them all. It is needed because a signal can withdraw a
+	// fault, and then the fork comes next. It is only a fallback because it could miss a later mark.
 	if s.fd.faults() > 0 {
-		return nil
+		if !early.done {
+			*early = earlyScan{true, f.scanForking(s)}
+		}
+	} else if own := f.scanForking(s); own != nil {
+		return own
 	}
+	return early.mappings
+}
+
+// scanForking returns the mappings of a space if one of its threads is in fork, else nil.
+func (f *Fetcher) scanForking(s *space) []mapping {
 	if s.here == 0 {
 		s.here = f.processes()[s.pid]
 	}
