@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -23,7 +24,7 @@ type Range struct {
 	Name   string `cbor:"8,keyasint,omitempty"` // of private anonymous memory
 }
 
-// maxRanges is how many mappings with a name, a protection key, a seal or a NUMA policy a job that moves may have.
+// maxRanges is how many mappings with a protection key, a seal or a NUMA policy a job that moves may have.
 const maxRanges = 10000
 
 // ranges notes those of a frozen process.
@@ -36,8 +37,16 @@ func (s *surveyor) ranges(p *process) error {
 		r.PID = p.inner
 		s.Ranges = append(s.Ranges, r)
 	}
+	return s.limitRanges()
+}
+
+// limitRanges keeps the list within maxRanges. Names are only labels, so they are given up first.
+func (s *Survey) limitRanges() error {
 	if len(s.Ranges) > maxRanges {
-		return cannot("it has more than %d mappings with a name, a protection key, a seal or a NUMA policy", maxRanges)
+		s.Ranges = slices.DeleteFunc(s.Ranges, func(r Range) bool { return !r.Sealed && r.Key == 0 && r.Policy == "" })
+	}
+	if len(s.Ranges) > maxRanges {
+		return cannot("it has more than %d mappings with a protection key, a seal or a NUMA policy", maxRanges)
 	}
 	return nil
 }

@@ -80,3 +80,19 @@ func TestNamesOfMappings(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+func TestNamesDoNotCountTowardsTheLimit(t *testing.T) {
+	named, sealed := Range{Name: "heap"}, Range{Name: "heap", Sealed: true}
+	s := Survey{Ranges: slices.Repeat([]Range{named}, maxRanges)}
+	if err := s.limitRanges(); err != nil || len(s.Ranges) != maxRanges {
+		t.Errorf("at the limit: %d ranges, %v", len(s.Ranges), err)
+	}
+	s.Ranges = append(s.Ranges, sealed)
+	if err := s.limitRanges(); err != nil || !slices.Equal(s.Ranges, []Range{sealed}) {
+		t.Errorf("over the limit: %d ranges, %v", len(s.Ranges), err)
+	}
+	s.Ranges = slices.Repeat([]Range{sealed}, maxRanges+1)
+	if err := s.limitRanges(); !errs.Has(err, errs.NotSupported) {
+		t.Errorf("too many seals: %v", err)
+	}
+}
