@@ -34,6 +34,7 @@ const sleepers = `tail -f /etc/passwd > /dev/null & a=$!
 perl -e 'sleep 600; print "sleep\n"' & b=$!
 perl -e '$s = semget(0, 1, 0600); semop($s, pack("s!3", 0, -1, 0)); print "semop: $!\n"' & c=$!
 perl -MIO::Poll -e 'IO::Poll->new->poll(600); print "poll: $!\n"' & d=$!
+(sleep 600 > /dev/null &) # an orphan, for which CRIU is traced
 /unum/bin/asleep > /dev/null & e=$!
 until [ -e stop ]; do sleep 0.1; done
 kill $a $b $c $d || echo one has ended
