@@ -5,7 +5,7 @@ GO ?= go
 export CGO_ENABLED = 0
 VERSION := $(shell scripts/version)
 LDFLAGS = -s -w
-# See internal/proc/early. An older make hides its command line's GOARCH from $(shell).
+# See internal/sys/rlimit. An older make hides its command line's GOARCH from $(shell).
 ENTRY = $(if $(filter amd64,$(or $(GOARCH),$(shell $(GO) env GOARCH))),-E unum_entry)
 # Without it gRPC carries a web page for traces, with templates, and the linker
 # must keep every method of every type: 4.5 MB.
@@ -41,11 +41,11 @@ test-guests: build
 	deb=$$(packaging/build-deb bin) && UNUM_DEB=$$deb UNUM_GUESTS=$(abspath $(GUESTS)) $(GO) test -v -count=1 -timeout 2h ./test/guests $(TESTFLAGS)
 
 # The quick tests of the concurrent packages under the race detector, which needs cgo.
-RACE = $(addprefix ./internal/,rpc member group segment block vice)
+RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft store/segment store/block fs/server)
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -short -count=1 -p 3 $(RACE)
 
-SCRIPTS = .ci/run scripts/test scripts/torture scripts/deps test/guests/mkimage internal/node/testdata/make-sample internal/backup/testdata/0502f17/list.sh
+SCRIPTS = .ci/run scripts/test scripts/torture scripts/deps test/guests/mkimage internal/node/testdata/make-sample internal/fs/backup/testdata/0502f17/list.sh
 lint:
 	@test -z "$$(gofmt -l .)" || { echo "gofmt:"; gofmt -l .; exit 1; }
 	scripts/proto --check

@@ -32,9 +32,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/proc/face"
-	"github.com/unum-os/unum/internal/proc/jobapi"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
 // Error is what Start and Wait return for a command that was not started, or of which
@@ -227,7 +227,7 @@ func (c *Cmd) Start() (err error) {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	call, err := face.Begin(ctx, a)
+	call, err := frontend.Begin(ctx, a)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return ctx.Err()
@@ -268,7 +268,7 @@ func (c *Cmd) Start() (err error) {
 func (c *Cmd) ask() (*jobapi.Ask, error) {
 	a := &jobapi.Ask{On: c.On, NotOn: c.NotOn, Root: c.Root, Name: c.Name, Timeout: int64(c.Timeout)}
 	p := &a.Program
-	if err := face.Surroundings(p); err != nil {
+	if err := frontend.Surroundings(p); err != nil {
 		return nil, err
 	}
 	if c.Dir != "" {
@@ -514,7 +514,7 @@ type Process struct {
 	Job  uint64 // its number, as in unum ps
 	Node string // that runs it
 
-	call *face.Call
+	call *frontend.Call
 	done chan struct{} // closed when it has ended
 	end  jobapi.Event  // how; err: nobody knows
 	err  error

@@ -1,108 +1,75 @@
-// Package internal holds the parts; its test holds them to their layers.
+// Package internal holds the parts of Unum. Its tests check rules that span the whole tree.
 package internal
 
 import (
+	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
 
-// layers are the packages from the bottom up, as in docs/architecture.md; those
-// of one line may import each other.
-var layers = [][]string{
-	{"ids", "errs", "health", "wire", "clock", "disk", "plain", "metric", "need"},
-	{"signals", "comm", "procinfo", "cgroup"},
-	{"heir"},
-	{"image"},
-	{"criu"},
-	{"lease", "hold", "sched", "quorum", "placement", "people"},
-	{"chart", "fsuser"},
-	{"econ"},
-	{"identity"},
-	{"principal"},
-	{"rpc"},
-	{"member"},
-	{"group"},
-	{"volume", "record"},
-	{"segment", "block"},
-	{"journal"},
-	{"lost"},
-	{"vice"},
-	{"control"},
-	{"control/api"},
-	{"fusefs"},
-	{"owners"},
-	{"venus", "exportfs", "past", "usage", "backup"},
-	{"direct", "undo", "checkpoint"},
-	{"load", "proc"},
-	{"control/cli", "each"},
-	{"procfs"},
-	{"config", "daemon", "doctor"},
-	{"node"},
-	{"lab"},
-	{"sim"},
-}
+// layers are the directories of internal/, from the bottom up.
+var layers = []string{"base", "sys", "auth", "cluster", "store", "fs", "control", "sched", "job", "gateway", "node", "lab", "cli"}
 
-// part returns the name under which a package stands in layers.
-func part(rank map[string]int, name string) string {
-	if _, ok := rank[name]; ok {
-		return name
-	}
-	top, _, _ := strings.Cut(name, "/")
-	return top
-}
+// pure are the packages of rules, which the daemon and the simulators share.
+var pure = []string{"fs/lease", "fs/client/inodestate", "fs/journal", "sched/policy", "cluster/voters", "store/placement", "auth/idmap"}
 
-// TestLayers keeps the diagram true, and the rules pure.
+// TestLayers checks that no directory imports one above it, and that the rules do no I/O.
 func TestLayers(t *testing.T) {
-	const prefix = "github.com/unum-os/unum/internal/"
-	rank := map[string]int{}
-	for i, l := range layers {
-		for _, p := range l {
-			rank[p] = i
-		}
+	const prefix = module + "internal/"
+	layer := func(name string) int {
+		top, _, _ := strings.Cut(name, "/")
+		return slices.Index(layers, top)
 	}
 	out, err := exec.Command("go", "list", "-f", `{{.ImportPath}} {{join .Imports " "}}`, "./...").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	seen := 0
-	for _, line := range strings.Split(strings.TrimSpace(string(out)), "\n") {
+	unseen := slices.Clone(pure)
+	for line := range strings.Lines(string(out)) {
 		f := strings.Fields(line)
 		name, ok := strings.CutPrefix(f[0], prefix)
 		if !ok {
 			continue
 		}
-		top := part(rank, name)
-		r, known := rank[top]
-		if !known {
-			t.Errorf("package %s is not in docs/architecture.md's layers", name)
+		if layer(name) < 0 {
+			t.Errorf("package %s is in no layer", name)
 			continue
 		}
-		seen++
+		unseen = slices.DeleteFunc(unseen, func(p string) bool { return p == name })
 		for _, imp := range f[1:] {
-			if dep, ok := strings.CutPrefix(imp, prefix); ok {
-				dep = part(rank, dep)
-				if dep != top && rank[dep] > r {
-					t.Errorf("%s imports %s, which is above it", name, dep)
-				}
+			if dep, ok := strings.CutPrefix(imp, prefix); ok && layer(dep) > layer(name) {
+				t.Errorf("%s imports %s, which is above it", name, dep)
 			}
-			if slices.Contains([]string{"lease", "hold", "sched", "quorum", "journal", "placement", "people"}, top) {
-				switch imp {
-				case "net", "os", "math/rand", "math/rand/v2", "sync":
-					t.Errorf("%s holds rules only and must not import %s", name, imp)
-				}
+			if slices.Contains(pure, name) && slices.Contains([]string{"net", "os", "math/rand", "math/rand/v2", "sync"}, imp) {
+				t.Errorf("%s holds only rules and must not import %s", name, imp)
 			}
 		}
 	}
-	if seen < len(rank) {
-		t.Fatalf("only %d packages seen", seen)
+	if len(unseen) > 0 {
+		t.Errorf("these packages of rules do not exist: %v", unseen)
 	}
 }
 
-// TestLightFace keeps the binary that people start thousands of times light
-// (decision 0008): what the core is made of must not get into it.
-func TestLightFace(t *testing.T) {
+// TestDiagram checks that the architecture page shows the layers in their order.
+func TestDiagram(t *testing.T) {
+	page, err := os.ReadFile("../docs/internals/architecture.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var boxes []string
+	for _, m := range regexp.MustCompile(`│ ([a-z]+) +│`).FindAllSubmatch(page, -1) {
+		boxes = append(boxes, string(m[1]))
+	}
+	if slices.Reverse(boxes); !slices.Equal(boxes, layers) {
+		t.Errorf("the diagram shows %v, want %v", boxes, layers)
+	}
+}
+
+// TestFrontEndIsLight keeps heavy dependencies out of the program that starts for every command (decision 0008).
+func TestFrontEndIsLight(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", "github.com/unum-os/unum/cmd/unum").Output()
 	if err != nil {
 		t.Fatal(err)

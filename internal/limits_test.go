@@ -30,17 +30,17 @@ const (
 // noLimits are numbers that look like limits and are codes: of messages, calls,
 // flags, descriptors, keys, exits. A name that ends in * stands for all that begin so.
 var noLimits = []string{
-	"internal/errs.code*",
-	"internal/fusefs.op*", "internal/fusefs.notify*", "internal/fusefs.Xattr*", "internal/fusefs.guardAbort", "internal/fusefs.guardFuse", "internal/fusefs.guardMemory", "internal/fusefs.guardExpired", "internal/fusefs.head*", "internal/fusefs.seg[ONH]*", "internal/fusefs.entry*", "internal/fusefs.slotRequest", "internal/fusefs.SlotOthers", "internal/fusefs.memoryFormat", "internal/fusefs.memoryBefore", "internal/fusefs.resentBit", "internal/fusefs.notedLookup", "internal/fusefs.rootAlias",
-	"internal/journal.Uncut",
+	"internal/base/errs.code*",
+	"internal/fs/fusefs.op*", "internal/fs/fusefs.notify*", "internal/fs/fusefs.Xattr*", "internal/fs/fusefs.guardAbort", "internal/fs/fusefs.guardFuse", "internal/fs/fusefs.guardMemory", "internal/fs/fusefs.guardExpired", "internal/fs/fusefs.head*", "internal/fs/fusefs.seg[ONH]*", "internal/fs/fusefs.entry*", "internal/fs/fusefs.slotRequest", "internal/fs/fusefs.SlotOthers", "internal/fs/fusefs.memoryFormat", "internal/fs/fusefs.memoryBefore", "internal/fs/fusefs.resentBit", "internal/fs/fusefs.notedLookup", "internal/fs/fusefs.rootAlias",
+	"internal/fs/journal.Uncut",
 	"internal/lab.labFailure", "internal/lab.shutdownNoLogFlush",
-	"internal/principal.NoUID",
-	"internal/proc.stream*", "internal/proc.log*", "internal/proc.codeTimeout", "internal/proc/shim.ttyGroup", "internal/proc/early.sys*", "internal/proc/jobapi.Code*", "internal/proc/shim.linkFD", "internal/proc/shim.ringFD", "internal/proc/sweep.Version",
-	"internal/record.actRing", "internal/record.refusalRing", "internal/record.settingsUse",
-	"internal/segment.flagPad", "internal/sim.*Key", "internal/sim.registerKeys",
-	"internal/venus.seqShift",
-	"internal/volume.xattr*", "internal/volume.list*", "internal/volume.tag*", "internal/volume.Rename*", "internal/volume.CreateTmpfile", "internal/volume.RetireForce", "internal/volume.LockEnd",
-	"internal/wire.major*",
+	"internal/auth/principal.NoUID",
+	"internal/job/agent.stream*", "internal/job/agent.log*", "internal/job/agent.codeTimeout", "internal/job/shim.ttyGroup", "internal/sys/rlimit.sys*", "internal/job/jobapi.Code*", "internal/job/shim.linkFD", "internal/job/shim.ringFD", "internal/job/taskrunner.Version",
+	"internal/cluster/state.actRing", "internal/cluster/state.refusalRing", "internal/cluster/state.settingsUse",
+	"internal/store/segment.flagPad", "internal/lab/raftsim.*Key", "internal/lab/raftsim.registerKeys",
+	"internal/fs/client.seqShift",
+	"internal/fs/meta.xattr*", "internal/fs/meta.list*", "internal/fs/meta.tag*", "internal/fs/meta.Rename*", "internal/fs/meta.CreateTmpfile", "internal/fs/meta.RetireForce", "internal/fs/meta.LockEnd",
+	"internal/base/wire.major*",
 }
 
 // A limit is one row of the page.
@@ -369,14 +369,14 @@ Made from the code; do not edit: "` + updateLine + `" writes it anew, and the sa
 of "make test", fails where page and code differ, where one has no comment, and where a deadline has no name.
 
 What a person may choose is no constant but a setting or a flag: the settings, with their defaults, are in docs/node-reference.md,
-"Settings", and in the function Default of internal/config/config.go ("unum config --example" prints them); the flags of a verb in its
+"Settings", and in the function Default of internal/node/config/config.go ("unum config --example" prints them); the flags of a verb in its
 file of cmd/unum-core, "--help" prints their defaults. Exit codes are in docs/commands-reference.md, formats and their versions in docs/node-reference.md.
 
 A value is as written in the code: "<< 10", "<< 20" and "<< 30" make KiB, MiB and GiB where it counts bytes. Packages
 are in the order of docs/architecture.md, files are those of the package. One name may stand in several packages and mean another
 thing in each ("maxWait" is one of vice, for leases, and one of node, for changes), so search by what it does, too: "grep -n -i lease docs/limits.md".
 What belongs together has one comment, and says the same in each line. Where a line names other limits, look at these before you change it.
-Those of internal/record and internal/volume are part of a replicated machine: docs/record.md, "How to add a command", says what that means. Not here:
+Those of internal/cluster/state and internal/fs/meta are part of a replicated machine: docs/record.md, "How to add a command", says what that means. Not here:
 numbers of messages, flags, states and keys; and pauses of a fraction of a second between two looks, which stand where they are made.
 `
 
@@ -391,7 +391,7 @@ func TestDeadlinesHaveNames(t *testing.T) {
 				return true
 			}
 			switch called(c) {
-			case "context.WithTimeout", "net.DialTimeout", "control.Image":
+			case "context.WithTimeout", "net.DialTimeout", "socket.Image":
 				seen++
 				if bare(c.Args[len(c.Args)-1]) {
 					t.Errorf("%s/%s: %s has a time without a name: make it a constant of the package and say why so long", pkg, file, called(c))

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // first is the package that the tests share.
@@ -49,7 +49,7 @@ func shared(t *testing.T) string {
 // build makes the package of bin/unum in a directory.
 func build(t *testing.T, dir string) string {
 	t.Helper()
-	need.Program(t, "dpkg-deb")
+	testenv.Program(t, "dpkg-deb")
 	if _, err := os.Stat("../bin/unum"); err != nil {
 		t.Fatalf("%v: make build first", err)
 	}
@@ -80,7 +80,7 @@ func TestReproducible(t *testing.T) {
 
 // TestUnitFile lets systemd judge the units.
 func TestUnitFile(t *testing.T) {
-	need.Program(t, "systemd-analyze")
+	testenv.Program(t, "systemd-analyze")
 	dir, args := t.TempDir(), []string{"verify", "--man=no"}
 	for _, name := range []string{"unum.service", "unum-jobs.service"} {
 		b, err := os.ReadFile(name)
@@ -132,9 +132,9 @@ die() { echo "FAILED: $*"; exit 1; }
 // run runs a script in the copy.
 func run(t *testing.T, deb, script string) string {
 	t.Helper()
-	need.Root(t, "for a copy of this machine's files")
+	testenv.Root(t, "for a copy of this machine's files")
 	if err := exec.Command("dpkg", "-s", "unum").Run(); err == nil {
-		need.Missing(t, "the package is installed on this machine")
+		testenv.Missing(t, "the package is installed on this machine")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
@@ -146,7 +146,7 @@ func run(t *testing.T, deb, script string) string {
 	out, err := cmd.CombinedOutput()
 	var ee *exec.ExitError
 	if errors.As(err, &ee) && ee.ExitCode() == 77 {
-		need.Missing(t, "needs overlayfs: %s", out)
+		testenv.Missing(t, "needs overlayfs: %s", out)
 	}
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -37,7 +37,7 @@ func TestDeps(t *testing.T) {
 			// A tree of its own, in which the script meets a stand-in for CRIU's installer.
 			tree := t.TempDir()
 			bin, asked := filepath.Join(tree, "bin"), filepath.Join(tree, "asked")
-			if err := errors.Join(os.Mkdir(bin, 0o755), os.MkdirAll(tree+"/internal/criu", 0o755), os.CopyFS(tree+"/scripts", os.DirFS("."))); err != nil {
+			if err := errors.Join(os.Mkdir(bin, 0o755), os.MkdirAll(tree+"/internal/job/migrate/criu", 0o755), os.CopyFS(tree+"/scripts", os.DirFS("."))); err != nil {
 				t.Fatal(err)
 			}
 			program := func(name, text string) {
@@ -48,7 +48,7 @@ func TestDeps(t *testing.T) {
 			program("id", "echo "+c.uid)
 			code := map[bool]string{true: "exit 100"}[c.broken]
 			program("apt-get", `echo "$@" >> `+asked+"\n"+`[ "$1" = update ] || `+"{ :; "+code+"\n}")
-			program("../internal/criu/install.sh", `[ "$1" = --found ] && exit `+map[bool]string{false: "0", true: "1"}[c.noCRIU]+"\necho CRIU >> "+asked+"\n"+code)
+			program("../internal/job/migrate/criu/install.sh", `[ "$1" = --found ] && exit `+map[bool]string{false: "0", true: "1"}[c.noCRIU]+"\necho CRIU >> "+asked+"\n"+code)
 			if c.has != "" {
 				for _, p := range strings.Fields("ip nft mkfs.ext4 nsenter python3 pgrep setfacl vi less") {
 					program(p, "")

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // Backups on real nodes: a volume is made again from them, step by step. One that is cut off, or whose command is
@@ -14,7 +14,7 @@ import (
 func TestBackups(t *testing.T) {
 	t.Parallel()
 	for _, p := range []string{"bsdtar", "restic", "setfacl"} {
-		need.Program(t, p)
+		testenv.Program(t, p)
 	}
 	c := up(t, 2)
 	dir := t.TempDir() // which all nodes see

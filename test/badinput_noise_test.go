@@ -23,9 +23,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/rpc"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/rpc"
 )
 
 func init() {
@@ -371,19 +371,19 @@ func probeWorker(args []string) int {
 }
 
 func forge(real []byte) ([]tls.Certificate, error) {
-	trust, err := identity.ParseTrust(real)
+	trust, err := pki.ParseTrust(real)
 	if err != nil {
 		return nil, err
 	}
-	ca, err := identity.NewCA(trust.Cluster())
+	ca, err := pki.NewCA(trust.Cluster())
 	if err != nil {
 		return nil, err
 	}
-	key, csr, err := identity.NewRequest()
+	key, csr, err := pki.NewRequest()
 	if err != nil {
 		return nil, err
 	}
-	cert, err := ca.Sign(csr, ids.Node(2), identity.RoleStore, time.Now())
+	cert, err := ca.Sign(csr, ids.Node(2), pki.RoleStore, time.Now())
 	if err != nil {
 		return nil, err
 	}

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // builtBinary is the built unum.
@@ -42,7 +42,7 @@ type cluster struct {
 // UNUM_TEST_REQUIRE set it fails instead.
 func needRoot(t *testing.T) {
 	t.Helper()
-	need.Root(t, "for namespaces, mounts and loop devices")
+	testenv.Root(t, "for namespaces, mounts and loop devices")
 }
 
 // up makes a lab; flags are more of lab up's.

@@ -8,15 +8,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/criu"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // TestDrainAndBalance drains a node that has jobs of all kinds, and switches it off and on: no job
 // is lost, and no line of theirs. Then the balancer brings work back to it.
 func TestDrainAndBalance(t *testing.T) {
 	t.Parallel()
-	need.CRIU(t, criu.Find)
+	testenv.CRIU(t, criu.Find)
 	const slow = time.Minute
 	c := up(t, 3)
 	// A job takes along what its user has lately written to /tmp, which the nodes share with all tests.

@@ -24,7 +24,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/base/ids"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/criu"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // usesFile opens a file in the way that its argument names, and waits for the file "stop".
@@ -28,7 +28,7 @@ while not os.path.exists("stop"):
 // Automatic moves must skip the jobs that depend on the number, and a requested move must warn.
 func TestMovesBetweenDeviceNumbers(t *testing.T) {
 	t.Parallel()
-	need.CRIU(t, criu.Find)
+	testenv.CRIU(t, criu.Find)
 	c := moves{up(t, 2)}
 	c.ownTemp("n1", "n2")
 	c.must("n1", "cat > /unum/uses.py <<'END'\n"+usesFile+"END")

@@ -13,8 +13,8 @@ import (
 	"github.com/checkpoint-restore/go-criu/v8/crit/images/cpuinfo"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/unum-os/unum/internal/criu"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // Parts of TestJobsMove in which a job or a node is in an odd state.
@@ -124,7 +124,7 @@ func processorsDiffer(c moves) {
 	if runtime.GOARCH != "amd64" {
 		c.t.Skip("knows the processors of amd64 only")
 	}
-	argv := need.CRIU(c.t, criu.Find).Argv
+	argv := testenv.CRIU(c.t, criu.Find).Argv
 	home, dir := filepath.Dir(argv[len(argv)-1]), c.t.TempDir()
 	if out, err := exec.Command(argv[0], append(argv[1:], "cpuinfo", "dump", "-D", dir)...).CombinedOutput(); err != nil {
 		c.t.Fatalf("%v: %s", err, out)

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/criu"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // untilStop is the shell's way to tell that it is ready, and to wait for the test.
@@ -17,7 +17,7 @@ const untilStop = "touch ready; until [ -e stop ]; do sleep 0.1; done"
 // of a job's terminals are in use. UNUM_TORTURE: R and mpirun too.
 func TestOrphansAndTerminalsMove(t *testing.T) {
 	t.Parallel()
-	need.CRIU(t, criu.Find)
+	testenv.CRIU(t, criu.Find)
 	c := moves{up(t, 2)}
 	src, err := filepath.Abs("testdata/migrate")
 	if err != nil {

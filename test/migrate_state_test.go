@@ -9,15 +9,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/criu"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // TestProcessState covers the table "Process state" in docs/migration.md: what a move or a checkpoint carries,
 // refuses and loses.
 func TestProcessState(t *testing.T) {
 	t.Parallel()
-	need.CRIU(t, criu.Find)
+	testenv.CRIU(t, criu.Find)
 	c := moves{up(t, 2)}
 	src, err := filepath.Abs("testdata/state")
 	if err != nil {
@@ -158,7 +158,7 @@ func lostTerminalIsARisk(c moves) {
 
 // programsKeepState runs real programs that depend on state which CRIU alone loses.
 func programsKeepState(c moves) {
-	need.Program(c.t, "node")
+	testenv.Program(c.t, "node")
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		c.t.Fatal(err)

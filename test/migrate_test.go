@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/criu"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // moveMends is how long anything about a move may take on a slow machine.
@@ -32,7 +32,7 @@ type moves struct{ *cluster }
 
 func upForMoves(t *testing.T) moves {
 	t.Helper()
-	need.CRIU(t, criu.Find)
+	testenv.CRIU(t, criu.Find)
 	c := moves{up(t, 3)}
 	src, err := filepath.Abs("testdata/migrate")
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 )
 
 // recRecorder collects what workers print, and lets the faults look at it while

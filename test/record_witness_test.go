@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // recRest is the pause of a writer between two writes.

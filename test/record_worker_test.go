@@ -13,10 +13,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 const (
@@ -109,7 +109,7 @@ func (d *recDaemon) ask(limit time.Duration, f func(ctx context.Context, c *api.
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	if d.c == nil {
-		c, err := api.Dial(ctx, control.DefaultPath)
+		c, err := api.Dial(ctx, socket.DefaultPath)
 		if err != nil {
 			return err
 		}

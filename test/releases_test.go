@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/criu"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // debianRoot returns a root of a release, with Python, make and some more, from the machine's own mirror. It is
@@ -31,8 +31,8 @@ func TestDebianReleases(t *testing.T) {
 	if !torture() {
 		t.Skip("a long run, with packages from the network: UNUM_TORTURE")
 	}
-	need.Program(t, "debootstrap")
-	need.CRIU(t, criu.Find)
+	testenv.Program(t, "debootstrap")
+	testenv.CRIU(t, criu.Find)
 	const compiler = ",gcc,libc6-dev"
 	c := up(t, 3, "--root", "n1="+debianRoot(t, "bookworm", compiler), "--root", "n2="+debianRoot(t, "trixie", ""), "--root", "n3="+debianRoot(t, "bullseye", compiler))
 	long := func(node, script string) string {

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // fetchSource has apt fetch a Debian source package into a directory, by the machine's own
@@ -39,7 +39,7 @@ func TestDebianBuild(t *testing.T) {
 		t.Skip("a long run, with sources from the network: UNUM_TORTURE")
 	}
 	for _, p := range []string{"make", "gcc", "dpkg-source", "unshare"} {
-		need.Program(t, p)
+		testenv.Program(t, p)
 	}
 	c := up(t, 3)
 	dir := t.TempDir()

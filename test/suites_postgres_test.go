@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // suitePostgres: PostgreSQL with its data on the tree. It is killed under load and
@@ -15,7 +15,7 @@ import (
 func suitePostgres(t *testing.T, c *cluster) {
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin") // the pattern is good
 	if len(found) == 0 {
-		need.Missing(t, "needs postgresql")
+		testenv.Missing(t, "needs postgresql")
 	}
 	rounds, load := 2, 2
 	if torture() {

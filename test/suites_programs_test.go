@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // labNodes are the nodes of a lab of three.
@@ -41,7 +41,7 @@ func (c *cluster) together(limit time.Duration, script string) []string {
 // at once, and counts in the file what the others do: each sees the changes of all
 // if locks and contents hold across nodes.
 func suitePingPong(t *testing.T, c *cluster) {
-	need.Program(t, "ping_pong")
+	testenv.Program(t, "ping_pong")
 	seconds, ways := 4, []string{"-rw", "-rwm"}
 	if torture() {
 		seconds, ways = 30, append(ways, "-c")
@@ -86,7 +86,7 @@ func suitePingPong(t *testing.T, c *cluster) {
 // suiteSqlite: writers on three nodes at once. What was acknowledged is in the
 // database, and the database is whole.
 func suiteSqlite(t *testing.T, c *cluster) {
-	need.Program(t, "sqlite3")
+	testenv.Program(t, "sqlite3")
 	rows := 12
 	if torture() {
 		rows = 300
@@ -122,7 +122,7 @@ func suiteSqlite(t *testing.T, c *cluster) {
 // clones that push, then gc: the history is whole, and no node finds a change that
 // is none.
 func suiteGit(t *testing.T, c *cluster) {
-	need.Program(t, "git")
+	testenv.Program(t, "git")
 	commits := 3
 	if torture() {
 		commits = 90
@@ -167,7 +167,7 @@ const longStressors = ` chdir dentry dir dirdeep filename link symlink`
 // suiteStress: stress-ng's stressors check what they do. Each node has a third of
 // them, all at once; in the long run all, one after the other, four of each.
 func suiteStress(t *testing.T, c *cluster) {
-	need.Program(t, "stress-ng")
+	testenv.Program(t, "stress-ng")
 	all := strings.Fields(stressors)
 	if torture() {
 		all = strings.Fields(stressors + longStressors)
@@ -203,7 +203,7 @@ func suiteStress(t *testing.T, c *cluster) {
 // suiteFio: fio writes at random, with a sum in each piece, by three ways into the
 // kernel, through its pages and past them, and finds all again, also on the other nodes.
 func suiteFio(t *testing.T, c *cluster) {
-	need.Program(t, "fio")
+	testenv.Program(t, "fio")
 	size := "4m"
 	if torture() {
 		size = "64m"

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // released is the commit of the release before.
@@ -52,7 +52,7 @@ func TestUpgrade(t *testing.T) {
 	if !torture() {
 		t.Skip("builds a release and upgrades it: with UNUM_TORTURE=1")
 	}
-	need.Root(t, "a lab")
+	testenv.Root(t, "a lab")
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
 	defer cancel()
 	dir := t.TempDir()
@@ -166,7 +166,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	if !torture() {
 		t.Skip("builds a release and upgrades it: with UNUM_TORTURE=1")
 	}
-	need.Root(t, "a lab")
+	testenv.Root(t, "a lab")
 	now, old := builtBinary(t), os.Getenv("UNUM_RELEASE")
 	if old == "" {
 		dir := t.TempDir()

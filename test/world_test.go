@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/criu"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
 // world is a cluster in which n1 has this machine's files, and n2 and n3 hardly any.
@@ -169,7 +169,7 @@ func rootsInTree(c world, root string) {
 
 // imageEnvironment: an image's variables replace inherited ones, and -e replaces both.
 func imageEnvironment(c world) {
-	need.Program(c.t, "umoci")
+	testenv.Program(c.t, "umoci")
 	onMachine(c.t, `cd "$1"; mkdir -p files/opt/app; cp -L --parents /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*') files
 		printf '#!/bin/sh\necho "$APP $KEPT"\n' > files/opt/app/app; chmod 755 files/opt/app/app
 		umoci init --layout oci; umoci new --image oci:app; umoci insert --image oci:app files /
@@ -192,7 +192,7 @@ print(open("count").read().split() == [str(k + 1) for k in range(i)], old.readli
 const goesOn = "n=$(wc -l < count); until [ $(wc -l < count) -gt $n ]; do sleep 0.02; done; "
 
 func movesWithFiles(c world) {
-	need.CRIU(c.t, criu.Find)
+	testenv.CRIU(c.t, criu.Find)
 	c.says("j=$(unum run --on n1 --detach "+counts+"); "+untilThere("count")+"; for to in n2 n3 n1 n2; do unum migrate $j $to > /dev/null || exit; "+goesOn+
 		"done; unum why $j | grep -c 'those of node n1'; touch stop; unum wait $j; unum logs $j; rm stop count", "1\nTrue #!/usr/bin/env python3\n")
 	c.fails("j=$($away --detach flock lock sh -c 'touch has3; sleep 1000'); "+untilThere("has3")+"; unum migrate $j n3; code=$?; unum kill $j; exit $code", 1, "locked")

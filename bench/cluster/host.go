@@ -19,15 +19,15 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // The groups of a host: the first takes bare commands, the second is a record,
@@ -40,7 +40,7 @@ const (
 // bare stores a command under its first bytes.
 type bare struct{}
 
-func (bare) Apply(b *pebble.Batch, s group.Space, _ uint64, cmd []byte) any {
+func (bare) Apply(b *pebble.Batch, s multiraft.Space, _ uint64, cmd []byte) any {
 	if err := b.Set(s.Key(cmd[:8]), cmd, nil); err != nil {
 		panic(err)
 	}
@@ -76,7 +76,7 @@ type host struct {
 	dir   string
 	n     int
 	ep    *rpc.Endpoint
-	h     *group.Host
+	h     *multiraft.Host
 	turn  atomic.Uint64 // of the record's commands
 	me    uint64
 
@@ -86,7 +86,7 @@ type host struct {
 type transport struct{ ep *rpc.Endpoint }
 
 func (t transport) Send(to ids.Node, msg []byte) error {
-	return t.ep.Cast(to, group.Method, struct{}{}, msg)
+	return t.ep.Cast(to, multiraft.Method, struct{}{}, msg)
 }
 
 func (t transport) Dial(ctx context.Context, to ids.Node, service string) (net.Conn, error) {
@@ -108,17 +108,17 @@ func hostVerb(fs *flag.FlagSet) func() error {
 func (h *host) start(ctx context.Context) (func() error, error) {
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	file := func(name string) []byte {
-		b, err := identity.Load(disk.Real, filepath.Join(h.dir, name))
+		b, err := pki.Load(disk.Real, filepath.Join(h.dir, name))
 		if err != nil {
 			panic(err)
 		}
 		return b
 	}
-	trust, err := identity.ParseTrust(file("ca.crt"))
+	trust, err := pki.ParseTrust(file("ca.crt"))
 	if err != nil {
 		return nil, err
 	}
-	cert, err := identity.NewHolder(trust, file("node.crt"), file("node.key"))
+	cert, err := pki.NewHolder(trust, file("node.crt"), file("node.key"))
 	if err != nil {
 		return nil, err
 	}
@@ -127,20 +127,20 @@ func (h *host) start(ctx context.Context) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
-	h.h, err = group.New(group.Config{Self: h.id, Dir: filepath.Join(h.dir, "groups"), Transport: transport{h.ep}, Log: log})
+	h.h, err = multiraft.New(multiraft.Config{Self: h.id, Dir: filepath.Join(h.dir, "groups"), Transport: transport{h.ep}, Log: log})
 	if err != nil {
 		return nil, err
 	}
-	h.ep.HandleCast(group.Method, func(from ids.Node, _, msg []byte) { h.h.Receive(from, msg) })
-	h.ep.HandleStream(group.Service, func(ctx context.Context, from ids.Node, c net.Conn) { h.h.ReceiveSnapshot(ctx, from, c) })
+	h.ep.HandleCast(multiraft.Method, func(from ids.Node, _, msg []byte) { h.h.Receive(from, msg) })
+	h.ep.HandleStream(multiraft.Service, func(ctx context.Context, from ids.Node, c net.Conn) { h.h.ReceiveSnapshot(ctx, from, c) })
 	h.ep.Handle("nothing", func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) { return nil, nil, nil })
 	for g := ids.Group(1); g <= ids.Group(h.n); g++ {
 		if err := h.h.Bootstrap(g, []ids.Node{1, 2, 3}); err != nil && !errs.Has(err, errs.Exists) {
 			return nil, err
 		}
-		var m group.Machine = bare{}
+		var m multiraft.Machine = bare{}
 		if g == recordGroup {
-			m = &record.Machine{}
+			m = &state.Machine{}
 		}
 		if _, err := h.h.Open(g, m); err != nil {
 			return nil, err
@@ -258,7 +258,7 @@ func (h *host) propose(q question) (result, error) {
 // batch proposes batches of puts to the record. The rate counts puts.
 func (h *host) batch(q question) (result, error) {
 	g := h.h.Group(recordGroup)
-	do := func(ctx context.Context, c record.Command) error {
+	do := func(ctx context.Context, c state.Command) error {
 		cmd, err := wire.Marshal(c)
 		if err != nil {
 			return err
@@ -267,14 +267,14 @@ func (h *host) batch(q question) (result, error) {
 		if err != nil {
 			return err
 		}
-		r := res.(*record.Result)
+		r := res.(*state.Result)
 		if len(r.Keys) > 0 {
 			r.Refusal = r.Keys[len(r.Keys)-1].Refusal
 		}
 		return r.Refusal.Error("record", "")
 	}
-	err := do(context.Background(), record.Command{Client: h.me, Seq: h.turn.Add(1), Who: principal.Of(1), Init: &record.Init{ClusterID: [16]byte{1}, Name: "bench",
-		CACert: []byte("none"), Hostname: "n1", Addr: h.addrs[0], Key: record.KeyHash{1}, Now: time.Now().UnixNano()}})
+	err := do(context.Background(), state.Command{Client: h.me, Seq: h.turn.Add(1), Who: principal.Of(1), Init: &state.Init{ClusterID: [16]byte{1}, Name: "bench",
+		CACert: []byte("none"), Hostname: "n1", Addr: h.addrs[0], Key: state.KeyHash{1}, Now: time.Now().UnixNano()}})
 	if err != nil && !errs.Has(err, errs.Exists) {
 		return result{}, err
 	}
@@ -282,9 +282,9 @@ func (h *host) batch(q question) (result, error) {
 	var mu sync.Mutex
 	flying := map[uint64]bool{}
 	r, err := load(q.Workers, q.Time, func(ctx context.Context, w, i int) error {
-		c := record.Command{Client: h.me, Who: principal.Principal{Node: 1, UID: 1000}, Now: time.Now().UnixNano(), Batch: make([]record.Put, record.MaxBatch)}
+		c := state.Command{Client: h.me, Who: principal.Principal{Node: 1, UID: 1000}, Now: time.Now().UnixNano(), Batch: make([]state.Put, state.MaxBatch)}
 		for k := range c.Batch {
-			c.Batch[k] = record.Put{Key: fmt.Sprintf("user/1000/k%d", k), Value: value}
+			c.Batch[k] = state.Put{Key: fmt.Sprintf("user/1000/k%d", k), Value: value}
 		}
 		mu.Lock()
 		c.Seq = h.turn.Add(1)
@@ -300,7 +300,7 @@ func (h *host) batch(q question) (result, error) {
 		mu.Unlock()
 		return err
 	})
-	r.Rate *= record.MaxBatch
+	r.Rate *= state.MaxBatch
 	return r, err
 }
 

@@ -16,9 +16,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/ids"
 )
 
 // three are the hosts of one measurement.
@@ -49,7 +49,7 @@ func threeFlags(fs *flag.FlagSet) (*three, *int) {
 
 // start makes an authority and starts the hosts.
 func (t *three) start() error {
-	ca, err := identity.NewCA("bench")
+	ca, err := pki.NewCA("bench")
 	if err != nil {
 		return err
 	}
@@ -63,16 +63,16 @@ func (t *three) start() error {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
-		key, csr, err := identity.NewRequest()
+		key, csr, err := pki.NewRequest()
 		if err != nil {
 			return err
 		}
-		cert, err := ca.Sign(csr, ids.Node(k), identity.RoleStore, time.Now())
+		cert, err := ca.Sign(csr, ids.Node(k), pki.RoleStore, time.Now())
 		if err != nil {
 			return err
 		}
 		for name, b := range map[string][]byte{"ca.crt": ca.CertPEM(), "node.crt": cert, "node.key": key} {
-			if err := identity.Save(disk.Real, filepath.Join(dir, name), b); err != nil {
+			if err := pki.Save(disk.Real, filepath.Join(dir, name), b); err != nil {
 				return err
 			}
 		}

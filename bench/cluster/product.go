@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func key(w, i int) string { return fmt.Sprintf("user/0/bench/%d", (w+i*256)%900) }
@@ -24,13 +24,13 @@ func dial(socket string) (*api.Client, error) {
 // productVerb loads a daemon as its own CLI would: each goroutine has a call
 // under way, all over a few connections.
 func productVerb(fs *flag.FlagSet) func() error {
-	socket := fs.String("socket", control.DefaultPath, "of the daemon")
+	sock := fs.String("socket", socket.DefaultPath, "of the daemon")
 	d := fs.Duration("time", 3*time.Second, "for each figure")
 	rounds := fs.Int("rounds", 3, "how often")
 	return func() error {
 		var cs []*api.Client
 		for range 4 {
-			c, err := dial(*socket)
+			c, err := dial(*sock)
 			if err != nil {
 				return err
 			}
@@ -66,9 +66,9 @@ func productVerb(fs *flag.FlagSet) func() error {
 }
 
 func leaderVerb(fs *flag.FlagSet) func() error {
-	socket := fs.String("socket", control.DefaultPath, "of the daemon")
+	sock := fs.String("socket", socket.DefaultPath, "of the daemon")
 	return func() error {
-		c, err := dial(*socket)
+		c, err := dial(*sock)
 		if err != nil {
 			return err
 		}
@@ -83,7 +83,7 @@ func leaderVerb(fs *flag.FlagSet) func() error {
 				return nil
 			}
 		}
-		return fmt.Errorf("nobody leads the record, says %s", *socket)
+		return fmt.Errorf("nobody leads the record, says %s", *sock)
 	}
 }
 
@@ -92,9 +92,9 @@ func leaderVerb(fs *flag.FlagSet) func() error {
 // for one that was begun later, and prints the longest time in which none was
 // acknowledged, and how long the slowest one took.
 func gapVerb(fs *flag.FlagSet) func() error {
-	socket := fs.String("socket", control.DefaultPath, "of the daemon")
+	sock := fs.String("socket", socket.DefaultPath, "of the daemon")
 	return func() error {
-		c, err := dial(*socket)
+		c, err := dial(*sock)
 		if err != nil {
 			return err
 		}

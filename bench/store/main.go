@@ -22,7 +22,7 @@ const usage = `usage: store write DIR FILES MIB   FILES files of MIB each, synce
        store await METRIC VALUE      waits until this node's metric has reached the value
        store sink PORT               takes one TCP connection; prints the MB/s that came
        store pour ADDR SECONDS       sends to a sink for so long
-       store plot                    makes an SVG of what BenchmarkClean of internal/segment prints`
+       store plot                    makes an SVG of what BenchmarkClean of internal/store/segment prints`
 
 func main() {
 	if len(os.Args) == 2 && os.Args[1] == "plot" {

@@ -9,10 +9,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/unum-os/unum/internal/chart"
+	"github.com/unum-os/unum/internal/lab/chart"
 )
 
-// plot draws what BenchmarkClean of internal/segment has printed, beside the write costs that Rosenblum and
+// plot draws what BenchmarkClean of internal/store/segment has printed, beside the write costs that Rosenblum and
 // Ousterhout (1992) compare with.
 func plot(w io.Writer, r io.Reader) error {
 	written := chart.Curve{Name: "Unum: written", Measured: true}

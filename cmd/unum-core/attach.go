@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/signals"
+	"github.com/unum-os/unum/internal/cli/jobs"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/sys/signals"
 )
 
 func attachCommand() *cobra.Command {
@@ -19,6 +19,6 @@ input stays empty. unum logs -f only looks on.`,
 		Example: "  id=$(unum run --detach make)\n  unum attach $id",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, heard := signals.Take(cmd.Context(), syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2) // they are the job's
-			return exit(cli.Attach(ctx, control.Path(), os.Stdout, os.Stderr, heard, args[0]))
+			return exit(jobs.Attach(ctx, socket.Path(), os.Stdout, os.Stderr, heard, args[0]))
 		}}
 }

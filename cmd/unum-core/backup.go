@@ -18,14 +18,14 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/unum-os/unum/internal/backup"
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/people"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/backup"
+	"github.com/unum-os/unum/internal/node/config"
 )
 
 // backupRead is how many bytes of a backup are read ahead at a time, and backupAhead how many
@@ -70,7 +70,7 @@ administrator on a storage node.`,
 
 // askOn asks the daemon what may take as long as it likes.
 func askOn(ctx context.Context, f func(c *api.Client) error) error {
-	return unentitled(os.Geteuid(), cli.Ask(ctx, control.Path(), f))
+	return unentitled(os.Geteuid(), jobs.Ask(ctx, socket.Path(), f))
 }
 
 func sendVolume(ctx context.Context, name, snapshot, since string) error {
@@ -226,7 +226,7 @@ volume is put back as it was. That takes root on a storing node.`,
 					if err != nil {
 						return err
 					}
-					r.c, r.owners = c, people.Way{who.LocalUids, who.LocalGids}
+					r.c, r.owners = c, idmap.Way{who.LocalUids, who.LocalGids}
 					return r.all()
 				})
 			}()
@@ -248,7 +248,7 @@ type receiver struct {
 	ctx    context.Context
 	c      *api.Client
 	in     *backup.Reader
-	owners people.Way
+	owners idmap.Way
 	volume string
 	force  bool
 	path   string // of the volume's root

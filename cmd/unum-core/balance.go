@@ -6,12 +6,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 func balanceCommand() *cobra.Command {
@@ -23,9 +23,9 @@ move. unum why shows the prices. Young and idle jobs stay, and so do those that 
 		Example: "  unum balance\n  sudo unum balance once --dry-run\n  sudo unum balance on",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
-				r, err := c.Record.Get(ctx, &api.GetRequest{Key: sched.BalanceSetting})
+				r, err := c.Record.Get(ctx, &api.GetRequest{Key: policy.BalanceSetting})
 				switch {
-				case err == nil && string(r.Key.Value) == sched.BalanceOn:
+				case err == nil && string(r.Key.Value) == policy.BalanceOn:
 					fmt.Println("on")
 				case err == nil, errs.Has(err, errs.NotFound):
 					fmt.Println("off")
@@ -35,7 +35,7 @@ move. unum why shows the prices. Young and idle jobs stay, and so do those that 
 				return nil
 			})
 		}}
-	root.AddCommand(balanceSet(sched.BalanceOn, "Have all nodes move jobs by themselves"), balanceSet("off", "Have them stop that"), balanceOnce())
+	root.AddCommand(balanceSet(policy.BalanceOn, "Have all nodes move jobs by themselves"), balanceSet("off", "Have them stop that"), balanceOnce())
 	return root
 }
 
@@ -43,7 +43,7 @@ func balanceSet(value, short string) *cobra.Command {
 	return &cobra.Command{Use: value, Short: short, Long: short + ". That takes an administrator.", Args: cobra.NoArgs, Example: "  sudo unum balance " + value,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
-				_, err := c.Record.Put(ctx, &api.PutRequest{Key: sched.BalanceSetting, Value: []byte(value)})
+				_, err := c.Record.Put(ctx, &api.PutRequest{Key: policy.BalanceSetting, Value: []byte(value)})
 				return err
 			})
 		}}
@@ -57,7 +57,7 @@ on or off. That takes root. Exit code 1 when a move failed or a node did not ans
 		Example: "  sudo unum balance once --dry-run\n  sudo unum balance once",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			failed := false
-			err := cli.Ask(cmd.Context(), control.Path(), func(c *api.Client) error {
+			err := jobs.Ask(cmd.Context(), socket.Path(), func(c *api.Client) error {
 				s, err := c.Node.Balance(cmd.Context(), &api.BalanceRequest{DryRun: dry})
 				if err != nil {
 					return err

@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/control/cli"
+	"github.com/unum-os/unum/internal/cli/jobs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func checkpointCommand() *cobra.Command {
@@ -23,13 +23,13 @@ Its files in /unum are put back then. If another process has read or changed one
 written since, it ends instead: watch it by unum logs, and give it files of its own.`,
 		Example: "  unum checkpoint 41\n  unum checkpoint 41 /unum/saved/monday\n  unum checkpoint show 41",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(cli.Checkpoint(cmd.Context(), control.Path(), os.Stdout, os.Stderr, asJSON, args[0], append(args, "")[1]))
+			return exit(jobs.Checkpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], append(args, "")[1]))
 		}}
 	cmd.PersistentFlags().BoolVar(&asJSON, "json", false, "as JSON")
 	cmd.AddCommand(&cobra.Command{Use: "show DIR|ID", Short: "Say what a checkpoint is, and which files its job has changed since", Args: cobra.ExactArgs(1),
 		Example: "  unum checkpoint show 41\n  unum checkpoint show /unum/saved/monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(cli.ShowCheckpoint(cmd.Context(), control.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
+			return exit(jobs.ShowCheckpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
 		}})
 	return cmd
 }
@@ -44,7 +44,7 @@ their later content. If another process has read or changed one of them since, n
 without --force. A volume is put back to a snapshot by unum volume restore.`,
 		Example: "  unum restore 41\n  unum restore --on n3 /unum/saved/monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(cli.Restore(cmd.Context(), control.Path(), os.Stdout, os.Stderr, asJSON, args[0], on, force))
+			return exit(jobs.Restore(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], on, force))
 		}}
 	cmd.Flags().StringVar(&on, "on", "", "on this node (default: where it costs least)")
 	cmd.Flags().BoolVar(&force, "force", false, "also if others have seen what the job wrote since, or that is not known")

@@ -8,10 +8,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/view"
 )
 
 // completeLimit is how long who presses Tab waits for the daemon.
@@ -26,7 +27,7 @@ func complete(f func(ctx context.Context, c *api.Client) ([]cobra.Completion, er
 		ctx, cancel := context.WithTimeout(cmd.Context(), completeLimit)
 		defer cancel()
 		var out []cobra.Completion
-		if cli.Ask(ctx, control.Path(), func(c *api.Client) (err error) {
+		if jobs.Ask(ctx, socket.Path(), func(c *api.Client) (err error) {
 			out, err = f(ctx, c)
 			return err
 		}) != nil {
@@ -51,9 +52,9 @@ var nodeNames = complete(func(ctx context.Context, c *api.Client) (out []cobra.C
 // jobNames offers jobs, the newest first: those that run, or all.
 func jobNames(all bool) cobra.CompletionFunc {
 	return complete(func(ctx context.Context, c *api.Client) (out []cobra.Completion, err error) {
-		jobs, _, _, err := cli.Jobs(ctx, c, all)
-		for _, j := range jobs {
-			out = append([]cobra.Completion{cobra.CompletionWithDesc(fmt.Sprint(j.Id), cli.Command(j.Argv))}, out...)
+		theJobs, _, _, err := jobs.Jobs(ctx, c, all)
+		for _, j := range theJobs {
+			out = append([]cobra.Completion{cobra.CompletionWithDesc(fmt.Sprint(j.Id), view.Command(j.Argv))}, out...)
 		}
 		return out, err
 	})

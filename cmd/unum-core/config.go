@@ -9,11 +9,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/daemon"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 // configLimit bounds the question to the daemon for its settings.
@@ -28,7 +28,7 @@ func runningSettings(ctx context.Context) ([]config.Value, error) {
 	ctx, cancel := context.WithTimeout(ctx, configLimit)
 	defer cancel()
 	var vs []config.Value
-	err := cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+	err := jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 		r, err := c.Node.Config(ctx, &api.ConfigRequest{})
 		for _, s := range r.GetSettings() {
 			vs = append(vs, config.Value{Name: s.Name, Value: s.Value, Source: s.Source})

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/health"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 const (
@@ -19,7 +19,7 @@ const (
 
 // restoring says in one line how far the nodes are with getting the copies that they are to have, or that
 // all are there again; "" if there is nothing to say.
-func restoring(nodes []cli.NodeJSON) string {
+func restoring(nodes []view.NodeJSON) string {
 	var left, came, rate, blocks, restored uint64
 	var wait, over, took float64 // of the node that needs longest, and of the last that was ready
 	var who, dead []string

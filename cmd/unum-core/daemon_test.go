@@ -8,13 +8,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/control"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // listenAt has a daemon answer at sock until the test ends.
 func listenAt(t *testing.T, sock string, register func(*api.Server)) {
-	s, calls := control.New(control.Config{Path: sock}), api.NewServer(0)
+	s, calls := socket.New(socket.Config{Path: sock}), api.NewServer(0)
 	s.HandleHTTP2(calls.Serve)
 	register(calls)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -27,7 +27,7 @@ func listenAt(t *testing.T, sock string, register func(*api.Server)) {
 		}
 	})
 	for { // it listens soon
-		if c, err := control.Connect(t.Context(), sock); err == nil {
+		if c, err := socket.Connect(t.Context(), sock); err == nil {
 			c.Close()
 			break
 		}

@@ -11,10 +11,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 func dfCommand() *cobra.Command {
@@ -40,14 +41,14 @@ Volumes with other copies have other room: df says how much, in them.`,
 				if err != nil {
 					return err
 				}
-				room := cli.ToRoomJSON(r)
+				room := view.ToRoomJSON(r)
 				rest := removed(room) // by all volumes
 				for _, name := range args {
-					if !slices.ContainsFunc(room.Volumes, func(v cli.VolumeRoomJSON) bool { return v.Name == name }) {
+					if !slices.ContainsFunc(room.Volumes, func(v view.VolumeRoomJSON) bool { return v.Name == name }) {
 						return errs.E(errs.NotFound, "df", name, "there is no such volume").WithRemedy("unum volume list")
 					}
 				}
-				room.Volumes = slices.DeleteFunc(room.Volumes, func(v cli.VolumeRoomJSON) bool { return len(args) > 0 && !slices.Contains(args, v.Name) })
+				room.Volumes = slices.DeleteFunc(room.Volumes, func(v view.VolumeRoomJSON) bool { return len(args) > 0 && !slices.Contains(args, v.Name) })
 				if asJSON {
 					return printJSON(room)
 				}
@@ -75,7 +76,7 @@ func onDisks(bytes uint64, compressed bool) string {
 }
 
 // showRoom prints the tables; rest is what removed has found.
-func showRoom(out io.Writer, r cli.RoomJSON, rest uint64) error {
+func showRoom(out io.Writer, r view.RoomJSON, rest uint64) error {
 	w := tabwriter.NewWriter(out, 2, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NODE\tHOST\tALIVE\tDISK\tCONTENT\tOTHER\tFREE")
 	silent := 0
@@ -129,7 +130,7 @@ func showRoom(out io.Writer, r cli.RoomJSON, rest uint64) error {
 const removedLeast = 8 << 20
 
 // removed returns how much more the nodes hold than files and snapshots need; 0 if that is little, or not known.
-func removed(r cli.RoomJSON) uint64 {
+func removed(r view.RoomJSON) uint64 {
 	var nodes, held, needed uint64
 	for _, d := range r.Nodes {
 		if d.Size > 0 {
@@ -157,7 +158,7 @@ func sayRoom(ctx context.Context, out io.Writer, sock string) {
 	defer cancel()
 	for ctx.Err() == nil {
 		var r *api.RoomResponse
-		if err := cli.Ask(ctx, sock, func(c *api.Client) (err error) {
+		if err := jobs.Ask(ctx, sock, func(c *api.Client) (err error) {
 			r, err = c.Volumes.Room(ctx, &api.RoomRequest{})
 			return err
 		}); err == nil && r.Holds > 0 && r.HoldsWithout > 0 {

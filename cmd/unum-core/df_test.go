@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
+	"github.com/unum-os/unum/internal/job/view"
 )
 
 func TestRoomJoined(t *testing.T) {
@@ -26,10 +26,10 @@ func TestRoomJoined(t *testing.T) {
 
 func TestShowRoom(t *testing.T) {
 	var out strings.Builder
-	r := cli.RoomJSON{Free: 1 << 30, Copies: 3,
-		Nodes: []cli.DiskJSON{{ID: "n1", Hostname: "alpha", Alive: true, Size: 4 << 30, Content: 2 << 30, Other: 1 << 30, Free: 1 << 30}, {ID: "n2", Hostname: "beta"}},
-		Volumes: []cli.VolumeRoomJSON{{VolumeJSON: cli.VolumeJSON{Name: "root", Mount: "/unum", Files: 7, Bytes: 2 << 30, Copies: 3}, Disk: 6 << 30, Snapshots: 5 << 20, More: true},
-			{VolumeJSON: cli.VolumeJSON{Name: "src", Quota: 3 << 30, Bytes: 1 << 20, Copies: 1, Compressed: true}, Disk: 1 << 20}}}
+	r := view.RoomJSON{Free: 1 << 30, Copies: 3,
+		Nodes: []view.DiskJSON{{ID: "n1", Hostname: "alpha", Alive: true, Size: 4 << 30, Content: 2 << 30, Other: 1 << 30, Free: 1 << 30}, {ID: "n2", Hostname: "beta"}},
+		Volumes: []view.VolumeRoomJSON{{VolumeJSON: view.VolumeJSON{Name: "root", Mount: "/unum", Files: 7, Bytes: 2 << 30, Copies: 3}, Disk: 6 << 30, Snapshots: 5 << 20, More: true},
+			{VolumeJSON: view.VolumeJSON{Name: "src", Quota: 3 << 30, Bytes: 1 << 20, Copies: 1, Compressed: true}, Disk: 1 << 20}}}
 	want := `NODE  HOST   ALIVE  DISK   CONTENT  OTHER  FREE
 n1    alpha  yes    4 GiB  2 GiB    1 GiB  1 GiB
 n2    beta   no     -      -        -      -
@@ -81,11 +81,11 @@ func TestRemovedContent(t *testing.T) {
 		{content: 29, files: 2, want: "81 MiB"}, {content: 29, files: 2, dead: true, want: "54 MiB"},
 		{content: 29, files: 2, snapshots: 27}, {content: 29, files: 2, more: true}, {content: 4}, {content: 1200, files: 1000}, {content: 10, files: 100},
 	} {
-		d := cli.DiskJSON{Size: 4 << 30, Content: c.content * mib}
-		r := cli.RoomJSON{Nodes: []cli.DiskJSON{d, d, d},
-			Volumes: []cli.VolumeRoomJSON{{VolumeJSON: cli.VolumeJSON{Bytes: c.files * mib, Copies: 3}, Snapshots: c.snapshots * mib, More: c.more}}}
+		d := view.DiskJSON{Size: 4 << 30, Content: c.content * mib}
+		r := view.RoomJSON{Nodes: []view.DiskJSON{d, d, d},
+			Volumes: []view.VolumeRoomJSON{{VolumeJSON: view.VolumeJSON{Bytes: c.files * mib, Copies: 3}, Snapshots: c.snapshots * mib, More: c.more}}}
 		if c.dead {
-			r.Nodes[2] = cli.DiskJSON{}
+			r.Nodes[2] = view.DiskJSON{}
 		}
 		var out strings.Builder
 		if err := showRoom(&out, r, removed(r)); err != nil || strings.Contains(out.String(), c.want+" of all CONTENT is what was removed") != (c.want != "") {

@@ -9,12 +9,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/daemon"
-	"github.com/unum-os/unum/internal/doctor"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/node/doctor"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 // examine looks at this machine as a node with the settings in file.
@@ -70,7 +70,7 @@ func askDaemon(ctx context.Context, m *doctor.Machine) {
 
 // leaveOut has this machine's updatedb leave the tree of its node out.
 func leaveOut(ctx context.Context, c node.Config) {
-	if role, err := node.RoleIn(c); err != nil || role != record.RoleStore {
+	if role, err := node.RoleIn(c); err != nil || role != state.RoleStore {
 		return
 	}
 	if did, err := doctor.LeaveOut(ctx, doctor.UpdatedbConf); err != nil {

@@ -8,14 +8,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/daemon"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/proc"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 // stopWait is the default of --wait of down: a node ships what is pending for 3 s
@@ -35,7 +35,7 @@ func handOver(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, handOverLimit)
 	defer cancel()
-	err := cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+	err := jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 		_, err := c.Node.HandOver(ctx, &api.HandOverRequest{})
 		return err
 	})
@@ -81,10 +81,10 @@ not be stopped or has not ended in time.`,
 					wait = config.Duration(drainWait)
 				}
 			}
-			jobs := proc.CountJobs(proc.ShimSocket, control.Path())
+			jobs := agent.CountJobs(agent.ShimSocket, socket.Path())
 			pid, err := stop(cmd.Context(), pidPath(), time.Duration(wait), os.Stderr)
 			if drain && (err == nil || errs.Has(err, errs.NotFound)) {
-				for _, program := range proc.KillShims(proc.ShimSocket, control.Path()) {
+				for _, program := range agent.KillShims(agent.ShimSocket, socket.Path()) {
 					fmt.Printf("unum: killed a job that an earlier daemon had left: process %s\n", program)
 				}
 			}
@@ -99,7 +99,7 @@ not be stopped or has not ended in time.`,
 			if keep {
 				fmt.Printf("unum: programs that use /unum wait %v for the next one: unum up -d\n", fusefs.KeepFor)
 			} else if jobs > 0 && !drain {
-				left := min(jobs, proc.CountJobs(proc.ShimSocket, control.Path()))
+				left := min(jobs, agent.CountJobs(agent.ShimSocket, socket.Path()))
 				fmt.Fprintf(os.Stderr, "unum: jobs that ran here: %d ended, %d left to the next daemon; unum ps --all lists them\n", jobs-left, left)
 			}
 			return nil

@@ -12,11 +12,11 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/node/config"
 )
 
 // nodeOrThis is the node that arguments name, or this one.
@@ -67,7 +67,7 @@ The node stays drained in any case, and after Ctrl-C.`,
 			ctx := cmd.Context()
 			own, _ := strconv.ParseUint(os.Getenv("UNUM_JOB"), 10, 64) // 0: it is in none
 			marked, left := false, false
-			err := cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+			err := jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 				s, err := c.Node.Drain(ctx, &api.DrainRequest{Node: nodeOrThis(args), Timeout: durationpb.New(time.Duration(timeout)), Kill: kill, Spare: own})
 				if err != nil {
 					return err

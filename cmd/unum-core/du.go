@@ -14,11 +14,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 func duCommand() *cobra.Command {
@@ -43,12 +44,12 @@ Exit code 1: something could not be counted. It is said what, and the rest is sh
 			if len(args) == 0 {
 				args = []string{"."}
 			}
-			list, out := []cli.UsageJSON{}, bufio.NewWriter(os.Stdout)
+			list, out := []view.UsageJSON{}, bufio.NewWriter(os.Stdout)
 			keeps := asJSON || sorted
 			if !asJSON {
 				fmt.Fprintf(out, usageLine, "SIZE", "ON DISKS", "FILES", "PATH")
 			}
-			failed, err := count(cmd.Context(), req, args, func(u cli.UsageJSON) {
+			failed, err := count(cmd.Context(), req, args, func(u view.UsageJSON) {
 				if keeps {
 					list = append(list, u)
 				} else {
@@ -59,7 +60,7 @@ Exit code 1: something could not be counted. It is said what, and the rest is sh
 				return err
 			}
 			if sorted {
-				slices.SortStableFunc(list, func(a, b cli.UsageJSON) int { return cmp.Compare(b.Bytes, a.Bytes) })
+				slices.SortStableFunc(list, func(a, b view.UsageJSON) int { return cmp.Compare(b.Bytes, a.Bytes) })
 			}
 			if asJSON {
 				err = printJSON(list)
@@ -89,12 +90,12 @@ Exit code 1: something could not be counted. It is said what, and the rest is sh
 
 const usageLine = "%-9s  %-9s  %-9v  %s\n"
 
-func showUsage(out io.Writer, u cli.UsageJSON) {
+func showUsage(out io.Writer, u view.UsageJSON) {
 	fmt.Fprintf(out, usageLine, health.Bytes(u.Bytes), onDisks(u.Disk, u.Compressed), u.Files, seen(u.Path))
 }
 
 // count asks for what is at some paths, and says on standard error what could not be counted.
-func count(ctx context.Context, req *api.UsageRequest, paths []string, tell func(cli.UsageJSON)) (failed bool, err error) {
+func count(ctx context.Context, req *api.UsageRequest, paths []string, tell func(view.UsageJSON)) (failed bool, err error) {
 	problem := func(at string, why any) {
 		failed = true
 		fmt.Fprintf(os.Stderr, "unum: du: %s: %v\n", seen(at), why)
@@ -117,7 +118,7 @@ func count(ctx context.Context, req *api.UsageRequest, paths []string, tell func
 	if len(asked) == 0 {
 		return failed, nil
 	}
-	return failed, cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+	return failed, jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 		s, err := c.Volumes.Usage(ctx, req)
 		for err == nil {
 			var part *api.UsageResponse
@@ -128,7 +129,7 @@ func count(ctx context.Context, req *api.UsageRequest, paths []string, tell func
 				if int(e.Asked) >= len(asked) {
 					return errs.E(errs.Corrupt, "du", "", "the daemon answers what was not asked")
 				}
-				u := cli.UsageJSON{Path: filepath.Join(asked[e.Asked], string(e.Path)), Files: e.Files, Bytes: e.Bytes, Disk: e.DiskBytes, Compressed: e.Compressed, Problem: e.Problem}
+				u := view.UsageJSON{Path: filepath.Join(asked[e.Asked], string(e.Path)), Files: e.Files, Bytes: e.Bytes, Disk: e.DiskBytes, Compressed: e.Compressed, Problem: e.Problem}
 				if e.Problem != "" {
 					problem(u.Path, e.Problem)
 				}

@@ -11,12 +11,12 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/each"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/proc/face"
-	"github.com/unum-os/unum/internal/proc/jobapi"
-	"github.com/unum-os/unum/internal/signals"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/each"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/signals"
 )
 
 func eachCommand() *cobra.Command {
@@ -52,7 +52,7 @@ once; 125 if Unum failed.`,
 			}
 			if mem != "" {
 				var err error
-				if cfg.Demand.Memory, err = face.ParseSize(mem); err != nil {
+				if cfg.Demand.Memory, err = frontend.ParseSize(mem); err != nil {
 					return errs.E(errs.Invalid, "", "", "--mem %v", err)
 				}
 				cfg.Demand.Fits = true
@@ -63,7 +63,7 @@ once; 125 if Unum failed.`,
 			}
 			// The face has put these there for the core.
 			cfg.Env = slices.DeleteFunc(os.Environ(), func(e string) bool {
-				return strings.HasPrefix(e, "UNUM_EXE=") || strings.HasPrefix(e, control.ImageEnv+"=")
+				return strings.HasPrefix(e, "UNUM_EXE=") || strings.HasPrefix(e, socket.ImageEnv+"=")
 			})
 			out, err1 := os.Stdout.Stat()
 			errOut, err2 := os.Stderr.Stat()

@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/node/config"
 )
 
 func volumeExport() *cobra.Command {

@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // fsckCodes are what a fault of each state adds to the exit code, as with other programs of the name.
@@ -70,7 +70,7 @@ something was mended, 4 if something is left, and 8 if a node did not answer.`,
 			if term.IsTerminal(int(os.Stderr.Fd())) {
 				clear = func() { fmt.Fprint(os.Stderr, "\r\033[K") }
 			}
-			err := cli.Ask(cmd.Context(), control.Path(), func(c *api.Client) error {
+			err := jobs.Ask(cmd.Context(), socket.Path(), func(c *api.Client) error {
 				s, err := c.Volumes.Check(cmd.Context(), &req)
 				for err == nil {
 					var m *api.CheckResponse

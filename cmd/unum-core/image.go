@@ -5,22 +5,22 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/image"
-	"github.com/unum-os/unum/internal/proc/face"
-	"github.com/unum-os/unum/internal/proc/jobapi"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/rootfs/image"
 )
 
 // imageCommand is what `unum run --root FILE` needs of the core.
 func imageCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:     face.ImageVerb + " FILE PROCESSOR",
+		Use:     frontend.ImageVerb + " FILE PROCESSOR",
 		Short:   "Keep a tar or an OCI image in the tree, and print its directory",
 		Example: "  unum image rootfs.tar amd64",
 		Hidden:  true,
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c, err := control.Dial(cmd.Context(), control.Path())
+			c, err := socket.Dial(cmd.Context(), socket.Path())
 			if err != nil {
 				return err
 			}

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/plain"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/textfile"
 )
 
 // input reads standard input to its end, or so many bytes of it. At a terminal it asks;
@@ -18,7 +18,7 @@ import (
 func input(ctx context.Context, what string, most int64, secret bool) ([]byte, error) {
 	fd, in := int(os.Stdin.Fd()), io.LimitReader(os.Stdin, most)
 	if secret { // a token; any other value is kept as it is
-		in = plain.NewReader(in)
+		in = textfile.NewReader(in)
 	}
 	read := func() ([]byte, error) { return io.ReadAll(in) }
 	if shown, err := unix.IoctlGetTermios(fd, unix.TCGETS); err == nil && secret {

@@ -9,15 +9,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/node"
 )
 
 // joiner returns how to join at addr, from a directory of its own.
 func joiner(t *testing.T, addr string) func(ctx context.Context) error {
 	t.Helper()
-	token, err := identity.NewToken([32]byte{1})
+	token, err := pki.NewToken([32]byte{1})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,13 +10,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/daemon"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 func leaveCommand() *cobra.Command {
@@ -40,7 +40,7 @@ The last storing node cannot leave: stop it (unum down) and remove its directory
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
-			return cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+			return jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 				dir, err := dataDir(ctx, c)
 				if err != nil {
 					return err
@@ -81,9 +81,9 @@ func gaveUp(ctx context.Context, out io.Writer, limit time.Duration, look func(c
 	lctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for {
-		state, departing, err := look(lctx)
+		st, departing, err := look(lctx)
 		switch {
-		case err == nil && !departing && state == record.Active.String():
+		case err == nil && !departing && st == state.Active.String():
 			fmt.Fprintln(out, "unum: interrupted: this node stays in its cluster; unum leave begins anew")
 			return errs.E(errs.Interrupted, "leave", "", "interrupted")
 		case errs.Has(err, errs.Unavailable) && lctx.Err() == nil: // its daemon ends
@@ -171,7 +171,7 @@ there. A majority of the voters must be up; if it is lost, use unum recover.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := context.WithTimeout(cmd.Context(), removeLimit)
 			defer cancel()
-			return cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+			return jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 				r, err := c.Node.Resolve(ctx, &api.ResolveRequest{Names: args})
 				if err != nil {
 					return err

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node"
-	"github.com/unum-os/unum/internal/record"
 )
 
 // TestGaveUp: who gave a leaving up hears where the node stands when the daemon has
@@ -20,7 +20,7 @@ import (
 // long as he would have.
 func TestGaveUp(t *testing.T) {
 	type look struct {
-		state     record.State
+		state     state.State
 		departing bool
 		err       error
 	}
@@ -31,11 +31,11 @@ func TestGaveUp(t *testing.T) {
 		want  string
 		err   error
 	}{
-		"it stays":                          {[]look{{record.Active, false, nil}}, "this node stays", errs.Interrupted.Err()},
-		"not marked yet, and then it stays": {[]look{{record.Active, true, nil}, {record.Leaving, true, nil}, {record.Active, false, nil}}, "this node stays", errs.Interrupted.Err()},
-		"not marked yet, and then marked":   {[]look{{record.Active, true, nil}, {record.Leaving, true, nil}}, "is marked as leaving still", errs.Interrupted.Err()},
-		"the telling was in vain":           {[]look{{record.Leaving, true, nil}, {record.Leaving, false, nil}}, "is marked as leaving still", errs.Interrupted.Err()},
-		"too late":                          {[]look{{record.Active, true, nil}, {0, false, gone}}, "interrupted too late", left},
+		"it stays":                          {[]look{{state.Active, false, nil}}, "this node stays", errs.Interrupted.Err()},
+		"not marked yet, and then it stays": {[]look{{state.Active, true, nil}, {state.Leaving, true, nil}, {state.Active, false, nil}}, "this node stays", errs.Interrupted.Err()},
+		"not marked yet, and then marked":   {[]look{{state.Active, true, nil}, {state.Leaving, true, nil}}, "is marked as leaving still", errs.Interrupted.Err()},
+		"the telling was in vain":           {[]look{{state.Leaving, true, nil}, {state.Leaving, false, nil}}, "is marked as leaving still", errs.Interrupted.Err()},
+		"too late":                          {[]look{{state.Active, true, nil}, {0, false, gone}}, "interrupted too late", left},
 	} {
 		t.Run(name, func(t *testing.T) {
 			i, limit := 0, time.Second

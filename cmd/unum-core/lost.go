@@ -14,11 +14,11 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func lostCommand() *cobra.Command {
@@ -99,7 +99,7 @@ func restID(s string) (uint64, error) {
 
 // readLost has visitors called with the files and pieces of what was lost.
 func readLost(ctx context.Context, id uint64, content bool, file func(*api.LostFile) error, piece func(*api.ReadLostResponse) error) error {
-	return cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+	return jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 		parts, err := c.Lost.Read(ctx, &api.ReadLostRequest{Id: id, Content: content})
 		for err == nil {
 			var p *api.ReadLostResponse

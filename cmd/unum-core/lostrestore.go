@@ -12,10 +12,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // incomplete ends the name of a restored file that lacks some of its content.
@@ -24,7 +24,7 @@ const incomplete = ".incomplete"
 // restoreLost writes the files of what was lost below dir, which it makes.
 func restoreLost(ctx context.Context, id uint64, dir string) error {
 	r := &lostRestorer{dir: dir, out: os.Stdout, problems: os.Stderr}
-	err := cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+	err := jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 		list, err := c.Lost.List(ctx, &api.ListLostRequest{})
 		r.truncated = slices.ContainsFunc(list.GetRests(), func(x *api.LostRest) bool { return x.Id == id && x.Part })
 		return err

@@ -13,14 +13,14 @@ import (
 	"github.com/spf13/cobra"
 
 	_ "github.com/unum-os/unum/cmd/unum-core/gopath" // before others look into the caller's home
-	"github.com/unum-os/unum/internal/comm"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/lab"
 	"github.com/unum-os/unum/internal/node"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/proc/face"
-	"github.com/unum-os/unum/internal/signals"
+	"github.com/unum-os/unum/internal/sys/proctitle"
+	"github.com/unum-os/unum/internal/sys/signals"
 )
 
 // coded ends the program with a code and nothing said.
@@ -37,10 +37,10 @@ func exit(n int) error {
 }
 
 func main() {
-	comm.Set()
-	fusefs.GuardMain(func(dir string) { proc.KillShims(proc.ShimMount, dir) })
+	proctitle.Set()
+	fusefs.GuardMain(func(dir string) { agent.KillShims(agent.ShimMount, dir) })
 	lab.InitMain()
-	face.Program = os.Getenv("UNUM_EXE")
+	frontend.Program = os.Getenv("UNUM_EXE")
 	ctx := signals.Context(context.Background())
 	root := rootCommand()
 	root.SetArgs(signalFlag(os.Args[1:]))
@@ -51,7 +51,7 @@ func main() {
 // by which shells and make give up what they are at and this process has got it.
 func end(ctx context.Context, n int) {
 	if s := syscall.Signal(n - 128); (s == syscall.SIGINT || s == syscall.SIGQUIT) && signals.Heard(ctx, s) {
-		face.Raise(s, false)
+		frontend.Raise(s, false)
 	}
 	os.Exit(n)
 }
@@ -97,7 +97,7 @@ one process table.`,
 // starts, so that help, completion and manual know them.
 func lightCommands() []*cobra.Command {
 	light := func(name, use, short string) *cobra.Command {
-		long, example, _ := strings.Cut(face.Usage(name), "\nExamples:\n")
+		long, example, _ := strings.Cut(frontend.Usage(name), "\nExamples:\n")
 		_, long, _ = strings.Cut(long, "\n\n")                    // the first line is the usage
 		long = strings.Replace(long, "Flags:\n", "Flags:\n\n", 1) // so that the manual leaves the lines as they are
 		if name == "sh" {

@@ -5,9 +5,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func migrateCommand() *cobra.Command {
@@ -31,7 +31,7 @@ new node, the command moves the job and prints a warning.`,
 			if len(args) == 2 {
 				to = args[1]
 			}
-			return exit(cli.Migrate(cmd.Context(), control.Path(), os.Stdout, os.Stderr, asJSON, args[0], to, method))
+			return exit(jobs.Migrate(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], to, method))
 		}}
 	cmd.Flags().StringVar(&to, "to", "", "the node, or cheapest: the other node where it costs least")
 	cmd.Flags().StringVar(&method, "method", "", "straight: its memory goes while it stands still; lazy: after it runs again (default: by its size)")

@@ -12,19 +12,19 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
+	"github.com/unum-os/unum/internal/job/view"
 )
 
-func toJSON(st *api.StatusResponse) []cli.NodeJSON {
-	out := []cli.NodeJSON{}
+func toJSON(st *api.StatusResponse) []view.NodeJSON {
+	out := []view.NodeJSON{}
 	for _, m := range st.Members {
-		out = append(out, cli.ToNodeJSON(m))
+		out = append(out, view.ToNodeJSON(m))
 	}
 	return out
 }
 
 // silence is for how long a node has been dead, in few letters.
-func silence(j *cli.NodeJSON) string {
+func silence(j *view.NodeJSON) string {
 	if j.Alive {
 		return "-"
 	}

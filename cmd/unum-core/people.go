@@ -12,11 +12,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 // personJSON is a user or a group as unum user map --json shows it.
@@ -132,7 +132,7 @@ func peopleDiffer(st *api.StatusResponse, only func(subject string) bool) (out [
 func otherPeople(ctx context.Context, sock string) (lines string) {
 	ctx, cancel := context.WithTimeout(ctx, statusLimit)
 	defer cancel()
-	cli.Ask(ctx, sock, func(c *api.Client) error { // unum status says it too
+	jobs.Ask(ctx, sock, func(c *api.Client) error { // unum status says it too
 		st, err := c.Node.Status(ctx, &api.StatusRequest{Local: true})
 		if err != nil {
 			return err

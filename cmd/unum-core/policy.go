@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 func policyCommand() *cobra.Command {
@@ -30,14 +30,14 @@ func policyShow() *cobra.Command {
 		Use: "show", Short: "Show which policy is in force, and which there are", Args: cobra.NoArgs,
 		Example: "  unum policy show\n  unum policy show --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var force sched.Policy
+			var force policy.Policy
 			err := asks(cmd, func(ctx context.Context, c *api.Client) error {
-				r, err := c.Record.Get(ctx, &api.GetRequest{Key: sched.Setting})
+				r, err := c.Record.Get(ctx, &api.GetRequest{Key: policy.Setting})
 				switch {
 				case err == nil:
-					force = sched.Policy(r.Key.Value).Known()
+					force = policy.Policy(r.Key.Value).Known()
 				case errs.Has(err, errs.NotFound):
-					force = sched.Policies()[0]
+					force = policy.Policies()[0]
 				default:
 					return err
 				}
@@ -48,11 +48,11 @@ func policyShow() *cobra.Command {
 					return err
 				}
 				return printJSON(struct {
-					Policy   sched.Policy   `json:"policy"`
-					Policies []sched.Policy `json:"policies"`
-				}{force, sched.Policies()})
+					Policy   policy.Policy   `json:"policy"`
+					Policies []policy.Policy `json:"policies"`
+				}{force, policy.Policies()})
 			}
-			for _, p := range sched.Policies() { // which there are is known without a daemon
+			for _, p := range policy.Policies() { // which there are is known without a daemon
 				mark := ""
 				if p == force {
 					mark = "  in force"
@@ -73,11 +73,11 @@ func policySet() *cobra.Command {
 takes an administrator. The policies are ` + policyNames() + `.`,
 		Example: "  unum policy set least-loaded\n  unum policy set unum",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !slices.Contains(sched.Policies(), sched.Policy(args[0])) {
+			if !slices.Contains(policy.Policies(), policy.Policy(args[0])) {
 				return unknownPolicy(args[0])
 			}
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
-				_, err := c.Record.Put(ctx, &api.PutRequest{Key: sched.Setting, Value: []byte(args[0])})
+				_, err := c.Record.Put(ctx, &api.PutRequest{Key: policy.Setting, Value: []byte(args[0])})
 				return err
 			})
 		},

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // Without a daemon nobody knows which policy is in force, but which there are.

@@ -6,8 +6,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/control/cli"
+	"github.com/unum-os/unum/internal/cli/jobs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func psCommand() *cobra.Command {
@@ -33,12 +33,12 @@ ended, exit_code and past where there are such, stopped where a running job is.
 goes after 30 days, and sooner where a node has little space left.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if forget {
-				return exit(cli.Forget(cmd.Context(), control.Path(), os.Stderr, args))
+				return exit(jobs.Forget(cmd.Context(), socket.Path(), os.Stderr, args))
 			}
 			if watch {
-				return exit(cli.Watch(cmd.Context(), control.Path(), os.Stdout, os.Stderr, asJSON, all, term.IsTerminal(1)))
+				return exit(jobs.Watch(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, all, term.IsTerminal(1)))
 			}
-			return exit(cli.PS(cmd.Context(), control.Path(), os.Stdout, os.Stderr, asJSON, all))
+			return exit(jobs.PS(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, all))
 		}}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	cmd.Flags().BoolVar(&all, "all", false, "finished ones too")

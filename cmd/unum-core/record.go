@@ -14,10 +14,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // recordTimeout bounds a question to the record: longer than an election.
@@ -30,7 +30,7 @@ const maxValue = 64 << 10
 func asks(cmd *cobra.Command, f func(ctx context.Context, c *api.Client) error) error {
 	ctx, cancel := context.WithTimeout(cmd.Context(), recordTimeout)
 	defer cancel()
-	return unentitled(os.Geteuid(), cli.Ask(ctx, control.Path(), func(c *api.Client) error { return f(ctx, c) }))
+	return unentitled(os.Geteuid(), jobs.Ask(ctx, socket.Path(), func(c *api.Client) error { return f(ctx, c) }))
 }
 
 // unentitled tells a user to whom the record refuses something who may do it.
@@ -203,7 +203,7 @@ interrupted misses none; the record keeps the last 10,000. Ends by Ctrl-C.`,
 		Example: "  unum record watch\n  unum record watch --after 120 --prefix settings/\n  unum record watch --json --kinds member,user",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
-			return cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+			return jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 				s, err := c.Record.Watch(ctx, &api.WatchRequest{After: after, Prefix: prefix, Kinds: kinds})
 				enc := json.NewEncoder(os.Stdout)
 				for err == nil {

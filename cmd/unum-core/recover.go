@@ -15,13 +15,13 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/daemon"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 func recoverCommand() *cobra.Command {
@@ -51,7 +51,7 @@ back, but not all files could be checked (12: both); 125: the recovery was refus
 			}
 			var r *api.RecoverResponse
 			call := func(c *api.Client) (err error) { r, err = c.Node.Recover(ctx, req); return err }
-			if err := cli.Ask(ctx, control.Path(), call); err != nil {
+			if err := jobs.Ask(ctx, socket.Path(), call); err != nil {
 				return err
 			}
 			lost := strings.Join(r.Lost, ", ")
@@ -68,7 +68,7 @@ back, but not all files could be checked (12: both); 125: the recovery was refus
 				}
 			}
 			req.Confirmed = true
-			if err := cli.Ask(ctx, control.Path(), call); err != nil {
+			if err := jobs.Ask(ctx, socket.Path(), call); err != nil {
 				return err
 			}
 			fmt.Fprintf(os.Stderr, "unum: the cluster continues without %s; checking the files\n", lost)
@@ -84,7 +84,7 @@ func startSurvivor(ctx context.Context) error {
 	if _, runs, err := daemon.Running(pidPath()); err != nil || runs || os.Geteuid() != 0 {
 		return err
 	}
-	if daemon.Configured() && unitObstacle(ctx, node.Config{Socket: control.Path(), Exe: os.Getenv("UNUM_EXE")}) == nil {
+	if daemon.Configured() && unitObstacle(ctx, node.Config{Socket: socket.Path(), Exe: os.Getenv("UNUM_EXE")}) == nil {
 		return errs.E(errs.Unavailable, "recover", "", "this node is stopped, and its settings are those of %s", daemon.Service).
 			WithRemedy("sudo systemctl start unum, then repeat this command")
 	}
@@ -104,7 +104,7 @@ func startSurvivor(ctx context.Context) error {
 		return errs.E(errs.Unavailable, "recover", "", "this node does not start (%v): %s", err, strings.TrimSpace(string(out)))
 	}
 	for end := time.Now().Add(startWait); ; {
-		err := cli.Ask(ctx, control.Path(), func(c *api.Client) error { _, err := dataDir(ctx, c); return err })
+		err := jobs.Ask(ctx, socket.Path(), func(c *api.Client) error { _, err := dataDir(ctx, c); return err })
 		if !errs.Has(err, errs.Unavailable) || time.Now().After(end) {
 			return err
 		}
@@ -151,7 +151,7 @@ func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
 	}
 	lost := map[file]bool{}
 	damaged := false
-	err := cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+	err := jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 		s, err := c.Volumes.Check(ctx, &api.CheckRequest{Volumes: r.Volumes, All: true})
 		for err == nil {
 			var m *api.CheckResponse

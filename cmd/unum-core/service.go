@@ -14,11 +14,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/daemon"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 // Exit codes of a daemon that systemd runs and must not restart; see packaging/unum.service.
@@ -30,14 +30,14 @@ const (
 // oneTime holds the flags of up -d that the unit must not repeat at later starts.
 type oneTime struct{ Without, Peer string }
 
-func oneTimePath() string { return filepath.Join(filepath.Dir(control.DefaultPath), "start.json") }
+func oneTimePath() string { return filepath.Join(filepath.Dir(socket.DefaultPath), "start.json") }
 
 // supervised reports whether systemd runs this process as a node's daemon.
 func supervised() bool { return daemon.UnitOf(os.Getpid()) != "" }
 
 // unitObstacle says why the package's unit cannot run this node; nil if it can.
 func unitObstacle(ctx context.Context, c node.Config) error {
-	if c.Socket != control.DefaultPath {
+	if c.Socket != socket.DefaultPath {
 		return errors.New("UNUM_SOCKET names another socket than the unit's")
 	}
 	for _, name := range []string{"UNUM_CORE", "UNUM_CLOCK_FILE"} {
@@ -50,7 +50,7 @@ func unitObstacle(ctx context.Context, c node.Config) error {
 
 // savedUnit returns the unit's saved configuration if this start would replace it, else nil.
 func savedUnit(ctx context.Context) (*daemon.Saved, error) {
-	if !daemon.Configured() || unitObstacle(ctx, node.Config{Socket: control.Path(), Exe: os.Getenv("UNUM_EXE")}) != nil {
+	if !daemon.Configured() || unitObstacle(ctx, node.Config{Socket: socket.Path(), Exe: os.Getenv("UNUM_EXE")}) != nil {
 		return nil, nil
 	}
 	return daemon.ReadSaved()

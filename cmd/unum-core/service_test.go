@@ -10,10 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/daemon"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
 // A later up -d restarts the unit's node.

@@ -17,10 +17,10 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/unum-os/unum/internal/econ"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/proc/face"
-	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/lab/schedsim"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 const (
@@ -38,7 +38,7 @@ type world struct {
 }
 
 func (w *world) flags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&w.preset, "preset", econ.Presets()[0].Name, "machines and jobs; unum sim --help tells which there are")
+	cmd.Flags().StringVar(&w.preset, "preset", schedsim.Presets()[0].Name, "machines and jobs; unum sim --help tells which there are")
 	cmd.Flags().Uint64Var(&w.seed, "seed", 1, "of the random numbers of a preset")
 	cmd.Flags().IntVar(&w.scenarios, "scenarios", 300, "how many; a trace is cut into so many parts, and left whole if this is not said")
 	cmd.Flags().StringVar(&w.trace, "trace", "", "take the jobs from `FILE` instead of a preset")
@@ -46,7 +46,7 @@ func (w *world) flags(cmd *cobra.Command) {
 }
 
 // open returns what makes the scenarios.
-func (w *world) open(cmd *cobra.Command) (func(i int) *econ.Scenario, error) {
+func (w *world) open(cmd *cobra.Command) (func(i int) *schedsim.Scenario, error) {
 	set := cmd.Flags().Changed
 	if w.trace != "" && !set("scenarios") {
 		w.scenarios = 1
@@ -58,8 +58,8 @@ func (w *world) open(cmd *cobra.Command) (func(i int) *econ.Scenario, error) {
 		if w.machines != "" {
 			return nil, refuse(cmd, "--machines is for --trace: a preset has its own")
 		}
-		p, err := econ.PresetOf(w.preset)
-		return func(i int) *econ.Scenario { return p.Scenario(w.seed, uint64(i)) }, err
+		p, err := schedsim.PresetOf(w.preset)
+		return func(i int) *schedsim.Scenario { return p.Scenario(w.seed, uint64(i)) }, err
 	}
 	if set("preset") {
 		return nil, refuse(cmd, "--preset and --trace: want one of them")
@@ -74,14 +74,14 @@ func (w *world) open(cmd *cobra.Command) (func(i int) *econ.Scenario, error) {
 		return nil, errs.Wrap(err, "read trace", "")
 	}
 	defer f.Close()
-	jobs, err := econ.ReadTrace(f, w.trace, machines)
+	jobs, err := schedsim.ReadTrace(f, w.trace, machines)
 	if err != nil {
 		return nil, err
 	}
 	if w.scenarios > len(jobs) {
 		return nil, errs.E(errs.Invalid, "simulate", w.trace, "%d jobs cannot be cut into %d scenarios", len(jobs), w.scenarios).WithRemedy("--scenarios 1")
 	}
-	return func(i int) *econ.Scenario { return econ.Part(jobs, machines, i, w.scenarios) }, nil
+	return func(i int) *schedsim.Scenario { return schedsim.Part(jobs, machines, i, w.scenarios) }, nil
 }
 
 // title names what is simulated, for people.
@@ -93,7 +93,7 @@ func (w *world) title() string {
 }
 
 // machinesOf reads the value of --machines.
-func machinesOf(cmd *cobra.Command, list string) (out []econ.Machine, err error) {
+func machinesOf(cmd *cobra.Command, list string) (out []schedsim.Machine, err error) {
 	if list == "" {
 		return nil, refuse(cmd, "--trace needs --machines: 3x8x16GiB is three, each with 8 CPUs and 16 GiB")
 	}
@@ -109,25 +109,25 @@ func machinesOf(cmd *cobra.Command, list string) (out []econ.Machine, err error)
 				return nil, refuse(cmd, "--machines %q: %q: want a number from 1 to %d", kind, parts[i], maxCPUs)
 			}
 		}
-		memory, err := face.ParseSize(parts[2])
+		memory, err := frontend.ParseSize(parts[2])
 		if err != nil {
 			return nil, refuse(cmd, "--machines %q: %w", kind, err)
 		}
 		if all += n[0] * n[1]; all > maxCPUs {
 			return nil, refuse(cmd, "--machines %q: more than %d CPUs", list, maxCPUs)
 		}
-		out = append(out, slices.Repeat([]econ.Machine{{CPUs: n[1], Speed: 1, Memory: memory}}, n[0])...)
+		out = append(out, slices.Repeat([]schedsim.Machine{{CPUs: n[1], Speed: 1, Memory: memory}}, n[0])...)
 	}
 	return out, nil
 }
 
 // policiesOf reads a list of names of policies.
-func policiesOf(list string) (out []sched.Policy, err error) {
+func policiesOf(list string) (out []policy.Policy, err error) {
 	for name := range strings.SplitSeq(list, ",") {
-		switch p := sched.Policy(name); {
+		switch p := policy.Policy(name); {
 		case name == "all":
-			out = append(out, sched.Policies()...)
-		case slices.Contains(sched.Policies(), p) || p == econ.Known:
+			out = append(out, policy.Policies()...)
+		case slices.Contains(policy.Policies(), p) || p == schedsim.Known:
 			out = append(out, p)
 		default:
 			return nil, unknownPolicy(name)
@@ -139,7 +139,7 @@ func policiesOf(list string) (out []sched.Policy, err error) {
 // presets tells which there are, a line each.
 func presets() string {
 	var b strings.Builder
-	for _, p := range econ.Presets() {
+	for _, p := range schedsim.Presets() {
 		fmt.Fprintf(&b, "  %-16s %s\n", p.Name, p.About)
 	}
 	return b.String()
@@ -152,7 +152,7 @@ func unknownPolicy(name string) error {
 // policyNames returns the names of all policies, for people.
 func policyNames() string {
 	var names []string
-	for _, p := range sched.Policies() {
+	for _, p := range policy.Policies() {
 		names = append(names, string(p))
 	}
 	return strings.Join(names, ", ")
@@ -214,7 +214,7 @@ Presets:
 				return err
 			}
 			if plot != "" {
-				if err := econ.CanPlot(plot); err != nil {
+				if err := schedsim.CanPlot(plot); err != nil {
 					return err
 				}
 			}
@@ -222,12 +222,12 @@ Presets:
 			if err != nil {
 				return err
 			}
-			out, err := econ.Compare(cmd.Context(), w.scenarios, scenario, ps, progressBar(w.scenarios))
+			out, err := schedsim.Compare(cmd.Context(), w.scenarios, scenario, ps, progressBar(w.scenarios))
 			if err != nil {
 				return err
 			}
 			if plot != "" {
-				if err := writeFile(plot, func(f io.Writer) error { return econ.Plot(cmd.Context(), f, plot, w.title(), out, scenario(0)) }); err != nil {
+				if err := writeFile(plot, func(f io.Writer) error { return schedsim.Plot(cmd.Context(), f, plot, w.title(), out, scenario(0)) }); err != nil {
 					return err
 				}
 			}
@@ -265,7 +265,7 @@ func simExplainCommand() *cobra.Command {
 	var (
 		w             world
 		scenario, job int
-		policy        string
+		pol           string
 		asJSON        bool
 	)
 	cmd := &cobra.Command{
@@ -279,12 +279,12 @@ Jobs are numbered from 0 as they arrive; those of a trace have their numbers the
 		Args:    cobra.NoArgs,
 		Example: "  unum sim explain --scenario 17 --policy e-pvm\n  unum sim explain --job 4\n  unum sim explain --json | jq '.[].decision.chosen'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ps, err := policiesOf(policy)
+			ps, err := policiesOf(pol)
 			if err != nil {
 				return err
 			}
-			if len(ps) != 1 || ps[0] == econ.Known {
-				return errs.E(errs.Invalid, "explain", policy, "one policy that decides by prices is expected")
+			if len(ps) != 1 || ps[0] == schedsim.Known {
+				return errs.E(errs.Invalid, "explain", pol, "one policy that decides by prices is expected")
 			}
 			scenarioOf, err := w.open(cmd)
 			if err != nil {
@@ -299,27 +299,27 @@ Jobs are numbered from 0 as they arrive; those of a trace have their numbers the
 			}
 			sc := scenarioOf(scenario)
 			one := cmd.Flags().Changed("job")
-			if one && !slices.ContainsFunc(sc.Jobs, func(j econ.Job) bool { return j.ID == job }) {
+			if one && !slices.ContainsFunc(sc.Jobs, func(j schedsim.Job) bool { return j.ID == job }) {
 				return errs.E(errs.NotFound, "explain", fmt.Sprint("job ", job), "scenario %d has none of this number; its first is %d, its last %d", scenario, sc.Jobs[0].ID, sc.Jobs[len(sc.Jobs)-1].ID)
 			}
 			out := bufio.NewWriter(os.Stdout)
 			decisions, before := 0, "[\n  "
-			r := econ.Run(cmd.Context(), sc, ps[0], uint64(scenario), func(e econ.Event) {
+			r := schedsim.Run(cmd.Context(), sc, ps[0], uint64(scenario), func(e schedsim.Event) {
 				id := sc.Jobs[e.Job].ID
-				if e.What != econ.Sent || one && id != job || cmd.Context().Err() != nil {
+				if e.What != schedsim.Sent || one && id != job || cmd.Context().Err() != nil {
 					return
 				}
 				decisions++
 				switch {
 				case asJSON:
 					var d, b []byte
-					if d, err = sched.JSON(sched.Decide(*e.Inputs)); err == nil {
+					if d, err = policy.JSON(policy.Decide(*e.Inputs)); err == nil {
 						b, err = json.MarshalIndent(simDecisionJSON{e.At, id, d}, "  ", "  ")
 					}
 					fmt.Fprintf(out, "%s%s", before, b)
 					before = ",\n  "
 				case one || decisions <= maxDecisions:
-					fmt.Fprintf(out, "%.1f s, job %d: %s\n", e.At, id, sched.Explain(sched.Decide(*e.Inputs)))
+					fmt.Fprintf(out, "%.1f s, job %d: %s\n", e.At, id, policy.Explain(policy.Decide(*e.Inputs)))
 				}
 			})
 			if err := cmp.Or(context.Cause(cmd.Context()), err); err != nil {
@@ -339,7 +339,7 @@ Jobs are numbered from 0 as they arrive; those of a trace have their numbers the
 	w.flags(cmd)
 	cmd.Flags().IntVar(&scenario, "scenario", 0, "which, from 0")
 	cmd.Flags().IntVar(&job, "job", 0, "only the decisions about job `N`, and all of them")
-	cmd.Flags().StringVar(&policy, "policy", string(sched.Unum), "a policy")
+	cmd.Flags().StringVar(&pol, "policy", string(policy.Unum), "a policy")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "all decisions, as JSON")
 	return cmd
 }

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // said runs a command and returns what it prints.
@@ -52,11 +52,11 @@ func TestSim(t *testing.T) {
 		Seed      uint64
 		Policies  []map[string]any
 	}
-	if err := json.Unmarshal(out, &got); err != nil || got.Preset != "epvm-1998" || got.Scenarios != 2 || got.Seed != 7 || len(got.Policies) != len(sched.Policies()) {
+	if err := json.Unmarshal(out, &got); err != nil || got.Preset != "epvm-1998" || got.Scenarios != 2 || got.Seed != 7 || len(got.Policies) != len(policy.Policies()) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	for i, p := range got.Policies {
-		if p["name"] != string(sched.Policies()[i]) || len(p) != 6 {
+		if p["name"] != string(policy.Policies()[i]) || len(p) != 6 {
 			t.Errorf("%v", p)
 		}
 		for _, k := range []string{"mean_slowdown", "p50", "p95"} {

@@ -11,10 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 // snapshotTime is how a snapshot is named that is given no name: a time as people read it, which
@@ -73,11 +73,11 @@ a snapshot takes room for what has been changed or removed since.`,
 				if err != nil {
 					return err
 				}
-				list := []cli.SnapshotJSON{}
+				list := []view.SnapshotJSON{}
 				w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
 				fmt.Fprintln(w, "VOLUME\tSNAPSHOT\tTAKEN\tFILES\tSIZE")
 				for _, s := range r.Snapshots {
-					j := cli.ToSnapshotJSON(s)
+					j := view.ToSnapshotJSON(s)
 					list = append(list, j)
 					fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\n", j.Volume, seen(j.Name), j.Taken.Local().Format(time.DateTime), j.Files, health.Bytes(j.Bytes))
 				}

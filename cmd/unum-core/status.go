@@ -10,11 +10,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 const (
@@ -28,7 +28,7 @@ func getStatus(ctx context.Context) (*api.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusLimit)
 	defer cancel()
 	var st *api.StatusResponse
-	err := cli.Ask(ctx, control.Path(), func(c *api.Client) (err error) {
+	err := jobs.Ask(ctx, socket.Path(), func(c *api.Client) (err error) {
 		st, err = c.Node.Status(ctx, &api.StatusRequest{})
 		return err
 	})
@@ -81,7 +81,7 @@ func statusCommand() *cobra.Command {
 			if healthy {
 				ctx, cancel := context.WithTimeout(cmd.Context(), healthyLimit)
 				defer cancel()
-				return cli.Healthy(ctx, control.Path())
+				return jobs.Healthy(ctx, socket.Path())
 			}
 			st, err := getStatus(cmd.Context())
 			if err != nil {

@@ -11,10 +11,10 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node"
 )
 
@@ -41,7 +41,7 @@ func tokenCommand() *cobra.Command {
 				role, verb = api.Role_WITNESS, "witness -d"
 			}
 			var r *api.TokenResponse
-			err := cli.Ask(ctx, control.Path(), func(c *api.Client) (err error) {
+			err := jobs.Ask(ctx, socket.Path(), func(c *api.Client) (err error) {
 				r, err = c.Node.Token(ctx, &api.TokenRequest{Uses: uses, Lifetime: durationpb.New(life), Role: role})
 				return err
 			})

@@ -14,13 +14,14 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/load"
-	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/sched/load"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // topEvery is how often unum top looks, topLimit how long it waits for what it sees.
@@ -37,7 +38,7 @@ a command goes where it is least. TREE is what the node's kernel asks for, not w
 Where the output is no terminal it is printed once.`,
 		Example: "  unum top\n  unum top | grep n2",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := api.Dial(cmd.Context(), control.Path())
+			c, err := api.Dial(cmd.Context(), socket.Path())
 			if err != nil {
 				return err
 			}
@@ -66,8 +67,8 @@ Where the output is no terminal it is printed once.`,
 		}}
 }
 
-// view is what the cluster was like at a moment.
-type view struct {
+// topView is what the cluster was like at a moment.
+type topView struct {
 	at    time.Time
 	st    *api.StatusResponse
 	loads *api.LoadsResponse
@@ -76,7 +77,7 @@ type view struct {
 	err   error
 }
 
-func look(ctx context.Context, c *api.Client) (v view, err error) {
+func look(ctx context.Context, c *api.Client) (v topView, err error) {
 	ctx, cancel := context.WithTimeout(ctx, topLimit)
 	defer cancel()
 	if v.loads, err = c.Node.Loads(ctx, &api.LoadsRequest{}); err != nil {
@@ -85,7 +86,7 @@ func look(ctx context.Context, c *api.Client) (v view, err error) {
 	if v.st, err = c.Node.Status(ctx, &api.StatusRequest{}); err != nil {
 		return v, err
 	}
-	v.jobs, v.deep, _, err = cli.Jobs(ctx, c, false)
+	v.jobs, v.deep, _, err = jobs.Jobs(ctx, c, false)
 	v.at = time.Now()
 	return v, err
 }
@@ -94,7 +95,7 @@ func look(ctx context.Context, c *api.Client) (v view, err error) {
 type top struct {
 	ctx      context.Context
 	c        *api.Client
-	was, now view
+	was, now topView
 	from     int // the first job shown
 	rows     int // of the screen; 0: no bound
 	cols     int
@@ -117,7 +118,7 @@ func (t *top) Init() tea.Cmd { return t.later() }
 // Update implements tea.Model.
 func (t *top) Update(msg tea.Msg) (tea.Model, tea.Cmd) {
 	switch m := msg.(type) {
-	case view:
+	case topView:
 		if m.err != nil {
 			t.err = m.err
 			return t, tea.Quit
@@ -171,14 +172,14 @@ func (t *top) page() string {
 		return float64(now-was) / seconds
 	}
 	loads := load.FromAPI(t.now.loads.Loads)
-	dec := sched.Decide(sched.Inputs{Home: ids.Node(t.now.loads.Node), Limit: t.now.loads.Limit, Loads: loads})
+	dec := policy.Decide(policy.Inputs{Home: ids.Node(t.now.loads.Node), Limit: t.now.loads.Limit, Loads: loads})
 	fmt.Fprintf(&b, "cluster %s, %d nodes, %d jobs, %s\n\n", t.now.st.Cluster, len(t.now.st.Members), len(t.now.jobs), t.now.at.Format(time.TimeOnly))
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NODE\tHOST\tCPUS\tBUSY\tLOAD\tMEMORY\tDISK\tNETWORK\tPRICE\tJOBS\tTREE\tREAD\tWRITTEN")
 	for _, m := range t.now.st.Members {
 		id := ids.Node(m.Id)
 		fmt.Fprintf(w, "%v\t%s\t", id, m.Hostname)
-		i := slices.IndexFunc(loads, func(l sched.Load) bool { return l.Node == id })
+		i := slices.IndexFunc(loads, func(l policy.Load) bool { return l.Node == id })
 		if !m.Alive || i < 0 || m.Self == nil {
 			word := m.Role
 			if !m.Alive {
@@ -220,8 +221,8 @@ func (t *top) page() string {
 		if was, ok := used[j.Id]; ok && seconds > 0 {
 			busy = fmt.Sprintf("%.0f%%", 100*max(0, (j.Cpu.AsDuration()-was).Seconds()/seconds))
 		}
-		fmt.Fprintf(w, "%d\t%v\t%s\t%s\t%s\t%v\t%s%s\n", j.Id, ids.Node(j.Node), cli.User(j), busy, cli.Size(j.RssBytes), j.Cpu.AsDuration().Round(10*time.Millisecond),
-			strings.Repeat("  ", t.now.deep[i]), cli.Command(j.Argv))
+		fmt.Fprintf(w, "%d\t%v\t%s\t%s\t%s\t%v\t%s%s\n", j.Id, ids.Node(j.Node), jobs.User(j), busy, jobs.Size(j.RssBytes), j.Cpu.AsDuration().Round(10*time.Millisecond),
+			strings.Repeat("  ", t.now.deep[i]), view.Command(j.Argv))
 	}
 	w.Flush()
 	return b.String()
@@ -231,7 +232,7 @@ func speed(bytes float64) string {
 	if bytes < 1 {
 		return "-"
 	}
-	return cli.Size(int64(bytes)) + "/s"
+	return jobs.Size(int64(bytes)) + "/s"
 }
 
 // part is how much of something is in use.
@@ -239,5 +240,5 @@ func part(used, all uint64) string {
 	if all == 0 {
 		return "-"
 	}
-	return fmt.Sprintf("%.0f%% of %s", 100*float64(used)/float64(all), cli.Size(int64(all)))
+	return fmt.Sprintf("%.0f%% of %s", 100*float64(used)/float64(all), jobs.Size(int64(all)))
 }

@@ -14,8 +14,8 @@ import (
 // TestTop shows two looks a second apart: rates are between them, and the list moves.
 func TestTop(t *testing.T) {
 	now := time.Now()
-	at := func(n uint64) view {
-		return view{at: now.Add(time.Duration(n) * time.Second), loads: &api.LoadsResponse{Node: 1, Loads: []*api.Load{{Node: 1, Cpus: 2, CpuUsed: 0.5, MemoryTotal: 4 << 30, MemoryUsed: 1 << 30}}},
+	at := func(n uint64) topView {
+		return topView{at: now.Add(time.Duration(n) * time.Second), loads: &api.LoadsResponse{Node: 1, Loads: []*api.Load{{Node: 1, Cpus: 2, CpuUsed: 0.5, MemoryTotal: 4 << 30, MemoryUsed: 1 << 30}}},
 			st:   &api.StatusResponse{Cluster: "c", Members: []*api.Member{{Id: 1, Hostname: "alpha", Alive: true, Role: "store", Self: &api.Self{TreeRequests: 7 * n, TreeReadBytes: 3 << 20 * n}}, {Id: 2, Hostname: "beta"}}},
 			jobs: []*api.Job{{Id: 5, Node: 1, Argv: [][]byte{[]byte("make")}, Cpu: durationpb.New(time.Duration(n) * 1500 * time.Millisecond)}, {Id: 6, Node: 1, Argv: [][]byte{[]byte("cc")}}}, deep: []int{0, 1}}
 	}

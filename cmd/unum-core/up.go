@@ -19,25 +19,25 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/jobs"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/criu/ptrace"
-	"github.com/unum-os/unum/internal/daemon"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/node"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/signals"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/sys/daemon"
+	"github.com/unum-os/unum/internal/sys/ptrace"
+	"github.com/unum-os/unum/internal/sys/signals"
 )
 
 // defaultLog is where a node in the background logs.
 const defaultLog = "/var/log/unum/unum.log"
 
 // pidPath is the daemon's pid file, beside its socket.
-func pidPath() string { return strings.TrimSuffix(control.Path(), ".sock") + ".pid" }
+func pidPath() string { return strings.TrimSuffix(socket.Path(), ".sock") + ".pid" }
 
 // starting is what up and join are told: the settings, and how to run.
 type starting struct {
@@ -46,12 +46,12 @@ type starting struct {
 	detach bool
 	log    string
 	wait   config.Duration
-	lost   string      // of up --without
-	peer   string      // of up --peer
-	role   record.Role // to become; 0: what the directory or the token says
-	guest  bool        // of join --no-store
-	env    []string    // inherited from the unit's last start
-	logTo  io.Writer   // nil: standard error
+	lost   string     // of up --without
+	peer   string     // of up --peer
+	role   state.Role // to become; 0: what the directory or the token says
+	guest  bool       // of join --no-store
+	env    []string   // inherited from the unit's last start
+	logTo  io.Writer  // nil: standard error
 }
 
 // startWait is the default of --wait of up and join: longer than an election and
@@ -77,8 +77,8 @@ func fileFlag(cmd *cobra.Command, file *string) {
 
 // check says what this machine lacks to be a node that stores, before anything is
 // made. The others need nothing but their directory.
-func check(role record.Role) error {
-	if role == record.RoleWitness || role == record.RoleClient {
+func check(role state.Role) error {
+	if role == state.RoleWitness || role == state.RoleClient {
 		return nil
 	}
 	if os.Geteuid() != 0 {
@@ -141,7 +141,7 @@ func (s *starting) load() (node.Config, error) {
 		}
 	}
 	c := node.Config{Without: lost, Peer: s.peer, Role: s.role, Dir: l.Dir, Mount: l.Mount, Addr: l.Addr, Share: l.Share, Metrics: l.Metrics, Labels: l.Labels, JobOutput: int64(l.JobOutput),
-		Settings: l.Values(), Build: version(), Socket: control.Path(), Log: logger(l.Settings, s.logTo), ClockFile: os.Getenv("UNUM_CLOCK_FILE")}
+		Settings: l.Values(), Build: version(), Socket: socket.Path(), Log: logger(l.Settings, s.logTo), ClockFile: os.Getenv("UNUM_CLOCK_FILE")}
 	if c.Hostname, err = os.Hostname(); err != nil {
 		return c, err
 	}
@@ -292,9 +292,9 @@ func founded(c node.Config) string {
 // greeting is what a person reads when a node is healthy.
 func greeting(c node.Config) string {
 	switch role, _ := node.RoleIn(c); role { // a healthy node has one
-	case record.RoleWitness:
+	case state.RoleWitness:
 		return "unum: this machine is a witness of its cluster"
-	case record.RoleClient:
+	case state.RoleClient:
 		return "unum: this machine is a client node of its cluster; its users type `unum login`"
 	}
 	hides := ""
@@ -306,8 +306,8 @@ func greeting(c node.Config) string {
 
 // askHealthy returns nil when the daemon behind the socket is healthy.
 func askHealthy(ctx context.Context, sock string) error {
-	err := cli.Healthy(ctx, sock)
-	if errors.Is(err, control.ErrNoDaemon) {
+	err := jobs.Healthy(ctx, sock)
+	if errors.Is(err, socket.ErrNoDaemon) {
 		return errors.New("the daemon is starting")
 	}
 	return err
@@ -419,7 +419,7 @@ const meetLimit = 15 * time.Second
 func meet(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, meetLimit)
 	defer cancel()
-	return cli.Ask(ctx, control.Path(), func(c *api.Client) error {
+	return jobs.Ask(ctx, socket.Path(), func(c *api.Client) error {
 		r, err := c.Node.Meet(ctx, &api.MeetRequest{Addr: addr})
 		if err == nil {
 			fmt.Printf("unum: %v (%s) is at %s; unum status says how the cluster is\n", ids.Node(r.Node), r.Hostname, addr)
@@ -520,7 +520,7 @@ func joinCommand() *cobra.Command {
 	var client, guest bool
 	cmd := joining(func(s *starting) {
 		if s.guest = guest; client {
-			s.role = record.RoleClient
+			s.role = state.RoleClient
 		}
 	})
 	cmd.Use = "join ADDR TOKEN"
@@ -534,7 +534,7 @@ func joinCommand() *cobra.Command {
 }
 
 func witnessCommand() *cobra.Command {
-	cmd := joining(func(s *starting) { s.role = record.RoleWitness })
+	cmd := joining(func(s *starting) { s.role = state.RoleWitness })
 	cmd.Use = "witness ADDR TOKEN"
 	cmd.Short = "Make this machine the witness of two: a vote, so that any one of the three may die"
 	cmd.Long = `Make this machine a witness in the cluster of which ADDR is a node, and start it.
@@ -563,7 +563,7 @@ func joining(as func(*starting)) *cobra.Command {
 			}
 			c.Repair = repair
 			if s.guest {
-				c.Labels = record.AsGuest(c.Labels)
+				c.Labels = state.AsGuest(c.Labels)
 			}
 			token := args[1]
 			if token == "-" {
@@ -583,7 +583,7 @@ func joining(as func(*starting)) *cobra.Command {
 					return err
 				}
 				err := s.background(cmd.Context(), c)
-				if role, _ := node.RoleIn(c); err == nil && role == record.RoleStore && !s.guest {
+				if role, _ := node.RoleIn(c); err == nil && role == state.RoleStore && !s.guest {
 					sayRoom(cmd.Context(), os.Stdout, c.Socket)
 				}
 				return err

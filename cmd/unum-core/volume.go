@@ -13,13 +13,14 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/jobs"
+	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/proc/face"
-	"github.com/unum-os/unum/internal/quorum"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 // volumeTimeout bounds the making and deleting of a volume: longer than the daemon's
@@ -64,12 +65,12 @@ a dead one counts until it is back or removed.`,
 						return err
 					}
 				}
-				list := []cli.VolumeJSON{}
+				list := []view.VolumeJSON{}
 				yes := map[bool]string{true: "yes", false: "no"}
 				w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
 				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tSIZE\tQUOTA\tCOPIES\tCOMPRESSED\tBEARS")
 				for _, v := range r.Volumes {
-					j := cli.ToVolumeJSON(v)
+					j := view.ToVolumeJSON(v)
 					list = append(list, j)
 					mount, leader := seen(j.Mount), j.Leader
 					if mount == "" {
@@ -111,7 +112,7 @@ func storingMembers(ctx context.Context, c *api.Client) (n, dead int, err error)
 // losses says how many machines may be lost at once, of so many that store, with so many copies;
 // and how many are left of that when some are dead.
 func losses(copies, storing, dead int) string {
-	n := min(copies-1, quorum.Bears(storing))
+	n := min(copies-1, voters.Bears(storing))
 	if n < 1 {
 		return "no loss"
 	}
@@ -134,7 +135,7 @@ func many[N int | uint64](n N, one, more string) string {
 func asksLong(cmd *cobra.Command, f func(ctx context.Context, c *api.Client) error) error {
 	ctx, cancel := context.WithTimeout(cmd.Context(), volumeTimeout)
 	defer cancel()
-	return unentitled(os.Geteuid(), cli.Ask(ctx, control.Path(), func(c *api.Client) error { return f(ctx, c) }))
+	return unentitled(os.Geteuid(), jobs.Ask(ctx, socket.Path(), func(c *api.Client) error { return f(ctx, c) }))
 }
 
 func volumeCreate() *cobra.Command {
@@ -169,7 +170,7 @@ Its copies, quota and compression are for unum volume set.`,
 					return err
 				}
 				if asJSON {
-					return printJSON(cli.ToVolumeJSON(r.Volume))
+					return printJSON(view.ToVolumeJSON(r.Volume))
 				}
 				fmt.Printf("%s\n", r.Volume.Mount)
 				return nil
@@ -219,7 +220,7 @@ eighth at least. Text and programs take half the room or less, and are written m
 				req.Quota = new(uint64)
 				if quota != "none" {
 					var err error
-					if *req.Quota, err = face.ParseSize(quota); err != nil {
+					if *req.Quota, err = frontend.ParseSize(quota); err != nil {
 						return errs.E(errs.Invalid, "set volume", args[0], "--quota: %w", err)
 					}
 				}
@@ -234,7 +235,7 @@ eighth at least. Text and programs take half the room or less, and are written m
 				}
 				sayUnmet(req, r.Volume)
 				if asJSON {
-					return printJSON(cli.ToVolumeJSON(r.Volume))
+					return printJSON(view.ToVolumeJSON(r.Volume))
 				}
 				return nil
 			})

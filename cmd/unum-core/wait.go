@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/control/cli"
+	"github.com/unum-os/unum/internal/cli/jobs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 func waitCommand() *cobra.Command {
@@ -14,6 +14,6 @@ func waitCommand() *cobra.Command {
 		Long: `Wait until all these jobs have ended, and exit with the code of the last that is named, as
 a shell's wait does: what unum run would have exited with.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return exit(cli.Wait(cmd.Context(), control.Path(), os.Stderr, args))
+			return exit(jobs.Wait(cmd.Context(), socket.Path(), os.Stderr, args))
 		}}
 }

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 //go:embed all:core
@@ -23,7 +23,7 @@ var files embed.FS
 const (
 	coreFile = "core/unum-core"
 	coreID   = "core/unum-core.id"
-	// tokenPrefix is what every join token starts with (package identity, which
+	// tokenPrefix is what every join token starts with (package pki, which
 	// is too heavy to be used here).
 	tokenPrefix = "unum1-"
 )
@@ -46,7 +46,7 @@ func core() int {
 	if err != nil {
 		return fail("this binary lacks its core, which the go command alone does not build: type make build in the source, and use the bin/unum that it makes")
 	}
-	env = set(env, control.ImageEnv, strings.TrimSpace(string(id)))
+	env = set(env, socket.ImageEnv, strings.TrimSpace(string(id)))
 	// The daemon's own image is in memory already: to start it again costs
 	// nothing, to unpack ours a tenth of a second.
 	args, err := concealed(os.Args[1:])
@@ -118,11 +118,11 @@ const imageLimit = time.Second
 // running asks the daemon for its image, if it is the same as ours. Only root's
 // daemon, or one of the caller's own, is believed.
 func running(id string) (*os.File, error) {
-	return control.Image(control.Path(), id, imageLimit)
+	return socket.Image(socket.Path(), id, imageLimit)
 }
 
 // imageSeals make a core in memory unchangeable for ever: a daemon gives its image to
-// other users (package control). F_SEAL_WRITE is not among them: it is refused (EBUSY)
+// other users (package socket). F_SEAL_WRITE is not among them: it is refused (EBUSY)
 // while the kernel holds a page that was just written, and nobody has mapped the file
 // for writing, which is all that F_SEAL_FUTURE_WRITE would leave.
 const imageSeals = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_FUTURE_WRITE

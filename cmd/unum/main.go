@@ -15,29 +15,29 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/unum-os/unum/internal/comm"
-	"github.com/unum-os/unum/internal/proc/face"
-	"github.com/unum-os/unum/internal/proc/shim"
-	"github.com/unum-os/unum/internal/proc/sweep"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/job/taskrunner"
+	"github.com/unum-os/unum/internal/sys/proctitle"
 )
 
 func main() {
-	face.Program = "/proc/self/exe"
+	frontend.Program = "/proc/self/exe"
 	if len(os.Args) > 0 {
 		switch name := filepath.Base(os.Args[0]); {
-		case os.Args[0] == sweep.Name:
-			comm.Set()
-			os.Exit(sweep.Work())
+		case os.Args[0] == taskrunner.Name:
+			proctitle.Set()
+			os.Exit(taskrunner.Work())
 		case name == "sh", name == "bash":
-			os.Exit(face.Sh(name, os.Args[1:]))
+			os.Exit(frontend.Sh(name, os.Args[1:]))
 		}
 	}
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
 		case "run":
-			os.Exit(face.Run(os.Args[2:]))
+			os.Exit(frontend.Run(os.Args[2:]))
 		case "sh":
-			os.Exit(face.Sh("sh", os.Args[2:]))
+			os.Exit(frontend.Sh("sh", os.Args[2:]))
 		case shim.Arg:
 			shim.Main()
 		case shim.ToolArg:

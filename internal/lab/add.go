@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // AddOptions say which nodes are to be added to a lab.

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // asked keeps what hooks were told.

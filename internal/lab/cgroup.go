@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/cgroup"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/cgroup"
 )
 
 // hierarchy is one mounted cgroup tree of the machine.

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/signals"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/signals"
 )
 
 // ExitError carries the exit code a program should end with. Err is nil when

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/procinfo"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // What of a node is paused.

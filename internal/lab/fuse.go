@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/unum-os/unum/internal/fusefs"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 )
 
 // abortMounts ends the FUSE connections of the mount namespaces that processes

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // Defaults, and why.

@@ -20,9 +20,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/need"
-	"github.com/unum-os/unum/internal/signals"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/sys/signals"
 )
 
 // TestMain lets the test binary be what a lab needs: an init, the command line,
@@ -187,7 +187,7 @@ func testHooks() Hooks {
 func needRoot(t *testing.T) {
 	t.Helper()
 	if err := preflight(); err != nil {
-		need.Missing(t, "a lab cannot be made here: %v", err)
+		testenv.Missing(t, "a lab cannot be made here: %v", err)
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // logPoll is how often a followed log is looked at: soon enough for a person.

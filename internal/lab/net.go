@@ -10,7 +10,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // tool runs a program of the system with stdin and returns its output. It dies

@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/procinfo"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // pointer is /run/unum-lab/NAME.json: where the lab is. It is the first thing

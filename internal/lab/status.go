@@ -11,7 +11,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // Status is how a lab is; its JSON is what `unum lab status --json` prints.

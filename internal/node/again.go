@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/vice"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 const (
@@ -62,14 +62,14 @@ func (n *Node) sessionless(ctx context.Context, who ids.Node) bool {
 		return false
 	}
 	for _, g := range groups {
-		open, err := volume.NewView(n.host.State(), g.Space()).Sessions()
+		open, err := meta.NewView(n.host.State(), g.Space()).Sessions()
 		if err != nil {
 			return false
 		}
-		if slices.ContainsFunc(open, func(s volume.SessionInfo) bool { return s.Node == who }) {
+		if slices.ContainsFunc(open, func(s meta.SessionInfo) bool { return s.Node == who }) {
 			// It would stay until that node is back.
 			if leader, _ := g.Leader(); leader != 0 {
-				if _, err := n.ep.Call(ctx, leader, vice.MethodFence, vice.FenceRequest{Caller: vice.Caller{Group: g.ID()}, Node: who}, nil, nil); err != nil {
+				if _, err := n.ep.Call(ctx, leader, server.MethodFence, server.FenceRequest{Caller: server.Caller{Group: g.ID()}, Node: who}, nil, nil); err != nil {
 					n.cfg.Log.Debug("a silent node's session does not end yet", "node", who, "err", err)
 				}
 			}

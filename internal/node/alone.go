@@ -4,10 +4,10 @@ import (
 	"context"
 	"slices"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // unum up --without is the recovery of recover.go for the one case that needs no confirmation:
@@ -15,7 +15,7 @@ import (
 
 // mayGoAlone refuses to start without another node unless that loses nothing. It runs before the
 // groups are opened.
-func (n *Node) mayGoAlone(h *group.Host) error {
+func (n *Node) mayGoAlone(h *multiraft.Host) error {
 	lost := n.cfg.Without
 	if lost == 0 {
 		return nil
@@ -24,21 +24,21 @@ func (n *Node) mayGoAlone(h *group.Host) error {
 		return errs.E(errs.Invalid, "go on alone", n.id.String(), format, a...)
 	}
 	switch {
-	case n.disk.Role == record.RoleWitness:
+	case n.disk.Role == state.RoleWitness:
 		return refuse("a witness has no state")
 	case lost == n.id:
 		return refuse("%v is this node", lost)
 	}
-	members, err := record.NewView(h.State(), group.NewSpace(ids.RecordGroup)).Members()
+	members, err := state.NewView(h.State(), multiraft.NewSpace(ids.RecordGroup)).Members()
 	if err != nil {
 		return err
 	}
-	known := map[ids.Node]record.Member{}
+	known := map[ids.Node]state.Member{}
 	for _, m := range members {
 		known[m.ID] = m
 	}
 	n.known.Store(&known)
-	if n.fenced(lost) && known[lost].State == record.Removed { // an earlier start has decided
+	if n.fenced(lost) && known[lost].State == state.Removed { // an earlier start has decided
 		return nil
 	}
 	if err := n.confirmLost(context.Background(), []ids.Node{lost}, false); err != nil {

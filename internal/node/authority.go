@@ -11,12 +11,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // The authority's private key is on the disks of the record's voters that store, and
@@ -37,7 +37,7 @@ type entrustment struct {
 const keepKeyFor = time.Minute
 
 // loadAuthority returns the authority, its key held against its certificate.
-func (n *Node) loadAuthority() (*identity.CA, error) {
+func (n *Node) loadAuthority() (*pki.CA, error) {
 	return n.keyFile.load(time.Now(), n.cfg.FS, n.cfg.path(fileCAKey), n.holder.Trust())
 }
 
@@ -58,7 +58,7 @@ type keyFile struct {
 	mu sync.Mutex
 	of stamp
 	at time.Time
-	ca *identity.CA // nil: it is to be read
+	ca *pki.CA // nil: it is to be read
 }
 
 // stamp is what changes when a file does, as far as a file system tells.
@@ -82,7 +82,7 @@ func stampOf(st fs.FileInfo) (s stamp, changed time.Time, ok bool) {
 
 // load returns what the file has, from memory if it is the same as at the last
 // reading, less than keyReadEvery ago. Errors are never from memory.
-func (k *keyFile) load(now time.Time, d disk.FS, path string, trust *identity.Trust) (*identity.CA, error) {
+func (k *keyFile) load(now time.Time, d disk.FS, path string, trust *pki.Trust) (*pki.CA, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	st, err := d.Stat(path) // before reading: what changes then has another stamp at the next look
@@ -95,11 +95,11 @@ func (k *keyFile) load(now time.Time, d disk.FS, path string, trust *identity.Tr
 		return k.ca, nil
 	}
 	k.ca = nil
-	key, err := identity.Load(d, path)
+	key, err := pki.Load(d, path)
 	if err != nil {
 		return nil, err
 	}
-	ca, err := identity.ParseCA(trust.CertPEM(), key)
+	ca, err := pki.ParseCA(trust.CertPEM(), key)
 	if err == nil && ok && now.Sub(changed) > keySettled {
 		k.ca, k.of, k.at = ca, of, now
 	}
@@ -108,7 +108,7 @@ func (k *keyFile) load(now time.Time, d disk.FS, path string, trust *identity.Tr
 
 // authority returns the cluster's authority, with which certificates are signed.
 // Class Unavailable: this node does not hold it, or holds what is no use.
-func (n *Node) authority() (*identity.CA, error) {
+func (n *Node) authority() (*pki.CA, error) {
 	ca, err := n.loadAuthority()
 	switch {
 	case err == nil:
@@ -122,10 +122,10 @@ func (n *Node) authority() (*identity.CA, error) {
 
 // keep stores the authority's key, if it is that of this cluster.
 func (n *Node) keep(key []byte) error {
-	if _, err := identity.ParseCA(n.holder.Trust().CertPEM(), key); err != nil {
+	if _, err := pki.ParseCA(n.holder.Trust().CertPEM(), key); err != nil {
 		return err
 	}
-	return identity.Save(n.cfg.FS, n.cfg.path(fileCAKey), key)
+	return pki.Save(n.cfg.FS, n.cfg.path(fileCAKey), key)
 }
 
 // entrust gives the authority's key to a node that is to vote.
@@ -146,7 +146,7 @@ func (n *Node) serveEntrust(_ context.Context, _ ids.Node, req, _ []byte) (any, 
 	if err := wire.Unmarshal(req, &q); err != nil {
 		return nil, nil, err
 	}
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return nil, nil, errs.E(errs.Invalid, "keep the authority's key", n.id.String(), "it is a %s node", n.disk.Role)
 	}
 	n.entrusted.Store(time.Now().UnixNano()) // it is for a vote that is still to come
@@ -154,7 +154,7 @@ func (n *Node) serveEntrust(_ context.Context, _ ids.Node, req, _ []byte) (any, 
 }
 
 func (n *Node) serveAuthority(_ context.Context, from ids.Node, _, _ []byte) (any, []byte, error) {
-	if m := (*n.known.Load())[from]; m.Role != record.RoleStore || !slices.Contains(n.rec.Status().Voters, from) {
+	if m := (*n.known.Load())[from]; m.Role != state.RoleStore || !slices.Contains(n.rec.Status().Voters, from) {
 		return nil, nil, errs.E(errs.Unauthorized, "ask for the authority's key", from.String(), "it is no voter that stores")
 	}
 	ca, err := n.authority()
@@ -176,7 +176,7 @@ const guardLimit = 5 * time.Second
 // guard sees to it that the voters that store hold the authority's key, whole, and
 // nobody else does for long.
 func (n *Node) guard(ctx context.Context, g *guardian) {
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, guardLimit)
@@ -214,7 +214,7 @@ func (n *Node) guard(ctx context.Context, g *guardian) {
 		return
 	}
 	for _, v := range st.Voters {
-		if m := (*n.known.Load())[v]; v == n.id || m.Role != record.RoleStore || g.given[v] == st.Term || !n.alive(v) {
+		if m := (*n.known.Load())[v]; v == n.id || m.Role != state.RoleStore || g.given[v] == st.Term || !n.alive(v) {
 			continue
 		}
 		if err := n.entrust(ctx, v); err != nil {
@@ -231,7 +231,7 @@ func (n *Node) guard(ctx context.Context, g *guardian) {
 func (n *Node) dropAuthority(ctx context.Context, g *guardian, voters []ids.Node) {
 	given := time.Unix(0, n.entrusted.Load())
 	if n.disk.snapshot().Founding || time.Since(g.since) <= keepKeyFor || time.Since(given) <= keepKeyFor ||
-		(*n.known.Load())[n.id].State == record.Leaving {
+		(*n.known.Load())[n.id].State == state.Leaving {
 		return
 	}
 	if !n.signer(ctx, voters) {

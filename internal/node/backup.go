@@ -7,10 +7,10 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/unum-os/unum/internal/backup"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/fs/backup"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // sendSize is how many bytes of a backup go into one message to the command that asks for it.
@@ -26,7 +26,7 @@ func (p pieces) Write(b []byte) (int, error) { // which is encoded when Send ret
 }
 
 // source returns a volume for backups, and its snapshots of those names.
-func (a *volumesAPI) source(ctx context.Context, what, name string, snapshots ...string) (src backup.Source, ss []volume.Snapshot, err error) {
+func (a *volumesAPI) source(ctx context.Context, what, name string, snapshots ...string) (src backup.Source, ss []meta.Snapshot, err error) {
 	n := a.n
 	if err := n.administers(ctx, what); err != nil {
 		return src, nil, err
@@ -38,13 +38,13 @@ func (a *volumesAPI) source(ctx context.Context, what, name string, snapshots ..
 	if err := n.upToDate(ctx, v.ID); err != nil {
 		return src, nil, err
 	}
-	src = backup.Source{Volume: v.ID, Name: v.Name, Blocks: n.blocks, Look: func(f func(volume.View) error) error { return n.lookAt(v.ID, f) }}
-	var all []volume.Snapshot
-	if err := src.Look(func(now volume.View) (err error) { all, err = now.Snapshots(); return err }); err != nil {
+	src = backup.Source{Volume: v.ID, Name: v.Name, Blocks: n.blocks, Look: func(f func(meta.View) error) error { return n.lookAt(v.ID, f) }}
+	var all []meta.Snapshot
+	if err := src.Look(func(now meta.View) (err error) { all, err = now.Snapshots(); return err }); err != nil {
 		return src, nil, err
 	}
 	for _, s := range snapshots {
-		i := slices.IndexFunc(all, func(x volume.Snapshot) bool { return x.Name == s })
+		i := slices.IndexFunc(all, func(x meta.Snapshot) bool { return x.Name == s })
 		if i < 0 {
 			return src, nil, errs.E(errs.NotFound, "", "", "it has no snapshot %s", s).WithRemedy("unum volume snapshots %s", v.Name)
 		}
@@ -64,7 +64,7 @@ func (a *volumesAPI) Send(req *api.SendRequest, out grpc.ServerStreamingServer[a
 	if err != nil {
 		return fail(err)
 	}
-	var since *volume.Snapshot
+	var since *meta.Snapshot
 	if len(ss) > 1 {
 		since = &ss[1]
 		if since.ID >= ss[0].ID && !req.Back {

@@ -10,16 +10,16 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/sched"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
-// Each node measures its own jobs, and moves one where package sched says so.
+// Each node measures its own jobs, and moves one where package policy says so.
 
 // Methods of the endpoint.
 const (
@@ -54,17 +54,17 @@ type balancer struct {
 	used atomic.Pointer[used] // nil: nothing is measured yet
 
 	looking sync.Mutex // held for a look and its move, and only tried for; guards rules
-	rules   sched.Balancer
+	rules   policy.Balancer
 
 	mu   sync.Mutex // guards gate
-	gate sched.Gate
+	gate policy.Gate
 }
 
 // used is one measurement of a node's jobs. It is not changed.
 type used struct {
 	at          clock.Instant
 	jobs        map[ids.Job]jobUse
-	ages, ended sched.Ages
+	ages, ended policy.Ages
 }
 
 type jobUse struct {
@@ -89,7 +89,7 @@ func (n *Node) balance(ctx context.Context) error {
 func (n *Node) measure() {
 	jobs, ended := n.manager.Used()
 	was, u := n.balancer.used.Load(), &used{at: clock.Now(), jobs: map[ids.Job]jobUse{}}
-	var all []sched.Running
+	var all []policy.Running
 	for i := range jobs {
 		r := &jobs[i].Record
 		j := jobUse{incarnation: r.Incarnation, since: u.at, cpu: time.Duration(jobs[i].CPU)}
@@ -106,7 +106,7 @@ func (n *Node) measure() {
 		all = append(all, u.running(&jobs[i]))
 	}
 	l, _ := n.load(n.id)
-	u.ages = sched.CountAges(all, &l)
+	u.ages = policy.CountAges(all, &l)
 	for _, cpu := range ended {
 		u.ended.Add(cpu.Seconds(), 1)
 	}
@@ -114,9 +114,9 @@ func (n *Node) measure() {
 }
 
 // running is a job as the rules see it, but for where it may not go.
-func (u *used) running(info *proc.JobInfo) sched.Running {
+func (u *used) running(info *agent.JobInfo) policy.Running {
 	r := &info.Record
-	j := sched.Running{Job: r.Job, Memory: uint64(max(info.RSS, 0)), Moves: r.Moves, Fixed: r.Named || r.IsWorker() || info.Moving != "" || info.Stopped}
+	j := policy.Running{Job: r.Job, Memory: uint64(max(info.RSS, 0)), Moves: r.Moves, Fixed: r.Named || r.IsWorker() || info.Moving != "" || info.Stopped}
 	if m := u.jobs[r.Job]; m.incarnation == r.Incarnation {
 		j.Age, j.Use, j.Here = m.cpu.Seconds(), m.use, u.at.Sub(m.since)
 	}
@@ -128,14 +128,14 @@ func (u *used) running(info *proc.JobInfo) sched.Running {
 
 // bestMove returns the job that gains most by a move and can make it, and the decision; 0: there
 // is none. looking is held.
-func (n *Node) bestMove(ctx context.Context) (ids.Job, sched.Decision) {
+func (n *Node) bestMove(ctx context.Context) (ids.Job, policy.Decision) {
 	u, now := n.balancer.used.Load(), clock.Now()
-	if u == nil || u.ages == (sched.Ages{}) || n.departing.underway() {
-		return 0, sched.Decision{}
+	if u == nil || u.ages == (policy.Ages{}) || n.departing.underway() {
+		return 0, policy.Decision{}
 	}
-	in := sched.Inputs{Policy: *n.policy.Load(), Home: n.id, At: n.id, Seed: uint64(now), Limit: n.loads.Limit(), Loads: n.takers(now)}
+	in := policy.Inputs{Policy: *n.policy.Load(), Home: n.id, At: n.id, Seed: uint64(now), Limit: n.loads.Limit(), Loads: n.takers(now)}
 	known := *n.known.Load()
-	var jobs []sched.Running
+	var jobs []policy.Running
 	for _, info := range n.manager.Jobs() {
 		j := u.running(&info)
 		if w := info.Record.Wants; w != nil {
@@ -160,7 +160,7 @@ func (n *Node) bestMove(ctx context.Context) (ids.Job, sched.Decision) {
 		n.cfg.Log.Debug("a job would gain by a move, and stays", "job", uint64(jobs[i].Job), "why", why)
 		n.balancer.rules.Leave(time.Since(n.began), jobs[i].Job)
 	}
-	return 0, sched.Decision{}
+	return 0, policy.Decision{}
 }
 
 // balanceIfDue is one regular look.
@@ -171,8 +171,8 @@ func (n *Node) balanceIfDue(ctx context.Context) {
 	}
 	defer b.looking.Unlock()
 	var job ids.Job
-	var d sched.Decision
-	if k, err := n.record.view().Get(sched.BalanceSetting); err == nil && string(k.Value) == sched.BalanceOn {
+	var d policy.Decision
+	if k, err := n.record.view().Get(policy.BalanceSetting); err == nil && string(k.Value) == policy.BalanceOn {
 		job, d = n.bestMove(ctx)
 	}
 	if b.rules.Due(time.Since(n.began), job != 0) {
@@ -183,7 +183,7 @@ func (n *Node) balanceIfDue(ctx context.Context) {
 
 // rebalance moves a job as was decided, if the other node lets it come, and says what it has done.
 // looking is held.
-func (n *Node) rebalance(ctx context.Context, job ids.Job, d sched.Decision) (string, error) {
+func (n *Node) rebalance(ctx context.Context, job ids.Job, d policy.Decision) (string, error) {
 	gate := func(ctx context.Context, q gateRequest) error {
 		ctx, cancel := context.WithTimeout(ctx, selfLimit)
 		defer cancel()
@@ -197,7 +197,7 @@ func (n *Node) rebalance(ctx context.Context, job ids.Job, d sched.Decision) (st
 	}
 	defer gate(context.WithoutCancel(ctx), gateRequest{Done: true}) // unheard, it opens later
 	n.loads.Placed(clock.Now(), d.Chosen, d.Inputs.Demand)
-	moved, err := n.home.Migrate(ctx, proc.Wish{Job: job, To: d.Chosen, Receipt: d.Receipt(), Unasked: true,
+	moved, err := n.home.Migrate(ctx, agent.Wish{Job: job, To: d.Chosen, Receipt: d.Receipt(), Unasked: true,
 		Reason: fmt.Sprintf("the balancer found it cheaper here by %.2f", d.Gain())})
 	if err != nil {
 		n.balancer.rules.Failed(time.Since(n.began), job)
@@ -253,7 +253,7 @@ func (a *nodeAPI) Balance(req *api.BalanceRequest, out grpc.ServerStreamingServe
 		return err
 	}
 	if p := n.policy.Load().Known(); !p.Moves() {
-		return errs.E(errs.NotSupported, "balance", "", "the policy %s moves no jobs", p).WithRemedy("sudo unum policy set %s", sched.Unum)
+		return errs.E(errs.NotSupported, "balance", "", "the policy %s moves no jobs", p).WithRemedy("sudo unum policy set %s", policy.Unum)
 	}
 	nodes := n.running()
 	slices.Sort(nodes)

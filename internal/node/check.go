@@ -11,17 +11,17 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/past"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/snapshot"
 )
 
 // unum fsck. The node that is asked has every storing node hold its replica of a volume against the
-// invariants of package volume, and then asks for the copies of all blocks (checkblocks.go).
+// invariants of package meta, and then asks for the copies of all blocks (checkblocks.go).
 
 const (
 	methodNames   = "node.names"   // volumeMsg -> checkedNames
@@ -41,9 +41,9 @@ type checkedNames struct {
 
 // nameFault is a flaw in the names and files of a volume, or of a snapshot.
 type nameFault struct {
-	Snapshot string      `cbor:"1,keyasint,omitempty"`
-	Path     string      `cbor:"2,keyasint,omitempty"` // in the volume; empty: the root, or it has none
-	Flaw     volume.Flaw `cbor:"3,keyasint"`
+	Snapshot string    `cbor:"1,keyasint,omitempty"`
+	Path     string    `cbor:"2,keyasint,omitempty"` // in the volume; empty: the root, or it has none
+	Flaw     meta.Flaw `cbor:"3,keyasint"`
 }
 
 const (
@@ -78,11 +78,11 @@ func (n *Node) checkNames(ctx context.Context, q volumeMsg, tell func(keys int))
 	if err := n.upToDate(uctx, q.Volume); err != nil {
 		return r, err
 	}
-	err = n.lookAt(q.Volume, func(now volume.View) error {
-		look := func(snapshot string, view volume.View) error {
-			var flaws []volume.Flaw
+	err = n.lookAt(q.Volume, func(now meta.View) error {
+		look := func(snapshot string, view meta.View) error {
+			var flaws []meta.Flaw
 			var inos []ids.Inode
-			err := view.Check(func(f volume.Flaw) {
+			err := view.Check(func(f meta.Flaw) {
 				if len(r.Faults)+len(flaws) >= maxFaults {
 					r.More++
 					return
@@ -135,7 +135,7 @@ func (a *volumesAPI) Check(req *api.CheckRequest, s grpc.ServerStreamingServer[a
 		return errs.Wrap(err, "check volumes", "")
 	}
 	for _, name := range req.Volumes {
-		if !slices.ContainsFunc(all, func(v record.Volume) bool { return v.Name == name }) {
+		if !slices.ContainsFunc(all, func(v state.Volume) bool { return v.Name == name }) {
 			return errs.E(errs.NotFound, "check volume", name, "there is no such volume").WithRemedy("unum volume list")
 		}
 	}
@@ -146,7 +146,7 @@ func (a *volumesAPI) Check(req *api.CheckRequest, s grpc.ServerStreamingServer[a
 		}
 	}
 	for _, v := range all {
-		if v.State != record.VolumeMounted || len(req.Volumes) > 0 && !slices.Contains(req.Volumes, v.Name) {
+		if v.State != state.VolumeMounted || len(req.Volumes) > 0 && !slices.Contains(req.Volumes, v.Name) {
 			continue
 		}
 		err := c.volume(ctx, v)
@@ -176,7 +176,7 @@ func (a *volumesAPI) Check(req *api.CheckRequest, s grpc.ServerStreamingServer[a
 // missed returns the nodes that may have what was not found. One that is joining has nothing alone.
 func (c *check) missed() (out []ids.Node) {
 	for _, m := range c.n.current() {
-		if m.State != record.Joining && c.silent[m.ID] != nil {
+		if m.State != state.Joining && c.silent[m.ID] != nil {
 			out = append(out, m.ID)
 		}
 	}
@@ -211,7 +211,7 @@ func (c *check) doing(format string, args ...any) error {
 }
 
 // volume checks one.
-func (c *check) volume(ctx context.Context, v record.Volume) error {
+func (c *check) volume(ctx context.Context, v state.Volume) error {
 	done := &api.CheckedVolume{Name: api.Text(v.Name)}
 	if err := c.metadata(ctx, v, done); err != nil {
 		return err
@@ -219,7 +219,7 @@ func (c *check) volume(ctx context.Context, v record.Volume) error {
 	if err := c.blocks(ctx, v, done); err != nil {
 		return err
 	}
-	if err := c.n.lookAt(v.ID, func(now volume.View) error {
+	if err := c.n.lookAt(v.ID, func(now meta.View) error {
 		u, err := now.Stat()
 		done.Files = u.Inodes - min(u.Inodes, 1) // without the root, as in unum df
 		return err
@@ -230,7 +230,7 @@ func (c *check) volume(ctx context.Context, v record.Volume) error {
 }
 
 // metadata has all storing nodes check their replicas of a volume.
-func (c *check) metadata(ctx context.Context, v record.Volume, done *api.CheckedVolume) error {
+func (c *check) metadata(ctx context.Context, v state.Volume, done *api.CheckedVolume) error {
 	var mu sync.Mutex // over the following
 	found := map[nameFault][]ids.Node{}
 	var order []nameFault
@@ -316,19 +316,19 @@ func unlessGone(err error) error {
 }
 
 // path returns where a file of a volume is in the tree; empty: it is not known.
-func (c *check) path(ctx context.Context, v record.Volume, snapshot, file string) string {
+func (c *check) path(ctx context.Context, v state.Volume, snap, file string) string {
 	at := c.n.mountOf(ctx, v)
 	if at == "" || file == "" {
 		return ""
 	}
-	if snapshot != "" {
-		return path.Join(at, past.Name, snapshot, file)
+	if snap != "" {
+		return path.Join(at, snapshot.Name, snap, file)
 	}
 	return path.Join(at, file)
 }
 
 // subject names a file in a sentence.
-func (c *check) subject(ctx context.Context, v record.Volume, snapshot, file string, ino ids.Inode) string {
+func (c *check) subject(ctx context.Context, v state.Volume, snapshot, file string, ino ids.Inode) string {
 	switch p := c.path(ctx, v, snapshot, file); {
 	case p != "":
 		return p

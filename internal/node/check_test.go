@@ -13,13 +13,13 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"google.golang.org/grpc"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/segment"
-	"github.com/unum-os/unum/internal/volume"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/segment"
 )
 
 // checkStream takes what Check sends.
@@ -52,7 +52,7 @@ func fsck(t *testing.T, ctx context.Context, n *Node, req *api.CheckRequest) str
 	if err := (&volumesAPI{n: n}).Check(req, s); err != nil {
 		t.Fatal(err)
 	}
-	if len(s.ended) != 1 || s.ended[0] != record.RootVolume {
+	if len(s.ended) != 1 || s.ended[0] != state.RootVolume {
 		t.Fatalf("checked %q", s.ended)
 	}
 	return strings.Join(s.faults, "\n")
@@ -63,8 +63,8 @@ func TestFsck(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, cfg := founded(t)
-	n2, cfg2, _ := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, n1.id, n2.id)
+	n2, cfg2, _ := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, n1.id, n2.id)
 	content := strings.Repeat("some content of a file, ", 20_000)
 	put(t, ctx, n1, 0, "f", content)
 	file := filepath.Join(cfg.Mount, "f")
@@ -74,9 +74,9 @@ func TestFsck(t *testing.T) {
 			t.Fatalf("%s:\n%s\nwant\n%s", what, got, strings.Join(want, "\n"))
 		}
 	}
-	var names []volume.BlockName
+	var names []ids.BlockName
 	var ino ids.Inode
-	look := func(now volume.View) error {
+	look := func(now meta.View) error {
 		us, _, err := now.Uses(nil, 10)
 		for _, u := range us {
 			names, ino = append(names, u.Block), u.Ino

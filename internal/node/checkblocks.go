@@ -10,12 +10,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/block"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/block"
 )
 
 const (
@@ -29,7 +29,7 @@ const (
 )
 
 // keepersOf returns the nodes that are to keep a block of a volume.
-func (n *Node) keepersOf(v ids.Volume, b volume.BlockName) []ids.Node { return n.placement().Of(v, b) }
+func (n *Node) keepersOf(v ids.Volume, b ids.BlockName) []ids.Node { return n.placement().Of(v, b) }
 
 // answers are what nodes say of their copies of a block.
 type answers map[ids.Node]block.Copy
@@ -45,8 +45,8 @@ func (a answers) exists() bool {
 
 // doubt is a block of which something seems to be wrong.
 type doubt struct {
-	name  volume.BlockName
-	uses  []volume.Use
+	name  ids.BlockName
+	uses  []meta.Use
 	none  int                     // how often in a row nobody had it
 	lacks map[ids.Node]int        // how often in a row the node did not know that it lacks it
 	wrong map[ids.Node]block.Copy // what was found to be wrong for sure: Absent or Bad
@@ -69,12 +69,12 @@ type fileID struct {
 
 // blocks looks for the copies of all blocks of a volume, some thousand at a time. In between the volume
 // may go on: who looks at one moment of it for hours keeps what is removed meanwhile on the disk.
-func (c *check) blocks(ctx context.Context, v record.Volume, done *api.CheckedVolume) error {
+func (c *check) blocks(ctx context.Context, v state.Volume, done *api.CheckedVolume) error {
 	files := map[fileID]*damagedFile{}
 	var from []byte
 	for {
-		var page []volume.Use
-		err := c.n.lookAt(v.ID, func(now volume.View) (err error) {
+		var page []meta.Use
+		err := c.n.lookAt(v.ID, func(now meta.View) (err error) {
 			page, from, err = now.Uses(from, block.CheckAtOnce)
 			return err
 		})
@@ -91,9 +91,9 @@ func (c *check) blocks(ctx context.Context, v record.Volume, done *api.CheckedVo
 }
 
 // page checks the copies of some blocks.
-func (c *check) page(ctx context.Context, v record.Volume, page []volume.Use, files map[fileID]*damagedFile, done *api.CheckedVolume) error {
-	uses := map[volume.BlockName][]volume.Use{}
-	var names []volume.BlockName
+func (c *check) page(ctx context.Context, v state.Volume, page []meta.Use, files map[fileID]*damagedFile, done *api.CheckedVolume) error {
+	uses := map[ids.BlockName][]meta.Use{}
+	var names []ids.BlockName
 	for _, u := range page {
 		if uses[u.Block] == nil {
 			names = append(names, u.Block)
@@ -106,7 +106,7 @@ func (c *check) page(ctx context.Context, v record.Volume, page []volume.Use, fi
 	}
 	var open []*doubt
 	for some := range slices.Chunk(names, max(step, 1)) {
-		got := c.ask(ctx, v.ID, some, func(b volume.BlockName) []ids.Node { return c.n.keepersOf(v.ID, b) }, c.read, false)
+		got := c.ask(ctx, v.ID, some, func(b ids.BlockName) []ids.Node { return c.n.keepersOf(v.ID, b) }, c.read, false)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -141,7 +141,7 @@ func (c *check) page(ctx context.Context, v record.Volume, page []volume.Use, fi
 
 // settle asks again for what seems to be wrong, until it is certain: of a volume in use blocks are on their
 // way to nodes, wander, and are given back at any moment.
-func (c *check) settle(ctx context.Context, v record.Volume, open []*doubt, files map[fileID]*damagedFile, done *api.CheckedVolume) error {
+func (c *check) settle(ctx context.Context, v state.Volume, open []*doubt, files map[fileID]*damagedFile, done *api.CheckedVolume) error {
 	last := time.Now() // when something came
 	for len(open) > 0 {
 		if err := c.doing("volume %s: copies found: %d, blocks asked about again: %d", v.Name, done.Copies, len(open)); err != nil {
@@ -149,26 +149,26 @@ func (c *check) settle(ctx context.Context, v record.Volume, open []*doubt, file
 		}
 		pause(ctx, checkPause)
 		c.current(ctx, v.ID)
-		var names, absent []volume.BlockName
+		var names, absent []ids.BlockName
 		for _, d := range open {
 			names = append(names, d.name)
 			if len(d.wrong) > 0 && c.repair {
 				absent = append(absent, d.name)
 			}
 		}
-		keepers := func(b volume.BlockName) []ids.Node { return c.n.keepersOf(v.ID, b) }
+		keepers := func(b ids.BlockName) []ids.Node { return c.n.keepersOf(v.ID, b) }
 		if len(absent) > 0 {
 			c.ask(ctx, v.ID, absent, keepers, false, true)
 		}
-		got := c.ask(ctx, v.ID, names, func(volume.BlockName) []ids.Node { return c.n.holders() }, false, false)
+		got := c.ask(ctx, v.ID, names, func(ids.BlockName) []ids.Node { return c.n.holders() }, false, false)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		// After the answers: what was removed before them may be gone for that.
-		err := c.n.lookAt(v.ID, func(now volume.View) error {
+		err := c.n.lookAt(v.ID, func(now meta.View) error {
 			for _, d := range open {
 				var err error
-				d.uses = slices.DeleteFunc(d.uses, func(u volume.Use) bool {
+				d.uses = slices.DeleteFunc(d.uses, func(u meta.Use) bool {
 					is, nerr := now.Needs(u)
 					if nerr != nil {
 						err = nerr
@@ -270,9 +270,9 @@ func (c *check) note(d *doubt, now answers, files map[fileID]*damagedFile, done 
 const askAgain = 3
 
 // ask asks nodes for their copies of a volume's blocks, each for those of which whom names it.
-func (c *check) ask(ctx context.Context, v ids.Volume, names []volume.BlockName, whom func(volume.BlockName) []ids.Node, read, bring bool) map[volume.BlockName]answers {
-	out := map[volume.BlockName]answers{}
-	lists := map[ids.Node][]volume.BlockName{}
+func (c *check) ask(ctx context.Context, v ids.Volume, names []ids.BlockName, whom func(ids.BlockName) []ids.Node, read, bring bool) map[ids.BlockName]answers {
+	out := map[ids.BlockName]answers{}
+	lists := map[ids.Node][]ids.BlockName{}
 	for _, b := range names {
 		out[b] = answers{}
 		for _, p := range whom(b) {
@@ -341,16 +341,16 @@ func (c *check) each(ctx context.Context, nodes []ids.Node, f func(ids.Node) err
 }
 
 // tell says what is wrong with the content of files.
-func (c *check) tell(ctx context.Context, v record.Volume, files map[fileID]*damagedFile) error {
+func (c *check) tell(ctx context.Context, v state.Volume, files map[fileID]*damagedFile) error {
 	if len(files) == 0 {
 		return nil
 	}
 	type named struct{ snapshot, path string }
 	at := map[fileID]named{}
 	removed := map[fileID]bool{} // but possibly still open; a file below a damaged directory has no path either
-	err := c.n.lookAt(v.ID, func(now volume.View) error {
+	err := c.n.lookAt(v.ID, func(now meta.View) error {
 		left := slices.Collect(maps.Keys(files))
-		find := func(view volume.View, snapshot string, which func(fileID) bool) error {
+		find := func(view meta.View, snapshot string, which func(fileID) bool) error {
 			var inos []ids.Inode
 			for _, f := range left {
 				if which(f) {
@@ -399,10 +399,10 @@ func (c *check) tell(ctx context.Context, v record.Volume, files map[fileID]*dam
 		if removed[id] {
 			lost = 0
 		}
-		say := func(state, remedy, format string, args ...any) {
+		say := func(st, remedy, format string, args ...any) {
 			if err == nil {
 				err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(n.snapshot), Path: []byte(c.path(ctx, v, n.snapshot, n.path)), Inode: uint64(id.ino), Lost: lost,
-					Text: api.Text(who + ": " + fmt.Sprintf(format, args...)), Remedy: remedy, State: state, Harmless: lost == 0 && state != stateUnknown}})
+					Text: api.Text(who + ": " + fmt.Sprintf(format, args...)), Remedy: remedy, State: st, Harmless: lost == 0 && st != stateUnknown}})
 			}
 		}
 		if f.bytes > 0 {

@@ -9,13 +9,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // TestClientRoot is root of a client node with a client of its own making: it has
@@ -32,24 +32,24 @@ func TestClientRoot(t *testing.T) {
 	}
 	n1, _ := start(t, cfg)
 	settled(t, n1, 1)
-	c, _, _ := join(t, ctx, n1, record.RoleClient)
-	other, _, _ := join(t, ctx, n1, record.RoleClient)
+	c, _, _ := join(t, ctx, n1, state.RoleClient)
+	other, _, _ := join(t, ctx, n1, state.RoleClient)
 	settled(t, n1, 3)
 
 	root := principal.Principal{Node: n1.id}
-	must := func(cmd record.Command) {
+	must := func(cmd state.Command) {
 		t.Helper()
 		cmd.Who = root
 		if _, err := n1.record.do(ctx, cmd); err != nil {
 			t.Fatal(err)
 		}
 	}
-	must(record.Command{PutUser: &record.User{Name: "ana", UID: 1001, GID: 1001}})
-	must(record.Command{PutUser: &record.User{Name: "ben", UID: 1002, GID: 1002}})
-	must(record.Command{Put: &record.Put{Key: "user/1002/secret", Value: []byte("ben's")}})
+	must(state.Command{PutUser: &state.User{Name: "ana", UID: 1001, GID: 1001}})
+	must(state.Command{PutUser: &state.User{Name: "ben", UID: 1002, GID: 1002}})
+	must(state.Command{Put: &state.Put{Key: "user/1002/secret", Value: []byte("ben's")}})
 	invite := func(user string) string {
 		v := principal.NewInvite()
-		must(record.Command{AddLogin: &record.LoginToken{ID: v.ID(), User: user, Expires: n1.cfg.Clock.Wall().Add(time.Hour).UnixNano()}})
+		must(state.Command{AddLogin: &state.LoginToken{ID: v.ID(), User: user, Expires: n1.cfg.Clock.Wall().Add(time.Hour).UnixNano()}})
 		return v.Text()
 	}
 	line := invite("ana")
@@ -66,30 +66,30 @@ func TestClientRoot(t *testing.T) {
 	}
 	ana := c.logins.of(5000)
 	who, proof := ana.cred.Principal(), ana.proof
-	must(record.Command{PutUser: &record.User{Name: "ops", UID: 900, GID: 900, Admin: true}})
+	must(state.Command{PutUser: &state.User{Name: "ops", UID: 900, GID: 900, Admin: true}})
 	if _, err := c.login(ctx, 5001, invite("ops")); err != nil {
 		t.Fatal(err)
 	}
 	ops := c.logins.of(5001).cred.Principal()
-	admin := func(cmd record.Command) func() error {
+	admin := func(cmd state.Command) func() error {
 		return func() error {
 			cmd.Who = ops
 			_, err := c.record.doAs(ctx, cmd, c.logins.of(5001).proof)
 			return err
 		}
 	}
-	itself := func(cmd record.Command) func() error {
+	itself := func(cmd state.Command) func() error {
 		return func() error {
 			_, err := c.record.do(ctx, cmd)
 			return err
 		}
 	}
 	spare := principal.NewInvite()
-	must(record.Command{AddLogin: &record.LoginToken{ID: spare.ID(), User: "ben", Expires: n1.cfg.Clock.Wall().Add(time.Hour).UnixNano()}})
+	must(state.Command{AddLogin: &state.LoginToken{ID: spare.ID(), User: "ben", Expires: n1.cfg.Clock.Wall().Add(time.Hour).UnixNano()}})
 
 	// What ana may.
 	put := func(n *Node, who principal.Principal, proof principal.Proof, key string) error {
-		_, err := n.record.doAs(ctx, record.Command{Who: who, Put: &record.Put{Key: key, Value: []byte("x")}}, proof)
+		_, err := n.record.doAs(ctx, state.Command{Who: who, Put: &state.Put{Key: key, Value: []byte("x")}}, proof)
 		return err
 	}
 	get := func(n *Node, who principal.Principal, proof principal.Proof, key string) error {
@@ -110,13 +110,13 @@ func TestClientRoot(t *testing.T) {
 			t.Errorf("%v knows the users %+v, %v", w, r, err)
 		}
 	}
-	if err := admin(record.Command{Put: &record.Put{Key: "settings/motd", Value: []byte("x")}})(); err != nil {
+	if err := admin(state.Command{Put: &state.Put{Key: "settings/motd", Value: []byte("x")}})(); err != nil {
 		t.Error(err)
 	}
 	// Another node's client number is nothing here.
-	stolen := record.Command{Client: n1.record.client, Seq: 1, Acked: 1, Who: principal.Of(c.id), UpdateMember: &record.UpdateMember{Node: c.id, Hostname: "c"}}
+	stolen := state.Command{Client: n1.record.client, Seq: 1, Acked: 1, Who: principal.Of(c.id), UpdateMember: &state.UpdateMember{Node: c.id, Hostname: "c"}}
 	for range 3 {
-		var res record.Result
+		var res state.Result
 		if _, err := c.ep.Call(ctx, n1.id, methodForward, rawItem(wire.MustMarshal(stolen)), nil, &res); err != nil || res.Refusal.Err != 0 || res.Node != 0 {
 			t.Errorf("%+v, %v", res, err)
 		}
@@ -160,28 +160,28 @@ func TestClientRoot(t *testing.T) {
 		{"a changed proof", who, func() error { return put(c, who, forged, "user/1001/mine") }},
 		{"ana's proof from another node", who, func() error { return put(other, who, proof, "user/1001/mine") }},
 		{"an administrator's command", who, func() error {
-			_, err := c.record.doAs(ctx, record.Command{Who: who, PutUser: &record.User{Name: "ana", UID: 1001, GID: 1001, Admin: true}}, proof)
+			_, err := c.record.doAs(ctx, state.Command{Who: who, PutUser: &state.User{Name: "ana", UID: 1001, GID: 1001, Admin: true}}, proof)
 			return err
 		}},
 		{"a token for a storing node", principal.Of(c.id), func() error {
-			_, err := c.record.do(ctx, record.Command{AddToken: &record.Token{ID: record.TokenID{9}, Uses: 1, Role: record.RoleStore}})
+			_, err := c.record.do(ctx, state.Command{AddToken: &state.Token{ID: state.TokenID{9}, Uses: 1, Role: state.RoleStore}})
 			return err
 		}},
 		{"propose past the door", principal.Of(c.id), func() error {
-			return raw(methodPropose, rawItem(wire.MustMarshal(record.Command{Client: 1, Seq: 1, Who: root, DropUser: "ben"})), nil)
+			return raw(methodPropose, rawItem(wire.MustMarshal(state.Command{Client: 1, Seq: 1, Who: root, DropUser: "ben"})), nil)
 		}},
 		{"list the users", principal.Of(c.id), func() error {
 			_, err := c.read(ctx, readRequest{Who: principal.Of(c.id), Users: true}, nil)
 			return err
 		}},
-		{"spend ben's invitation past its door", principal.Of(c.id), itself(record.Command{Login: &record.Login{ID: spare.ID(), Node: c.id, Now: 1}})},
-		{"take job ids", principal.Of(c.id), itself(record.Command{GrantJobs: 1})},
-		{"write a job's record", principal.Of(c.id), itself(record.Command{PutJobs: []record.Job{{ID: 1, Home: c.id, State: record.JobRunning}}})},
-		{"found another cluster in this one", principal.Of(c.id), itself(record.Command{Init: &record.Init{Name: "mine"}})},
-		{"an administrator's token for a storing node", ops, admin(record.Command{AddToken: &record.Token{ID: record.TokenID{9}, Uses: 1, Role: record.RoleStore}})},
-		{"an administrator's invitation for ben", ops, admin(record.Command{AddLogin: &record.LoginToken{ID: record.LoginID{9}, User: "ben", Expires: 1 << 62}})},
-		{"an administrator's new user", ops, admin(record.Command{PutUser: &record.User{Name: "eve", UID: 9, Admin: true}})},
-		{"an administrator puts n1 out", ops, admin(record.Command{UpdateMember: &record.UpdateMember{Node: n1.id, State: record.Removed}})},
+		{"spend ben's invitation past its door", principal.Of(c.id), itself(state.Command{Login: &state.Login{ID: spare.ID(), Node: c.id, Now: 1}})},
+		{"take job ids", principal.Of(c.id), itself(state.Command{GrantJobs: 1})},
+		{"write a job's record", principal.Of(c.id), itself(state.Command{PutJobs: []state.Job{{ID: 1, Home: c.id, State: state.JobRunning}}})},
+		{"found another cluster in this one", principal.Of(c.id), itself(state.Command{Init: &state.Init{Name: "mine"}})},
+		{"an administrator's token for a storing node", ops, admin(state.Command{AddToken: &state.Token{ID: state.TokenID{9}, Uses: 1, Role: state.RoleStore}})},
+		{"an administrator's invitation for ben", ops, admin(state.Command{AddLogin: &state.LoginToken{ID: state.LoginID{9}, User: "ben", Expires: 1 << 62}})},
+		{"an administrator's new user", ops, admin(state.Command{PutUser: &state.User{Name: "eve", UID: 9, Admin: true}})},
+		{"an administrator puts n1 out", ops, admin(state.Command{UpdateMember: &state.UpdateMember{Node: n1.id, State: state.Removed}})},
 		{"the authority's key", principal.Of(c.id), func() error { return raw(methodAuthority, nil, nil) }},
 		{"a session with the files", principal.Of(c.id), func() error { return raw("vice.open", nil, nil) }},
 		{"blocks", principal.Of(c.id), func() error { return raw("block.get", nil, nil) }},
@@ -202,7 +202,7 @@ func TestClientRoot(t *testing.T) {
 		}
 		await(t, name+" is in the audit", func() bool {
 			after, err := n1.record.view().Audit(0, 1<<20)
-			return err == nil && slices.ContainsFunc(after, func(e record.Audit) bool {
+			return err == nil && slices.ContainsFunc(after, func(e state.Audit) bool {
 				return e.Err != 0 && e.Who == about && e.Count > seen[e.Seq]
 			})
 		})
@@ -211,12 +211,12 @@ func TestClientRoot(t *testing.T) {
 		refused(x.name, x.about, x.do)
 	}
 	// To join as a storing node with a client's token.
-	tok, err := n1.token(asRoot(ctx, n1), 1, 0, record.RoleClient)
+	tok, err := n1.token(asRoot(ctx, n1), 1, 0, state.RoleClient)
 	if err != nil {
 		t.Fatal(err)
 	}
 	mine := config(t)
-	mine.Role = record.RoleStore
+	mine.Role = state.RoleStore
 	refused("join as a storing node", principal.Of(n1.id), func() error { return Join(ctx, mine, cfg.Addr, tok) })
 
 	// The credential is renewed while it counts; after its end it is worth nothing.
@@ -242,7 +242,7 @@ func TestClientRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Who is disabled is refused at once, and gets no newer one.
-	must(record.Command{PutUser: &record.User{Name: "ana", UID: 1001, GID: 1001, Disabled: true}})
+	must(state.Command{PutUser: &state.User{Name: "ana", UID: 1001, GID: 1001, Disabled: true}})
 	refused("a disabled user", who, func() error { return put(c, who, newer, "user/1001/mine") })
 	refused("a disabled user renews", who, func() error {
 		_, err := c.askSigner(ctx, methodRelogin, nil, newer)
@@ -277,7 +277,7 @@ func renewing(t *testing.T, ctx context.Context) (n1, c *Node, wall *clock.Shift
 		}
 		return n1.serveRelogin(ctx, from, req, proof)
 	})
-	tok, err := n1.token(asRoot(ctx, n1), 0, 0, record.RoleClient)
+	tok, err := n1.token(asRoot(ctx, n1), 0, 0, state.RoleClient)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -289,12 +289,12 @@ func renewing(t *testing.T, ctx context.Context) (n1, c *Node, wall *clock.Shift
 	c, _ = start(t, ccfg)
 	settled(t, c, 2)
 	root := principal.Principal{Node: n1.id}
-	if _, err := n1.record.do(ctx, record.Command{Who: root, PutUser: &record.User{Name: "ana", UID: 1001, GID: 1001}}); err != nil {
+	if _, err := n1.record.do(ctx, state.Command{Who: root, PutUser: &state.User{Name: "ana", UID: 1001, GID: 1001}}); err != nil {
 		t.Fatal(err)
 	}
 	return n1, c, wall, asked, answer, func() string {
 		v := principal.NewInvite()
-		if _, err := n1.record.do(ctx, record.Command{Who: root, AddLogin: &record.LoginToken{ID: v.ID(), User: "ana", Expires: wall.Wall().Add(time.Hour).UnixNano()}}); err != nil {
+		if _, err := n1.record.do(ctx, state.Command{Who: root, AddLogin: &state.LoginToken{ID: v.ID(), User: "ana", Expires: wall.Wall().Add(time.Hour).UnixNano()}}); err != nil {
 			t.Fatal(err)
 		}
 		return v.Text()
@@ -403,7 +403,7 @@ func TestRefusedRenewal(t *testing.T) {
 	if _, err := c.login(ctx, 5000, invite()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n1.record.do(ctx, record.Command{Who: principal.Principal{Node: n1.id}, PutUser: &record.User{Name: "ana", UID: 1001, GID: 1001, Disabled: true}}); err != nil {
+	if _, err := n1.record.do(ctx, state.Command{Who: principal.Principal{Node: n1.id}, PutUser: &state.User{Name: "ana", UID: 1001, GID: 1001, Disabled: true}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := wall.Set(principal.Validity/2+time.Minute, 0); err != nil {
@@ -432,9 +432,9 @@ func user(t *testing.T, ctx context.Context, n1, c *Node) *login {
 	t.Helper()
 	root := principal.Principal{Node: n1.id}
 	v := principal.NewInvite()
-	for _, cmd := range []record.Command{
-		{Who: root, PutUser: &record.User{Name: "ana", UID: 1001, GID: 1001}},
-		{Who: root, AddLogin: &record.LoginToken{ID: v.ID(), User: "ana", Expires: n1.cfg.Clock.Wall().Add(time.Hour).UnixNano()}},
+	for _, cmd := range []state.Command{
+		{Who: root, PutUser: &state.User{Name: "ana", UID: 1001, GID: 1001}},
+		{Who: root, AddLogin: &state.LoginToken{ID: v.ID(), User: "ana", Expires: n1.cfg.Clock.Wall().Add(time.Hour).UnixNano()}},
 	} {
 		if _, err := n1.record.do(ctx, cmd); err != nil {
 			t.Fatal(err)
@@ -460,7 +460,7 @@ func TestLoginsOutliveTheCertificate(t *testing.T) {
 	}
 	n1, _ := start(t, cfg)
 	settled(t, n1, 1)
-	tok, err := n1.token(asRoot(ctx, n1), 0, 0, record.RoleClient)
+	tok, err := n1.token(asRoot(ctx, n1), 0, 0, state.RoleClient)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -473,7 +473,7 @@ func TestLoginsOutliveTheCertificate(t *testing.T) {
 	settled(t, c, 2)
 	old := user(t, ctx, n1, c)
 	stop()
-	if err := wall.Set(identity.NodeValidity+24*time.Hour, 0); err != nil {
+	if err := wall.Set(pki.NodeValidity+24*time.Hour, 0); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "the storing node has another certificate", n1.certHolds)
@@ -492,13 +492,13 @@ func TestManyAtOnce(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	c, _, _ := join(t, ctx, n1, record.RoleClient)
+	c, _, _ := join(t, ctx, n1, state.RoleClient)
 	settled(t, c, 2)
 	l := user(t, ctx, n1, c)
 	var wg sync.WaitGroup
-	for i := range record.OtherWindow + 100 {
+	for i := range state.OtherWindow + 100 {
 		wg.Go(func() {
-			_, err := c.record.doAs(ctx, record.Command{Who: l.cred.Principal(), Put: &record.Put{Key: fmt.Sprintf("user/1001/%d", i), Value: []byte("x")}}, l.proof)
+			_, err := c.record.doAs(ctx, state.Command{Who: l.cred.Principal(), Put: &state.Put{Key: fmt.Sprintf("user/1001/%d", i), Value: []byte("x")}}, l.proof)
 			if err != nil {
 				t.Error(err)
 			}

@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 )
 
 // The time of day jumps by an hour, both ways, on one node and on both: no
@@ -135,7 +135,7 @@ func TestJumpPastTheCertificate(t *testing.T) {
 	await(t, "both vote", func() bool { return len(n1.rec.Status().Voters) == 2 })
 	holds := func(n *Node) bool {
 		now := n.cfg.Clock.Wall()
-		return n.holder.NotBefore().Before(now) && n.holder.NotAfter().Sub(now) > identity.NodeValidity-time.Hour
+		return n.holder.NotBefore().Before(now) && n.holder.NotAfter().Sub(now) > pki.NodeValidity-time.Hour
 	}
 	again := func(what string) {
 		t.Helper()

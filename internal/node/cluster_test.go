@@ -12,24 +12,23 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 // join makes another node of n's cluster and starts it.
-func join(t *testing.T, ctx context.Context, n *Node, role record.Role, change ...func(*Node)) (*Node, Config, func()) {
+func join(t *testing.T, ctx context.Context, n *Node, role state.Role, change ...func(*Node)) (*Node, Config, func()) {
 	t.Helper()
 	return joinWith(t, ctx, n, role, nil, change...)
 }
 
 // joinWith is join for a node with labels.
-func joinWith(t *testing.T, ctx context.Context, n *Node, role record.Role, labels map[string]string, change ...func(*Node)) (*Node, Config, func()) {
+func joinWith(t *testing.T, ctx context.Context, n *Node, role state.Role, labels map[string]string, change ...func(*Node)) (*Node, Config, func()) {
 	t.Helper()
 	tok, err := n.token(asRoot(ctx, n), 0, 0, 0)
 	if err != nil {
@@ -44,8 +43,8 @@ func joinWith(t *testing.T, ctx context.Context, n *Node, role record.Role, labe
 	return m, cfg, stop
 }
 
-// voters waits until the groups of n have these voters, and n knows a leader.
-func voters(t *testing.T, n *Node, want ...ids.Node) {
+// awaitVoters waits until the groups of n have these voters, and n knows a leader.
+func awaitVoters(t *testing.T, n *Node, want ...ids.Node) {
 	t.Helper()
 	await(t, "the voters are as they should be", func() bool {
 		for _, g := range n.groups() {
@@ -69,15 +68,15 @@ func TestComeAndGo(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	n1, cfg1 := founded(t)
-	n2, cfg2, _ := join(t, ctx, n1, record.RoleStore)
-	n3, cfg3, stop3 := join(t, ctx, n1, record.RoleStore)
-	n4, cfg4, _ := join(t, ctx, n1, record.RoleStore)
+	n2, cfg2, _ := join(t, ctx, n1, state.RoleStore)
+	n3, cfg3, stop3 := join(t, ctx, n1, state.RoleStore)
+	n4, cfg4, _ := join(t, ctx, n1, state.RoleStore)
 	for _, n := range []*Node{n1, n2, n3, n4} {
 		settled(t, n, 4)
 	}
 	v := addVolume(t, ctx, n1, "v")
 	put(t, ctx, n1, v, "f", "one")
-	voters(t, n1, 1, 2, 3)
+	awaitVoters(t, n1, 1, 2, 3)
 	for i, c := range []Config{cfg1, cfg2, cfg3, cfg4} {
 		if holdsAuthority(c) != (i < 3) {
 			t.Fatalf("n%d holds the authority's key: %v", i+1, i >= 3)
@@ -93,8 +92,8 @@ func TestComeAndGo(t *testing.T) {
 		m, err := filepath.Glob(filepath.Join(cfg1.Dir, "*"))
 		return err == nil && slices.Equal(m, []string{cfg1.path(fileNone)})
 	})
-	voters(t, n2, 2, 3, 4)
-	await(t, "n1 has left", func() bool { return (*n2.known.Load())[1].State == record.Left })
+	awaitVoters(t, n2, 2, 3, 4)
+	await(t, "n1 has left", func() bool { return (*n2.known.Load())[1].State == state.Left })
 	holds(t, n4, v, 1)
 	await(t, "n4 holds the authority's key", func() bool { return holdsAuthority(cfg4) })
 	if len(said) == 0 || !strings.Contains(said[len(said)-1], "stops") {
@@ -110,7 +109,7 @@ func TestComeAndGo(t *testing.T) {
 	if err := n2.Remove(asRoot(ctx, n2), 3, false); err != nil {
 		t.Fatal(err)
 	}
-	voters(t, n2, 2, 4)
+	awaitVoters(t, n2, 2, 4)
 	back, err := Open(cfg3)
 	if err != nil {
 		t.Fatal(err)
@@ -131,7 +130,7 @@ func TestComeAndGo(t *testing.T) {
 	if err := n4.Leave(ctx, func(string) {}); err != nil {
 		t.Fatal(err)
 	}
-	voters(t, n2, 2)
+	awaitVoters(t, n2, 2)
 	put(t, ctx, n2, v, "g", "two")
 	if _, err := n2.token(asRoot(ctx, n2), 0, 0, 0); err != nil {
 		t.Fatal(err)
@@ -151,7 +150,7 @@ func TestComeAndGo(t *testing.T) {
 	if again.id != 5 {
 		t.Fatalf("it came back as %v", again.id)
 	}
-	voters(t, n2, 2, 5)
+	awaitVoters(t, n2, 2, 5)
 	if a, b := n2.peers(), again.peers(); !slices.Equal(a, []ids.Node{5}) || !slices.Equal(b, []ids.Node{2}) {
 		t.Errorf("they look for %v and %v: n1, n3 and n4 are gone", a, b)
 	}
@@ -164,24 +163,24 @@ func TestDeadVoterIsReplaced(t *testing.T) {
 	defer cancel()
 	n1, _ := founded(t)
 	n1.grace = time.Second
-	join(t, ctx, n1, record.RoleStore)
-	_, cfg3, stop3 := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2, 3)
-	_, cfg4, _ := join(t, ctx, n1, record.RoleStore)
+	join(t, ctx, n1, state.RoleStore)
+	_, cfg3, stop3 := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3)
+	_, cfg4, _ := join(t, ctx, n1, state.RoleStore)
 	settled(t, n1, 4)
 	lead, _ := n1.rec.Leader()
 	if lead == 3 {
 		t.Fatal("n1 does not lead")
 	}
 	stop3()
-	voters(t, n1, 1, 2, 4)
+	awaitVoters(t, n1, 1, 2, 4)
 	if !holdsAuthority(cfg4) {
 		t.Error("n4 votes without the authority's key")
 	}
 	n3, _ := start(t, cfg3)
 	settled(t, n3, 4)
 	await(t, "n3 is a learner", func() bool { return slices.Contains(n3.rec.Status().Learners, 3) })
-	voters(t, n3, 1, 2, 4)
+	awaitVoters(t, n3, 1, 2, 4)
 }
 
 // A client node is a member, holds no keys and no replicas, and is refused what
@@ -190,7 +189,7 @@ func TestClientNode(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, cfg1 := founded(t)
-	c, cfg, stop := join(t, ctx, n1, record.RoleClient)
+	c, cfg, stop := join(t, ctx, n1, state.RoleClient)
 	settled(t, c, 2)
 	settled(t, n1, 2)
 	if err := c.healthy(); err != nil {
@@ -201,7 +200,7 @@ func TestClientNode(t *testing.T) {
 			t.Errorf("a client node has %s (%v)", f, err)
 		}
 	}
-	voters(t, n1, 1)
+	awaitVoters(t, n1, 1)
 	for _, m := range []string{methodPropose, methodAuthority, methodEntrust, methodJoin, "vice.open", "block.get", "block.put", "job.list"} {
 		if _, err := c.ep.Call(ctx, 1, m, nil, nil, nil); !errs.Has(err, errs.Unauthorized) {
 			t.Errorf("%s: %v", m, err)
@@ -213,12 +212,12 @@ func TestClientNode(t *testing.T) {
 		}
 	}
 	// What it joined by, asked again, does not make it more.
-	tok, err := n1.token(asRoot(ctx, n1), 0, 0, record.RoleClient)
+	tok, err := n1.token(asRoot(ctx, n1), 0, 0, state.RoleClient)
 	if err != nil {
 		t.Fatal(err)
 	}
 	other := config(t)
-	other.Role = record.RoleStore
+	other.Role = state.RoleStore
 	if err := Join(ctx, other, cfg1.Addr, tok); !errs.Has(err, errs.Unauthorized) {
 		t.Fatalf("a client's token makes a storing node: %v", err)
 	}
@@ -237,22 +236,22 @@ func TestClientNode(t *testing.T) {
 			t.Errorf("a client node is off: %+v", c)
 		}
 	}
-	b, err := identity.Load(disk.Real, cfg1.path(fileCAKey))
+	b, err := pki.Load(disk.Real, cfg1.path(fileCAKey))
 	if err != nil {
 		t.Fatal(err)
 	}
-	ca, err := identity.ParseCA(n1.holder.Trust().CertPEM(), b)
+	ca, err := pki.ParseCA(n1.holder.Trust().CertPEM(), b)
 	if err != nil {
 		t.Fatal(err)
 	}
-	age(t, cfg, ca, c.id, identity.RoleClient, time.Now().Add(-2*identity.NodeValidity))
-	was, err := identity.Load(disk.Real, cfg.path(fileCert))
+	age(t, cfg, ca, c.id, pki.RoleClient, time.Now().Add(-2*pki.NodeValidity))
+	was, err := pki.Load(disk.Real, cfg.path(fileCert))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c, _ = start(t, cfg)
 	await(t, "the certificate is a new one", func() bool {
-		now, err := identity.Load(disk.Real, cfg.path(fileCert))
+		now, err := pki.Load(disk.Real, cfg.path(fileCert))
 		return err == nil && !bytes.Equal(was, now)
 	})
 	settled(t, c, 2)
@@ -286,12 +285,12 @@ func TestWitness(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, cfg2, stop2 := join(t, ctx, n1, record.RoleStore)
+	n2, cfg2, stop2 := join(t, ctx, n1, state.RoleStore)
 	settled(t, n2, 2)
-	w, wcfg, _ := join(t, ctx, n1, record.RoleWitness)
+	w, wcfg, _ := join(t, ctx, n1, state.RoleWitness)
 	for _, n := range []*Node{n1, n2, w} {
 		settled(t, n, 3)
-		voters(t, n, 1, 2, 3)
+		awaitVoters(t, n, 1, 2, 3)
 	}
 	if err := w.healthy(); err != nil {
 		t.Fatal(err)
@@ -319,10 +318,10 @@ func TestWitness(t *testing.T) {
 	if err := w.Leave(ctx, func(string) {}); err != nil { // and in again, under another number
 		t.Fatal(err)
 	}
-	voters(t, n1, 1, 2)
-	w, _, _ = join(t, ctx, n1, record.RoleWitness)
-	voters(t, n1, 1, 2, 4)
-	voters(t, n2, 1, 2, 4)
+	awaitVoters(t, n1, 1, 2)
+	w, _, _ = join(t, ctx, n1, state.RoleWitness)
+	awaitVoters(t, n1, 1, 2, 4)
+	awaitVoters(t, n2, 1, 2, 4)
 
 	lead, _ := n1.rec.Leader()
 	stop2() // with the leader or without
@@ -335,7 +334,7 @@ func TestWitness(t *testing.T) {
 	v, brief := addVolume(t, ctx, n1, "v"), addVolume(t, ctx, n1, "brief")
 	put(t, ctx, n1, v, "f", "one")
 	put(t, ctx, n1, brief, "f", "one")
-	for _, c := range []record.Command{{UpdateVolume: &record.UpdateVolume{ID: brief, Delete: true}}, {DropVolume: brief}} {
+	for _, c := range []state.Command{{UpdateVolume: &state.UpdateVolume{ID: brief, Delete: true}}, {DropVolume: brief}} {
 		if _, err := n1.tell(asRoot(ctx, n1), c); err != nil {
 			t.Fatal(err)
 		}
@@ -350,9 +349,9 @@ func TestWitness(t *testing.T) {
 		t.Error(err)
 	}
 	await(t, "n2 has caught up", func() bool { return n2.rec.Status().Applied == n1.rec.Status().Applied })
-	n3, _, _ := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2, 5)
-	voters(t, n3, 1, 2, 5)
+	n3, _, _ := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 5)
+	awaitVoters(t, n3, 1, 2, 5)
 	await(t, "the witness is a learner", func() bool { return slices.Contains(n1.rec.Status().Learners, w.id) })
 }
 
@@ -362,8 +361,8 @@ func TestForgedProposals(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, _, _ := join(t, ctx, n1, record.RoleClient)
-	token := &record.Token{ID: record.TokenID{1}, Uses: 1, Role: record.RoleStore}
+	n2, _, _ := join(t, ctx, n1, state.RoleClient)
+	token := &state.Token{ID: state.TokenID{1}, Uses: 1, Role: state.RoleStore}
 	for i, who := range []principal.Principal{
 		{Node: 1},             // root of the other node
 		{Node: 2},             // its own root
@@ -375,11 +374,11 @@ func TestForgedProposals(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := n2.record.do(ctx, record.Command{Who: who, AddToken: token}); !errs.Has(err, errs.Unauthorized) {
+		if _, err := n2.record.do(ctx, state.Command{Who: who, AddToken: token}); !errs.Has(err, errs.Unauthorized) {
 			t.Errorf("%v: %v", who, err)
 		}
 		after, err := n1.record.view().Audit(before[len(before)-1].Seq, 10)
-		if err != nil || !slices.ContainsFunc(after, func(e record.Audit) bool {
+		if err != nil || !slices.ContainsFunc(after, func(e state.Audit) bool {
 			return e.Who == who && e.Door == n1.id && e.On == n2.id.String() && e.Err == uint8(errs.Unauthorized)
 		}) { // others may have done something meanwhile
 			t.Errorf("%d: the audit has %+v, %v", i, after, err)
@@ -393,13 +392,13 @@ func TestForgedProposals(t *testing.T) {
 	if err != nil || len(r.Audit) != 2 || r.Audit[1].Seq < all[len(all)-1].Seq || r.Audit[0].Seq+1 != r.Audit[1].Seq {
 		t.Errorf("the newest two: %+v, %v", r, err)
 	}
-	if _, err := n2.record.do(ctx, record.Command{AddToken: token}); !errs.Has(err, errs.Permission) { // itself, but no administrator
+	if _, err := n2.record.do(ctx, state.Command{AddToken: token}); !errs.Has(err, errs.Permission) { // itself, but no administrator
 		t.Error(err)
 	}
-	if _, err := n2.record.do(ctx, record.Command{UpdateMember: &record.UpdateMember{Node: 2, Addr: "moved:1"}}); err != nil {
+	if _, err := n2.record.do(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: 2, Addr: "moved:1"}}); err != nil {
 		t.Error(err)
 	}
-	if ts, err := n1.record.view().Tokens(); err != nil || slices.ContainsFunc(ts, func(t record.Token) bool { return t.ID == token.ID }) {
+	if ts, err := n1.record.view().Tokens(); err != nil || slices.ContainsFunc(ts, func(t state.Token) bool { return t.ID == token.ID }) {
 		t.Errorf("%+v %v", ts, err)
 	}
 }
@@ -416,9 +415,9 @@ func TestWithout(t *testing.T) {
 	}
 	n1, stop1 := start(t, cfg1)
 	settled(t, n1, 1)
-	n2, cfg2, stop2 := join(t, ctx, n1, record.RoleStore)
+	n2, cfg2, stop2 := join(t, ctx, n1, state.RoleStore)
 	settled(t, n2, 2)
-	voters(t, n2, 1, 2)
+	awaitVoters(t, n2, 1, 2)
 	if _, err := n2.token(asRoot(ctx, n2), 7, 0, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -426,7 +425,7 @@ func TestWithout(t *testing.T) {
 	put(t, ctx, n1, v, "f", strings.Repeat("x", 100<<10)) // too long for the log
 	holds(t, n2, v, 1)
 	known := func(n *Node) (blocks int) {
-		if err := n.walkBlocks(func(_ ids.Volume, b volume.BlockName) bool { blocks++; return true }); err != nil {
+		if err := n.walkBlocks(func(_ ids.Volume, b ids.BlockName) bool { blocks++; return true }); err != nil {
 			t.Error(err)
 		}
 		return blocks
@@ -444,19 +443,19 @@ func TestWithout(t *testing.T) {
 			t.Error("a node that starts knows of no block of its volumes")
 		}
 	})
-	voters(t, n2, 2)
-	await(t, "n1 is put out", func() bool { return (*n2.known.Load())[1].State == record.Removed })
+	awaitVoters(t, n2, 2)
+	await(t, "n1 is put out", func() bool { return (*n2.known.Load())[1].State == state.Removed })
 	put(t, ctx, n2, v, "g", "two")
 	holds(t, n2, v, 2)
 	ts, err := n2.record.view().Tokens()
-	if err != nil || !slices.ContainsFunc(ts, func(t record.Token) bool { return t.Uses == 7 }) {
+	if err != nil || !slices.ContainsFunc(ts, func(t state.Token) bool { return t.Uses == 7 }) {
 		t.Fatalf("what was acknowledged is not there: %+v %v", ts, err)
 	}
 	n1, stop1 = start(t, cfg1)
-	n3, _, _ := join(t, ctx, n2, record.RoleStore)
+	n3, _, _ := join(t, ctx, n2, state.RoleStore)
 	settled(t, n3, 2)
-	voters(t, n2, 2, 3)
-	voters(t, n3, 2, 3)
+	awaitVoters(t, n2, 2, 3)
+	awaitVoters(t, n3, 2, 3)
 	if _, err := n1.ep.Call(ctx, 2, methodSelf, nil, nil, nil); err == nil {
 		t.Error("the lost node is heard")
 	}

@@ -5,13 +5,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/lost"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/vice"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 const (
@@ -24,7 +24,7 @@ const (
 
 // allVolumes returns this node's replicas of all volumes that there are, when each has applied
 // all that was acknowledged before the call.
-func (n *Node) allVolumes(ctx context.Context) (out []*group.Group, err error) {
+func (n *Node) allVolumes(ctx context.Context) (out []*multiraft.Group, err error) {
 	// One may be so young that this node has no replica of it yet.
 	if _, err := n.rec.ReadIndex(ctx); err != nil {
 		return nil, err
@@ -38,7 +38,7 @@ func (n *Node) allVolumes(ctx context.Context) (out []*group.Group, err error) {
 		}
 	}
 	for _, v := range n.volumes.Load().List {
-		if !slices.ContainsFunc(out, func(g *group.Group) bool { return g.ID() == v.ID.Group() }) {
+		if !slices.ContainsFunc(out, func(g *multiraft.Group) bool { return g.ID() == v.ID.Group() }) {
 			return nil, errs.E(errs.Unavailable, "read volumes", v.Name, "this node has no replica of it yet")
 		}
 	}
@@ -65,7 +65,7 @@ func (n *Node) settled(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		until[g.ID()] = u.Collections + volume.StoredFor
+		until[g.ID()] = u.Collections + meta.StoredFor
 	}
 	for { // all at the same time
 		waits := false
@@ -85,8 +85,8 @@ func (n *Node) settled(ctx context.Context) error {
 			if leader == 0 {
 				continue
 			}
-			q := vice.CollectRequest{Caller: vice.Caller{Group: g.ID()}, After: u.Collections, Urgent: n.blocks.Urgent()}
-			if _, err := n.ep.Call(ctx, leader, vice.MethodCollect, q, nil, nil); err != nil {
+			q := server.CollectRequest{Caller: server.Caller{Group: g.ID()}, After: u.Collections, Urgent: n.blocks.Urgent()}
+			if _, err := n.ep.Call(ctx, leader, server.MethodCollect, q, nil, nil); err != nil {
 				n.cfg.Log.Debug("no collection begins yet", "group", uint64(g.ID()), "err", err)
 			}
 		}
@@ -107,18 +107,18 @@ type leaderBlocks struct {
 	n *Node
 }
 
-var _ vice.Compactable = leaderBlocks{}
+var _ server.Compactable = leaderBlocks{}
 
 // Put stores compacted content with all its copies. With fewer, compaction would make old data less safe than it was.
-func (b leaderBlocks) Put(ctx context.Context, data []byte) (volume.BlockName, error) {
+func (b leaderBlocks) Put(ctx context.Context, data []byte) (ids.BlockName, error) {
 	return b.PutWhole(ctx, data)
 }
 
 // Room returns the free space for the volume's files.
-func (b leaderBlocks) Room() uint64 { return b.n.space(b.of).free - venus.Reserve }
+func (b leaderBlocks) Room() uint64 { return b.n.space(b.of).free - client.Reserve }
 
 // keepLost has this node keep the blocks that lost changes lie over, whoever else has them.
-func (n *Node) keepLost() ([]volume.BlockName, error) {
+func (n *Node) keepLost() ([]ids.BlockName, error) {
 	names, err := n.lost.Blocks()
 	n.blocks.Keep(names)
 	return names, err
@@ -132,16 +132,16 @@ func (n *Node) runLost(ctx context.Context) error {
 	return n.lost.Run(ctx)
 }
 
-// setAside is venus.Config.SetAside.
-func (n *Node) setAside(r lost.Rest, files []lost.File) {
+// setAside is client.Config.SetAside.
+func (n *Node) setAside(r lostfound.Rest, files []lostfound.File) {
 	n.lost.Keep(r, files)
 	if _, err := n.keepLost(); err != nil {
 		n.cfg.Log.Warn("lost changes cannot be read", "err", err)
 	}
 }
 
-// putAside is undo.Config.SetAside.
-func (n *Node) putAside(r lost.Rest, files []lost.File) ([]uint64, error) {
+// putAside is rollback.Config.SetAside.
+func (n *Node) putAside(r lostfound.Rest, files []lostfound.File) ([]uint64, error) {
 	rests, err := n.lost.Put(r, files)
 	if _, err := n.keepLost(); err != nil {
 		n.cfg.Log.Warn("lost changes cannot be read", "err", err)
@@ -150,7 +150,7 @@ func (n *Node) putAside(r lost.Rest, files []lost.File) ([]uint64, error) {
 }
 
 // neededHere is block.Config.Kept.
-func (n *Node) neededHere(yield func(volume.BlockName) bool) error {
+func (n *Node) neededHere(yield func(ids.BlockName) bool) error {
 	if err := n.venus.Bases(yield); err != nil { // first: what is lost from here on is in the other
 		return err
 	}

@@ -11,14 +11,14 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/lost"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // A node that looks for useless blocks waits for two collections, though another node leads the volume after
@@ -28,14 +28,14 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
-	n3, _, _ := join(t, ctx, n1, record.RoleStore)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	n3, _, _ := join(t, ctx, n1, state.RoleStore)
 	for _, n := range []*Node{n1, n2, n3} {
-		voters(t, n, 1, 2, 3)
+		awaitVoters(t, n, 1, 2, 3)
 	}
 	put(t, ctx, n1, 0, "f", strings.Repeat("0123456789", 30_000))
 	holds(t, n3, 0, 1)
-	view := volume.NewView(n3.host.State(), n3.root.Space())
+	view := meta.NewView(n3.host.State(), n3.root.Space())
 	f, err := view.Lookup(ids.RootInode, "f")
 	if err != nil {
 		t.Fatal(err)
@@ -55,13 +55,13 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	before := collections()
 	settled := make(chan error, 1)
 	go func() { settled <- n3.settled(ctx) }()
-	propose := func(n *Node, c volume.Command) *volume.Results {
+	propose := func(n *Node, c meta.Command) *meta.Results {
 		t.Helper()
 		r, _, err := n.root.Propose(ctx, wire.MustMarshal(c))
 		if err != nil {
 			t.Fatal(err)
 		}
-		return r.(*volume.Results)
+		return r.(*meta.Results)
 	}
 	leader := func() (l *Node) {
 		await(t, "somebody leads the volume", func() bool {
@@ -77,12 +77,12 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	for n, waits := before+1, true; waits; {
 		select {
 		case err := <-settled:
-			if waits = false; err != nil || collections() < before+volume.StoredFor {
+			if waits = false; err != nil || collections() < before+meta.StoredFor {
 				t.Fatalf("after %d collections there were %d: %v", before, collections(), err)
 			}
 		case <-time.After(collectAsk * 3 / 2): // it has begun, or has looked again
 			l := leader()
-			propose(l, volume.Command{Collect: n}) // for another node: a leader lets one begin after some seconds only
+			propose(l, meta.Command{Collect: n}) // for another node: a leader lets one begin after some seconds only
 			if err := l.root.TransferLeadership(ctx, l.id%3+1); err != nil {
 				t.Fatal(err)
 			}
@@ -93,18 +93,18 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	if err != nil || len(sessions) == 0 {
 		t.Fatal(sessions, err)
 	}
-	late := volume.Command{Session: sessions[0].ID, Rules: volume.Rules, Stored: before, Ops: []volume.Op{{Kind: volume.OpWrite, Ino: f.Ino, Extents: extents}}}
+	late := meta.Command{Session: sessions[0].ID, Rules: meta.Rules, Stored: before, Ops: []meta.Op{{Kind: meta.OpWrite, Ino: f.Ino, Extents: extents}}}
 	if r := propose(leader(), late); errs.Class(r.Err) != errs.BlockTooOld {
 		t.Errorf("a name that comes too late: %+v", r)
 	}
 
-	n3.setAside(lost.Rest{Group: ids.RootGroup, Files: 1}, []lost.File{{Path: "f", Attr: f, Known: true, Content: true, Committed: extents}})
+	n3.setAside(lostfound.Rest{Group: ids.RootGroup, Files: 1}, []lostfound.File{{Path: "f", Attr: f, Known: true, Content: true, Committed: extents}})
 	if err := n1.venus.Unlink(ctx, fusefs.Caller{}, ids.RootInode, "f"); err != nil {
 		t.Fatal(err)
 	}
 	holds(t, n3, 0, 0)
 	kept := false
-	if err := n3.neededHere(func(b volume.BlockName) bool { kept = kept || b == *extents[0].Block; return true }); err != nil || !kept {
+	if err := n3.neededHere(func(b ids.BlockName) bool { kept = kept || b == *extents[0].Block; return true }); err != nil || !kept {
 		t.Errorf("the block is needed: %v, %v", kept, err)
 	}
 }
@@ -126,10 +126,10 @@ func (r *reading) Send(p *api.ReadLostResponse) error {
 func TestLostChangesOverWhatIsGone(t *testing.T) {
 	t.Parallel()
 	n, _ := founded(t)
-	gone := volume.BlockName{1}
-	n.setAside(lost.Rest{Group: ids.RootGroup, Files: 2}, []lost.File{
-		{Path: "f", Attr: volume.Attr{Ino: ids.RootInode + 100}, Cut: 100, Known: true, Content: true, Committed: []volume.Extent{{Len: 100, Block: &gone}}, Changed: []volume.Extent{{Off: 10, Len: 3, Data: []byte("new")}}},
-		{Path: "g", Known: true, Content: true, Changed: []volume.Extent{{Len: 4, Data: []byte("more")}}},
+	gone := ids.BlockName{1}
+	n.setAside(lostfound.Rest{Group: ids.RootGroup, Files: 2}, []lostfound.File{
+		{Path: "f", Attr: meta.Attr{Ino: ids.RootInode + 100}, Cut: 100, Known: true, Content: true, Committed: []meta.Extent{{Len: 100, Block: &gone}}, Changed: []meta.Extent{{Off: 10, Len: 3, Data: []byte("new")}}},
+		{Path: "g", Known: true, Content: true, Changed: []meta.Extent{{Len: 4, Data: []byte("more")}}},
 	})
 	r := &reading{ctx: asRoot(t.Context(), n)}
 	if err := (&lostAPI{n: n}).Read(&api.ReadLostRequest{Id: n.lost.List()[0].ID, Content: true}, r); err != nil {

@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // An open image is overwritten at random while it is compacted, the leadership moves, and at last the leader restarts.
@@ -34,14 +34,14 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 	settled(t, n1, 1)
 	nodes := []*Node{n1}
 	for range 2 {
-		_, cfg, stop := join(t, ctx, n1, record.RoleStore)
+		_, cfg, stop := join(t, ctx, n1, state.RoleStore)
 		stop()
 		cfg.fold = fold
 		n, _ := start(t, cfg)
 		nodes = append(nodes, n)
 	}
 	for _, n := range nodes {
-		voters(t, n, 1, 2, 3)
+		awaitVoters(t, n, 1, 2, 3)
 	}
 	writer := nodes[2].venus
 	e, o, err := writer.Create(ctx, fusefs.Caller{}, ids.RootInode, "image", 0o644, 2)
@@ -54,8 +54,8 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 		ok(err)
 		writer.Replied(fusefs.OpWrite, ino)
 	}
-	for off := 0; off < size; off += volume.MaxBlock {
-		write(off, volume.MaxBlock)
+	for off := 0; off < size; off += ids.MaxBlock {
+		write(off, ids.MaxBlock)
 	}
 	overwrite := func(pages int) {
 		for range pages {
@@ -63,7 +63,7 @@ func TestCompactionAcrossLeaders(t *testing.T) {
 		}
 		ok(writer.Fsync(ctx, ino, o.Handle, false))
 	}
-	usage := func() volume.Usage {
+	usage := func() meta.Usage {
 		u, err := nodes[2].usage(nodes[2].root)
 		ok(err)
 		return u

@@ -13,13 +13,13 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/unum-os/unum/internal/clock"
-	settings "github.com/unum-os/unum/internal/config"
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
+	settings "github.com/unum-os/unum/internal/node/config"
 )
 
 // DefaultPort is where nodes listen for each other.
@@ -34,7 +34,7 @@ type Config struct {
 	Peer     string            // host:port at which some other node of the cluster is; empty: where they were
 	Hostname string            // shown to people
 	Share    float64           // part of a machine shared with other nodes (a lab); 0: all of it
-	Role     record.Role       // what Join asks to become; 0: what the token says
+	Role     state.Role        // what Join asks to become; 0: what the token says
 	Without  ids.Node          // the one other voter, gone for good: this node goes on alone; 0: nobody
 	Labels   map[string]string // told to the record when the node is made
 	Exe      string            // the light binary, whose shim starts jobs
@@ -61,7 +61,7 @@ type Config struct {
 
 	shift *clock.Shifted // the Clock that follows ClockFile
 	tick  time.Duration  // of the groups; tests are faster
-	fold  time.Duration  // vice.Config.FoldAfter; likewise
+	fold  time.Duration  // server.Config.FoldAfter; likewise
 }
 
 // ready fills in what is not set.
@@ -135,7 +135,7 @@ func (c *Config) has(name string) (bool, error) {
 }
 
 // RoleIn returns what the node in cfg.Dir is for; class NotFound if there is none.
-func RoleIn(cfg Config) (record.Role, error) {
+func RoleIn(cfg Config) (state.Role, error) {
 	if err := cfg.ready(); err != nil {
 		return 0, err
 	}

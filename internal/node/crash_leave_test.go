@@ -6,8 +6,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // A node that has left forgets that it was one. The power fails at each change of

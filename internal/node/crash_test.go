@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // onDisk is for a node on the disk d, whose groups elect quickly.
@@ -126,14 +126,14 @@ func opens(t *testing.T, cfg Config, what string) {
 }
 
 // hasTokens is for life: it checks that the record knows all those tokens.
-func hasTokens(toks []record.TokenID) func(context.Context, *Node) error {
+func hasTokens(toks []state.TokenID) func(context.Context, *Node) error {
 	return func(_ context.Context, n *Node) error {
 		have, err := n.record.view().Tokens()
 		if err != nil {
 			return err
 		}
 		for i, id := range toks {
-			if !slices.ContainsFunc(have, func(k record.Token) bool { return k.ID == id }) {
+			if !slices.ContainsFunc(have, func(k state.Token) bool { return k.ID == id }) {
 				return fmt.Errorf("token %d of %d, which was acknowledged, is not in the record", i+1, len(toks))
 			}
 		}
@@ -145,7 +145,7 @@ func hasTokens(toks []record.TokenID) func(context.Context, *Node) error {
 type story struct {
 	name string
 	// do does it; dead says that what comes after is not seen by anybody.
-	do func(t *testing.T, cfg Config, dead *atomic.Bool) (acked []record.TokenID, err error)
+	do func(t *testing.T, cfg Config, dead *atomic.Bool) (acked []state.TokenID, err error)
 	// again brings it to its end after a crash that left no node.
 	again func(cfg Config) error
 	prime func(t *testing.T, cfg Config) // what comes before, on a disk that does not fail
@@ -161,10 +161,10 @@ func stories(t *testing.T) []*story {
 		return Join(ctx, cfg, hcfg.Addr, tokens[cfg.Addr])
 	}
 	return []*story{
-		{name: "up", step: 3, again: Found, do: func(_ *testing.T, cfg Config, _ *atomic.Bool) ([]record.TokenID, error) {
+		{name: "up", step: 3, again: Found, do: func(_ *testing.T, cfg Config, _ *atomic.Bool) ([]state.TokenID, error) {
 			return nil, Found(cfg)
 		}},
-		{name: "join", step: 3, again: join, do: func(_ *testing.T, cfg Config, _ *atomic.Bool) ([]record.TokenID, error) {
+		{name: "join", step: 3, again: join, do: func(_ *testing.T, cfg Config, _ *atomic.Bool) ([]state.TokenID, error) {
 			return nil, join(cfg)
 		}, prime: func(t *testing.T, cfg Config) {
 			tok, err := host.token(asRoot(t.Context(), host), 0, 0, 0) // for one use
@@ -191,19 +191,19 @@ func stories(t *testing.T) []*story {
 }
 
 // twoTokens starts the node, has two tokens made, and stops it.
-func twoTokens(_ *testing.T, cfg Config, dead *atomic.Bool) (acked []record.TokenID, err error) {
+func twoTokens(_ *testing.T, cfg Config, dead *atomic.Bool) (acked []state.TokenID, err error) {
 	return acked, life(cfg, func(ctx context.Context, n *Node) error {
 		for range 2 {
 			r, err := n.token(asRoot(ctx, n), 0, 0, 0)
 			if err != nil {
 				return err
 			}
-			tok, err := identity.ParseToken(r)
+			tok, err := pki.ParseToken(r)
 			if err != nil {
 				return err
 			}
 			if !dead.Load() {
-				acked = append(acked, record.TokenID(tok.ID()))
+				acked = append(acked, state.TokenID(tok.ID()))
 			}
 		}
 		return nil
@@ -212,7 +212,7 @@ func twoTokens(_ *testing.T, cfg Config, dead *atomic.Bool) (acked []record.Toke
 
 // recovers checks, twice, that the disk holds a node or none, that it becomes one,
 // and that what was acknowledged is there. Every so often the node is run.
-func recovers(t *testing.T, s *story, cfg Config, d *disk.Mem, acked []record.TokenID, seed uint64, what string) {
+func recovers(t *testing.T, s *story, cfg Config, d *disk.Mem, acked []state.TokenID, seed uint64, what string) {
 	t.Helper()
 	for i := range uint64(2) {
 		cfg.FS = d

@@ -14,16 +14,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // whole makes a node on a disk in memory that has been run and stopped, with two
 // tokens in its record.
-func whole(t *testing.T) (Config, *disk.Mem, []record.TokenID) {
+func whole(t *testing.T) (Config, *disk.Mem, []state.TokenID) {
 	t.Helper()
 	m := newDisk()
 	cfg := onDisk(t, m)
@@ -291,7 +291,7 @@ func TestDirectoryIsRefused(t *testing.T) {
 
 func strangersToken(t *testing.T) string {
 	t.Helper()
-	tok, err := identity.NewToken([32]byte{1})
+	tok, err := pki.NewToken([32]byte{1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -350,7 +350,7 @@ func TestRepair(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := life(cfg, func(ctx context.Context, n *Node) error {
-		for n.known.Load() == nil || (*n.known.Load())[n.id].State != record.Active {
+		for n.known.Load() == nil || (*n.known.Load())[n.id].State != state.Active {
 			if pause(ctx, 5*time.Millisecond); ctx.Err() != nil {
 				return ctx.Err()
 			}

@@ -4,32 +4,32 @@ import (
 	"context"
 	"slices"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/member"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/gossip"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // open lists what nodes that do not store may ask for, by role. Nodes that store
 // may ask for everything: they are trusted with all there is.
-var open = map[identity.Role][]string{
-	identity.RoleWitness: {methodSelf, methodMembers, methodMoved, methodGoing, methodRenew, methodClock, methodForward, methodPropose, castRaft, streamSnap, member.Service},
-	identity.RoleClient:  {methodSelf, methodMembers, methodMoved, methodRenew, methodForward, methodRead, methodLogin, methodRelogin},
+var open = map[pki.Role][]string{
+	pki.RoleWitness: {methodSelf, methodMembers, methodMoved, methodGoing, methodRenew, methodClock, methodForward, methodPropose, castRaft, streamSnap, gossip.Service},
+	pki.RoleClient:  {methodSelf, methodMembers, methodMoved, methodRenew, methodForward, methodRead, methodLogin, methodRelogin},
 }
 
 // toStrangers lists what a node may ask for of which nothing is known here yet: see
 // strangers.go.
 var toStrangers = []string{methodSelf, methodRenew}
 
-func permit(role identity.Role, what string) bool {
-	return role == identity.RoleStore || slices.Contains(open[role], what)
+func permit(role pki.Role, what string) bool {
+	return role == pki.RoleStore || slices.Contains(open[role], what)
 }
 
 // permitted is the endpoint's question; what is refused goes into the audit.
-func (n *Node) permitted(p identity.Peer, what string) error {
+func (n *Node) permitted(p pki.Peer, what string) error {
 	if n.fenced(p.Node) { // its connections are about to be closed
 		return errs.E(errs.Unauthorized, "", "", "%v was declared lost", p.Node)
 	}
@@ -44,7 +44,7 @@ func (n *Node) permitted(p identity.Peer, what string) error {
 		return nil
 	}
 	no := errs.E(errs.Unauthorized, "", "", "%v is a %s node, which may not ask for it", p.Node, p.Role)
-	if n.disk.Role == record.RoleStore && n.record != nil {
+	if n.disk.Role == state.RoleStore && n.record != nil {
 		go n.refused(context.Background(), principal.Of(p.Node), "ask for "+what, p.Node, no)
 	}
 	return no
@@ -63,7 +63,7 @@ func (n *Node) believe(ctx context.Context, from ids.Node, who principal.Princip
 	if !m.State.Belongs() {
 		return false, n.refused(ctx, who, what, from, errs.E(errs.Unauthorized, what, from.String(), "it is no member any more"))
 	}
-	stores = m.Role == record.RoleStore
+	stores = m.Role == state.RoleStore
 	if err := principal.Believe(from, stores, who, proof, n.holder.Trust(), n.cfg.Clock.Wall()); err != nil {
 		return stores, n.refused(ctx, who, what, from, err)
 	}
@@ -72,17 +72,17 @@ func (n *Node) believe(ctx context.Context, from ids.Node, who principal.Princip
 
 // caller is the principal for which this node vouches when a local process asks.
 // Whoever runs the daemon is its root.
-func (n *Node) caller(c control.Cred) principal.Principal {
+func (n *Node) caller(c socket.Cred) principal.Principal {
 	return principal.Principal{Node: n.id, UID: n.localUID(c)}
 }
 
 // speaker returns as whom a local process speaks to the cluster, and what proves
 // it: on a node that stores the node's word, on a client node a credential.
-func (n *Node) speaker(c control.Cred) (principal.Principal, principal.Proof, error) {
+func (n *Node) speaker(c socket.Cred) (principal.Principal, principal.Proof, error) {
 	switch n.disk.Role {
-	case record.RoleStore:
+	case state.RoleStore:
 		return n.caller(c), nil, nil
-	case record.RoleClient:
+	case state.RoleClient:
 		if l := n.logins.of(n.localUID(c)); l != nil {
 			return l.cred.Principal(), l.proof, nil
 		}

@@ -10,14 +10,14 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // A node is drained while the record has the key drainedSetting with its name behind it. With the
@@ -49,9 +49,9 @@ const (
 )
 
 // drainedNodes reads which nodes are drained.
-func drainedNodes(v record.View) (nodes []ids.Node, err error) {
+func drainedNodes(v state.View) (nodes []ids.Node, err error) {
 	for from, more := "", true; more; {
-		var keys []record.Key
+		var keys []state.Key
 		if keys, more, err = v.List(drainedSetting, from, drainedPage); err != nil {
 			return nil, err
 		}
@@ -103,7 +103,7 @@ func (n *Node) spread(ctx context.Context) {
 
 // runsJobs refuses what takes a node that stores.
 func (n *Node) runsJobs() error {
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return errs.E(errs.NotSupported, "", "", "this node runs no commands and moves none").WithRemedy("unum nodes, and type it on a storing node")
 	}
 	return nil
@@ -115,14 +115,14 @@ func (n *Node) drainable(name string) (ids.Node, error) {
 		return 0, err
 	}
 	p, err := n.byName(name)
-	if m := (*n.known.Load())[p]; err == nil && m.Role != record.RoleStore {
+	if m := (*n.known.Load())[p]; err == nil && m.Role != state.RoleStore {
 		return 0, errs.E(errs.Invalid, "", "", "%v is a %s node: it runs no jobs", p, m.Role)
 	}
 	return p, err
 }
 
 // mark has the caller write or remove the mark of a node.
-func (n *Node) mark(ctx context.Context, c record.Command) error {
+func (n *Node) mark(ctx context.Context, c state.Command) error {
 	mctx, cancel := context.WithTimeout(ctx, markLimit)
 	defer cancel()
 	_, err := n.tell(mctx, c)
@@ -141,7 +141,7 @@ func (a *nodeAPI) Drain(req *api.DrainRequest, out grpc.ServerStreamingServer[ap
 	if req.Timeout.AsDuration() < 0 {
 		return errs.E(errs.Invalid, "", "", "the timeout is negative")
 	}
-	if err := n.mark(ctx, record.Command{Put: &record.Put{Key: drainedKey(p), Value: []byte(byHand)}}); err != nil {
+	if err := n.mark(ctx, state.Command{Put: &state.Put{Key: drainedKey(p), Value: []byte(byHand)}}); err != nil {
 		return errs.Wrap(err, "drain", p.String())
 	}
 	say := func(line string) { out.Send(&api.DrainResponse{Text: api.Text(plainText(line))}) } // a caller that went away ends ctx
@@ -163,7 +163,7 @@ func (a *nodeAPI) Drain(req *api.DrainRequest, out grpc.ServerStreamingServer[ap
 			was = is
 		}
 	})
-	left, err := n.home.Drain(ctx, proc.Drain{Node: p, Reason: "that node was drained", Spare: ids.Job(req.Spare),
+	left, err := n.home.Drain(ctx, agent.Drain{Node: p, Reason: "that node was drained", Spare: ids.Job(req.Spare),
 		Timeout: req.Timeout.AsDuration(), Kill: req.Kill, Tied: req.Kill, Say: say,
 		Yield: func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, selfLimit)
@@ -193,7 +193,7 @@ func (a *nodeAPI) Undrain(ctx context.Context, req *api.UndrainRequest) (*api.Un
 	if err != nil {
 		return nil, err
 	}
-	err = a.n.mark(ctx, record.Command{Delete: &record.Delete{Key: drainedKey(p)}})
+	err = a.n.mark(ctx, state.Command{Delete: &state.Delete{Key: drainedKey(p)}})
 	if errs.Has(err, errs.NotFound) {
 		return &api.UndrainResponse{Node: uint64(p)}, nil
 	}
@@ -202,8 +202,8 @@ func (a *nodeAPI) Undrain(ctx context.Context, req *api.UndrainRequest) (*api.Un
 
 // canShed reports whether this node has jobs, and another one could take them.
 func (n *Node) canShed() bool {
-	return n.disk.Role == record.RoleStore && len(n.manager.Jobs()) > 0 &&
-		slices.ContainsFunc(n.takers(clock.Now()), func(l sched.Load) bool { return l.Node != n.id && l.Runs() == n.processor })
+	return n.disk.Role == state.RoleStore && len(n.manager.Jobs()) > 0 &&
+		slices.ContainsFunc(n.takers(clock.Now()), func(l policy.Load) bool { return l.Node != n.id && l.Runs() == n.processor })
 }
 
 // ShutDown drains this node, whose daemon is about to end, until it runs again; one that somebody has
@@ -216,7 +216,7 @@ func (n *Node) ShutDown(ctx context.Context, reason string) error {
 	mctx, cancel := context.WithTimeout(ctx, markLimit)
 	defer cancel()
 	if !n.drained(n.id) {
-		_, err := n.record.do(mctx, record.Command{Who: principal.Principal{Node: n.id}, Put: &record.Put{Key: drainedKey(n.id), Value: []byte(forShutdown), Expect: new(uint64)}})
+		_, err := n.record.do(mctx, state.Command{Who: principal.Principal{Node: n.id}, Put: &state.Put{Key: drainedKey(n.id), Value: []byte(forShutdown), Expect: new(uint64)}})
 		if err != nil && !n.drained(n.id) { // without the record nothing moves
 			return errs.Wrap(err, "drain", n.id.String())
 		}
@@ -224,7 +224,7 @@ func (n *Node) ShutDown(ctx context.Context, reason string) error {
 	n.spread(mctx)
 	ctx, cancel = context.WithTimeout(ctx, shutdownLimit)
 	defer cancel()
-	_, err := n.home.Drain(ctx, proc.Drain{Node: n.id, Reason: reason, Going: true, Tied: true,
+	_, err := n.home.Drain(ctx, agent.Drain{Node: n.id, Reason: reason, Going: true, Tied: true,
 		Say: func(line string) { n.cfg.Log.Info("moving jobs before the daemon ends", "drain", line) }})
 	return err
 }
@@ -241,7 +241,7 @@ func (n *Node) comeBack(ctx context.Context) error {
 			continue
 		}
 		c, cancel := context.WithTimeout(ctx, markLimit)
-		_, err = n.record.do(c, record.Command{Who: principal.Principal{Node: n.id}, Delete: &record.Delete{Key: k.Key, Expect: &k.Mod}})
+		_, err = n.record.do(c, state.Command{Who: principal.Principal{Node: n.id}, Delete: &state.Delete{Key: k.Key, Expect: &k.Mod}})
 		cancel()
 		n.cfg.Log.Info("the drain of the last shutdown ends", "err", err)
 	}
@@ -251,10 +251,10 @@ func (n *Node) comeBack(ctx context.Context) error {
 // shed moves the jobs that can move off this node, which is about to leave. That is done before
 // it says so: from then on its replica of the record may hear nothing more.
 func (n *Node) shed(ctx context.Context, say func(string)) {
-	if !n.canShed() || (*n.known.Load())[n.id].State != record.Active {
+	if !n.canShed() || (*n.known.Load())[n.id].State != state.Active {
 		return
 	}
-	d := proc.Drain{Node: n.id, Reason: "that node has left the cluster", Going: true, Say: func(line string) { say(plainText(line)) }}
+	d := agent.Drain{Node: n.id, Reason: "that node has left the cluster", Going: true, Say: func(line string) { say(plainText(line)) }}
 	if _, err := n.home.Drain(ctx, d); err != nil && ctx.Err() == nil {
 		say("not all jobs have moved: " + errs.Line(err))
 	}

@@ -12,11 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
 )
 
 // A machine that lost its disk comes back as another node at the same address.
@@ -26,10 +26,10 @@ func TestAnotherAtItsAddress(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
-	_, cfg3, stop3 := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2, 3)
-	voters(t, n2, 1, 2, 3)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	_, cfg3, stop3 := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3)
+	awaitVoters(t, n2, 1, 2, 3)
 	tok, err := n1.token(asRoot(ctx, n1), 0, 0, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -65,7 +65,7 @@ func TestAnotherAtItsAddress(t *testing.T) {
 	}
 	for _, n := range []*Node{n1, n2, n4} {
 		settled(t, n, 3)
-		voters(t, n, 1, 2, 4)
+		awaitVoters(t, n, 1, 2, 4)
 	}
 }
 
@@ -75,11 +75,11 @@ func TestHundredJoins(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
-	n3, _, _ := join(t, ctx, n1, record.RoleStore)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	n3, _, _ := join(t, ctx, n1, state.RoleStore)
 	nodes := []*Node{n1, n2, n3}
 	for _, n := range nodes {
-		voters(t, n, 1, 2, 3)
+		awaitVoters(t, n, 1, 2, 3)
 		settled(t, n, 3)
 	}
 	const many = 100
@@ -92,11 +92,11 @@ func TestHundredJoins(t *testing.T) {
 		t.Fatal(err)
 	}
 	// They have nothing but a directory, and do not listen. One in ten is to store.
-	role := func(i int) record.Role {
+	role := func(i int) state.Role {
 		if i%10 == 0 {
-			return record.RoleStore
+			return state.RoleStore
 		}
-		return record.RoleClient
+		return state.RoleClient
 	}
 	machine := func(i int) Config {
 		c := n1.cfg
@@ -149,7 +149,7 @@ func TestHundredJoins(t *testing.T) {
 	if _, err := n2.record.info(ctx); err != nil {
 		t.Fatal(err)
 	}
-	known := map[ids.Node]record.Member{}
+	known := map[ids.Node]state.Member{}
 	for _, m := range n2.current() {
 		known[m.ID] = m
 	}
@@ -188,7 +188,7 @@ func TestHundredJoins(t *testing.T) {
 
 	// Nine at once with one key are one node.
 	again := machine(many + 51)
-	one, err := n1.token(asRoot(ctx, n1), 2, 0, record.RoleClient)
+	one, err := n1.token(asRoot(ctx, n1), 2, 0, state.RoleClient)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -226,7 +226,7 @@ func TestHundredJoins(t *testing.T) {
 	}
 	wg.Wait()
 	ts, err := n1.record.view().Tokens()
-	if err != nil || !slices.ContainsFunc(ts, func(x record.Token) bool { return x.Uses == 1 && x.Role == record.RoleClient }) {
+	if err != nil || !slices.ContainsFunc(ts, func(x state.Token) bool { return x.Uses == 1 && x.Role == state.RoleClient }) {
 		t.Errorf("the token for two was used more than once by one: %+v, %v", ts, err)
 	}
 }
@@ -310,19 +310,19 @@ func TestLeaveIsSaidAgain(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, cfg2, _ := join(t, ctx, n1, record.RoleStore)
-	n3, _, _ := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2, 3)
-	n4, cfg4, _ := join(t, ctx, n1, record.RoleStore) // has no vote
+	n2, cfg2, _ := join(t, ctx, n1, state.RoleStore)
+	n3, _, _ := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3)
+	n4, cfg4, _ := join(t, ctx, n1, state.RoleStore) // has no vote
 	for _, n := range []*Node{n1, n2, n3, n4} {
 		settled(t, n, 4)
 	}
-	for _, u := range []record.UpdateMember{{Node: 4, State: record.Removed}, {Node: 2, State: record.Leaving}, {Node: 2, State: record.Left}} {
-		if _, err := n1.record.do(ctx, record.Command{Who: principal.Principal{Node: n1.id}, UpdateMember: &u}); err != nil {
+	for _, u := range []state.UpdateMember{{Node: 4, State: state.Removed}, {Node: 2, State: state.Leaving}, {Node: 2, State: state.Left}} {
+		if _, err := n1.record.do(ctx, state.Command{Who: principal.Principal{Node: n1.id}, UpdateMember: &u}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	voters(t, n1, 1, 3)
+	awaitVoters(t, n1, 1, 3)
 	var said []string
 	await(t, "n2 has left, for itself too", func() bool {
 		lctx, cancel := context.WithTimeout(ctx, 2*time.Second)

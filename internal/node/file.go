@@ -10,22 +10,22 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/exportfs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/hostfs"
 )
 
 // nodeFile is what a node remembers of itself in node.json, which is written
 // last when a node is made, so that it exists only if everything else does.
 type nodeFile struct {
-	Version int         `json:"version"`
-	Sum     string      `json:"sum,omitempty"` // CRC-32C of the file with sumBlank in this place
-	Cluster string      `json:"cluster"`
-	Node    ids.Node    `json:"node"`
-	Role    record.Role `json:"role"`
-	Addr    string      `json:"addr"`
+	Version int        `json:"version"`
+	Sum     string     `json:"sum,omitempty"` // CRC-32C of the file with sumBlank in this place
+	Cluster string     `json:"cluster"`
+	Node    ids.Node   `json:"node"`
+	Role    state.Role `json:"role"`
+	Addr    string     `json:"addr"`
 	// AddrFound says that Addr was found out, and follows the machine's; else a person gave it.
 	AddrFound bool `json:"addr_found,omitempty"`
 	// Doors are where some node of the cluster was said to be, as it was typed: names stay names.
@@ -35,7 +35,7 @@ type nodeFile struct {
 	// Revision is, on a node without the record, that at which it said so.
 	Revision uint64 `json:"revision,omitempty"`
 	// Access is who besides root may use this node's disk from others.
-	Access exportfs.Access `json:"disk_access,omitzero"`
+	Access hostfs.Access `json:"disk_access,omitzero"`
 	// Lost are the nodes that a recovery has declared lost. This node refuses them.
 	Lost []ids.Node `json:"lost,omitempty"`
 }
@@ -45,7 +45,7 @@ type nodeFile struct {
 type remembered struct {
 	Cluster string
 	Node    ids.Node
-	Role    record.Role
+	Role    state.Role
 
 	changing sync.Mutex
 	now      atomic.Pointer[nodeFile]
@@ -121,14 +121,14 @@ func decodeNodeFile(b []byte) (nodeFile, error) {
 	case d.Version == 1:
 		return d, errs.E(errs.NotSupported, "", "", "written by an earlier version of unum: format 1, this one knows 2 to %d", fileVersion).
 			WithRemedy("start it with the version that was used here last, or remove the directory and join again")
-	case d.Version < 1 || d.Node == 0 || d.Cluster == "" || d.Role < record.RoleStore || d.Role > record.RoleWitness:
+	case d.Version < 1 || d.Node == 0 || d.Cluster == "" || d.Role < state.RoleStore || d.Role > state.RoleWitness:
 		return bad("it names no node")
 	}
 	return d, nil
 }
 
 func (c *Config) loadFile() (nodeFile, error) {
-	b, err := identity.Load(c.FS, c.path(fileNode))
+	b, err := pki.Load(c.FS, c.path(fileNode))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nodeFile{}, errs.E(errs.NotFound, "start", c.Dir, "there is no node here").WithRemedy("unum up makes a new cluster, unum join ADDR TOKEN joins one")
 	}
@@ -147,7 +147,7 @@ func (c *Config) saveFile(d nodeFile) error {
 	if err != nil {
 		return err
 	}
-	return identity.Save(c.FS, c.path(fileNode), b)
+	return pki.Save(c.FS, c.path(fileNode), b)
 }
 
 // A volume's key is kept with its checksum: no key is wrong by itself, and with a

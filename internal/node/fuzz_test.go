@@ -8,16 +8,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // FuzzNodeFile reads node.json and the volume key from any bytes: what is taken
 // names a node, and reads the same when it is written again.
 func FuzzNodeFile(f *testing.F) {
-	good, err := nodeFile{Cluster: "c", Node: 3, Role: record.RoleStore, Addr: "a:1", Peers: map[string]string{"n1": "b:1"}}.encode()
+	good, err := nodeFile{Cluster: "c", Node: 3, Role: state.RoleStore, Addr: "a:1", Peers: map[string]string{"n1": "b:1"}}.encode()
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func FuzzNodeFile(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if d.Node == 0 || d.Cluster == "" || d.Role < record.RoleStore || d.Role > record.RoleWitness || d.Version > fileVersion {
+		if d.Node == 0 || d.Cluster == "" || d.Role < state.RoleStore || d.Role > state.RoleWitness || d.Version > fileVersion {
 			t.Fatalf("%+v is taken for a node", d)
 		}
 		again, err := d.encode()
@@ -57,8 +57,8 @@ func FuzzDoor(f *testing.F) {
 		f.Fatal(err)
 	}
 	n, _ := start(f, cfg)
-	await(f, "the node is a member", func() bool { return len(n.current()) == 1 && n.current()[0].State == record.Active })
-	_, csr, err := identity.NewRequest()
+	await(f, "the node is a member", func() bool { return len(n.current()) == 1 && n.current()[0].State == state.Active })
+	_, csr, err := pki.NewRequest()
 	if err != nil {
 		f.Fatal(err)
 	}

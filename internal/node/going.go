@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // Machines are switched off together. What programs on one of them changed a moment ago may
@@ -20,7 +20,7 @@ const methodGoing = "node.going"
 
 const (
 	// goingLimit bounds the wait for the others when a daemon ends: they have three seconds
-	// for their last changes (lastShip in package venus), and end their commands before.
+	// for their last changes (lastShip in package client), and end their commands before.
 	goingLimit = 5 * time.Second
 	// goingFor is how long one counts as gone that has said that it goes: it may come back.
 	goingFor = 10 * time.Second
@@ -29,7 +29,7 @@ const (
 func (n *Node) serveGoing(ctx context.Context, from ids.Node, _, _ []byte) (any, []byte, error) {
 	n.going.Store(from, time.Now())
 	switch {
-	case n.disk.Role != record.RoleStore:
+	case n.disk.Role != state.RoleStore:
 	case n.ending.Load(): // it ships for the last time
 		select {
 		case <-n.shipped:
@@ -65,7 +65,7 @@ func (n *Node) keepCompany(ctx context.Context) error {
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, m := range n.current() {
-		if m.ID == n.id || m.Role == record.RoleClient || !n.alive(m.ID) {
+		if m.ID == n.id || m.Role == state.RoleClient || !n.alive(m.ID) {
 			continue
 		}
 		wg.Go(func() {

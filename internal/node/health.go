@@ -13,14 +13,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/quorum"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/voters"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 // conditions returns what is wrong, as this node sees it: the one list behind
@@ -28,11 +28,11 @@ import (
 func (n *Node) conditions() []health.Condition {
 	in := health.Input{Self: n.id, Mount: n.cfg.Mount, Certificate: n.holder.NotAfter().Sub(n.cfg.Clock.Wall()), Renewed: renewBefore / 2, Clocks: n.clocks.ahead(), Metrics: n.metrics.Err(),
 		Departing: n.departing.underway()}
-	var seats []quorum.Member
+	var seats []voters.Member
 	loads := n.loads.Snapshot(clock.Now())
 	for _, m := range n.current() {
-		x := health.Member{ID: m.ID, Host: m.Hostname, Admitted: m.State != record.Joining, Leaving: m.State == record.Leaving,
-			Stores: m.Keeps(), Guest: m.Guest(), Witness: m.Role == record.RoleWitness, Alive: n.members == nil || n.alive(m.ID)} // a client has no opinion
+		x := health.Member{ID: m.ID, Host: m.Hostname, Admitted: m.State != state.Joining, Leaving: m.State == state.Leaving,
+			Stores: m.Keeps(), Guest: m.Guest(), Witness: m.Role == state.RoleWitness, Alive: n.members == nil || n.alive(m.ID)} // a client has no opinion
 		x.Displaced, x.Successor = n.displacer(m.ID), n.successor(m)
 		x.Silent, x.Never = n.silence(m.ID)
 		if f, failing := n.ep.Failing(m.ID); failing && !x.Alive {
@@ -58,23 +58,23 @@ func (n *Node) conditions() []health.Condition {
 		in.Members = append(in.Members, x)
 		if x.Stores || x.Guest || x.Witness {
 			up := x.Alive || m.ID == n.id
-			seats = append(seats, quorum.Member{ID: m.ID, Witness: x.Witness || x.Guest, Leaving: x.Leaving, Alive: up, Missed: !up && x.Silent > n.grace})
+			seats = append(seats, voters.Member{ID: m.ID, Witness: x.Witness || x.Guest, Leaving: x.Leaving, Alive: up, Missed: !up && x.Silent > n.grace})
 		}
 	}
 	for _, g := range n.groups() {
 		h := n.groupHealth(g)
 		if v, _ := g.ID().Volume(); v != 0 && h.Leader == 0 && h.Leaderless < health.SilentFor {
-			if x, _ := n.volumeOf(v); x.State != record.VolumeMounted {
+			if x, _ := n.volumeOf(v); x.State != state.VolumeMounted {
 				continue // it has just begun, or ends
 			}
 		}
-		h.Unreplaced = quorum.Unreplaced(quorum.Group{Leader: h.Leader, Voters: h.Voters}, seats)
+		h.Unreplaced = voters.Unreplaced(voters.Group{Leader: h.Leader, Voters: h.Voters}, seats)
 		in.Groups = append(in.Groups, h)
 	}
 	if n.host != nil {
 		in.Wanted, in.Leader = n.seats(), n.root.Status().Leader
 	}
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		in.Stores, in.Session, in.Mounted = true, n.venus.Ready(), n.mounted.Load()
 		in.Missing, in.MissingFor = n.blocks.MissingFor()
 		in.NoCopy, in.NoCopyFor = n.blocks.LostFor()
@@ -104,7 +104,7 @@ func (n *Node) conditions() []health.Condition {
 // silence returns for how long a node that is not alive has been silent; never
 // says that it has not been heard of since this node started.
 func (n *Node) silence(p ids.Node) (ago time.Duration, never bool) {
-	if n.members != nil && (*n.known.Load())[p].Role != record.RoleClient {
+	if n.members != nil && (*n.known.Load())[p].Role != state.RoleClient {
 		ago = n.members.Dead()[p]
 	} else {
 		ago = n.parted.since(p)
@@ -145,7 +145,7 @@ func (p *parted) since(n ids.Node) time.Duration {
 	return max(clock.Now().Sub(at), 1)
 }
 
-func (n *Node) groupHealth(g *group.Group) health.Group {
+func (n *Node) groupHealth(g *multiraft.Group) health.Group {
 	st, name := g.Status(), "the cluster's record"
 	if v, is := g.ID().Volume(); is && v == 0 {
 		name = "the root volume"
@@ -184,7 +184,7 @@ func problem(self ids.Node, cs []health.Condition) error {
 type leaderless struct{ at atomic.Int64 } // clock.Instant; 0: it has one
 
 // watch is told of every change of the group's status.
-func (l *leaderless) watch(st group.Status) {
+func (l *leaderless) watch(st multiraft.Status) {
 	if st.Leader != 0 {
 		l.at.Store(0)
 	} else {

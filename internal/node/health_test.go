@@ -22,11 +22,11 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 var update = flag.Bool("update", false, "write the table of docs/metrics.md")
@@ -272,9 +272,9 @@ func TestSuccessor(t *testing.T) {
 	list := memberList{Revision: 1}
 	for i, m := range []struct {
 		addr  string
-		state record.State
-	}{{"a:1", record.Active}, {"b:1", record.Active}, {"c:1", record.Active}, {"b:1", record.Left}, {"b:1", record.Joining}, {"c:1", record.Removed}, {"c:1", record.Active}} {
-		list.Members = append(list.Members, record.Member{ID: ids.Node(i + 1), Addr: m.addr, State: m.state})
+		state state.State
+	}{{"a:1", state.Active}, {"b:1", state.Active}, {"c:1", state.Active}, {"b:1", state.Left}, {"b:1", state.Joining}, {"c:1", state.Removed}, {"c:1", state.Active}} {
+		list.Members = append(list.Members, state.Member{ID: ids.Node(i + 1), Addr: m.addr, State: m.state})
 	}
 	n.setMembers(list)
 	for p, want := range map[ids.Node]ids.Node{1: 0, 2: 4, 3: 7, 4: 0, 7: 0} {

@@ -10,9 +10,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // reads counts what is opened.
@@ -30,18 +30,18 @@ func (r *reads) Open(name string, o ...vfs.OpenOption) (vfs.File, error) {
 // another, has other bytes or rights, was changed a moment ago, or was read a
 // minute ago, and only then.
 func TestKeyIsReadWhenItChanges(t *testing.T) {
-	ca, err := identity.NewCA("here")
+	ca, err := pki.NewCA("here")
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := identity.NewCA("elsewhere")
+	other, err := pki.NewCA("elsewhere")
 	if err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), "key")
 	save := func(b []byte) {
 		t.Helper()
-		if err := identity.Save(disk.Real, path, b); err != nil {
+		if err := pki.Save(disk.Real, path, b); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -119,7 +119,7 @@ func TestKeyIsReadWhenItChanges(t *testing.T) {
 
 	// A file system that tells nothing is read each time.
 	mem := &reads{FS: disk.NewMem()}
-	if err := identity.Save(mem, "key", ca.KeyPEM()); err != nil {
+	if err := pki.Save(mem, "key", ca.KeyPEM()); err != nil {
 		t.Fatal(err)
 	}
 	opened := mem.n
@@ -136,12 +136,12 @@ func TestKeyIsReadWhenItChanges(t *testing.T) {
 // BenchmarkLoadAuthority is what the steward and every question about this node
 // pay.
 func BenchmarkLoadAuthority(b *testing.B) {
-	ca, err := identity.NewCA("here")
+	ca, err := pki.NewCA("here")
 	if err != nil {
 		b.Fatal(err)
 	}
 	path := filepath.Join(b.TempDir(), "key")
-	if err := identity.Save(disk.Real, path, ca.KeyPEM()); err != nil {
+	if err := pki.Save(disk.Real, path, ca.KeyPEM()); err != nil {
 		b.Fatal(err)
 	}
 	for name, now := range map[string]time.Time{"read": time.Now(), "remembered": time.Now().Add(time.Hour)} {

@@ -8,12 +8,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/people"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // What another node may make the record write through this one's door: whoever
@@ -173,9 +173,9 @@ func (n *Node) tellUntold(ctx context.Context, now time.Time) {
 	if peer == anyStranger {
 		peer, what = n.id, "attempts of machines that are no members"
 	}
-	note := &record.Note{About: principal.Of(peer), What: "ask too much", On: peer.String(), Err: uint8(errs.Busy),
+	note := &state.Note{About: principal.Of(peer), What: "ask too much", On: peer.String(), Err: uint8(errs.Busy),
 		Why: fmt.Sprintf("%d %s in %v were turned away, or refused without a line of their own", untold, what, now.Sub(since).Round(time.Second))}
-	if _, err := n.record.do(ctx, record.Command{Note: note}); err != nil && ctx.Err() == nil {
+	if _, err := n.record.do(ctx, state.Command{Note: note}); err != nil && ctx.Err() == nil {
 		n.cfg.Log.Warn("not in the audit", "node", peer.String(), "untold", untold, "err", err)
 	}
 }
@@ -190,11 +190,11 @@ func (n *Node) refused(ctx context.Context, about principal.Principal, what stri
 	if from == anyStranger {
 		from = n.id
 	}
-	about.User = cut(about.User, record.MaxText)
-	note := &record.Note{About: about, What: what, On: from.String(), Err: uint8(errs.ClassOf(why)), Why: cut(errs.Line(why), record.MaxText)}
+	about.User = cut(about.User, state.MaxText)
+	note := &state.Note{About: about, What: what, On: from.String(), Err: uint8(errs.ClassOf(why)), Why: cut(errs.Line(why), state.MaxText)}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), noteLimit)
 	defer cancel()
-	if _, err := n.record.do(ctx, record.Command{Note: note}); err != nil {
+	if _, err := n.record.do(ctx, state.Command{Note: note}); err != nil {
 		n.cfg.Log.Warn("a refusal is not in the audit", "what", what, "from", from.String(), "err", err)
 	}
 	return why
@@ -202,8 +202,8 @@ func (n *Node) refused(ctx context.Context, about principal.Principal, what stri
 
 // refusedHere tells the audit what the control API has refused to a local process.
 // The audit is written by nodes that store; on others nobody would believe it.
-func (n *Node) refusedHere(who control.Cred, method string, why error) {
-	if n.disk.Role == record.RoleStore {
-		go n.refused(context.Background(), principal.Principal{Node: n.id, UID: n.people.Map().ToTree.Of(people.User, n.localUID(who))}, path.Base(method), n.id, why)
+func (n *Node) refusedHere(who socket.Cred, method string, why error) {
+	if n.disk.Role == state.RoleStore {
+		go n.refused(context.Background(), principal.Principal{Node: n.id, UID: n.people.Map().ToTree.Of(idmap.User, n.localUID(who))}, path.Base(method), n.id, why)
 	}
 }

@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 func TestKnocks(t *testing.T) {
@@ -57,7 +57,7 @@ func TestKnocks(t *testing.T) {
 		t.Error(err)
 	}
 	now = now.Add(time.Hour)
-	if settle, err := k.propose(3, record.MaxCommand, now); err != nil { // costs all there is, and no more
+	if settle, err := k.propose(3, state.MaxCommand, now); err != nil { // costs all there is, and no more
 		t.Error(err)
 	} else {
 		settle(false)
@@ -112,12 +112,12 @@ func TestLoudClient(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	loud, _, _ := join(t, ctx, n1, record.RoleClient)
-	other, _, _ := join(t, ctx, n1, record.RoleClient)
+	loud, _, _ := join(t, ctx, n1, state.RoleClient)
+	other, _, _ := join(t, ctx, n1, state.RoleClient)
 	settled(t, n1, 3)
 	propose := func(n *Node, seq uint64) error {
-		c := record.Command{Client: 7, Seq: seq, Acked: seq, Who: principal.Of(n.id), Now: 1 << 62, GrantJobs: uint32(seq)}
-		var res record.Result
+		c := state.Command{Client: 7, Seq: seq, Acked: seq, Who: principal.Of(n.id), Now: 1 << 62, GrantJobs: uint32(seq)}
+		var res state.Result
 		if _, err := n.ep.Call(ctx, n1.id, methodForward, rawItem(wire.MustMarshal(c)), nil, &res); err != nil {
 			return err
 		}

@@ -9,13 +9,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/agent"
 )
 
 // errLeft ends a node that has left.
@@ -142,7 +141,7 @@ func (n *Node) Leave(ctx context.Context, progress func(string)) error {
 
 func (n *Node) leave(ctx context.Context, say func(string)) error {
 	n.shed(ctx, say)
-	if err := n.setState(ctx, record.Leaving); err != nil {
+	if err := n.setState(ctx, state.Leaving); err != nil {
 		if ctx.Err() != nil { // it may have been done
 			return n.stay(ctx, interrupted("to be heard"))
 		}
@@ -209,7 +208,7 @@ func interrupted(why string) error {
 func (n *Node) stay(ctx context.Context, why error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stateLimit)
 	defer cancel()
-	if err := n.setState(ctx, record.Active); err != nil {
+	if err := n.setState(ctx, state.Active); err != nil {
 		return errs.E(errs.ClassOf(err), "stay in the cluster", n.id.String(), "it may be marked as leaving yet: %w", err)
 	}
 	n.unseated.Store(nil)
@@ -242,7 +241,7 @@ func (n *Node) Remove(ctx context.Context, p ids.Node, force bool) error {
 		if m.State.Belongs() && needed && live*2 <= len(st.Voters) {
 			lost := []ids.Node{p}
 			for _, o := range n.current() {
-				if o.Role != record.RoleClient && !n.alive(o.ID) {
+				if o.Role != state.RoleClient && !n.alive(o.ID) {
 					lost = append(lost, o.ID)
 				}
 			}
@@ -250,14 +249,14 @@ func (n *Node) Remove(ctx context.Context, p ids.Node, force bool) error {
 				WithRemedy("start the missing nodes; or, if they are lost permanently and stay off: %s", recoverCommand(lost))
 		}
 	}
-	_, err := n.tell(ctx, record.Command{UpdateMember: &record.UpdateMember{Node: p, State: record.Removed}})
+	_, err := n.tell(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: p, State: state.Removed}})
 	return err
 }
 
 // askAtTheDoor asks, as a machine without a certificate, whether this node is a
 // member; class Unauthorized: it is none; Stale: it has left.
 func (n *Node) askAtTheDoor(ctx context.Context, doors []string) error {
-	csr, err := identity.Load(n.cfg.FS, n.cfg.path(fileCSR))
+	csr, err := pki.Load(n.cfg.FS, n.cfg.path(fileCSR))
 	if err == nil {
 		_, err = n.renewAtTheDoor(ctx, csr, doors)
 	}
@@ -265,8 +264,8 @@ func (n *Node) askAtTheDoor(ctx context.Context, doors []string) error {
 }
 
 // setState tells the record of this node's own state.
-func (n *Node) setState(ctx context.Context, s record.State) error {
-	_, err := n.record.do(ctx, record.Command{UpdateMember: &record.UpdateMember{Node: n.id, State: s}})
+func (n *Node) setState(ctx context.Context, s state.State) error {
+	_, err := n.record.do(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: n.id, State: s}})
 	return err
 }
 
@@ -274,7 +273,7 @@ func (n *Node) setState(ctx context.Context, s record.State) error {
 // where it notes how far the others must have come, the first time that the groups
 // are without it.
 func (n *Node) holding(ctx context.Context, due *map[ids.Group]uint64) (string, error) {
-	if n.disk.Role == record.RoleClient {
+	if n.disk.Role == state.RoleClient {
 		return "", nil
 	}
 	leaders, selves, err := n.configs(ctx)
@@ -288,7 +287,7 @@ func (n *Node) holding(ctx context.Context, due *map[ids.Group]uint64) (string, 
 			return fmt.Sprintf("until others have its place in group %d", g.Group), nil
 		}
 	}
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return "", nil
 	}
 	// From here on this node takes no blocks, and who is refused asks the voters that
@@ -353,7 +352,7 @@ func (g *GroupStatus) seats(p ids.Node) bool {
 // too. Its own replica may never hear of any of it.
 func (n *Node) settleSeat(ctx context.Context) {
 	was := n.unseated.Load()
-	if n.disk.Role != record.RoleStore || was == nil && (*n.known.Load())[n.id].State != record.Leaving || n.departing.underway() {
+	if n.disk.Role != state.RoleStore || was == nil && (*n.known.Load())[n.id].State != state.Leaving || n.departing.underway() {
 		return
 	}
 	leaders, _, err := n.configs(ctx)
@@ -396,7 +395,7 @@ func (n *Node) missing(leaders map[ids.Group]GroupStatus, selves map[ids.Node]Se
 			return fmt.Sprintf("for %v to have every file (it lacks %d entries)", v, lacks)
 		case !s.Whole && s.Missing == 0:
 			return fmt.Sprintf("for %v to see which blocks it is to have now", v)
-		case !s.Whole && s.Free < volume.MaxBlock:
+		case !s.Whole && s.Free < ids.MaxBlock:
 			return fmt.Sprintf("for %v to have every block (%d are missing), and its disk is full: this ends only when there is room (unum df); Ctrl-C, and this node stays", v, s.Missing)
 		case !s.Whole:
 			return fmt.Sprintf("for %v to have every block (%d are missing)", v, s.Missing)
@@ -452,7 +451,7 @@ func (n *Node) farewell(ctx context.Context) error {
 	}
 	sctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stateLimit)
 	defer cancel()
-	err := n.setState(sctx, record.Left)
+	err := n.setState(sctx, state.Left)
 	if errs.Has(err, errs.Unauthorized) && errs.Has(n.askAtTheDoor(sctx, n.doors()), errs.Stale) {
 		err = nil // it was heard, and the answer was lost
 	}
@@ -487,7 +486,7 @@ func (c *Config) forget() error {
 // node's again.
 func (c *Config) sweep() error {
 	var failed error
-	for _, p := range []string{dirBlocks, dirIdentity, dirGroups, dirLogins, fileBallast, fileFollowed, proc.CopiesDir} {
+	for _, p := range []string{dirBlocks, dirIdentity, dirGroups, dirLogins, fileBallast, fileFollowed, agent.CopiesDir} {
 		failed = errors.Join(failed, c.FS.RemoveAll(c.path(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(c.FS, c.Dir)); failed != nil {

@@ -12,26 +12,26 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/block"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/placement"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/segment"
-	"github.com/unum-os/unum/internal/vice"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/placement"
+	"github.com/unum-os/unum/internal/store/segment"
 )
 
 // hurt damages the authority's key of the node in cfg.Dir.
 func hurt(t *testing.T, cfg Config, how string) {
 	t.Helper()
-	b, err := identity.Load(disk.Real, cfg.path(fileCAKey))
+	b, err := pki.Load(disk.Real, cfg.path(fileCAKey))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,13 +39,13 @@ func hurt(t *testing.T, cfg Config, how string) {
 	case "cut":
 		b = b[:len(b)/2]
 	case "another's": // a whole key, of another cluster
-		ca, err := identity.NewCA("elsewhere")
+		ca, err := pki.NewCA("elsewhere")
 		if err != nil {
 			t.Fatal(err)
 		}
 		b = ca.KeyPEM()
 	}
-	if err := identity.Save(disk.Real, cfg.path(fileCAKey), b); err != nil {
+	if err := pki.Save(disk.Real, cfg.path(fileCAKey), b); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -57,7 +57,7 @@ func TestDamagedAuthority(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, cfg1 := founded(t)
-	whole, err := identity.Load(disk.Real, cfg1.path(fileCAKey))
+	whole, err := pki.Load(disk.Real, cfg1.path(fileCAKey))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,16 +76,16 @@ func TestDamagedAuthority(t *testing.T) {
 			c := find(n1.conditions(), health.NoAuthority, "n1")
 			return c != nil && strings.Contains(c.Text, "no other storing node")
 		})
-		if err := identity.Save(disk.Real, cfg1.path(fileCAKey), whole); err != nil {
+		if err := pki.Save(disk.Real, cfg1.path(fileCAKey), whole); err != nil {
 			t.Fatal(err)
 		}
 		await(t, how+": health says no more", func() bool { return find(n1.conditions(), health.NoAuthority, "n1") == nil })
 	}
 
-	_, cfg2, _ := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2)
+	_, cfg2, _ := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2)
 	same := func(cfg Config) bool {
-		b, err := identity.Load(disk.Real, cfg.path(fileCAKey))
+		b, err := pki.Load(disk.Real, cfg.path(fileCAKey))
 		return err == nil && string(b) == string(whole)
 	}
 	await(t, "n2 holds the key", func() bool { return same(cfg2) })
@@ -103,8 +103,8 @@ func TestSignerStays(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, cfg1 := founded(t)
-	n2, cfg2, _ := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2)
+	n2, cfg2, _ := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2)
 	settled(t, n2, 2)
 	await(t, "n2 holds the key", func() bool { return holdsAuthority(cfg2) })
 	if err := os.Remove(cfg2.path(fileCAKey)); err != nil { // and it can put no other there
@@ -141,8 +141,8 @@ func TestSignerStays(t *testing.T) {
 	if err := <-left; err != nil {
 		t.Fatal(err)
 	}
-	await(t, "n1 has left", func() bool { return (*n2.known.Load())[1].State == record.Left })
-	voters(t, n2, 2)
+	await(t, "n1 has left", func() bool { return (*n2.known.Load())[1].State == state.Left })
+	awaitVoters(t, n2, 2)
 	if _, err := n2.authority(); err != nil { // it asked one that voted no more
 		t.Error(err)
 	}
@@ -245,8 +245,8 @@ func TestNothingIsLeftBehind(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	_, cfg2, stop2 := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2)
+	_, cfg2, stop2 := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2)
 	settled(t, n1, 2)
 	stop2()
 
@@ -255,7 +255,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 		t.Fatal(err)
 	}
 	n2.lastLimit = 100 * time.Millisecond
-	n2.jobs.out = proc.NewOutbox(func(context.Context, []proc.JobRecord) error {
+	n2.jobs.out = agent.NewOutbox(func(context.Context, []agent.JobRecord) error {
 		return errs.E(errs.Unavailable, "", "", "nobody listens")
 	}, n2.part("jobs"))
 	rctx, stop := context.WithCancelCause(ctx)
@@ -263,7 +263,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 	parts := slices.DeleteFunc(n2.parts(), func(p part) bool { return p.name == "tree" || p.name == "manager" })
 	ended := make(chan error, 1)
 	go func() { ended <- n2.run(rctx, stop, parts) }()
-	n2.jobs.Put(proc.JobRecord{Job: 7, Incarnation: 1, Home: 2, Node: 2, State: proc.Exited})
+	n2.jobs.Put(agent.JobRecord{Job: 7, Incarnation: 1, Home: 2, Node: 2, State: agent.Exited})
 	if err := n2.Leave(ctx, func(string) {}); err != nil {
 		t.Fatal(err)
 	}
@@ -273,14 +273,14 @@ func TestNothingIsLeftBehind(t *testing.T) {
 	if _, err := os.Stat(cfg2.path(fileNode)); err != nil {
 		t.Fatal(err)
 	}
-	if m := (*n1.known.Load())[2]; m.State != record.Leaving {
+	if m := (*n1.known.Load())[2]; m.State != state.Leaving {
 		t.Fatalf("n2 is %v", m.State)
 	}
 	n2, _ = start(t, cfg2)
 	if err := n2.Leave(ctx, func(string) {}); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "n2 has left", func() bool { return (*n1.known.Load())[2].State == record.Left })
+	await(t, "n2 has left", func() bool { return (*n1.known.Load())[2].State == state.Left })
 	await(t, "its directory is no node's", func() bool {
 		_, err := os.Stat(cfg2.path(fileNone))
 		return err == nil
@@ -310,8 +310,8 @@ func TestWhoAdministers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	c, _, _ := join(t, ctx, n1, record.RoleClient)
-	_, _, stop3 := join(t, ctx, n1, record.RoleClient)
+	c, _, _ := join(t, ctx, n1, state.RoleClient)
+	_, _, stop3 := join(t, ctx, n1, state.RoleClient)
 	for _, n := range []*Node{n1, c} {
 		settled(t, n, 3)
 	}
@@ -319,9 +319,9 @@ func TestWhoAdministers(t *testing.T) {
 	await(t, "n3 is gone", func() bool { return !n1.alive(3) && !c.alive(3) })
 	root := principal.Principal{Node: n1.id}
 	v := principal.NewInvite()
-	for _, cmd := range []record.Command{
-		{PutUser: &record.User{Name: "boss", UID: 2000, GID: 2000, Admin: true}},
-		{AddLogin: &record.LoginToken{ID: v.ID(), User: "boss", Expires: n1.cfg.Clock.Wall().Add(time.Hour).UnixNano()}},
+	for _, cmd := range []state.Command{
+		{PutUser: &state.User{Name: "boss", UID: 2000, GID: 2000, Admin: true}},
+		{AddLogin: &state.LoginToken{ID: v.ID(), User: "boss", Expires: n1.cfg.Clock.Wall().Add(time.Hour).UnixNano()}},
 	} {
 		cmd.Who = root
 		if _, err := n1.record.do(ctx, cmd); err != nil {
@@ -368,11 +368,11 @@ func TestLocalRefusalsAreInTheAudit(t *testing.T) {
 	if _, err := n.read(ctx, readRequest{Who: who, Audit: &pageQuery{}}, nil); !errs.Has(err, errs.Permission) {
 		t.Errorf("reading the audit: %v", err)
 	}
-	n.calls.Refused(control.Cred{UID: 1000}, api.Node_Token_FullMethodName, errs.E(errs.Permission, "", "", "only root may do this"))
+	n.calls.Refused(socket.Cred{UID: 1000}, api.Node_Token_FullMethodName, errs.E(errs.Permission, "", "", "only root may do this"))
 	for _, what := range []string{"read", "Token"} {
 		await(t, what+" is in the audit", func() bool {
 			es, err := n.record.view().Audit(0, 1<<20)
-			return err == nil && slices.ContainsFunc(es, func(e record.Audit) bool {
+			return err == nil && slices.ContainsFunc(es, func(e state.Audit) bool {
 				return e.Who == who && e.What == what && e.Err == uint8(errs.Permission)
 			})
 		})
@@ -392,22 +392,22 @@ func TestRemovalByForce(t *testing.T) {
 	}
 	n1, _ := start(t, cfg1, func(n *Node) { n.began = n.began.Add(-2 * settling) })
 	settled(t, n1, 1)
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2)
 	settled(t, n1, 2)
 	if err := n1.Remove(asRoot(ctx, n1), 2, true); !errs.Has(err, errs.NoQuorum) {
 		t.Fatalf("one of two: %v", err)
 	}
-	n3, _, _ := join(t, ctx, n1, record.RoleStore)
+	n3, _, _ := join(t, ctx, n1, state.RoleStore)
 	for _, n := range []*Node{n1, n2, n3} {
 		settled(t, n, 3)
-		voters(t, n, 1, 2, 3)
+		awaitVoters(t, n, 1, 2, 3)
 	}
 	id, err := n3.jobs.NewID(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n3.record.do(ctx, record.Command{PutJobs: []record.Job{{ID: id, Incarnation: 1, Home: 3, Node: 3, State: record.JobRunning, Detached: true, Argv: [][]byte{[]byte("x")}}}}); err != nil {
+	if _, err := n3.record.do(ctx, state.Command{PutJobs: []state.Job{{ID: id, Incarnation: 1, Home: 3, Node: 3, State: state.JobRunning, Detached: true, Argv: [][]byte{[]byte("x")}}}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := n1.Remove(asRoot(ctx, n1), 3, true); err != nil {
@@ -415,12 +415,12 @@ func TestRemovalByForce(t *testing.T) {
 	}
 	await(t, "its job is lost", func() bool {
 		j, err := n1.record.view().Job(id)
-		return err == nil && j.State == record.JobLost
+		return err == nil && j.State == state.JobLost
 	})
 	if _, err := n1.believe(ctx, 3, principal.Of(3), nil, "propose"); !errs.Has(err, errs.Unauthorized) {
 		t.Errorf("it is believed: %v", err)
 	}
-	voters(t, n1, 1, 2)
+	awaitVoters(t, n1, 1, 2)
 	await(t, "it knows that it is out", func() bool {
 		c := find(n3.conditions(), health.Removed, "n3")
 		return c != nil && strings.Contains(c.Text, "removed from the cluster")
@@ -433,10 +433,10 @@ func TestKeyOfASpare(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	c, _, _ := join(t, ctx, n1, record.RoleStore)
-	join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2, 3)
-	n4, cfg4, _ := join(t, ctx, n1, record.RoleStore)
+	c, _, _ := join(t, ctx, n1, state.RoleStore)
+	join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3)
+	n4, cfg4, _ := join(t, ctx, n1, state.RoleStore)
 	settled(t, n4, 4)
 	settled(t, c, 4)
 	await(t, "n4 believes the others to be alive", func() bool { return n4.alive(1) })
@@ -485,7 +485,7 @@ func TestKeyIsForTheRecord(t *testing.T) {
 	if err := os.Rename(cfg1.path("away"), cfg1.path(fileCAKey)); err != nil {
 		t.Fatal(err)
 	}
-	voters(t, n1, 1, 2)
+	awaitVoters(t, n1, 1, 2)
 }
 
 // Who asks a node to leave hears how the attempt ended that he waited for, also
@@ -556,9 +556,9 @@ func TestLastWordIsNotAnswered(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	c, cfg, stop := join(t, ctx, n1, record.RoleClient)
+	c, cfg, stop := join(t, ctx, n1, state.RoleClient)
 	settled(t, c, 2)
-	for _, s := range []record.State{record.Leaving, record.Left} {
+	for _, s := range []state.State{state.Leaving, state.Left} {
 		if err := c.setState(ctx, s); err != nil {
 			t.Fatal(err)
 		}
@@ -599,16 +599,16 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
-	n3, _, _ := join(t, ctx, n1, record.RoleStore)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	n3, _, _ := join(t, ctx, n1, state.RoleStore)
 	for _, n := range []*Node{n1, n2, n3} {
-		voters(t, n, 1, 2, 3)
+		awaitVoters(t, n, 1, 2, 3)
 	}
 	old := heldUp(n1)
 	if _, err := old.Put(ctx, 0, []byte("before")); err != nil {
 		t.Fatal(err)
 	}
-	if err := n3.setState(ctx, record.Leaving); err != nil {
+	if err := n3.setState(ctx, state.Leaving); err != nil {
 		t.Fatal(err)
 	}
 	var due map[ids.Group]uint64
@@ -640,8 +640,8 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 	if err := first.root.TransferLeadership(ctx, next.id); err != nil {
 		t.Fatal(err)
 	}
-	var r vice.WhereReply
-	if _, err := n3.ep.Call(ctx, 3, vice.MethodWhere, vice.Caller{Group: ids.RootGroup}, nil, &r); err != nil || r.Leader == first.id {
+	var r server.WhereReply
+	if _, err := n3.ep.Call(ctx, 3, server.MethodWhere, server.Caller{Group: ids.RootGroup}, nil, &r); err != nil || r.Leader == first.id {
 		t.Errorf("it believes that %v leads still (%v)", r.Leader, err)
 	}
 	put(t, ctx, n3, 0, "f", "one")
@@ -651,7 +651,7 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 	if _, err := old.Put(ctx, 0, []byte("it stays")); err != nil {
 		t.Error(err)
 	}
-	voters(t, n3, 1, 2, 3)
+	awaitVoters(t, n3, 1, 2, 3)
 }
 
 // A leaving that no majority has heard of in time does not take effect when there is
@@ -673,8 +673,8 @@ func leaveInVain(t *testing.T) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	_, cfg2, stop2 := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2)
+	_, cfg2, stop2 := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2)
 	settled(t, n1, 2)
 	before, err := n1.memberList()
 	if err != nil {
@@ -701,7 +701,7 @@ func leaveInVain(t *testing.T) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if m := after.Members[0]; m.State != record.Active {
+	if m := after.Members[0]; m.State != state.Active {
 		t.Errorf("n1 is %v", m.State)
 	}
 	return after.Revision >= before.Revision+2
@@ -715,13 +715,13 @@ func TestLeaverIsSettled(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
-	n3, cfg3, stop3 := join(t, ctx, n1, record.RoleStore)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	n3, cfg3, stop3 := join(t, ctx, n1, state.RoleStore)
 	for _, n := range []*Node{n1, n2, n3} {
-		voters(t, n, 1, 2, 3)
+		awaitVoters(t, n, 1, 2, 3)
 	}
 	old := heldUp(n1)
-	if err := n3.setState(ctx, record.Leaving); err != nil {
+	if err := n3.setState(ctx, state.Leaving); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "it finds out that others have its place", func() bool {
@@ -741,7 +741,7 @@ func TestLeaverIsSettled(t *testing.T) {
 	}
 	await(t, "it hears of the others", func() bool { return n3.alive(1) && n1.alive(3) })
 	refuses(t, ctx, old, n3, "started anew")
-	if err := n3.setState(ctx, record.Active); err != nil { // as when it is done after stay has given up
+	if err := n3.setState(ctx, state.Active); err != nil { // as when it is done after stay has given up
 		t.Fatal(err)
 	}
 	await(t, "it takes blocks", func() bool {
@@ -750,7 +750,7 @@ func TestLeaverIsSettled(t *testing.T) {
 		_, err := old.Put(short, 0, []byte("it stays"))
 		return err == nil
 	})
-	voters(t, n3, 1, 2, 3)
+	awaitVoters(t, n3, 1, 2, 3)
 	if got := n3.storing(); !slices.Equal(got, []ids.Node{1, 2, 3}) {
 		t.Errorf("it believes that %v store", got)
 	}

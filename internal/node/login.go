@@ -11,14 +11,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // How users of a client node prove who they are: an invitation, spent once, gives
@@ -95,7 +95,7 @@ func (l *logins) all() map[uint32]*login {
 }
 
 // localUID is the uid of a local process; whoever runs the daemon is its root.
-func (n *Node) localUID(c control.Cred) uint32 {
+func (n *Node) localUID(c socket.Cred) uint32 {
 	if int(c.UID) == os.Geteuid() {
 		return 0
 	}
@@ -120,7 +120,7 @@ func (n *Node) loadLogins() error {
 		if err != nil {
 			continue // half written
 		}
-		p, err := identity.Load(n.cfg.FS, n.loginPath(uint32(uid)))
+		p, err := pki.Load(n.cfg.FS, n.loginPath(uint32(uid)))
 		if err != nil {
 			return err
 		}
@@ -150,7 +150,7 @@ func (n *Node) acceptLogin(uid uint32, p principal.Proof, was *login) (*login, e
 	if err := n.cfg.FS.MkdirAll(n.cfg.path(dirLogins), 0o700); err != nil {
 		return nil, errs.Wrap(err, "keep login", n.cfg.path(dirLogins))
 	}
-	if err := identity.Save(n.cfg.FS, n.loginPath(uid), p); err != nil {
+	if err := pki.Save(n.cfg.FS, n.loginPath(uid), p); err != nil {
 		return nil, err
 	}
 	l := &login{proof: p, cred: c}
@@ -179,7 +179,7 @@ func (n *Node) login(ctx context.Context, uid uint32, text string) (*login, erro
 	if err != nil {
 		return nil, err
 	}
-	if n.disk.Role != record.RoleClient {
+	if n.disk.Role != state.RoleClient {
 		return nil, errs.E(errs.Invalid, "log in", n.id.String(), "it is a %s node: its users need not log in", n.disk.Role)
 	}
 	p, err := n.askSigner(ctx, methodLogin, loginRequest{v}, nil)
@@ -275,7 +275,7 @@ func (n *Node) serveLogin(ctx context.Context, from ids.Node, req, _ []byte) (an
 		return nil, nil, err
 	}
 	now := n.cfg.Clock.Wall()
-	res, err := n.record.do(ctx, record.Command{Login: &record.Login{ID: q.Secret.ID(), Node: from, Now: now.UnixNano()}})
+	res, err := n.record.do(ctx, state.Command{Login: &state.Login{ID: q.Secret.ID(), Node: from, Now: now.UnixNano()}})
 	settle(res != nil && res.Denied() || err != nil && ctx.Err() != nil)
 	if err != nil {
 		return nil, nil, err // it is in the audit already
@@ -291,7 +291,7 @@ func (n *Node) serveLogin(ctx context.Context, from ids.Node, req, _ []byte) (an
 
 // invitation looks whether there is one, and not spent by another node: whoever
 // guesses gets no proposal.
-func (n *Node) invitation(ctx context.Context, id record.LoginID, from ids.Node) error {
+func (n *Node) invitation(ctx context.Context, id state.LoginID, from ids.Node) error {
 	if _, err := n.rec.ReadIndex(ctx); err != nil {
 		return err
 	}

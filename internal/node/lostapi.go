@@ -9,13 +9,13 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/lost"
-	"github.com/unum-os/unum/internal/people"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // fateLimit bounds the question what the volume has now of a file that changes
@@ -29,14 +29,14 @@ type lostAPI struct {
 }
 
 // mayRead says who may see and drop what is set aside: root, and who owns it.
-func mayRead(who control.Cred, owner uint32) bool {
+func mayRead(who socket.Cred, owner uint32) bool {
 	return who.Root() || who.UID == owner || slices.Contains(who.Also, owner)
 }
 
-func (a *lostAPI) find(ctx context.Context, id uint64) (lost.Rest, error) {
+func (a *lostAPI) find(ctx context.Context, id uint64) (lostfound.Rest, error) {
 	r, err := a.n.lost.Get(id)
 	if err == nil && !mayRead(api.Peer(ctx), r.Owner) {
-		err = errs.E(errs.Permission, "find lost changes", fmt.Sprint(id), "they are of files of uid %d", a.n.localID(people.User, r.Owner)).WithRemedy("ask as that user, or as root")
+		err = errs.E(errs.Permission, "find lost changes", fmt.Sprint(id), "they are of files of uid %d", a.n.localID(idmap.User, r.Owner)).WithRemedy("ask as that user, or as root")
 	}
 	return r, err
 }
@@ -45,7 +45,7 @@ func (a *lostAPI) List(ctx context.Context, _ *api.ListLostRequest) (*api.ListLo
 	out := &api.ListLostResponse{}
 	for _, r := range a.n.lost.List() {
 		if mayRead(api.Peer(ctx), r.Owner) {
-			out.Rests = append(out.Rests, &api.LostRest{Id: r.ID, Time: timestamppb.New(time.Unix(0, r.Time)), Owner: a.n.localID(people.User, r.Owner),
+			out.Rests = append(out.Rests, &api.LostRest{Id: r.ID, Time: timestamppb.New(time.Unix(0, r.Time)), Owner: a.n.localID(idmap.User, r.Owner),
 				Files: int64(r.Files), Bytes: r.Bytes, Why: api.Text(r.Why), Part: r.Part, Held: r.Held})
 		}
 	}
@@ -65,11 +65,11 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 		return err
 	}
 	ask := true
-	send := func(e volume.Extent, data []byte) error {
+	send := func(e meta.Extent, data []byte) error {
 		return out.Send(&api.ReadLostResponse{Offset: e.Off, Length: uint64(e.Len), Data: data})
 	}
-	var base *venus.LostBase // of the current file
-	piece := func(e volume.Extent, changed bool) error {
+	var base *client.LostBase // of the current file
+	piece := func(e meta.Extent, changed bool) error {
 		switch {
 		case req.Content && changed:
 			return send(e, e.Data)
@@ -80,10 +80,10 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 		}
 		return nil
 	}
-	return a.n.lost.Read(req.Id, lost.Visitor{Piece: piece, File: func(f lost.File) error {
-		base = &venus.LostBase{File: f, Get: a.n.blocks.Get, Committed: a.n.venus.Committed}
+	return a.n.lost.Read(req.Id, lostfound.Visitor{Piece: piece, File: func(f lostfound.File) error {
+		base = &client.LostBase{File: f, Get: a.n.blocks.Get, Committed: a.n.venus.Committed}
 		at := &f.Attr
-		x := &api.LostFile{Path: []byte(f.Path), Inode: uint64(at.Ino), Size: at.Size, Mode: at.Mode, Uid: a.n.localID(people.User, at.Uid), Gid: a.n.localID(people.Group, at.Gid),
+		x := &api.LostFile{Path: []byte(f.Path), Inode: uint64(at.Ino), Size: at.Size, Mode: at.Mode, Uid: a.n.localID(idmap.User, at.Uid), Gid: a.n.localID(idmap.Group, at.Gid),
 			Atime: timestamppb.New(time.Unix(0, at.Atime)), Mtime: timestamppb.New(time.Unix(0, at.Mtime)), Attributes: !f.Content}
 		if ask {
 			fctx, cancel := context.WithTimeout(ctx, fateLimit)
@@ -91,7 +91,7 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 			cancel()
 			x.Fate, ask = string(fate), err == nil
 		}
-		var es []volume.Extent
+		var es []meta.Extent
 		if req.Content && f.Content && !f.Known {
 			var ok bool
 			var err error

@@ -8,15 +8,15 @@ import (
 	"errors"
 	"net"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // Found makes this machine the first node of a new cluster. Until it returns nil
@@ -57,15 +57,15 @@ func Found(cfg Config) (err error) {
 	rand.Read(id[:])
 	rand.Read(key[:])
 	cluster := hex.EncodeToString(id[:])
-	ca, err := identity.NewCAAt(cluster, cfg.Clock.Wall())
+	ca, err := pki.NewCAAt(cluster, cfg.Clock.Wall())
 	if err != nil {
 		return err
 	}
-	nodeKey, csr, err := identity.NewRequest()
+	nodeKey, csr, err := pki.NewRequest()
 	if err != nil {
 		return err
 	}
-	cert, err := ca.Sign(csr, 1, identity.RoleStore, cfg.Clock.Wall())
+	cert, err := ca.Sign(csr, 1, pki.RoleStore, cfg.Clock.Wall())
 	if err != nil {
 		return err
 	}
@@ -73,11 +73,11 @@ func Found(cfg Config) (err error) {
 		name string
 		data []byte
 	}{{fileCA, ca.CertPEM()}, {fileCAKey, ca.KeyPEM()}, {fileKey, nodeKey}, {fileCSR, csr}, {fileCert, cert}, {fileVolume, encodeKey(key)}} {
-		if err := identity.Save(cfg.FS, cfg.path(f.name), f.data); err != nil {
+		if err := pki.Save(cfg.FS, cfg.path(f.name), f.data); err != nil {
 			return err
 		}
 	}
-	host, err := group.New(group.Config{Self: 1, Dir: cfg.path(dirGroups), Transport: noTransport{}, Log: cfg.Log, FS: cfg.FS})
+	host, err := multiraft.New(multiraft.Config{Self: 1, Dir: cfg.path(dirGroups), Transport: noTransport{}, Log: cfg.Log, FS: cfg.FS})
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func Found(cfg Config) (err error) {
 	if err := host.Close(); err != nil {
 		return err
 	}
-	return cfg.saveFile(nodeFile{Cluster: cluster, Node: 1, Role: record.RoleStore, Addr: addr, AddrFound: cfg.findsAddr(), Founding: true})
+	return cfg.saveFile(nodeFile{Cluster: cluster, Node: 1, Role: state.RoleStore, Addr: addr, AddrFound: cfg.findsAddr(), Founding: true})
 }
 
 // joinRequest is what a machine that wants to become a node says; or, with Renew,
@@ -100,7 +100,7 @@ type joinRequest struct {
 	CSR      []byte            `cbor:"2,keyasint"`
 	Hostname string            `cbor:"3,keyasint"`
 	Addr     string            `cbor:"4,keyasint"`
-	Role     record.Role       `cbor:"5,keyasint,omitempty"` // 0: the token's
+	Role     state.Role        `cbor:"5,keyasint,omitempty"` // 0: the token's
 	Labels   map[string]string `cbor:"6,keyasint,omitempty"`
 	Renew    ids.Node          `cbor:"7,keyasint,omitempty"` // a new certificate for this node; the key in CSR proves it
 }
@@ -111,7 +111,7 @@ type joinReply struct {
 	Cert      []byte              `cbor:"2,keyasint"`
 	VolumeKey []byte              `cbor:"3,keyasint,omitempty"` // for a node that stores
 	Peers     map[ids.Node]string `cbor:"4,keyasint"`           // those that store
-	Role      record.Role         `cbor:"5,keyasint"`
+	Role      state.Role          `cbor:"5,keyasint"`
 }
 
 // Join makes this machine a node of the cluster whose node listens at addr. It
@@ -119,7 +119,7 @@ type joinReply struct {
 // to do; a token is used up once. A cluster that refuses it (class Unauthorized)
 // leaves cfg.Dir as it was.
 func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
-	tok, err := identity.ParseToken(token)
+	tok, err := pki.ParseToken(token)
 	if err != nil {
 		return err
 	}
@@ -153,21 +153,21 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	// The key is kept before the token is spent: asked again with the same key,
 	// the cluster gives the same node.
-	key, kerr := identity.Load(cfg.FS, cfg.path(fileKey))
-	csr, cerr := identity.Load(cfg.FS, cfg.path(fileCSR))
+	key, kerr := pki.Load(cfg.FS, cfg.path(fileKey))
+	csr, cerr := pki.Load(cfg.FS, cfg.path(fileCSR))
 	if kerr != nil || cerr != nil {
 		defer func() {
 			if errs.Has(err, errs.Unauthorized) {
 				err = errors.Join(err, cfg.withdraw(!there))
 			}
 		}()
-		if key, csr, err = identity.NewRequest(); err != nil {
+		if key, csr, err = pki.NewRequest(); err != nil {
 			return err
 		}
-		if err := identity.Save(cfg.FS, cfg.path(fileKey), key); err != nil {
+		if err := pki.Save(cfg.FS, cfg.path(fileKey), key); err != nil {
 			return err
 		}
-		if err := identity.Save(cfg.FS, cfg.path(fileCSR), csr); err != nil {
+		if err := pki.Save(cfg.FS, cfg.path(fileCSR), csr); err != nil {
 			return err
 		}
 	}
@@ -183,7 +183,7 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 	if err := wire.Unmarshal(b, &r); err != nil {
 		return err
 	}
-	if _, err := identity.NewHolder(trust, r.Cert, key); err != nil {
+	if _, err := pki.NewHolder(trust, r.Cert, key); err != nil {
 		return errs.Wrap(err, "join", addr)
 	}
 	type file struct {
@@ -191,7 +191,7 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 		data []byte
 	}
 	files := []file{{fileCA, trust.CertPEM()}, {fileCert, r.Cert}}
-	if r.Role == record.RoleStore {
+	if r.Role == state.RoleStore {
 		key, err := decodeKey(r.VolumeKey)
 		if err != nil {
 			return errs.Wrap(err, "join", addr)
@@ -199,12 +199,12 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 		files = append(files, file{fileVolume, encodeKey(key)})
 	}
 	for _, f := range files {
-		if err := identity.Save(cfg.FS, cfg.path(f.name), f.data); err != nil {
+		if err := pki.Save(cfg.FS, cfg.path(f.name), f.data); err != nil {
 			return err
 		}
 	}
-	if r.Role != record.RoleClient {
-		if err := joinGroups(cfg, r.Node, r.Role == record.RoleWitness); err != nil {
+	if r.Role != state.RoleClient {
+		if err := joinGroups(cfg, r.Node, r.Role == state.RoleWitness); err != nil {
 			return err
 		}
 	}
@@ -220,7 +220,7 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 
 // joinGroups makes the empty replicas of a node that is to have some.
 func joinGroups(cfg Config, self ids.Node, witness bool) error {
-	host, err := group.New(group.Config{Self: self, Witness: witness, Dir: cfg.path(dirGroups), Transport: noTransport{}, Log: cfg.Log, FS: cfg.FS})
+	host, err := multiraft.New(multiraft.Config{Self: self, Witness: witness, Dir: cfg.path(dirGroups), Transport: noTransport{}, Log: cfg.Log, FS: cfg.FS})
 	if err != nil {
 		return err
 	}
@@ -235,11 +235,11 @@ func joinGroups(cfg Config, self ids.Node, witness bool) error {
 
 // finishFounding writes the cluster's record, once this node leads its group.
 func (n *Node) finishFounding(ctx context.Context) error {
-	csr, err := identity.Load(n.cfg.FS, n.cfg.path(fileCSR))
+	csr, err := pki.Load(n.cfg.FS, n.cfg.path(fileCSR))
 	if err != nil {
 		return err
 	}
-	pub, err := identity.RequestKey(csr)
+	pub, err := pki.RequestKey(csr)
 	if err != nil {
 		return err
 	}
@@ -247,10 +247,10 @@ func (n *Node) finishFounding(ctx context.Context) error {
 	if err != nil || len(id) != 16 {
 		return errs.E(errs.Corrupt, "found", n.cfg.path(fileNode), "cluster id %q", n.disk.Cluster)
 	}
-	init := record.Init{Name: "unum", CACert: n.holder.Trust().CertPEM(),
+	init := state.Init{Name: "unum", CACert: n.holder.Trust().CertPEM(),
 		Hostname: n.cfg.Hostname, Addr: n.disk.addr(), Labels: n.cfg.Labels, Key: sha256.Sum256(pub), Now: n.cfg.Clock.Wall().UnixNano()}
 	copy(init.ClusterID[:], id)
-	if _, err := n.record.do(ctx, record.Command{Init: &init}); err != nil && !errs.Has(err, errs.Exists) {
+	if _, err := n.record.do(ctx, state.Command{Init: &init}); err != nil && !errs.Has(err, errs.Exists) {
 		return err
 	}
 	return n.disk.change(&n.cfg, func(d *nodeFile) { d.Founding = false })
@@ -263,7 +263,7 @@ func (n *Node) serveDoor(ctx context.Context, _ net.Addr, req []byte) ([]byte, e
 	if err := wire.Unmarshal(req, &q); err != nil {
 		return nil, err
 	}
-	if _, err := identity.RequestKey(q.CSR); err != nil {
+	if _, err := pki.RequestKey(q.CSR); err != nil {
 		return nil, err
 	}
 	r, err := n.join(ctx, &q)
@@ -292,7 +292,7 @@ func (n *Node) serveDoor(ctx context.Context, _ net.Addr, req []byte) ([]byte, e
 // join gives a machine with a good token a node id and a certificate. Class
 // Unavailable: this node cannot sign.
 func (n *Node) join(ctx context.Context, q *joinRequest) (*joinReply, error) {
-	pub, err := identity.RequestKey(q.CSR)
+	pub, err := pki.RequestKey(q.CSR)
 	if err != nil {
 		return nil, err
 	}
@@ -310,7 +310,7 @@ func (n *Node) join(ctx context.Context, q *joinRequest) (*joinReply, error) {
 	if q.Addr == "" || plainText(q.Addr) != q.Addr || plainText(q.Hostname) != q.Hostname {
 		return nil, errs.E(errs.Invalid, "join", "", "host name %q, address %q: it needs an address, and both no control characters", q.Hostname, q.Addr)
 	}
-	add := record.AddMember{Token: record.TokenID(identity.SecretID(q.Secret)), Key: sha256.Sum256(pub),
+	add := state.AddMember{Token: state.TokenID(pki.SecretID(q.Secret)), Key: sha256.Sum256(pub),
 		Hostname: q.Hostname, Addr: q.Addr, Role: q.Role, Labels: q.Labels, Now: n.cfg.Clock.Wall().UnixNano()}
 	if given, err := n.record.view().MayJoin(&add); err != nil {
 		if given && errs.Has(err, errs.Unauthorized) { // by somebody who has, or had, a token; whoever guesses writes nothing
@@ -318,7 +318,7 @@ func (n *Node) join(ctx context.Context, q *joinRequest) (*joinReply, error) {
 		}
 		return nil, err
 	}
-	r, err := n.record.do(ctx, record.Command{AddMember: &add})
+	r, err := n.record.do(ctx, state.Command{AddMember: &add})
 	if err != nil {
 		return nil, err
 	}
@@ -332,7 +332,7 @@ func (n *Node) join(ctx context.Context, q *joinRequest) (*joinReply, error) {
 	reply := &joinReply{Node: r.Node, Peers: map[ids.Node]string{}}
 	for _, m := range ms {
 		switch {
-		case m.ID == r.Node && m.State != record.Joining && m.Role != record.RoleClient:
+		case m.ID == r.Node && m.State != state.Joining && m.Role != state.RoleClient:
 			// Who asks again has lost the answer, or all it had. A member with replicas
 			// has promised to keep their logs: with an empty disk it must not be that
 			// member. A client node keeps none, and is admitted before it has its answer.
@@ -340,21 +340,21 @@ func (n *Node) join(ctx context.Context, q *joinRequest) (*joinReply, error) {
 				WithRemedy("remove %s from its data directory there, and join with a new token", dirIdentity)
 		case m.ID == r.Node:
 			reply.Role = m.Role
-		case m.State.Belongs() && m.Role == record.RoleStore:
+		case m.State.Belongs() && m.Role == state.RoleStore:
 			reply.Peers[m.ID] = m.Addr
 		}
 	}
-	if reply.Role == record.RoleStore {
+	if reply.Role == state.RoleStore {
 		reply.VolumeKey = n.volumeKey[:]
 	}
-	reply.Cert, err = ca.Sign(q.CSR, r.Node, identity.Role(reply.Role.String()), n.cfg.Clock.Wall())
+	reply.Cert, err = ca.Sign(q.CSR, r.Node, pki.Role(reply.Role.String()), n.cfg.Clock.Wall())
 	return reply, err
 }
 
 // Joined reports whether the node in cfg.Dir is of the token's cluster. One of another
 // cluster is an error of class Exists.
 func Joined(cfg Config, token string) (bool, error) {
-	tok, err := identity.ParseToken(token)
+	tok, err := pki.ParseToken(token)
 	if err != nil {
 		return false, err
 	}
@@ -364,11 +364,11 @@ func Joined(cfg Config, token string) (bool, error) {
 	if was, err := cfg.has(fileNode); err != nil || !was {
 		return false, err
 	}
-	ca, err := identity.Load(cfg.FS, cfg.path(fileCA))
+	ca, err := pki.Load(cfg.FS, cfg.path(fileCA))
 	if err != nil {
 		return false, errs.Wrap(err, "join", cfg.Dir)
 	}
-	if trust, err := identity.ParseTrust(ca); err == nil && trust.Fingerprint() == tok.Authority {
+	if trust, err := pki.ParseTrust(ca); err == nil && trust.Fingerprint() == tok.Authority {
 		return true, nil
 	}
 	return false, errs.E(errs.Exists, "join", cfg.Dir, "there is a node of another cluster already").

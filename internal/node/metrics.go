@@ -8,9 +8,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/metric"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 var descCondition = prometheus.NewDesc("unum_health_condition", "1 if there is a condition of the code, as in unum status.", []string{"code", "severity"}, nil)
@@ -40,7 +40,7 @@ func (n *Node) collectors() []prometheus.Collector {
 		metric.Gauges("unum_build_info", "1, with the program's revision and the Go release it was built with.", "revision", func(yield func(string, float64)) { yield(revision(), 1) }),
 		metric.Gauge("unum_node_start_timestamp_seconds", "When this node started, Unix time.", func() float64 { return float64(n.began.Unix()) }),
 		metric.Gauge("unum_node_certificate_end_timestamp_seconds", "When this node's certificate ends, Unix time.", func() float64 { return float64(n.holder.NotAfter().Unix()) }),
-		// Here, and not in package control: the light face imports that.
+		// Here, and not in package socket: the light face imports that.
 		metric.Gauge("unum_control_connections", "Connections on the daemon's socket; each command that runs is one.", func() float64 { return float64(n.ctl.Connections()) }),
 		metric.Gauge("unum_node_reserve_bytes", "Bytes kept on the disk for the groups' logs.", func() float64 { have, _ := n.ballast.left(); return float64(have) }),
 		metric.Counters("unum_node_knocks_dropped_total", "What other nodes asked for at this one's door beyond what is borne, by what was dropped: refusals not told to the audit one by one, proposals turned away.", "what", func(yield func(string, float64)) {
@@ -77,7 +77,7 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	if n.host != nil {
 		cs = slices.Concat(cs, n.host.Collectors(), n.members.Collectors())
 	}
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		cs = slices.Concat(cs, n.segs.Collectors(), n.blocks.Collectors(), n.vice.Collectors(), n.venus.Collectors(), n.mount.Collectors(), n.manager.Collectors())
 	}
 	for _, c := range cs {

@@ -17,37 +17,37 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/unum-os/unum/internal/block"
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/gossip"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/direct"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/exportfs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/load"
-	"github.com/unum-os/unum/internal/lost"
-	"github.com/unum-os/unum/internal/member"
-	"github.com/unum-os/unum/internal/metric"
-	"github.com/unum-os/unum/internal/owners"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
-	"github.com/unum-os/unum/internal/sched"
-	"github.com/unum-os/unum/internal/segment"
-	"github.com/unum-os/unum/internal/undo"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/vice"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/hostfs"
+	"github.com/unum-os/unum/internal/fs/idmapfs"
+	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/checkpoint/rollback"
+	"github.com/unum-os/unum/internal/sched/load"
+	"github.com/unum-os/unum/internal/sched/policy"
+	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/segment"
 )
 
 // The service and method of raft traffic.
 const (
 	castRaft   = "raft"
-	streamSnap = group.Service
+	streamSnap = multiraft.Service
 )
 
 // Node is one running node. What follows the members is there on nodes that
@@ -57,17 +57,17 @@ type Node struct {
 	id      ids.Node
 	disk    *remembered
 	lock    io.Closer // of the data directory
-	holder  *identity.Holder
+	holder  *pki.Holder
 	ballast *ballast
 	grace   time.Duration // see the constant; tests shorten it
 
 	ep      *rpc.Endpoint
-	host    *group.Host  // nil on a client node
-	rec     *group.Group // nil on a client node
-	root    *group.Group // nil on a client node
+	host    *multiraft.Host  // nil on a client node
+	rec     *multiraft.Group // nil on a client node
+	root    *multiraft.Group // nil on a client node
 	record  *recordClient
-	members *member.Members // nil on a client node
-	ctl     *control.Server
+	members *gossip.Members // nil on a client node
+	ctl     *socket.Server
 	calls   *api.Server
 
 	volumeKey [32]byte
@@ -75,25 +75,25 @@ type Node struct {
 	jobs      *registry
 	segs      *segment.Store
 	blocks    *block.Client
-	vice      *vice.Servers
-	venus     *venus.Tree
-	direct    *direct.Tree
-	undo      *undo.Tree
+	vice      *server.Servers
+	venus     *client.Tree
+	direct    *inproc.Tree
+	undo      *rollback.Tree
 	seen      sync.Map // of ids.Volume: *spaceSeen
 	counting  turns    // of Usage
-	lost      *lost.Store
+	lost      *lostfound.Store
 	kept      *fusefs.Keep // of the mount, beyond this process
 	mount     *fusefs.Mount
-	exports   *exportfs.Server
-	disks     *exportfs.Tree
-	views     *exportfs.Views
-	people    *owners.Ledger
+	exports   *hostfs.Server
+	disks     *hostfs.Tree
+	views     *hostfs.Views
+	people    *idmapfs.Ledger
 	differing atomic.Pointer[differing]
-	manager   *proc.Manager
-	home      *proc.Home
+	manager   *agent.Manager
+	home      *agent.Home
 	meter     *load.Meter
 	loads     *load.Table
-	told      sched.Load // last, of publish only
+	told      policy.Load // last, of publish only
 	toldAt    clock.Instant
 	processor string // runtime.GOARCH, but in tests
 
@@ -104,33 +104,33 @@ type Node struct {
 	leaderless sync.Map // ids.Group to *leaderless
 	parted     parted
 
-	replicas   atomic.Pointer[[]*group.Group]             // see groups
-	volumes    atomic.Pointer[record.Volumes]             // the record's; set with known
-	known      atomic.Pointer[map[ids.Node]record.Member] // the record's members
-	policy     atomic.Pointer[sched.Policy]               // of placement; set with known
-	drains     atomic.Pointer[[]ids.Node]                 // the nodes that are drained; set with known
-	shutsDown  atomic.Bool                                // this one's machine does: see ShutDown
-	roster     sync.Mutex                                 // over changes of known
-	revision   uint64                                     // of the record at which known is true; by roster
-	behind     sync.Map                                   // string to ids.Node: who was last behind a door
-	moves      sync.Map                                   // ids.Node to string: where it is by the latest news, if the record had another address
-	places     sync.Map                                   // ids.Node to heardPlace
-	missed     sync.Map                                   // ids.Node to time.Time: see misses
-	going      sync.Map                                   // ids.Node to time.Time: when it said that its daemon ends
-	ending     atomic.Bool                                // so does this one
-	shipped    chan struct{}                              // closed when it has put away its last changes
-	strangers  *strangers                                 // that show a good certificate
-	stir       chan struct{}                              // holds one: the steward should look
-	news       chan struct{}                              // holds one: there is a group that this node does not know
-	rung       bell                                       // the record has changed
-	keyFile    keyFile                                    // the authority's
-	outcast    atomic.Pointer[error]                      // what others said when this node asked whether it is a member, if it is none
-	keyless    atomic.Pointer[error]                      // why this voter cannot sign, if it cannot
-	entrusted  atomic.Int64                               // when it was given the authority's key, Unix ns
-	knocks     knocks                                     // on the door, of late
-	logins     logins                                     // of a client node's users
-	heard      atomic.Pointer[[]ids.Node]                 // who is alive, as a client node was told
-	asked      atomic.Uint64                              // how often for the members
+	replicas   atomic.Pointer[[]*multiraft.Group]        // see groups
+	volumes    atomic.Pointer[state.Volumes]             // the record's; set with known
+	known      atomic.Pointer[map[ids.Node]state.Member] // the record's members
+	policy     atomic.Pointer[policy.Policy]             // of placement; set with known
+	drains     atomic.Pointer[[]ids.Node]                // the nodes that are drained; set with known
+	shutsDown  atomic.Bool                               // this one's machine does: see ShutDown
+	roster     sync.Mutex                                // over changes of known
+	revision   uint64                                    // of the record at which known is true; by roster
+	behind     sync.Map                                  // string to ids.Node: who was last behind a door
+	moves      sync.Map                                  // ids.Node to string: where it is by the latest news, if the record had another address
+	places     sync.Map                                  // ids.Node to heardPlace
+	missed     sync.Map                                  // ids.Node to time.Time: see misses
+	going      sync.Map                                  // ids.Node to time.Time: when it said that its daemon ends
+	ending     atomic.Bool                               // so does this one
+	shipped    chan struct{}                             // closed when it has put away its last changes
+	strangers  *strangers                                // that show a good certificate
+	stir       chan struct{}                             // holds one: the steward should look
+	news       chan struct{}                             // holds one: there is a group that this node does not know
+	rung       bell                                      // the record has changed
+	keyFile    keyFile                                   // the authority's
+	outcast    atomic.Pointer[error]                     // what others said when this node asked whether it is a member, if it is none
+	keyless    atomic.Pointer[error]                     // why this voter cannot sign, if it cannot
+	entrusted  atomic.Int64                              // when it was given the authority's key, Unix ns
+	knocks     knocks                                    // on the door, of late
+	logins     logins                                    // of a client node's users
+	heard      atomic.Pointer[[]ids.Node]                // who is alive, as a client node was told
+	asked      atomic.Uint64                             // how often for the members
 	turn       atomic.Uint64
 	mounted    atomic.Bool
 	departing  departing
@@ -173,10 +173,10 @@ func Open(cfg Config) (n *Node, err error) {
 	}
 	n = &Node{cfg: cfg, loads: load.NewTable(), began: time.Now(), grace: grace, lastLimit: lastLimit, stir: make(chan struct{}, 1), shipped: make(chan struct{}), news: make(chan struct{}, 1),
 		processor: runtime.GOARCH, clockEvery: clockEvery, strangers: newStrangers(), counting: make(turns, usageWalks)}
-	n.volumes.Store(&record.Volumes{})
+	n.volumes.Store(&state.Volumes{})
 	n.volumeSets.Store(&[]volumeSet{})
-	n.policy.Store(new(sched.Policy))
-	n.known.Store(&map[ids.Node]record.Member{})
+	n.policy.Store(new(policy.Policy))
+	n.known.Store(&map[ids.Node]state.Member{})
 	var undo []func() error
 	defer func() {
 		if err != nil {
@@ -221,7 +221,7 @@ func Open(cfg Config) (n *Node, err error) {
 		cancel()
 		return ep.Run(ctx)
 	})
-	n.ctl, n.calls = control.New(control.Config{Path: cfg.Socket, Log: n.part("control")}), api.NewServer(0)
+	n.ctl, n.calls = socket.New(socket.Config{Path: cfg.Socket, Log: n.part("control")}), api.NewServer(0)
 	n.ctl.HandleImage()
 	n.ctl.HandleHTTP2(n.calls.Serve)
 	n.calls.Refused = n.refusedHere
@@ -231,18 +231,18 @@ func Open(cfg Config) (n *Node, err error) {
 			return nil, err
 		}
 	}
-	if n.disk.Role != record.RoleClient {
+	if n.disk.Role != state.RoleClient {
 		if err := n.openGroups(&undo); err != nil {
 			return nil, err
 		}
 	}
 	n.record = newRecordClient(n)
-	if n.disk.Role == record.RoleClient {
+	if n.disk.Role == state.RoleClient {
 		if err := n.loadLogins(); err != nil {
 			return nil, err
 		}
 	}
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		if err := n.openStore(&undo); err != nil {
 			return nil, err
 		}
@@ -250,7 +250,7 @@ func Open(cfg Config) (n *Node, err error) {
 	api.RegisterNodeServer(n.calls, &nodeAPI{n: n})
 	api.RegisterRecordServer(n.calls, &recordAPI{n: n})
 	api.RegisterUsersServer(n.calls, &usersAPI{n: n})
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		api.RegisterVolumesServer(n.calls, &volumesAPI{n: n})
 	}
 	n.servePeers()
@@ -269,12 +269,12 @@ func (n *Node) part(name string) *slog.Logger { return n.cfg.Log.With("part", na
 
 // openGroups makes what a node that votes has.
 func (n *Node) openGroups(undo *[]func() error) (err error) {
-	witness := n.disk.Role == record.RoleWitness
-	var recm group.Machine // a witness has none
+	witness := n.disk.Role == state.RoleWitness
+	var recm multiraft.Machine // a witness has none
 	if !witness {
-		recm = &record.Machine{OnChange: func(uint64) { n.refreshMembers(); n.rung.ring() }}
+		recm = &state.Machine{OnChange: func(uint64) { n.refreshMembers(); n.rung.ring() }}
 	}
-	n.host, n.rec, n.root, err = n.cfg.openHost(group.Config{Self: n.id, Dir: n.cfg.path(dirGroups), Transport: transport{n.ep}, Log: n.part("group"),
+	n.host, n.rec, n.root, err = n.cfg.openHost(multiraft.Config{Self: n.id, Dir: n.cfg.path(dirGroups), Transport: transport{n.ep}, Log: n.part("group"),
 		Witness: witness, IsWitness: n.witness, FS: vfs.OnDiskFull(n.cfg.FS, n.ballast.give), Tick: n.cfg.tick, Unknown: func(ids.Group) { poke(n.news) }}, recm, n.volumeMachine(0), n.mayGoAlone)
 	if err != nil {
 		return err
@@ -292,7 +292,7 @@ func (n *Node) openGroups(undo *[]func() error) (err error) {
 	})
 	n.adopt(n.rec)
 	n.adopt(n.root)
-	if n.members, err = member.New(member.Config{Self: n.id, Seeds: n.peers, RPC: n.ep, Log: n.part("member")}); err != nil {
+	if n.members, err = gossip.New(gossip.Config{Self: n.id, Seeds: n.peers, RPC: n.ep, Log: n.part("member")}); err != nil {
 		return err
 	}
 	n.members.OnChange(n.onMember)
@@ -321,41 +321,41 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	// leaders have said (settleSeat, a second later) it takes no blocks: a writer to
 	// whom it matters asks it anew for longer than that, and whatever is written now
 	// needs those same leaders to be named.
-	if m, err := n.record.view().Member(n.id); err == nil && m.State == record.Leaving {
+	if m, err := n.record.view().Member(n.id); err == nil && m.State == state.Leaving {
 		voters := n.root.Status().Voters
 		n.unseated.Store(&voters)
 	}
 	n.ep.Bulk(block.MethodGet) // small questions, large answers
-	n.vice = vice.NewServers(n.id, n.ep, func(p ids.Node) bool {
+	n.vice = server.NewServers(n.id, n.ep, func(p ids.Node) bool {
 		m, known := (*n.known.Load())[p]
 		return known && !m.State.Belongs()
 	}, n.part("vice"))
 	n.vice.FoldAfter = cfg.fold
 	n.serve(n.root)
-	if n.lost, err = lost.Open(cfg.FS, cfg.path(dirLost), n.part("lost")); err != nil {
+	if n.lost, err = lostfound.Open(cfg.FS, cfg.path(dirLost), n.part("lost")); err != nil {
 		return err
 	}
 	if n.kept, err = fusefs.Inherit(cfg.Mount, n.disk.Cluster+" "+n.id.String(), n.part("fusefs")); err != nil {
 		return err
 	}
 	*undo = append(*undo, n.kept.Close)
-	n.venus = venus.NewTree(venus.Config{Self: n.id, Peers: n.ep, Own: n.ownOf, Memory: n.kept.Memory, Lost: n.kept.Lost,
+	n.venus = client.NewTree(client.Config{Self: n.id, Peers: n.ep, Own: n.ownOf, Memory: n.kept.Memory, Lost: n.kept.Lost,
 		Members: n.askFirst, Used: func() uint64 { return n.space(0).used }, Storing: n.canStore, Log: n.part("venus"),
 		SetAside: n.setAside, Evict: func(why string) { n.undo.Lost(); n.manager.Evict(why) }}, n.findVolume)
-	n.direct = direct.New(n.venus)
+	n.direct = inproc.New(n.venus)
 	n.undo = n.newUndo()
-	shelf := &proc.Shelf{Files: n.direct, Undo: n.undo, Mount: cfg.Mount, Settle: n.venus.Settle}
+	shelf := &agent.Shelf{Files: n.direct, Undo: n.undo, Mount: cfg.Mount, Settle: n.venus.Settle}
 	n.borrow()
 	jobs := filepath.Join("unum", n.disk.Cluster[:8]+"-"+n.id.String())
-	n.manager, err = proc.NewManager(proc.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
+	n.manager, err = agent.NewManager(agent.ManagerConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("proc"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: jobs, CgroupParent: cfg.JobsGroup, Accept: n.accept, Drained: func() bool { return n.drained(n.id) }, Socket: cfg.Socket, Secure: n.venus.Secure, Session: n.venus.Until, Gone: n.sessionless, Clock: cfg.Clock,
-		MountState: &proc.MountState{Inherited: n.kept.Inherited(), Died: n.kept.Lost != 0, Up: n.mounted.Load},
+		MountState: &agent.MountState{Inherited: n.kept.Inherited(), Died: n.kept.Lost != 0, Up: n.mounted.Load},
 		Stores:     n.liveStores, Numbers: n.jobs.numbers, Tree: n.venus, Mount: cfg.Mount, Shelf: shelf, Views: n.views, Reach: cfg.holder(), People: jobPeople{n.people}})
 	if err != nil {
 		return err
 	}
 	n.jobs.recorded = n.manager.Recorded
-	n.home = proc.NewHome(proc.HomeConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("home"), Place: n.place,
+	n.home = agent.NewHome(agent.HomeConfig{Self: n.id, RPC: n.ep, Registry: n.jobs, Log: n.part("home"), Place: n.place,
 		Resolve: n.byName, Members: n.running, Host: n.hostname, Explain: explain, Shelf: shelf, Here: n.manager, Clock: cfg.Clock, People: jobPeople{n.people}})
 	if err := n.export(); err != nil {
 		return err
@@ -369,7 +369,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	api.RegisterLostServer(n.calls, &lostAPI{n: n})
 	n.meter = load.New(load.Config{Node: n.id, Dir: cfg.Dir, Share: cfg.Share, Jobs: filepath.Join("/", cfg.JobsGroup, jobs), Log: n.part("load")})
 	n.members.OnBroadcast(wordLoad, func(from ids.Node, b []byte) {
-		var l sched.Load
+		var l policy.Load
 		if err := wire.Unmarshal(b, &l); err != nil || l.Node != from {
 			n.cfg.Log.Warn("malformed load", "from", from.String())
 			return
@@ -381,36 +381,36 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 
 // loadIdentity reads the files of the identity and holds them against each other
 // and against node.json.
-func (c *Config) loadIdentity(d nodeFile) (h *identity.Holder, volumeKey [32]byte, err error) {
+func (c *Config) loadIdentity(d nodeFile) (h *pki.Holder, volumeKey [32]byte, err error) {
 	names := []string{fileCA, fileCert, fileKey, fileCSR}
-	if d.Role == record.RoleStore {
+	if d.Role == state.RoleStore {
 		names = append(names, fileVolume)
 	}
 	files := map[string][]byte{}
 	for _, name := range names {
-		if files[name], err = identity.Load(c.FS, c.path(name)); err != nil {
+		if files[name], err = pki.Load(c.FS, c.path(name)); err != nil {
 			return nil, volumeKey, c.damaged(name, err)
 		}
 	}
-	trust, err := identity.ParseTrust(files[fileCA])
+	trust, err := pki.ParseTrust(files[fileCA])
 	if err != nil {
 		return nil, volumeKey, c.damaged(fileCA, err)
 	}
 	if trust.Cluster() != d.Cluster {
 		return nil, volumeKey, c.foreign(fileCA, "the authority is that of cluster %s, %s says cluster %s", trust.Cluster(), fileNode, d.Cluster)
 	}
-	if h, err = identity.NewHolder(trust, files[fileCert], files[fileKey]); err != nil {
+	if h, err = pki.NewHolder(trust, files[fileCert], files[fileKey]); err != nil {
 		return nil, volumeKey, c.damaged(fileCert, fmt.Errorf("with %s and %s: %w", fileKey, fileCA, err))
 	}
 	if h.Node() != d.Node {
 		return nil, volumeKey, c.foreign(fileCert, "the certificate is that of %v, %s says %v", h.Node(), fileNode, d.Node)
 	}
-	if pub, err := identity.RequestKey(files[fileCSR]); err != nil {
+	if pub, err := pki.RequestKey(files[fileCSR]); err != nil {
 		return nil, volumeKey, c.damaged(fileCSR, errs.E(errs.Corrupt, "", "", "%v", err))
 	} else if !h.Holds(pub) {
 		return nil, volumeKey, c.damaged(fileCSR, errs.E(errs.Corrupt, "", "", "it is for another key"))
 	}
-	if d.Role == record.RoleStore {
+	if d.Role == state.RoleStore {
 		if volumeKey, err = decodeKey(files[fileVolume]); err != nil {
 			return nil, volumeKey, c.damaged(fileVolume, err)
 		}
@@ -431,13 +431,13 @@ func (n *Node) parts() []part {
 		ps = append(ps, part{partGroups, n.host.Run}, part{"members", n.members.Run}, part{"clocks", n.watchClocks})
 	}
 	ps = append(ps, part{"place", n.keepPlace}, part{"strangers", n.lookUp}, part{"farewell", n.farewell})
-	if n.disk.Role == record.RoleClient {
+	if n.disk.Role == state.RoleClient {
 		ps = append(ps, part{"logins", n.keepLogins})
 	}
-	if n.disk.Role == record.RoleWitness {
+	if n.disk.Role == state.RoleWitness {
 		ps = append(ps, part{"company", n.keepCompany})
 	}
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return append(ps, part{"seek", n.seek}, part{"follow", n.follow}, part{"steward", n.steward}, part{"control", n.ctl.Run})
 	}
 	return append(ps, part{"blocks", n.blocks.Run}, part{"vice", n.vice.Run}, part{"lost", n.runLost}, part{"company", n.keepCompany}, part{"venus", n.venus.Run},
@@ -554,7 +554,7 @@ func (n *Node) seek(ctx context.Context) error {
 	}
 	// Where a daemon was killed, who joined last may be in the record's log only. He has
 	// not missed this node, and does not look for it.
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		if _, err := n.rec.ReadIndex(ctx); err == nil && n.refreshMembers() == nil {
 			n.members.Join(ctx) // who does not answer is tried again
 		}
@@ -572,7 +572,7 @@ func (n *Node) peers() (peers []ids.Node) {
 		}
 	}
 	for _, m := range n.current() {
-		if m.ID != n.id && m.Role != record.RoleClient {
+		if m.ID != n.id && m.Role != state.RoleClient {
 			peers = append(peers, m.ID)
 		}
 	}

@@ -14,20 +14,20 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/need"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/proc/jobapi"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
-	"github.com/unum-os/unum/internal/sched"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // config is for a node in a directory of its own, at a free port.
@@ -38,7 +38,7 @@ func config(t testing.TB) Config {
 		t.Fatal(err)
 	}
 	dir := filepath.Join(t.TempDir(), "data")
-	return Config{Dir: dir, Mount: filepath.Join(dir, "mnt"), Socket: filepath.Join(dir, "sock"), Addr: need.Address(t),
+	return Config{Dir: dir, Mount: filepath.Join(dir, "mnt"), Socket: filepath.Join(dir, "sock"), Addr: testenv.Address(t),
 		Hostname: "host", Exe: exe, Log: slog.New(slog.DiscardHandler)}
 }
 
@@ -73,7 +73,7 @@ func asRoot(ctx context.Context, _ *Node) context.Context { return asUser(ctx, u
 
 // asUser returns the context of a request by a process of that uid on a node.
 func asUser(ctx context.Context, uid uint32) context.Context {
-	return api.WithPeer(ctx, control.Cred{UID: uid, GID: uid})
+	return api.WithPeer(ctx, socket.Cred{UID: uid, GID: uid})
 }
 
 func await(t testing.TB, what string, ok func() bool) {
@@ -90,7 +90,7 @@ func settled(t *testing.T, n *Node, members int) {
 	t.Helper()
 	await(t, fmt.Sprintf("%v knows %d members", n.id, members), func() bool {
 		ms := n.current()
-		return len(ms) == members && !slices.ContainsFunc(ms, func(m record.Member) bool { return m.State != record.Active })
+		return len(ms) == members && !slices.ContainsFunc(ms, func(m state.Member) bool { return m.State != state.Active })
 	})
 }
 
@@ -106,9 +106,9 @@ func founded(t *testing.T) (*Node, Config) {
 }
 
 // age gives the node in cfg.Dir a certificate that was signed then.
-func age(t *testing.T, cfg Config, ca *identity.CA, id ids.Node, role identity.Role, then time.Time) {
+func age(t *testing.T, cfg Config, ca *pki.CA, id ids.Node, role pki.Role, then time.Time) {
 	t.Helper()
-	csr, err := identity.Load(disk.Real, cfg.path(fileCSR))
+	csr, err := pki.Load(disk.Real, cfg.path(fileCSR))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +116,7 @@ func age(t *testing.T, cfg Config, ca *identity.CA, id ids.Node, role identity.R
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := identity.Save(disk.Real, cfg.path(fileCert), cert); err != nil {
+	if err := pki.Save(disk.Real, cfg.path(fileCert), cert); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -129,7 +129,7 @@ func TestCertificateIsRenewed(t *testing.T) {
 	defer cancel()
 	const day = 24 * time.Hour
 	fresh := func(n *Node) func() bool {
-		return func() bool { return time.Until(n.holder.NotAfter()) > identity.NodeValidity-day }
+		return func() bool { return time.Until(n.holder.NotAfter()) > pki.NodeValidity-day }
 	}
 	cfg1 := config(t)
 	if err := Found(cfg1); err != nil {
@@ -137,17 +137,17 @@ func TestCertificateIsRenewed(t *testing.T) {
 	}
 	var pems [2][]byte
 	for i, f := range []string{fileCA, fileCAKey} {
-		b, err := identity.Load(disk.Real, cfg1.path(f))
+		b, err := pki.Load(disk.Real, cfg1.path(f))
 		if err != nil {
 			t.Fatal(err)
 		}
 		pems[i] = b
 	}
-	ca, err := identity.ParseCA(pems[0], pems[1])
+	ca, err := pki.ParseCA(pems[0], pems[1])
 	if err != nil {
 		t.Fatal(err)
 	}
-	age(t, cfg1, ca, 1, identity.RoleStore, time.Now().Add(day-identity.NodeValidity))
+	age(t, cfg1, ca, 1, pki.RoleStore, time.Now().Add(day-pki.NodeValidity))
 	n1, stop1 := start(t, cfg1)
 	settled(t, n1, 1)
 	await(t, "a certificate with a day left is renewed", fresh(n1))
@@ -168,7 +168,7 @@ func TestCertificateIsRenewed(t *testing.T) {
 	n2, stop2 := start(t, cfg2)
 	settled(t, n2, 2)
 	stop2()
-	age(t, cfg2, ca, 2, identity.RoleStore, time.Now().Add(-day-identity.NodeValidity))
+	age(t, cfg2, ca, 2, pki.RoleStore, time.Now().Add(-day-pki.NodeValidity))
 	n2, _ = start(t, cfg2)
 	await(t, "a certificate that has ended is renewed", fresh(n2))
 	await(t, "others accept it", func() bool {
@@ -177,11 +177,11 @@ func TestCertificateIsRenewed(t *testing.T) {
 	})
 
 	// What a node is given by another: its own name only, for its own key only.
-	csr, err := identity.Load(disk.Real, cfg2.path(fileCSR))
+	csr, err := pki.Load(disk.Real, cfg2.path(fileCSR))
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, err := identity.Load(disk.Real, cfg2.path(fileKey))
+	key, err := pki.Load(disk.Real, cfg2.path(fileKey))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,10 +189,10 @@ func TestCertificateIsRenewed(t *testing.T) {
 	if _, err := n2.ep.Call(ctx, 1, methodRenew, renewRequest{csr}, nil, &r); err != nil {
 		t.Fatal(err)
 	}
-	if h, err := identity.NewHolder(ca.Trust(), r.Cert, key); err != nil || h.Node() != 2 {
+	if h, err := pki.NewHolder(ca.Trust(), r.Cert, key); err != nil || h.Node() != 2 {
 		t.Fatal(h, err)
 	}
-	_, strange, err := identity.NewRequest()
+	_, strange, err := pki.NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -225,18 +225,18 @@ func TestAddressIsKept(t *testing.T) {
 			m := (*n.known.Load())[n.id]
 			return err == nil && m.Addr == want && m.Labels["place"] == "attic"
 		})
-		place := func(d proc.Demand) error {
+		place := func(d agent.Demand) error {
 			_, _, err := n.place(ctx, d)
 			return err
 		}
 		attic := []jobapi.Label{{Key: "place", Value: "attic"}}
-		await(t, "it takes a command that wants its label", func() bool { return place(proc.Demand{Labels: attic, Memory: 1 << 20}) == nil })
-		for _, d := range []proc.Demand{{Labels: append(attic, jobapi.Label{Key: "owner", Value: "ana"})}, {Memory: 1 << 50}} {
+		await(t, "it takes a command that wants its label", func() bool { return place(agent.Demand{Labels: attic, Memory: 1 << 20}) == nil })
+		for _, d := range []agent.Demand{{Labels: append(attic, jobapi.Label{Key: "owner", Value: "ana"})}, {Memory: 1 << 50}} {
 			if err := place(d); !errs.Has(err, errs.Busy) {
 				t.Errorf("%+v: %v", d, err)
 			}
 		}
-		if err := n.accept(proc.Demand{Memory: 1 << 50}); !errs.Has(err, errs.Busy) {
+		if err := n.accept(agent.Demand{Memory: 1 << 50}); !errs.Has(err, errs.Busy) {
 			t.Errorf("it accepts what it has no memory for: %v", err)
 		}
 	}
@@ -252,12 +252,12 @@ func TestOneOfTwoMoves(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, cfg2, stop2 := join(t, ctx, n1, record.RoleStore)
+	n2, cfg2, stop2 := join(t, ctx, n1, state.RoleStore)
 	for _, n := range []*Node{n1, n2} {
-		voters(t, n, 1, 2)
+		awaitVoters(t, n, 1, 2)
 	}
 	stop2()
-	cfg2.Addr = need.Address(t)
+	cfg2.Addr = testenv.Address(t)
 	n2, _ = start(t, cfg2)
 	for _, n := range []*Node{n1, n2} {
 		await(t, "the record has its address", func() bool { return (*n.known.Load())[n2.id].Addr == cfg2.Addr })
@@ -287,8 +287,8 @@ func TestStrangersWriteNothing(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n, cfg := founded(t)
-	ask := func(secret [16]byte, role record.Role, host string) error {
-		_, csr, err := identity.NewRequest()
+	ask := func(secret [16]byte, role state.Role, host string) error {
+		_, csr, err := pki.NewRequest()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -297,30 +297,30 @@ func TestStrangersWriteNothing(t *testing.T) {
 		return err
 	}
 	// One token is used up, one has expired, one is for another role, one is good.
-	invite := func(life time.Duration, role record.Role) (identity.Token, string) {
+	invite := func(life time.Duration, role state.Role) (pki.Token, string) {
 		t.Helper()
 		text, err := n.token(asRoot(ctx, n), 1, life, role)
 		if err != nil {
 			t.Fatal(err)
 		}
-		tok, err := identity.ParseToken(text)
+		tok, err := pki.ParseToken(text)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return tok, text
 	}
-	used, text := invite(time.Hour, record.RoleClient)
+	used, text := invite(time.Hour, state.RoleClient)
 	ccfg := config(t)
-	ccfg.Role = record.RoleClient
+	ccfg.Role = state.RoleClient
 	if err := Join(ctx, ccfg, cfg.Addr, text); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "it is admitted", func() bool { return (*n.known.Load())[2].State == record.Active })
-	old, _ := invite(time.Nanosecond, record.RoleStore)
-	other, _ := invite(time.Hour, record.RoleClient)
+	await(t, "it is admitted", func() bool { return (*n.known.Load())[2].State == state.Active })
+	old, _ := invite(time.Nanosecond, state.RoleStore)
+	other, _ := invite(time.Hour, state.RoleClient)
 	type attempt struct {
 		secret [16]byte
-		role   record.Role
+		role   state.Role
 		host   string
 		class  errs.Class
 		why    string
@@ -344,7 +344,7 @@ func TestStrangersWriteNothing(t *testing.T) {
 	if entries, _ := wrote(20, func(i int) []attempt {
 		return []attempt{
 			{[16]byte{byte(i)}, 0, "x", errs.Unauthorized, "not one of this cluster"},
-			{other.Secret, 0, strings.Repeat("x", record.MaxText+1), errs.TooLarge, "host name"},
+			{other.Secret, 0, strings.Repeat("x", state.MaxText+1), errs.TooLarge, "host name"},
 		}
 	}); entries != 0 {
 		t.Errorf("strangers wrote %d entries", entries)
@@ -354,7 +354,7 @@ func TestStrangersWriteNothing(t *testing.T) {
 		return []attempt{
 			{used.Secret, 0, "x", errs.Unauthorized, "used up"},
 			{old.Secret, 0, "x", errs.Unauthorized, "has expired"},
-			{other.Secret, record.RoleStore, "x", errs.Unauthorized, "is for role client"},
+			{other.Secret, state.RoleStore, "x", errs.Unauthorized, "is for role client"},
 		}
 	})
 	if most := refusalsAtOnce + uint64(refusalsPer*took.Seconds()) + 1; entries < 3 || entries > most {
@@ -398,7 +398,7 @@ func TestNoNodeOverBlocks(t *testing.T) {
 	if err := os.Rename(cfg.path(fileNode), cfg.path("away")); err != nil {
 		t.Fatal(err)
 	}
-	tok, err := identity.NewToken([32]byte{1})
+	tok, err := pki.NewToken([32]byte{1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -439,21 +439,21 @@ func TestLongJobsAreTold(t *testing.T) {
 	defer cancel()
 	n, _ := founded(t)
 	long := strings.Repeat("\u00fc", 200)
-	var rs []proc.JobRecord
+	var rs []agent.JobRecord
 	for range 40 { // more than fit one command as they are
 		id, err := n.jobs.NewID(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
-		rs = append(rs, proc.JobRecord{Job: id, Incarnation: 1, Home: 1, Node: 1, State: proc.Exited, Code: 3, Start: 1, End: 2,
-			Argv: [][]byte{[]byte("echo"), bytes.Repeat([]byte("x"), 120<<10), []byte("y")}, Cwd: bytes.Repeat([]byte("/d"), record.MaxPath),
-			Name: long, Text: long, Receipt: make([]byte, record.MaxReceipt+1)})
+		rs = append(rs, agent.JobRecord{Job: id, Incarnation: 1, Home: 1, Node: 1, State: agent.Exited, Code: 3, Start: 1, End: 2,
+			Argv: [][]byte{[]byte("echo"), bytes.Repeat([]byte("x"), 120<<10), []byte("y")}, Cwd: bytes.Repeat([]byte("/d"), state.MaxPath),
+			Name: long, Text: long, Receipt: make([]byte, state.MaxReceipt+1)})
 	}
 	for i := range rs {
 		n.jobs.Put(rs[i])
 	}
 	for i := range rs {
-		var j record.Job
+		var j state.Job
 		await(t, "the record has heard of all jobs", func() (ok bool) {
 			var err error
 			j, err = n.record.view().Job(rs[i].Job)
@@ -463,8 +463,8 @@ func TestLongJobsAreTold(t *testing.T) {
 		for _, a := range j.Argv {
 			size += len(a) + 1
 		}
-		if j.State != record.JobExited || j.ExitCode != 3 || len(j.Argv) != 2 || string(j.Argv[0]) != "echo" || size != argvTold ||
-			!strings.HasPrefix(long, j.Text) || len(j.Text) != record.MaxText-1 || j.Name != j.Text || len(j.Cwd) != record.MaxPath {
+		if j.State != state.JobExited || j.ExitCode != 3 || len(j.Argv) != 2 || string(j.Argv[0]) != "echo" || size != argvTold ||
+			!strings.HasPrefix(long, j.Text) || len(j.Text) != state.MaxText-1 || j.Name != j.Text || len(j.Cwd) != state.MaxPath {
 			t.Fatalf("job %d: %v, argv %d words, %d bytes; text %d, name %d, directory %d", j.ID, j.State, len(j.Argv), size, len(j.Text), len(j.Name), len(j.Cwd))
 		}
 	}
@@ -473,11 +473,11 @@ func TestLongJobsAreTold(t *testing.T) {
 // TestRolesAreTheAPIs: the numbers of roles are the same there.
 func TestRolesAreTheAPIs(t *testing.T) {
 	for n, name := range api.Role_name {
-		if r := record.Role(n).String(); n != 0 && !strings.EqualFold(r, name) {
+		if r := state.Role(n).String(); n != 0 && !strings.EqualFold(r, name) {
 			t.Errorf("role %d is %s here, %s there", n, r, name)
 		}
 	}
-	if next := record.Role(len(api.Role_name)).String(); next != "unknown" {
+	if next := state.Role(len(api.Role_name)).String(); next != "unknown" {
 		t.Errorf("the API lacks the role %s", next)
 	}
 }
@@ -487,16 +487,16 @@ func TestRolesAreTheAPIs(t *testing.T) {
 func TestPolicy(t *testing.T) {
 	n, _ := founded(t)
 	await(t, "a load is known", func() bool { return len(n.loads.Snapshot(clock.Now())) > 0 })
-	for set, want := range map[string]sched.Policy{"round-robin": sched.RoundRobin, "nonsense": sched.Unum, "e-pvm": sched.EPVM} {
-		if _, err := n.tell(asRoot(t.Context(), n), record.Command{Put: &record.Put{Key: sched.Setting, Value: []byte(set)}}); err != nil {
+	for set, want := range map[string]policy.Policy{"round-robin": policy.RoundRobin, "nonsense": policy.Unum, "e-pvm": policy.EPVM} {
+		if _, err := n.tell(asRoot(t.Context(), n), state.Command{Put: &state.Put{Key: policy.Setting, Value: []byte(set)}}); err != nil {
 			t.Fatal(err)
 		}
 		await(t, set+" is in force", func() bool {
-			_, receipt, err := n.place(t.Context(), proc.Demand{})
+			_, receipt, err := n.place(t.Context(), agent.Demand{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			d, err := sched.Replay(receipt)
+			d, err := policy.Replay(receipt)
 			return err == nil && d.Policy == want
 		})
 	}

@@ -9,24 +9,24 @@ import (
 	"slices"
 	"time"
 
-	"github.com/unum-os/unum/internal/backup"
-	"github.com/unum-os/unum/internal/block"
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/segment"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/backup"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/segment"
 )
 
 // Offline is the data directory of a stopped storage node, opened for reading. Nothing in the
 // directory changes, so it can be a copy or on a read-only mount.
 type Offline struct {
-	host    *group.Host
+	host    *multiraft.Host
 	blocks  localBlocks
-	volumes []record.Volume
+	volumes []state.Volume
 	open    []io.Closer
 }
 
@@ -48,7 +48,7 @@ func OpenOffline(dir string) (_ *Offline, err error) {
 		return nil, read(fileLock, err)
 	}
 	o.open = append(o.open, lock)
-	b, err := identity.Load(c.FS, c.path(fileNode))
+	b, err := pki.Load(c.FS, c.path(fileNode))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errs.E(errs.NotFound, "read", dir, "there is no node in this directory").WithRemedy("give the data directory with --dir")
 	} else if err != nil {
@@ -58,10 +58,10 @@ func OpenOffline(dir string) (_ *Offline, err error) {
 	if err != nil {
 		return nil, read(fileNode, err)
 	}
-	if d.Role != record.RoleStore {
+	if d.Role != state.RoleStore {
 		return nil, errs.E(errs.Invalid, "read", dir, "%v is a %v node and has no files", d.Node, d.Role)
 	}
-	if b, err = identity.Load(c.FS, c.path(fileVolume)); err == nil {
+	if b, err = pki.Load(c.FS, c.path(fileVolume)); err == nil {
 		o.blocks.key, err = decodeKey(b)
 	}
 	if err != nil {
@@ -72,7 +72,7 @@ func OpenOffline(dir string) (_ *Offline, err error) {
 			return nil, read(db, err)
 		}
 	}
-	if o.host, err = group.New(group.Config{Self: d.Node, Dir: c.path(dirGroups), Transport: noTransport{}, FS: c.FS}); err != nil {
+	if o.host, err = multiraft.New(multiraft.Config{Self: d.Node, Dir: c.path(dirGroups), Transport: noTransport{}, FS: c.FS}); err != nil {
 		return nil, read(dirGroups, err)
 	}
 	o.open = append(o.open, o.host)
@@ -80,12 +80,12 @@ func OpenOffline(dir string) (_ *Offline, err error) {
 		return nil, err
 	}
 	o.open = append(o.open, o.blocks.segs)
-	state, err := o.host.Replay(ids.RecordGroup, &record.Machine{})
+	st, err := o.host.Replay(ids.RecordGroup, &state.Machine{})
 	if err != nil {
 		return nil, read(dirGroups, err)
 	}
-	defer state.Close()
-	vs, err := record.NewView(state, group.NewSpace(ids.RecordGroup)).Volumes()
+	defer st.Close()
+	vs, err := state.NewView(st, multiraft.NewSpace(ids.RecordGroup)).Volumes()
 	if err != nil {
 		return nil, read(dirGroups, err)
 	}
@@ -114,19 +114,19 @@ func (o *Offline) Volumes() (names []string) {
 // the latest state that the directory has. A file is left out if any of its content is missing or
 // damaged, and omitted is called with each of its paths.
 func (o *Offline) Export(ctx context.Context, w io.Writer, name, snapshot string, omitted func(path string)) error {
-	i := slices.IndexFunc(o.volumes, func(v record.Volume) bool { return v.Name == name })
+	i := slices.IndexFunc(o.volumes, func(v state.Volume) bool { return v.Name == name })
 	if i < 0 {
 		return errs.E(errs.NotFound, "", "", "there is no such volume; the directory has %q", o.Volumes())
 	}
 	id := o.volumes[i].ID
-	state, err := o.host.Replay(id.Group(), &volume.Machine{})
+	st, err := o.host.Replay(id.Group(), &meta.Machine{})
 	if err != nil {
 		return err
 	}
-	defer state.Close()
-	view := volume.NewView(state, group.NewSpace(id.Group()))
+	defer st.Close()
+	view := meta.NewView(st, multiraft.NewSpace(id.Group()))
 	now := time.Now()
-	at := volume.Snapshot{Name: "export-" + now.Format("2006-01-02T15:04:05"), Time: now.UnixNano()}
+	at := meta.Snapshot{Name: "export-" + now.Format("2006-01-02T15:04:05"), Time: now.UnixNano()}
 	if snapshot != "" {
 		all, err := view.Snapshots()
 		if err != nil {
@@ -144,7 +144,7 @@ func (o *Offline) Export(ctx context.Context, w io.Writer, name, snapshot string
 	}
 	return backup.Send(ctx, w, backup.Source{
 		Volume: id, Name: name, Blocks: o.blocks,
-		Look: func(f func(volume.View) error) error { return f(view) },
+		Look: func(f func(meta.View) error) error { return f(view) },
 		Omit: omitted,
 	}, at, nil)
 }
@@ -156,7 +156,7 @@ type localBlocks struct {
 }
 
 // Borrow implements backup.Blocks.
-func (l localBlocks) Borrow(_ context.Context, name volume.BlockName, _ bool) ([]byte, func(), error) {
+func (l localBlocks) Borrow(_ context.Context, name ids.BlockName, _ bool) ([]byte, func(), error) {
 	b, err := l.segs.Get(name, nil)
 	if err == nil && block.NameOf(l.key, b) != name {
 		err = errs.E(errs.Corrupt, "read block", "", "its content does not match its name")

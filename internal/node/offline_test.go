@@ -16,9 +16,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/record"
 )
 
 // fingerprint describes everything below dir: names, times and content.
@@ -94,7 +94,7 @@ func TestExport(t *testing.T) {
 	n := f.node[1]
 	v := f.volume(1, "v")
 	put(t, f.ctx, n, 0, "early", bulk("early"))
-	if _, err := (&volumesAPI{n: n}).Snapshot(f.ctx, &api.SnapshotRequest{Volume: record.RootVolume, Name: "s"}); err != nil {
+	if _, err := (&volumesAPI{n: n}).Snapshot(f.ctx, &api.SnapshotRequest{Volume: state.RootVolume, Name: "s"}); err != nil {
 		t.Fatal(err)
 	}
 	put(t, f.ctx, n, 0, "small", "content")

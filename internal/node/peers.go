@@ -8,14 +8,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/placement"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/sched"
-	"github.com/unum-os/unum/internal/vice"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/sched/policy"
+	"github.com/unum-os/unum/internal/store/placement"
 )
 
 // What nodes ask of each other, beside what the parts have registered.
@@ -26,11 +26,11 @@ const (
 )
 
 type memberList struct {
-	Members  []record.Member `cbor:"1,keyasint"`
+	Members  []state.Member  `cbor:"1,keyasint"`
 	Alive    []ids.Node      `cbor:"2,keyasint"` // as the node that answers believes
 	Revision uint64          `cbor:"3,keyasint"` // of the record of which this is true
-	Volumes  record.Volumes  `cbor:"4,keyasint"`
-	Policy   sched.Policy    `cbor:"5,keyasint,omitempty"` // by which jobs are placed, as it was set
+	Volumes  state.Volumes   `cbor:"4,keyasint"`
+	Policy   policy.Policy   `cbor:"5,keyasint,omitempty"` // by which jobs are placed, as it was set
 	Blocks   placement.Table `cbor:"6,keyasint,omitzero"`  // who keeps which
 	Sets     []volumeSet     `cbor:"7,keyasint,omitempty"`
 	Drained  []ids.Node      `cbor:"8,keyasint,omitempty"`
@@ -46,10 +46,10 @@ func (n *Node) servePeers() {
 	n.ep.Handle(methodClock, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
 		return clockReply{n.cfg.Clock.Wall().UnixNano()}, nil, nil
 	})
-	if n.disk.Role == record.RoleWitness { // it leads for moments; who has heard so is to look for the leader again
-		vice.Serve(n.ep, func(ids.Group) *vice.Server { return nil })
+	if n.disk.Role == state.RoleWitness { // it leads for moments; who has heard so is to look for the leader again
+		server.Serve(n.ep, func(ids.Group) *server.Server { return nil })
 	}
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return
 	}
 	n.ep.HandleJoin(n.serveDoor)
@@ -109,7 +109,7 @@ func (n *Node) follow(ctx context.Context) error {
 		} else if err != nil {
 			n.cfg.Log.Debug("the members are not known anew", "err", err)
 			wait = followAgain
-		} else if (*n.known.Load())[n.id].State != record.Active { // soon it is
+		} else if (*n.known.Load())[n.id].State != state.Active { // soon it is
 			wait = followAgain
 		}
 		pause(ctx, followAgain) // it is asked no more often, whatever there is news of
@@ -175,7 +175,7 @@ func (n *Node) askMembers(ctx context.Context) error {
 
 // takeList makes what a node said of the members what is known here.
 func (n *Node) takeList(from ids.Node, l *memberList) error {
-	if m, ok := n.believed(from); !ok || !m.State.Belongs() || m.Role != record.RoleStore { // as the list in hand has it by now
+	if m, ok := n.believed(from); !ok || !m.State.Belongs() || m.Role != state.RoleStore { // as the list in hand has it by now
 		return errs.E(errs.Unauthorized, "take the list of members", from.String(), "it is no storing member")
 	}
 	if !n.setMembers(*l) {
@@ -191,12 +191,12 @@ func (n *Node) takeList(from ids.Node, l *memberList) error {
 func (n *Node) notePeers(l *memberList) error {
 	peers := map[string]string{}
 	for _, m := range l.Members {
-		if m.State.Belongs() && m.Role == record.RoleStore {
+		if m.State.Belongs() && m.Role == state.RoleStore {
 			peers[m.ID.String()] = m.Addr
 		}
 	}
 	was := n.disk.snapshot()
-	if n.disk.Role == record.RoleStore || len(peers) == 0 || was.Revision != 0 && maps.Equal(peers, was.Peers) {
+	if n.disk.Role == state.RoleStore || len(peers) == 0 || was.Revision != 0 && maps.Equal(peers, was.Peers) {
 		return nil
 	}
 	return n.disk.change(&n.cfg, func(d *nodeFile) { d.Peers, d.Revision = peers, l.Revision })
@@ -204,7 +204,7 @@ func (n *Node) notePeers(l *memberList) error {
 
 // placed reports whether a member has its place in all groups.
 func (n *Node) placed(p ids.Node) bool {
-	return !slices.ContainsFunc(n.groups(), func(g *group.Group) bool {
+	return !slices.ContainsFunc(n.groups(), func(g *multiraft.Group) bool {
 		st := g.Status()
 		return !slices.Contains(st.Voters, p) && !slices.Contains(st.Learners, p)
 	})
@@ -221,7 +221,7 @@ func (n *Node) configs(ctx context.Context) (map[ids.Group]GroupStatus, map[ids.
 	var mu sync.Mutex // over failed and selves
 	var asked sync.WaitGroup
 	for _, m := range n.current() {
-		if m.Role == record.RoleClient {
+		if m.Role == state.RoleClient {
 			continue
 		}
 		asked.Go(func() {
@@ -237,7 +237,7 @@ func (n *Node) configs(ctx context.Context) (map[ids.Group]GroupStatus, map[ids.
 	asked.Wait()
 	for _, s := range selves {
 		for _, g := range s.Groups {
-			if g.Role == group.Leader.String() && g.Term >= leaders[g.Group].Term {
+			if g.Role == multiraft.Leader.String() && g.Term >= leaders[g.Group].Term {
 				leaders[g.Group] = g
 			}
 		}

@@ -10,17 +10,17 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/unum-os/unum/internal/control"
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/owners"
-	"github.com/unum-os/unum/internal/people"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/vice"
-	"github.com/unum-os/unum/internal/volume"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/idmapfs"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 // methodPeople has a node see to it that the table has all its accounts: nothing -> the table's version.
@@ -28,27 +28,27 @@ const methodPeople = "people.whole"
 
 // openPeople makes what translates between this machine's users and the tree's.
 func (n *Node) openPeople() (err error) {
-	n.people, err = owners.NewLedger(owners.Config{Self: n.id, Etc: "/etc", Log: n.part("people"), View: n.record.view, Changed: n.rung.wait,
+	n.people, err = idmapfs.NewLedger(idmapfs.Config{Self: n.id, Etc: "/etc", Log: n.part("people"), View: n.record.view, Changed: n.rung.wait,
 		Barrier: func(ctx context.Context) error { _, err := n.rec.ReadIndex(ctx); return err },
 		Older: func() (older []ids.Node) {
 			for _, m := range n.current() {
-				if m.ID < n.id && m.Role == record.RoleStore {
+				if m.ID < n.id && m.Role == state.RoleStore {
 					older = append(older, m.ID)
 				}
 			}
 			return older
 		},
-		Put: func(ctx context.Context, p *record.PutPeople) error {
-			_, err := n.record.do(ctx, record.Command{PutPeople: p})
+		Put: func(ctx context.Context, p *state.PutPeople) error {
+			_, err := n.record.do(ctx, state.Command{PutPeople: p})
 			return err
 		},
 		Promised: func() time.Duration {
 			if n.kept == nil || !n.kept.Inherited() && !n.mounted.Load() {
 				return 0
 			}
-			return vice.Term // what a client promises ends half a second earlier: so long an answer may be on its way
+			return server.Term // what a client promises ends half a second earlier: so long an answer may be on its way
 		},
-		Enforce: func(m people.Map) { n.manager.Disown(m) }})
+		Enforce: func(m idmap.Map) { n.manager.Disown(m) }})
 	n.ep.Handle(methodPeople, func(ctx context.Context, _ ids.Node, _, _ []byte) (any, []byte, error) {
 		v, err := n.people.Whole(ctx)
 		return v, nil, err
@@ -75,53 +75,53 @@ func (n *Node) wholeAt(ctx context.Context, p ids.Node) (version uint64, err err
 	return 0, syscall.EHOSTDOWN
 }
 
-// jobPeople is proc.People.
-type jobPeople struct{ *owners.Ledger }
+// jobPeople is agent.People.
+type jobPeople struct{ *idmapfs.Ledger }
 
-func (p jobPeople) Of(n ids.Node) people.Map { return p.Roll().Of(n) }
+func (p jobPeople) Of(n ids.Node) idmap.Map { return p.Roll().Of(n) }
 
 // treeKernel is the kernel as venus knows it: with tree numbers.
 type treeKernel struct {
 	*fusefs.Mount
-	people *owners.Ledger
+	people *idmapfs.Ledger
 }
 
 // Refresh is the mount's.
-func (k treeKernel) Refresh(ctx context.Context, ino ids.Inode) (volume.Attr, error) {
+func (k treeKernel) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
 	a, err := k.Mount.Refresh(ctx, ino)
 	to := k.people.Map().ToTree
-	a.Uid, a.Gid = to.Of(people.User, a.Uid), to.Of(people.Group, a.Gid)
+	a.Uid, a.Gid = to.Of(idmap.User, a.Uid), to.Of(idmap.Group, a.Gid)
 	return a, err
 }
 
 // inTree returns who calls the control API, with tree numbers. What is asked of the node itself does not depend
 // on them, and is answered whatever the record does.
-func (n *Node) inTree(ctx context.Context, method string, c control.Cred) (control.Cred, error) {
+func (n *Node) inTree(ctx context.Context, method string, c socket.Cred) (socket.Cred, error) {
 	if strings.HasPrefix(method, "/"+api.Node_ServiceDesc.ServiceName+"/") {
 		return c, nil
 	}
-	local, m := people.IDs{UID: c.UID, GID: c.GID, Groups: c.Groups}, n.people.Map()
+	local, m := idmap.IDs{UID: c.UID, GID: c.GID, Groups: c.Groups}, n.people.Map()
 	if !c.Root() && int(c.UID) != os.Geteuid() {
 		var err error
-		if m, err = n.people.Sure(ctx, func(people.Map) people.IDs { return local }); err != nil {
+		if m, err = n.people.Sure(ctx, func(idmap.Map) idmap.IDs { return local }); err != nil {
 			return c, err
 		}
-		c.UID = m.ToTree.Of(people.User, c.UID)
+		c.UID = m.ToTree.Of(idmap.User, c.UID)
 	}
 	t := m.ToTree.IDs(local)
-	c.GID, c.Groups, c.Also = t.GID, t.Groups, m.Others(people.User, c.UID)
+	c.GID, c.Groups, c.Also = t.GID, t.Groups, m.Others(idmap.User, c.UID)
 	for _, g := range append([]uint32{t.GID}, t.Groups...) {
-		c.Groups = append(c.Groups, m.Others(people.Group, g)...)
+		c.Groups = append(c.Groups, m.Others(idmap.Group, g)...)
 	}
 	return c, nil
 }
 
 // localID returns the number that this machine has for a tree number.
-func (n *Node) localID(k people.Kind, tree uint32) uint32 { return n.people.Map().ToLocal.Of(k, tree) }
+func (n *Node) localID(k idmap.Kind, tree uint32) uint32 { return n.people.Map().ToLocal.Of(k, tree) }
 
-// differing is what people.Differences has said of a version of the table and some members.
+// differing is what idmap.Differences has said of a version of the table and some members.
 type differing struct {
-	roll    *owners.Roll
+	roll    *idmapfs.Roll
 	members []ids.Node
 	said    map[ids.Node][]string
 }
@@ -135,7 +135,7 @@ func (n *Node) peopleDiffer() map[ids.Node][]string {
 	if was := n.differing.Load(); was != nil && was.roll == now.roll && slices.Equal(was.members, now.members) {
 		return was.said
 	}
-	now.said = people.Differences(now.members, now.roll.Accounts)
+	now.said = idmap.Differences(now.members, now.roll.Accounts)
 	for _, phrases := range now.said {
 		for i := range phrases {
 			phrases[i] = plainText(phrases[i])
@@ -146,7 +146,7 @@ func (n *Node) peopleDiffer() map[ids.Node][]string {
 }
 
 // roll returns the table as the record has it now, with this machine's accounts.
-func (a *usersAPI) roll(ctx context.Context) (*owners.Roll, error) {
+func (a *usersAPI) roll(ctx context.Context) (*idmapfs.Roll, error) {
 	if a.n.people == nil {
 		return nil, errs.E(errs.NotSupported, "", "", "this node has neither files nor commands").WithRemedy("ask on a node that stores")
 	}
@@ -165,12 +165,12 @@ func (a *usersAPI) People(ctx context.Context, _ *api.PeopleRequest) (*api.Peopl
 	if err != nil {
 		return nil, err
 	}
-	out := &api.PeopleResponse{LocalUids: r.Own.ToLocal[people.User], LocalGids: r.Own.ToLocal[people.Group]}
-	for _, k := range people.Kinds {
+	out := &api.PeopleResponse{LocalUids: r.Own.ToLocal[idmap.User], LocalGids: r.Own.ToLocal[idmap.Group]}
+	for _, k := range idmap.Kinds {
 		all := map[string]*api.Person{}
 		for _, c := range r.Table[k] {
 			if all[c.Name] == nil {
-				all[c.Name] = &api.Person{Name: api.Text(plainText(c.Name)), Group: k == people.Group, Accounts: map[uint64]uint32{}}
+				all[c.Name] = &api.Person{Name: api.Text(plainText(c.Name)), Group: k == idmap.Group, Accounts: map[uint64]uint32{}}
 			}
 			if p := all[c.Name]; c.Also {
 				p.Also = append(p.Also, c.Number)
@@ -193,11 +193,11 @@ func (a *usersAPI) People(ctx context.Context, _ *api.PeopleRequest) (*api.Peopl
 }
 
 func (a *usersAPI) Map(ctx context.Context, req *api.MapUserRequest) (resp *api.MapUserResponse, err error) {
-	k := people.User
+	k := idmap.User
 	if req.Group {
-		k = people.Group
+		k = idmap.Group
 	}
-	what := fmt.Sprintf("%d to %v %s", req.Number, k, cut(plainText(req.Name), record.MaxText))
+	what := fmt.Sprintf("%d to %v %s", req.Number, k, cut(plainText(req.Name), state.MaxText))
 	for err = errs.Stale.Err(); errs.Has(err, errs.Stale); {
 		resp, err = a.give(ctx, k, req.Name, req.Number, what)
 	}
@@ -205,7 +205,7 @@ func (a *usersAPI) Map(ctx context.Context, req *api.MapUserRequest) (resp *api.
 }
 
 // give makes one attempt to give a tree number to a person. Class Stale: the table has changed meanwhile.
-func (a *usersAPI) give(ctx context.Context, k people.Kind, name string, number uint32, what string) (*api.MapUserResponse, error) {
+func (a *usersAPI) give(ctx context.Context, k idmap.Kind, name string, number uint32, what string) (*api.MapUserResponse, error) {
 	n := a.n
 	r, err := a.roll(ctx)
 	if err != nil {
@@ -230,7 +230,7 @@ func (a *usersAPI) give(ctx context.Context, k people.Kind, name string, number 
 			}
 		}
 	}
-	if _, err := n.tell(ctx, record.Command{PutPeople: &record.PutPeople{Expect: r.Version, Table: wire.MustMarshal(t), What: what}}); err != nil {
+	if _, err := n.tell(ctx, state.Command{PutPeople: &state.PutPeople{Expect: r.Version, Table: wire.MustMarshal(t), What: what}}); err != nil {
 		return nil, err
 	}
 	_, err = n.people.Fresh(ctx)

@@ -7,24 +7,24 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/load"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/proc/jobapi"
-	"github.com/unum-os/unum/internal/proc/output"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/sched"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/logs"
+	"github.com/unum-os/unum/internal/sched/load"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // Kinds of gossip words.
-const wordLoad = 'l' // sched.Load of the sender
+const wordLoad = 'l' // policy.Load of the sender
 
 // publish notes this node's load, and tells everybody if it is news to them. Only
 // the load meter calls it.
-func (n *Node) publish(l sched.Load) {
+func (n *Node) publish(l policy.Load) {
 	now := clock.Now()
 	l.Stored, l.Processor = n.stored(), n.processor
 	if u := n.balancer.used.Load(); u != nil {
@@ -45,9 +45,9 @@ func (n *Node) publish(l sched.Load) {
 const minMemory = 64 << 20
 
 // accept decides by this node's own numbers whether a job may start here.
-func (n *Node) accept(d proc.Demand) error {
+func (n *Node) accept(d agent.Demand) error {
 	if n.drained(n.id) {
-		return proc.ErrDrained(n.id)
+		return agent.ErrDrained(n.id)
 	}
 	for _, l := range n.loads.Snapshot(clock.Now()) {
 		if l.Node != n.id || l.MemTotal == 0 {
@@ -65,7 +65,7 @@ func (n *Node) accept(d proc.Demand) error {
 
 const (
 	// outputSpare is how much of the disk stays free of what detached jobs print, in bytes:
-	// well over what users' writes leave free (package venus), so that jobs which print
+	// well over what users' writes leave free (package client), so that jobs which print
 	// without end cannot keep anybody from writing to the tree.
 	outputSpare = 256 << 20
 	// outputPart is the part of the disk that one stream of a job has at most.
@@ -73,8 +73,8 @@ const (
 )
 
 // output says how much is kept of what detached jobs print.
-func (c *Config) output() output.Bound {
-	b := output.Bound{Most: c.JobOutput, Spare: outputSpare}
+func (c *Config) output() logs.Bound {
+	b := logs.Bound{Most: c.JobOutput, Spare: outputSpare}
 	if u, err := c.FS.GetDiskUsage(c.Dir); err == nil {
 		b.Most = min(b.Most, int64(min(u.TotalBytes, 1<<62))/outputPart)
 	}
@@ -82,15 +82,15 @@ func (c *Config) output() output.Bound {
 }
 
 // takers returns the loads of the nodes that may be given commands.
-func (n *Node) takers(now clock.Instant) []sched.Load {
+func (n *Node) takers(now clock.Instant) []policy.Load {
 	known := *n.known.Load()
-	return slices.DeleteFunc(n.loads.Snapshot(now), func(l sched.Load) bool {
-		return !n.members.IsAlive(l.Node) || known[l.Node].State == record.Leaving || n.drained(l.Node)
+	return slices.DeleteFunc(n.loads.Snapshot(now), func(l policy.Load) bool {
+		return !n.members.IsAlive(l.Node) || known[l.Node].State == state.Leaving || n.drained(l.Node)
 	})
 }
 
 // lacksLabel reports whether a member with that load does not have all of these.
-func lacksLabel(m record.Member, l *sched.Load, labels []jobapi.Label) bool {
+func lacksLabel(m state.Member, l *policy.Load, labels []jobapi.Label) bool {
 	return slices.ContainsFunc(labels, func(w jobapi.Label) bool {
 		if w.Processor() != "" {
 			return l.Runs() != w.Value
@@ -101,23 +101,23 @@ func lacksLabel(m record.Member, l *sched.Load, labels []jobapi.Label) bool {
 
 // processorFor returns the processor that a command is for: the one on which it has begun, else
 // the one that it asks for, else that of the node where it is typed.
-func (n *Node) processorFor(d proc.Demand) string {
+func (n *Node) processorFor(d agent.Demand) string {
 	return cmp.Or(d.Processor, jobapi.ProcessorOf(d.Labels), n.processor)
 }
 
 // place chooses a node for a command.
-func (n *Node) place(ctx context.Context, d proc.Demand) (ids.Node, []byte, error) {
+func (n *Node) place(ctx context.Context, d agent.Demand) (ids.Node, []byte, error) {
 	now := clock.Now()
 	loads := n.takers(now)
 	if known := *n.known.Load(); len(d.Labels) > 0 {
-		loads = slices.DeleteFunc(loads, func(l sched.Load) bool { return lacksLabel(known[l.Node], &l, d.Labels) })
+		loads = slices.DeleteFunc(loads, func(l policy.Load) bool { return lacksLabel(known[l.Node], &l, d.Labels) })
 		if len(loads) == 0 {
 			return 0, nil, errs.E(errs.Busy, "place the command", "", "no node that runs commands has these labels").WithRemedy("unum nodes --json")
 		}
 	}
-	demand := sched.Demand{CPUs: d.CPUs, Memory: d.Memory, Fits: d.Memory > 0, Processor: n.processorFor(d)}
+	demand := policy.Demand{CPUs: d.CPUs, Memory: d.Memory, Fits: d.Memory > 0, Processor: n.processorFor(d)}
 	turn := n.turn.Add(1)
-	dec := sched.Decide(sched.Inputs{Policy: *n.policy.Load(), Home: n.id, Seed: uint64(now) ^ turn<<32, Turn: turn,
+	dec := policy.Decide(policy.Inputs{Policy: *n.policy.Load(), Home: n.id, Seed: uint64(now) ^ turn<<32, Turn: turn,
 		Limit: n.loads.Limit(), Loads: loads, Exclude: d.Not, NotOn: d.NotOn, Demand: demand})
 	if dec.Chosen == 0 {
 		var why []string
@@ -140,13 +140,13 @@ func (n *Node) place(ctx context.Context, d proc.Demand) (ids.Node, []byte, erro
 
 // explain turns a receipt into words.
 func explain(receipt []byte, asJSON bool) (string, error) {
-	d, err := sched.Decode(receipt)
+	d, err := policy.Decode(receipt)
 	if err != nil {
 		return "", err
 	}
 	if asJSON {
-		b, err := sched.JSON(d)
+		b, err := policy.JSON(d)
 		return string(b), err
 	}
-	return sched.Explain(d), nil
+	return policy.Explain(d), nil
 }

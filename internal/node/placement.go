@@ -10,12 +10,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/placement"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/store/placement"
 )
 
 const (
@@ -91,14 +91,14 @@ func (n *Node) setPlacement(t placement.Table) {
 // arrange, on the node that leads the record, has it say who keeps which blocks, and reports
 // whether it has changed that. A node that has been silent for a grace keeps none, if there are
 // enough others that have not.
-func (s *steward) arrange(ctx context.Context, members []record.Member) bool {
+func (s *steward) arrange(ctx context.Context, members []state.Member) bool {
 	n := s.n
 	if time.Since(n.began) < settling {
 		return false
 	}
 	var disks []placement.Disk
 	for _, m := range members {
-		if !m.Keeps() || m.State != record.Active {
+		if !m.Keeps() || m.State != state.Active {
 			continue
 		}
 		since := s.silent[m.ID]
@@ -130,7 +130,7 @@ func (s *steward) arrange(ctx context.Context, members []record.Member) bool {
 	if reflect.DeepEqual(next, old) {
 		return false
 	}
-	_, err = n.record.do(ctx, record.Command{Who: principal.Principal{Node: n.id}, Put: &record.Put{Key: placementSetting, Value: encodeTable(next)}})
+	_, err = n.record.do(ctx, state.Command{Who: principal.Principal{Node: n.id}, Put: &state.Put{Key: placementSetting, Value: encodeTable(next)}})
 	n.cfg.Log.Info("who keeps which blocks changes", "nodes", len(next.Nodes), "copies", next.Copies, "err", err)
 	return err == nil
 }
@@ -188,7 +188,7 @@ func (n *Node) keepers(voters []ids.Node) []ids.Node {
 }
 
 // table reads the placement table of the record; there may be none.
-func table(get func(key string) (record.Key, error)) (placement.Table, error) {
+func table(get func(key string) (state.Key, error)) (placement.Table, error) {
 	k, err := get(placementSetting)
 	if errs.Has(err, errs.NotFound) {
 		return placement.Table{}, nil

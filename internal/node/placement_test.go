@@ -9,15 +9,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // has counts the blocks that a volume names and a node has.
 func has(t *testing.T, n *Node, v ids.Volume) (have, of int) {
 	t.Helper()
-	if err := n.walkBlocks(func(w ids.Volume, b volume.BlockName) bool {
+	if err := n.walkBlocks(func(w ids.Volume, b ids.BlockName) bool {
 		if w == v {
 			if of++; n.segs.Has(b) {
 				have++
@@ -36,11 +35,11 @@ func TestGuest(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, _, stop2 := join(t, ctx, n1, record.RoleStore)
+	n2, _, stop2 := join(t, ctx, n1, state.RoleStore)
 	settled(t, n2, 2)
-	g, _, stop := joinWith(t, ctx, n1, record.RoleStore, record.AsGuest(nil))
+	g, _, stop := joinWith(t, ctx, n1, state.RoleStore, state.AsGuest(nil))
 	settled(t, g, 3)
-	voters(t, g, 1, 2, 3)
+	awaitVoters(t, g, 1, 2, 3)
 	put(t, ctx, g, 0, "from the guest", strings.Repeat("x", 100<<10))
 	put(t, ctx, n1, 0, "from another", strings.Repeat("y", 100<<10))
 	holds(t, g, 0, 2)
@@ -70,8 +69,8 @@ func TestVolumeCopies(t *testing.T) {
 	defer cancel()
 	n1, _ := founded(t)
 	n1.grace = 2 * time.Second
-	n2, _, _ := join(t, ctx, n1, record.RoleStore, func(n *Node) { n.grace = 2 * time.Second }) // whichever of the two leads
-	n3, _, stop3 := join(t, ctx, n1, record.RoleStore)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore, func(n *Node) { n.grace = 2 * time.Second }) // whichever of the two leads
+	n3, _, stop3 := join(t, ctx, n1, state.RoleStore)
 	nodes := map[ids.Node]*Node{1: n1, 2: n2, 3: n3}
 	for _, n := range nodes {
 		settled(t, n, 3)
@@ -139,9 +138,9 @@ func TestFailureDomains(t *testing.T) {
 	}
 	n1, _ := start(t, cfg, hasty)
 	settled(t, n1, 1)
-	n2, _, _ := joinWith(t, ctx, n1, record.RoleStore, in("attic"), hasty)
-	n3, _, _ := joinWith(t, ctx, n1, record.RoleStore, in("cellar"), hasty)
-	n4, _, stop4 := joinWith(t, ctx, n1, record.RoleStore, in("cellar"), hasty)
+	n2, _, _ := joinWith(t, ctx, n1, state.RoleStore, in("attic"), hasty)
+	n3, _, _ := joinWith(t, ctx, n1, state.RoleStore, in("cellar"), hasty)
+	n4, _, stop4 := joinWith(t, ctx, n1, state.RoleStore, in("cellar"), hasty)
 	all := []*Node{n1, n2, n3, n4}
 	for _, n := range all {
 		settled(t, n, 4)
@@ -161,7 +160,7 @@ func TestFailureDomains(t *testing.T) {
 	each := func(nodes ...*Node) func() bool { // block is on one of these
 		return func() bool {
 			kept := 0
-			if err := n1.walkBlocks(func(_ ids.Volume, b volume.BlockName) bool {
+			if err := n1.walkBlocks(func(_ ids.Volume, b ids.BlockName) bool {
 				if slices.ContainsFunc(nodes, func(n *Node) bool { return n.segs.Has(b) }) {
 					kept++
 				}

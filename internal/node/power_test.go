@@ -15,12 +15,12 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/quorum"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/voters"
 )
 
 // current is a disk whose syncs need power: while it is off none ends. What was
@@ -265,7 +265,7 @@ func (w *writer) run(seed uint64) {
 		w.keys[key] = [2]int{was[0], n}
 		w.mu.Unlock()
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		_, err := node.record.do(ctx, record.Command{Who: principal.Principal{Node: node.id}, Put: &record.Put{Key: key, Value: []byte(strconv.Itoa(n))}})
+		_, err := node.record.do(ctx, state.Command{Who: principal.Principal{Node: node.id}, Put: &state.Put{Key: key, Value: []byte(strconv.Itoa(n))}})
 		cancel()
 		w.mu.Lock()
 		if err == nil && !cur.off.Load() { // else the power may have failed before
@@ -328,7 +328,7 @@ func converged(t *testing.T, what string, boxes []*box) {
 			n := b.node()
 			var have []ids.Node
 			for _, m := range n.current() {
-				if m.State != record.Active {
+				if m.State != state.Active {
 					why = fmt.Sprintf("%v knows %v as %v", n.id, m.ID, m.State)
 					return false
 				}
@@ -344,7 +344,7 @@ func converged(t *testing.T, what string, boxes []*box) {
 			}
 			for i, g := range n.groups() {
 				st, first := g.Status(), boxes[0].node().groups()[i].Status()
-				if st.Joint || st.Leader == 0 || len(st.Voters) != quorum.Seats(len(want), false) || !slices.Equal(st.Voters, first.Voters) {
+				if st.Joint || st.Leader == 0 || len(st.Voters) != voters.Seats(len(want), false) || !slices.Equal(st.Voters, first.Voters) {
 					why = fmt.Sprintf("%v, group %d: voters %v (joint: %v), leader %v, of %d members", n.id, g.ID(), st.Voters, st.Joint, st.Leader, len(want))
 					return false
 				}

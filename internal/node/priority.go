@@ -14,18 +14,18 @@ import (
 
 // niceness of the daemon: it renews sessions and answers for the whole cluster
 // within a second or so, beside commands that take all the processor time they
-// can get. The commands get their callers' niceness back (package proc/shim).
+// can get. The commands get their callers' niceness back (package agent/shim).
 const niceness = -10
 
 // slack is by how much the kernel may be late with the daemon's timers, so that
 // it wakes one thread for several of them. The usual 50 us cost more than what
 // the timers are for: Go's scheduler sleeps in steps of 20 us, and a thread woken
 // for nothing takes the processor from one that works. Nothing here needs a
-// timer that is finer. Commands get the usual back (package proc/shim).
+// timer that is finer. Commands get the usual back (package agent/shim).
 const slack = time.Millisecond
 
 // oomScore makes the kernel's OOM killer take a job before the daemon, which it can still kill
-// if nothing else helps. Jobs get the usual score back (package proc).
+// if nothing else helps. Jobs get the usual score back (package agent).
 const oomScore = -900
 
 // favour gives every thread of this process precedence over commands, and

@@ -5,20 +5,20 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/load"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/proc/jobapi"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sched/load"
 )
 
 // TestProcessors: two nodes hear of each other's, and keep their commands apart.
 func TestProcessors(t *testing.T) {
 	other := map[string]string{"amd64": "arm64", "arm64": "amd64"}[runtime.GOARCH]
 	n1, _ := founded(t)
-	n2, _, _ := join(t, t.Context(), n1, record.RoleStore, func(n *Node) { n.processor = other })
+	n2, _, _ := join(t, t.Context(), n1, state.RoleStore, func(n *Node) { n.processor = other })
 	settled(t, n1, 2)
 	settled(t, n2, 2)
 	await(t, "both know both loads", func() bool { return len(n1.takers(clock.Now())) == 2 && len(n2.takers(clock.Now())) == 2 })
@@ -26,17 +26,17 @@ func TestProcessors(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		at   *Node
-		d    proc.Demand
+		d    agent.Demand
 		want ids.Node
 		says string // unum why, or the error
 	}{
-		{"typed on the first", n1, proc.Demand{}, 1, "its processor is " + other + ", and the job is for " + runtime.GOARCH},
-		{"typed on the second", n2, proc.Demand{}, 2, "and the job is for " + other},
-		{"its own is left out", n1, proc.Demand{NotOn: []ids.Node{1}}, 0, "n2: its processor is " + other},
-		{"asked for", n1, proc.Demand{Labels: label(other)}, 2, "n2 takes the job"},
-		{"nobody has it", n1, proc.Demand{Labels: label("vax")}, 0, "no node that runs commands has these labels"},
-		{"it begins again, by another's choice", n1, proc.Demand{Processor: other}, 2, "and the job is for " + other},
-		{"it is to leave the only one", n1, proc.Demand{Processor: other, Not: []ids.Node{2}}, 0, "n1: its processor is " + runtime.GOARCH},
+		{"typed on the first", n1, agent.Demand{}, 1, "its processor is " + other + ", and the job is for " + runtime.GOARCH},
+		{"typed on the second", n2, agent.Demand{}, 2, "and the job is for " + other},
+		{"its own is left out", n1, agent.Demand{NotOn: []ids.Node{1}}, 0, "n2: its processor is " + other},
+		{"asked for", n1, agent.Demand{Labels: label(other)}, 2, "n2 takes the job"},
+		{"nobody has it", n1, agent.Demand{Labels: label("vax")}, 0, "no node that runs commands has these labels"},
+		{"it begins again, by another's choice", n1, agent.Demand{Processor: other}, 2, "and the job is for " + other},
+		{"it is to leave the only one", n1, agent.Demand{Processor: other, Not: []ids.Node{2}}, 0, "n1: its processor is " + runtime.GOARCH},
 	} {
 		var got ids.Node
 		var says string

@@ -7,11 +7,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // methodRead reads the record for a node that has none: readRequest, with a proof
@@ -43,20 +43,20 @@ type pageQuery struct {
 	Newest bool   `cbor:"3,keyasint,omitempty"` // beyond the limit the older ones are left out, not the newer
 }
 
-// readKey is a record.Key that says its name.
+// readKey is a state.Key that says its name.
 type readKey struct {
-	Name string     `cbor:"1,keyasint"`
-	Key  record.Key `cbor:"2,keyasint"`
+	Name string    `cbor:"1,keyasint"`
+	Key  state.Key `cbor:"2,keyasint"`
 }
 
 type readReply struct {
-	Revision uint64         `cbor:"1,keyasint"`
-	Keys     []readKey      `cbor:"2,keyasint,omitempty"`
-	More     bool           `cbor:"3,keyasint,omitempty"`
-	Users    []record.User  `cbor:"4,keyasint,omitempty"`
-	Audit    []record.Audit `cbor:"5,keyasint,omitempty"`
-	Events   []record.Event `cbor:"6,keyasint,omitempty"`
-	Tokens   []record.Token `cbor:"7,keyasint,omitempty"`
+	Revision uint64        `cbor:"1,keyasint"`
+	Keys     []readKey     `cbor:"2,keyasint,omitempty"`
+	More     bool          `cbor:"3,keyasint,omitempty"`
+	Users    []state.User  `cbor:"4,keyasint,omitempty"`
+	Audit    []state.Audit `cbor:"5,keyasint,omitempty"`
+	Events   []state.Event `cbor:"6,keyasint,omitempty"`
+	Tokens   []state.Token `cbor:"7,keyasint,omitempty"`
 }
 
 const (
@@ -100,7 +100,7 @@ func (b *bell) ring() {
 // read answers from this node's replica of the record, or has a node that stores
 // answer.
 func (n *Node) read(ctx context.Context, q readRequest, proof principal.Proof) (*readReply, error) {
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		return n.readFor(ctx, &q, n.id)
 	}
 	err := error(errs.E(errs.Unavailable, "read the record", "", "no storing node is known"))
@@ -155,7 +155,7 @@ func (n *Node) readHere(ctx context.Context, q *readRequest) (_ *readReply, err 
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, now.Close()) }()
-	v := record.NewView(now, now.Space)
+	v := state.NewView(now, now.Space)
 	rights, err := v.Rights(q.Who)
 	if err != nil {
 		return nil, err
@@ -175,7 +175,7 @@ func (n *Node) readHere(ctx context.Context, q *readRequest) (_ *readReply, err 
 	}
 	switch {
 	case q.Get != "":
-		if err := may(cut(q.Get, record.MaxText), rights.MayRead(q.Get)); err != nil {
+		if err := may(cut(q.Get, state.MaxText), rights.MayRead(q.Get)); err != nil {
 			return nil, err
 		}
 		k, err := v.Get(q.Get)
@@ -184,7 +184,7 @@ func (n *Node) readHere(ctx context.Context, q *readRequest) (_ *readReply, err 
 		}
 		r.Keys = []readKey{{q.Get, k}}
 	case q.List != nil:
-		if err := may(cut(q.List.Prefix, record.MaxText), rights.MayRead(q.List.Prefix)); err != nil {
+		if err := may(cut(q.List.Prefix, state.MaxText), rights.MayRead(q.List.Prefix)); err != nil {
 			return nil, err
 		}
 		limit := q.List.Limit
@@ -211,7 +211,7 @@ func (n *Node) readHere(ctx context.Context, q *readRequest) (_ *readReply, err 
 		if r.Users, err = v.Users(); err != nil {
 			return nil, err
 		}
-		r.Users = slices.DeleteFunc(r.Users, func(u record.User) bool { return !rights.MaySeeUser(&u) })
+		r.Users = slices.DeleteFunc(r.Users, func(u state.User) bool { return !rights.MaySeeUser(&u) })
 	case q.Tokens:
 		if err := may("the tokens", rights.Admin()); err != nil {
 			return nil, err

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/client"
 )
 
 // methodReclaim takes a reclaimRequest and returns the node's free bytes, as a uint64.
@@ -18,7 +18,7 @@ const reclaimSync = 2 * time.Second
 
 // reclaimRequest asks a storage node to collect its garbage now if it lacks space.
 type reclaimRequest struct {
-	Need  uint64 `cbor:"1,keyasint"`           // bytes beyond venus.Reserve
+	Need  uint64 `cbor:"1,keyasint"`           // bytes beyond client.Reserve
 	Flush bool   `cbor:"2,keyasint,omitempty"` // the node first ships what is pending there
 }
 
@@ -28,7 +28,7 @@ type reclaimer struct {
 	volume ids.Volume
 }
 
-// reclaim is venus.Config.Reclaim. The answers are newer than gossip, so the result is computed from them.
+// reclaim is client.Config.Reclaim. The answers are newer than gossip, so the result is computed from them.
 func (r reclaimer) reclaim(ctx context.Context, need uint64, flush bool) uint64 {
 	n, place := r.n, r.n.placement()
 	var mu sync.Mutex
@@ -49,12 +49,12 @@ func (r reclaimer) reclaim(ctx context.Context, need uint64, flush bool) uint64 
 	}
 	wg.Wait()
 	disk := n.diskOf()
-	return venus.Reserve + place.Room(r.volume, func(p ids.Node) (uint64, bool) {
+	return client.Reserve + place.Room(r.volume, func(p ids.Node) (uint64, bool) {
 		free, known := told[p]
 		if !known {
 			free, _, known = disk(p)
 		}
-		return free - min(free, venus.Reserve), known
+		return free - min(free, client.Reserve), known
 	})
 }
 
@@ -68,7 +68,7 @@ func (r reclaimer) serve(ctx context.Context, _ ids.Node, req, _ []byte) (any, [
 		free, _, _ := n.diskOf()(n.id)
 		return free
 	}
-	enough := func() bool { return free() > venus.Reserve+q.Need }
+	enough := func() bool { return free() > client.Reserve+q.Need }
 	short, cancel := context.WithTimeout(ctx, reclaimSync)
 	defer cancel()
 	// If either step fails, the node collects the garbage that it knows of.

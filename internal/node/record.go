@@ -10,22 +10,22 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/proc"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/agent"
 )
 
 // recordClient proposes to the cluster's record from any node, exactly once, and
 // reads this node's replica of it, if it has one.
 type recordClient struct {
-	g      *group.Group // nil on a client node
-	h      *group.Host
+	g      *multiraft.Group // nil on a client node
+	h      *multiraft.Host
 	ep     *rpc.Endpoint
 	others func() []ids.Node // that store; this node may be among them
 	log    *slog.Logger
@@ -43,13 +43,13 @@ type recordClient struct {
 }
 
 const (
-	methodPropose = "record.propose" // an encoded record.Command -> record.Result; the leader answers
+	methodPropose = "record.propose" // an encoded state.Command -> state.Result; the leader answers
 	methodForward = "record.forward" // the same; any node that stores answers, and asks the leader
 )
 
 func newRecordClient(n *Node) *recordClient {
 	r := &recordClient{clock: n.cfg.Clock, limit: recordLimit, g: n.rec, h: n.host, ep: n.ep, others: n.askFirst, log: n.part("record"), client: rand.Uint64() | 1, flying: map[uint64]struct{}{}}
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return r
 	}
 	r.believe, r.knocks = n.believe, &n.knocks
@@ -61,9 +61,9 @@ func newRecordClient(n *Node) *recordClient {
 // door is the door of the record: what another node proposes must come from who
 // it says, and not be too much. A storing node has looked at it already, or it is
 // its own. What others send gets this node's time, for it is for the audit.
-func (r *recordClient) door(propose func(context.Context, []byte) (*record.Result, error)) func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
+func (r *recordClient) door(propose func(context.Context, []byte) (*state.Result, error)) func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
 	return func(ctx context.Context, from ids.Node, req, proof []byte) (any, []byte, error) {
-		c, err := record.DecodeCommand(req)
+		c, err := state.DecodeCommand(req)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -90,23 +90,23 @@ func (r *recordClient) door(propose func(context.Context, []byte) (*record.Resul
 }
 
 // forward proposes on this node, or through the one that leads.
-func (r *recordClient) forward(ctx context.Context, cmd []byte) (*record.Result, error) {
+func (r *recordClient) forward(ctx context.Context, cmd []byte) (*state.Result, error) {
 	res, err := r.local(ctx, cmd)
-	var no *group.NotLeaderError
+	var no *multiraft.NotLeaderError
 	if errors.As(err, &no) && no.Leader != 0 {
-		res = &record.Result{}
+		res = &state.Result{}
 		_, err = r.ep.Call(ctx, no.Leader, methodPropose, rawItem(cmd), nil, res)
 	}
 	return res, err
 }
 
 // local proposes on this node, which must lead.
-func (r *recordClient) local(ctx context.Context, cmd []byte) (*record.Result, error) {
+func (r *recordClient) local(ctx context.Context, cmd []byte) (*state.Result, error) {
 	res, _, err := r.g.Propose(ctx, cmd)
 	if err != nil {
 		return nil, err
 	}
-	out, ok := res.(*record.Result)
+	out, ok := res.(*state.Result)
 	if !ok {
 		return nil, errs.E(errs.Unknown, "record", "", "unexpected result %T", res)
 	}
@@ -115,7 +115,7 @@ func (r *recordClient) local(ctx context.Context, cmd []byte) (*record.Result, e
 
 // do has one command done exactly once, whoever leads, until ctx ends. A command
 // that does not say who asks is this node's own.
-func (r *recordClient) do(ctx context.Context, c record.Command) (*record.Result, error) {
+func (r *recordClient) do(ctx context.Context, c state.Command) (*state.Result, error) {
 	return r.doAs(ctx, c, nil)
 }
 
@@ -133,7 +133,7 @@ const (
 )
 
 // doAs is do for who shows a proof.
-func (r *recordClient) doAs(ctx context.Context, c record.Command, proof principal.Proof) (*record.Result, error) {
+func (r *recordClient) doAs(ctx context.Context, c state.Command, proof principal.Proof) (*state.Result, error) {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.limit)
@@ -210,12 +210,12 @@ func (r *recordClient) acked(seq uint64) uint64 {
 // ask makes one attempt: at the leader, if this replica knows one, and every
 // second time through another node that stores, which may know better: a
 // replica that was taken out of the group, or that a node never had, does not.
-func (r *recordClient) ask(ctx context.Context, try int, cmd []byte, proof principal.Proof) (*record.Result, error) {
+func (r *recordClient) ask(ctx context.Context, try int, cmd []byte, proof principal.Proof) (*state.Result, error) {
 	var leader ids.Node
 	if r.g != nil {
 		leader, _ = r.g.Leader()
 	}
-	res := &record.Result{}
+	res := &state.Result{}
 	if leader == r.ep.Self() {
 		return r.local(ctx, cmd)
 	}
@@ -241,13 +241,13 @@ type rawItem []byte
 func (b rawItem) MarshalCBOR() ([]byte, error) { return b, nil }
 
 // view reads this node's replica as of now.
-func (r *recordClient) view() record.View { return record.NewView(r.h.State(), r.g.Space()) }
+func (r *recordClient) view() state.View { return state.NewView(r.h.State(), r.g.Space()) }
 
 // info returns the cluster's identity. This node's replica is then not behind
 // what was known when it was called.
-func (r *recordClient) info(ctx context.Context) (record.Info, error) {
+func (r *recordClient) info(ctx context.Context) (state.Info, error) {
 	if _, err := r.g.ReadIndex(ctx); err != nil {
-		return record.Info{}, err
+		return state.Info{}, err
 	}
 	return r.view().Info()
 }
@@ -256,13 +256,13 @@ func (r *recordClient) info(ctx context.Context) (record.Info, error) {
 // thousand commands.
 const jobRange = 1000
 
-// registry is the record of jobs as package proc sees it.
+// registry is the record of jobs as package agent sees it.
 type registry struct {
 	r   *recordClient
 	log *slog.Logger
-	out *proc.Outbox
+	out *agent.Outbox
 
-	recorded func(proc.JobRecord) // gets each report of out that is acknowledged; set before out runs
+	recorded func(agent.JobRecord) // gets each report of out that is acknowledged; set before out runs
 
 	fetch chan struct{} // semaphore of one
 
@@ -272,7 +272,7 @@ type registry struct {
 
 func newRegistry(r *recordClient, log *slog.Logger) *registry {
 	g := &registry{r: r, log: log, fetch: make(chan struct{}, 1)}
-	g.out = proc.NewOutbox(g.tell, log)
+	g.out = agent.NewOutbox(g.tell, log)
 	return g
 }
 
@@ -290,7 +290,7 @@ func (g *registry) NewID(ctx context.Context) (ids.Job, error) {
 	if id, ok := g.take(); ok { // another has fetched meanwhile
 		return id, nil
 	}
-	res, err := g.r.do(ctx, record.Command{GrantJobs: jobRange})
+	res, err := g.r.do(ctx, state.Command{GrantJobs: jobRange})
 	if err != nil {
 		return 0, err
 	}
@@ -321,7 +321,7 @@ func (g *registry) dropRange() {
 // numbers sees to it that this node owns so many pages of process numbers, if there are as
 // many, and returns all that it owns.
 func (g *registry) numbers(ctx context.Context, pages, below uint32) ([]uint32, error) {
-	res, err := g.r.do(ctx, record.Command{GrantNumbers: &record.GrantNumbers{Pages: pages, Below: below}})
+	res, err := g.r.do(ctx, state.Command{GrantNumbers: &state.GrantNumbers{Pages: pages, Below: below}})
 	if err != nil {
 		return nil, err
 	}
@@ -329,10 +329,10 @@ func (g *registry) numbers(ctx context.Context, pages, below uint32) ([]uint32, 
 }
 
 // Put tells the record later, until it was told.
-func (g *registry) Put(r proc.JobRecord) { g.out.Put(r) }
+func (g *registry) Put(r agent.JobRecord) { g.out.Put(r) }
 
-func (g *registry) tell(ctx context.Context, rs []proc.JobRecord) error {
-	c := record.Command{PutJobs: make([]record.Job, len(rs))}
+func (g *registry) tell(ctx context.Context, rs []agent.JobRecord) error {
+	c := state.Command{PutJobs: make([]state.Job, len(rs))}
 	for i := range rs {
 		c.PutJobs[i] = toRecord(&rs[i])
 	}
@@ -351,8 +351,8 @@ func (g *registry) tell(ctx context.Context, rs []proc.JobRecord) error {
 }
 
 // Commit tells the record now.
-func (g *registry) Commit(ctx context.Context, r proc.JobRecord) error {
-	res, err := g.r.do(ctx, record.Command{PutJobs: []record.Job{toRecord(&r)}})
+func (g *registry) Commit(ctx context.Context, r agent.JobRecord) error {
+	res, err := g.r.do(ctx, state.Command{PutJobs: []state.Job{toRecord(&r)}})
 	if err != nil {
 		return err
 	}
@@ -361,12 +361,12 @@ func (g *registry) Commit(ctx context.Context, r proc.JobRecord) error {
 
 // Forget has the record forget a job that has ended.
 func (g *registry) Forget(ctx context.Context, id ids.Job) error {
-	_, err := g.r.do(ctx, record.Command{DropJob: id})
+	_, err := g.r.do(ctx, state.Command{DropJob: id})
 	return err
 }
 
 // Get returns a job's record.
-func (g *registry) Get(ctx context.Context, id ids.Job) (proc.JobRecord, error) {
+func (g *registry) Get(ctx context.Context, id ids.Job) (agent.JobRecord, error) {
 	if r, ok := g.out.Get(id); ok && !r.Restart {
 		return r, nil
 	}
@@ -376,13 +376,13 @@ func (g *registry) Get(ctx context.Context, id ids.Job) (proc.JobRecord, error) 
 	g.r.g.ReadIndex(ctx)
 	j, err := g.r.view().Job(id)
 	if err != nil {
-		return proc.JobRecord{}, err
+		return agent.JobRecord{}, err
 	}
 	return fromRecord(&j), nil
 }
 
 // List returns all jobs the record keeps, with what it has yet to be told.
-func (g *registry) List(ctx context.Context) ([]proc.JobRecord, error) {
+func (g *registry) List(ctx context.Context) ([]agent.JobRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, freshLimit)
 	defer cancel()
 	g.r.g.ReadIndex(ctx)
@@ -390,7 +390,7 @@ func (g *registry) List(ctx context.Context) ([]proc.JobRecord, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := make([]proc.JobRecord, 0, len(js))
+	out := make([]agent.JobRecord, 0, len(js))
 	at := map[ids.Job]int{}
 	for i := range js {
 		at[js[i].ID] = len(out)
@@ -408,9 +408,9 @@ func (g *registry) List(ctx context.Context) ([]proc.JobRecord, error) {
 	return out, nil
 }
 
-var jobStates = map[proc.State]record.JobState{
-	proc.Running: record.JobRunning, proc.Exited: record.JobExited, proc.Killed: record.JobKilled, proc.Lost: record.JobLost,
-	proc.Waiting: record.JobWaiting,
+var jobStates = map[agent.State]state.JobState{
+	agent.Running: state.JobRunning, agent.Exited: state.JobExited, agent.Killed: state.JobKilled, agent.Lost: state.JobLost,
+	agent.Waiting: state.JobWaiting,
 }
 
 // argvTold is how much of a command line the record is told, in bytes: enough to
@@ -419,16 +419,16 @@ const argvTold = 64 << 10
 
 // toRecord cuts what the record would refuse: that a job has ended is worth more
 // than the end of its sentence.
-func toRecord(r *proc.JobRecord) record.Job {
-	j := record.Job{ID: r.Job, Incarnation: r.Incarnation, Home: r.Home, Node: r.Node, Uid: r.UID, Argv: proc.CutArgv(r.Argv, argvTold), Cwd: cut(string(r.Cwd), record.MaxPath),
+func toRecord(r *agent.JobRecord) state.Job {
+	j := state.Job{ID: r.Job, Incarnation: r.Incarnation, Home: r.Home, Node: r.Node, Uid: r.UID, Argv: agent.CutArgv(r.Argv, argvTold), Cwd: cut(string(r.Cwd), state.MaxPath),
 		State: jobStates[r.State], ExitCode: int32(r.Code), Signal: uint32(r.Signal), Detached: r.Detached, Started: r.Start, Ended: r.End,
-		Receipt: r.Receipt, Name: cut(r.Name, record.MaxText), CPU: r.CPU, Text: cut(r.Text, record.MaxText),
-		Restart: r.Restart, Again: r.Again, Differs: cut(r.Differs, record.MaxText), Declined: cut(r.Declined, record.MaxText),
-		Move: r.Move, Came: cut(r.Came, record.MaxText)}
+		Receipt: r.Receipt, Name: cut(r.Name, state.MaxText), CPU: r.CPU, Text: cut(r.Text, state.MaxText),
+		Restart: r.Restart, Again: r.Again, Differs: cut(r.Differs, state.MaxText), Declined: cut(r.Declined, state.MaxText),
+		Move: r.Move, Came: cut(r.Came, state.MaxText)}
 	if o := r.Offer; o != nil {
-		j.Offer = &record.Offer{To: o.To, Move: o.Move}
+		j.Offer = &state.Offer{To: o.To, Move: o.Move}
 	}
-	if len(j.Receipt) > record.MaxReceipt { // a part of it says nothing
+	if len(j.Receipt) > state.MaxReceipt { // a part of it says nothing
 		j.Receipt = nil
 	}
 	return j
@@ -445,8 +445,8 @@ func cut(s string, n int) string {
 	return s[:n]
 }
 
-func fromRecord(j *record.Job) proc.JobRecord {
-	r := proc.JobRecord{Job: j.ID, Incarnation: j.Incarnation, Home: j.Home, Node: j.Node, UID: j.Uid, Argv: j.Argv, Cwd: []byte(j.Cwd),
+func fromRecord(j *state.Job) agent.JobRecord {
+	r := agent.JobRecord{Job: j.ID, Incarnation: j.Incarnation, Home: j.Home, Node: j.Node, UID: j.Uid, Argv: j.Argv, Cwd: []byte(j.Cwd),
 		Code: int(j.ExitCode), Signal: int(j.Signal), Detached: j.Detached, Start: j.Started, End: j.Ended,
 		Receipt: j.Receipt, Name: j.Name, CPU: j.CPU, Text: j.Text, Restart: j.Restart, Past: j.Past, Before: j.Before, Again: j.Again, Differs: j.Differs, Declined: j.Declined,
 		Move: j.Move, Moves: j.Moves, Came: j.Came}

@@ -7,11 +7,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
 )
 
 // recordAPI is the service Record of the control API.
@@ -31,7 +31,7 @@ func (n *Node) ask(ctx context.Context, q readRequest) (*readReply, error) {
 }
 
 // tell has a command done for a local process.
-func (n *Node) tell(ctx context.Context, c record.Command) (*record.Result, error) {
+func (n *Node) tell(ctx context.Context, c state.Command) (*state.Result, error) {
 	who, proof, err := n.speaker(api.Peer(ctx))
 	if err != nil {
 		return nil, err
@@ -56,7 +56,7 @@ func (a *recordAPI) Get(ctx context.Context, req *api.GetRequest) (*api.GetRespo
 }
 
 func (a *recordAPI) Put(ctx context.Context, req *api.PutRequest) (*api.PutResponse, error) {
-	res, err := a.n.tell(ctx, record.Command{Put: &record.Put{Key: req.Key, Value: req.Value, Expect: req.Expect}})
+	res, err := a.n.tell(ctx, state.Command{Put: &state.Put{Key: req.Key, Value: req.Value, Expect: req.Expect}})
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func (a *recordAPI) Put(ctx context.Context, req *api.PutRequest) (*api.PutRespo
 }
 
 func (a *recordAPI) Delete(ctx context.Context, req *api.DeleteRequest) (*api.DeleteResponse, error) {
-	res, err := a.n.tell(ctx, record.Command{Delete: &record.Delete{Key: req.Key, Expect: req.Expect}})
+	res, err := a.n.tell(ctx, state.Command{Delete: &state.Delete{Key: req.Key, Expect: req.Expect}})
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +126,7 @@ func (a *recordAPI) Watch(req *api.WatchRequest, s grpc.ServerStreamingServer[ap
 }
 
 // wanted reports whether a watcher asked for an event.
-func wanted(req *api.WatchRequest, e record.Event) bool {
+func wanted(req *api.WatchRequest, e state.Event) bool {
 	kind := len(req.Kinds) == 0
 	for _, k := range req.Kinds {
 		kind = kind || k == e.Kind.String()
@@ -134,7 +134,7 @@ func wanted(req *api.WatchRequest, e record.Event) bool {
 	if req.Prefix == "" {
 		return kind
 	}
-	return kind && e.Kind == record.KindKey && len(e.Key) >= len(req.Prefix) && e.Key[:len(req.Prefix)] == req.Prefix
+	return kind && e.Kind == state.KindKey && len(e.Key) >= len(req.Prefix) && e.Key[:len(req.Prefix)] == req.Prefix
 }
 
 func (a *recordAPI) Audit(ctx context.Context, req *api.AuditRequest) (*api.AuditResponse, error) {
@@ -160,7 +160,7 @@ type usersAPI struct {
 	n *Node
 }
 
-func userAPI(u *record.User) *api.User {
+func userAPI(u *state.User) *api.User {
 	return &api.User{Name: api.Text(u.Name), Uid: u.UID, Gid: u.GID, Groups: u.Groups, Admin: u.Admin, Disabled: u.Disabled}
 }
 
@@ -181,7 +181,7 @@ func (a *usersAPI) Put(ctx context.Context, req *api.PutUserRequest) (*api.PutUs
 	if u == nil {
 		return nil, errs.E(errs.Invalid, "put user", "", "which user?")
 	}
-	_, err := a.n.tell(ctx, record.Command{PutUser: &record.User{Name: u.Name, UID: u.Uid, GID: u.Gid, Groups: u.Groups, Admin: u.Admin, Disabled: u.Disabled}})
+	_, err := a.n.tell(ctx, state.Command{PutUser: &state.User{Name: u.Name, UID: u.Uid, GID: u.Gid, Groups: u.Groups, Admin: u.Admin, Disabled: u.Disabled}})
 	return &api.PutUserResponse{}, err
 }
 
@@ -189,7 +189,7 @@ func (a *usersAPI) Drop(ctx context.Context, req *api.DropUserRequest) (*api.Dro
 	if req.Name == "" {
 		return nil, errs.E(errs.Invalid, "drop user", "", "which user?")
 	}
-	_, err := a.n.tell(ctx, record.Command{DropUser: req.Name})
+	_, err := a.n.tell(ctx, state.Command{DropUser: req.Name})
 	return &api.DropUserResponse{}, err
 }
 
@@ -209,7 +209,7 @@ func (a *usersAPI) Invite(ctx context.Context, req *api.InviteRequest) (*api.Inv
 		return nil, errs.E(errs.Invalid, "invite", req.User, "for %v, limit %v", life, maxInviteLife)
 	}
 	v := principal.NewInvite()
-	_, err := a.n.tell(ctx, record.Command{AddLogin: &record.LoginToken{ID: v.ID(), User: req.User, Expires: a.n.cfg.Clock.Wall().Add(life).UnixNano()}})
+	_, err := a.n.tell(ctx, state.Command{AddLogin: &state.LoginToken{ID: v.ID(), User: req.User, Expires: a.n.cfg.Clock.Wall().Add(life).UnixNano()}})
 	if err != nil {
 		return nil, err
 	}
@@ -253,7 +253,7 @@ func (a *usersAPI) Whoami(ctx context.Context, _ *api.WhoamiRequest) (*api.Whoam
 }
 
 func (a *nodeAPI) Leave(req *api.LeaveRequest, s grpc.ServerStreamingServer[api.LeaveResponse]) error {
-	if n := a.n; !req.Force && (*n.known.Load())[n.id].State == record.Active { // else it has begun already
+	if n := a.n; !req.Force && (*n.known.Load())[n.id].State == state.Active { // else it has begun already
 		if why := n.tight(s.Context(), n.id); why != "" { // it would fill their disks, and never end
 			return errs.E(errs.NoSpace, "leave the cluster", n.id.String(), "%s", why).
 				WithRemedy("add a node first (unum token), or remove files and snapshots (unum df shows what takes most); unum leave --force tries it all the same")

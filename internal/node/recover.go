@@ -9,12 +9,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/quorum"
-	"github.com/unum-os/unum/internal/record"
 )
 
 // Recovery from the loss of the majority (docs/recovery.md), as the coordinating survivor runs
@@ -86,7 +86,7 @@ func (n *Node) planRecovery(ctx context.Context, names []string) (*recovery, err
 	if err := n.refreshMembers(); err != nil {
 		return nil, err
 	}
-	if n.disk.Role != record.RoleStore || !n.isKnown(n.id) {
+	if n.disk.Role != state.RoleStore || !n.isKnown(n.id) {
 		return nil, errs.E(errs.Invalid, "", "", "%v has no copy of the cluster state", n.id).
 			WithRemedy("run this on a surviving storage node; if there is none, restore a backup")
 	}
@@ -117,12 +117,12 @@ func (n *Node) planRecovery(ctx context.Context, names []string) (*recovery, err
 		}
 		waiting := ""
 		for _, g := range n.groups() {
-			switch v, _ := quorum.Rescue(r.replicas(g.ID())); {
-			case v == quorum.Stranded || v == quorum.Gone && essential(g.ID()):
+			switch v, _ := voters.Rescue(r.replicas(g.ID())); {
+			case v == voters.Stranded || v == voters.Gone && essential(g.ID()):
 				return "", r.hopeless(g.ID(), v)
-			case v == quorum.Settling:
+			case v == voters.Settling:
 				waiting = r.election(g.ID())
-			case v != quorum.Serving:
+			case v != voters.Serving:
 				begun = true
 			}
 		}
@@ -226,7 +226,7 @@ func (r *recovery) findSurvivors(ctx context.Context) error {
 		r.lost = slices.Compact(slices.Sorted(slices.Values(r.lost)))
 		var members []ids.Node
 		for _, m := range n.current() {
-			if m.Role != record.RoleClient && !slices.Contains(r.lost, m.ID) {
+			if m.Role != state.RoleClient && !slices.Contains(r.lost, m.ID) {
 				members = append(members, m.ID)
 			}
 		}
@@ -306,7 +306,7 @@ func (r *recovery) survey(ctx context.Context, q survivorRequest) error {
 }
 
 // replicas returns the survivors' replicas of a group.
-func (r *recovery) replicas(g ids.Group) (all []quorum.Replica) {
+func (r *recovery) replicas(g ids.Group) (all []voters.Replica) {
 	for _, p := range r.survivors {
 		if x, has := r.reports[p].Replicas[g]; has {
 			all = append(all, x)
@@ -342,8 +342,8 @@ func (r *recovery) election(g ids.Group) string {
 }
 
 // hopeless is the error for a group that these survivors cannot bring back.
-func (r *recovery) hopeless(g ids.Group, v quorum.Verdict) error {
-	if v == quorum.Gone {
+func (r *recovery) hopeless(g ids.Group, v voters.Verdict) error {
+	if v == voters.Gone {
 		return errs.E(errs.NotFound, "", "", "no survivor has a copy of %s", r.groupName(g)).WithRemedy("make a new cluster and restore a backup")
 	}
 	lost := slices.Clone(r.lost)
@@ -402,22 +402,22 @@ func (r *recovery) rescue(ctx context.Context, groups []ids.Group) (waiting stri
 		return "", err
 	}
 	r.gone = nil
-	forces := map[ids.Group]quorum.Force{}
+	forces := map[ids.Group]voters.Force{}
 	for _, g := range groups {
 		all := r.replicas(g)
 		if len(all) < len(r.survivors) { // a replica that starts later could join in an election of its own
 			waiting = "not every survivor has a replica of " + r.groupName(g)
 			continue
 		}
-		switch v, f := quorum.Rescue(all); {
-		case v == quorum.Gone && !essential(g):
+		switch v, f := voters.Rescue(all); {
+		case v == voters.Gone && !essential(g):
 			r.gone = append(r.gone, g)
-		case v == quorum.Gone || v == quorum.Stranded:
+		case v == voters.Gone || v == voters.Stranded:
 			return "", r.hopeless(g, v)
-		case v == quorum.Stuck:
+		case v == voters.Stuck:
 			forces[g] = f
 			fallthrough
-		case v == quorum.Settling:
+		case v == voters.Settling:
 			waiting = r.election(g)
 		}
 	}
@@ -446,21 +446,21 @@ func (r *recovery) remove(ctx context.Context) (waiting string, err error) {
 	// The lost nodes may have granted job IDs that no survivor knows of. Skipping them precedes
 	// the removal so that a repeated recovery neither omits it nor does it again.
 	if err == nil && !r.lossless && slices.ContainsFunc(r.lost, func(p ids.Node) bool { return known[p].State.Belongs() }) {
-		_, err = n.record.do(ctx, record.Command{GrantJobs: record.MaxGrant})
+		_, err = n.record.do(ctx, state.Command{GrantJobs: state.MaxGrant})
 	}
-	update := func(p ids.Node, s record.State) {
+	update := func(p ids.Node, s state.State) {
 		if err == nil { // as root of this node, who alone can ask for a recovery
-			_, err = n.record.do(ctx, record.Command{Who: principal.Principal{Node: n.id}, UpdateMember: &record.UpdateMember{Node: p, State: s}})
+			_, err = n.record.do(ctx, state.Command{Who: principal.Principal{Node: n.id}, UpdateMember: &state.UpdateMember{Node: p, State: s}})
 		}
 	}
 	for _, p := range r.lost {
 		if !known[p].State.Belongs() {
 			continue
 		}
-		if known[n.id].State == record.Leaving { // the cluster state refuses to remove the last storage node that stays
-			update(n.id, record.Active)
+		if known[n.id].State == state.Leaving { // the cluster state refuses to remove the last storage node that stays
+			update(n.id, state.Active)
 		}
-		update(p, record.Removed)
+		update(p, state.Removed)
 		waiting = "the lost nodes are not removed"
 	}
 	if err != nil {

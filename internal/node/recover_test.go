@@ -14,14 +14,14 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/segment"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/store/segment"
 )
 
 // fleet is a cluster whose nodes a test stops and starts.
@@ -34,7 +34,7 @@ type fleet struct {
 }
 
 // newFleet starts n1 and then a node for each role.
-func newFleet(t *testing.T, roles ...record.Role) *fleet {
+func newFleet(t *testing.T, roles ...state.Role) *fleet {
 	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
 	t.Cleanup(cancel)
 	f := &fleet{t, asRoot(ctx, nil), map[ids.Node]*Node{}, map[ids.Node]Config{1: config(t)}, map[ids.Node]func(){}}
@@ -121,7 +121,7 @@ func readsBulk(t *testing.T, ctx context.Context, n *Node, v ids.Volume, name st
 func blockOf(t *testing.T, n *Node, v ids.Volume, name string) (b segment.Name) {
 	t.Helper()
 	await(t, "the replica has "+name, func() bool {
-		return nil == n.lookAt(v, func(now volume.View) error {
+		return nil == n.lookAt(v, func(now meta.View) error {
 			a, err := now.Lookup(v.Root(), name)
 			if err != nil {
 				return err
@@ -159,8 +159,8 @@ func (s *lostFiles) Send(m *api.CheckResponse) error {
 // as a majority and change nothing; a new machine joins.
 func TestRecoverOneOfThree(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, record.RoleStore, record.RoleStore)
-	voters(t, f.node[3], 1, 2, 3)
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	awaitVoters(t, f.node[3], 1, 2, 3)
 	v := f.volume(1, "v")
 	put(t, f.ctx, f.node[1], 0, "first", bulk("first"))
 	put(t, f.ctx, f.node[2], v, "second", bulk("second"))
@@ -204,14 +204,14 @@ func TestRecoverOneOfThree(t *testing.T) {
 			t.Fatalf("%v, %v", r, err)
 		}
 	}
-	voters(t, n3, 3)
+	awaitVoters(t, n3, 3)
 	put(t, f.ctx, n3, v, "third", bulk("third"))
 	await(t, "a lost node knows that it is removed", func() bool { return find(f.node[1].conditions(), health.Removed, "n1") != nil })
 	f.refuses(1, errs.Unauthorized, "continued without this node", "n3")
 
-	n4, _, _ := join(t, f.ctx, n3, record.RoleStore)
+	n4, _, _ := join(t, f.ctx, n3, state.RoleStore)
 	settled(t, n4, 2)
-	voters(t, n4, 3, 4)
+	awaitVoters(t, n4, 3, 4)
 	for _, n := range []*Node{n3, n4} {
 		readsBulk(t, f.ctx, n, 0, "first")
 		readsBulk(t, f.ctx, n, v, "second")
@@ -224,7 +224,7 @@ func TestRecoverOneOfThree(t *testing.T) {
 	}
 
 	// The finished recovery does not permit another one while the cluster has a majority.
-	n5, _, stop := join(t, f.ctx, n3, record.RoleClient)
+	n5, _, stop := join(t, f.ctx, n3, state.RoleClient)
 	stop()
 	if _, err := f.recover(3, true, n5.id.String()); !errs.Has(err, errs.Invalid) || !strings.Contains(err.Error(), "needs no recovery") || n3.fenced(n5.id) {
 		t.Errorf("recovery of a healthy cluster: %v", err)
@@ -234,10 +234,10 @@ func TestRecoverOneOfThree(t *testing.T) {
 // A survivor that was off while another node joined must not impose its old state.
 func TestRecoverBehindLaterMember(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, record.RoleStore, record.RoleStore)
-	voters(t, f.node[3], 1, 2, 3)
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	awaitVoters(t, f.node[3], 1, 2, 3)
 	f.stop(3)
-	n4, _, _ := join(t, f.ctx, f.node[1], record.RoleStore)
+	n4, _, _ := join(t, f.ctx, f.node[1], state.RoleStore)
 	await(t, "n4 knows n3", func() bool { return n4.isKnown(n4.id) && n4.isKnown(3) })
 	f.stop(1, 2)
 	f.start(3)
@@ -251,9 +251,9 @@ func TestRecoverBehindLaterMember(t *testing.T) {
 // volume. The other survivor's state wins, the blocks of both count, and the rest is listed.
 func TestRecoverTwoOfFive(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, slices.Repeat([]record.Role{record.RoleStore}, 4)...)
+	f := newFleet(t, slices.Repeat([]state.Role{state.RoleStore}, 4)...)
 	for _, n := range f.node {
-		voters(t, n, 1, 2, 3, 4, 5)
+		awaitVoters(t, n, 1, 2, 3, 4, 5)
 	}
 	type file struct {
 		v    ids.Volume
@@ -267,7 +267,7 @@ func TestRecoverTwoOfFive(t *testing.T) {
 		}
 	}
 	write(0, "on-n4", "on-n5", "nowhere")
-	if _, err := (&volumesAPI{n: f.node[1]}).Snapshot(f.ctx, &api.SnapshotRequest{Volume: record.RootVolume, Name: "s"}); err != nil {
+	if _, err := (&volumesAPI{n: f.node[1]}).Snapshot(f.ctx, &api.SnapshotRequest{Volume: state.RootVolume, Name: "s"}); err != nil {
 		t.Fatal(err)
 	}
 	f.stop(4)
@@ -307,14 +307,14 @@ func TestRecoverTwoOfFive(t *testing.T) {
 	}
 	for _, p := range []ids.Node{4, 5} {
 		n := f.node[p]
-		voters(t, n, 4, 5)
+		awaitVoters(t, n, 4, 5)
 		for x := range maps.Keys(blocks) {
 			if x.name != "nowhere" {
 				readsBulk(t, f.ctx, n, x.v, x.name)
 			}
 		}
 		put(t, f.ctx, n, v, fmt.Sprint("from-", p), bulk("after"))
-		if err := n.lookAt(0, func(now volume.View) error {
+		if err := n.lookAt(0, func(now meta.View) error {
 			ss, err := now.Snapshots()
 			if len(ss) != 1 {
 				t.Errorf("%v has snapshots %v", p, ss)
@@ -330,9 +330,9 @@ func TestRecoverTwoOfFive(t *testing.T) {
 // of the certificate authority, and the recovery says so.
 func TestRecoverWithoutVoters(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, record.RoleStore, record.RoleStore)
-	voters(t, f.node[1], 1, 2, 3)
-	for _, role := range []record.Role{record.RoleStore, record.RoleWitness} {
+	f := newFleet(t, state.RoleStore, state.RoleStore)
+	awaitVoters(t, f.node[1], 1, 2, 3)
+	for _, role := range []state.Role{state.RoleStore, state.RoleWitness} {
 		n, cfg, stop := join(t, f.ctx, f.node[1], role)
 		f.node[n.id], f.cfg[n.id], f.halt[n.id] = n, cfg, stop
 	}
@@ -343,7 +343,7 @@ func TestRecoverWithoutVoters(t *testing.T) {
 		await(t, "it has the volume", func() bool { return f.node[p].host.Group(v.Group()) != nil })
 	}
 	await(t, "n4 has the file", func() bool {
-		return nil == f.node[4].lookAt(0, func(now volume.View) error { _, err := now.Lookup(ids.RootInode, "small"); return err })
+		return nil == f.node[4].lookAt(0, func(now meta.View) error { _, err := now.Lookup(ids.RootInode, "small"); return err })
 	})
 	f.stop(1, 2, 3, 4)
 	f.node[4], f.halt[4] = start(t, f.cfg[4], func(n *Node) { // as if its first snapshot had not arrived
@@ -362,7 +362,7 @@ func TestRecoverWithoutVoters(t *testing.T) {
 		t.Fatalf("%v, %v", r, err)
 	}
 	n4 := f.node[4]
-	if id, err := jobs.NewID(f.ctx); err != nil || id <= record.MaxGrant {
+	if id, err := jobs.NewID(f.ctx); err != nil || id <= state.MaxGrant {
 		t.Errorf("the first job ID after the recovery is %d, %v", id, err)
 	}
 	if _, err := n4.venus.Lookup(f.ctx, fusefs.Caller{}, ids.RootInode, "small"); err != nil {

@@ -15,11 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // What releases have stored opens whole in every later one. testdata has, for each release,
@@ -114,7 +114,7 @@ func unpack(archive, dir string) error {
 }
 
 // listing describes all below a directory, a line each.
-func listing(ctx context.Context, t *venus.Tree, dir ids.Inode, path string) (lines []string, err error) {
+func listing(ctx context.Context, t *client.Tree, dir ids.Inode, path string) (lines []string, err error) {
 	who := fusefs.Caller{}
 	o, err := t.OpenDir(ctx, who, dir, 0)
 	if err != nil {
@@ -122,7 +122,7 @@ func listing(ctx context.Context, t *venus.Tree, dir ids.Inode, path string) (li
 	}
 	defer t.ReleaseDir(dir, o.Handle)
 	var names []string
-	if err := t.ReadDir(ctx, dir, o.Handle, 0, false, func(d volume.Dirent, _ uint64, _ *fusefs.Entry) bool { names = append(names, d.Name); return true }); err != nil {
+	if err := t.ReadDir(ctx, dir, o.Handle, 0, false, func(d meta.Dirent, _ uint64, _ *fusefs.Entry) bool { names = append(names, d.Name); return true }); err != nil {
 		return nil, err
 	}
 	for _, name := range names {

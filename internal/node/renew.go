@@ -6,12 +6,12 @@ import (
 	"crypto/sha256"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // methodRenew gives the asking node a new certificate: renewRequest -> renewReply.
@@ -20,7 +20,7 @@ const methodRenew = "node.renew"
 const (
 	// renewBefore is how much of a certificate is left when its node asks for
 	// the next: half, so that a node may be off for as long as the other half.
-	renewBefore = identity.NodeValidity / 2
+	renewBefore = pki.NodeValidity / 2
 	// renewAgain is how often it asks when nobody could answer.
 	renewAgain = 5 * time.Second
 	// renewLimit bounds one attempt.
@@ -54,16 +54,16 @@ func (n *Node) certHolds() bool {
 func (n *Node) renew(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, renewLimit)
 	defer cancel()
-	csr, err := identity.Load(n.cfg.FS, n.cfg.path(fileCSR))
+	csr, err := pki.Load(n.cfg.FS, n.cfg.path(fileCSR))
 	if err != nil {
 		return err
 	}
-	key, err := identity.Load(n.cfg.FS, n.cfg.path(fileKey))
+	key, err := pki.Load(n.cfg.FS, n.cfg.path(fileKey))
 	if err != nil {
 		return err
 	}
 	var r renewReply
-	if over := !n.certHolds(); over && n.disk.Role != record.RoleStore {
+	if over := !n.certHolds(); over && n.disk.Role != state.RoleStore {
 		r.Cert, err = n.renewAtTheDoor(ctx, csr, n.doors())
 	} else {
 		for _, p := range n.askFirst() {
@@ -78,10 +78,10 @@ func (n *Node) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := identity.NewHolder(n.holder.Trust(), r.Cert, key); err != nil { // before the old one is gone
+	if _, err := pki.NewHolder(n.holder.Trust(), r.Cert, key); err != nil { // before the old one is gone
 		return err
 	}
-	if err := identity.Save(n.cfg.FS, n.cfg.path(fileCert), r.Cert); err != nil {
+	if err := pki.Save(n.cfg.FS, n.cfg.path(fileCert), r.Cert); err != nil {
 		return err
 	}
 	if err := n.holder.Swap(r.Cert, key); err != nil {
@@ -100,7 +100,7 @@ func (n *Node) renewAtTheDoor(ctx context.Context, csr []byte, doors []string) (
 	for _, addr := range doors {
 		kctx, cancel := context.WithTimeout(ctx, knockLimit)
 		var b []byte
-		var ours *identity.Trust
+		var ours *pki.Trust
 		b, ours, err = rpc.JoinAt(kctx, n.cfg.Clock, addr, n.holder.Trust().Fingerprint(), q)
 		cancel()
 		if ours == nil && errs.Has(err, errs.Unauthorized) { // one of another cluster, who knows nothing of this node
@@ -136,7 +136,7 @@ func (n *Node) serveRenew(_ context.Context, from ids.Node, req, _ []byte) (any,
 // renewal gives a member a certificate for the key with which it joined. What
 // this replica knows is enough: a member's key and role never change.
 func (n *Node) renewal(p ids.Node, csr []byte) ([]byte, error) {
-	pub, err := identity.RequestKey(csr)
+	pub, err := pki.RequestKey(csr)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +147,7 @@ func (n *Node) renewal(p ids.Node, csr []byte) ([]byte, error) {
 	switch {
 	case m.Key != sha256.Sum256(pub):
 		return nil, errs.E(errs.Unauthorized, "renew certificate", p.String(), "it is no member with this key")
-	case m.State == record.Left:
+	case m.State == state.Left:
 		return nil, errs.E(errs.Stale, "renew certificate", p.String(), "it has left the cluster").WithRemedy("unum leave, there, to make an end of it")
 	case !m.State.Belongs():
 		return nil, errs.E(errs.Unauthorized, "renew certificate", p.String(), "it has been removed from the cluster").
@@ -157,5 +157,5 @@ func (n *Node) renewal(p ids.Node, csr []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ca.Sign(csr, p, identity.Role(m.Role.String()), n.cfg.Clock.Wall())
+	return ca.Sign(csr, p, pki.Role(m.Role.String()), n.cfg.Clock.Wall())
 }

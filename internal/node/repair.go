@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"io/fs"
 
-	"github.com/unum-os/unum/internal/disk"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // A node whose log, state or identity is damaged does not start: what its log
@@ -67,7 +67,7 @@ func (c *Config) damagedBlocks(err error) error {
 // openHost opens the groups' host and both replicas with the machines. The
 // databases must be there: an empty one in the place of one that is lost would
 // know nothing of what was promised. What before does comes before the replicas are opened.
-func (c *Config) openHost(hc group.Config, rec, root group.Machine, before func(*group.Host) error) (h *group.Host, a, b *group.Group, err error) {
+func (c *Config) openHost(hc multiraft.Config, rec, root multiraft.Machine, before func(*multiraft.Host) error) (h *multiraft.Host, a, b *multiraft.Group, err error) {
 	for _, db := range []string{"raftlog", "state"} {
 		name := dirGroups + "/" + db
 		if is, err := c.has(name); err != nil {
@@ -76,17 +76,17 @@ func (c *Config) openHost(hc group.Config, rec, root group.Machine, before func(
 			return nil, nil, nil, c.damaged(name, fs.ErrNotExist)
 		}
 	}
-	if h, err = group.New(hc); err != nil {
+	if h, err = multiraft.New(hc); err != nil {
 		return nil, nil, nil, c.damaged(dirGroups, err)
 	}
 	if err := before(h); err != nil {
 		return nil, nil, nil, errors.Join(err, h.Close())
 	}
-	open := func(id ids.Group, m group.Machine) *group.Group {
+	open := func(id ids.Group, m multiraft.Machine) *multiraft.Group {
 		if err != nil {
 			return nil
 		}
-		var g *group.Group
+		var g *multiraft.Group
 		if g, err = h.Open(id, m); errs.Has(err, errs.NotFound) {
 			err = errs.E(errs.Corrupt, "open", fmt.Sprintf("group %d", id), "its replica is gone")
 		}
@@ -110,14 +110,14 @@ func (c *Config) findDamage() error {
 	if _, _, err := c.loadIdentity(d); err != nil {
 		return err
 	}
-	if d.Role == record.RoleClient { // it has no more
+	if d.Role == state.RoleClient { // it has no more
 		return nil
 	}
-	var recm, volm group.Machine // a witness has none
-	if d.Role != record.RoleWitness {
-		recm, volm = &record.Machine{}, &volume.Machine{}
+	var recm, volm multiraft.Machine // a witness has none
+	if d.Role != state.RoleWitness {
+		recm, volm = &state.Machine{}, &meta.Machine{}
 	}
-	h, _, _, err := c.openHost(group.Config{Self: d.Node, Witness: d.Role == record.RoleWitness, Dir: c.path(dirGroups), Transport: noTransport{}, Log: c.Log, FS: c.FS}, recm, volm, func(*group.Host) error { return nil })
+	h, _, _, err := c.openHost(multiraft.Config{Self: d.Node, Witness: d.Role == state.RoleWitness, Dir: c.path(dirGroups), Transport: noTransport{}, Log: c.Log, FS: c.FS}, recm, volm, func(*multiraft.Host) error { return nil })
 	if err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (c *Config) findDamage() error {
 
 // readAll reads the whole state, whose checksums are looked at on the way; the
 // logs were read when they were opened.
-func readAll(h *group.Host) error {
+func readAll(h *multiraft.Host) error {
 	it, err := h.State().NewIter(nil)
 	if err != nil {
 		return err
@@ -261,8 +261,8 @@ func (c *Config) move(from, to string) error {
 // mayReplace reports, as an error, why the node here is not to be replaced by one
 // of the cluster with that authority.
 func (c *Config) mayReplace(authority [32]byte) error {
-	if b, err := identity.Load(c.FS, c.path(fileCA)); err == nil {
-		if t, err := identity.ParseTrust(b); err == nil && t.Fingerprint() != authority {
+	if b, err := pki.Load(c.FS, c.path(fileCA)); err == nil {
+		if t, err := pki.ParseTrust(b); err == nil && t.Fingerprint() != authority {
 			return errs.E(errs.Exists, "repair", c.Dir, "it is a node of another cluster than the token's").
 				WithRemedy("make the token on a node of cluster %s", t.Cluster())
 		}

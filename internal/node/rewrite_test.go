@@ -6,9 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 )
 
 // A file that is written over again and again in small pieces, each synced, as a database's log is, names no more
@@ -40,8 +39,8 @@ func TestRewritingDoesNotGrow(t *testing.T) {
 			}
 			off += len(piece)
 		}
-		named, seen := 0, map[volume.BlockName]bool{}
-		if err := n.walkBlocks(func(_ ids.Volume, name volume.BlockName) bool {
+		named, seen := 0, map[ids.BlockName]bool{}
+		if err := n.walkBlocks(func(_ ids.Volume, name ids.BlockName) bool {
 			b, err := n.blocks.Get(ctx, name)
 			if err != nil {
 				t.Error(err)

@@ -10,25 +10,25 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/past"
-	"github.com/unum-os/unum/internal/placement"
-	"github.com/unum-os/unum/internal/procfs"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/usage"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/du"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/snapshot"
+	"github.com/unum-os/unum/internal/gateway/procfs"
+	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/store/placement"
 )
 
 // Room says how much room there is. It asks no other node, so it says something when they are dead.
 func (a *volumesAPI) Room(ctx context.Context, _ *api.RoomRequest) (*api.RoomResponse, error) {
 	n := a.n
 	s := n.space(0)
-	out := &api.RoomResponse{Free: s.free - min(s.free, venus.Reserve), Copies: uint32(n.copiesOf(0))}
+	out := &api.RoomResponse{Free: s.free - min(s.free, client.Reserve), Copies: uint32(n.copiesOf(0))}
 	loads := n.loads.Snapshot(clock.Now())
 	for _, m := range n.current() {
 		if !m.Keeps() {
@@ -87,13 +87,13 @@ func (n *Node) taken(volumes []*api.VolumeRoom) (files uint64) {
 func (n *Node) holds(but ids.Node) (bytes uint64, known bool) {
 	var disks []placement.Disk
 	for _, m := range n.current() {
-		if !m.Keeps() || m.State == record.Leaving || m.ID == but {
+		if !m.Keeps() || m.State == state.Leaving || m.ID == but {
 			continue
 		}
 		d := placement.Disk{ID: m.ID, Domain: m.Labels["failure-domain"], Away: !n.alive(m.ID)}
 		if l, known := n.load(m.ID); known && l.DiskTotal > 0 {
 			free := l.DiskTotal - min(l.DiskUsed, l.DiskTotal)
-			d.Size = free - min(free, venus.Reserve) + l.Stored
+			d.Size = free - min(free, client.Reserve) + l.Stored
 		} else if !d.Away {
 			return 0, false
 		}
@@ -109,7 +109,7 @@ func (n *Node) holds(but ids.Node) (bytes uint64, known bool) {
 // tight says that what is stored does not fit on the nodes that stay when one goes, or has gone (0); "" if it
 // does, or if that is not known.
 func (n *Node) tight(ctx context.Context, but ids.Node) string {
-	if n.disk.Role != record.RoleStore || but != 0 && !n.keepsFiles(but) {
+	if n.disk.Role != state.RoleStore || but != 0 && !n.keepsFiles(but) {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*shownLimit) // what takes longer counts as nothing
@@ -125,12 +125,12 @@ func (n *Node) tight(ctx context.Context, but ids.Node) string {
 }
 
 // roomOf says what can be found out in time about what a volume takes.
-func (n *Node) roomOf(ctx context.Context, v record.Volume) *api.VolumeRoom {
+func (n *Node) roomOf(ctx context.Context, v state.Volume) *api.VolumeRoom {
 	out := &api.VolumeRoom{Volume: n.showVolume(ctx, v)}
 	out.DiskBytes = out.Volume.Bytes * uint64(out.Volume.Copies)
 	ctx, cancel := context.WithTimeout(ctx, shownLimit)
 	defer cancel()
-	err := n.lookAt(v.ID, func(now volume.View) error {
+	err := n.lookAt(v.ID, func(now meta.View) error {
 		past, whole, err := now.PastBytes(ctx)
 		out.SnapshotBytes, out.More = past, !whole
 		return err
@@ -205,15 +205,15 @@ func (a *volumesAPI) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer
 		return failed
 	}
 	asked := 0
-	w := &usage.Walk{UID: who.UID, Also: who.Also, Groups: append([]uint32{who.GID}, who.Groups...), Depth: int(req.Depth), All: req.All, One: req.One, Copies: n.copiesOf,
+	w := &du.Walk{UID: who.UID, Also: who.Also, Groups: append([]uint32{who.GID}, who.Groups...), Depth: int(req.Depth), All: req.All, One: req.One, Copies: n.copiesOf,
 		Compressed: func(v ids.Volume) bool { return n.setOf(v).Packed },
-		Look: func(v ids.Volume, f func(volume.View) error) error {
+		Look: func(v ids.Volume, f func(meta.View) error) error {
 			if err := within(func(ctx context.Context) error { return n.upToDate(ctx, v) }); err != nil {
 				return err
 			}
 			return n.lookAt(v, f)
 		},
-		Tell: func(e usage.Entry) error {
+		Tell: func(e du.Entry) error {
 			x := &api.UsageEntry{Asked: uint32(asked), Path: []byte(e.Path), Files: e.Files, Bytes: e.Bytes, DiskBytes: e.Disk, Compressed: e.Compressed}
 			if e.Problem != nil {
 				x.Problem = uncounted(e.Problem)
@@ -256,7 +256,7 @@ func (n *Node) counted(p string) (string, error) {
 		return "", errs.E(errs.Invalid, "", "", "it is not in the tree, which is at %s: plain du counts it", n.cfg.Mount)
 	case strings.HasPrefix(rest, procfs.Name+"/"):
 		return "", errs.E(errs.Invalid, "", "", "it stands for the computer itself, and takes nothing")
-	case strings.Contains("/"+rest, "/"+past.Name+"/"):
+	case strings.Contains("/"+rest, "/"+snapshot.Name+"/"):
 		return "", errs.E(errs.Invalid, "", "", "it is in a snapshot: plain du counts it, and unum df says what snapshots take")
 	}
 	return rest, nil

@@ -10,17 +10,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/block"
-	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/control/cli"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/sched"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/sched/policy"
+	"github.com/unum-os/unum/internal/store/block"
 )
 
 // counted asks a node over its socket what is below some paths of the tree.
@@ -66,8 +66,8 @@ func TestRoom(t *testing.T) {
 	if got, want := counted(t, ctx, cfg1, &api.UsageRequest{}, "/unum"), "0: 4 1100 1100"; got != want {
 		t.Errorf("on one node: %s, want %s", got, want)
 	}
-	_, cfg2, stop := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2)
+	_, cfg2, stop := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2)
 	await(t, "n2 counts both, and the other copy", func() bool {
 		return counted(t, ctx, cfg2, &api.UsageRequest{Depth: 1, All: true}, "/unum", "/unum/v/g", "/unum/x", "/tmp") ==
 			"0:f 1 1000 2000; 0:v 2 100 200; 0: 4 1100 2200; 1: 1 100 200; 2: 0 0 0 no such file or directory; 3: 0 0 0 it is not in the tree, which is at "+cfg2.Mount+": plain du counts it"
@@ -108,11 +108,11 @@ func TestRestoreIsTold(t *testing.T) {
 	if err := wire.Unmarshal(wire.MustMarshal(Self{Restore: &r}), &s); err != nil {
 		t.Fatal(err)
 	}
-	got := cli.ToNodeJSON(&api.Member{Self: s.api()}).Restore
-	if want := (cli.RestoreJSON{Blocks: 1, Bytes: 2, Came: 3, Rate: 4, Since: 5, Over: 6, Took: 7, Restored: 8}); got == nil || *got != want {
+	got := view.ToNodeJSON(&api.Member{Self: s.api()}).Restore
+	if want := (view.RestoreJSON{Blocks: 1, Bytes: 2, Came: 3, Rate: 4, Since: 5, Over: 6, Took: 7, Restored: 8}); got == nil || *got != want {
 		t.Errorf("%+v, want %+v", got, want)
 	}
-	if got := cli.ToNodeJSON(&api.Member{Self: (&Self{}).api()}).Restore; got != nil {
+	if got := view.ToNodeJSON(&api.Member{Self: (&Self{}).api()}).Restore; got != nil {
 		t.Errorf("of nothing: %+v", got)
 	}
 }
@@ -130,18 +130,18 @@ func TestLeaveNeedsRoom(t *testing.T) {
 	free.Store(100)
 	n1, _ := start(t, cfg1, func(n *Node) {
 		n.members.OnBroadcast(wordLoad, func(_ ids.Node, b []byte) {
-			var l sched.Load
+			var l policy.Load
 			if err := wire.Unmarshal(b, &l); err != nil {
 				t.Error(err)
 			}
-			l.DiskTotal, l.DiskUsed, l.Stored = 1<<30, 1<<30-venus.Reserve-free.Load(), 0
+			l.DiskTotal, l.DiskUsed, l.Stored = 1<<30, 1<<30-client.Reserve-free.Load(), 0
 			n.loads.Put(clock.Now(), l)
 		})
 	})
 	settled(t, n1, 1)
 	put(t, ctx, n1, 0, "f", strings.Repeat("f", 1000))
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2)
 	settled(t, n2, 2)
 	await(t, "n1 knows n2's disk", func() bool { _, known := n1.load(2); return known })
 	leave := func(force bool) (said string, err error) {
@@ -162,7 +162,7 @@ func TestLeaveNeedsRoom(t *testing.T) {
 	if said, err := leave(false); !errs.Has(err, errs.NoSpace) || said != "" || !strings.Contains(err.Error(), "files and snapshots take 1000 B, and the nodes that stay can hold 100 B") {
 		t.Errorf("it is refused with %q, %v", said, err)
 	}
-	if m := (*n2.known.Load())[1]; m.State != record.Active {
+	if m := (*n2.known.Load())[1]; m.State != state.Active {
 		t.Errorf("n1 is %v", m.State)
 	}
 	if why := n1.tight(ctx, 2); why != "" {

@@ -6,15 +6,15 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // refreshMembers reads the members anew, from this node's replica of the record.
 func (n *Node) refreshMembers() error {
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return nil
 	}
 	l, err := n.memberList()
@@ -46,11 +46,11 @@ func (n *Node) memberList() (l memberList, err error) {
 	if err != nil {
 		return l, err
 	}
-	k, err := v.Get(sched.Setting)
+	k, err := v.Get(policy.Setting)
 	if errs.Has(err, errs.NotFound) {
 		return l, nil
 	}
-	l.Policy = sched.Policy(k.Value).Known()
+	l.Policy = policy.Policy(k.Value).Known()
 	return l, err
 }
 
@@ -67,7 +67,7 @@ func plainText(s string) string {
 // setMembers makes a list what is known, unless it is older than what is; it
 // reports whether it has.
 func (n *Node) setMembers(l memberList) bool {
-	m := make(map[ids.Node]record.Member, len(l.Members))
+	m := make(map[ids.Node]state.Member, len(l.Members))
 	for _, x := range l.Members {
 		x.Hostname, x.Addr = plainText(x.Hostname), plainText(x.Addr) // any node says that itself, also one that is not trusted
 		m[x.ID] = x
@@ -102,7 +102,7 @@ func (n *Node) alive(p ids.Node) bool {
 	case n.members == nil:
 		heard := n.heard.Load()
 		return heard != nil && slices.Contains(*heard, p) || n.ep.Connected(p)
-	case (*n.known.Load())[p].Role == record.RoleClient:
+	case (*n.known.Load())[p].Role == state.RoleClient:
 		return n.ep.Connected(p)
 	}
 	return n.members.IsAlive(p)
@@ -136,9 +136,9 @@ func (n *Node) displacer(p ids.Node) ids.Node {
 
 // successor returns the last member that came after m at its address and was
 // admitted, whether or not it is one still; 0: none.
-func (n *Node) successor(m record.Member) (last ids.Node) {
+func (n *Node) successor(m state.Member) (last ids.Node) {
 	for q, x := range *n.known.Load() {
-		if q > max(m.ID, last) && x.Addr == m.Addr && x.State > record.Joining {
+		if q > max(m.ID, last) && x.Addr == m.Addr && x.State > state.Joining {
 			last = q
 		}
 	}
@@ -146,14 +146,14 @@ func (n *Node) successor(m record.Member) (last ids.Node) {
 }
 
 // current lists the members that belong to the cluster, in order.
-func (n *Node) current() []record.Member {
-	var out []record.Member
+func (n *Node) current() []state.Member {
+	var out []state.Member
 	for _, m := range *n.known.Load() {
 		if m.State.Belongs() {
 			out = append(out, m)
 		}
 	}
-	slices.SortFunc(out, func(a, b record.Member) int { return int(a.ID) - int(b.ID) })
+	slices.SortFunc(out, func(a, b state.Member) int { return int(a.ID) - int(b.ID) })
 	return out
 }
 
@@ -192,11 +192,11 @@ func (n *Node) byName(name string) (ids.Node, error) {
 // one first.
 func (n *Node) askFirst() []ids.Node {
 	var out []ids.Node
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		out = append(out, n.id)
 	}
 	for _, m := range n.current() {
-		if m.ID != n.id && m.Role == record.RoleStore {
+		if m.ID != n.id && m.Role == state.RoleStore {
 			out = append(out, m.ID)
 		}
 	}
@@ -213,7 +213,7 @@ func (n *Node) askFirst() []ids.Node {
 
 // witness reports whether a node keeps logs only.
 func (n *Node) witness(p ids.Node) bool {
-	return (*n.known.Load())[p].Role == record.RoleWitness || p == n.id && n.disk.Role == record.RoleWitness
+	return (*n.known.Load())[p].Role == state.RoleWitness || p == n.id && n.disk.Role == state.RoleWitness
 }
 
 // keepsFiles reports whether a member keeps contents of files.

@@ -13,18 +13,18 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/past"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/vice"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/snapshot"
 )
 
 // replicaOf returns this node's replica of a volume's metadata.
-func (n *Node) replicaOf(v ids.Volume) (*group.Group, error) {
+func (n *Node) replicaOf(v ids.Volume) (*multiraft.Group, error) {
 	if g := n.host.Group(v.Group()); g != nil {
 		return g, nil
 	}
@@ -35,13 +35,13 @@ func (n *Node) replicaOf(v ids.Volume) (*group.Group, error) {
 }
 
 // lookAt calls f with a volume's metadata as this node's replica has it at one moment.
-func (n *Node) lookAt(v ids.Volume, f func(volume.View) error) error {
+func (n *Node) lookAt(v ids.Volume, f func(meta.View) error) error {
 	g, err := n.replicaOf(v)
 	if err != nil {
 		return err
 	}
 	snap := n.host.State().NewSnapshot()
-	err = f(volume.NewView(snap, g.Space()))
+	err = f(meta.NewView(snap, g.Space()))
 	return errors.Join(err, snap.Close())
 }
 
@@ -60,7 +60,7 @@ const leaderAgain = 100 * time.Millisecond
 
 // askLeader asks the leader of a volume, and the next one if it does not answer, until ctx ends.
 // Twice: an earlier one may have done it already.
-func (n *Node) askLeader(ctx context.Context, v record.Volume, method string, req, resp any) (twice bool, err error) {
+func (n *Node) askLeader(ctx context.Context, v state.Volume, method string, req, resp any) (twice bool, err error) {
 	last := error(errs.E(errs.NoQuorum, "", "", "the volume has no leader").WithRemedy("unum status"))
 	for ; ctx.Err() == nil; pause(ctx, leaderAgain) {
 		g, err := n.replicaOf(v.ID)
@@ -89,21 +89,21 @@ func (n *Node) askLeader(ctx context.Context, v record.Volume, method string, re
 }
 
 // snapshotVolume returns the volume of that name, whose snapshots are asked for.
-func (n *Node) snapshotVolume(ctx context.Context, name string) (record.Volume, error) {
+func (n *Node) snapshotVolume(ctx context.Context, name string) (state.Volume, error) {
 	all, err := n.listVolumes(ctx)
 	if err != nil {
-		return record.Volume{}, err
+		return state.Volume{}, err
 	}
-	i := slices.IndexFunc(all, func(v record.Volume) bool { return v.Name == name })
+	i := slices.IndexFunc(all, func(v state.Volume) bool { return v.Name == name })
 	if i < 0 {
-		return record.Volume{}, errs.E(errs.NotFound, "", "", "there is no such volume").WithRemedy("unum volume list")
+		return state.Volume{}, errs.E(errs.NotFound, "", "", "there is no such volume").WithRemedy("unum volume list")
 	}
 	return all[i], nil
 }
 
 // validSnapshot refuses what people could not type, or would not see, as the name of a directory.
 func validSnapshot(name string) error {
-	if err := volume.CheckName(name); err != nil || !utf8.ValidString(name) || strings.HasPrefix(name, ".") || strings.HasPrefix(name, "-") ||
+	if err := meta.CheckName(name); err != nil || !utf8.ValidString(name) || strings.HasPrefix(name, ".") || strings.HasPrefix(name, "-") ||
 		strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
 		return errs.E(errs.Invalid, "", "", "a snapshot's name is one that a file can have, of characters that can be seen, and begins with no . or -")
 	}
@@ -111,16 +111,16 @@ func validSnapshot(name string) error {
 }
 
 // showSnapshot says what the control API says of one; at is where its volume is.
-func showSnapshot(v record.Volume, at string, s volume.Snapshot) *api.Snapshot {
+func showSnapshot(v state.Volume, at string, s meta.Snapshot) *api.Snapshot {
 	out := &api.Snapshot{Volume: api.Text(v.Name), Name: api.Text(s.Name), Taken: timestamppb.New(time.Unix(0, s.Time)), Files: s.Inodes - min(s.Inodes, 1), Bytes: s.Bytes}
 	if at != "" {
-		out.Path = []byte(path.Join(at, past.Name, s.Name))
+		out.Path = []byte(path.Join(at, snapshot.Name, s.Name))
 	}
 	return out
 }
 
 // maxUnique is how many names are tried for a snapshot that may have another one.
-const maxUnique = volume.MaxSnapshots
+const maxUnique = meta.MaxSnapshots
 
 // Snapshot keeps a volume as it is now.
 func (a *volumesAPI) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api.SnapshotResponse, error) {
@@ -140,13 +140,13 @@ func (a *volumesAPI) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*a
 	}
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
-	q := vice.SnapshotRequest{Caller: vice.Caller{Group: v.ID.Group()}, Name: req.Name, Time: time.Now().UnixNano()}
+	q := server.SnapshotRequest{Caller: server.Caller{Group: v.ID.Group()}, Name: req.Name, Time: time.Now().UnixNano()}
 	if req.Taken != nil {
 		q.Time = req.Taken.AsTime().UnixNano()
 	}
-	var r vice.SnapshotReply
+	var r server.SnapshotReply
 	for i := 2; ; i++ {
-		if _, err = n.askLeader(ctx, v, vice.MethodSnapshot, q, &r); !req.Unique || !errs.Has(err, errs.Exists) || i > maxUnique {
+		if _, err = n.askLeader(ctx, v, server.MethodSnapshot, q, &r); !req.Unique || !errs.Has(err, errs.Exists) || i > maxUnique {
 			break
 		}
 		q.Name = fmt.Sprintf("%s-%d", req.Name, i)
@@ -155,7 +155,7 @@ func (a *volumesAPI) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*a
 	case errs.Exists:
 		err = errs.E(errs.Exists, "", "", "it has a snapshot %s already, or is still deleting one of that name", req.Name).WithRemedy("unum volume snapshots %s, and another name; or unum volume snapshot --delete %s %s", v.Name, v.Name, req.Name)
 	case errs.TooLarge:
-		err = errs.E(errs.TooLarge, "", "", "it has %d snapshots already", volume.MaxSnapshots).WithRemedy("unum volume snapshots %s; unum volume snapshot --delete %s SNAPSHOT", v.Name, v.Name)
+		err = errs.E(errs.TooLarge, "", "", "it has %d snapshots already", meta.MaxSnapshots).WithRemedy("unum volume snapshots %s; unum volume snapshot --delete %s SNAPSHOT", v.Name, v.Name)
 	}
 	if err != nil {
 		return fail(err)
@@ -175,7 +175,7 @@ func (a *volumesAPI) ListSnapshots(ctx context.Context, req *api.ListSnapshotsRe
 	}
 	vs, err := n.listVolumes(ctx)
 	if req.Volume != "" {
-		vs = make([]record.Volume, 1)
+		vs = make([]state.Volume, 1)
 		vs[0], err = n.snapshotVolume(ctx, req.Volume)
 	}
 	if err != nil {
@@ -183,13 +183,13 @@ func (a *volumesAPI) ListSnapshots(ctx context.Context, req *api.ListSnapshotsRe
 	}
 	out := &api.ListSnapshotsResponse{}
 	for _, v := range vs {
-		if req.Volume == "" && v.State != record.VolumeMounted { // it may have no replicas
+		if req.Volume == "" && v.State != state.VolumeMounted { // it may have no replicas
 			continue
 		}
 		at := n.mountOf(ctx, v)
 		err := n.upToDate(ctx, v.ID)
 		if err == nil {
-			err = n.lookAt(v.ID, func(now volume.View) error {
+			err = n.lookAt(v.ID, func(now meta.View) error {
 				ss, err := now.Snapshots()
 				for _, s := range ss {
 					out.Snapshots = append(out.Snapshots, showSnapshot(v, at, s))
@@ -219,7 +219,7 @@ func (a *volumesAPI) DeleteSnapshot(ctx context.Context, req *api.DeleteSnapshot
 	}
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
-	twice, err := n.askLeader(ctx, v, vice.MethodDropSnapshot, vice.DropSnapshotRequest{Caller: vice.Caller{Group: v.ID.Group()}, Name: req.Name}, nil)
+	twice, err := n.askLeader(ctx, v, server.MethodDropSnapshot, server.DropSnapshotRequest{Caller: server.Caller{Group: v.ID.Group()}, Name: req.Name}, nil)
 	switch {
 	case errs.Has(err, errs.NotFound) && twice:
 		err = nil
@@ -233,11 +233,11 @@ func (a *volumesAPI) DeleteSnapshot(ctx context.Context, req *api.DeleteSnapshot
 }
 
 // noSnapshots is an error of class NotEmpty if a volume has snapshots: they would go with it.
-func (n *Node) noSnapshots(ctx context.Context, v record.Volume) error {
+func (n *Node) noSnapshots(ctx context.Context, v state.Volume) error {
 	if err := n.upToDate(ctx, v.ID); err != nil {
 		return err
 	}
-	return n.lookAt(v.ID, func(now volume.View) error {
+	return n.lookAt(v.ID, func(now meta.View) error {
 		ss, err := now.Snapshots()
 		if err == nil && len(ss) > 0 {
 			err = errs.E(errs.NotEmpty, "", "", "it has snapshots, %s the newest", ss[len(ss)-1].Name).WithRemedy("unum volume delete --force %s, and they are lost", v.Name)

@@ -12,19 +12,19 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/unum-os/unum/internal/block"
-	"github.com/unum-os/unum/internal/clock"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/load"
-	"github.com/unum-os/unum/internal/proc/jobapi"
-	"github.com/unum-os/unum/internal/quorum"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
-	"github.com/unum-os/unum/internal/sched"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/node/health"
+	"github.com/unum-os/unum/internal/sched/load"
+	"github.com/unum-os/unum/internal/sched/policy"
+	"github.com/unum-os/unum/internal/store/block"
 )
 
 // GroupStatus is one replicated group as one node sees it.
@@ -84,7 +84,7 @@ func (a *nodeAPI) Token(ctx context.Context, req *api.TokenRequest) (*api.TokenR
 	if _, ok := api.Role_name[int32(req.Role)]; !ok {
 		return nil, errs.E(errs.Invalid, "", "", "role %d: there is no such role", req.Role)
 	}
-	t, err := a.n.token(ctx, req.Uses, req.Lifetime.AsDuration(), record.Role(req.Role))
+	t, err := a.n.token(ctx, req.Uses, req.Lifetime.AsDuration(), state.Role(req.Role))
 	return &api.TokenResponse{Token: t, Addr: a.n.disk.addr()}, err
 }
 
@@ -123,7 +123,7 @@ func (a *nodeAPI) HandOver(context.Context, *api.HandOverRequest) (*api.HandOver
 }
 
 func (a *nodeAPI) Loads(context.Context, *api.LoadsRequest) (*api.LoadsResponse, error) {
-	if a.n.disk.Role != record.RoleStore {
+	if a.n.disk.Role != state.RoleStore {
 		return nil, errs.E(errs.NotSupported, "", "", "this node runs no commands and knows no loads").WithRemedy("unum nodes, and ask a storing node")
 	}
 	r := &api.LoadsResponse{Node: uint64(a.n.id), Limit: a.n.loads.Limit(), Loads: load.ToAPI(a.n.takers(clock.Now())), Policy: string(*a.n.policy.Load())}
@@ -155,7 +155,7 @@ func (n *Node) self() Self {
 		s.Groups = append(s.Groups, GroupStatus{Group: g.ID(), Role: st.Role.String(), Leader: st.Leader, Term: st.Term, Applied: st.Applied,
 			Voters: st.Voters, Learners: st.Learners, Joint: st.Joint})
 	}
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		s.Placement = n.placing().sum
 		s.Session, s.Missing, s.Whole, s.Jobs = n.venus.Ready(), n.blocks.Missing(), n.blocks.Whole(), len(n.manager.Jobs())
 		if r := n.blocks.Restoring(); r != (block.Restore{}) {
@@ -202,7 +202,7 @@ func (n *Node) status(ctx context.Context) *api.StatusResponse {
 }
 
 // member is a member as the control API shows it, but for what askSelf and judge add.
-func (n *Node) member(m record.Member) *api.Member {
+func (n *Node) member(m state.Member) *api.Member {
 	p := &api.Member{Id: uint64(m.ID), Hostname: api.Text(m.Hostname), Addr: api.Text(m.Addr), State: m.State.String(), Role: m.Role.String(), Guest: m.Guest(),
 		Alive: n.alive(m.ID), Drained: n.drained(m.ID), Labels: map[string]string{}}
 	for k, v := range m.Labels {
@@ -216,13 +216,13 @@ func (n *Node) member(m record.Member) *api.Member {
 }
 
 // load returns the latest load of a node that is heard of.
-func (n *Node) load(id ids.Node) (sched.Load, bool) {
+func (n *Node) load(id ids.Node) (policy.Load, bool) {
 	for _, l := range n.loads.Snapshot(clock.Now()) {
 		if l.Node == id {
 			return l, true
 		}
 	}
-	return sched.Load{}, false
+	return policy.Load{}, false
 }
 
 // askSelf has a member that is alive say how it is, for a moment.
@@ -280,23 +280,23 @@ func (s *Self) api() *api.Self {
 // seats returns how many votes the groups should have.
 func (n *Node) seats() int {
 	storing, able, witness := 0, 0, false
-	var voters []ids.Node
+	var voting []ids.Node
 	if n.root != nil {
-		voters = n.root.Status().Voters
+		voting = n.root.Status().Voters
 	}
 	for _, m := range n.current() {
-		if m.Keeps() && m.State != record.Leaving {
+		if m.Keeps() && m.State != state.Leaving {
 			storing++
-			if n.alive(m.ID) || slices.Contains(voters, m.ID) {
+			if n.alive(m.ID) || slices.Contains(voting, m.ID) {
 				able++
 			}
 		}
-		witness = witness || m.Role == record.RoleWitness || m.Guest()
+		witness = witness || m.Role == state.RoleWitness || m.Guest()
 	}
 	if able == 4 && !witness { // four voters there never are
 		storing = able
 	}
-	return quorum.Seats(storing, witness)
+	return voters.Seats(storing, witness)
 }
 
 const (
@@ -308,7 +308,7 @@ const (
 
 // token makes a join token and puts its hash into the record. No uses are one, no
 // life is a day, no role is store.
-func (n *Node) token(ctx context.Context, uses uint32, life time.Duration, role record.Role) (string, error) {
+func (n *Node) token(ctx context.Context, uses uint32, life time.Duration, role state.Role) (string, error) {
 	if uses == 0 {
 		uses = 1
 	}
@@ -319,12 +319,12 @@ func (n *Node) token(ctx context.Context, uses uint32, life time.Duration, role 
 		return "", errs.E(errs.Invalid, "make token", "", "for %v, limit %v", life, maxTokenLife).WithRemedy("unum token --expires 720h, or any time up to that")
 	}
 	if role == 0 {
-		role = record.RoleStore
+		role = state.RoleStore
 	}
-	t, err := identity.NewToken(n.holder.Trust().Fingerprint())
+	t, err := pki.NewToken(n.holder.Trust().Fingerprint())
 	if err != nil {
 		return "", err
 	}
-	_, err = n.tell(ctx, record.Command{AddToken: &record.Token{ID: t.ID(), Uses: uses, Expires: n.cfg.Clock.Wall().UnixNano() + int64(life), Role: role}})
+	_, err = n.tell(ctx, state.Command{AddToken: &state.Token{ID: t.ID(), Uses: uses, Expires: n.cfg.Clock.Wall().UnixNano() + int64(life), Role: role}})
 	return t.String(), err
 }

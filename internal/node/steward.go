@@ -6,11 +6,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/quorum"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/voters"
 )
 
 const (
@@ -45,7 +45,7 @@ const (
 )
 
 // steward brings the voters of the groups that this node leads into line with
-// the members, one step of package quorum at a time. Leading the record, it
+// the members, one step of package voters at a time. Leading the record, it
 // makes those members that joined and have their place, and tells it which jobs
 // died with their nodes. It keeps this node's certificate good, and the
 // authority's key where it belongs.
@@ -134,7 +134,7 @@ func (s *steward) look(ctx context.Context) bool {
 	if !busy && time.Since(s.spread) >= spreadEvery {
 		s.even(ctx)
 	}
-	if n.rec != nil && n.rec.IsLeader() && n.disk.Role == record.RoleStore {
+	if n.rec != nil && n.rec.IsLeader() && n.disk.Role == state.RoleStore {
 		busy = n.admit(ctx, members) || busy
 		busy = s.arrange(ctx, members) || busy
 		if time.Since(n.began) > settling {
@@ -148,7 +148,7 @@ func (s *steward) look(ctx context.Context) bool {
 // others end a removed node's connections without a reason. It asks soon if a member refuses it,
 // even if others answer, for lost nodes that return after a recovery hear each other. Otherwise
 // it asks when it has heard of nobody for a grace.
-func (s *steward) wonder(ctx context.Context, members []record.Member) {
+func (s *steward) wonder(ctx context.Context, members []state.Member) {
 	n, others, wait, heard := s.n, 0, time.Duration(0), false
 	var refusing []string // their addresses
 	for _, m := range members {
@@ -199,15 +199,15 @@ func (s *steward) renew(ctx context.Context) {
 
 // bury has the jobs of dead members marked lost: at once, and again for as long
 // as they are dead. What became of this node's own is the manager's to know.
-func (s *steward) bury(ctx context.Context, members []record.Member) {
+func (s *steward) bury(ctx context.Context, members []state.Member) {
 	n := s.n
 	for _, m := range *n.known.Load() { // those that were put out may have died with jobs
-		if m.State == record.Left || m.State == record.Removed {
+		if m.State == state.Left || m.State == state.Removed {
 			members = append(members, m)
 		}
 	}
 	for _, m := range members {
-		if m.Role != record.RoleStore || m.State.Belongs() && s.silent[m.ID].IsZero() || !m.State.Belongs() && !s.buried[m.ID].IsZero() {
+		if m.Role != state.RoleStore || m.State.Belongs() && s.silent[m.ID].IsZero() || !m.State.Belongs() && !s.buried[m.ID].IsZero() {
 			if m.State.Belongs() {
 				delete(s.buried, m.ID)
 			}
@@ -227,31 +227,31 @@ func (s *steward) bury(ctx context.Context, members []record.Member) {
 }
 
 // seats says of the members what the rules of quorum ask.
-func (s *steward) seats(st group.Status, members []record.Member) []quorum.Member {
-	var out []quorum.Member
+func (s *steward) seats(st multiraft.Status, members []state.Member) []voters.Member {
+	var out []voters.Member
 	for _, m := range members {
-		if m.Role == record.RoleClient {
+		if m.Role == state.RoleClient {
 			continue
 		}
 		since := s.silent[m.ID]
-		out = append(out, quorum.Member{ID: m.ID, Witness: !m.Keeps(), Leaving: m.State == record.Leaving,
+		out = append(out, voters.Member{ID: m.ID, Witness: !m.Keeps(), Leaving: m.State == state.Leaving,
 			Alive: since.IsZero(), Missed: !since.IsZero() && time.Since(since) > s.n.grace, CaughtUp: st.Progress[m.ID].CaughtUp})
 	}
 	return out
 }
 
 // tend makes one step for one group, and reports whether there is nothing to do.
-func (s *steward) tend(ctx context.Context, g *group.Group, members []record.Member) (bool, error) {
+func (s *steward) tend(ctx context.Context, g *multiraft.Group, members []state.Member) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, stepLimit)
 	defer cancel()
 	n, st := s.n, g.Status()
-	step := quorum.Next(quorum.Group{Leader: n.id, Voters: st.Voters, Learners: st.Learners, Joint: st.Joint}, s.seats(st, members))
+	step := voters.Next(voters.Group{Leader: n.id, Voters: st.Voters, Learners: st.Learners, Joint: st.Joint}, s.seats(st, members))
 	switch step.Kind {
-	case quorum.AddLearner:
+	case voters.AddLearner:
 		return false, g.AddLearner(ctx, step.Add[0])
-	case quorum.Reseat:
+	case voters.Reseat:
 		for _, a := range step.Add { // before they vote, whoever dies then
-			if g.ID() != ids.RecordGroup || (*n.known.Load())[a].Role == record.RoleWitness {
+			if g.ID() != ids.RecordGroup || (*n.known.Load())[a].Role == state.RoleWitness {
 				continue
 			}
 			if err := n.entrust(ctx, a); err != nil {
@@ -259,9 +259,9 @@ func (s *steward) tend(ctx context.Context, g *group.Group, members []record.Mem
 			}
 		}
 		return false, g.Reseat(ctx, step.Add, step.Demote, step.Drop)
-	case quorum.Drop:
+	case voters.Drop:
 		return false, g.Reseat(ctx, nil, nil, step.Drop)
-	case quorum.Transfer:
+	case voters.Transfer:
 		return false, g.TransferLeadership(ctx, step.Add[0])
 	}
 	if to := s.host(st); to != 0 {
@@ -274,7 +274,7 @@ func (s *steward) tend(ctx context.Context, g *group.Group, members []record.Mem
 }
 
 // host returns who is to lead a group in place of this node, if that is a guest, which may go at any time; 0: nobody.
-func (s *steward) host(st group.Status) ids.Node {
+func (s *steward) host(st multiraft.Status) ids.Node {
 	if s.n.keepsFiles(s.n.id) {
 		return 0
 	}
@@ -291,7 +291,7 @@ func (s *steward) host(st group.Status) ids.Node {
 func (s *steward) even(ctx context.Context) {
 	n := s.n
 	leads := map[ids.Node]int{}
-	var mine *group.Group
+	var mine *multiraft.Group
 	for _, g := range n.groups() {
 		st := g.Status()
 		if st.Leader == 0 || st.Joint {
@@ -312,7 +312,7 @@ func (s *steward) even(ctx context.Context) {
 			able = append(able, v)
 		}
 	}
-	to := quorum.Spread(n.id, leads, able)
+	to := voters.Spread(n.id, leads, able)
 	if to == 0 {
 		return
 	}
@@ -324,13 +324,13 @@ func (s *steward) even(ctx context.Context) {
 }
 
 // admit makes members of those that joined and have their place in the groups.
-func (n *Node) admit(ctx context.Context, members []record.Member) bool {
+func (n *Node) admit(ctx context.Context, members []state.Member) bool {
 	did := false
 	for _, m := range members {
-		if m.State != record.Joining || m.Role != record.RoleClient && !n.placed(m.ID) {
+		if m.State != state.Joining || m.Role != state.RoleClient && !n.placed(m.ID) {
 			continue
 		}
-		if _, err := n.record.do(ctx, record.Command{UpdateMember: &record.UpdateMember{Node: m.ID, State: record.Active}}); err != nil {
+		if _, err := n.record.do(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: m.ID, State: state.Active}}); err != nil {
 			n.cfg.Log.Debug("member not admitted yet", "member", m.ID.String(), "err", err)
 			continue
 		}

@@ -6,11 +6,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // A stranger shows a good certificate of a node that is not known here. It may
@@ -53,7 +53,7 @@ func newStrangers() *strangers {
 }
 
 // meet notes a stranger, and reports whether it may be somebody.
-func (s *strangers) meet(peer identity.Peer) bool {
+func (s *strangers) meet(peer pki.Peer) bool {
 	p := peer.Node
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,12 +130,12 @@ func (s *strangers) judge(began time.Time, known func(ids.Node) bool) (nobody []
 // believed returns what is known of a node, if anything is. One that has not heard
 // of any member yet believes in those that it was told of when it joined, or knew
 // when it stopped: all of them store.
-func (n *Node) believed(p ids.Node) (record.Member, bool) {
+func (n *Node) believed(p ids.Node) (state.Member, bool) {
 	known := *n.known.Load()
 	m, ok := known[p]
 	if !ok && len(known) == 0 {
 		if a, told := n.disk.snapshot().Peers[p.String()]; told {
-			return record.Member{ID: p, Addr: a, Role: record.RoleStore, State: record.Active}, true
+			return state.Member{ID: p, Addr: a, Role: state.RoleStore, State: state.Active}, true
 		}
 	}
 	return m, ok
@@ -150,7 +150,7 @@ func (n *Node) isKnown(p ids.Node) bool {
 // the key with which that member joined, by which alone it is known: the
 // certificate says no more than that somebody who could sign had signed. A peer
 // that is about to be dialled has shown nothing yet.
-func (n *Node) allowed(p identity.Peer) bool {
+func (n *Node) allowed(p pki.Peer) bool {
 	if n.fenced(p.Node) {
 		return false
 	}
@@ -194,7 +194,7 @@ func (n *Node) identify(ctx context.Context) {
 		}
 	})
 	defer others.Wait()
-	if n.disk.Role != record.RoleStore {
+	if n.disk.Role != state.RoleStore {
 		return
 	}
 	began := time.Now()

@@ -7,18 +7,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/principal"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // forge makes an endpoint of whoever has the authority's key, under any name.
-func forge(t *testing.T, ca *identity.CA, id ids.Node, role identity.Role, to *Node) *rpc.Endpoint {
+func forge(t *testing.T, ca *pki.CA, id ids.Node, role pki.Role, to *Node) *rpc.Endpoint {
 	t.Helper()
-	key, csr, err := identity.NewRequest()
+	key, csr, err := pki.NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +26,7 @@ func forge(t *testing.T, ca *identity.CA, id ids.Node, role identity.Role, to *N
 	if err != nil {
 		t.Fatal(err)
 	}
-	h, err := identity.NewHolder(ca.Trust(), cert, key)
+	h, err := pki.NewHolder(ca.Trust(), cert, key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,16 +54,16 @@ func TestForgedCertificates(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
 	settled(t, n1, 2)
 	settled(t, n2, 2)
-	voters(t, n1, 1, 2)
+	awaitVoters(t, n1, 1, 2)
 	ca, err := n1.authority()
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	stranger := forge(t, ca, 77, identity.RoleStore, n1)
+	stranger := forge(t, ca, 77, pki.RoleStore, n1)
 	for _, m := range []string{methodPropose, methodForward, methodRead, methodMembers, methodAuthority, methodEntrust, methodJoin, "vice.open", "block.get"} {
 		if _, err := stranger.Call(ctx, 1, m, nil, nil, nil); !errs.Has(err, errs.Unavailable) && !errs.Has(err, errs.Unauthorized) {
 			t.Errorf("%s, of nobody: %v", m, err)
@@ -80,10 +80,10 @@ func TestForgedCertificates(t *testing.T) {
 	})
 	await(t, "it is in the audit", func() bool {
 		es, err := n1.record.view().Audit(0, 1<<20)
-		return err == nil && slices.ContainsFunc(es, func(e record.Audit) bool { return e.Who == principal.Of(77) && e.Err == uint8(errs.Unauthorized) })
+		return err == nil && slices.ContainsFunc(es, func(e state.Audit) bool { return e.Who == principal.Of(77) && e.Err == uint8(errs.Unauthorized) })
 	})
 
-	for _, role := range []identity.Role{identity.RoleStore, identity.RoleClient} {
+	for _, role := range []pki.Role{pki.RoleStore, pki.RoleClient} {
 		twin := forge(t, ca, 2, role, n1)
 		if _, err := twin.Call(ctx, 1, methodSelf, nil, nil, nil); !errs.Has(err, errs.Unauthorized) {
 			t.Errorf("a %s node by the name of n2: %v", role, err)
@@ -101,35 +101,35 @@ func TestStrangers(t *testing.T) {
 	s := newStrangers()
 	nobody := func(ids.Node) bool { return false }
 	before := time.Now().Add(-time.Second)
-	if !s.meet(identity.Peer{Node: 7}) {
+	if !s.meet(pki.Peer{Node: 7}) {
 		t.Fatal("refused at first sight")
 	}
-	if got := s.judge(before, nobody); len(got) != 0 || !s.meet(identity.Peer{Node: 7}) {
+	if got := s.judge(before, nobody); len(got) != 0 || !s.meet(pki.Peer{Node: 7}) {
 		t.Fatalf("judged by what was read before it came: %v", got)
 	}
 	after := time.Now().Add(time.Second)
 	if got := s.judge(after, func(ids.Node) bool { return true }); len(got) != 0 {
 		t.Fatalf("a member is nobody: %v", got)
 	}
-	if got := s.judge(after, nobody); !slices.Equal(got, []ids.Node{7}) || s.meet(identity.Peer{Node: 7}) {
+	if got := s.judge(after, nobody); !slices.Equal(got, []ids.Node{7}) || s.meet(pki.Peer{Node: 7}) {
 		t.Fatalf("not refused: %v", got)
 	}
 	if s.waiting(nobody) {
 		t.Error("it is looked up again")
 	}
 	s.by[7].nobody = time.Now().Add(-2 * refusedFor)
-	if !s.meet(identity.Peer{Node: 7}) || !s.waiting(nobody) {
+	if !s.meet(pki.Peer{Node: 7}) || !s.waiting(nobody) {
 		t.Error("refused for good")
 	}
 	if s.waiting(func(ids.Node) bool { return true }) || len(s.by) != 0 {
 		t.Error("a member is looked up")
 	}
 	for i := range maxStrangers {
-		if !s.meet(identity.Peer{Node: ids.Node(i + 10)}) {
+		if !s.meet(pki.Peer{Node: ids.Node(i + 10)}) {
 			t.Fatalf("stranger %d is refused", i)
 		}
 	}
-	if s.meet(identity.Peer{Node: 9}) || !s.meet(identity.Peer{Node: 10}) {
+	if s.meet(pki.Peer{Node: 9}) || !s.meet(pki.Peer{Node: 10}) {
 		t.Error("their number is not bounded")
 	}
 	for _, x := range s.by {
@@ -152,10 +152,10 @@ func TestOldListIsNotBelieved(t *testing.T) {
 	}
 	n1, stop1 := start(t, cfg1)
 	settled(t, n1, 1)
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
-	n3, _, _ := join(t, ctx, n1, record.RoleStore)
-	voters(t, n1, 1, 2, 3)
-	c, ccfg, cstop := join(t, ctx, n1, record.RoleClient)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	n3, _, _ := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3)
+	c, ccfg, cstop := join(t, ctx, n1, state.RoleClient)
 	settled(t, c, 4)
 	settled(t, n2, 4)
 	settled(t, n3, 4)
@@ -171,9 +171,9 @@ func TestOldListIsNotBelieved(t *testing.T) {
 		t.Fatal(err)
 	}
 	n1, _ = start(t, cfg1)
-	await(t, "n1, which has not heard of it, is a member for itself", func() bool { return (*n1.known.Load())[1].State == record.Active })
+	await(t, "n1, which has not heard of it, is a member for itself", func() bool { return (*n1.known.Load())[1].State == state.Active })
 	c, _ = start(t, ccfg)
-	await(t, "the client has heard that n1 was put out", func() bool { return (*c.known.Load())[1].State == record.Removed })
+	await(t, "the client has heard that n1 was put out", func() bool { return (*c.known.Load())[1].State == state.Removed })
 
 	old, err := n1.memberList()
 	if err != nil {
@@ -188,7 +188,7 @@ func TestOldListIsNotBelieved(t *testing.T) {
 	if err := c.takeList(c.id, &memberList{Revision: 1 << 60}); !errs.Has(err, errs.Unauthorized) {
 		t.Errorf("a list of a node that does not store: %v", err)
 	}
-	if m := (*c.known.Load())[1]; m.State != record.Removed {
+	if m := (*c.known.Load())[1]; m.State != state.Removed {
 		t.Errorf("n1 is %v", m.State)
 	}
 }

@@ -4,11 +4,11 @@ import (
 	"context"
 	"slices"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/quorum"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/voters"
 )
 
 // methodSurvive is a survivor's part of a recovery (recover.go): survivorRequest -> survey.
@@ -19,12 +19,12 @@ type survivorRequest struct {
 	Lost   []ids.Node    `cbor:"1,keyasint,omitempty"` // refuse these nodes from now on
 	Forget []ids.Group   `cbor:"2,keyasint,omitempty"` // drop what is cached of these groups, whose latest entries may be lost
 	Group  ids.Group     `cbor:"3,keyasint,omitempty"`
-	Force  *quorum.Force `cbor:"4,keyasint,omitempty"` // of Group
+	Force  *voters.Force `cbor:"4,keyasint,omitempty"` // of Group
 }
 
 // survey is what a survivor has.
 type survey struct {
-	Replicas    map[ids.Group]quorum.Replica `cbor:"1,keyasint"`
+	Replicas    map[ids.Group]voters.Replica `cbor:"1,keyasint"`
 	Members     *memberList                  `cbor:"2,keyasint,omitempty"` // nil on a witness
 	Lost        []ids.Node                   `cbor:"3,keyasint,omitempty"` // that it refuses
 	Signs       bool                         `cbor:"4,keyasint,omitempty"` // it has the key of the certificate authority
@@ -44,7 +44,7 @@ func (n *Node) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte) (any
 			return nil, nil, err
 		}
 	}
-	s := survey{Replicas: map[ids.Group]quorum.Replica{}, Lost: n.disk.snapshot().Lost, Certificate: n.holder.NotAfter().Unix()}
+	s := survey{Replicas: map[ids.Group]voters.Replica{}, Lost: n.disk.snapshot().Lost, Certificate: n.holder.NotAfter().Unix()}
 	for _, g := range n.groups() {
 		var err error
 		if q.Force != nil && g.ID() == q.Group {
@@ -59,7 +59,7 @@ func (n *Node) serveSurvive(ctx context.Context, _ ids.Node, req, _ []byte) (any
 			return nil, nil, err
 		}
 	}
-	if n.disk.Role == record.RoleStore {
+	if n.disk.Role == state.RoleStore {
 		l, err := n.memberList()
 		if err != nil {
 			return nil, nil, err

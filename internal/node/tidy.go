@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 const (
@@ -37,9 +37,9 @@ func (n *Node) tidy(ctx context.Context) error {
 			if _, is := g.ID().Volume(); !is {
 				continue
 			}
-			for from := ids.Inode(0); from != volume.NoInode && ctx.Err() == nil; {
+			for from := ids.Inode(0); from != meta.NoInode && ctx.Err() == nil; {
 				began := time.Now()
-				next, err := volume.Tidy(ctx, n.host.State(), g.Space(), from)
+				next, err := meta.Tidy(ctx, n.host.State(), g.Space(), from)
 				if err != nil {
 					if ctx.Err() == nil {
 						n.cfg.Log.Warn("the metadata takes more room than it needs", "group", uint64(g.ID()), "err", err)

@@ -10,10 +10,10 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/identity"
-	"github.com/unum-os/unum/internal/record"
 )
 
 // tokenDigits is how much of a join token's hash people see and type, as in the audit.
@@ -24,7 +24,7 @@ func (a *nodeAPI) Tokens(ctx context.Context, _ *api.TokensRequest) (*api.Tokens
 	if err != nil {
 		return nil, err
 	}
-	slices.SortFunc(r.Tokens, func(a, b record.Token) int { return cmp.Compare(a.Expires, b.Expires) })
+	slices.SortFunc(r.Tokens, func(a, b state.Token) int { return cmp.Compare(a.Expires, b.Expires) })
 	out := &api.TokensResponse{}
 	for _, t := range r.Tokens {
 		out.Tokens = append(out.Tokens, &api.JoinToken{Id: hex.EncodeToString(t.ID[:])[:tokenDigits], Role: api.Role(t.Role), Uses: t.Uses, Expires: timestamppb.New(time.Unix(0, t.Expires))})
@@ -34,7 +34,7 @@ func (a *nodeAPI) Tokens(ctx context.Context, _ *api.TokensRequest) (*api.Tokens
 
 func (a *nodeAPI) Revoke(ctx context.Context, req *api.RevokeRequest) (*api.RevokeResponse, error) {
 	id := strings.ToLower(strings.TrimSpace(req.Token))
-	if t, err := identity.ParseToken(req.Token); err == nil {
+	if t, err := pki.ParseToken(req.Token); err == nil {
 		sum := t.ID()
 		id = hex.EncodeToString(sum[:])
 	} else if len(id) < tokenDigits || strings.Trim(id, "0123456789abcdef") != "" {
@@ -44,7 +44,7 @@ func (a *nodeAPI) Revoke(ctx context.Context, req *api.RevokeRequest) (*api.Revo
 	if err != nil {
 		return nil, err
 	}
-	r.Tokens = slices.DeleteFunc(r.Tokens, func(t record.Token) bool { return !strings.HasPrefix(hex.EncodeToString(t.ID[:]), id) })
+	r.Tokens = slices.DeleteFunc(r.Tokens, func(t state.Token) bool { return !strings.HasPrefix(hex.EncodeToString(t.ID[:]), id) })
 	switch len(r.Tokens) {
 	case 0:
 		return nil, errs.E(errs.NotFound, "revoke token", id[:tokenDigits], "there is no such token").WithRemedy("unum token list")
@@ -52,6 +52,6 @@ func (a *nodeAPI) Revoke(ctx context.Context, req *api.RevokeRequest) (*api.Revo
 	default:
 		return nil, errs.E(errs.Invalid, "revoke token", id[:tokenDigits], "%d tokens begin so", len(r.Tokens)).WithRemedy("unum token revoke TOKEN, with the token itself")
 	}
-	_, err = a.n.tell(ctx, record.Command{DropToken: &r.Tokens[0].ID})
+	_, err = a.n.tell(ctx, state.Command{DropToken: &r.Tokens[0].ID})
 	return &api.RevokeResponse{}, err
 }

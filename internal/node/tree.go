@@ -8,13 +8,13 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/unum-os/unum/internal/block"
-	"github.com/unum-os/unum/internal/clock"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/block"
 )
 
 // runMount mounts the tree once there is a session, and it is known who is who: no program sees it before. One that
@@ -86,13 +86,13 @@ func (n *Node) KillJobs(why string) {
 
 // walkBlocks names every block of all volumes, also of those whose replicas are not
 // open yet, as at the start.
-func (n *Node) walkBlocks(yield func(ids.Volume, volume.BlockName) bool) error {
+func (n *Node) walkBlocks(yield func(ids.Volume, ids.BlockName) bool) error {
 	snap := n.host.State().NewSnapshot()
 	more := true
 	var err error
 	for _, g := range n.host.Groups() {
 		if v, is := g.Volume(); is && more && err == nil {
-			err = volume.NewView(snap, group.NewSpace(g)).WalkBlocks(func(b volume.BlockName, _ uint32) bool {
+			err = meta.NewView(snap, multiraft.NewSpace(g)).WalkBlocks(func(b ids.BlockName, _ uint32) bool {
 				more = yield(v, b)
 				return more
 			})
@@ -118,7 +118,7 @@ const spaceFor = 20 * time.Millisecond
 
 // space is what the storing nodes have for the tree's content, each byte counted once.
 type space struct {
-	free uint64 // bytes that can still be had, and venus.Reserve
+	free uint64 // bytes that can still be had, and client.Reserve
 	used uint64 // bytes that are content, with what is not given back yet
 }
 
@@ -137,13 +137,13 @@ func (n *Node) space(v ids.Volume) space {
 	disk, m := n.diskOf(), n.placement()
 	free := m.Room(v, func(p ids.Node) (uint64, bool) {
 		free, _, known := disk(p)
-		return free - min(free, venus.Reserve), known
+		return free - min(free, client.Reserve), known
 	})
 	all := m.Room(v, func(p ids.Node) (uint64, bool) {
 		free, stored, known := disk(p)
-		return free - min(free, venus.Reserve) + stored, known
+		return free - min(free, client.Reserve) + stored, known
 	})
-	s := &spaceSeen{space{free + venus.Reserve, all - min(all, free)}, now}
+	s := &spaceSeen{space{free + client.Reserve, all - min(all, free)}, now}
 	n.seen.Store(v, s)
 	return s.space
 }

@@ -10,16 +10,16 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/past"
-	"github.com/unum-os/unum/internal/procfs"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/volume"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/snapshot"
+	"github.com/unum-os/unum/internal/gateway/procfs"
 )
 
 // methodBusy tells how many files and directories of a volume are open on the asked
@@ -58,9 +58,9 @@ const (
 )
 
 // volumeNamed returns a volume by name, as the record has it now.
-func (n *Node) volumeNamed(ctx context.Context, name string) (record.Volume, bool, error) {
+func (n *Node) volumeNamed(ctx context.Context, name string) (state.Volume, bool, error) {
 	if _, err := n.rec.ReadIndex(ctx); err != nil {
-		return record.Volume{}, false, unanswered(err)
+		return state.Volume{}, false, unanswered(err)
 	}
 	vs, err := n.record.view().Volumes()
 	for _, v := range vs.List {
@@ -68,7 +68,7 @@ func (n *Node) volumeNamed(ctx context.Context, name string) (record.Volume, boo
 			return v, true, err
 		}
 	}
-	return record.Volume{}, false, err
+	return state.Volume{}, false, err
 }
 
 func (a *volumesAPI) List(ctx context.Context, _ *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
@@ -87,7 +87,7 @@ func (a *volumesAPI) List(ctx context.Context, _ *api.ListVolumesRequest) (*api.
 }
 
 // listVolumes lists all volumes, as the record has them now.
-func (n *Node) listVolumes(ctx context.Context) ([]record.Volume, error) {
+func (n *Node) listVolumes(ctx context.Context) ([]state.Volume, error) {
 	if _, err := n.rec.ReadIndex(ctx); err != nil {
 		return nil, unanswered(err)
 	}
@@ -96,12 +96,12 @@ func (n *Node) listVolumes(ctx context.Context) ([]record.Volume, error) {
 }
 
 // withRoot lists all volumes. The record does not keep the root volume.
-func withRoot(vs record.Volumes) []record.Volume {
-	return append([]record.Volume{{Name: record.RootVolume, State: record.VolumeMounted, Mount: ids.RootInode}}, vs.List...)
+func withRoot(vs state.Volumes) []state.Volume {
+	return append([]state.Volume{{Name: state.RootVolume, State: state.VolumeMounted, Mount: ids.RootInode}}, vs.List...)
 }
 
 // mountOf returns the path where a volume is now, or was to be; empty: it cannot be found out.
-func (n *Node) mountOf(ctx context.Context, v record.Volume) string {
+func (n *Node) mountOf(ctx context.Context, v state.Volume) string {
 	at := v.Mount
 	if at == 0 {
 		at = v.Dir
@@ -126,7 +126,7 @@ func (n *Node) administers(ctx context.Context, what string) error {
 }
 
 // showVolume says what can be found out about a volume in time.
-func (n *Node) showVolume(ctx context.Context, v record.Volume) *api.Volume {
+func (n *Node) showVolume(ctx context.Context, v state.Volume) *api.Volume {
 	ctx, cancel := context.WithTimeout(ctx, shownLimit)
 	defer cancel()
 	out := &api.Volume{Id: uint32(v.ID), Name: api.Text(v.Name), State: v.State.String(), Group: uint64(v.ID.Group())}
@@ -151,8 +151,8 @@ func (n *Node) showVolume(ctx context.Context, v record.Volume) *api.Volume {
 }
 
 // usage returns what a volume holds, as this node's replica has it.
-func (n *Node) usage(g *group.Group) (volume.Usage, error) {
-	return volume.NewView(n.host.State(), g.Space()).Stat()
+func (n *Node) usage(g *multiraft.Group) (meta.Usage, error) {
+	return meta.NewView(n.host.State(), g.Space()).Stat()
 }
 
 // below returns where a path is in the tree: its directory and its name.
@@ -165,10 +165,10 @@ func (n *Node) below(p string) (dir, name string, err error) {
 		return "", "", errs.E(errs.Exists, "create volume", p, "%s stands for the computer itself", path.Join(n.cfg.Mount, procfs.Name))
 	}
 	dir, name = path.Split(rest)
-	if name == past.Name {
-		return "", "", errs.E(errs.Exists, "create volume", p, "%s stands for the snapshots", past.Name)
+	if name == snapshot.Name {
+		return "", "", errs.E(errs.Exists, "create volume", p, "%s stands for the snapshots", snapshot.Name)
 	}
-	return dir, name, volume.CheckName(name)
+	return dir, name, meta.CheckName(name)
 }
 
 // Create makes a volume in steps of which each can be done again: the record gives
@@ -179,8 +179,8 @@ func (a *volumesAPI) Create(ctx context.Context, req *api.CreateVolumeRequest) (
 	fail := func(err error) (*api.CreateVolumeResponse, error) {
 		return nil, errs.Wrap(err, "create volume", req.Name)
 	}
-	if !record.ValidVolumeName(req.Name) { // it is a part of the path, too
-		return fail(errs.E(errs.Invalid, "", "", "a volume's name is letters, digits and _ . -, at most %d, and begins with no . or -", record.MaxVolumeName))
+	if !state.ValidVolumeName(req.Name) { // it is a part of the path, too
+		return fail(errs.E(errs.Invalid, "", "", "a volume's name is letters, digits and _ . -, at most %d, and begins with no . or -", state.MaxVolumeName))
 	}
 	at := string(req.At)
 	if at == "" {
@@ -210,7 +210,7 @@ func (a *volumesAPI) Create(ctx context.Context, req *api.CreateVolumeRequest) (
 	case !errs.Has(err, errs.NotFound):
 		return fail(err)
 	}
-	res, err := n.tell(ctx, record.Command{AddVolume: &record.AddVolume{Name: req.Name, Dir: dir, Entry: name, Voters: n.root.Status().Voters}}) // as sure as the root volume from the start
+	res, err := n.tell(ctx, state.Command{AddVolume: &state.AddVolume{Name: req.Name, Dir: dir, Entry: name, Voters: n.root.Status().Voters}}) // as sure as the root volume from the start
 	if err != nil {
 		if errs.Has(err, errs.Exists) && known {
 			err = errs.E(errs.Exists, "", "", "%w", err).WithRemedy("unum volume list")
@@ -225,7 +225,7 @@ func (a *volumesAPI) Create(ctx context.Context, req *api.CreateVolumeRequest) (
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
 	who, now := api.Peer(ctx), time.Now().UnixNano()
-	if _, err := n.venus.SetAttr(ctx, fusefs.Caller{}, v.ID.Root(), 0, fusefs.SetAttr{Mask: volume.SetUid | volume.SetGid | volume.SetAtime | volume.SetMtime,
+	if _, err := n.venus.SetAttr(ctx, fusefs.Caller{}, v.ID.Root(), 0, fusefs.SetAttr{Mask: meta.SetUid | meta.SetGid | meta.SetAtime | meta.SetMtime,
 		Uid: who.UID, Gid: who.GID, Atime: now, Mtime: now}); err != nil {
 		return cut(err)
 	}
@@ -233,7 +233,7 @@ func (a *volumesAPI) Create(ctx context.Context, req *api.CreateVolumeRequest) (
 	if err != nil {
 		return cut(err)
 	}
-	if res, err = n.tell(ctx, record.Command{UpdateVolume: &record.UpdateVolume{ID: v.ID, Mount: mount}}); err != nil {
+	if res, err = n.tell(ctx, state.Command{UpdateVolume: &state.UpdateVolume{ID: v.ID, Mount: mount}}); err != nil {
 		return cut(err)
 	}
 	return &api.CreateVolumeResponse{Volume: n.showVolume(ctx, *res.Volume)}, nil
@@ -247,7 +247,7 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 	fail := func(err error) (*api.DeleteVolumeResponse, error) {
 		return nil, errs.Wrap(err, "delete volume", req.Name)
 	}
-	if req.Name == record.RootVolume {
+	if req.Name == state.RootVolume {
 		return fail(errs.E(errs.Invalid, "", "", "all others stand in it"))
 	}
 	v, known, err := n.volumeNamed(ctx, req.Name)
@@ -257,12 +257,12 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 	if !known {
 		return fail(errs.E(errs.NotFound, "", "", "there is no such volume").WithRemedy("unum volume list"))
 	}
-	if !req.Force && v.State == record.VolumeMounted {
+	if !req.Force && v.State == state.VolumeMounted {
 		if err := n.noSnapshots(ctx, v); err != nil {
 			return fail(err)
 		}
 	}
-	if _, err := n.tell(ctx, record.Command{UpdateVolume: &record.UpdateVolume{ID: v.ID, Delete: true}}); err != nil {
+	if _, err := n.tell(ctx, state.Command{UpdateVolume: &state.UpdateVolume{ID: v.ID, Delete: true}}); err != nil {
 		return fail(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
@@ -270,7 +270,7 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 	unfinished := func(err error) (*api.DeleteVolumeResponse, error) {
 		return nil, errs.E(errs.ClassOf(err), "delete volume", req.Name, "it is not finished: %w", err).WithRemedy("the same again, which goes on where this ended")
 	}
-	stays := v.State != record.VolumeDeleting // else it may have been retired before
+	stays := v.State != state.VolumeDeleting // else it may have been retired before
 	err = n.inUse(ctx, v.ID)
 	if err == nil {
 		err = n.venus.Retire(ctx, v.ID, req.Force)
@@ -288,7 +288,7 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 	if err != nil {
 		kctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stateLimit)
 		defer cancel()
-		if _, kerr := n.tell(kctx, record.Command{UpdateVolume: &record.UpdateVolume{ID: v.ID, Keep: true}}); kerr != nil {
+		if _, kerr := n.tell(kctx, state.Command{UpdateVolume: &state.UpdateVolume{ID: v.ID, Keep: true}}); kerr != nil {
 			n.cfg.Log.Warn("a volume that stays is still marked as going", "volume", v.Name, "err", kerr)
 		}
 		return fail(err)
@@ -297,7 +297,7 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 		return unfinished(err)
 	}
 	if err = n.venus.Unmount(ctx, v.ID, v.Mount, v.Dir, v.Entry); err == nil {
-		_, err = n.tell(ctx, record.Command{DropVolume: v.ID})
+		_, err = n.tell(ctx, state.Command{DropVolume: v.ID})
 	}
 	if err != nil {
 		return unfinished(err)
@@ -314,7 +314,7 @@ func (n *Node) inUse(ctx context.Context, v ids.Volume) error {
 	var mu sync.Mutex
 	var where []string
 	for _, m := range n.current() {
-		if m.Role != record.RoleStore || !n.alive(m.ID) {
+		if m.Role != state.RoleStore || !n.alive(m.ID) {
 			continue
 		}
 		wg.Go(func() {

@@ -5,17 +5,17 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/group"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/vice"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 // groups lists the groups of which this node has a replica: the record's, and those
 // of the volumes in order.
-func (n *Node) groups() []*group.Group {
+func (n *Node) groups() []*multiraft.Group {
 	if g := n.replicas.Load(); g != nil {
 		return *g
 	}
@@ -23,45 +23,45 @@ func (n *Node) groups() []*group.Group {
 }
 
 // volumeMachine makes what applies the volume's commands; a witness has none.
-func (n *Node) volumeMachine(v ids.Volume) group.Machine {
-	if n.disk.Role == record.RoleWitness {
+func (n *Node) volumeMachine(v ids.Volume) multiraft.Machine {
+	if n.disk.Role == state.RoleWitness {
 		return nil
 	}
-	return &volume.Machine{
-		OnBlocks:    func(names []volume.BlockName) { n.blocks.Ensure(v, names) },
+	return &meta.Machine{
+		OnBlocks:    func(names []ids.BlockName) { n.blocks.Ensure(v, names) },
 		OnFreed:     func(bytes uint64) { n.blocks.Freed(bytes); n.vice.Freed(v.Group(), bytes) },
 		OnFolded:    func(bytes uint64) { n.folded.Add(bytes) },
-		OnInstalled: func() { n.blocks.Recheck(); n.vice.Freed(v.Group(), vice.FreedUnknown) },
+		OnInstalled: func() { n.blocks.Recheck(); n.vice.Freed(v.Group(), server.FreedUnknown) },
 	}
 }
 
 // adopt makes a replica one of this node's. One goroutine does so at a time.
-func (n *Node) adopt(g *group.Group) {
+func (n *Node) adopt(g *multiraft.Group) {
 	l := &leaderless{}
 	n.leaderless.Store(g.ID(), l)
 	g.Watch(l.watch)
 	l.watch(g.Status())
-	g.Watch(func(group.Status) { n.nudge() })
+	g.Watch(func(multiraft.Status) { n.nudge() })
 	if n.vice != nil {
 		n.serve(g)
 	}
 	all := append(slices.Clone(n.groups()), g)
-	slices.SortFunc(all, func(a, b *group.Group) int { return int(a.ID()) - int(b.ID()) })
+	slices.SortFunc(all, func(a, b *multiraft.Group) int { return int(a.ID()) - int(b.ID()) })
 	n.replicas.Store(&all)
 }
 
 // serve has a volume's clients served whenever its replica here leads.
-func (n *Node) serve(g *group.Group) {
+func (n *Node) serve(g *multiraft.Group) {
 	if v, is := g.ID().Volume(); is {
-		n.vice.Add(g.ID(), g, vice.NewState(n.host.State(), g.Space()), leaderBlocks{volumeBlocks{n.blocks, v}, n})
-		g.Watch(func(group.Status) { n.vice.Nudge(g.ID()) })
+		n.vice.Add(g.ID(), g, server.NewState(n.host.State(), g.Space()), leaderBlocks{volumeBlocks{n.blocks, v}, n})
+		g.Watch(func(multiraft.Status) { n.vice.Nudge(g.ID()) })
 	}
 }
 
 // gone reports whether a volume was deleted: its number was given out and it is not
 // there. Of one that is still to come here a list that is behind says nothing.
-func gone(vs *record.Volumes, v ids.Volume) bool {
-	return v != 0 && v < vs.Next && !slices.ContainsFunc(vs.List, func(x record.Volume) bool { return x.ID == v })
+func gone(vs *state.Volumes, v ids.Volume) bool {
+	return v != 0 && v < vs.Next && !slices.ContainsFunc(vs.List, func(x state.Volume) bool { return x.ID == v })
 }
 
 // tendVolumes makes this node's replicas of the volumes that it has heard of, and
@@ -86,11 +86,11 @@ func (n *Node) tendVolumes() error {
 		if n.venus != nil {
 			n.venus.Drop(v)
 			n.vice.Drop(g)
-			if u, err := volume.NewView(n.host.State(), group.NewSpace(g)).Stat(); err == nil {
+			if u, err := meta.NewView(n.host.State(), multiraft.NewSpace(g)).Stat(); err == nil {
 				n.blocks.Freed(u.Bytes)
 			}
 		}
-		left := slices.DeleteFunc(slices.Clone(n.groups()), func(x *group.Group) bool { return x.ID() == g })
+		left := slices.DeleteFunc(slices.Clone(n.groups()), func(x *multiraft.Group) bool { return x.ID() == g })
 		n.replicas.Store(&left)
 		n.leaderless.Delete(g)
 		failed = errors.Join(failed, n.host.Drop(g))
@@ -101,7 +101,7 @@ func (n *Node) tendVolumes() error {
 // makeReplica makes and opens this node's replica. The group begins on the nodes that
 // the record names, all alike; others have theirs filled by its leader. One that a
 // crash has left half made is made again.
-func (n *Node) makeReplica(v *record.Volume) error {
+func (n *Node) makeReplica(v *state.Volume) error {
 	id := v.ID.Group()
 	err := error(nil)
 	if slices.Contains(v.Voters, n.id) {
@@ -127,7 +127,7 @@ func (n *Node) findVolume(ctx context.Context, v ids.Volume) error {
 	for fresh := false; ; fresh = true {
 		vs := n.volumes.Load()
 		switch {
-		case slices.ContainsFunc(vs.List, func(x record.Volume) bool { return x.ID == v }):
+		case slices.ContainsFunc(vs.List, func(x state.Volume) bool { return x.ID == v }):
 			return nil
 		case gone(vs, v) || fresh:
 			return errs.E(errs.NotFound, "use volume", "", "volume %d is gone", v)
@@ -142,11 +142,11 @@ func (n *Node) findVolume(ctx context.Context, v ids.Volume) error {
 }
 
 // volumeOf returns what is known of a volume.
-func (n *Node) volumeOf(v ids.Volume) (record.Volume, bool) {
+func (n *Node) volumeOf(v ids.Volume) (state.Volume, bool) {
 	vs := n.volumes.Load()
-	i := slices.IndexFunc(vs.List, func(x record.Volume) bool { return x.ID == v })
+	i := slices.IndexFunc(vs.List, func(x state.Volume) bool { return x.ID == v })
 	if i < 0 {
-		return record.Volume{}, false
+		return state.Volume{}, false
 	}
 	return vs.List[i], true
 }

@@ -7,19 +7,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/fusefs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/vice"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 // addVolume makes a volume as far as its group.
 func addVolume(t *testing.T, ctx context.Context, n *Node, name string) ids.Volume {
 	t.Helper()
-	res, err := n.tell(asRoot(ctx, n), record.Command{AddVolume: &record.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: n.root.Status().Voters}})
+	res, err := n.tell(asRoot(ctx, n), state.Command{AddVolume: &state.AddVolume{Name: name, Dir: ids.RootInode, Entry: name, Voters: n.root.Status().Voters}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func holds(t *testing.T, n *Node, v ids.Volume, files uint64) {
 		if g == nil {
 			return false
 		}
-		u, err := volume.NewView(n.host.State(), g.Space()).Stat()
+		u, err := meta.NewView(n.host.State(), g.Space()).Stat()
 		return err == nil && u.Inodes == files+1
 	})
 }
@@ -63,7 +63,7 @@ func TestLeadersSpread(t *testing.T) {
 	n1, _ := founded(t)
 	v := addVolume(t, ctx, n1, "v")
 	put(t, ctx, n1, v, "f", "one")
-	n2, _, _ := join(t, ctx, n1, record.RoleStore)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
 	await(t, "n2 leads the volume and nothing else", func() bool {
 		g := n2.host.Group(v.Group())
 		return g != nil && g.IsLeader() && n1.rec.IsLeader() && n1.root.IsLeader()
@@ -114,7 +114,7 @@ func TestVolumeStepsAreSaidAgain(t *testing.T) {
 			t.Fatalf("%v, want class %v", err, want)
 		}
 	}
-	tell := func(c record.Command) {
+	tell := func(c state.Command) {
 		t.Helper()
 		_, err := n.tell(ctx, c)
 		must(err)
@@ -147,7 +147,7 @@ func TestVolumeStepsAreSaidAgain(t *testing.T) {
 		v, _, err := n.volumeNamed(ctx, "v")
 		must(err)
 		if steps > 0 {
-			tell(record.Command{UpdateVolume: &record.UpdateVolume{ID: v.ID, Delete: true}})
+			tell(state.Command{UpdateVolume: &state.UpdateVolume{ID: v.ID, Delete: true}})
 		}
 		if steps > 1 {
 			must(n.venus.Retire(ctx, v.ID, false))
@@ -175,7 +175,7 @@ func TestVolumeStepsAreSaidAgain(t *testing.T) {
 	refused(create("w", "/elsewhere"), errs.Invalid)
 	refused(create("w/x", ""), errs.Invalid)
 	refused(remove("w", false), errs.NotFound)
-	refused(remove(record.RootVolume, true), errs.Invalid)
+	refused(remove(state.RootVolume, true), errs.Invalid)
 	must(create("in", cfg.Mount+"/v/in"))
 	refused(remove("v", true), errs.NotEmpty) // another stands in it
 	must(remove("in", false))
@@ -208,11 +208,11 @@ func TestSmallFilesBecomeBlocks(t *testing.T) {
 	}
 	n, stop := start(t, cfg)
 	settled(t, n, 1)
-	a, _, _ := join(t, ctx, n, record.RoleStore)
-	b, _, _ := join(t, ctx, n, record.RoleStore)
+	a, _, _ := join(t, ctx, n, state.RoleStore)
+	b, _, _ := join(t, ctx, n, state.RoleStore)
 	all := []*Node{n, a, b}
 	for _, n := range all {
-		voters(t, n, 1, 2, 3)
+		awaitVoters(t, n, 1, 2, 3)
 	}
 	const files, size = 50, 8000
 	content := func(i int) string { return strings.Repeat(fmt.Sprintf("%04d", i), size/4) }
@@ -222,8 +222,8 @@ func TestSmallFilesBecomeBlocks(t *testing.T) {
 	for _, n := range all {
 		await(t, "its metadata has little content, and it has the blocks", func() bool {
 			inside := 0
-			v := volume.NewView(n.host.State(), n.root.Space())
-			for ino := ids.Inode(0); ino != volume.NoInode; {
+			v := meta.NewView(n.host.State(), n.root.Space())
+			for ino := ids.Inode(0); ino != meta.NoInode; {
 				inos, next, err := v.Inside(ino, 1000)
 				if err != nil {
 					t.Fatal(err)
@@ -261,9 +261,9 @@ func TestWitnessSendsClientsAway(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
-	w, _, _ := join(t, ctx, n1, record.RoleWitness)
+	w, _, _ := join(t, ctx, n1, state.RoleWitness)
 	settled(t, n1, 2)
-	_, err := n1.ep.Call(ctx, w.id, vice.MethodOpen, vice.OpenRequest{Caller: vice.Caller{Group: n1.root.ID()}}, nil, nil)
+	_, err := n1.ep.Call(ctx, w.id, server.MethodOpen, server.OpenRequest{Caller: server.Caller{Group: n1.root.ID()}}, nil, nil)
 	if !errs.Has(err, errs.NotLeader) {
 		t.Errorf("it answers %v", err)
 	}
@@ -280,9 +280,9 @@ func TestSmallFilesStayWhileANodeIsOff(t *testing.T) {
 	}
 	n1, stop1 := start(t, cfg1)
 	settled(t, n1, 1)
-	n2, cfg2, stop2 := join(t, ctx, n1, record.RoleStore)
-	join(t, ctx, n1, record.RoleWitness)
-	voters(t, n2, 1, 2, 3)
+	n2, cfg2, stop2 := join(t, ctx, n1, state.RoleStore)
+	join(t, ctx, n1, state.RoleWitness)
+	awaitVoters(t, n2, 1, 2, 3)
 	const files, size = 20, 8000
 	content := func(i int) string { return strings.Repeat(fmt.Sprintf("%04d", i), size/4) }
 	for i := range files {

@@ -6,14 +6,13 @@ import (
 	"encoding/json"
 	"slices"
 
-	"github.com/unum-os/unum/internal/block"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/placement"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/venus"
-	"github.com/unum-os/unum/internal/volume"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/placement"
 )
 
 // volumesSetting is the key of the record that has what was set for single volumes: a list of volumeSet.
@@ -31,7 +30,7 @@ type volumeSet struct {
 }
 
 // volumeSets reads the setting. What makes no sense is as if it was not there.
-func volumeSets(get func(key string) (record.Key, error)) (list []volumeSet, mod uint64, err error) {
+func volumeSets(get func(key string) (state.Key, error)) (list []volumeSet, mod uint64, err error) {
 	k, err := get(volumesSetting)
 	if errs.Has(err, errs.NotFound) {
 		return nil, 0, nil
@@ -101,7 +100,7 @@ func (n *Node) setVolume(ctx context.Context, v ids.Volume, change func(*volumeS
 		if err != nil {
 			return err
 		}
-		if _, err = n.tell(ctx, record.Command{Put: &record.Put{Key: volumesSetting, Value: b, Expect: &mod}}); !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
+		if _, err = n.tell(ctx, state.Command{Put: &state.Put{Key: volumesSetting, Value: b, Expect: &mod}}); !errs.Has(err, errs.Stale) && !errs.Has(err, errs.Exists) {
 			return err
 		}
 	}
@@ -120,7 +119,7 @@ func (a *volumesAPI) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.S
 		return fail(errs.E(errs.Invalid, "", "", "a quota of %d bytes", q).WithRemedy("a size with its unit, as in 200GiB"))
 	}
 	v, known, err := n.volumeNamed(ctx, req.Name)
-	if req.Name == record.RootVolume {
+	if req.Name == state.RootVolume {
 		known = true
 	}
 	if err == nil && !known {
@@ -149,7 +148,7 @@ func (a *volumesAPI) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.S
 		return fail(err)
 	}
 	if v.ID == 0 {
-		v = withRoot(record.Volumes{})[0]
+		v = withRoot(state.Volumes{})[0]
 	}
 	return &api.SetVolumeResponse{Volume: n.showVolume(ctx, v)}, nil
 }
@@ -160,20 +159,20 @@ type volumeBlocks struct {
 	of ids.Volume
 }
 
-func (b volumeBlocks) Put(ctx context.Context, data []byte) (volume.BlockName, error) {
+func (b volumeBlocks) Put(ctx context.Context, data []byte) (ids.BlockName, error) {
 	return b.Client.Put(ctx, b.of, data)
 }
 
-func (b volumeBlocks) PutAgain(ctx context.Context, data []byte) (volume.BlockName, error) {
+func (b volumeBlocks) PutAgain(ctx context.Context, data []byte) (ids.BlockName, error) {
 	return b.Client.PutAgain(ctx, b.of, data)
 }
 
-func (b volumeBlocks) PutWhole(ctx context.Context, data []byte) (volume.BlockName, error) {
+func (b volumeBlocks) PutWhole(ctx context.Context, data []byte) (ids.BlockName, error) {
 	return b.Client.PutWhole(ctx, b.of, data)
 }
 
 // ownOf gives a volume's client what the volume has of its own.
-func (n *Node) ownOf(v ids.Volume, c *venus.Config) {
+func (n *Node) ownOf(v ids.Volume, c *client.Config) {
 	c.Blocks = volumeBlocks{n.blocks, v}
 	c.Space = func() uint64 { return n.space(v).free }
 	c.Reclaim = reclaimer{n, v}.reclaim

@@ -11,12 +11,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/health"
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
-	"github.com/unum-os/unum/internal/rpc"
-	"github.com/unum-os/unum/internal/wire"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/node/health"
 )
 
 // Machines get other addresses: from a router, in another network, as a laptop does. An
@@ -115,7 +115,7 @@ func (n *Node) misses() (out []miss) {
 	}
 	for _, m := range n.current() {
 		f, failing := n.ep.Failing(m.ID)
-		if m.ID == n.id || m.Role == record.RoleClient || !failing || f.For < missedFor || !n.lives(m.ID, f.For) {
+		if m.ID == n.id || m.Role == state.RoleClient || !failing || f.For < missedFor || !n.lives(m.ID, f.For) {
 			n.missed.Delete(m.ID)
 			continue
 		}
@@ -205,7 +205,7 @@ func (n *Node) keepPlace(ctx context.Context) error {
 // hearPlace takes the word of a node about where it is.
 func (n *Node) hearPlace(from ids.Node, b []byte) {
 	var p place
-	if err := wire.Unmarshal(b, &p); err != nil || p.Addr == "" || len(p.Addr) > record.MaxText {
+	if err := wire.Unmarshal(b, &p); err != nil || p.Addr == "" || len(p.Addr) > state.MaxText {
 		n.cfg.Log.Warn("malformed place", "from", from.String(), "err", err)
 		return
 	}
@@ -234,8 +234,8 @@ func (n *Node) serveMoved(_ context.Context, from ids.Node, req, _ []byte) (any,
 	if err := wire.Unmarshal(req, &q); err != nil {
 		return nil, nil, err
 	}
-	if q.Addr == "" || len(q.Addr) > record.MaxText {
-		return nil, nil, errs.E(errs.Invalid, "note address", from.String(), "%d bytes, want 1 to %d", len(q.Addr), record.MaxText)
+	if q.Addr == "" || len(q.Addr) > state.MaxText {
+		return nil, nil, errs.E(errs.Invalid, "note address", from.String(), "%d bytes, want 1 to %d", len(q.Addr), state.MaxText)
 	}
 	addr, err := address(q.Addr, "")
 	if err != nil {
@@ -273,7 +273,7 @@ func (n *Node) noteMove(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, moveLimit)
 	defer cancel()
-	if _, err := n.record.do(ctx, record.Command{UpdateMember: &record.UpdateMember{Node: n.id, Addr: addr, Hostname: n.cfg.Hostname}}); err != nil {
+	if _, err := n.record.do(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: n.id, Addr: addr, Hostname: n.cfg.Hostname}}); err != nil {
 		n.cfg.Log.Debug("address not told yet", "err", err)
 	}
 }
@@ -387,7 +387,7 @@ func (n *Node) meet(ctx context.Context, addr string) (ids.Node, error) {
 // lonely reports whether this node finds nobody, or too few for long.
 func (n *Node) lonely() bool {
 	if n.members == nil {
-		return !slices.ContainsFunc(n.current(), func(m record.Member) bool { return m.ID != n.id && n.ep.Connected(m.ID) })
+		return !slices.ContainsFunc(n.current(), func(m state.Member) bool { return m.ID != n.id && n.ep.Connected(m.ID) })
 	}
 	return len(n.members.Alive()) < 2 && len(n.peers()) > 0 || n.leaderlessFor(ids.RecordGroup) > settling
 }
@@ -397,8 +397,8 @@ func (n *Node) lonely() bool {
 // to look for the third.
 func (n *Node) worthwhile(door string) bool {
 	last, known := n.behind.Load(door)
-	return n.lonely() || slices.ContainsFunc(n.current(), func(m record.Member) bool {
-		return m.ID != n.id && m.Role != record.RoleClient && (!known || m.ID == last) && !n.ep.Connected(m.ID) &&
+	return n.lonely() || slices.ContainsFunc(n.current(), func(m state.Member) bool {
+		return m.ID != n.id && m.Role != state.RoleClient && (!known || m.ID == last) && !n.ep.Connected(m.ID) &&
 			(n.members == nil || !n.members.IsAlive(m.ID))
 	})
 }

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/unum-os/unum/internal/ids"
-	"github.com/unum-os/unum/internal/record"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 )
 
 // elsewhere is an address that no machine has (RFC 5737).
@@ -76,7 +76,7 @@ func TestAddressGivenOrFound(t *testing.T) {
 // record says. Who took over its old address does not make it dead.
 func TestWhereTheyAre(t *testing.T) {
 	n, _ := founded(t)
-	n.setMembers(memberList{Revision: 1 << 40, Members: []record.Member{{ID: 1, Addr: "a:1", State: record.Active}, {ID: 2, Addr: "b:1", State: record.Active}}})
+	n.setMembers(memberList{Revision: 1 << 40, Members: []state.Member{{ID: 1, Addr: "a:1", State: state.Active}, {ID: 2, Addr: "b:1", State: state.Active}}})
 	for _, step := range []struct {
 		said string
 		want []string

@@ -18,8 +18,8 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -81,7 +81,7 @@ func answers(t testing.TB, path string) {
 	if _, err := dial(t, path).Node.Status(within(t), &StatusRequest{}); err != nil {
 		t.Errorf("the API: %v", err)
 	}
-	f, err := control.Dial(context.Background(), path)
+	f, err := socket.Dial(context.Background(), path)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,9 +24,9 @@ import (
 	"google.golang.org/grpc/reflection/grpc_reflection_v1"
 	"google.golang.org/grpc/status"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/errs"
-	"github.com/unum-os/unum/internal/need"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // anotherEnv makes this program a client of the socket it names, under whatever
@@ -47,7 +47,7 @@ type daemon struct {
 	fail func() error
 
 	mu      sync.Mutex
-	peers   []control.Cred
+	peers   []socket.Cred
 	refused []string      // uid and method
 	hangs   chan struct{} // Wait and Logs tell that they hang
 	ended   chan error    // and how they ended
@@ -103,15 +103,15 @@ func start(t testing.TB, first time.Duration) (d *daemon, path string, stop func
 	os.Chmod(dir, 0o755)
 	path = filepath.Join(dir, "sock")
 	d = &daemon{fail: func() error { return nil }, hangs: make(chan struct{}, 8), ended: make(chan error, 8)}
-	s := control.New(control.Config{Path: path, First: first, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	s := socket.New(socket.Config{Path: path, First: first, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	calls := NewServer(first)
-	calls.Refused = func(who control.Cred, method string, why error) {
+	calls.Refused = func(who socket.Cred, method string, why error) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.refused = append(d.refused, fmt.Sprint(who.UID, " ", method, ": ", errs.ClassOf(why)))
 	}
 	s.HandleHTTP2(calls.Serve)
-	s.Handle("echo", func(_ context.Context, c *control.Conn, req []byte) error { return c.Send(req) })
+	s.Handle("echo", func(_ context.Context, c *socket.Conn, req []byte) error { return c.Send(req) })
 	RegisterNodeServer(calls, d)
 	RegisterJobsServer(calls, d)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -266,7 +266,7 @@ func TestErrorsTravel(t *testing.T) {
 
 func TestNoDaemon(t *testing.T) {
 	_, err := Dial(context.Background(), filepath.Join(t.TempDir(), "none"))
-	if !errs.Has(err, errs.Unavailable) || !strings.HasPrefix(err.Error(), "no daemon is running on this machine (socket ") || !strings.HasSuffix(err.Error(), "\ntry: "+control.RemedyStart) {
+	if !errs.Has(err, errs.Unavailable) || !strings.HasPrefix(err.Error(), "no daemon is running on this machine (socket ") || !strings.HasSuffix(err.Error(), "\ntry: "+socket.RemedyStart) {
 		t.Errorf("%v", err)
 	}
 	// It goes away between two questions, and while one is asked.
@@ -300,7 +300,7 @@ func TestNoDaemon(t *testing.T) {
 			t.Errorf("a handler ended by %v", err)
 		}
 	}
-	if _, err := c.Node.Status(within(t), &StatusRequest{}); !errs.Has(err, errs.Unavailable) || !strings.HasSuffix(err.Error(), "\ntry: "+control.RemedyStart) {
+	if _, err := c.Node.Status(within(t), &StatusRequest{}); !errs.Has(err, errs.Unavailable) || !strings.HasSuffix(err.Error(), "\ntry: "+socket.RemedyStart) {
 		t.Errorf("%v", err)
 	}
 }
@@ -309,7 +309,7 @@ func TestNoDaemon(t *testing.T) {
 // says so.
 func TestOldDaemon(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "sock")
-	s := control.New(control.Config{Path: path, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	s := socket.New(socket.Config{Path: path, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- s.Run(ctx) }()
@@ -452,10 +452,10 @@ func TestPeer(t *testing.T) {
 
 // TestAnotherUser: he may ask, may not administer, and cannot lock others out.
 func TestAnotherUser(t *testing.T) {
-	need.Root(t, "to be another user")
+	testenv.Root(t, "to be another user")
 	d, path, _ := start(t, time.Minute)               // he takes his time
 	self := filepath.Join(filepath.Dir(path), "self") // where he can read it
-	need.Self(t, self)
+	testenv.Self(t, self)
 	cmd := exec.Command(self)
 	cmd.Dir = "/"
 	cmd.Env = []string{anotherEnv + "=" + path}
@@ -543,7 +543,7 @@ func another(path string) int {
 		_, err = more.Node.Status(ctx, &StatusRequest{})
 	}
 	say("one more", err)
-	f, err := control.Dial(ctx, path)
+	f, err := socket.Dial(ctx, path)
 	if err == nil {
 		_, err = f.Call(ctx, "echo", nil)
 	}

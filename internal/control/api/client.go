@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // Client is a connection to the daemon. It may be used by many goroutines; errors
@@ -39,7 +39,7 @@ type Client struct {
 // Dial connects to the daemon behind path. Nobody listening is an error of class
 // Unavailable that says what to type. The context bounds the connecting alone.
 func Dial(ctx context.Context, path string) (*Client, error) {
-	conn, err := control.Connect(ctx, path)
+	conn, err := socket.Connect(ctx, path)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (c *Client) connect(ctx context.Context) (net.Conn, error) {
 	c.mu.Unlock()
 	var err error
 	if conn == nil {
-		conn, err = control.Connect(ctx, c.path)
+		conn, err = socket.Connect(ctx, c.path)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -136,7 +136,7 @@ func (c *Client) wrap(err error) error {
 		return errs.E(errs.Unavailable, "", "", "the daemon closed the connection without a word: it is stopping, or of an older version than this command").
 			WithRemedy("restart the daemon with this unum")
 	}
-	if r := control.Refusal(h.first); r != nil {
+	if r := socket.Refusal(h.first); r != nil {
 		return r
 	}
 	return fromStatus(err)

@@ -1,5 +1,5 @@
 // Package api is the control API: what local programs ask of the node's daemon
-// over gRPC, as unum.proto says, on the socket of package control.
+// over gRPC, as unum.proto says, on the socket of package socket.
 //
 // Words: a service is a set of methods; Failure is how an errs.Error travels; the
 // peer is the process at the other end, by the kernel's word.

@@ -17,15 +17,15 @@ import (
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/stats"
 
-	"github.com/unum-os/unum/internal/control"
-	"github.com/unum-os/unum/internal/errs"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/socket"
 )
 
 // Bounds. A connection can make the daemon hold maxStreams requests, together no
-// more than one frame (control.MaxFrame).
+// more than one frame (socket.MaxFrame).
 const (
-	MaxRequest  = 256 << 10        // bytes of a message to the daemon
-	MaxResponse = control.MaxFrame // bytes of a message of the daemon
+	MaxRequest  = 256 << 10       // bytes of a message to the daemon
+	MaxResponse = socket.MaxFrame // bytes of a message of the daemon
 
 	maxStreams = 32       // calls at a time of one connection
 	maxHeaders = 16 << 10 // bytes of a call's headers
@@ -45,9 +45,9 @@ func init() {
 type Server struct {
 	// Refused is told, before Serve is called set if at all, what was refused to
 	// whom by the table access. It must not wait.
-	Refused func(who control.Cred, method string, why error)
+	Refused func(who socket.Cred, method string, why error)
 	// Who, set likewise, says what Peer is to say of who calls a method, or refuses the call.
-	Who func(ctx context.Context, method string, c control.Cred) (control.Cred, error)
+	Who func(ctx context.Context, method string, c socket.Cred) (socket.Cred, error)
 
 	g    *grpc.Server
 	base context.Context // of Serve, set before it accepts
@@ -83,7 +83,7 @@ func NewServer(first time.Duration) *Server {
 // RegisterService is what the generated Register functions call.
 func (s *Server) RegisterService(d *grpc.ServiceDesc, impl any) { s.g.RegisterService(d, impl) }
 
-// Serve answers the connections of l, which are of type *control.Known, until ctx
+// Serve answers the connections of l, which are of type *socket.Known, until ctx
 // ends. Then calls under way are cancelled; it returns when they have ended and
 // the connections are closed, which the caller does in the end.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
@@ -183,24 +183,24 @@ type whoKey struct{}
 
 // Peer returns who asks, by the kernel's word as Server.Who gives it. In a context that is not of a call
 // that is a user who may nothing.
-func Peer(ctx context.Context) control.Cred {
-	if c, ok := ctx.Value(whoKey{}).(control.Cred); ok {
+func Peer(ctx context.Context) socket.Cred {
+	if c, ok := ctx.Value(whoKey{}).(socket.Cred); ok {
 		return c
 	}
 	if k := known(ctx); k != nil {
 		return k.Peer
 	}
 	const nobody = ^uint32(0)
-	return control.Cred{UID: nobody, GID: nobody}
+	return socket.Cred{UID: nobody, GID: nobody}
 }
 
 // WithPeer returns a context in which Peer says c: that of a call without a
 // connection.
-func WithPeer(ctx context.Context, c control.Cred) context.Context {
-	return peer.NewContext(ctx, &peer.Peer{AuthInfo: who{Known: &control.Known{Peer: c}}})
+func WithPeer(ctx context.Context, c socket.Cred) context.Context {
+	return peer.NewContext(ctx, &peer.Peer{AuthInfo: who{Known: &socket.Known{Peer: c}}})
 }
 
-func known(ctx context.Context) *control.Known {
+func known(ctx context.Context) *socket.Known {
 	if p, ok := peer.FromContext(ctx); ok {
 		if w, ok := p.AuthInfo.(who); ok {
 			return w.Known
@@ -212,7 +212,7 @@ func known(ctx context.Context) *control.Known {
 // who is what a connection knows of its peer.
 type who struct {
 	credentials.CommonAuthInfo
-	*control.Known
+	*socket.Known
 }
 
 func (who) AuthType() string { return "unix" }
@@ -222,7 +222,7 @@ func (who) AuthType() string { return "unix" }
 type kernelCreds struct{}
 
 func (kernelCreds) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	k, ok := c.(*control.Known)
+	k, ok := c.(*socket.Known)
 	if !ok {
 		return nil, nil, errors.New("the connection's peer is not known")
 	}

@@ -1,0 +1,107 @@
+package each
+
+import (
+	"bufio"
+	"bytes"
+	"io"
+	"iter"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/textfile"
+)
+
+// lines gives the lines of a list, and at last what kept it from reading on, if that was
+// not the end. Those that end with a NUL were written by a program and are taken as they
+// are. Others are as people save them: LF, CR LF and CR each end a line, and empty lines
+// at the end are dropped.
+func lines(r io.Reader, null bool) iter.Seq2[[]byte, error] {
+	return func(yield func([]byte, error) bool) {
+		if null {
+			for line, err := range split(r, 0) {
+				if !yield(bytes.TrimSuffix(line, []byte{0}), err) {
+					return
+				}
+			}
+			return
+		}
+		empty := 0
+		for line, err := range split(&newlines{r: textfile.NewReader(r)}, '\n') {
+			if errs.Has(err, errs.Invalid) {
+				err = errs.E(errs.Invalid, "", "", "there is a NUL in it").WithRemedy("--null, if lines end with it, as those of find -print0; else save the list as UTF-8")
+			}
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			if line = bytes.TrimSuffix(line, []byte("\n")); len(line) == 0 {
+				empty++
+				continue
+			}
+			for ; empty > 0; empty-- {
+				if !yield(nil, nil) {
+					return
+				}
+			}
+			if !yield(line, nil) {
+				return
+			}
+		}
+	}
+}
+
+// newlines turns CR LF and a lone CR into LF, without waiting for the byte after a CR.
+type newlines struct {
+	r       io.Reader
+	afterCR bool
+}
+
+func (n *newlines) Read(p []byte) (int, error) {
+	got, err := n.r.Read(p)
+	out := p[:0]
+	for _, b := range p[:got] {
+		switch {
+		case b == '\r':
+			out = append(out, '\n')
+		case b != '\n' || !n.afterCR:
+			out = append(out, b)
+		}
+		n.afterCR = b == '\r'
+	}
+	return len(out), err
+}
+
+// split gives what ends with end, and at last what has none or an error.
+func split(r io.Reader, end byte) iter.Seq2[[]byte, error] {
+	return func(yield func([]byte, error) bool) {
+		in := bufio.NewReaderSize(r, 64<<10)
+		for {
+			line, err := readLine(in, end)
+			switch {
+			case err == nil:
+				if !yield(line, nil) {
+					return
+				}
+				continue
+			case err != io.EOF:
+				yield(nil, err)
+			case len(line) > 0:
+				yield(line, nil)
+			}
+			return
+		}
+	}
+}
+
+// readLine returns the next line with its end.
+func readLine(in *bufio.Reader, end byte) ([]byte, error) {
+	var line []byte
+	for {
+		part, err := in.ReadSlice(end)
+		if line = append(line, part...); len(line) > MaxLine+1 {
+			return nil, errs.E(errs.TooLarge, "", "", "it is longer than %d bytes", MaxLine)
+		}
+		if err != bufio.ErrBufferFull {
+			return line, err
+		}
+	}
+}

@@ -1,0 +1,102 @@
+package multiraft
+
+import (
+	"slices"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// outgoing is the transport message being made for one peer.
+type outgoing struct {
+	buf    []byte
+	groups []*Group
+}
+
+func (w *worker) post(g *Group, m *pb.Message) {
+	to := ids.Node(m.GetTo())
+	if m.GetType() == pb.MsgSnap {
+		w.startSnapshot(g, m)
+		return
+	}
+	o := w.outgoing(to, g)
+	if len(o.buf) > 0 && len(o.buf)+proto.Size(m) > frameTarget {
+		w.deliver(to, o)
+		o.groups = append(o.groups, g)
+	}
+	if m.GetType() == pb.MsgVoteResp && !m.GetReject() {
+		m.Context = w.silence(g)
+	}
+	b, err := appendMessage(o.buf, g.id, m)
+	if err != nil { // our own message does not encode
+		panic(err)
+	}
+	o.buf = b
+	switch m.GetType() {
+	case pb.MsgPreVote, pb.MsgPreVoteResp, pb.MsgVote, pb.MsgVoteResp:
+		w.tellKnown(g, o)
+	}
+}
+
+func (w *worker) flush() {
+	peers := w.peers[:0]
+	for to, o := range w.out {
+		if len(o.buf) > 0 {
+			peers = append(peers, to)
+		}
+	}
+	slices.Sort(peers)
+	for _, to := range peers {
+		w.deliver(to, w.out[to])
+	}
+	w.peers = peers
+}
+
+func (w *worker) deliver(to ids.Node, o *outgoing) {
+	if err := w.h.cfg.Transport.Send(to, o.buf); err != nil {
+		for _, g := range o.groups {
+			w.failed = append(w.failed, unreachable{g, to})
+			w.h.count.dropped.Add(1)
+		}
+	}
+	clear(o.groups)
+	o.buf, o.groups = nil, o.groups[:0]
+}
+
+// Receive takes a transport message from another node's host. Errors: Corrupt
+// for what no host sends (nothing of it is used), Busy when it is dropped.
+// msg is the host's from now on.
+func (h *Host) Receive(from ids.Node, msg []byte) error {
+	ms, err := decodeMessages(from, h.cfg.Self, msg)
+	if err != nil {
+		return err
+	}
+	dropped := 0
+	for _, m := range ms {
+		g := h.Group(m.g)
+		if g == nil { // not here, or not open yet
+			if h.cfg.Unknown != nil {
+				h.cfg.Unknown(m.g)
+			}
+			continue
+		}
+		e := event{kind: evMessage, g: g, msg: m.m, size: m.size}
+		if m.m == nil {
+			e.kind, e.from, e.index, e.term = evFloor, from, m.index, m.term
+			if m.term > 0 {
+				e.kind = evKnown
+			}
+		}
+		if !h.in.push(e) {
+			dropped++
+		}
+	}
+	h.count.dropped.Add(uint64(dropped))
+	if dropped > 0 {
+		return errs.E(errs.Busy, "take raft messages", "from "+from.String(), "%d dropped", dropped)
+	}
+	return nil
+}

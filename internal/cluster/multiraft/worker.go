@@ -1,0 +1,739 @@
+package multiraft
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// stepped is the part of a Group that only the worker touches.
+type stepped struct {
+	rn       *raft.RawNode
+	log      *groupLog
+	conf     *pb.ConfState // in force in raft
+	confAt   uint64        // the entry that brought it, if since the start
+	shown    *pb.ConfState // in the status
+	leading  bool
+	lead     uint64
+	term     uint64
+	proof    uint64 // of a leader: an entry from here on proves the configuration, see proven
+	ready    bool   // leading, and an entry of its own term is committed: knows all that was acknowledged
+	dirty    bool
+	lacking  int                      // heartbeats in a row that spoke of entries which are not here
+	asking   map[proposalID]readBatch // barriers not yet confirmed
+	holds    map[uint64]uint64        // snapshots on their way: peer to index, which the log must keep
+	change   *proposal                // of the configuration, handed to raft in this round
+	fill     *filling                 // a snapshot that raft was told of in this round
+	parked   *parked                  // waits for its snapshot to be installed
+	synced   *logWrite                // the last one with something that must be durable
+	changing *logWrite                // the last one with the commit of a change of replicas
+	trims    bool                     // a trim of the log is under way
+	dropped  bool                     // nothing is done for it any more
+
+	// Of a leader.
+	since   uint64 // tick at which it began
+	settled uint64 // entries that may change the configuration end here
+	told    uint64 // a witness's log may begin after this
+	mark    uint64 // committed at tick marked
+	marked  uint64
+	behind  bool                // its disk lacks that for too long
+	sent    uint64              // the floor last sent
+	heard   map[ids.Node]uint64 // of a witness: when others last spoke
+	heir    ids.Node            // to whom it handed over, at tick handed
+	handed  uint64
+
+	ruled   clock.Instant // when a leader was heard here last, or this replica was it
+	voted   clock.Instant // the latest such moment of those who have voted for this one in term votedIn
+	votedIn uint64
+
+	floor   uint64 // of a witness: the last entry that no full replica lacks
+	yielded uint64 // no votes are taken before this tick
+}
+
+// parked is a snapshot that is being installed. What raft has for the log since it
+// brought it waits for that.
+type parked struct {
+	fill  *filling
+	turns []turn
+}
+
+// worker steps all groups: it takes what came in, and asks raft what is to be done.
+// It never waits for the disk: see logWrite.
+type worker struct {
+	mu     sync.Mutex    // who has it is the worker
+	broken bool          // a step did not end well
+	watch  chan struct{} // who takes the token has the worker's steps to do: see run
+
+	h       *Host
+	ctx     context.Context // of Run
+	groups  []*Group
+	dirty   []*Group
+	ticks   uint64
+	ticked  clock.Instant // the last one
+	listen  uint64        // up to this tick nobody is missed
+	events  []event
+	out     map[ids.Node]*outgoing
+	peers   []ids.Node // memory of flush
+	failed  []unreachable
+	later   []delayed         // in no order
+	next    *logWrite         // gathers
+	writing *logWrite         // is being written; nil: none
+	waiting []offered         // proposals that came meanwhile
+	ending  bool              // a log must not go on, and neither may the host
+	launch  func(s *shipment) // begins to send a snapshot
+}
+
+// delayed is something to be done at a tick.
+type delayed struct {
+	tick uint64
+	g    *Group
+	fn   func()
+}
+
+type unreachable struct {
+	g  *Group
+	to ids.Node
+}
+
+// turn is what raft asks for one group at a time.
+type turn struct {
+	raft.Ready
+	late    []*pb.Message // to be sent when the log has all up to here
+	applied []*pb.Message // for raft itself, when the committed entries are on their way to the state
+}
+
+func newWorker(h *Host, ctx context.Context) *worker {
+	w := &worker{h: h, ctx: ctx, out: map[ids.Node]*outgoing{}, next: h.newWrite(), watch: make(chan struct{}, 1)}
+	w.watch <- struct{}{}
+	return w
+}
+
+// step deals with what has come in, and does one round.
+func (w *worker) step() error {
+	w.events = w.h.in.take(w.events)
+	for i := range w.events {
+		if err := w.handle(&w.events[i]); err != nil {
+			return err
+		}
+	}
+	if w.ending {
+		return nil
+	}
+	return w.round()
+}
+
+func (w *worker) mark(g *Group) {
+	if !g.dirty && !g.dropped {
+		g.dirty = true
+		w.dirty = append(w.dirty, g)
+	}
+}
+
+func (w *worker) tick() {
+	w.ticks++
+	now := w.h.cfg.Now()
+	late := w.ticked > 0 && now.Sub(w.ticked) >= electionTicks*w.h.cfg.Tick
+	if late && (w.listen == 0 || w.ticks > w.listen+electionTicks) {
+		// This process did not run, and cannot tell whether its leaders did: they get the
+		// time that one has. Not again at once, or who is always late would never elect.
+		w.listen = w.ticks + electionTicks
+	}
+	w.ticked = now
+	for _, g := range w.groups {
+		if g.leading || w.ticks > w.listen {
+			g.rn.Tick()
+		}
+		w.weigh(g)
+		w.prove(g)
+		w.leaveJoint(g)
+		w.mark(g)
+		for _, id := range g.askedIDs() {
+			if b := g.asking[id]; w.ticks-b.tick >= readRetryTicks {
+				delete(g.asking, id)
+				w.ask(g, b.readers)
+			}
+		}
+		if w.ticks%heartbeatTicks == 0 && g.leading {
+			g.showProgress()
+			if w.h.cfg.Witness {
+				w.showNeeds(g)
+			}
+		}
+		if w.ticks%electionTicks == 0 && g.leading {
+			w.tellFloor(g)
+		}
+	}
+	w.next.due = w.next.due || !w.next.b.Empty()
+	w.admit()
+	due := w.later
+	w.later = nil
+	for _, d := range due {
+		if d.tick > w.ticks {
+			w.later = append(w.later, d)
+			continue
+		}
+		d.fn()
+		w.mark(d.g)
+	}
+}
+
+// askedIDs lists the barriers under way in the order in which they were asked.
+func (g *Group) askedIDs() []proposalID {
+	list := make([]proposalID, 0, len(g.asking))
+	for id := range g.asking {
+		list = append(list, id)
+	}
+	slices.SortFunc(list, func(a, b proposalID) int { return bytes.Compare(a[:], b[:]) })
+	return list
+}
+
+func (w *worker) handle(e *event) (err error) {
+	g := e.g
+	switch {
+	case w.ending:
+		return nil
+	case g.dropped:
+		g.refuse(e)
+		return nil
+	}
+	switch e.kind {
+	case evMessage:
+		w.rule(g, e.msg)
+		if g.lacks(e.msg) {
+			return w.lost(g, e.msg)
+		}
+		if w.acceptable(g, e.msg) && !w.yields(g, e.msg) {
+			if w.h.cfg.Witness {
+				g.heard[ids.Node(e.msg.GetFrom())] = w.ticks
+			}
+			// Errors mean that raft does not want the message (now).
+			_ = g.rn.Step(e.msg)
+		}
+	case evPropose:
+		if w.writing != nil {
+			w.waiting = append(w.waiting, offered{g, e.p})
+			return nil
+		}
+		w.propose(g, e.p)
+	case evRead:
+		g.mu.Lock()
+		readers := g.reads
+		g.reads, g.asked = nil, false
+		g.mu.Unlock()
+		w.ask(g, readers)
+	case evOpen:
+		g.ruled = w.h.cfg.Now() // before that it may have been any moment
+		w.groups = append(w.groups, g)
+		w.h.tails.logs = append(w.h.tails.logs, g.log)
+		if c := (conf{g.conf}).voters(); len(c) == 1 && c[0] == w.h.cfg.Self {
+			_ = g.rn.Campaign() // nobody to wait for; the first tick tries again
+		}
+	case evCall:
+		e.fn()
+	case evSnapshot:
+		w.offer(g, e.fill)
+	case evInstalled:
+		err = w.unpark(g)
+	case evTrim:
+		err = w.truncate(g, e.index)
+	case evFloor:
+		w.hear(g, e.from, e.index)
+	case evKnown:
+		w.learn(g, e.from, e.index, e.term)
+	case evDrop:
+		err = w.drop(g)
+	}
+	w.mark(g)
+	return err
+}
+
+// maxLacking is how many heartbeats in a row may speak of entries that are not
+// here before the log has lost them: one or two may be late, from before this
+// replica began anew.
+const maxLacking = 3
+
+// lacks reports whether m is one heartbeat too many that speaks of entries which are
+// not here.
+func (g *Group) lacks(m *pb.Message) bool {
+	if m.GetType() != pb.MsgHeartbeat {
+		return false
+	}
+	if m.GetCommit() <= g.log.last || g.parked != nil {
+		g.lacking = 0
+	} else if m.GetTerm() >= g.rn.BasicStatus().GetTerm() {
+		g.lacking++
+	}
+	return g.lacking > maxLacking
+}
+
+// acceptable refuses messages that a sound peer would not send to a sound
+// replica, and appends when too much waits to be applied.
+func (w *worker) acceptable(g *Group, m *pb.Message) bool {
+	switch m.GetType() {
+	case pb.MsgApp:
+		if w.contradicts(g, m) {
+			return false
+		}
+		return len(m.Entries) == 0 || w.h.backlog.Load() < maxBacklog
+	case pb.MsgHeartbeat:
+		if m.GetCommit() > g.log.last && g.parked == nil {
+			// The leader is heard, so that nobody is elected meanwhile; what it says of
+			// the log is not believed, for the log's end may be what it was long ago.
+			m.Commit = new(g.rn.BasicStatus().GetCommit())
+		}
+	case pb.MsgVote, pb.MsgPreVote, pb.MsgVoteResp, pb.MsgPreVoteResp, pb.MsgTimeoutNow:
+		return g.lacking == 0 // else this one might elect, or be, who lacks what is committed
+	case pb.MsgAppResp:
+		if m.GetIndex() <= g.log.last && m.GetRejectHint() <= g.log.last {
+			return true
+		}
+		// Else it is of an earlier leader's entries, who may have been this node before
+		// it lost its memory.
+		if b := g.rn.BasicStatus(); b.RaftState == raft.StateLeader && m.GetTerm() == b.GetTerm() {
+			w.differ(g, m)
+		}
+		return false
+	case pb.MsgReadIndex:
+		// Raft would pass it on in its sender's name, which the leader refuses,
+		// and with it all that this node has to say. The sender asks again.
+		return g.rn.BasicStatus().RaftState == raft.StateLeader && !g.out() // raft would not ask the only voter left
+	}
+	return true
+}
+
+// contradicts reports whether a leader has another entry where this replica has a
+// committed one, which raft makes impossible: what was acknowledged is missing there,
+// because disks have lost what they had confirmed. Nothing of such a leader is
+// taken. Raft would refuse the message too, and answer it, again and again.
+func (w *worker) contradicts(g *Group, m *pb.Message) bool {
+	b := g.rn.BasicStatus()
+	if g.parked != nil || m.GetTerm() < b.GetTerm() || m.GetIndex() > b.GetCommit() {
+		return false
+	}
+	t, err := g.log.Term(m.GetIndex())
+	if err != nil || t == m.GetLogTerm() {
+		return false
+	}
+	w.differ(g, m)
+	return true
+}
+
+// differ brings into the status that the sender and this replica have different
+// entries committed: a leader other ones than this, or a follower some that are not
+// here.
+func (w *worker) differ(g *Group, m *pb.Message) {
+	g.mu.Lock()
+	known := g.st.Contradicts
+	g.st.Contradicts = ids.Node(m.GetFrom())
+	g.mu.Unlock()
+	if known == 0 {
+		w.h.log.Error("raft message refused: it speaks of other committed entries than are here; disks have lost what they had confirmed",
+			"group", uint64(g.id), "type", m.GetType(), "from", ids.Node(m.GetFrom()), "index", m.GetIndex(), "last", g.log.last)
+	}
+}
+
+// lost deals with a log that lacks what this replica has acknowledged: a leader's
+// heartbeat speaks of no entry that is not committed and acknowledged by the one
+// it is sent to. The disk has lost what it confirmed. Such a replica must not
+// vote: it would help to elect who lacks the same. The commit index is kept, so
+// that the next start finds the damage too; then the host ends, and does nothing
+// more before.
+func (w *worker) lost(g *Group, m *pb.Message) error {
+	w.ending = true
+	hard := proto.Clone(g.log.hard).(*pb.HardState)
+	hard.Commit = m.Commit
+	why := errs.E(errs.Corrupt, "follow", fmt.Sprintf("log of group %d", g.id), "it ends at %d, but %v leads with entries up to %d that were acknowledged here: the disk has lost what it had confirmed",
+		g.log.last, ids.Node(m.GetFrom()), m.GetCommit())
+	if err := g.log.write(w.next.b, nil, hard); err != nil {
+		return errors.Join(why, err)
+	}
+	w.mustSync(g)
+	return w.after(g.synced, func() error { return why })
+}
+
+// offered is a proposal that raft does not have yet.
+type offered struct {
+	g *Group
+	p *proposal
+}
+
+// admit gives raft what was proposed during a write: together it takes one more write
+// here and one message to each follower, and none would be answered sooner alone. If
+// the write takes long they go on with the next tick.
+func (w *worker) admit() {
+	for _, o := range w.waiting {
+		if o.g.dropped {
+			continue // it has its answer
+		}
+		w.propose(o.g, o.p)
+		w.mark(o.g)
+	}
+	clear(w.waiting)
+	w.waiting = w.waiting[:0]
+}
+
+func (w *worker) propose(g *Group, p *proposal) {
+	refuse := func(err error) { g.resolve(p.id, outcome{err: err}) }
+	b := g.rn.BasicStatus()
+	switch {
+	case p.ctx.Err() != nil:
+		refuse(waitErr(p.ctx, "propose to group", g.id, ""))
+		return
+	case b.RaftState != raft.StateLeader:
+		refuse(&NotLeaderError{g.id, ids.Node(b.Lead)})
+		return
+	case w.h.cfg.Witness: // changes of its replicas too: it has no say in them
+		refuse(g.notHere("propose to group"))
+		return
+	case g.out():
+		refuse(errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "%v has no vote any more: it leads only until another can", w.h.cfg.Self))
+		return
+	case g.behind:
+		refuse(errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "%v's disk does not keep up: it leads only until another can", w.h.cfg.Self))
+		return
+	case b.LeadTransferee != 0:
+		refuse(errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "leadership is moving to %v", ids.Node(b.LeadTransferee)))
+		return
+	}
+	var err error
+	if p.change == nil {
+		err = g.rn.Propose(p.data)
+	} else {
+		err = w.proposeChange(g, p)
+	}
+	if err != nil {
+		if err == raft.ErrProposalDropped {
+			err = errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "too much is waiting for a majority")
+		}
+		refuse(err)
+		return
+	}
+	p.handed = true
+}
+
+// ask starts a read barrier with a new context for those still waiting.
+func (w *worker) ask(g *Group, readers []*reader) {
+	var left []*reader
+	for _, r := range readers {
+		if r.ctx.Err() == nil {
+			left = append(left, r)
+		}
+	}
+	if len(left) == 0 {
+		return
+	}
+	switch k := w.h.cfg.Hooks; {
+	case k.plants(ReuseReadContext):
+		for _, id := range g.askedIDs() {
+			batch := g.asking[id]
+			batch.readers = append(batch.readers, left...)
+			g.asking[id] = batch
+			return
+		}
+	case k.plants(LocalRead) && g.leading:
+		g.mu.Lock()
+		g.confirmed = append(g.confirmed, readBatch{index: g.rn.BasicStatus().GetCommit(), readers: left})
+		g.mu.Unlock()
+		g.releaseReads()
+		return
+	}
+	id := w.h.newID()
+	g.asking[id] = readBatch{readers: left, tick: w.ticks}
+	if g.leading && !g.ready || g.out() {
+		return // raft checks this itself, but not for a single voter
+	}
+	g.rn.ReadIndex(id[:])
+}
+
+// round does what raft asks for, for all groups that have something.
+func (w *worker) round() error {
+	work := w.dirty
+	w.dirty = nil
+	for _, g := range work {
+		g.dirty = false
+		if err := w.turn(g); err != nil {
+			return err
+		}
+	}
+	w.flush()
+	for _, f := range w.failed {
+		f.g.rn.ReportUnreachable(uint64(f.to))
+		w.mark(f.g)
+	}
+	w.failed = w.failed[:0]
+	return nil
+}
+
+// turn does what raft asks for one group. Beats, their answers, read barriers and a
+// leader's appends leave at once; the rest waits for the disk, and this worker does
+// not.
+func (w *worker) turn(g *Group) error {
+	w.handOver(g)
+	if !g.rn.HasReady() {
+		g.dropFill("not wanted")
+		return nil
+	}
+	t := turn{Ready: g.rn.Ready()}
+	w.notice(g)
+	for _, m := range t.Messages {
+		switch {
+		case m.GetTo() == raft.LocalAppendThread:
+			t.late = append(t.late, m.Responses...)
+		case m.GetTo() == raft.LocalApplyThread:
+			t.applied = m.Responses
+		case m.GetType() == pb.MsgPreVote, m.GetType() == pb.MsgVote:
+			// Raft would let it go at once. But who forgets that it asked could take the
+			// answers for those to its next candidacy in the same term, with a shorter log;
+			// and who is elected counts all of its log as being on its disk.
+			t.late = append(t.late, m)
+		default:
+			w.post(g, m)
+		}
+	}
+	w.confirm(g, t.ReadStates)
+	if !raft.IsEmptySnap(t.Snapshot) {
+		return w.park(g, t)
+	}
+	g.dropFill("not wanted")
+	if g.parked != nil {
+		g.parked.turns = append(g.parked.turns, t)
+		return nil
+	}
+	return w.keep(g, t)
+}
+
+// keep gives the log what t has for it, and does the rest of t when it may.
+func (w *worker) keep(g *Group, t turn) error {
+	w.match(g, t.Entries)
+	k, hard, changes := w.h.cfg.Hooks, t.HardState, changesReplicas(t.CommittedEntries)
+	if changes && hard == nil {
+		hard = g.log.hard // it has the commit, and may not be durable yet
+	}
+	if hard != nil && k.plants(ForgetVote) {
+		hard = &pb.HardState{Term: hard.Term, Commit: hard.Commit, Vote: new(uint64)}
+	}
+	if err := g.log.write(w.next.b, t.Entries, hard); err != nil {
+		return dbErr(err, "write log of group", fmt.Sprint(g.id))
+	}
+	if k != nil && k.Wrote != nil {
+		k.Wrote(g.id, t.Entries)
+	}
+	if t.MustSync || changes {
+		w.mustSync(g)
+	}
+	if changes {
+		g.changing = w.next
+	}
+	if k.plants(AckBeforeSync) {
+		w.answer(g, t.late, false)
+	}
+	if len(t.late) > 0 {
+		if err := w.after(g.synced, func() error { return w.stable(g, t.late) }); err != nil {
+			return err
+		}
+	}
+	if len(t.CommittedEntries) > 0 {
+		return w.after(g.changing, func() error { return w.commit(g, t) })
+	}
+	return w.settle(g)
+}
+
+// changesReplicas tells whether a configuration is committed with the entries. The
+// commit must then be durable before anybody hears of it: who was taken out may
+// go for good, and a node that forgets would wait for its vote for ever.
+func changesReplicas(ents []*pb.Entry) bool {
+	return slices.ContainsFunc(ents, func(e *pb.Entry) bool { return e.GetType() == pb.EntryConfChangeV2 })
+}
+
+// stable is called when all that was given to the log before msgs is durable.
+func (w *worker) stable(g *Group, msgs []*pb.Message) error {
+	if g.dropped {
+		return nil
+	}
+	if !w.h.cfg.Hooks.plants(AckBeforeSync) {
+		w.answer(g, msgs, false)
+	}
+	w.answer(g, msgs, true)
+	return w.settle(g)
+}
+
+// answer passes on those of msgs that are for this replica, or the others.
+func (w *worker) answer(g *Group, msgs []*pb.Message, own bool) {
+	for _, m := range msgs {
+		switch {
+		case (m.GetTo() == uint64(w.h.cfg.Self)) != own:
+		case own:
+			_ = g.rn.Step(m) // an error: it has lost its place in the group
+		default:
+			w.post(g, m)
+		}
+	}
+}
+
+// commit gives the applier what is committed.
+func (w *worker) commit(g *Group, t turn) error {
+	if g.dropped {
+		return nil
+	}
+	if k := w.h.cfg.Hooks; k != nil && k.Committed != nil {
+		k.Committed(g.id, g.term, t.CommittedEntries)
+	}
+	item := applyItem{g: g, entries: t.CommittedEntries}
+	for _, e := range t.CommittedEntries {
+		item.bytes += int64(entrySize(e))
+		if e.GetType() == pb.EntryConfChangeV2 {
+			cs, err := w.applyChange(g, e)
+			if err != nil {
+				return err
+			}
+			item.confs = append(item.confs, cs)
+		}
+	}
+	w.h.backlog.Add(item.bytes)
+	w.h.apply.push(item)
+	w.answer(g, t.applied, true)
+	return w.settle(g)
+}
+
+// confirm lets readers wait for no more than that their barrier is applied.
+func (w *worker) confirm(g *Group, states []raft.ReadState) {
+	for _, rs := range states {
+		id := proposalID{}
+		copy(id[:], rs.RequestCtx)
+		if batch, ok := g.asking[id]; ok {
+			delete(g.asking, id)
+			batch.index = rs.Index
+			batch.readers = slices.DeleteFunc(batch.readers, func(r *reader) bool {
+				if r.only {
+					r.done <- outcome{index: rs.Index}
+				}
+				return r.only
+			})
+			g.mu.Lock()
+			g.confirmed = append(g.confirmed, batch)
+			g.mu.Unlock()
+			g.releaseReads()
+		}
+	}
+}
+
+// settle looks at what has changed after raft has heard of something.
+func (w *worker) settle(g *Group) error {
+	if err := g.log.readErr; err != nil {
+		return err
+	}
+	w.prove(g)
+	w.notice(g)
+	g.measure()
+	w.trim(g)
+	if g.rn.HasReady() {
+		w.mark(g)
+	}
+	return nil
+}
+
+// notice looks at role, term and leader, and ends what does not outlive them.
+func (w *worker) notice(g *Group) {
+	b := g.rn.BasicStatus()
+	leading := b.RaftState == raft.StateLeader
+	if g.leading && (!leading || b.GetTerm() != g.term) {
+		g.failProposals(errs.E(errs.Timeout, "propose to group", fmt.Sprint(g.id),
+			"this node stopped leading the group; the outcome is unknown"))
+		clear(g.holds)
+	}
+	again := b.Lead != g.lead && b.Lead != 0 // what the old leader was asked is lost
+	if !leading || b.GetTerm() != g.term {
+		g.ready = false
+	}
+	if leading && (!g.leading || b.GetTerm() != g.term) {
+		g.since, g.settled, g.told, g.sent, g.heir, g.proof = w.ticks, 0, 0, 0, 0, 0
+		g.mark, g.behind = 0, false
+		clear(g.heard)
+		g.reign()
+	}
+	g.leading, g.lead, g.term = leading, b.Lead, b.GetTerm()
+	if leading && !g.ready {
+		t, err := g.log.Term(b.GetCommit())
+		if g.ready = err == nil && t == g.term; g.ready {
+			g.settled, g.told = max(g.settled, b.GetCommit()), max(g.told, b.GetCommit()) // whatever the leaders before did
+		}
+		again = again || g.ready
+	}
+	g.publish()
+	if again && len(g.asking) > 0 {
+		var readers []*reader
+		for _, id := range g.askedIDs() {
+			readers = append(readers, g.asking[id].readers...)
+		}
+		clear(g.asking)
+		w.ask(g, readers)
+		w.mark(g)
+	}
+}
+
+// match gives proposals of this node their index, and finds a change of the
+// configuration that raft turned into nothing.
+func (w *worker) match(g *Group, ents []*pb.Entry) {
+	if !g.leading {
+		g.change = nil
+		return
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, e := range ents {
+		if p := g.props[entryID(e)]; p != nil {
+			p.index = e.GetIndex()
+			g.byIndex[p.index] = p
+			if w.h.cfg.Hooks.plants(AnswerEarly) {
+				g.resolveLocked(p.id, outcome{index: p.index})
+			}
+		}
+		if e.GetType() == pb.EntryConfChangeV2 {
+			g.settled = e.GetIndex()
+		}
+	}
+	if p := g.change; p != nil && p.index == 0 {
+		g.resolveLocked(p.id, outcome{err: errPending(g.id)})
+	}
+	g.change = nil
+}
+
+// entryID returns the id of the proposal that made e, or zeros.
+func entryID(e *pb.Entry) (id proposalID) {
+	switch e.GetType() {
+	case pb.EntryNormal:
+		if len(e.Data) > entryHeader {
+			copy(id[:], e.Data[1:])
+		}
+	case pb.EntryConfChangeV2:
+		cc := &pb.ConfChangeV2{}
+		if proto.Unmarshal(e.Data, cc) == nil && len(cc.Context) == len(id) {
+			copy(id[:], cc.Context)
+		}
+	}
+	return id
+}
+
+// outgoing returns the transport message for to, which gets something of g.
+func (w *worker) outgoing(to ids.Node, g *Group) *outgoing {
+	o := w.out[to]
+	if o == nil {
+		o = &outgoing{}
+		w.out[to] = o
+	}
+	if n := len(o.groups); n == 0 || o.groups[n-1] != g {
+		o.groups = append(o.groups, g)
+	}
+	return o
+}

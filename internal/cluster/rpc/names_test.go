@@ -1,0 +1,18 @@
+package rpc
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+// The resolver rejects a name with an empty label without asking any server.
+func TestUnresolvedNameIsExplained(t *testing.T) {
+	_, _, err := JoinAt(context.Background(), clock.Real, "alpha..local:7400", [32]byte{}, nil)
+	if !errs.Has(err, errs.Unavailable) || !strings.Contains(err.Error(), "mDNS") || !strings.Contains(err.Error(), "getent hosts alpha..local") {
+		t.Errorf("%v", err)
+	}
+}

@@ -1,0 +1,462 @@
+package rpc
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/yamux"
+
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+const (
+	// dialLimit bounds making a connection, TLS included.
+	dialLimit = 2 * time.Second
+	// awayWait is how long a call waits for a connection to a peer that did not
+	// answer last time: on a local network it is made in a few milliseconds, or
+	// not at all.
+	awayWait = 200 * time.Millisecond
+	// firstBackoff and maxBackoff bound the pause between attempts to reach a
+	// peer; the one after the first failure is made at once.
+	firstBackoff = 50 * time.Millisecond
+	maxBackoff   = time.Second
+	// pendingLimit bounds the casts that wait for a connection.
+	pendingLimit = 1 << 20
+)
+
+type laneKind uint8
+
+const (
+	laneCall laneKind = iota
+	laneBulk
+	laneCast
+	laneMux
+	numLanes
+)
+
+// The protocols of the lanes as ALPN names them, and of joining. Their version also
+// stands for the rules by which replicas apply their logs: nodes with different ones
+// must not share a group. Version 1 knew no access lists, access times and volumes;
+// version 2 is that of the first release; version 3 could not compact blocks.
+var alpn = [numLanes]string{"unum-rpc/4", "unum-bulk/4", "unum-cast/4", "unum-mux/4"}
+
+const alpnJoin = "unum-join/4"
+
+// firstReleased is the version of the protocols that the first release speaks.
+const firstReleased = 2
+
+// Protocols lists what this program speaks with other nodes, by name and version.
+func Protocols() []string { return append(slices.Clone(alpn[:]), alpnJoin) }
+
+// earlier lists how earlier releases name a protocol. It is offered too, so that a peer of
+// one of them shows who it is and what it speaks; no word is exchanged by it.
+func earlier(protocol string) (names []string) {
+	name, v, _ := strings.Cut(protocol, "/")
+	now, _ := strconv.Atoi(v) // ours: a number
+	for v := now - 1; v >= firstReleased; v-- {
+		names = append(names, fmt.Sprintf("%s/%d", name, v))
+	}
+	return names
+}
+
+// inHand is how many calls of one share (streams, for that lane) may be in hand.
+func (k laneKind) inHand() int64 {
+	switch k {
+	case laneBulk:
+		return bulkInHand
+	case laneMux:
+		return streamsInHand
+	}
+	return callsInHand
+}
+
+// share names the calls with which one of the method shares its places. On the lane of
+// small ones each method has its own: those that wait there for long, for a lock or the
+// end of a job, leave room for the others, of which some keep sessions alive. What big
+// ones take is memory, whatever they are for.
+func (k laneKind) share(method string) string {
+	if k == laneCall {
+		return method
+	}
+	return ""
+}
+
+// bulkBuffer is the size in bytes of the buffers under TLS of a link for bulk,
+// callBuffer of any other.
+const (
+	bulkBuffer = 128 << 10
+	callBuffer = 32 << 10
+)
+
+// buffer is the size of the buffers under TLS, each way.
+func (k laneKind) buffer() int {
+	if k == laneBulk {
+		return bulkBuffer
+	}
+	return callBuffer
+}
+
+type peer struct {
+	lanes [numLanes]*lane
+
+	mu     sync.Mutex
+	failed time.Time // the first attempt to connect that failed since the last that did not; zero: none
+	last   time.Time // the last that failed
+	err    error     // why
+}
+
+// note keeps how an attempt to connect ended.
+func (p *peer) note(err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.last, p.err = time.Now(), err
+	if err == nil {
+		p.failed = time.Time{}
+	} else if p.failed.IsZero() {
+		p.failed = p.last
+	}
+}
+
+// Failure is how the attempts to reach a node have ended of late.
+type Failure struct {
+	For time.Duration // since the first that failed
+	Ago time.Duration // since the last
+	Err error         // why that did
+}
+
+// Refused reports whether the node answered, and did not take this one's certificate.
+func (f Failure) Refused() bool { return errs.Has(f.Err, errs.Unauthorized) && alerted(f.Err) }
+
+// alerted reports whether the other side has ended the handshake, and not this one.
+func alerted(err error) bool {
+	var op *net.OpError
+	return errors.As(err, &op) && op.Op == "remote error"
+}
+
+// Failing returns how this node fails to connect to n; false if it is connected, or has
+// not tried. That n has made connections to this node does not count.
+func (e *Endpoint) Failing(n ids.Node) (Failure, bool) {
+	e.mu.Lock()
+	p := e.peers[n]
+	e.mu.Unlock()
+	if p == nil {
+		return Failure{}, false
+	}
+	if addr, _ := e.Reached(n); addr != "" {
+		return Failure{}, false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return Failure{time.Since(p.failed), time.Since(p.last), p.err}, !p.failed.IsZero()
+}
+
+// lane is the dialling side of one kind of connection to one peer.
+type lane struct {
+	e    *Endpoint
+	peer *peer
+	node ids.Node
+	kind laneKind
+
+	mu      sync.Mutex
+	inHand  map[string]chan struct{} // by share: a place for each call in hand
+	link    *link                    // the last one; perhaps no longer alive
+	session *yamux.Session           // with link, on the mux lane
+	dialing *dialing                 // not nil while one is being made
+	fails   int                      // attempts failed since the last success
+	retry   time.Time                // no attempt before
+	lastErr error                    // why the last attempt failed
+	pending []frame                  // casts that wait for the connection
+	bytes   int                      // of pending
+}
+
+type dialing struct {
+	done chan struct{} // closed when link or err is set
+	link *link
+	err  error
+}
+
+func (e *Endpoint) peer(n ids.Node) *peer {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	p := e.peers[n]
+	if p == nil {
+		p = &peer{}
+		for k := range numLanes {
+			p.lanes[k] = &lane{e: e, peer: p, node: n, kind: k, inHand: make(map[string]chan struct{})}
+		}
+		e.peers[n] = p
+	}
+	return p
+}
+
+// places returns those that calls of the method share: who makes one fills one.
+func (n *lane) places(method string) chan struct{} {
+	share := n.kind.share(method)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	p := n.inHand[share]
+	if p == nil {
+		p = make(chan struct{}, n.kind.inHand())
+		n.inHand[share] = p
+	}
+	return p
+}
+
+// get returns a live link, dialling if there is none. Errors are of class
+// Unavailable, Unauthorized, or the context's.
+func (n *lane) get(ctx context.Context) (*link, error) {
+	n.mu.Lock()
+	if n.link != nil && n.link.alive() {
+		l := n.link
+		n.mu.Unlock()
+		return l, nil
+	}
+	d, err := n.dialLocked()
+	away := n.fails > 0
+	n.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	var patience <-chan time.Time
+	if away {
+		t := time.NewTimer(awayWait)
+		defer t.Stop()
+		patience = t.C
+	}
+	select {
+	case <-d.done:
+		return d.link, d.err
+	case <-patience:
+		return nil, errs.E(errs.Unavailable, "", n.node.String(), "does not answer")
+	case <-ctx.Done():
+		return nil, ctxError(ctx, "connect", n.node.String())
+	}
+}
+
+// dialLocked returns the attempt under way, or begins one unless it is too early.
+func (n *lane) dialLocked() (*dialing, error) {
+	if n.dialing != nil {
+		return n.dialing, nil
+	}
+	if n.fails > 1 && time.Now().Before(n.retry) {
+		return nil, n.lastErr
+	}
+	d := &dialing{done: make(chan struct{})}
+	if !n.e.spawn(func() { n.dial(d) }) {
+		return nil, errs.E(errs.Unavailable, "", n.node.String(), "this node is stopping")
+	}
+	n.dialing = d
+	return d, nil
+}
+
+// dial makes a connection, publishes it, and then serves it.
+func (n *lane) dial(d *dialing) {
+	var session *yamux.Session
+	n.mu.Lock()
+	fails := n.fails
+	n.mu.Unlock()
+	addr := ""
+	if addrs := n.e.cfg.Resolve(n.node); len(addrs) > 0 {
+		addr = addrs[fails%len(addrs)]
+	}
+	d.link, session, d.err = n.e.connect(n.node, addr, n.kind)
+	n.peer.note(d.err)
+	n.mu.Lock()
+	n.dialing = nil
+	n.lastErr = d.err
+	if d.err == nil {
+		n.link, n.session, n.fails = d.link, session, 0
+		for _, f := range n.pending {
+			d.link.out.put(f, true)
+		}
+	} else {
+		n.fails++
+		n.retry = time.Now().Add(min(maxBackoff, firstBackoff<<min(n.fails, 10)))
+	}
+	n.pending, n.bytes = nil, 0
+	n.mu.Unlock()
+	if d.err == nil {
+		n.e.track(d.link)
+	}
+	close(d.done)
+	if d.err != nil {
+		return
+	}
+	if session != nil {
+		<-session.CloseChan()
+		d.link.close(lost(n.node, errors.New("closed")))
+	} else {
+		d.link.run()
+	}
+	n.e.untrack(d.link)
+}
+
+// cast sends f or keeps it until there is a connection.
+func (n *lane) cast(method string, f frame) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.link != nil && n.link.alive() {
+		ok, closed := n.link.out.put(f, false)
+		if !closed {
+			return castError(method, n.node, ok, closed)
+		}
+	}
+	if n.bytes > 0 && n.bytes+f.size() > pendingLimit {
+		return castError(method, n.node, false, false)
+	}
+	if _, err := n.dialLocked(); err != nil {
+		return errs.Wrap(err, method, "")
+	}
+	n.pending = append(n.pending, f)
+	n.bytes += f.size()
+	return nil
+}
+
+// Retry has a node tried again at once, at the first of its addresses: there is news of
+// where it is.
+func (e *Endpoint) Retry(n ids.Node) {
+	for _, ln := range e.peer(n).lanes {
+		ln.mu.Lock()
+		ln.fails = 0
+		ln.mu.Unlock()
+	}
+}
+
+// anybody is who may answer where it is not known which node is there.
+const anybody ids.Node = 0
+
+// Meet finds out which node of the cluster listens at addr, by its certificate. It takes
+// dialLimit at most.
+func (e *Endpoint) Meet(addr string) (ids.Node, error) {
+	l, _, err := e.connect(anybody, addr, laneCall)
+	if err != nil {
+		return 0, err
+	}
+	l.close(errs.E(errs.Unavailable, "meet", addr, "it was only asked who it is"))
+	return l.peer, nil
+}
+
+// connect makes one connection to a node, as far as the node's hello. A name in addr is
+// looked up now.
+func (e *Endpoint) connect(to ids.Node, addr string, kind laneKind) (*link, *yamux.Session, error) {
+	ctx, cancel := context.WithTimeout(e.ctx, dialLimit)
+	defer cancel()
+	whom := to.String()
+	if to == anybody {
+		whom = addr
+	}
+	if to != anybody && !e.cfg.Allowed(pki.Peer{Node: to}) {
+		return nil, nil, errs.E(errs.Unauthorized, "connect", whom, "not a member of this cluster")
+	}
+	if addr == "" {
+		return nil, nil, errs.E(errs.Unavailable, "connect", whom, "its address is not known")
+	}
+	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, nil, errs.E(errs.Unavailable, "connect", whom, "%w", err)
+	}
+	raw := newRawConn(c, kind.buffer(), &e.count)
+	conn := tls.Client(raw, e.clientTLS(to, addr, kind))
+	deadline, _ := ctx.Deadline()
+	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
+	c.SetDeadline(deadline)
+	err = conn.HandshakeContext(ctx)
+	var f wire.Frame
+	if err == nil {
+		f, err = wire.ReadFrame(conn, 4<<10)
+	}
+	var h hello
+	if err == nil {
+		err = wire.Unmarshal(f.Header, &h)
+	}
+	if err == nil && (f.Type != frameHello || to != anybody && h.Node != to) {
+		err = errs.E(errs.Corrupt, "connect", whom, "the peer's first word is not a hello")
+	}
+	if err == nil && !stop() {
+		err = context.Cause(ctx)
+	}
+	var shown pki.Peer
+	if err == nil { // the handshake verified the chain: this reads it
+		shown, err = e.cfg.Cert.Trust().Verify(conn.ConnectionState().PeerCertificates, x509.ExtKeyUsageServerAuth, e.cfg.Clock.Wall())
+	}
+	if err != nil {
+		c.Close()
+		return nil, nil, connectError(whom, kind, err)
+	}
+	c.SetDeadline(time.Time{})
+	l := e.newLink(shown, kind, true, raw, conn)
+	l.addr = addr
+	if kind != laneMux {
+		return l, nil, nil
+	}
+	session, err := yamux.Client(newMuxConn(raw, conn), e.yamuxConfig())
+	if err != nil {
+		c.Close()
+		return nil, nil, errs.E(errs.Invalid, "connect", whom, "%w", err)
+	}
+	e.attach(l, session)
+	return l, session, nil
+}
+
+// OtherVersion is the error of a peer that speaks another version of the protocols.
+type OtherVersion struct {
+	Here  string // the protocol that was to be spoken
+	There string // what it speaks in its place; empty: a later one, which this program does not know
+}
+
+// Older reports whether it is the peer that is to be upgraded.
+func (v *OtherVersion) Older() bool { return v.There != "" }
+
+func (v *OtherVersion) Error() string {
+	if v.Older() {
+		return fmt.Sprintf("it runs an older version of unum: it speaks %s, this machine %s", v.There, v.Here)
+	}
+	return fmt.Sprintf("it runs a newer version of unum: it does not speak %s, as this machine does", v.Here)
+}
+
+// refuse makes it the failure of op.
+func (v *OtherVersion) refuse(op, subject string) error {
+	where := "on this machine"
+	if v.Older() {
+		where = "there"
+	}
+	return errs.E(errs.NotSupported, op, subject, "%w", v).WithRemedy("upgrade unum %s (unum version tells which one runs)", where)
+}
+
+// otherVersion reports whether a connection failed because the peer speaks none of
+// the protocols offered: TLS says so in an alert, which has no type of its own.
+func otherVersion(err error) bool {
+	return alerted(err) && strings.Contains(err.Error(), "no application protocol")
+}
+
+// connectError gives the failure to connect its class: Unauthorized if one side
+// refused the other's certificate, NotSupported if it runs another version, else
+// Unavailable.
+func connectError(whom string, kind laneKind, err error) error {
+	var other *OtherVersion
+	switch {
+	case errors.As(err, &other):
+		return other.refuse("connect", whom)
+	case errs.Has(err, errs.Unauthorized), errs.Has(err, errs.Invalid):
+		return errs.Wrap(err, "connect", whom)
+	case otherVersion(err):
+		return (&OtherVersion{Here: alpn[kind]}).refuse("connect", whom)
+	case alerted(err):
+		return errs.E(errs.Unauthorized, "connect", whom, "it refused this node: %w", err)
+	default:
+		return errs.E(errs.Unavailable, "connect", whom, "%w", err)
+	}
+}

@@ -1,0 +1,205 @@
+package state
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// Limits of volumes.
+const (
+	MaxVolumes    = 256 // beside the root volume; each has a group that beats, on every node
+	MaxVolumeName = 64  // bytes
+)
+
+// RootVolume is the name of the volume that every cluster has; the record keeps
+// nothing else of it.
+const RootVolume = "root"
+
+// VolumeState says where a volume is in its life.
+type VolumeState uint8
+
+// The states.
+const (
+	VolumeMaking   VolumeState = 1 // has its number and its group; its mount entry is not known to be there
+	VolumeMounted  VolumeState = 2 // in use
+	VolumeDeleting VolumeState = 3 // to be deleted, and usable until it is retired
+)
+
+// String returns the state's word.
+func (s VolumeState) String() string { return word(int(s), "", "making", "mounted", "deleting") }
+
+// Volume is a tree of files with a metadata group of its own, whose root stands at
+// a mount entry in another volume.
+type Volume struct {
+	ID      ids.Volume          `cbor:"1,keyasint"`
+	Name    string              `cbor:"2,keyasint"`
+	State   VolumeState         `cbor:"3,keyasint"`
+	Dir     ids.Inode           `cbor:"4,keyasint"`           // the directory in which its mount entry was made
+	Entry   string              `cbor:"5,keyasint"`           // the entry's name then
+	Mount   ids.Inode           `cbor:"6,keyasint,omitempty"` // the entry, wherever it was moved since; 0: not made
+	Voters  []ids.Node          `cbor:"7,keyasint"`           // with whom its group began
+	Maker   principal.Principal `cbor:"8,keyasint"`
+	Created int64               `cbor:"9,keyasint"` // cluster time, ns
+}
+
+// AddVolume makes a volume, which is then Making. Asked again for the same place
+// before it is mounted, it gives the same volume. Of the voters those that are
+// leaving are left out.
+type AddVolume struct {
+	Name   string     `cbor:"1,keyasint"`
+	Dir    ids.Inode  `cbor:"2,keyasint"`
+	Entry  string     `cbor:"3,keyasint"`
+	Voters []ids.Node `cbor:"4,keyasint"`
+}
+
+// UpdateVolume says that the volume is mounted, at Mount; that it is to be deleted;
+// or, with Keep, that it stays after all.
+type UpdateVolume struct {
+	ID     ids.Volume `cbor:"1,keyasint"`
+	Mount  ids.Inode  `cbor:"2,keyasint,omitempty"`
+	Delete bool       `cbor:"3,keyasint,omitempty"`
+	Keep   bool       `cbor:"4,keyasint,omitempty"`
+}
+
+func (s *store) volumes() []Volume {
+	var out []Volume
+	lo := s.key(tagVolume)
+	s.scan(lo, after(lo), func(k, v []byte) bool {
+		var x Volume
+		s.decode(k, v, &x)
+		out = append(out, x)
+		return true
+	})
+	return out
+}
+
+func (s *store) volume(id ids.Volume) (v Volume, ok bool) {
+	return v, s.load(s.key(tagVolume, uint64(id)), &v)
+}
+
+// ValidVolumeName reports whether a volume can have the name.
+func ValidVolumeName(name string) bool {
+	return name != "" && len(name) <= MaxVolumeName && !strings.ContainsAny(name[:1], ".-") &&
+		strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.-") == ""
+}
+
+func (t *txn) addVolume(c *AddVolume) (*Volume, Refusal) {
+	switch {
+	case !ValidVolumeName(c.Name):
+		return nil, no(errs.Invalid, "a volume's name is letters, digits and _ . -, at most %d, and begins with no . or -", MaxVolumeName)
+	case c.Name == RootVolume:
+		return nil, no(errs.Exists, "it is the volume that every cluster has")
+	case c.Entry == "" || len(c.Entry) > MaxText || c.Dir == 0:
+		return nil, no(errs.Invalid, "a mount entry has a directory, and a name of 1 to %d bytes", MaxText)
+	}
+	all := t.volumes()
+	for i := range all {
+		if v := &all[i]; v.Name == c.Name {
+			if v.State == VolumeMaking && v.Dir == c.Dir && v.Entry == c.Entry {
+				return v, done
+			}
+			return nil, no(errs.Exists, "there is such a volume: it is %s", v.State)
+		}
+	}
+	if len(all) >= MaxVolumes || t.count.NextVolume > ids.MaxVolume {
+		return nil, no(errs.NoSpace, "there are %d volumes, limit %d", len(all), MaxVolumes)
+	}
+	if in := c.Dir.Volume(); in != 0 {
+		if v, ok := t.volume(in); !ok || v.State == VolumeDeleting {
+			return nil, no(errs.NotFound, "the volume in which it is to be mounted is being deleted, or gone")
+		}
+	}
+	var voters []ids.Node
+	stores := false
+	for _, n := range slices.Compact(slices.Sorted(slices.Values(c.Voters))) {
+		m := t.member(n)
+		switch {
+		case m == nil || !m.State.Belongs() || m.Role == RoleClient:
+			return nil, no(errs.Invalid, "%s keeps no volumes", n)
+		case m.State == Leaving: // it may never hear of the group, which would count on its vote
+			continue
+		}
+		voters = append(voters, n)
+		stores = stores || m.Role == RoleStore
+	}
+	if !stores {
+		return nil, no(errs.Invalid, "a volume without a storing node")
+	}
+	t.count.NextVolume = max(t.count.NextVolume, 1)
+	v := &Volume{ID: t.count.NextVolume, Name: c.Name, State: VolumeMaking, Dir: c.Dir, Entry: c.Entry, Voters: voters, Maker: t.rights.who, Created: t.now}
+	t.count.NextVolume++
+	t.saveVolume(v)
+	return v, done
+}
+
+func (t *txn) saveVolume(v *Volume) {
+	t.count.Revision++
+	t.save(t.key(tagVolume, uint64(v.ID)), *v)
+	t.event(KindVolume, v.Name, false)
+}
+
+func (t *txn) updateVolume(c *UpdateVolume) (*Volume, Refusal) {
+	v, ok := t.volume(c.ID)
+	if !ok {
+		return nil, no(errs.NotFound, "no volume %d", c.ID)
+	}
+	was := v
+	switch {
+	case c.Delete && !c.Keep && c.Mount == 0:
+		for _, x := range t.volumes() {
+			if x.Dir.Volume() == v.ID {
+				return nil, no(errs.NotEmpty, "volume %s stands in it", x.Name)
+			}
+		}
+		v.State = VolumeDeleting
+	case c.Keep && !c.Delete && c.Mount == 0:
+		if v.State = VolumeMounted; v.Mount == 0 {
+			v.State = VolumeMaking
+		}
+	case c.Mount != 0 && !c.Delete && !c.Keep:
+		if v.State == VolumeDeleting {
+			return nil, no(errs.Stale, "it is being deleted")
+		}
+		v.Mount, v.State = c.Mount, VolumeMounted
+	default:
+		return nil, no(errs.Invalid, "one of mount, delete and keep")
+	}
+	if v.State != was.State || v.Mount != was.Mount {
+		t.saveVolume(&v)
+	}
+	return &v, done
+}
+
+// dropVolume forgets a volume that was to be deleted; its nodes then forget what
+// they have of it.
+func (t *txn) dropVolume(id ids.Volume) (*Volume, Refusal) {
+	v, ok := t.volume(id)
+	switch {
+	case !ok:
+		return nil, no(errs.NotFound, "no volume %d", id)
+	case v.State != VolumeDeleting:
+		return nil, no(errs.Invalid, "it is %s, and not to be deleted", v.State)
+	}
+	t.count.Revision++
+	t.delete(t.key(tagVolume, uint64(id)))
+	t.event(KindVolume, v.Name, true)
+	return &v, done
+}
+
+// Volumes is what there is beside the root volume.
+type Volumes struct {
+	List []Volume   `cbor:"1,keyasint,omitempty"` // by number
+	Next ids.Volume `cbor:"2,keyasint,omitempty"` // all from here on are still to come; those before it that are not listed are gone for good
+}
+
+// Volumes returns the volumes.
+func (v View) Volumes() (out Volumes, err error) {
+	defer caught(&err)
+	var c Counters // first: a volume that is made meanwhile is then one to come
+	v.s.load(v.s.key(tagCounters), &c)
+	return Volumes{List: v.s.volumes(), Next: max(c.NextVolume, 1)}, nil
+}

@@ -1,0 +1,21 @@
+package client
+
+import "github.com/unum-os/unum/internal/base/ids"
+
+// Abandon gives up this node's session with a volume whose log is about to lose its end. Caches
+// and open files may rest on entries that will not exist, and their inode numbers may be given
+// out again, so all open files give EIO from now on.
+func (t *Tree) Abandon(v ids.Volume, why string) {
+	c := (*t.by.Load())[v]
+	if c == nil {
+		return
+	}
+	c.lose(c.epoch(), why)
+	open := map[*inode]bool{}
+	c.mu.Lock()
+	for _, h := range c.handles {
+		open[h.in] = true
+	}
+	c.mu.Unlock()
+	c.hurt(open)
+}

@@ -1,0 +1,156 @@
+package client
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// Who asks for the attributes of one name in a directory mostly asks for those of the next ones
+// too: ls -l, tar, git status. Each would be a question to the leader. So the second question
+// brings the leases on the names that follow as well, and each later one on more of them.
+
+// aheadFirst is for how many names the second question asks.
+const aheadFirst = 32
+
+// ahead is what a directory's cache knows of that.
+type ahead struct {
+	next   int           // for so many names the next question asks
+	last   string        // whose question was the latest
+	asking bool          // one is on its way
+	order  []meta.Dirent // the directory's entries, in order of names, at some time; nil: not sorted yet
+}
+
+// leased reports whether there is a lease on an inode, or one is asked for.
+func (c *Client) leased(ino ids.Inode) bool {
+	in := c.there(ino)
+	if in == nil {
+		return false
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.hold.Asking() || c.holds(in, server.Read)
+}
+
+// lookAhead is called before the attributes are asked for that a name leads to.
+func (c *Client) lookAhead(ctx context.Context, d *inode, name string, ino ids.Inode) {
+	if c.leased(ino) {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for d.ahead.asking {
+		if d.wait(ctx) != nil {
+			return
+		}
+	}
+	if !c.holds(d, server.Read) || !d.complete {
+		return
+	}
+	if name == d.ahead.last { // who comes back to one file does not want the others
+		d.ahead.next = 0
+	}
+	n := d.ahead.next
+	d.ahead.last = name
+	d.ahead.next = min(max(4*n, aheadFirst), server.MaxAttrs)
+	if n == 0 {
+		return
+	}
+	if d.ahead.order == nil {
+		d.ahead.order = d.list()
+	}
+	at, _ := slices.BinarySearchFunc(d.ahead.order, name, func(e meta.Dirent, name string) int { return strings.Compare(e.Name, name) })
+	list := d.ahead.order[at:]
+	d.ahead.asking = true
+	d.mu.Unlock()
+	c.fetch(ctx, list, n)
+	d.mu.Lock()
+	d.ahead.asking = false
+	d.changed()
+}
+
+// fetch asks for leases on what the first entries of a list lead to, n at most, where there are none.
+func (c *Client) fetch(ctx context.Context, list []meta.Dirent, n int) {
+	var inos []ids.Inode
+	for _, e := range list[:min(len(list), 4*n)] {
+		if len(inos) < n && !c.leased(e.Ino) {
+			inos = append(inos, e.Ino)
+		}
+	}
+	if len(inos) == 0 {
+		return
+	}
+	for _, ino := range inos { // its recall may be here before the answer
+		in, unpin := c.pin(ino)
+		in.mu.Lock()
+		in.hold.Expect()
+		in.mu.Unlock()
+		defer func() {
+			in.mu.Lock()
+			in.hold.Arrived()
+			in.changed()
+			in.mu.Unlock()
+			unpin()
+		}()
+	}
+	r, s, err := ask[server.AttrsReply](c, ctx, server.MethodAttrs, func(k server.Caller) any {
+		return server.AttrsRequest{Caller: k, Inos: inos}
+	})
+	if err != nil { // who needs one of them asks for it, and hears why
+		return
+	}
+	for i := range r.Found {
+		f := &r.Found[i]
+		in, unpin := c.pin(f.Grant.Ino)
+		in.mu.Lock()
+		c.installWith(in, f.Grant, &f.Attr, f.Content, s)
+		in.mu.Unlock()
+		unpin()
+	}
+}
+
+// Where all leases are here each name costs the kernel one request, when what it was told is over. So
+// when programs look at many names of a directory it is made to list that.
+
+// warmFrom is from how many looks on, within warmAgain of the first.
+const (
+	warmFrom  = 16
+	warmAgain = time.Second
+)
+
+// looks are the kernel's questions about names in a directory.
+type looks struct {
+	since clock.Instant
+	n     int
+	warm  bool // it was made to list it since
+}
+
+// warm is called after each.
+func (c *Client) warm(ctx context.Context, d *inode) {
+	k := c.kernel.Load()
+	if k == nil || fusefs.Own(ctx) {
+		return
+	}
+	now := clock.Now()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if now.Sub(d.looks.since) > warmAgain {
+		d.looks = looks{since: now}
+	}
+	if d.looks.n++; d.looks.warm || d.looks.n < warmFrom || uint64(d.looks.n)*listPer < d.attr.Size || !c.tells(d) {
+		return
+	}
+	d.looks.warm = true
+	go func() {
+		if err := (*k).Warm(d.ino); err != nil {
+			c.cfg.Log.Debug("a directory is not listed", "inode", uint64(d.ino), "err", err)
+		}
+	}()
+}

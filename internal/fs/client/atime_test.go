@@ -1,0 +1,72 @@
+package client
+
+import (
+	"syscall"
+	"testing"
+
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// TestAccessTimesAreHints: a read moves the access time here, costs nobody a lease,
+// and is told to the others with the next ship.
+func TestAccessTimesAreHints(t *testing.T) {
+	w := newWorld(t)
+	a, b := w.client(1), w.client(2)
+	ino, fh := w.file(a, "f")
+	w.write(a, ino, fh, 0, []byte("content"))
+	w.ok(a.Fsync(w.ctx, ino, fh, false))
+	a.Release(ino, fh, 0, false)
+	read := func(c *Client, flags uint32) fusefs.Opened {
+		t.Helper()
+		o, err := c.Open(w.ctx, who, ino, syscall.O_RDONLY|flags, false)
+		w.ok(err)
+		_, err = c.Read(w.ctx, ino, o.Handle, 0, make([]byte, 10))
+		w.ok(err)
+		c.Replied(fusefs.OpRead, ino)
+		c.Release(ino, o.Handle, 0, false)
+		return o
+	}
+	atime := func(c *Client) int64 {
+		t.Helper()
+		e, err := c.GetAttr(w.ctx, ino)
+		w.ok(err)
+		return e.Attr.Atime
+	}
+	was := atime(a)
+	read(b, syscall.O_NOATIME)
+	if atime(b) != was {
+		t.Error("O_NOATIME moves it")
+	}
+	if !read(b, 0).KeepCache {
+		t.Error("the kernel's pages go for the sake of the time")
+	}
+	moved := atime(b)
+	if moved <= was {
+		t.Error("a read does not move it")
+	}
+	if !read(b, 0).KeepCache || atime(b) != moved {
+		t.Error("it moves again without a change")
+	}
+	if atime(a) != was {
+		t.Error("the others know it already")
+	}
+	before, err := w.st.GetAttr(ino)
+	w.ok(err)
+	other, fh := w.file(b, "g")
+	w.write(b, other, fh, 0, []byte("x"))
+	w.ok(b.Fsync(w.ctx, other, fh, false))
+	now, err := w.st.GetAttr(ino)
+	w.ok(err)
+	if now.Atime != moved || now.Version != before.Version || now.Ctime != before.Ctime {
+		t.Errorf("after the ship: %+v, before %+v", now, before)
+	}
+	for _, c := range []*Client{a, b} {
+		in := c.inode(ino)
+		in.mu.Lock()
+		if !c.holds(in, server.Read) {
+			t.Errorf("node %d has lost its lease", c.cfg.Self)
+		}
+		in.mu.Unlock()
+	}
+}

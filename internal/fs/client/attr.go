@@ -1,0 +1,205 @@
+package client
+
+import (
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// GetAttr returns attributes: under the lease, or once as the leader sees them.
+// Of what is removed, and still named by a descriptor of a program (a directory,
+// or any inode opened with O_PATH), those that were seen last.
+func (c *Client) GetAttr(ctx context.Context, ino ids.Inode) (fusefs.Entry, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	e, err := c.getAttr(ctx, ino)
+	if err == nil && fusefs.Own(ctx) {
+		c.counted(&e)
+	}
+	if err == nil && e.Attr.Mode&syscall.S_IFMT == syscall.S_IFREG && !fusefs.Own(ctx) {
+		in := c.inode(ino)
+		c.settle(ctx, in)
+		if c.keepPages(in) {
+			e.Until = 0
+		}
+		in.mu.Lock()
+		parent := in.parent
+		in.mu.Unlock()
+		if parent != 0 {
+			c.warm(ctx, c.inode(parent))
+		}
+	}
+	return e, err
+}
+
+// getAttr is GetAttr for who changes the inode himself.
+func (c *Client) getAttr(ctx context.Context, ino ids.Inode) (fusefs.Entry, error) {
+	in := c.inode(ino)
+	var e fusefs.Entry
+	once, err := c.ensure(ctx, in, need{mode: server.Read, once: true}, func() {
+		e = c.entry(ctx, in)
+	})
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if once != nil {
+		in.seen(once)
+		e = fusefs.Entry{Attr: *once}
+	}
+	if errs.Has(err, errs.NotFound) && in.lookups > 0 && in.attr.Ino == ino && in.attr.Mode != 0 {
+		in.attr.Nlink = 0
+		return fusefs.Entry{Attr: in.attr}, nil
+	}
+	return e, err
+}
+
+// settle has the kernel go by the size that an open file has now, if it may not: it
+// may drop the answer that is about to be given, if that is crossed by a recall, and
+// a program that reads then goes by the size that the kernel had. Once it has the
+// right one under a lease it keeps it: what changes it here, the kernel does itself.
+func (c *Client) settle(ctx context.Context, in *inode) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	k := c.kernel.Load()
+	if in.sized && (in.keeps == 0 || in.judged == rightsOf(&in.attr)) || in.opens == 0 || k == nil {
+		return
+	}
+	in.mu.Unlock()
+	has, err := (*k).Refresh(ctx, in.ino)
+	in.mu.Lock()
+	if err != nil {
+		c.cfg.Log.Warn("the kernel may go by an old size", "inode", uint64(in.ino), "err", err)
+		return
+	}
+	in.sized, in.judged = c.holds(in, server.Read) && in.attr.Size == has.Size, rightsOf(&has)
+}
+
+// perAnswer is how many bytes of pages the kernel fills in the time of one more question.
+const perAnswer = 64 << 10
+
+// keepPages has the kernel throw the answer away that is about to be given, though the
+// program that asked gets it, and reports whether it does. For the kernel empties all pages
+// of a file when it is told another time of change, also one that a program here has just
+// made through these pages. It asks again each time then, before a read too: that goes
+// on until it has cost as much as to fill the pages again.
+func (c *Client) keepPages(in *inode) bool {
+	in.mu.Lock()
+	keep := in.keeps > 0 && in.sized && in.judged == rightsOf(&in.attr) && c.holds(in, server.Read)
+	if keep {
+		in.keeps--
+	}
+	in.mu.Unlock()
+	// It takes no answer to what it has asked before it was told to forget the attributes.
+	return keep && c.empty(in, -1, 0) == nil
+}
+
+// launder has the kernel write back what programs have changed in mappings of a file, from
+// an offset on: it does not by itself before it asks for what depends on that. It cannot
+// while it changes the size. The caller is not admitted.
+func (c *Client) launder(in *inode, from uint64) error {
+	in.mu.Lock()
+	maps := in.hold.Mapped()
+	in.mu.Unlock()
+	if !maps {
+		return nil
+	}
+	return c.empty(in, int64(from), 0)
+}
+
+// SetAttr changes attributes: of files here, under a write lease; of directories
+// at the leader.
+func (c *Client) SetAttr(ctx context.Context, who fusefs.Caller, ino ids.Inode, fh uint64, a fusefs.SetAttr) (fusefs.Entry, error) {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	if err := c.handle(fh).check(); err != nil {
+		return fusefs.Entry{}, err
+	}
+	in := c.inode(ino)
+	first, err := c.getAttr(ctx, ino) // also learns whether it is a directory
+	if err != nil {
+		return fusefs.Entry{}, err
+	}
+	if first.Attr.Mode&syscall.S_IFMT == syscall.S_IFDIR {
+		op := meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: a.Mask &^ meta.KillPriv, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid, Atime: a.Atime, Mtime: a.Mtime, Time: now()}
+		if a.Mask&meta.SetSize != 0 {
+			return fusefs.Entry{}, errs.IsDir.Err()
+		}
+		if was, err := c.wasOwn(ctx); err != nil {
+			return fusefs.Entry{}, err
+		} else if was {
+			return c.getAttr(ctx, ino)
+		}
+		if a, done, err := c.setDirOwn(ctx, op, in); done || err != nil {
+			return fusefs.Entry{Attr: a}, err
+		}
+		r, err := c.mutate(ctx, op, mutation{others: []*inode{in}})
+		if err != nil {
+			return fusefs.Entry{}, err
+		}
+		if len(r.Attrs) > 0 && r.Attrs[0].Ino == ino {
+			return fusefs.Entry{Attr: r.Attrs[0]}, nil
+		}
+		return c.getAttr(ctx, ino)
+	}
+	if a.Mask&meta.SetSize != 0 {
+		if a.Size > meta.MaxFile {
+			return fusefs.Entry{}, errs.TooLarge.Err()
+		}
+		if a.Size > first.Attr.Size {
+			if err := c.room(ctx, 0); err != nil {
+				return fusefs.Entry{}, err
+			}
+		}
+	}
+	if a.Mask&(meta.SetMtime|meta.SetSize) == meta.SetMtime { // what was changed before does not move it later
+		if err := c.launder(in, 0); err != nil {
+			return fusefs.Entry{}, err
+		}
+	}
+	var e fusefs.Entry
+	strip := a.Mask&(meta.SetSize|meta.SetUid|meta.SetGid|meta.KillPriv) != 0
+	err = c.alter(ctx, in, need{strip: strip}, func(p *journal.Pending, done *change) error {
+		if in.there(ctx) {
+			e = c.entry(ctx, in)
+			e.Until = 0
+			return nil
+		}
+		t := now()
+		if a.Mask&meta.KillPriv != 0 {
+			in.killPriv(p, who)
+		}
+		if a.Mask&meta.SetSize != 0 {
+			in.cutTo(p, done, a.Size, t)
+		}
+		if a.Mask&meta.SetMode != 0 {
+			in.attr.Mode = in.attr.Mode&syscall.S_IFMT | a.Mode&07777
+		}
+		if a.Mask&meta.SetUid != 0 {
+			in.attr.Uid = a.Uid
+		}
+		if a.Mask&meta.SetGid != 0 {
+			in.attr.Gid = a.Gid
+		}
+		if a.Mask&meta.SetAtime != 0 {
+			in.attr.Atime = a.Atime
+		}
+		if a.Mask&meta.SetMtime != 0 {
+			in.attr.Mtime = a.Mtime
+		}
+		p.Set |= a.Mask & (meta.SetMode | meta.SetUid | meta.SetGid | meta.SetAtime | meta.SetMtime | meta.SetCtime)
+		in.touch(t)
+		in.judged, in.keeps = rightsOf(&in.attr), 0
+		e = c.entry(ctx, in)
+		e.Until = 0 // the kernel takes this answer however late it comes to that
+		return nil
+	})
+	if err == nil {
+		in.done()
+	}
+	return e, err
+}

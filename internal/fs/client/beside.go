@@ -1,0 +1,222 @@
+package client
+
+import (
+	"context"
+	"maps"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// What follows is for a tree in front of this one that does something of its own beside a request, which
+// may have pages of the kernel locked. A tag is an extended attribute of that tree's. back says that the
+// request is a page that comes back from a mapping: then the gate of a recall is passed.
+
+// Tag returns a tag as it was at the request that was just carried out on the inode, or later; nil: there is
+// none. Of an inode without extended attributes that takes no message and no memory.
+func (t *Tree) Tag(ctx context.Context, ino ids.Inode, name string) ([]byte, error) {
+	if value, known := t.KnownTag(ino, name); known {
+		return value, nil
+	}
+	return on(t, ctx, ino, func(c *Client) ([]byte, error) {
+		ctx, cancel := limit(ctx)
+		defer cancel()
+		_, values, err := c.attributes(ctx, ino)
+		return values[name], err
+	})
+}
+
+// KnownTag is Tag where that has not to wait.
+func (t *Tree) KnownTag(ino ids.Inode, name string) (value []byte, known bool) {
+	c := t.at(ino)
+	if c == nil {
+		return nil, true
+	}
+	in := c.inode(ino)
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.xattrs[name], in.xattrs != nil || in.bare
+}
+
+// admitted does f while a file's content may be changed here: its lease stays for so long.
+func (t *Tree) admitted(ctx context.Context, ino ids.Inode, back bool, f func(context.Context, *Client, *inode) error) error {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	return t.do(ctx, ino, func(c *Client) error {
+		in := c.inode(ino)
+		if _, err := c.ensure(ctx, in, need{mode: server.Write, content: true, launder: back}, nil); err != nil {
+			return err
+		}
+		defer in.done()
+		return f(ctx, c, in)
+	})
+}
+
+// Peek is Read for who is about to change the file.
+func (t *Tree) Peek(ctx context.Context, ino ids.Inode, off uint64, buf []byte, back bool) (n int, err error) {
+	err = t.admitted(ctx, ino, back, func(ctx context.Context, c *Client, in *inode) (err error) {
+		n, err = c.readAt(ctx, in, off, buf)
+		return err
+	})
+	return n, err
+}
+
+// SwapTag sets a small tag of a regular file and returns what it was. Unlike SetXattr it does not wait for
+// a revocation, which ships it with the rest.
+func (t *Tree) SwapTag(ctx context.Context, ino ids.Inode, name string, value []byte, back bool) (was []byte, err error) {
+	err = t.admitted(ctx, ino, back, func(ctx context.Context, c *Client, in *inode) error {
+		for {
+			_, values, err := c.attributes(ctx, ino)
+			if was = values[name]; err != nil || slices.Equal(was, value) {
+				return err
+			}
+			var done bool
+			if was, done, err = c.tag(ctx, in, name, value); done || err != nil {
+				return err
+			}
+			if err := c.ship(ctx); err != nil { // the record was full
+				return err
+			}
+		}
+	})
+	return was, err
+}
+
+// tag is the change of SwapTag. The caller is admitted.
+func (c *Client) tag(ctx context.Context, in *inode, name string, value []byte) (was []byte, done bool, err error) {
+	c.cut.RLock()
+	defer c.cut.RUnlock()
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	switch {
+	case in.hold.Purging():
+		return nil, false, lostErr()
+	case in.attr.Nlink == 0:
+		return nil, false, errs.NotFound.Err()
+	case in.xattrs == nil:
+		return nil, false, ctx.Err()
+	}
+	op := meta.Op{Kind: meta.OpSetXattr, Ino: in.ino, Name: name, Value: value, Time: max(now(), in.attr.Ctime+1)}
+	was, exists := in.xattrs[name]
+	if err := op.JudgeXattr(exists, len(in.xattrs)); err != nil || !c.note(ctx, &op, []*inode{in}, nil) {
+		return nil, false, err
+	}
+	in.setXattr(&op)
+	return was, true, nil
+}
+
+// Standing is how it is with an inode and its volume's session.
+type Standing struct {
+	Epoch  uint64        // another when a session was lost, or given up
+	Sure   bool          // there is a session, and it is not in doubt
+	Wanted time.Duration // for so long somebody has waited until the kernel's pages of the inode are emptied
+	Lost   bool          // its lease was lost: what comes back of them is set aside
+}
+
+// Standing does not wait.
+func (t *Tree) Standing(ino ids.Inode) Standing {
+	c := t.at(ino)
+	if c == nil {
+		return Standing{}
+	}
+	in := c.inode(ino)
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	s, sure := c.current()
+	st := Standing{Epoch: s.epoch, Sure: sure, Lost: in.hold.Purging()}
+	if in.hold.Revoking() {
+		st.Wanted = clock.Now().Sub(in.revoked)
+	}
+	return st
+}
+
+// SecureVolume is Secure for one volume.
+func (t *Tree) SecureVolume(ctx context.Context, v ids.Volume, since clock.Instant) error {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	return t.do(ctx, v.Root(), func(c *Client) error { return c.Secure(ctx, since) })
+}
+
+// Place returns the name by which an inode was found last; none if that is known to be gone.
+func (t *Tree) Place(ino ids.Inode) (dir ids.Inode, name string) {
+	c := t.at(ino)
+	if c == nil {
+		return 0, ""
+	}
+	in := c.inode(ino)
+	in.mu.Lock()
+	dir, name = in.parent, in.name
+	in.mu.Unlock()
+	if name == "" {
+		return 0, ""
+	}
+	d := c.inode(dir)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if e, known := d.entries[name]; (known || d.complete) && e.ino != ino {
+		return 0, ""
+	}
+	return dir, name
+}
+
+// LastPath is Path for any inode, by the names by which it and what is above it were found last. It asks nobody.
+// What is not known of its beginning is left out, with the first slash.
+func (t *Tree) LastPath(ino ids.Inode, mount func(ids.Volume) ids.Inode) string {
+	p := ""
+	for range maxDepth {
+		c := t.at(ino)
+		switch {
+		case ino == ids.RootInode:
+			return "/" + p
+		case ino == 0 || c == nil:
+			return p
+		case ino == ino.Volume().Root():
+			ino = mount(ino.Volume())
+			continue
+		}
+		in := c.inode(ino)
+		in.mu.Lock()
+		ino, p = in.parent, path.Join(in.name, p)
+		in.mu.Unlock()
+	}
+	return p
+}
+
+// Handle is an open file of a program.
+type Handle struct {
+	Ino    ids.Inode
+	Number uint64
+	Flags  uint32 // open(2)'s
+	Opener uint32 // the thread that has opened it, or what SetOpener has said
+}
+
+// Handles lists the open files of an inode, all if that is 0. They outlive the daemon.
+func (t *Tree) Handles(ino ids.Inode) (out []Handle) {
+	for c := range maps.Values(*t.by.Load()) {
+		c.mu.Lock()
+		for fh, h := range c.handles {
+			if (ino == 0 || h.in.ino == ino) && h.slot[handleFlags].Load()&(handleDir|Briefly) == 0 {
+				out = append(out, Handle{h.in.ino, fh, h.flags, uint32(h.slot[handleOpener].Load())})
+			}
+		}
+		c.mu.Unlock()
+	}
+	return out
+}
+
+// SetOpener has a handle count as another thread's.
+func (t *Tree) SetOpener(ino ids.Inode, fh uint64, thread uint32) {
+	if c := t.at(ino); c != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if h := c.handles[fh]; h != nil {
+			h.slot[handleOpener].Store(uint64(thread))
+		}
+	}
+}

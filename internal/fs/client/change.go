@@ -1,0 +1,153 @@
+package client
+
+import (
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// touch stamps a change of attributes. The caller holds in.mu.
+func (in *inode) touch(t int64) {
+	in.attr.Ctime = max(in.attr.Ctime+1, t)
+}
+
+// modify stamps a change of content. The caller holds in.mu.
+func (in *inode) modify(t int64) {
+	in.attr.Ctime = max(in.attr.Ctime+1, t)
+	in.attr.Mtime = in.attr.Ctime
+}
+
+// alter changes a file under its write lease. f runs with Client.cut shared and
+// in.mu held and may touch attributes and what is pending, and says what it did to
+// the content. If it returns nil the caller ends the admission (inode.done, or Replied).
+func (c *Client) alter(ctx context.Context, in *inode, n need, f func(p *journal.Pending, done *change) error) error {
+	n.mode, n.content = server.Write, true
+	// What is pending goes in one record. Pages written back from a mapping must
+	// not wait for a session; their order is the kernel's choice, so that several
+	// records do no harm.
+	for !n.launder && (c.record.Load() > maxRecord || c.changes.Size() > maxLog) {
+		if err := c.ship(ctx); err != nil {
+			return err
+		}
+	}
+	for shipped := false; ; shipped = true {
+		var s session
+		caps := false
+		if _, err := c.ensure(ctx, in, n, func() {
+			s, _ = c.current()
+			caps = n.strip && in.caps
+		}); err != nil {
+			return err
+		}
+		if !caps {
+			break
+		}
+		if shipped {
+			if err := c.strip(ctx, in, s); err != nil {
+				in.done()
+				return err
+			}
+			break
+		}
+		in.done()
+		if err := c.ship(ctx); err != nil { // what was done before goes first
+			return err
+		}
+	}
+	over, err := c.grow(ctx, in, n.end)
+	if err != nil {
+		in.done()
+		return err
+	}
+	defer over()
+	c.cut.RLock()
+	in.mu.Lock()
+	if in.hold.Purging() {
+		in.hold.Done()
+		in.changed()
+		in.mu.Unlock()
+		c.cut.RUnlock()
+		return lostErr()
+	}
+	p := in.pending
+	if p == nil {
+		p = journal.NewPending()
+	}
+	bytes, cost := p.Bytes(), p.Cost()
+	done := change{cut: journal.Uncut}
+	err = f(p, &done)
+	if err == nil && !p.Empty() {
+		c.log(ctx, in, p, &done)
+	}
+	c.dirty.Add(int64(p.Bytes() - bytes))
+	c.record.Add(int64(p.Cost() - cost))
+	if !p.Empty() && in.pending == nil {
+		in.pending = p
+		c.mu.Lock()
+		c.dirtySet[in] = struct{}{}
+		c.mu.Unlock()
+	}
+	if err != nil {
+		in.hold.Done()
+		in.changed()
+	}
+	in.mu.Unlock()
+	c.cut.RUnlock()
+	return err
+}
+
+// strip takes a file's capabilities away. The caller is admitted and stays so: the
+// kernel may have a page locked for its request, and the lease could not be given up.
+func (c *Client) strip(ctx context.Context, in *inode, s session) error {
+	op := meta.Op{Kind: meta.OpRemoveXattr, Ino: in.ino, Name: meta.Capabilities, Mask: meta.KillPriv, Time: now()}
+	r, _, _, err := c.apply(ctx, s, []meta.Op{op}, terms{})
+	if err == nil {
+		err = result(op.Kind, &r.Results[0])
+	}
+	if err != nil && !errs.Has(err, errs.NoData) {
+		return err
+	}
+	in.mu.Lock()
+	in.caps, in.xattrs, in.names = false, nil, nil
+	if a := r.Results[0].AttrOf(in.ino); a != nil {
+		in.attr.Version = a.Version
+	}
+	in.mu.Unlock()
+	return nil
+}
+
+// cutTo changes the size under in.mu.
+func (in *inode) cutTo(p *journal.Pending, done *change, size uint64, t int64) {
+	if size < in.attr.Size {
+		p.Truncate(size)
+		done.cut = size
+	}
+	if size == 0 && in.spoilt { // whatever was lost is not missed
+		in.spoilt = false
+		in.keep()
+	}
+	p.Grown = true
+	in.attr.Size = size
+	in.modify(t)
+}
+
+// killPriv clears set-id bits as a write by somebody does, under in.mu.
+func (in *inode) killPriv(p *journal.Pending, by fusefs.Caller) {
+	m := in.attr.Mode &^ syscall.S_ISUID
+	if m&0010 != 0 || m&syscall.S_ISGID != 0 && !by.KeepsSetgid(in.attr.Gid) {
+		m &^= syscall.S_ISGID
+	}
+	if m != in.attr.Mode && !in.isDir() {
+		in.attr.Mode = m
+		p.Set |= meta.SetMode
+	}
+}
+
+// now is the time an operation is stamped with.
+func now() int64 { return clock.Wall().UnixNano() }

@@ -1,0 +1,369 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// load makes the file's committed extents known, and returns with in.mu held unless it
+// fails. The caller is admitted, so the lease stays for as long as the session does.
+func (c *Client) load(ctx context.Context, in *inode) error {
+	return c.loadUntil(ctx, in, func(bool) bool { return in.loaded })
+}
+
+// loadUntil is load that fetches the extents until done, which runs under in.mu, is content.
+func (c *Client) loadUntil(ctx context.Context, in *inode, done func(fetched bool) bool) (err error) {
+	in.mu.Lock()
+	epoch := c.epoch()
+	for fetched := false; err == nil && !done(fetched); {
+		if in.loading {
+			err = in.wait(ctx)
+		} else {
+			fetched, err = c.fetchBase(ctx, in, epoch)
+		}
+	}
+	if err != nil {
+		in.mu.Unlock()
+	}
+	return err
+}
+
+// fetchBase replaces in.base with the leader's extents, unless they are outdated when they arrive. The caller holds
+// in.mu, which is released meanwhile, and has seen that nobody is loading.
+func (c *Client) fetchBase(ctx context.Context, in *inode, epoch uint64) (fetched bool, err error) {
+	in.loading = true
+	gen := in.loads
+	in.mu.Unlock()
+	base, err := c.fetchExtents(ctx, in.ino, epoch)
+	in.mu.Lock()
+	base = base.After(in.during) // to do them twice changes nothing
+	in.loading, in.during = false, nil
+	in.changed()
+	if err != nil {
+		return false, err
+	}
+	if c.epoch() != epoch || in.hold.Purging() {
+		return false, lostErr()
+	}
+	if in.loads != gen {
+		return false, nil
+	}
+	in.base, in.loaded = base, true
+	return true, nil
+}
+
+// fetchExtents asks the leader for all extents. It fails when the session is
+// lost: whoever empties the kernel's pages may be waiting for this request.
+func (c *Client) fetchExtents(ctx context.Context, ino ids.Inode, epoch uint64) (journal.Extents, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	c.while(ctx, epoch, cancel)
+	var base journal.Extents
+	for from := uint64(0); ; {
+		if c.epoch() != epoch {
+			return nil, lostErr()
+		}
+		r, s, err := ask[server.ExtentsReply](c, ctx, server.MethodExtents, func(k server.Caller) any {
+			return server.ExtentsRequest{Caller: k, Ino: ino, From: from}
+		})
+		if c.epoch() != epoch || err == nil && s.epoch != epoch {
+			return nil, lostErr()
+		}
+		if err != nil {
+			return nil, err
+		}
+		if len(r.Extents) > 0 && r.Extents[0].Off < from { // since the last page the leader has put it into one with what lies before
+			r.Extents[0] = r.Extents[0].Part(from, journal.Uncut)
+		}
+		base = append(base, r.Extents...)
+		if !r.More || len(r.Extents) == 0 {
+			return base, nil
+		}
+		last := r.Extents[len(r.Extents)-1]
+		from = last.Off + uint64(last.Len)
+	}
+}
+
+// while sees to it that cancel is called when the epoch is over, until ctx ends.
+func (c *Client) while(ctx context.Context, epoch uint64, cancel context.CancelFunc) {
+	c.mu.Lock()
+	s, changed := c.sess, c.changed
+	c.mu.Unlock()
+	go func() {
+		for s.epoch == epoch {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return
+			}
+			c.mu.Lock()
+			s, changed = c.sess, c.changed
+			c.mu.Unlock()
+		}
+		cancel()
+	}()
+}
+
+// piece is a part of an answer that comes from a block.
+type piece struct {
+	name ids.BlockName
+	from uint32
+	dst  []byte
+}
+
+// blockHas reports whether the extent is a block's and covers [lo, hi).
+func blockHas(e *meta.Extent, lo, hi uint64) bool {
+	return e.Block != nil && e.Off <= lo && hi <= e.End()
+}
+
+// lender is what Blocks may be besides: who gets a block from it says when it is done with
+// it, and whether it takes all of it once.
+type lender interface {
+	Borrow(ctx context.Context, name ids.BlockName, once bool) (data []byte, done func(), err error)
+}
+
+// borrow gets the block that a piece comes from.
+func (c *Client) borrow(ctx context.Context, p *piece) (data []byte, done func(), err error) {
+	if l, ok := c.cfg.Blocks.(lender); ok {
+		return l.Borrow(ctx, p.name, len(p.dst) == ids.MaxBlock)
+	}
+	data, err = c.cfg.Blocks.Get(ctx, p.name)
+	return data, func() {}, err
+}
+
+// readAt fills buf from off as far as the file reaches, or lends what is to be there. The
+// caller is admitted.
+func (c *Client) readAt(ctx context.Context, in *inode, off uint64, buf []byte) (int, error) {
+	if err := c.load(ctx, in); err != nil {
+		return 0, err
+	}
+	if in.hold.Purging() {
+		in.mu.Unlock()
+		return 0, lostErr()
+	}
+	epoch := in.hold.Epoch()
+	size := in.attr.Size
+	if off >= size {
+		in.mu.Unlock()
+		return 0, nil
+	}
+	buf = buf[:min(uint64(len(buf)), size-off)]
+	end := off + uint64(len(buf))
+	below, over := journal.Over(in.shipping, in.pending, off, end)
+	i := in.base.From(off)
+	if below < end || i == len(in.base) || !blockHas(&in.base[i], off, end) {
+		clear(buf)
+	} // else one block fills it
+	var pieces []piece
+	for ; off < below && i < len(in.base) && in.base[i].Off < below; i++ {
+		e := in.base[i].Part(off, below)
+		dst := buf[e.Off-off:][:e.Len]
+		switch {
+		case e.Data != nil:
+			copy(dst, e.Data)
+		case e.Block != nil:
+			pieces = append(pieces, piece{*e.Block, e.From, dst})
+		}
+	}
+	in.mu.Unlock()
+	if len(pieces) > 0 { // purge waits for this request
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		defer cancel()
+		c.while(ctx, epoch, cancel)
+	}
+	for _, p := range pieces { // blocks never change
+		b, done, err := c.borrow(ctx, &p)
+		if err != nil && c.epoch() != epoch {
+			return 0, lostErr()
+		}
+		if err != nil && c.relocated(ctx, in, p.name, off, end) {
+			return c.readAt(ctx, in, off, buf)
+		}
+		if err != nil {
+			return 0, err
+		}
+		if int(p.from)+len(p.dst) > len(b) {
+			done()
+			return 0, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, %d are named", p.name[:4], len(b), int(p.from)+len(p.dst))
+		}
+		b = b[p.from:][:len(p.dst)]
+		if len(b) == len(buf) && len(over) == 0 && fusefs.Lend(ctx, buf, b) {
+			fusefs.Answered(ctx, done)
+			break
+		}
+		copy(p.dst, b)
+		done()
+	}
+	for _, p := range over {
+		copy(buf[p.Off-off:], p.Data)
+	}
+	return len(buf), nil
+}
+
+// Seek finds data or a hole.
+func (c *Client) Seek(ctx context.Context, ino ids.Inode, fh, off uint64, whence uint32) (uint64, error) {
+	const seekData, seekHole = 3, 4
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	in := c.inode(ino)
+	// Of what is committed and not changed since: ship first.
+	if err := cmp.Or(c.launder(in, off), c.ship(ctx)); err != nil {
+		return 0, err
+	}
+	if _, err := c.ensure(ctx, in, need{mode: server.Read, content: true}, nil); err != nil {
+		return 0, err
+	}
+	defer in.done()
+	if err := c.load(ctx, in); err != nil {
+		return 0, err
+	}
+	defer in.mu.Unlock()
+	size := in.attr.Size
+	if off >= size {
+		return 0, syscall.ENXIO
+	}
+	if !in.pending.Empty() || in.shipping != nil { // changed again: all of it may be data
+		if whence == seekData {
+			return off, nil
+		}
+		return size, nil
+	}
+	at := off
+	for i := in.base.From(off); i < len(in.base); i++ {
+		e := &in.base[i]
+		if e.Off > at { // a hole at at
+			if whence == seekHole {
+				return at, nil
+			}
+			at = e.Off
+		}
+		if whence == seekData && !e.Hole() {
+			return min(at, size), nil
+		}
+		if whence == seekHole && e.Hole() {
+			return at, nil
+		}
+		at = e.Off + uint64(e.Len)
+	}
+	if whence == seekData {
+		return 0, syscall.ENXIO
+	}
+	return min(at, size), nil
+}
+
+// Fallocate grows the file, or makes a hole in it.
+func (c *Client) Fallocate(ctx context.Context, caller fusefs.Caller, ino ids.Inode, fh, off, length uint64, mode uint32) error {
+	const keepSize, punchHole, zeroRange = 1, 2, 16
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	if err := c.handle(fh).check(); err != nil {
+		return err
+	}
+	in := c.inode(ino)
+	end := off + length
+	if length == 0 || end < off {
+		return errs.Invalid.Err()
+	}
+	if end > meta.MaxFile {
+		return errs.TooLarge.Err()
+	}
+	switch mode {
+	case 0, keepSize:
+		if err := c.room(ctx, int(min(length, 1<<40))); err != nil {
+			return err
+		}
+	case punchHole | keepSize, zeroRange, zeroRange | keepSize:
+	default:
+		return errs.NotSupported.Err()
+	}
+	once, err := c.before(ctx) // the hole, by an earlier process
+	if err != nil {
+		return err
+	}
+	punch := mode&(punchHole|zeroRange) != 0
+	var s session
+	pending := false // the size or the mode changes too
+	for again := true; again; {
+		again = false
+		if punch { // content pending there goes first, then the hole
+			if err := c.ship(ctx); err != nil {
+				return err
+			}
+		}
+		err := c.withinQuota(ctx, in, func() error {
+			return c.alter(ctx, in, need{strip: true}, func(p *journal.Pending, _ *change) error {
+				if again = punch && !(p.Empty() && in.shipping == nil); again {
+					return errs.Busy.Err()
+				}
+				s, _ = c.current()
+				if punch {
+					c.holes.Add(1)
+				}
+				if once.seq != 0 || in.there(ctx) {
+					return nil
+				}
+				if !punch {
+					if err := c.mayGrow(in, p, off, length); err != nil {
+						return err
+					}
+				}
+				if caller.Uid != 0 {
+					in.killPriv(p, caller)
+				}
+				grows := mode&keepSize == 0 && end > in.attr.Size
+				if grows {
+					in.attr.Size = end
+				}
+				if pending = !punch || grows || !p.Empty(); pending { // otherwise the hole alone sets the times
+					p.Grown = true
+					in.modify(now())
+				}
+				return nil
+			})
+		})
+		if err != nil && !again {
+			return err
+		}
+	}
+	defer in.done()
+	if !punch {
+		return nil
+	}
+	defer c.holes.Add(-1)
+	if pending { // shipped after the hole, it would set the times back
+		if _, err := c.shipWith(ctx, s, nil); err != nil {
+			return err
+		}
+	}
+	r, _, _, err := c.apply(ctx, s, []meta.Op{{Kind: meta.OpPunch, Ino: ino, Off: off, Len: length, Time: now()}}, terms{own: true, once: once})
+	if err != nil {
+		return err
+	}
+	if err := result(meta.OpPunch, &r.Results[0]); err != nil {
+		return err
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.loads++
+	if once.seq != 0 { // others may have written there since it was made
+		in.base, in.loaded = nil, false
+	} else if in.loaded {
+		in.base = in.base.Without(off, end)
+	}
+	if a := r.Results[0].AttrOf(ino); a != nil && a.Version > in.attr.Version {
+		in.attr.Ctime, in.attr.Alloc, in.attr.Version = max(in.attr.Ctime, a.Ctime), a.Alloc, a.Version
+		if in.attr.Mtime = a.Mtime; !in.pending.Empty() || in.shipping != nil { // a mapping was written back meanwhile
+			in.attr.Mtime = in.attr.Ctime
+		}
+	}
+	return nil
+}

@@ -1,0 +1,54 @@
+package client
+
+import (
+	"context"
+
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// foldAt is how many bytes of a file may lie inside the metadata before a ship begins to
+// move them to blocks. Every node that reads the file holds them in memory, and is sent
+// them first. SQLite's log, which is written again and again, stays below: what is in a
+// block keeps its space.
+const foldAt = 4 << 20
+
+// fold moves older content of one file from the metadata to a block, if too much of it is
+// there: a file that grows in small pieces would come to lie there whole. The file's share
+// of the ship then begins with an operation that puts the same bytes in the same place.
+// A ship moves a block's length, more than it brings. That it cannot is no reason for it to fail.
+//
+// Nobody else changes what is committed meanwhile: ships come one after the other, the
+// write lease is kept until this one is over, and holes on their way are counted.
+func (c *Client) fold(ctx context.Context, parcels []*parcel) {
+	ctx, cancel := context.WithTimeout(ctx, shipWithin) // somebody may be waiting for the lease
+	defer cancel()
+	for _, pc := range parcels {
+		in := pc.in
+		if !pc.Grown || in.foldIn > 0 || min(pc.Attr.Alloc, pc.Cut) <= uint64(c.foldAt) || c.holes.Load() > 0 {
+			continue
+		}
+		in.foldIn = c.foldAt // should it fail, until as much has come again
+		if err := c.load(ctx, in); err != nil {
+			c.cfg.Log.Debug("not folded", "inode", uint64(in.ino), "err", err)
+			continue
+		}
+		inside := in.base.Below(pc.Cut).Inside()
+		in.mu.Unlock()
+		op, b, n := journal.Fold(in.ino, inside, c.foldAt)
+		if in.foldIn -= n; b == nil {
+			continue
+		}
+		name, err := c.cfg.Blocks.Put(ctx, b.Data)
+		if err != nil {
+			c.cfg.Log.Debug("not folded", "inode", uint64(in.ino), "err", err)
+			in.foldIn = c.foldAt
+			return
+		}
+		in.foldIn += len(b.Data)
+		b.Stored(name)
+		c.packed[name] = b.Data
+		pc.Ops = []meta.Op{op}
+		return
+	}
+}

@@ -1,0 +1,148 @@
+package client
+
+import (
+	"context"
+	"os"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// The kernel can keep a directory's listing: then to list it again costs one request, not four.
+// It keeps one for all handles that share it, fills it from whichever of them reads on where that
+// ends, and uses it from the answer on which says that there is no more. So:
+//
+//   - each version of a directory has cookies of its own, and no two are mixed;
+//   - that last answer is preceded by emptying what the kernel has, unless a lease covers the listing;
+//   - handles share a listing only if it is the same for all, for each may have to go on here
+//     from a cookie that another was given.
+
+const (
+	// keptBelow is from how many entries on no listing is kept: a request brings thousands.
+	keptBelow = 1 << 12
+	// keptCookies is where the cookies of such listings begin. They end at twice that, for 32-bit programs.
+	keptCookies = 1 << 30
+)
+
+// kept is the listing that the kernel may have.
+type kept struct {
+	list    []meta.Dirent // nil: there is none to be shared
+	version uint64
+	at      clock.Instant // when it was given, with the attributes of what is in it
+	handles int           // that share it
+}
+
+// share decides whether a new handle of a directory goes through the kernel's listing, and whether that is
+// to be made anew. Not the root's: what is above this package leaves a name out of it.
+func (c *Client) share(ctx context.Context, h *handle) (shares, anew bool) {
+	d, k := h.in, &h.in.kept
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if fusefs.Own(ctx) || d.ino == ids.RootInode || d.attr.Size >= keptBelow || !c.tells(d) {
+		return false, false
+	}
+	same := k.list != nil && k.version == d.attr.Version
+	anew = !same || !d.namesFresh() || h.flags&syscall.O_NOATIME == 0 && d.stale(now())
+	if anew && k.handles > 0 {
+		return false, false
+	}
+	k.handles++
+	h.shares = true
+	h.slot[handleFlags].Store(h.slot[handleFlags].Load() | handleShares)
+	if same {
+		h.lists(k.list, k.version, d.hold.Epoch())
+	}
+	if anew {
+		k.list = nil
+	}
+	return true, anew
+}
+
+// namesFresh reports whether the kernel has most names of the directory: else it had better be told them all
+// with a listing, than ask for each. The caller holds d.mu.
+func (d *inode) namesFresh() bool {
+	now := clock.Now()
+	return now.Sub(d.kept.at) < d.promised.lasts()/2 || now.Sub(d.looks.since) < warmAgain && 2*uint64(d.looks.n) >= d.attr.Size
+}
+
+// cookie stands for the place behind so many entries of the handle's listing. The caller holds h.mu.
+func (h *handle) cookie(place uint64) uint64 {
+	if !h.shares {
+		return place
+	}
+	return keptCookies + h.slot[handleVersion].Load()*keptBelow%keptCookies + place
+}
+
+// place is the inverse. It also takes the cookies of other handles: an NFS server opens one for each
+// part of a listing. The caller holds h.mu.
+func (h *handle) place(cookie uint64) uint64 {
+	if cookie < keptCookies {
+		return cookie
+	}
+	if own := cookie - h.cookie(0); h.shares && own < h.slot[handleListed].Load() {
+		return own
+	}
+	return cookie % keptBelow
+}
+
+// listed comes before the answer that a handle's listing is at its end. The caller holds h.mu.
+func (c *Client) listed(h *handle) error {
+	if !h.shares {
+		return nil
+	}
+	d, k, version := h.in, &h.in.kept, h.slot[handleVersion].Load()
+	keeps := h.read && len(h.list) < keptBelow && !fillsPage(h.list)
+	d.mu.Lock()
+	keeps = keeps && c.tells(d) && h.epoch == d.hold.Epoch() && version == d.attr.Version && (k.handles == 1 || version == k.version)
+	if keeps {
+		k.list, k.version, k.at = h.list, version, clock.Now()
+		d.hold.SetPaged(true)
+	}
+	d.mu.Unlock()
+	if keeps {
+		return nil
+	}
+	return c.empty(d, 0, 0)
+}
+
+// fillsPage reports whether a listing would end with the end of one of the kernel's pages. Who looks
+// in such a one for a cookie that is not there is told that the directory has no more entries.
+func fillsPage(list []meta.Dirent) bool {
+	size := func(name string) int { return (24 + len(name) + 7) &^ 7 } // of struct fuse_dirent
+	page, used := os.Getpagesize(), size(".")+size("..")
+	for _, e := range list {
+		if used += size(e.Name); used > page {
+			used = size(e.Name)
+		}
+	}
+	return used == page
+}
+
+// unshare ends what share has begun.
+func (h *handle) unshare() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.shares {
+		h.in.mu.Lock()
+		h.in.kept.handles--
+		h.in.mu.Unlock()
+	}
+}
+
+// unlist empties the listing that the kernel may have of a directory which has moved: ".." is in it.
+func (c *Client) unlist(d *inode) {
+	d.mu.Lock()
+	has := d.hold.Paged()
+	d.mu.Unlock()
+	if !has {
+		return
+	}
+	if err := c.empty(d, 0, 0); err != nil {
+		c.cfg.Log.Warn("the kernel may list an old parent", "inode", uint64(d.ino), "err", err)
+	}
+}

@@ -1,0 +1,51 @@
+package client
+
+import (
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/unum-os/unum/internal/base/metric"
+)
+
+// counts is what a client counts.
+type counts struct {
+	hits, misses, lost atomic.Uint64
+	ships              prometheus.Histogram
+}
+
+func newCounts() *counts {
+	return &counts{ships: metric.Durations("unum_venus_ship_seconds", "Time to make durable what is pending, when something is.")}
+}
+
+// Collectors returns what the clients count, all volumes together.
+func (t *Tree) Collectors() []prometheus.Collector {
+	sum := func(f func(c *Client) int64) func() float64 {
+		return func() (n float64) {
+			for _, c := range t.clients() {
+				n += float64(f(c))
+			}
+			return n
+		}
+	}
+	return []prometheus.Collector{
+		metric.Gauge("unum_venus_dirty_bytes", "Bytes that programs here have written and that are not shipped yet.", sum(func(c *Client) int64 { return c.dirty.Load() })),
+		metric.Gauge("unum_venus_inodes", "Inodes in the cache.", sum(func(c *Client) int64 { return int64(c.Inodes()) })),
+		metric.Gauge("unum_venus_session", "1 if the client has a session with the root volume's leader.", func() float64 {
+			if t.Ready() {
+				return 1
+			}
+			return 0
+		}),
+		metric.Gauge("unum_venus_volumes", "Volumes with whose leaders there is a session: those in use here.", sum(func(c *Client) int64 {
+			if c.Ready() {
+				return 1
+			}
+			return 0
+		})),
+		t.count.ships,
+		metric.Counter("unum_venus_cache_hits_total", "Uses of an inode or a name under a lease that was here.", &t.count.hits),
+		metric.Counter("unum_venus_cache_misses_total", "Uses of an inode or a name for which the leader was asked.", &t.count.misses),
+		metric.Counter("unum_venus_sessions_lost_total", "Sessions lost: what was pending under them is set aside.", &t.count.lost),
+	}
+}

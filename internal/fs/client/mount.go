@@ -1,0 +1,201 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"path"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// A mount entry is a directory in one volume in whose place the root of another
+// stands. Neither the kernel nor a program sees the directory itself, unless its
+// volume is gone.
+
+// cross goes from a mount entry that was looked up in c to the root that stands
+// there.
+func (t *Tree) cross(ctx context.Context, c *Client, e fusefs.Entry) (fusefs.Entry, error) {
+	o, err := t.use(ctx, e.Attr.Volume)
+	if errs.Has(err, errs.NotFound) {
+		return e, nil // an empty directory, which rmdir removes
+	}
+	defer c.Forget(e.Attr.Ino, 1)
+	if err != nil {
+		return fusefs.Entry{}, err
+	}
+	defer o.leave()
+	root := e.Attr.Volume.Root()
+	return o.look(ctx, o.inode(root), "", root) // it has no name in its volume
+}
+
+// own looks up a name as it stands in its own volume, and returns its attributes.
+func (c *Client) own(ctx context.Context, dir ids.Inode, name string) (meta.Attr, error) {
+	e, err := c.lookup(ctx, c.inode(dir), name)
+	if err == nil {
+		c.Forget(e.Attr.Ino, 1)
+	}
+	return e.Attr, err
+}
+
+// rmdirLeft removes the mount entry of a volume that is gone; why is the refusal of
+// any other.
+func (t *Tree) rmdirLeft(ctx context.Context, c *Client, dir ids.Inode, name string, why error) error {
+	a, err := c.own(ctx, dir, name)
+	if err != nil || a.Volume == 0 || !errs.Has(t.find(ctx, a.Volume), errs.NotFound) {
+		return why
+	}
+	return c.remove(ctx, meta.Op{Kind: meta.OpRmdir, Parent: dir, Name: name, Volume: a.Volume})
+}
+
+// Mount makes a mount entry and returns its inode; one that is there for the same
+// volume will do. Errors: Exists, and those of mkdir.
+func (t *Tree) Mount(ctx context.Context, who fusefs.Caller, dir ids.Inode, name string, v ids.Volume) (ids.Inode, error) {
+	return on(t, ctx, dir, func(c *Client) (ids.Inode, error) {
+		e, err := c.make(ctx, who, meta.Op{Parent: dir, Name: name, Mode: syscall.S_IFDIR | 0o755, Volume: v})
+		if err == nil {
+			c.Forget(e.Attr.Ino, 1)
+			c.unasked(dir, name)
+			return e.Attr.Ino, nil
+		}
+		if a, lerr := c.own(ctx, dir, name); errs.Has(err, errs.Exists) && lerr == nil && a.Volume == v {
+			return a.Ino, nil
+		}
+		return 0, err
+	})
+}
+
+// unasked has the kernel learn what it has not asked for itself: that a name was made, or removed.
+func (c *Client) unasked(dir ids.Inode, name string) {
+	k := c.kernel.Load()
+	if k == nil {
+		return
+	}
+	_, err := (*k).InvalidateInode(dir, 0, 0)
+	if err := errors.Join(err, (*k).ExpireName(dir, name)); err != nil {
+		c.cfg.Log.Warn("the kernel may go by what was there before", "directory", uint64(dir), "err", err)
+	}
+}
+
+// Unmount removes the mount entry of a volume, which is ino wherever it was moved, or
+// name in dir if ino is 0. If there is none it has nothing to do.
+func (t *Tree) Unmount(ctx context.Context, v ids.Volume, ino, dir ids.Inode, name string) error {
+	return t.do(ctx, dir, func(c *Client) error {
+		for {
+			if ino != 0 {
+				var err error
+				if dir, name, err = c.above(ctx, ino); errs.Has(err, errs.NotFound) {
+					return nil
+				} else if err != nil {
+					return err
+				}
+			}
+			a, err := c.own(ctx, dir, name)
+			switch {
+			case errs.Has(err, errs.NotFound) || err == nil && a.Volume != v:
+				if ino == 0 {
+					return nil
+				}
+				err = errs.NotFound.Err() // it was moved at that moment
+			case err == nil:
+				err = c.remove(ctx, meta.Op{Kind: meta.OpRmdir, Parent: dir, Name: name, Volume: v})
+				c.unasked(dir, name)
+			}
+			if !errs.Has(err, errs.NotFound) && !errs.Has(err, errs.Busy) || ctx.Err() != nil {
+				return err
+			}
+		}
+	})
+}
+
+// above returns the directory that a directory is in, and its name there.
+func (c *Client) above(ctx context.Context, ino ids.Inode) (ids.Inode, string, error) {
+	e, err := c.GetAttr(ctx, ino)
+	if err != nil {
+		return 0, "", err
+	}
+	list, _, err := c.listing(ctx, c.inode(e.Attr.Parent))
+	if err != nil {
+		return 0, "", err
+	}
+	i := slices.IndexFunc(list, func(d meta.Dirent) bool { return d.Ino == ino })
+	if i < 0 || e.Attr.Nlink == 0 {
+		return 0, "", errs.E(errs.NotFound, "find name", "", "directory %d has none", ino)
+	}
+	return e.Attr.Parent, list[i].Name, nil
+}
+
+// maxDepth bounds the directories on a path that is worked out from its end.
+const maxDepth = 4096
+
+// Path returns where a directory is below the root of all. mount says which inode is
+// the mount entry of a volume.
+func (t *Tree) Path(ctx context.Context, ino ids.Inode, mount func(ids.Volume) ids.Inode) (string, error) {
+	p := ""
+	for range maxDepth {
+		v := ino.Volume()
+		if ino == ids.RootInode {
+			return "/" + p, nil
+		}
+		if ino == v.Root() {
+			if ino = mount(v); ino == 0 {
+				return "", errs.E(errs.NotFound, "find path", "", "volume %d is not mounted", v)
+			}
+			continue
+		}
+		type place struct {
+			dir  ids.Inode
+			name string
+		}
+		at, err := on(t, ctx, ino, func(c *Client) (a place, err error) {
+			a.dir, a.name, err = c.above(ctx, ino)
+			return a, err
+		})
+		if err != nil {
+			return "", err
+		}
+		ino, p = at.dir, path.Join(at.name, p)
+	}
+	return "", errs.E(errs.Loop, "find path", "", "more than %d directories", maxDepth)
+}
+
+// Dir returns the inode of the directory at a path below the root of all. Symbolic
+// links are not followed.
+func (t *Tree) Dir(ctx context.Context, where string) (ids.Inode, error) {
+	ino := ids.RootInode
+	for name := range strings.SplitSeq(where, "/") {
+		if name == "" {
+			continue
+		}
+		e, err := t.Lookup(ctx, fusefs.Caller{}, ino, name)
+		if err != nil {
+			return 0, errs.Wrap(err, "find directory", where)
+		}
+		t.Forget(e.Attr.Ino, 1)
+		if e.Attr.Mode&syscall.S_IFMT != syscall.S_IFDIR {
+			return 0, errs.E(errs.NotDir, "find directory", where, "%q is none", name)
+		}
+		ino = e.Attr.Ino
+	}
+	return ino, nil
+}
+
+// Retire has a volume that is to be deleted take nothing new any more. Errors:
+// NotEmpty, unless force is set.
+func (t *Tree) Retire(ctx context.Context, v ids.Volume, force bool) error {
+	op := meta.Op{Kind: meta.OpRetire, Ino: v.Root()}
+	if force {
+		op.Flags = meta.RetireForce
+	}
+	return t.do(ctx, op.Ino, func(c *Client) error {
+		ctx, cancel := steady(ctx)
+		defer cancel()
+		_, err := c.mutate(ctx, op, mutation{others: []*inode{c.inode(op.Ino)}})
+		return err
+	})
+}

@@ -1,0 +1,455 @@
+package client
+
+import (
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// create makes an inode and returns it with one lookup counted. With open it is
+// kept by the leader, however soon its name goes, until unpin.
+func (c *Client) create(ctx context.Context, caller fusefs.Caller, op meta.Op, open bool) (in *inode, unpin func(), a meta.Attr, err error) {
+	op.Kind, op.Uid, op.Gid, op.Umask, op.Time = meta.OpCreate, caller.Uid, caller.Gid, caller.Umask, now()
+	unpin = func() {}
+	m := mutation{delta: func(d *inode, r *meta.Result) {
+		d.entries[op.Name] = dentry{r.Ino, op.Mode}
+	}}
+	opened := func() {}
+	if open {
+		m.opened = &opened
+	}
+	if op.Flags&meta.CreateTmpfile == 0 {
+		m.dirs = []*inode{c.inode(op.Parent)}
+	}
+	m.grant = func(r *server.ApplyReply, s session) {
+		res := &r.Results[0]
+		var let func()
+		in, let = c.pin(res.Ino)
+		unpin = func() { let(); opened() }
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		c.named(in)
+		in.parent, in.name = op.Parent, op.Name
+		if at := res.AttrOf(res.Ino); at != nil {
+			a = *at
+			in.seen(at)
+		}
+		if op.Flags&meta.CreateTmpfile != 0 {
+			in.renewEpoch(s.epoch)
+			in.noted = true // the last close lets it go
+		}
+		if open {
+			in.opens++
+		}
+		for i, g := range r.Grants {
+			if g.Ino == res.Ino && i < len(r.Attrs) && c.install(in, g, &r.Attrs[i], s) {
+				in.base, in.loaded = nil, r.Attrs[i].Size == 0
+				a = in.attr
+			}
+		}
+	}
+	if len(op.Name) > meta.MaxName {
+		return nil, unpin, a, errs.TooLong.Err()
+	}
+	if err = c.room(ctx, 0); err != nil {
+		return nil, unpin, a, err
+	}
+	if was, err := c.wasOwn(ctx); was || err != nil {
+		return c.madeBefore(ctx, &op, open, err)
+	}
+	if in, unpin, a, done, err := c.createOwn(ctx, op, open); done || err != nil {
+		if !done {
+			unpin = func() {}
+		}
+		return in, unpin, a, err
+	}
+	_, err = c.mutate(ctx, op, m)
+	if err == nil && a.Ino == 0 {
+		err = errs.E(errs.Corrupt, "create", "", "the answer lacks the attributes of inode %d", in.ino)
+	}
+	return in, unpin, a, err
+}
+
+// madeBefore is create for what an earlier process has created.
+func (c *Client) madeBefore(ctx context.Context, op *meta.Op, open bool, failed error) (in *inode, unpin func(), a meta.Attr, err error) {
+	if failed != nil {
+		return nil, func() {}, a, failed
+	}
+	e, err := c.lookup(ctx, c.inode(op.Parent), op.Name)
+	if err != nil {
+		return nil, func() {}, a, err
+	}
+	if uint64(e.Attr.Ino) != fusefs.About(ctx) { // somebody has put another in its place
+		c.Forget(e.Attr.Ino, 1)
+		return nil, func() {}, a, unsureErr()
+	}
+	in, unpin = c.pin(e.Attr.Ino)
+	if open {
+		in.mu.Lock()
+		in.opens++
+		in.mu.Unlock()
+	}
+	return in, unpin, e.Attr, nil
+}
+
+// Create makes and opens a regular file.
+func (c *Client) Create(ctx context.Context, caller fusefs.Caller, parent ids.Inode, name string, mode, flags uint32) (fusefs.Entry, fusefs.Opened, error) {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	return c.createOpen(ctx, caller, meta.Op{Parent: parent, Name: name, Mode: syscall.S_IFREG | mode&07777}, flags)
+}
+
+// Tmpfile makes and opens a regular file without a name.
+func (c *Client) Tmpfile(ctx context.Context, caller fusefs.Caller, parent ids.Inode, mode, flags uint32) (fusefs.Entry, fusefs.Opened, error) {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	return c.createOpen(ctx, caller, meta.Op{Parent: parent, Flags: meta.CreateTmpfile, Mode: syscall.S_IFREG | mode&07777}, flags)
+}
+
+func (c *Client) createOpen(ctx context.Context, caller fusefs.Caller, op meta.Op, flags uint32) (fusefs.Entry, fusefs.Opened, error) {
+	for {
+		in, unpin, a, err := c.create(ctx, caller, op, true)
+		if errs.Has(err, errs.Exists) && flags&syscall.O_EXCL == 0 && op.Flags == 0 {
+			unpin()
+			e, err := c.lookup(ctx, c.inode(op.Parent), op.Name)
+			if errs.Has(err, errs.NotFound) {
+				continue // removed again
+			}
+			if err != nil {
+				return e, fusefs.Opened{}, err
+			}
+			if !judged(&e.Attr, caller.Uid, flags) {
+				c.Forget(e.Attr.Ino, 1)
+				return fusefs.Entry{}, fusefs.Opened{}, errs.E(errs.Stale, "create", "", "another node made it meanwhile")
+			}
+			in, unpin := c.pin(e.Attr.Ino)
+			defer unpin()
+			c.Forget(e.Attr.Ino, 1) // until the answer: a recall would wait for the kernel to hear of it
+			o, err := c.open(ctx, caller, in, flags, true)
+			if err != nil {
+				return fusefs.Entry{}, o, err
+			}
+			// The kernel takes the size in this reply whatever it knows by then, and
+			// opening may have waited while others here wrote: it is told the latest,
+			// and to ask before it relies on that.
+			if now, err := c.getAttr(ctx, e.Attr.Ino); err == nil {
+				e.Attr = now.Attr
+			}
+			in.mu.Lock()
+			c.named(in)
+			in.sized = false
+			in.mu.Unlock()
+			return fusefs.Entry{Attr: e.Attr}, o, nil
+		}
+		if err != nil {
+			unpin()
+			return fusefs.Entry{}, fusefs.Opened{}, err
+		}
+		// Opened under the lease that came with it; else one is asked for now.
+		o, err := c.open(ctx, caller, in, flags&^syscall.O_TRUNC, false)
+		if errs.Has(err, errs.NotFound) {
+			// Another node removed it and then the leader died, with the word that
+			// it is open here. It is, and has no content any more.
+			o, err = c.openLost(ctx, in, flags), nil
+			a.Nlink = 0
+		}
+		c.closeInode(in, false, nil) // the count that create made
+		unpin()
+		if err != nil {
+			c.Forget(a.Ino, 1)
+			return fusefs.Entry{}, fusefs.Opened{}, err
+		}
+		e := c.created(ctx, in, a)
+		if op.Flags&meta.CreateTmpfile == 0 {
+			c.tell(ctx, c.inode(op.Parent), op.Name, &e)
+		}
+		return e, o, nil
+	}
+}
+
+// created is what the kernel is told of an inode that was made with these attributes. No other
+// program can have it before: the kernel has the directory locked.
+func (c *Client) created(ctx context.Context, in *inode, a meta.Attr) fusefs.Entry {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if a.Nlink == 0 || !c.holds(in, server.Read) {
+		return fusefs.Entry{Attr: a}
+	}
+	return c.entry(ctx, in)
+}
+
+// judged reports whether a caller who meant to create a file may open the one that is
+// there instead: the kernel takes what CREATE opens for new, and judges nothing. Only
+// what needs no groups is judged here. Told ESTALE, the kernel looks the name up again,
+// and opens what is there in its own way.
+func judged(a *meta.Attr, uid, flags uint32) bool {
+	want := uint32(syscall.S_IRUSR)
+	switch flags & accMode {
+	case syscall.O_WRONLY:
+		want = syscall.S_IWUSR
+	case syscall.O_RDWR:
+		want |= syscall.S_IWUSR
+	}
+	if flags&syscall.O_TRUNC != 0 {
+		want |= syscall.S_IWUSR
+	}
+	return a.Mode&syscall.S_IFMT == syscall.S_IFREG && (uid == 0 || uid == a.Uid && a.Mode&want == want)
+}
+
+func (c *Client) make(ctx context.Context, caller fusefs.Caller, op meta.Op) (fusefs.Entry, error) {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	in, unpin, a, err := c.create(ctx, caller, op, false)
+	defer unpin()
+	if err != nil {
+		return fusefs.Entry{}, err
+	}
+	e := c.created(ctx, in, a)
+	c.tell(ctx, c.inode(op.Parent), op.Name, &e)
+	return e, nil
+}
+
+// Mknod makes a file of any kind but directory and symbolic link.
+func (c *Client) Mknod(ctx context.Context, caller fusefs.Caller, parent ids.Inode, name string, mode, rdev uint32) (fusefs.Entry, error) {
+	if mode&syscall.S_IFMT == 0 {
+		mode |= syscall.S_IFREG
+	}
+	return c.make(ctx, caller, meta.Op{Parent: parent, Name: name, Mode: mode, Rdev: rdev})
+}
+
+// Mkdir makes a directory.
+func (c *Client) Mkdir(ctx context.Context, caller fusefs.Caller, parent ids.Inode, name string, mode uint32) (fusefs.Entry, error) {
+	return c.make(ctx, caller, meta.Op{Parent: parent, Name: name, Mode: syscall.S_IFDIR | mode&07777})
+}
+
+// Symlink makes a symbolic link.
+func (c *Client) Symlink(ctx context.Context, caller fusefs.Caller, parent ids.Inode, name, target string) (fusefs.Entry, error) {
+	if len(target) > meta.MaxTarget {
+		return fusefs.Entry{}, errs.TooLong.Err()
+	}
+	return c.make(ctx, caller, meta.Op{Parent: parent, Name: name, Mode: syscall.S_IFLNK | 0777, Target: target})
+}
+
+// Link makes another name of a file.
+func (c *Client) Link(ctx context.Context, _ fusefs.Caller, ino, parent ids.Inode, name string) (fusefs.Entry, error) {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	if len(name) > meta.MaxName {
+		return fusefs.Entry{}, errs.TooLong.Err()
+	}
+	in := c.inode(ino)
+	op := meta.Op{Kind: meta.OpLink, Ino: ino, Parent: parent, Name: name, Time: now()}
+	if err := c.whole(ctx, &op); err != nil {
+		return fusefs.Entry{}, err
+	}
+	if was, err := c.wasOwn(ctx); err != nil {
+		return fusefs.Entry{}, err
+	} else if was {
+		return c.Lookup(ctx, fusefs.Caller{}, parent, name)
+	}
+	if a, done, err := c.linkOwn(ctx, op, in); done || err != nil {
+		e := fusefs.Entry{Attr: a}
+		if err == nil {
+			c.tell(ctx, c.inode(parent), name, &e)
+		}
+		return e, err
+	}
+	r, err := c.mutate(ctx, op, mutation{
+		dirs:  []*inode{c.inode(parent)},
+		files: []*inode{in},
+		delta: func(d *inode, r *meta.Result) { delete(d.entries, name); d.complete = false },
+	})
+	if err != nil {
+		return fusefs.Entry{}, err
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	c.named(in)
+	if a := r.AttrOf(ino); a != nil {
+		in.seen(a)
+		return fusefs.Entry{Attr: *a}, nil
+	}
+	return fusefs.Entry{}, errs.E(errs.Corrupt, "link", "", "the answer lacks the attributes of inode %d", ino)
+}
+
+// cached returns what is cached of the inode that a name leads to, if anything.
+func (c *Client) cached(d *inode, name string) *inode {
+	d.mu.Lock()
+	e, ok := d.entries[name]
+	d.mu.Unlock()
+	if !ok || e.ino == 0 {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.asleep[e.ino] != nil {
+		return c.at(e.ino)
+	}
+	return c.inodes[e.ino]
+}
+
+// behind is cached, but looks the name up where the kernel goes by names: it may go by one that
+// is not cached.
+func (c *Client) behind(ctx context.Context, d *inode, name string) *inode {
+	in := c.cached(d, name)
+	d.mu.Lock()
+	ask := in == nil && d.promised.hold()
+	d.mu.Unlock()
+	if !ask {
+		return in
+	}
+	e, err := c.lookup(ctx, d, name)
+	if err != nil {
+		return nil
+	}
+	defer c.Forget(e.Attr.Ino, 1)
+	return c.inode(e.Attr.Ino)
+}
+
+// Unlink removes a name that is not a directory.
+func (c *Client) Unlink(ctx context.Context, caller fusefs.Caller, parent ids.Inode, name string) error {
+	return c.remove(ctx, meta.Op{Kind: meta.OpUnlink, Parent: parent, Name: name})
+}
+
+// Rmdir removes an empty directory.
+func (c *Client) Rmdir(ctx context.Context, caller fusefs.Caller, parent ids.Inode, name string) error {
+	return c.remove(ctx, meta.Op{Kind: meta.OpRmdir, Parent: parent, Name: name})
+}
+
+func (c *Client) remove(ctx context.Context, op meta.Op) error {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	op.Time = now()
+	c.removed.Store(int64(clock.Now()))
+	d := c.inode(op.Parent)
+	m := mutation{dirs: []*inode{d}, delta: func(d *inode, _ *meta.Result) {
+		d.lacks(op.Name)
+	}}
+	if ino, known := judgedBy(ctx, d, op.Name); known && d.sticky() {
+		m.judged = &server.Judged{Ino: ino}
+	}
+	if was, err := c.wasOwn(ctx); was || err != nil {
+		return err
+	}
+	in := c.behind(ctx, d, op.Name)
+	if done, err := c.removeOwn(ctx, op, m.judged); done || err != nil {
+		return err
+	}
+	m.touch(in)
+	r, err := c.mutate(ctx, op, m)
+	if err == nil {
+		c.recountDone(ctx, &op, r)
+	}
+	return err
+}
+
+// sticky reports whether each may remove only what is his own from a directory. The kernel
+// judges that by the inode that it has found; another node may have put another's there since.
+func (d *inode) sticky() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.attr.Mode&syscall.S_ISVTX != 0
+}
+
+// judgedBy returns the inode of a name by which the kernel has judged, 0 if it has found none, and
+// whether that is known.
+func judgedBy(ctx context.Context, d *inode, name string) (ids.Inode, bool) {
+	ino, known := fusefs.Judged(ctx, d.ino, name)
+	if ino != 0 && ino.Volume() != d.ino.Volume() { // a mount entry, of which the kernel knows the root
+		return 0, false
+	}
+	return ino, known
+}
+
+// Rename moves a name.
+func (c *Client) Rename(ctx context.Context, caller fusefs.Caller, parent ids.Inode, name string, newParent ids.Inode, newName string, flags uint32) error {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	if len(newName) > meta.MaxName {
+		return errs.TooLong.Err()
+	}
+	d, nd := c.inode(parent), c.inode(newParent)
+	m := mutation{dirs: []*inode{d}}
+	if nd != d {
+		m.dirs = append(m.dirs, nd)
+	}
+	m.delta = func(x *inode, _ *meta.Result) { // both names are asked for again
+		delete(x.entries, name)
+		delete(x.entries, newName)
+		x.complete = false
+	}
+	op := meta.Op{Kind: meta.OpRename, Parent: parent, Name: name, ToParent: newParent, ToName: newName, Flags: flags, Time: now()}
+	if flags&meta.RenameWhiteout != 0 {
+		op.Uid, op.Gid = caller.Uid, caller.Gid
+	}
+	if d.sticky() || nd.sticky() {
+		from, is := judgedBy(ctx, d, name)
+		if to, known := judgedBy(ctx, nd, newName); is && known {
+			m.judged = &server.Judged{Ino: from, ToIno: to}
+		}
+	}
+	a, b := c.behind(ctx, d, name), c.behind(ctx, nd, newName)
+	if b != a && b != nil {
+		c.linger(b)
+	}
+	if err := c.whole(ctx, &op); err != nil {
+		return err
+	}
+	if was, err := c.wasOwn(ctx); was || err != nil {
+		return err
+	}
+	if done, err := c.renameOwn(ctx, op, m.judged); done || err != nil {
+		return err
+	}
+	m.touch(a)
+	if b != a {
+		m.touch(b)
+	}
+	m.moved = func() { c.movedAlong(d, name, nd, newName, flags) }
+	r, err := c.mutate(ctx, op, m)
+	if err == nil && r.Ino != 0 {
+		in, unpin := c.pin(r.Ino)
+		in.mu.Lock()
+		in.parent, in.name = newParent, newName
+		in.mu.Unlock()
+		unpin()
+		c.recountDone(ctx, &op, r)
+	}
+	return err
+}
+
+// Readlink returns a symbolic link's target.
+func (c *Client) Readlink(ctx context.Context, ino ids.Inode) (string, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	in := c.inode(ino)
+	var target string
+	if _, err := c.ensure(ctx, in, need{mode: server.Read, once: true}, func() { target = in.target }); err != nil {
+		return "", err
+	}
+	c.accessed(in, 0)
+	if target != "" {
+		return target, nil
+	}
+	r, _, err := ask[server.ExtentsReply](c, ctx, server.MethodExtents, func(k server.Caller) any {
+		return server.ExtentsRequest{Caller: k, Ino: ino}
+	})
+	if err != nil {
+		return "", err
+	}
+	if r.Target == "" {
+		return "", errs.Invalid.Err()
+	}
+	in.mu.Lock()
+	if c.holds(in, server.Read) { // a link's target never changes
+		in.target = r.Target
+	}
+	in.mu.Unlock()
+	return r.Target, nil
+}

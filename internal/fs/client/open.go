@@ -1,0 +1,294 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"syscall"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+const accMode = syscall.O_ACCMODE
+
+// Open opens a file; for writing, under a write lease from the start.
+func (c *Client) Open(ctx context.Context, who fusefs.Caller, ino ids.Inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	return c.open(ctx, who, c.inode(ino), flags, killPriv)
+}
+
+func (c *Client) open(ctx context.Context, who fusefs.Caller, in *inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
+	c.undelivered(ctx)
+	in.mu.Lock()
+	for in.closing != nil {
+		done := in.closing
+		in.mu.Unlock()
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return fusefs.Opened{}, gaveUp(ctx, "the leader does not answer")
+		}
+		in.mu.Lock()
+	}
+	if in.dead { // another program has removed it since it was found
+		in.mu.Unlock()
+		return fusefs.Opened{}, errs.NotFound.Err()
+	}
+	in.opens++ // before a lease is had: a recall on the way must hear of it
+	in.mu.Unlock()
+	writes, cut := flags&accMode != syscall.O_RDONLY, flags&syscall.O_TRUNC != 0
+	n := need{mode: server.Read, open: true, once: true}
+	if writes || cut {
+		n = need{mode: server.Write, open: true}
+	}
+	_, err := c.ensure(ctx, in, n, func() {
+		if writes {
+			in.hold.OpenWriter()
+		}
+	})
+	if err == nil && cut {
+		err = c.alter(ctx, in, need{strip: true}, func(p *journal.Pending, done *change) error {
+			if in.there(ctx) {
+				return nil
+			}
+			if killPriv {
+				in.killPriv(p, who)
+			}
+			in.cutTo(p, done, 0, now())
+			return nil
+		})
+		if err == nil {
+			in.done()
+		} else if writes {
+			in.mu.Lock()
+			in.hold.CloseWriter()
+			in.mu.Unlock()
+		}
+	}
+	if err != nil {
+		c.closeInode(in, false, nil)
+		return fusefs.Opened{}, err
+	}
+	in.mu.Lock()
+	paged := in.hold.Paged()
+	in.mu.Unlock()
+	if paged && flags&accMode != syscall.O_WRONLY && c.accessed(in, flags) { // no read of these pages will be seen
+		if err := c.empty(in, -1, 0); err != nil {
+			c.cfg.Log.Warn("the kernel may tell an old access time", "inode", uint64(in.ino), "err", err)
+		}
+	}
+	return c.newHandle(ctx, who.Pid, in, flags, 0), nil
+}
+
+// newHandle makes a handle; kind is 0, or handleDir.
+func (c *Client) newHandle(ctx context.Context, opener uint32, in *inode, flags uint32, kind uint64) fusefs.Opened {
+	request, _ := fusefs.Request(ctx)
+	past := direct(flags)
+	if kind == 0 {
+		in.mu.Lock()
+		switch {
+		case flags&accMode == syscall.O_RDWR:
+			in.hold.SetMapped(true)
+		case flags&accMode == syscall.O_RDONLY:
+			k := c.kernel.Load()
+			past = in.appended != 0 && clock.Now().Sub(in.appended) < appendedFor && k != nil && (*k).MapsDirect()
+		}
+		if past && flags&syscall.O_APPEND != 0 {
+			in.appended = clock.Now()
+		}
+		in.mu.Unlock()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.nextFh++
+	c.handles[c.nextFh] = &handle{in: in, flags: flags, slot: c.cfg.Memory.Take(slotHandle, c.nextFh, uint64(in.ino), uint64(flags)|kind, request, 0, 0, uint64(opener))}
+	return fusefs.Opened{Handle: c.nextFh, Direct: past, KeepCache: true}
+}
+
+// appendedFor is how long after an append to a file its readers here bypass the kernel's
+// pages. One that has got the page with the end in it, and does not run before the kernel
+// hears of a new end, would read zeros up to that.
+const appendedFor = 10 * time.Minute
+
+// direct reports whether writes through a handle with these flags bypass the
+// kernel's pages. Appends go by the file's real end, not the kernel's idea of it.
+// And a write through a page that the kernel has is seen there before it is sent
+// to us: a program here would read what is not done yet, and may come after the
+// write of another node. What is also read by its descriptor, or mapped, needs
+// pages.
+func direct(flags uint32) bool {
+	return flags&accMode == syscall.O_WRONLY || flags&syscall.O_APPEND != 0 && flags&accMode != syscall.O_RDONLY
+}
+
+// openLost opens what does not exist any more: all that is done with it fails.
+func (c *Client) openLost(ctx context.Context, in *inode, flags uint32) fusefs.Opened {
+	in.mu.Lock()
+	in.opens++
+	if flags&accMode != syscall.O_RDONLY {
+		in.hold.OpenWriter()
+	}
+	in.mu.Unlock()
+	o := c.newHandle(ctx, fusefs.Thread(ctx), in, flags, 0)
+	c.handle(o.Handle).lose()
+	return o
+}
+
+func (c *Client) handle(fh uint64) *handle {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.handles[fh]
+}
+
+// check returns an error if a change made through the handle was dropped.
+func (h *handle) check() error {
+	if h == nil {
+		return nil
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.lost {
+		return lostErr()
+	}
+	return nil
+}
+
+// closeInode counts an open file down and tells the leader of the last one. What is
+// known of the handle in slot, if there was one, lasts until that is done.
+func (c *Client) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
+	in.mu.Lock()
+	in.opens--
+	if writer {
+		in.hold.CloseWriter()
+	}
+	if in.opens == 0 {
+		in.hold.SetMapped(false)
+	}
+	if in.opens > 0 || !in.noted {
+		in.mu.Unlock()
+		c.cfg.Memory.Free(slot)
+		return
+	}
+	in.noted = false
+	epoch := c.epoch()
+	if in.hold.Epoch() != 0 && in.hold.Epoch() != epoch {
+		in.mu.Unlock() // the session in which it was noted is over
+		c.cfg.Memory.Free(slot)
+		return
+	}
+	done, at := make(chan struct{}), clock.Now()
+	in.closing = done
+	in.mu.Unlock()
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), opLimit)
+		defer cancel()
+		// What is pending on it must not come after its end.
+		err := c.ship(ctx)
+		if c.epoch() == epoch {
+			_, _, aerr := ask[server.Empty](c, ctx, server.MethodClosed, func(k server.Caller) any {
+				return server.ClosedRequest{Caller: k, Inos: []ids.Inode{in.ino}, Acked: c.acked(), At: at}
+			})
+			err = aerr
+		}
+		if err != nil {
+			c.cfg.Log.Warn("the leader was not told of a close", "inode", uint64(in.ino), "err", err)
+		}
+		c.cfg.Memory.Free(slot)
+		in.mu.Lock()
+		in.closing = nil
+		in.mu.Unlock()
+		close(done)
+	}()
+}
+
+// Release ends a handle.
+func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
+	c.mu.Lock()
+	h := c.handles[fh]
+	delete(c.handles, fh)
+	c.mu.Unlock()
+	if h == nil {
+		return
+	}
+	var locks []*fusefs.Slot
+	if flocked {
+		locks = append(locks, c.cfg.Memory.Take(slotLock, uint64(h.in.ino), uint64(meta.LockFlock), owner))
+	}
+	h.close() // from here on the next process does not look at another request for it
+	h.in.mu.Lock()
+	for o, l := range h.in.owners { // the open file's own
+		if l.fh == fh {
+			locks = append(locks, l.slot)
+			delete(h.in.owners, o)
+		}
+	}
+	if len(locks) > 0 {
+		h.in.unlocks++
+		go c.endLocks(h.in, locks)
+	}
+	h.in.changed()
+	h.in.mu.Unlock()
+	c.closeInode(h.in, h.writes(), h.slot)
+}
+
+// Flush is close: it reports what was lost, and ends the process's locks.
+func (c *Client) Flush(ctx context.Context, ino ids.Inode, fh, owner uint64) error {
+	h := c.handle(fh)
+	if h != nil {
+		h.in.mu.Lock()
+		h.flushed = clock.Now()
+		l, locked := h.in.owners[owner]
+		delete(h.in.owners, owner)
+		h.in.mu.Unlock()
+		if locked {
+			c.unlockAll(h.in, meta.LockPosix, owner)
+			c.cfg.Memory.Free(l.slot)
+		}
+	}
+	return h.check()
+}
+
+// Fsync makes everything this node did so far durable.
+func (c *Client) Fsync(ctx context.Context, ino ids.Inode, fh uint64, _ bool) error {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	in, h := c.inode(ino), c.handle(fh)
+	if err := cmp.Or(in.told(), h.check()); err != nil {
+		return err
+	}
+	return cmp.Or(c.ship(ctx), in.told(), h.check()) // all are asked, and one error is told
+}
+
+// FsyncDir is Fsync: names may be pending, and so may what they lead to.
+func (c *Client) FsyncDir(ctx context.Context, ino ids.Inode, fh uint64, _ bool) error {
+	return c.Fsync(ctx, ino, 0, false)
+}
+
+// Read reads content under a lease.
+func (c *Client) Read(ctx context.Context, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	in, h := c.inode(ino), c.handle(fh)
+	if err := h.check(); err != nil {
+		return 0, err
+	}
+	to := off + uint64(len(buf)) // through a handle without pages too: a mapping of it has them
+	var counted, end bool
+	_, err := c.ensure(ctx, in, need{mode: server.Read, content: true, read: to}, func() { counted, end = true, in.atEnd(to) })
+	if counted {
+		defer c.useUntilReplied(in, end)
+	}
+	if err != nil {
+		return 0, err
+	}
+	if h != nil {
+		c.accessed(in, h.flags)
+	}
+	return c.readAt(ctx, in, off, buf)
+}

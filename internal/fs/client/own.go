@@ -1,0 +1,619 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// A node that has leases for writing on a directory, and on what the names concerned lead to,
+// changes these names by itself: in its cache, at once. What it did waits in a list, in order,
+// and is shipped with all that is pending of files, in one log record. None of these leases is
+// given up before, so nobody else can see or change the state between.
+//
+// What a node cannot do so the leader does (names.go): changes in directories that several
+// nodes are changing, and the rare kinds.
+
+const (
+	// ownTries is how often leases are asked for that others take away meanwhile, before
+	// the leader is asked to do it.
+	ownTries = 4
+	// reserveNumbers is how many numbers of inodes are reserved at a time. The next ones are asked
+	// for when half of them are used.
+	reserveNumbers = 1 << 12
+	// busyFor is how long no lease is asked for on a directory that several nodes were changing.
+	busyFor = 100 * time.Millisecond
+	// turnFor is how long a node that changes names in a directory keeps it at least, when others want
+	// it: they take turns then, and each makes many changes in its own.
+	turnFor = 25 * time.Millisecond
+	// listPer: a directory is listed whole when it has not more than so many entries for each
+	// name that was asked for.
+	listPer = 256
+)
+
+// ownOp is an operation that was done here.
+type ownOp struct {
+	meta.Op
+	ins []*inode // that it concerns
+}
+
+// cost is an upper bound for what it takes in a log record.
+func (o *ownOp) cost() int { return journal.Cost(&o.Op) }
+
+// place is a name in a directory.
+type place struct {
+	dir  *inode
+	name string
+	in   *inode // what it leads to; nil: nothing
+}
+
+// lead gets a lease for writing on an inode whose names change. It returns false if there is
+// none to be had, or it cannot be used so.
+func (c *Client) lead(ctx context.Context, in *inode) bool {
+	in.mu.Lock()
+	busy := clock.Now().Before(in.busy)
+	in.mu.Unlock()
+	if busy {
+		return false
+	}
+	_, err := c.ensure(ctx, in, need{mode: server.Write, names: true}, nil)
+	if errs.Has(err, errs.Busy) {
+		in.mu.Lock()
+		in.busy = clock.Now().Add(busyFor)
+		in.mu.Unlock()
+	}
+	return err == nil
+}
+
+// doOwn does an operation here if it may; else the leader has to. at are the names that it
+// reads or changes, file is what it concerns besides, and child what it creates, if not nil.
+// check refuses it, or leaves it to the leader; do changes what is cached. Both are called with
+// all inodes locked.
+func (c *Client) doOwn(ctx context.Context, op *meta.Op, at []*place, file, child *inode, check func() (leader bool, err error), do func()) (done bool, err error) {
+	if note, _ := fusefs.Noted(ctx); note != 0 && note != noteChange { // the leader was asked, and may have done it
+		return false, nil
+	}
+	for range ownTries {
+		for c.full() {
+			if err := c.ship(ctx); err != nil {
+				return false, err
+			}
+		}
+		var ins []*inode
+		for _, p := range at {
+			if !c.lead(ctx, p.dir) || !c.find(ctx, p) || p.in != nil && !c.lead(ctx, p.in) {
+				return false, nil
+			}
+			ins = append(ins, p.dir)
+			if p.in != nil {
+				ins = append(ins, p.in)
+			}
+		}
+		if file != nil {
+			if !c.lead(ctx, file) {
+				return false, nil
+			}
+			ins = append(ins, file)
+		}
+		if child != nil && !c.reserve(ctx) {
+			return false, nil
+		}
+		slices.SortFunc(ins, func(a, b *inode) int { return cmp.Compare(a.ino, b.ino) })
+		ins = slices.Compact(ins)
+		if done, leader, err := c.turn(ctx, op, at, ins, child, check, do); done || leader || err != nil {
+			if done {
+				c.changedHere(ctx, ins)
+				c.recountOwn(ctx, op)
+			}
+			return done, err
+		}
+	}
+	return false, nil
+}
+
+// turn does an operation if all leases and names are still as they were.
+func (c *Client) turn(ctx context.Context, op *meta.Op, at []*place, ins []*inode, child *inode, check func() (bool, error), do func()) (done, leader bool, err error) {
+	c.cut.RLock()
+	defer c.cut.RUnlock()
+	for _, in := range ins {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+	}
+	if slices.ContainsFunc(ins, func(in *inode) bool { return !c.mayOwn(in) }) {
+		return false, false, nil
+	}
+	op.Time = now()
+	for _, p := range at {
+		d := p.dir
+		e, known := d.entries[p.name]
+		switch {
+		case !d.isDir() || d.attr.Volume != 0:
+			return false, true, nil
+		case d.attr.Nlink == 0:
+			return false, false, errs.NotFound.Err()
+		case !known && !d.complete || p.in == nil && e.ino != 0 || p.in != nil && p.in.ino != e.ino:
+			return false, false, nil
+		case d.entries == nil:
+			d.entries = map[string]dentry{}
+		}
+	}
+	if leader, err := check(); leader || err != nil {
+		return false, leader, err
+	}
+	for _, in := range ins {
+		op.Time = max(op.Time, in.attr.Ctime+1) // all have the same then, here and in the volume
+	}
+	if child != nil {
+		child.mu.Lock()
+		defer child.mu.Unlock()
+		ins = append(ins, child)
+	}
+	if !c.note(ctx, op, ins, child) {
+		return false, false, nil // the numbers or the room have run out
+	}
+	do()
+	return true, false, nil
+}
+
+// mayOwn reports whether names of the inode, or in it, may be changed here now. The caller
+// holds in.mu.
+func (c *Client) mayOwn(in *inode) bool {
+	return c.holds(in, server.Write) && in.hold.MayName() && !in.dead
+}
+
+// note puts an operation into the list. It returns false if others have filled the record meanwhile, or
+// there is no number for what it creates. The caller holds c.cut, shared, and the inodes' locks.
+func (c *Client) note(ctx context.Context, op *meta.Op, ins []*inode, child *inode) bool {
+	var b []byte
+	if c.cfg.Memory != nil {
+		b = wire.MustMarshal(op)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.record.Load() > maxRecord {
+		return false
+	}
+	if child != nil {
+		if len(c.numbers) == 0 {
+			return false
+		}
+		r := &c.numbers[0]
+		op.Ino = r.next
+		if r.next++; r.next == r.end {
+			c.numbers = c.numbers[1:]
+		}
+		child.ino = op.Ino
+		c.inodes[op.Ino] = child
+	}
+	if b != nil {
+		if e, at, mark := c.changes.Add(journal.NameHead + len(b)); e != nil {
+			journal.EncodeName(e, op.Ino, b)
+			fusefs.Note(ctx, noteChange, at, uint64(op.Ino))
+			mark()
+		}
+	}
+	o := ownOp{Op: *op, ins: ins}
+	c.names = append(c.names, o)
+	c.record.Add(int64(o.cost()))
+	for _, in := range ins {
+		in.unshipped++
+		if op.Kind != meta.OpSetLock {
+			in.since++
+			in.named = op.Time
+		}
+	}
+	switch {
+	case c.record.Load() > maxRecord/2:
+		c.hurry()
+	case len(c.names) == 1:
+		time.AfterFunc(shipNames, c.hurry)
+	}
+	return true
+}
+
+// hurry has what is pending shipped soon.
+func (c *Client) hurry() {
+	select {
+	case c.crowded <- struct{}{}:
+	default:
+	}
+}
+
+// numberRun is a range of numbers for new inodes.
+type numberRun struct{ next, end ids.Inode }
+
+// reserve sees to it that there are numbers for new inodes.
+func (c *Client) reserve(ctx context.Context) bool {
+	left := func() (n ids.Inode) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		for _, r := range c.numbers {
+			n += r.end - r.next
+		}
+		return n
+	}
+	switch n := left(); {
+	case n > reserveNumbers/2:
+		return true
+	case n > 0:
+		if c.reserving.CompareAndSwap(false, true) {
+			go func() {
+				ctx, cancel := limit(context.Background())
+				defer cancel()
+				c.getNumbers(ctx)
+				c.reserving.Store(false)
+			}()
+		}
+		return true
+	}
+	return c.getNumbers(ctx) || left() > 0
+}
+
+func (c *Client) getNumbers(ctx context.Context) bool {
+	s, err := c.valid(ctx)
+	if err != nil {
+		return false
+	}
+	c.numbering.Lock() // what is reserved first is used first
+	defer c.numbering.Unlock()
+	r, _, _, err := c.apply(ctx, s, []meta.Op{{Kind: meta.OpReserve, Len: reserveNumbers}}, terms{})
+	if err != nil || r.Results[0].Err != 0 {
+		c.cfg.Log.Warn("no numbers for new inodes", "err", err)
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sess.id != s.id {
+		return false
+	}
+	first := r.Results[0].Ino
+	c.numbers = append(c.numbers, numberRun{first, first + reserveNumbers})
+	return true
+}
+
+// find learns what a name leads to. It returns false if that cannot be known here.
+func (c *Client) find(ctx context.Context, p *place) bool {
+	for range ownTries {
+		p.dir.mu.Lock()
+		e, known := p.dir.entries[p.name]
+		known = (known || p.dir.complete) && c.holds(p.dir, server.Read)
+		p.dir.mu.Unlock()
+		if known {
+			if p.in = nil; e.ino != 0 {
+				p.in = c.inode(e.ino)
+			}
+			return true
+		}
+		e2, err := c.lookup(ctx, p.dir, p.name)
+		if err == nil {
+			c.Forget(e2.Attr.Ino, 1)
+		} else if !errs.Has(err, errs.NotFound) {
+			return false
+		}
+	}
+	return false
+}
+
+// entriesChanged notes that a directory has so many entries more, and so many subdirectories.
+func (d *inode) entriesChanged(t int64, entries, dirs int) {
+	if d.attr.Ctime != t { // once for each operation
+		d.attr.Changed(t)
+	}
+	d.attr.Mtime = d.attr.Ctime
+	d.attr.Size += uint64(entries)
+	d.attr.Nlink += uint32(dirs)
+}
+
+// unnamed notes that an inode has lost a name.
+func (in *inode) unnamed(t int64) {
+	in.attr.Changed(t)
+	if in.attr.Nlink--; in.isDir() {
+		in.attr.Nlink = 0
+	}
+}
+
+// subdirs is how many subdirectories an inode counts for where it is.
+func (in *inode) subdirs() int {
+	if in.isDir() {
+		return 1
+	}
+	return 0
+}
+
+// createOwn is create for what this node can do by itself.
+func (c *Client) createOwn(ctx context.Context, op meta.Op, open bool) (in *inode, unpin func(), a meta.Attr, done bool, err error) {
+	if op.Volume != 0 || op.Flags != 0 {
+		return nil, nil, a, false, nil
+	}
+	p := &place{dir: c.inode(op.Parent), name: op.Name}
+	d := p.dir
+	if !c.lead(ctx, d) {
+		return nil, nil, a, false, nil
+	}
+	d.mu.Lock()
+	known := d.xattrs != nil
+	d.mu.Unlock()
+	if !known { // it may have a default access list
+		if _, _, err := c.attributes(ctx, op.Parent); err != nil {
+			return nil, nil, a, false, nil
+		}
+	}
+	child := &inode{used: clock.Now(), pins: 1}
+	done, err = c.doOwn(ctx, &op, []*place{p}, nil, child, func() (bool, error) {
+		if d.xattrs == nil || d.xattrs[meta.DefaultList] != nil {
+			return true, nil
+		}
+		if p.in != nil {
+			return false, errs.E(errs.Exists, "create", op.Name, "it exists")
+		}
+		_, err := op.Made(&d.attr)
+		if errs.Has(err, errs.TooLarge) {
+			err = errs.TooManyLinks.Err()
+		}
+		return false, err
+	}, func() {
+		a, _ = op.Made(&d.attr) // now with its number and time
+		if a.Ino = op.Ino; a.Mode&syscall.S_IFMT != syscall.S_IFLNK {
+			a.Mode &^= op.Umask & 0o777
+		}
+		child.attr, child.alone = a, child.used
+		child.hold.Made(d.hold.Epoch())
+		child.loaded, child.target, child.xattrs = true, op.Target, noXattrs
+		child.entries, child.complete = nil, child.isDir()
+		child.parent, child.name = op.Parent, op.Name
+		d.entriesChanged(op.Time, 1, child.subdirs())
+		d.entries[op.Name] = dentry{op.Ino, a.Mode & syscall.S_IFMT}
+		c.named(child)
+		if open {
+			child.opens++
+		}
+	})
+	return child, func() {
+		c.mu.Lock()
+		child.pins--
+		c.mu.Unlock()
+	}, a, done, err
+}
+
+// removeOwn is remove for what this node can do by itself.
+func (c *Client) removeOwn(ctx context.Context, op meta.Op, judged *server.Judged) (done bool, err error) {
+	p := &place{dir: c.inode(op.Parent), name: op.Name}
+	return c.doOwn(ctx, &op, []*place{p}, nil, nil, func() (bool, error) {
+		switch dir := op.Kind == meta.OpRmdir; {
+		case judged != nil && (p.in == nil || judged.Ino != p.in.ino):
+			return false, errs.Stale.Err()
+		case p.in == nil:
+			return false, errs.NotFound.Err()
+		case dir && !p.in.isDir():
+			return false, errs.NotDir.Err()
+		case !dir && p.in.isDir():
+			return false, errs.IsDir.Err()
+		case p.in.attr.Volume != op.Volume || op.Volume != 0:
+			return true, nil
+		case dir && p.in.attr.Size > 0:
+			return false, errs.NotEmpty.Err()
+		}
+		op.Ino = p.in.ino
+		return false, nil
+	}, func() {
+		p.dir.entriesChanged(op.Time, -1, -p.in.subdirs())
+		p.dir.lacks(op.Name)
+		p.in.unnamed(op.Time)
+	})
+}
+
+// renameOwn is Rename for what this node can do by itself.
+func (c *Client) renameOwn(ctx context.Context, op meta.Op, judged *server.Judged) (done bool, err error) {
+	if op.Flags&^meta.RenameNoReplace != 0 {
+		return false, nil
+	}
+	from, to := &place{dir: c.inode(op.Parent), name: op.Name}, &place{dir: c.inode(op.ToParent), name: op.ToName}
+	return c.doOwn(ctx, &op, []*place{from, to}, nil, nil, func() (bool, error) {
+		in, old := from.in, to.in
+		switch {
+		case judged != nil && (in == nil || judged.Ino != in.ino || old == nil && judged.ToIno != 0 || old != nil && judged.ToIno != old.ino):
+			return false, errs.Stale.Err()
+		case in == nil:
+			return false, errs.NotFound.Err()
+		case in == old || in.isDir() && from.dir != to.dir: // nothing to do; or it may lie below itself
+			return true, nil
+		case old != nil && op.Flags&meta.RenameNoReplace != 0:
+			return false, errs.Exists.Err()
+		case old == nil:
+		case in.isDir() && !old.isDir():
+			return false, errs.NotDir.Err()
+		case !in.isDir() && old.isDir():
+			return false, errs.IsDir.Err()
+		case old.attr.Volume != 0:
+			return true, nil
+		case old.isDir() && old.attr.Size > 0:
+			return false, errs.NotEmpty.Err()
+		}
+		if op.Ino, op.ToIno = in.ino, 0; old != nil {
+			op.ToIno = old.ino
+		}
+		return false, nil
+	}, func() {
+		in, old := from.in, to.in
+		from.dir.entriesChanged(op.Time, -1, 0)
+		to.dir.entriesChanged(op.Time, 1, 0)
+		if old != nil {
+			to.dir.entriesChanged(op.Time, -1, -old.subdirs())
+			old.unnamed(op.Time)
+		}
+		from.dir.moved(op.Name, to.dir, op.ToName, clock.Now())
+		from.dir.lacks(op.Name)
+		to.dir.entries[op.ToName] = dentry{in.ino, in.attr.Mode & syscall.S_IFMT}
+		in.attr.Changed(op.Time)
+		in.parent, in.name = op.ToParent, op.ToName
+	})
+}
+
+// linkOwn is Link for what this node can do by itself. It counts a lookup.
+func (c *Client) linkOwn(ctx context.Context, op meta.Op, in *inode) (a meta.Attr, done bool, err error) {
+	p := &place{dir: c.inode(op.Parent), name: op.Name}
+	done, err = c.doOwn(ctx, &op, []*place{p}, in, nil, func() (bool, error) {
+		if p.in != nil {
+			return false, errs.Exists.Err()
+		}
+		return in.isDir() || in.attr.Nlink == 0 || in.attr.Nlink >= meta.MaxLink, nil
+	}, func() {
+		p.dir.entriesChanged(op.Time, 1, 0)
+		p.dir.entries[op.Name] = dentry{in.ino, in.attr.Mode & syscall.S_IFMT}
+		in.attr.Changed(op.Time)
+		in.attr.Nlink++
+		c.named(in)
+		a = in.attr
+	})
+	return a, done, err
+}
+
+// setDirOwn changes a directory's attributes if this node can do so by itself.
+func (c *Client) setDirOwn(ctx context.Context, op meta.Op, d *inode) (a meta.Attr, done bool, err error) {
+	done, err = c.doOwn(ctx, &op, nil, d, nil, func() (bool, error) { return false, nil }, func() {
+		a := &d.attr
+		a.Changed(op.Time)
+		if op.Mask&meta.SetMode != 0 {
+			a.Mode = a.Mode&syscall.S_IFMT | op.Mode&0o7777
+		}
+		if op.Mask&meta.SetUid != 0 {
+			a.Uid = op.Uid
+		}
+		if op.Mask&meta.SetGid != 0 {
+			a.Gid = op.Gid
+		}
+		if op.Mask&meta.SetAtime != 0 {
+			a.Atime = op.Atime
+		}
+		if op.Mask&meta.SetMtime != 0 {
+			a.Mtime = op.Mtime
+		}
+	})
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.attr, done, err
+}
+
+// wasOwn reports whether an earlier process has done what the request of ctx asks for by itself.
+func (c *Client) wasOwn(ctx context.Context) (bool, error) {
+	note, _ := fusefs.Noted(ctx)
+	if note == noteLost {
+		return false, unsureErr()
+	}
+	if note != noteChange {
+		return false, nil
+	}
+	if _, err := c.valid(ctx); err != nil {
+		return false, err
+	}
+	if c.epoch() != 0 { // that session is over: it may have been shipped before
+		return false, unsureErr()
+	}
+	return true, nil
+}
+
+// alone is directories in which this node changes no names by itself: the leader is to.
+type alone struct {
+	c    *Client
+	dirs []*inode
+	kept bool // with their leases for writing
+}
+
+// alone begins that. What this node did there is shipped first. The leases are kept if the
+// kernel goes by names in one of the directories: who asks has them locked, and the names
+// cannot be expired. Then nothing may wait for another node, which may be waiting for these.
+func (c *Client) alone(ctx context.Context, dirs []*inode, keep bool) (*alone, error) {
+	dirs = slices.Clone(dirs)
+	slices.SortFunc(dirs, func(a, b *inode) int { return cmp.Compare(a.ino, b.ino) })
+	a := &alone{c: c, dirs: slices.Compact(dirs)}
+	keep = keep && slices.ContainsFunc(a.dirs, func(d *inode) bool {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return d.promised.hold()
+	})
+	for _, d := range a.dirs {
+		keep = keep && c.lead(ctx, d)
+	}
+	for _, d := range a.dirs {
+		d.mu.Lock()
+		d.hold.Shut()
+		keep = keep && c.holds(d, server.Write) && !d.hold.Revoking()
+	}
+	for _, d := range a.dirs {
+		if a.kept = keep; keep {
+			d.hold.Keep()
+		}
+		d.mu.Unlock()
+	}
+	var err error
+	if !keep {
+		err = a.expire(ctx)
+	}
+	for _, d := range a.dirs {
+		d.mu.Lock()
+		for d.unshipped > 0 && err == nil {
+			d.mu.Unlock()
+			err = c.ship(ctx)
+			d.mu.Lock()
+		}
+		d.mu.Unlock()
+	}
+	if err != nil {
+		a.end()
+	}
+	return a, err
+}
+
+// expire has the kernel ask for all names there again, and waits for those who keep a lease.
+func (a *alone) expire(ctx context.Context) (err error) {
+	for _, d := range a.dirs {
+		d.mu.Lock()
+		for d.hold.Kept() && err == nil {
+			err = d.wait(ctx)
+		}
+		if err == nil {
+			err = a.c.expire(ctx, d)
+		}
+		d.mu.Unlock()
+	}
+	return err
+}
+
+// giveWay goes on without the leases.
+func (a *alone) giveWay(ctx context.Context) error {
+	a.release()
+	return a.expire(ctx)
+}
+
+func (a *alone) release() {
+	for _, d := range a.dirs {
+		d.mu.Lock()
+		if a.kept {
+			d.hold.Unkeep()
+		}
+		d.changed()
+		d.mu.Unlock()
+	}
+	a.kept = false
+}
+
+func (a *alone) end() {
+	a.release()
+	for _, d := range a.dirs {
+		d.mu.Lock()
+		d.hold.Reopen()
+		d.changed()
+		d.mu.Unlock()
+	}
+}

@@ -1,0 +1,124 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// TestPatience: time in which this process stood still does not count.
+func TestPatience(t *testing.T) {
+	ctx, stop := patient(t.Context(), ranTick/10)
+	defer stop()
+	select {
+	case <-ctx.Done():
+	case <-time.After(20 * ranTick):
+		t.Fatal("it does not end")
+	}
+	if context.Cause(ctx) != context.DeadlineExceeded || !errs.Has(gaveUp(ctx, "x"), errs.Timeout) {
+		t.Errorf("it ended by %v", context.Cause(ctx))
+	}
+	ctx, stop = patient(t.Context(), time.Hour)
+	stop()
+	if !errors.Is(context.Cause(ctx), context.Canceled) {
+		t.Errorf("stopped, it ended by %v", context.Cause(ctx))
+	}
+	if p := ctx.(*patience); p.timer != nil {
+		t.Error("it counts though it was stopped")
+	}
+	caller, gone := context.WithCancel(t.Context())
+	limited, stop := limit(caller)
+	defer stop()
+	calm, stop := steady(caller)
+	defer stop()
+	if limited.(*patience).timer != nil || calm.(*patience).timer != nil {
+		t.Error("it counts before anybody waits")
+	}
+	child, stop := context.WithCancel(limited)
+	defer stop()
+	gone()
+	if child.Err() == nil || calm.Err() != nil || calm.Value(callerKey{}) != caller {
+		t.Errorf("the caller is gone: limited %v, steady %v", child.Err(), calm.Err())
+	}
+	if did, _ := ran(time.Now().Add(-time.Hour)); did != 2*ranTick {
+		t.Errorf("an hour's pause counts as %v", did)
+	}
+}
+
+// TestLookingIsNotWaiting: when a session has been missed for long, who only looks hears so at
+// once, the root of the mount is what it was, and so is its space; who changes something waits.
+func TestLookingIsNotWaiting(t *testing.T) {
+	t.Parallel()
+	w := newWoods(t)
+	tree := w.tree(2)
+	space, err := tree.StatFS(w.ctx, 1)
+	w.ok(err)
+	d, err := tree.Mkdir(w.ctx, who, ids.RootInode, "d", 0o755)
+	w.ok(err)
+	root, err := tree.GetAttr(w.ctx, ids.RootInode)
+	w.ok(err)
+
+	w.hub.cut.Store(1)
+	w.until(func() bool { return !tree.Ready() && tree.root.parted.Load() != 0 })
+	tree.root.missed.Store(int64(opLimit))
+	made := make(chan error, 1)
+	go func() {
+		_, err := tree.Mkdir(w.ctx, who, ids.RootInode, "e", 0o755)
+		made <- err
+	}()
+	ctx, cancel := context.WithTimeout(w.ctx, opLimit/2)
+	defer cancel()
+	_, err = tree.GetAttr(ctx, d.Attr.Ino)
+	w.refused(err, errs.Timeout)
+	_, err = tree.Lookup(ctx, who, ids.RootInode, "d")
+	w.refused(err, errs.Timeout)
+	o, err := tree.OpenDir(ctx, who, ids.RootInode, 0)
+	w.ok(err) // it is the listing that asks
+	err = tree.ReadDir(ctx, ids.RootInode, o.Handle, 0, false, func(meta.Dirent, uint64, *fusefs.Entry) bool { return true })
+	w.refused(err, errs.Timeout)
+	_, err = tree.GetXattr(ctx, who, ids.RootInode, meta.AccessList)
+	w.refused(err, errs.NotSupported)
+	if e, err := tree.GetAttr(ctx, ids.RootInode); err != nil || e.Attr != root.Attr || e.Until != 0 {
+		t.Errorf("the root is %+v, %v; it was %+v", e, err, root)
+	}
+	if s, err := tree.StatFS(ctx, 1); err != nil || s != space {
+		t.Errorf("the space is %+v, %v; it was %+v", s, err, space)
+	}
+	if ctx.Err() != nil {
+		t.Error("who only looks waits")
+	}
+	select {
+	case err := <-made:
+		t.Errorf("who changes something does not wait: %v", err)
+	default:
+	}
+	w.hub.cut.Store(0)
+	w.ok(<-made)
+	w.until(func() bool { return tree.root.missed.Load() == 0 })
+}
+
+// The disks get so slow that what is pending takes longer than an operation may. No program gets an error.
+func TestSlowDisksAreWaitedFor(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	const rate = 2 << 20
+	c := w.client(1)
+	c.cfg.Blocks = &line{blocks: w.b, rate: rate}
+	ino, fh := w.file(c, "f")
+	c.most.Store(maxDirty) // as measured before
+	w.write(c, ino, fh, 0, make([]byte, (opLimit/time.Second+2)*rate))
+	c.hurry()
+	w.until(func() bool { return len(c.ships) == 1 })
+	w.ok(c.Fsync(w.ctx, ino, fh, false))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sweeps != 0 {
+		t.Errorf("%d sweeps have counted, and may drop an inode that a waiting operation has", c.sweeps)
+	}
+}

@@ -1,0 +1,101 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// errQuota is the error of a change that would take a volume beyond its quota.
+var errQuota = errs.E(errs.NoSpace, "write", "", "the volume's quota is used up")
+
+// errHoles says that a change fits into the quota only if it overwrites data, and the file's extents are not known.
+var errHoles = errs.E(errs.NoSpace, "write", "", "the volume's quota is used up, and the file may have a hole here")
+
+// mayGrow refuses new content that the volume has no room for: errQuota. What is only written over may
+// always be. p is what is pending of the file. The caller holds in.mu.
+func (c *Client) mayGrow(in *inode, p *journal.Pending, off, n uint64) error {
+	if c.cfg.Quota == nil {
+		return nil
+	}
+	more := min(n, off+n-min(off+n, in.attr.Size))
+	holes := in.attr.Alloc+uint64(p.Bytes()) < in.attr.Size
+	if holes { // perhaps here
+		more = n
+	}
+	if more == 0 {
+		return nil
+	}
+	quota, used := c.cfg.Quota()
+	used += uint64(c.dirty.Load()) // what is pending may be new, or not
+	if quota == 0 || used+more <= quota {
+		return nil
+	}
+	if holes && off < in.attr.Size {
+		if !in.loaded {
+			return errHoles
+		}
+		if more = n - in.committed(p, off, off+n); more == 0 || used+more <= quota {
+			return nil
+		}
+	}
+	return errQuota
+}
+
+// committed returns how many bytes of [off, end) are committed data that no pending truncation removes.
+func (in *inode) committed(p *journal.Pending, off, end uint64) (n uint64) {
+	if end = min(end, p.Cut); in.shipping != nil {
+		end = min(end, in.shipping.Cut)
+	}
+	for i := in.base.From(off); off < end && i < len(in.base) && in.base[i].Off < end; i++ {
+		n += uint64(in.base[i].Part(off, end).Len)
+	}
+	return n
+}
+
+// removedWithin is how long a write waits at a full quota or disk for the room of files that were just removed: their
+// names have to be shipped, the kernel to forget them, and this node's replica to hear of it.
+const removedWithin = time.Second
+
+// withinQuota carries out a change. If it is refused for want of quota that is judged again when nothing is pending.
+func (c *Client) withinQuota(ctx context.Context, in *inode, attempt func() error) error {
+	change := func() error {
+		for {
+			if err := attempt(); err != errHoles {
+				return err
+			}
+			if _, err := c.ensure(ctx, in, need{mode: server.Write, content: true}, nil); err != nil {
+				return err
+			}
+			err := c.load(ctx, in)
+			if err == nil {
+				in.mu.Unlock()
+			}
+			if in.done(); err != nil {
+				return err
+			}
+		}
+	}
+	err := change()
+	for began := time.Now(); err == errQuota && time.Since(began) < removedWithin && ctx.Err() == nil; err = change() {
+		if err := c.ship(ctx); err != nil {
+			return err
+		}
+		pause(ctx, removedWithin/20)
+	}
+	return err
+}
+
+// quotaOf returns the quota of the volume that an inode is in, and what is left of it.
+func (t *Tree) quotaOf(ino ids.Inode) (quota, left uint64) {
+	c := t.at(ino)
+	if c == nil || c.cfg.Quota == nil {
+		return 0, 0
+	}
+	quota, used := c.cfg.Quota()
+	return quota, quota - min(quota, used)
+}

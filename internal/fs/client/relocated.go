@@ -1,0 +1,102 @@
+package client
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// Compaction changes where a file's bytes are without recalling a lease, so cached extents may name blocks that
+// are about to be collected. The client replaces them when a renewal reports relocations, and a read that finds
+// its block gone replaces them at once.
+
+const (
+	// relocatedEvery is how often the client checks for relocations.
+	relocatedEvery = 2 * time.Second
+	// relocatedRest is how many times as long as it took to replace the extents the client waits afterwards,
+	// up to relocatedNap.
+	relocatedRest = 10
+	relocatedNap  = time.Minute
+	// relocatedFile and relocatedExtent bound the time that counts as such work, for a file and for each of its
+	// extents. The remainder was spent waiting for a leader, and resting for it would only keep old blocks longer.
+	relocatedFile   = 10 * time.Millisecond
+	relocatedExtent = 50 * time.Microsecond
+)
+
+// followRelocations keeps cached extents current until ctx ends.
+func (c *Client) followRelocations(ctx context.Context) {
+	var stale []*inode
+	for seen, rest := uint64(0), time.Duration(0); ctx.Err() == nil; {
+		pause(ctx, relocatedEvery+rest)
+		if n := c.relocations.Load(); n != seen {
+			c.mu.Lock()
+			seen, stale = n, slices.Collect(maps.Values(c.inodes))
+			c.mu.Unlock()
+		}
+		var worked time.Duration
+		stale = slices.DeleteFunc(stale, func(in *inode) bool {
+			in.mu.Lock()
+			defer in.mu.Unlock()
+			began := time.Now()
+			replaced := c.replaceExtents(ctx, in)
+			worked += min(time.Since(began), relocatedFile+time.Duration(len(in.base))*relocatedExtent)
+			return replaced
+		})
+		rest = min(relocatedRest*worked, relocatedNap)
+	}
+}
+
+// replaceExtents drops the extents of an idle file and fetches those of a file in use. It reports success.
+// The caller holds in.mu.
+func (c *Client) replaceExtents(ctx context.Context, in *inode) bool {
+	switch {
+	case in.loading: // it may have asked before the relocation
+		return false
+	case !namesBlocks(in.base):
+		return true
+	case in.idle():
+		in.base, in.loaded = nil, false
+		in.loads++
+		return true
+	}
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	fresh, err := c.fetchBase(ctx, in, c.epoch())
+	return fresh && err == nil
+}
+
+// reload is load that asks the leader again if the known extents name blocks. Other extents cannot
+// be stale, and the leader may not have heard of a new file yet.
+func (c *Client) reload(ctx context.Context, in *inode) error {
+	return c.loadUntil(ctx, in, func(fetched bool) bool { return fetched || in.loaded && !namesBlocks(in.base) })
+}
+
+func namesBlocks(base journal.Extents) bool {
+	return slices.ContainsFunc(base, func(e meta.Extent) bool { return e.Block != nil })
+}
+
+// namesBlock reports whether an extent within [off, end) names the block.
+func namesBlock(base journal.Extents, block ids.BlockName, off, end uint64) bool {
+	for i := base.From(off); i < len(base) && base[i].Off < end; i++ {
+		if base[i].Block != nil && *base[i].Block == block {
+			return true
+		}
+	}
+	return false
+}
+
+// relocated reports whether the file has stopped naming a block within [off, end). The caller is admitted.
+func (c *Client) relocated(ctx context.Context, in *inode, block ids.BlockName, off, end uint64) bool {
+	gone := func(base journal.Extents) bool { return !namesBlock(base, block, off, end) }
+	// Another read may have replaced the extents already.
+	if c.loadUntil(ctx, in, func(fetched bool) bool { return fetched || in.loaded && gone(in.base) }) != nil {
+		return false
+	}
+	defer in.mu.Unlock()
+	return gone(in.base)
+}

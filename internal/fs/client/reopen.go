@@ -1,0 +1,162 @@
+package client
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// errand is what a thread of this process wants of its own mount. No request waits for it, so unlike
+// fusefs's Refresh it may stand in line with the others.
+type errand struct {
+	// Reopen: a name in the root that leads to ino, for this thread only and until it is spent.
+	name  string
+	ino   ids.Inode
+	spent atomic.Bool
+
+	file atomic.Pointer[openFile] // identify: through which a lock was asked for
+}
+
+// errands are those under way.
+type errands struct {
+	n  atomic.Int32
+	by sync.Map // thread, as a request has it: *errand
+}
+
+// begin makes the caller's requests those of e until end is called.
+func (es *errands) begin(e *errand) (end func()) {
+	runtime.LockOSThread()
+	thread := uint32(unix.Gettid())
+	es.by.Store(thread, e)
+	es.n.Add(1)
+	return func() {
+		es.n.Add(-1)
+		es.by.Delete(thread)
+		runtime.UnlockOSThread()
+	}
+}
+
+// of returns the errand that a request comes of; nil if it is a program's.
+func (es *errands) of(ctx context.Context) *errand {
+	if es.n.Load() == 0 {
+		return nil
+	}
+	v, _ := es.by.Load(fusefs.Thread(ctx))
+	e, _ := v.(*errand)
+	return e
+}
+
+// Reopen opens a regular file by its number, through the tree's mount at the path mount, for a job that
+// arrives with it. It may have no name, if another node has it open; from now on it is kept for this one too.
+// To the kernel it is a file whose name was removed: /proc shows MOUNT/.unum-moved-RANDOM (deleted).
+// The result is for being opened anew by way of /proc: closing it ends no fcntl locks.
+func (t *Tree) Reopen(ctx context.Context, mount string, ino ids.Inode, write bool) (*os.File, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	subject := fmt.Sprintf("inode %d", ino)
+	if ino = numbered(ino); ino == 0 || ino >= ids.Synthetic {
+		return nil, errs.E(errs.Invalid, "open a removed file", subject, "it is no file of a volume")
+	}
+	f, err := on(t, ctx, ino, func(c *Client) (*os.File, error) {
+		in, unpin := c.pin(ino)
+		defer unpin()
+		epoch, release, err := c.keepOpen(ctx, in)
+		defer release()
+		if err != nil {
+			return nil, err
+		}
+		n, flags := need{mode: server.Read, once: true}, unix.O_RDONLY
+		if write {
+			n, flags = need{mode: server.Write}, unix.O_RDWR
+		}
+		if _, err := c.ensure(ctx, in, n, nil); err != nil { // now: the kernel has the root locked while it asks
+			return nil, err
+		}
+		f, err := t.openNameless(mount, ino, flags)
+		if err == nil && c.epoch() != epoch { // it was kept for a session that is over
+			f.Close()
+			return nil, lostErr()
+		}
+		return f, err
+	})
+	return f, errs.Wrap(err, "open a removed file", subject)
+}
+
+// keepOpen counts a file as open until release is called, which is due after an error too, and has the volume keep it
+// for the session of epoch.
+func (c *Client) keepOpen(ctx context.Context, in *inode) (epoch uint64, release func(), err error) {
+	in.mu.Lock()
+	for in.closing != nil { // the leader would take that close for the end of this
+		done := in.closing
+		in.mu.Unlock()
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return 0, func() {}, gaveUp(ctx, "the leader does not answer")
+		}
+		in.mu.Lock()
+	}
+	in.opens++
+	in.mu.Unlock()
+	_, s, err := ask[server.Empty](c, ctx, server.MethodKeep, func(k server.Caller) any { return server.InodeRequest{Caller: k, Ino: in.ino} })
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.renewEpoch(c.epoch())
+	in.noted = true // also if nobody heard the answer
+	if err == nil {
+		in.dead = false // this node may have removed its last name, while only the other had it open
+	}
+	return s.epoch, func() { c.closeInode(in, false, nil) }, err
+}
+
+// openNameless has the kernel open an inode by a name that is gone afterwards. A file handle would need none,
+// but /proc would show the file as "/", or by another of its names.
+func (t *Tree) openNameless(mount string, ino ids.Inode, flags int) (*os.File, error) {
+	e := errand{name: ".unum-moved-" + rand.Text(), ino: ino}
+	defer t.errands.begin(&e)()
+	again := func(f func() (int, error)) (fd int, err error) {
+		for err = unix.EINTR; err == unix.EINTR; {
+			fd, err = f()
+		}
+		return fd, err
+	}
+	root, err := again(func() (int, error) { return unix.Open(mount, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0) })
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(root)
+	fd, err := again(func() (int, error) { return unix.Openat(root, e.name, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0) })
+	if err != nil {
+		return nil, err
+	}
+	e.spent.Store(true) // the kernel asks again, and takes the name for removed
+	if _, err := again(func() (int, error) { return 0, unix.Fstatat(root, e.name, new(unix.Stat_t), unix.AT_SYMLINK_NOFOLLOW) }); err != unix.ENOENT {
+		unix.Close(fd)
+		return nil, errs.E(errs.IO, "", "", "the kernel keeps the name by which it was opened: %v", err)
+	}
+	return os.NewFile(uintptr(fd), filepath.Join(mount, e.name)), nil
+}
+
+// lookupNameless resolves the name of an errand. It is not promised, so the kernel asks for whoever else uses it.
+func (t *Tree) lookupNameless(ctx context.Context, e *errand) (fusefs.Entry, error) {
+	if e.spent.Load() {
+		return fusefs.Entry{}, errs.NotFound.Err()
+	}
+	return looked(t, ctx, e.ino, func(ctx context.Context, c *Client) (fusefs.Entry, error) {
+		ctx, cancel := limit(ctx)
+		defer cancel()
+		return c.look(ctx, nil, "", e.ino)
+	})
+}

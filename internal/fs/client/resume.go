@@ -1,0 +1,623 @@
+package client
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// A process that is killed while programs use the tree leaves what it had promised, to
+// them, to the kernel and to the leader, in memory that outlives it (fusefs.Memory). The
+// next one goes on from there: with the same session if the leader still knows that, and
+// the same leases, open files, locks and pending changes; else it gives the session up,
+// as any that was lost.
+
+// Slots, and their words from the second on.
+const (
+	slotSession = fusefs.SlotOthers + iota
+	slotInode
+	slotHandle
+	slotLock // that a program may hold, or whose end is on its way
+	slotShip // changes of names that are on their way
+
+	sessionGroup  = 1
+	sessionID     = 2
+	sessionTerm   = 3
+	sessionSeq    = 4 // the latest that was used
+	sessionSpoilt = 5
+	sessionLosing = 6 // not 0: it is being given up
+	sessionGone   = 7 // not 0: so is the volume
+
+	inodeNumber  = 1
+	inodeLookups = 2
+	inodeLease   = 3 // its mode; with inodeLocked if there may be locks, inodeSpoilt if inode.spoilt, inodeLong if names are promised for longTerm
+	inodeSeq     = 4 // of the lease
+	inodeMode    = 5 // the file's, as seen last; 0: not known
+
+	handleNumber  = 1
+	handleInode   = 2
+	handleFlags   = 3 // open(2)'s, and those below
+	handleRequest = 4 // by which it was opened
+	handleListed  = 5 // of a directory's listing, its length and 1; 0: there is none
+	handleVersion = 6 // and the directory's version then
+	handleOpener  = 7 // of a file: see Handle
+
+	shipGroup   = 1
+	shipSession = 2
+	shipNumber  = 3 // under which they were sent; 0: they were not
+	shipCut     = 4 // where they end in the log of changes
+	shipParts   = 5 // in how many entries of the volume's log they go
+
+	lockInode  = 1
+	lockKind   = 2
+	lockOwner  = 3
+	lockHandle = 4 // through which a POSIX lock was taken last
+
+	inodeLocked = 1 << 8
+	inodeSpoilt = 1 << 9
+	inodeLong   = 1 << 10
+
+	handleDir    = 1 << 32
+	handleLost   = 1 << 33
+	handleClosed = 1 << 34 // but the leader may not know yet
+	handleShares = 1 << 35
+
+	// noteChange says that the other word of a request's note is where its change is
+	// in the log; else it is the session, and how the request was sent: see again.
+	noteChange = ^uint64(0)
+	// noteLost is in its place when that change was lost with its session.
+	noteLost = noteChange - 1
+)
+
+// keep has the memory know what the inode's lease is. The caller holds in.mu.
+func (in *inode) keep() {
+	if in.slot == nil {
+		return
+	}
+	lease := uint64(in.hold.Mode())
+	if in.locked {
+		lease |= inodeLocked
+	}
+	if in.spoilt {
+		lease |= inodeSpoilt
+	}
+	if in.promised.long {
+		lease |= inodeLong
+	}
+	in.slot[inodeSeq].Store(in.hold.Seq())
+	in.slot[inodeMode].Store(uint64(in.attr.Mode))
+	in.slot[inodeLease].Store(lease)
+}
+
+// setSession makes s the client's session. The caller holds c.mu.
+func (c *Client) setSession(s session) {
+	c.sess = s
+	if c.slot[sessionID].Load() == uint64(s.id) {
+		c.slot[sessionTerm].Store(s.term)
+		return
+	}
+	c.numbers = nil
+	c.slot[sessionID].Store(0) // nothing is leased in either
+	c.slot[sessionLosing].Store(0)
+	c.slot[sessionTerm].Store(s.term)
+	c.slot[sessionSeq].Store(c.seq)
+	c.slot[sessionID].Store(uint64(s.id))
+}
+
+// change is what one call did to a file, besides its attributes.
+type change struct {
+	cut  uint64 // it was cut to this size first; journal.Uncut: it was not
+	off  uint64
+	size int // of the data
+
+	entry []byte // in the log, with the data in it; nil: there is none yet
+	at    uint64
+	mark  func()
+}
+
+// put makes an entry for d with data, and returns the data as it is there.
+func (c *Client) put(d *change, off uint64, data []byte) (_ []byte, stays bool) {
+	d.off, d.size = off, len(data)
+	d.entry, d.at, d.mark = c.changes.Add(journal.ChangeHead + len(data))
+	if d.entry == nil {
+		return data, false
+	}
+	there := d.entry[journal.ChangeHead:][:len(data)]
+	copy(there, data)
+	return there, true
+}
+
+// log has a change outlive the process. The caller holds c.cut, shared, and in.mu.
+func (c *Client) log(ctx context.Context, in *inode, p *journal.Pending, d *change) {
+	if in.there(ctx) {
+		return // nothing was changed now, and what is noted stands
+	}
+	if d.entry == nil && d.size == 0 {
+		d.entry, d.at, d.mark = c.changes.Add(journal.ChangeHead)
+	}
+	if d.entry == nil { // it did not fit
+		return
+	}
+	e := journal.Change{Ino: in.ino, Cut: d.cut, Off: d.off, Data: d.entry[journal.ChangeHead:][:d.size], Grown: p.Grown, Set: p.Set, Attr: in.attr}
+	e.Encode(d.entry)
+	fusefs.Note(ctx, noteChange, d.at)
+	d.mark()
+}
+
+// there reports whether an earlier process has made the change to the inode that the
+// request of ctx asks for, in the session that goes on. It is not made again: others may
+// have seen it, and changed it since. The caller holds in.mu.
+func (in *inode) there(ctx context.Context) bool {
+	note, _ := fusefs.Noted(ctx)
+	return note == noteChange && in.hold.Epoch() == 0
+}
+
+// countRedone counts what redo has made pending.
+func (c *Client) countRedone() {
+	for in := range c.dirtySet {
+		c.dirty.Add(int64(in.pending.Bytes()))
+		c.record.Add(int64(in.pending.Cost()))
+		in.keep()
+	}
+}
+
+// takeUpShipment takes all that was redone so far for what an earlier process has sent, and has no
+// answer to: it may be done, and is sent again under the same number.
+func (c *Client) takeUpShipment(s *fusefs.Slot) {
+	c.countRedone()
+	parcels, _ := c.takeCut()
+	if len(parcels)+len(c.sending) == 0 { // all of it is done, but that the slot is free
+		c.cfg.Memory.Free(s)
+		return
+	}
+	c.unsent = &shipment{under: c.sess, cut: s[shipCut].Load(), parcels: parcels, names: slices.Clone(c.sending), number: s[shipNumber].Load(), slot: s, again: true}
+	c.flying[c.unsent.number] = struct{}{}
+}
+
+// redoOwn takes up an operation on names, which was done.
+func (c *Client) redoOwn(op *meta.Op) {
+	o := ownOp{Op: *op}
+	for _, ino := range []ids.Inode{op.Parent, op.ToParent, op.Ino, op.ToIno} {
+		if ino == 0 {
+			continue
+		}
+		in := c.inode(ino)
+		in.unshipped++
+		if op.Kind != meta.OpSetLock {
+			in.since++
+			in.named = op.Time
+		}
+		in.hold.Redone()
+		o.ins = append(o.ins, in)
+	}
+	c.names = append(c.names, o)
+	c.record.Add(int64(o.cost()))
+	c.replaying.Store(true)
+	// What is known of a file, from a change of its content, is to follow.
+	if in := c.inode(op.Ino); !in.hold.Blank() && op.Ino != 0 {
+		switch op.Kind {
+		case meta.OpLink:
+			in.attr.Changed(op.Time)
+			in.attr.Nlink++
+		case meta.OpUnlink, meta.OpRmdir:
+			in.unnamed(op.Time)
+		case meta.OpRename, meta.OpSetXattr, meta.OpRemoveXattr:
+			in.attr.Changed(op.Time)
+		}
+	}
+	if in := c.inode(op.ToIno); op.ToIno != 0 && !in.hold.Blank() {
+		in.unnamed(op.Time)
+	}
+}
+
+// replay ships what an earlier process has done. What cannot be shipped for so long that programs
+// would get errors is set aside: they all wait for it.
+func (c *Client) replay(s session) {
+	ctx, cancel := limit(context.Background())
+	defer cancel()
+	for c.epoch() == s.epoch {
+		_, err := c.shipWith(ctx, s, nil)
+		if err == nil {
+			break
+		}
+		if ctx.Err() != nil {
+			c.lose(s.epoch, "what the daemon had done when it was killed could not be shipped: "+err.Error())
+			return
+		}
+		pause(ctx, askMost)
+	}
+	c.mu.Lock()
+	c.replaying.Store(false)
+	c.wakeLocked()
+	c.mu.Unlock()
+}
+
+// redo does what an entry of the log says.
+func (c *Client) redo(b []byte) {
+	name, e, err := journal.Decode(b)
+	if err != nil {
+		panic(err) // this very program has written it
+	}
+	if name != nil {
+		c.redoOwn(name)
+		return
+	}
+	in := c.inode(e.Ino)
+	p := in.pending
+	if p == nil {
+		p = journal.NewPending()
+		in.pending = p
+		c.dirtySet[in] = struct{}{}
+	}
+	p.Redo(&e)
+	in.attr = e.Attr
+	in.hold.Redone()
+	in.hold.Filled()
+	in.caps = true // whether it has capabilities is asked
+}
+
+// restore takes up what an earlier process has left, of all volumes that it used.
+func (t *Tree) restore() {
+	for _, s := range t.cfg.Memory.Requests() { // while all that was changed is there
+		if s[2].Load() == noteChange && !t.cfg.Memory.Has(s[3].Load()) {
+			s[2].Store(0)
+		}
+	}
+	left := map[ids.Volume][]*fusefs.Slot{}
+	for s := range t.cfg.Memory.Slots() {
+		var v ids.Volume
+		switch s[0].Load() {
+		case slotSession:
+			v, _ = ids.Group(s[sessionGroup].Load()).Volume()
+		case slotInode:
+			v = ids.Inode(s[inodeNumber].Load()).Volume()
+		case slotHandle:
+			v = ids.Inode(s[handleInode].Load()).Volume()
+		case slotLock:
+			v = ids.Inode(s[lockInode].Load()).Volume()
+		case slotShip:
+			v, _ = ids.Group(s[shipGroup].Load()).Volume()
+		default:
+			continue
+		}
+		left[v] = append(left[v], s)
+	}
+	for v, slots := range left {
+		i := slices.IndexFunc(slots, func(s *fusefs.Slot) bool { return s[0].Load() == slotSession })
+		if i < 0 || slots[i][sessionGone].Load() != 0 {
+			for _, s := range slots {
+				t.cfg.Memory.Free(s)
+			}
+			l := t.cfg.Memory.Log(uint64(v.Group()))
+			l.Drop(l.Cut())()
+			continue
+		}
+		c := t.newClient(v, slots[i])
+		c.restore(slots)
+		t.put(v, c)
+	}
+}
+
+// end says that the volume is gone: the next process forgets what there is of it, and
+// so does this one, for nobody will tell the client what the kernel closes and forgets.
+func (c *Client) end() {
+	c.slot[sessionGone].Store(1)
+	c.changes.Drop(c.changes.Cut())()
+	c.mu.Lock()
+	ins, hs := slices.Collect(maps.Values(c.inodes)), c.handles
+	c.handles = map[uint64]*handle{}
+	for ino, s := range c.asleep {
+		delete(c.asleep, ino)
+		c.cfg.Memory.Free(s)
+	}
+	c.mu.Unlock()
+	for _, h := range hs {
+		h.close()
+		c.cfg.Memory.Free(h.slot)
+	}
+	for _, in := range ins {
+		in.mu.Lock()
+		c.cfg.Memory.Free(in.slot)
+		for _, l := range in.owners {
+			c.cfg.Memory.Free(l.slot)
+		}
+		in.slot, in.owners = nil, nil
+		in.mu.Unlock()
+	}
+}
+
+// restore takes up what an earlier process has left of this client. Nothing else knows
+// the client yet.
+func (c *Client) restore(slots []*fusefs.Slot) {
+	losing := c.slot[sessionLosing].Load() != 0 && c.slot[sessionID].Load() != 0
+	var sent *fusefs.Slot
+	for _, s := range slots {
+		switch {
+		case s[0].Load() != slotShip:
+		case s[shipNumber].Load() == 0 || s[shipSession].Load() != c.slot[sessionID].Load():
+			c.cfg.Memory.Free(s)
+		default:
+			sent = s
+			losing = losing || s[shipParts].Load() > 1 // which of them are done is not known
+		}
+	}
+	c.sess = session{id: ids.Session(c.slot[sessionID].Load()), term: c.slot[sessionTerm].Load()}
+	c.seq, c.spoilt = c.slot[sessionSeq].Load(), clock.Instant(c.slot[sessionSpoilt].Load())
+	c.resuming.Store(c.sess.id != 0 && !losing)
+	c.inherited = clock.Now()
+	for _, s := range slots {
+		if s[0].Load() != slotInode {
+			continue
+		}
+		if s[inodeLookups].Load() == 0 { // it was being taken, or given back
+			c.cfg.Memory.Free(s)
+			continue
+		}
+		if !losing && c.lay(s) {
+			continue
+		}
+		in, lease := c.inode(ids.Inode(s[inodeNumber].Load())), s[inodeLease].Load()
+		in.slot, in.lookups = s, s[inodeLookups].Load()
+		in.locked, in.spoilt, in.promised.long = lease&inodeLocked != 0, lease&inodeSpoilt != 0, lease&inodeLong != 0
+		in.attr.Ino, in.attr.Mode = in.ino, uint32(s[inodeMode].Load())
+		mode := server.Mode(lease)
+		switch {
+		case c.sess.id == 0:
+			mode = server.None
+		case losing && mode == server.None: // its pages may not have been emptied
+			mode = server.Read
+		}
+		in.hold.Inherit(mode, s[inodeSeq].Load())
+	}
+	var over []func() // what the earlier process had begun to end
+	for _, s := range slots {
+		if s[0].Load() != slotHandle {
+			continue
+		}
+		fh, flags := s[handleNumber].Load(), s[handleFlags].Load()
+		h := &handle{in: c.inode(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0, shares: flags&handleShares != 0, locker: anybody}
+		c.nextFh = max(c.nextFh, fh)
+		h.in.opens++
+		h.in.hold.SetPaged(true)
+		h.in.noted = true // it does no harm to say that it is closed
+		if h.writes() {
+			h.in.hold.OpenWriter()
+			h.in.hold.SetMapped(true)
+		}
+		if flags&(handleClosed|Briefly) != 0 {
+			over = append(over, func() { c.closeInode(h.in, h.writes(), s) })
+			continue
+		}
+		if h.shares {
+			h.in.kept.handles++
+		}
+		c.handles[fh] = h
+	}
+	for _, s := range slots {
+		if s[0].Load() != slotLock {
+			continue
+		}
+		in, kind, owner, fh := c.inode(ids.Inode(s[lockInode].Load())), meta.LockKind(s[lockKind].Load()), s[lockOwner].Load(), s[lockHandle].Load()
+		if kind == meta.LockPosix && c.handles[fh] != nil {
+			if in.owners == nil {
+				in.owners = map[uint64]owned{}
+			}
+			in.owners[owner] = owned{fh, s}
+			continue
+		}
+		in.unlocks++
+		over = append(over, func() { c.endLocks(in, []*fusefs.Slot{s}) })
+	}
+	for cut, b := range c.changes.Entries() {
+		if sent != nil && cut > sent[shipCut].Load() {
+			c.takeUpShipment(sent)
+			sent = nil
+		}
+		c.redo(b)
+	}
+	if sent != nil {
+		c.takeUpShipment(sent)
+	}
+	c.countRedone()
+	var flying []flown
+	for _, s := range c.cfg.Memory.Requests() {
+		if s[2].Load() == uint64(c.sess.id) && c.sess.id != 0 {
+			f := flown{s, s[0].Load(), s[1].Load(), s[3].Load() >> seqShift}
+			c.flying[f.seq] = struct{}{}
+			flying = append(flying, f)
+		}
+	}
+	c.holes.Store(int64(len(flying))) // they may be
+	c.begin = func(ctx context.Context) {
+		if losing {
+			c.lose(0, "the daemon was killed while the session was given up, or a part of its changes was on its way")
+		}
+		for _, f := range over {
+			f()
+		}
+		c.landed(ctx, flying)
+	}
+}
+
+// flown is what an earlier process had sent for a request that it did not answer.
+type flown struct {
+	slot         *fusefs.Slot // of the request, as long as it begins with these
+	kind, unique uint64
+	seq          uint64
+}
+
+// landed waits until the kernel has asked anew for all that it had no answer to, and
+// has the leader forget the answers to the rest.
+func (c *Client) landed(ctx context.Context, sent []flown) {
+	for _, f := range sent {
+		for ctx.Err() == nil && f.slot[0].Load() == f.kind && f.slot[1].Load() == f.unique {
+			pause(ctx, askMost)
+		}
+		c.holes.Add(-1)
+		c.mu.Lock()
+		if c.sess.epoch == 0 { // another session counts anew
+			delete(c.flying, f.seq)
+		}
+		c.mu.Unlock()
+	}
+}
+
+// resume asks the leader whether it still has the session of an earlier process. If it
+// has, all leases in it are in force: whoever wanted one has waited.
+func (c *Client) resume(ctx context.Context, s session) {
+	rctx, cancel := context.WithTimeout(ctx, renewLimit)
+	defer cancel()
+	sent := clock.Now()
+	var r server.RenewReply
+	err := c.once(rctx, server.MethodRenew, server.RenewRequest{Caller: c.caller(s)}, &r)
+	if err != nil && !errs.Has(err, errs.Stale) {
+		pause(ctx, renewAgain)
+		return
+	}
+	if err == nil && c.cfg.Storing != nil && !c.cfg.Storing() {
+		pause(ctx, askFirst)
+		return
+	}
+	c.mu.Lock()
+	if c.sess != s { // a new leader has asked meanwhile
+		c.mu.Unlock()
+		return
+	}
+	if err == nil && r.Term != s.term { // it has not asked what is held here
+		err = errs.E(errs.Stale, "renew", "", "term %d is not known here", r.Term)
+	}
+	if err != nil {
+		c.mu.Unlock()
+		c.lose(s.epoch, "the daemon was killed, and not back in time: "+err.Error())
+		return
+	}
+	c.expires.Store(int64(sent.Add(server.ClientTerm)))
+	c.collected.Store(r.Collections)
+	c.resuming.Store(false)
+	c.wakeLocked()
+	c.mu.Unlock()
+	if c.replaying.Load() {
+		go c.replay(s)
+	}
+	c.cfg.Log.Info("session taken up", "session", uint64(s.id), "inodes", c.Inodes(), "pending_bytes", c.dirty.Load())
+}
+
+// fill learns what an inode is like on which an earlier process had a lease, when the
+// leader has confirmed the session. It asks for no other lease than there is: that would
+// wait in line if this one is being recalled, and the recall may wait for who called this
+// and has a page locked. The caller holds in.mu.
+func (c *Client) fill(ctx context.Context, in *inode, n need) error {
+	if in.hold.Asking() {
+		return in.wait(ctx)
+	}
+	epoch := c.epoch()
+	r, s, err := c.askLease(ctx, in, server.AcquireRequest{Ino: in.ino, Mode: server.Read, Held: true}, n, epoch)
+	switch {
+	case n.content && c.epoch() != epoch:
+		return lostErr()
+	case err != nil:
+		return err
+	case !c.installWith(in, r.Grant, &r.Attr, r.Content, s) && in.hold.Blank() && s.epoch == in.hold.Epoch():
+		in.update(&r.Attr) // as it is until the recall is answered
+		in.hold.Filled()
+		in.caps = r.Grant.Caps
+	}
+	return nil
+}
+
+// seqShift is where, in the note of a request, its sequence number is; below it is how
+// many operations were sent under that.
+const seqShift = 16
+
+// again is how an earlier process has sent a request of which nobody knows whether it
+// was done. Under the same number the leader does it once.
+type again struct {
+	seq   uint64 // 0: it was not sent
+	ops   int
+	under ids.Session
+}
+
+// before returns how an earlier process has sent the request of ctx.
+func (c *Client) before(ctx context.Context) (again, error) {
+	id, how := fusefs.Noted(ctx)
+	if id == 0 || id == noteChange {
+		return again{}, nil
+	}
+	s, err := c.valid(ctx)
+	if err == nil && uint64(s.id) != id {
+		err = unsureErr()
+	}
+	return again{how >> seqShift, int(how & (1<<seqShift - 1)), ids.Session(id)}, err
+}
+
+func unsureErr() error {
+	return errs.E(errs.IO, "", "", "the daemon was killed meanwhile: it may have been done or not")
+}
+
+// operations returns op as it is sent again: with as many others before it as the first
+// time, which do nothing.
+func (a again) operations(op meta.Op) []meta.Op {
+	ops := make([]meta.Op, a.ops)
+	for i := range ops {
+		ops[i] = meta.Op{Kind: meta.OpDrop}
+	}
+	ops[len(ops)-1] = op
+	return ops
+}
+
+// undelivered ends what an earlier process has opened for the request of ctx: the
+// kernel asks anew, so it has not heard of it.
+func (c *Client) undelivered(ctx context.Context) {
+	unique, resent := fusefs.Request(ctx)
+	if !resent {
+		return
+	}
+	c.mu.Lock()
+	var fh uint64
+	for n, h := range c.handles {
+		if h.slot[handleRequest].Load() == unique {
+			fh = n
+		}
+	}
+	c.mu.Unlock()
+	if h := c.handle(fh); h != nil {
+		if h.slot[handleFlags].Load()&handleDir != 0 {
+			c.ReleaseDir(h.in.ino, fh)
+		} else {
+			c.Release(h.in.ino, fh, 0, false)
+		}
+	}
+}
+
+// owned is who may hold fcntl or OFD locks.
+type owned struct {
+	fh   uint64 // the handle through which they were taken last
+	slot *fusefs.Slot
+}
+
+// endLocks releases all locks of some owners on a file, and counts in.unlocks down.
+func (c *Client) endLocks(in *inode, locks []*fusefs.Slot) {
+	for _, s := range locks {
+		c.unlockAll(in, meta.LockKind(s[lockKind].Load()), s[lockOwner].Load())
+		c.cfg.Memory.Free(s)
+	}
+	in.mu.Lock()
+	in.unlocks--
+	in.changed()
+	in.mu.Unlock()
+}
+
+func (h *handle) writes() bool { return h.flags&accMode != syscall.O_RDONLY }
+
+// maxLog is how many bytes of changes may be remembered before writers ship: more than
+// is pending, for what is written over stays in the log.
+const maxLog = 2 * maxDirty

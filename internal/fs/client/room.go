@@ -1,0 +1,61 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+const (
+	// reclaimLimit bounds how long a write waits for the space of removed files; it is below opLimit.
+	reclaimLimit = 17 * time.Second
+	// reclaimBeat is how often a waiting write shows the leader progress, so that a recall does not end the session.
+	reclaimBeat = 500 * time.Millisecond
+)
+
+// room refuses what could not be stored: a write that would not fit on one of the storage nodes beside what is
+// pending (ENOSPC comes at the write). It first waits for the space of removed files.
+func (c *Client) room(ctx context.Context, more int) error {
+	need := func() uint64 { return uint64(c.dirty.Load()) + uint64(more) }
+	free := c.cfg.Space()
+	removed := clock.Instant(c.removed.Load()) // later removals do not prolong the wait
+	for again := c.cfg.Reclaim != nil; again && free <= Reserve+need() && c.couldFit(more, free) && ctx.Err() == nil; {
+		again = clock.Now().Sub(removed) < removedWithin
+		if err := c.Settle(ctx); errs.Has(err, errs.Timeout) { // removals may be pending
+			break
+		} else if err != nil && !errs.Has(err, errs.NoSpace) {
+			return err
+		}
+		if free = c.reclaim(ctx, need(), true); again && free <= Reserve+need() {
+			pause(ctx, removedWithin/10)
+		}
+	}
+	if free <= Reserve+need() {
+		return errs.E(errs.NoSpace, "write", "", "a storing node has %d MiB left, %d are kept in reserve", free>>20, Reserve>>20)
+	}
+	if c.dirty.Load() > c.most.Load() {
+		return c.ship(ctx)
+	}
+	return nil
+}
+
+// couldFit reports whether so many bytes might fit if all stored content were garbage.
+func (c *Client) couldFit(bytes int, free uint64) bool {
+	// Used is measured with the root volume's copies; a volume with fewer gets more out of the same disks.
+	const copiesRatio = 5
+	return c.cfg.Used == nil || uint64(bytes) <= free+copiesRatio*c.cfg.Used()
+}
+
+// reclaim calls Config.Reclaim.
+func (c *Client) reclaim(ctx context.Context, need uint64, flush bool) (free uint64) {
+	ctx, cancel := context.WithTimeout(ctx, reclaimLimit)
+	defer cancel()
+	go func() {
+		for ; ctx.Err() == nil; pause(ctx, reclaimBeat) {
+			c.steps.Add(1)
+		}
+	}()
+	return c.cfg.Reclaim(ctx, need, flush)
+}

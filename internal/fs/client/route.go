@@ -1,0 +1,318 @@
+package client
+
+import (
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// The methods below are fusefs.Tree: each goes to the client of the inode's volume.
+
+// on does f with the client of ino's volume.
+func on[R any](t *Tree, ctx context.Context, ino ids.Inode, f func(c *Client) (R, error)) (r R, err error) {
+	c, err := t.use(ctx, ino.Volume())
+	if err != nil {
+		return r, err
+	}
+	defer c.leave()
+	return f(c)
+}
+
+// do is on for what only succeeds or fails.
+func (t *Tree) do(ctx context.Context, ino ids.Inode, f func(c *Client) error) error {
+	_, err := on(t, ctx, ino, func(c *Client) (struct{}, error) { return struct{}{}, f(c) })
+	return err
+}
+
+// crosses refuses an operation on two volumes.
+func crosses(op string, a, b ids.Inode) error {
+	if a.Volume() == b.Volume() {
+		return nil
+	}
+	return errs.E(errs.CrossVolume, op, "", "from volume %d to volume %d", a.Volume(), b.Volume())
+}
+
+type made struct {
+	fusefs.Entry
+	fusefs.Opened
+}
+
+// Lookup resolves one name; of a mount entry it returns the root that stands there.
+func (t *Tree) Lookup(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string) (fusefs.Entry, error) {
+	if e := t.errands.of(ctx); e != nil && parent == ids.RootInode && name == e.name {
+		return t.lookupNameless(ctx, e)
+	}
+	return looked(t, ctx, parent, func(ctx context.Context, c *Client) (fusefs.Entry, error) {
+		e, err := c.Lookup(ctx, who, parent, name)
+		if err != nil || e.Attr.Volume == 0 {
+			return e, err
+		}
+		return t.cross(ctx, c, e)
+	})
+}
+
+// Forget counts the kernel's lookups down.
+func (t *Tree) Forget(ino ids.Inode, n uint64) {
+	if c := t.at(ino); c != nil {
+		c.Forget(ino, n)
+	}
+}
+
+// GetAttr returns attributes.
+func (t *Tree) GetAttr(ctx context.Context, ino ids.Inode) (fusefs.Entry, error) {
+	e, err := looked(t, ctx, ino, func(ctx context.Context, c *Client) (fusefs.Entry, error) { return c.GetAttr(ctx, ino) })
+	if ino == ids.RootInode {
+		return t.lastRoot(e, err)
+	}
+	return e, err
+}
+
+// SetAttr changes attributes.
+func (t *Tree) SetAttr(ctx context.Context, who fusefs.Caller, ino ids.Inode, fh uint64, a fusefs.SetAttr) (fusefs.Entry, error) {
+	return on(t, ctx, ino, func(c *Client) (fusefs.Entry, error) { return c.SetAttr(ctx, who, ino, fh, a) })
+}
+
+// Create makes and opens a regular file.
+func (t *Tree) Create(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string, mode, flags uint32) (fusefs.Entry, fusefs.Opened, error) {
+	m, err := on(t, ctx, parent, func(c *Client) (m made, err error) {
+		m.Entry, m.Opened, err = c.Create(ctx, who, parent, name, mode, flags)
+		return m, err
+	})
+	return m.Entry, m.Opened, err
+}
+
+// Tmpfile makes and opens a regular file without a name.
+func (t *Tree) Tmpfile(ctx context.Context, who fusefs.Caller, parent ids.Inode, mode, flags uint32) (fusefs.Entry, fusefs.Opened, error) {
+	m, err := on(t, ctx, parent, func(c *Client) (m made, err error) {
+		m.Entry, m.Opened, err = c.Tmpfile(ctx, who, parent, mode, flags)
+		return m, err
+	})
+	return m.Entry, m.Opened, err
+}
+
+// Mknod makes a file of any kind but directory and symbolic link.
+func (t *Tree) Mknod(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string, mode, rdev uint32) (fusefs.Entry, error) {
+	return on(t, ctx, parent, func(c *Client) (fusefs.Entry, error) { return c.Mknod(ctx, who, parent, name, mode, rdev) })
+}
+
+// Mkdir makes a directory.
+func (t *Tree) Mkdir(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string, mode uint32) (fusefs.Entry, error) {
+	return on(t, ctx, parent, func(c *Client) (fusefs.Entry, error) { return c.Mkdir(ctx, who, parent, name, mode) })
+}
+
+// Symlink makes a symbolic link.
+func (t *Tree) Symlink(ctx context.Context, who fusefs.Caller, parent ids.Inode, name, target string) (fusefs.Entry, error) {
+	return on(t, ctx, parent, func(c *Client) (fusefs.Entry, error) { return c.Symlink(ctx, who, parent, name, target) })
+}
+
+// Link makes another name of a file, in its volume.
+func (t *Tree) Link(ctx context.Context, who fusefs.Caller, ino, parent ids.Inode, name string) (fusefs.Entry, error) {
+	if err := crosses("link", ino, parent); err != nil {
+		return fusefs.Entry{}, err
+	}
+	return on(t, ctx, parent, func(c *Client) (fusefs.Entry, error) { return c.Link(ctx, who, ino, parent, name) })
+}
+
+// Unlink removes a name that is not a directory.
+func (t *Tree) Unlink(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string) error {
+	return t.do(ctx, parent, func(c *Client) error { return c.Unlink(ctx, who, parent, name) })
+}
+
+// Rmdir removes an empty directory, and a mount entry whose volume is gone.
+func (t *Tree) Rmdir(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string) error {
+	return t.do(ctx, parent, func(c *Client) error {
+		err := c.Rmdir(ctx, who, parent, name)
+		if errs.Has(err, errs.Busy) {
+			return t.rmdirLeft(ctx, c, parent, name, err)
+		}
+		return err
+	})
+}
+
+// Rename moves a name within a volume.
+func (t *Tree) Rename(ctx context.Context, who fusefs.Caller, parent ids.Inode, name string, newParent ids.Inode, newName string, flags uint32) error {
+	if err := crosses("rename", parent, newParent); err != nil {
+		return err
+	}
+	return t.do(ctx, parent, func(c *Client) error {
+		return c.Rename(ctx, who, parent, name, newParent, newName, flags)
+	})
+}
+
+// Readlink returns a symbolic link's target.
+func (t *Tree) Readlink(ctx context.Context, ino ids.Inode) (string, error) {
+	return looked(t, ctx, ino, func(ctx context.Context, c *Client) (string, error) { return c.Readlink(ctx, ino) })
+}
+
+// Open opens a file.
+func (t *Tree) Open(ctx context.Context, who fusefs.Caller, ino ids.Inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
+	o, err := on(t, ctx, ino, func(c *Client) (fusefs.Opened, error) { return c.Open(ctx, who, ino, flags, killPriv) })
+	o.NoFlush = t.errands.of(ctx) != nil
+	return o, err
+}
+
+// Read reads content.
+func (t *Tree) Read(ctx context.Context, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {
+	return on(t, ctx, ino, func(c *Client) (int, error) { return c.Read(ctx, ino, fh, off, buf) })
+}
+
+// Write changes content.
+func (t *Tree) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []byte, w fusefs.WriteInfo) (int, error) {
+	return on(t, ctx, ino, func(c *Client) (int, error) { return c.Write(ctx, ino, fh, off, data, w) })
+}
+
+// Flush is close.
+func (t *Tree) Flush(ctx context.Context, ino ids.Inode, fh, owner uint64) error {
+	if t.spared(ctx, ino, fh, owner) {
+		return nil
+	}
+	return t.do(ctx, ino, func(c *Client) error { return c.Flush(ctx, ino, fh, owner) })
+}
+
+// Fsync makes everything this node did so far durable, in all volumes.
+func (t *Tree) Fsync(ctx context.Context, ino ids.Inode, fh uint64, dataOnly bool) error {
+	return t.do(ctx, ino, func(c *Client) error {
+		return t.fsync(ctx, c, func() error { return c.Fsync(ctx, ino, fh, dataOnly) })
+	})
+}
+
+// FsyncDir is Fsync.
+func (t *Tree) FsyncDir(ctx context.Context, ino ids.Inode, fh uint64, dataOnly bool) error {
+	return t.do(ctx, ino, func(c *Client) error {
+		return t.fsync(ctx, c, func() error { return c.FsyncDir(ctx, ino, fh, dataOnly) })
+	})
+}
+
+// Release ends a handle.
+func (t *Tree) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
+	if c := t.at(ino); c != nil {
+		c.enter()
+		defer c.leave()
+		c.Release(ino, fh, owner, unlock)
+	}
+}
+
+// Fallocate changes how space is taken.
+func (t *Tree) Fallocate(ctx context.Context, who fusefs.Caller, ino ids.Inode, fh, off, length uint64, mode uint32) error {
+	return t.do(ctx, ino, func(c *Client) error { return c.Fallocate(ctx, who, ino, fh, off, length, mode) })
+}
+
+// Seek finds data or a hole.
+func (t *Tree) Seek(ctx context.Context, ino ids.Inode, fh, off uint64, whence uint32) (uint64, error) {
+	return on(t, ctx, ino, func(c *Client) (uint64, error) { return c.Seek(ctx, ino, fh, off, whence) })
+}
+
+// OpenDir opens a directory for listing.
+func (t *Tree) OpenDir(ctx context.Context, who fusefs.Caller, ino ids.Inode, flags uint32) (fusefs.Opened, error) {
+	return looked(t, ctx, ino, func(ctx context.Context, c *Client) (fusefs.Opened, error) { return c.OpenDir(ctx, who, ino, flags) })
+}
+
+// ReadDir lists a directory. Of a mount entry only its name is told: its attributes
+// are those of another volume's root.
+func (t *Tree) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, plus bool, emit func(meta.Dirent, uint64, *fusefs.Entry) bool) error {
+	return t.do(ctx, dir, func(c *Client) error {
+		return c.ReadDir(looking(ctx), dir, fh, cookie, plus, func(d meta.Dirent, next uint64, e *fusefs.Entry) bool {
+			if e == nil || e.Attr.Volume == 0 {
+				return emit(d, next, e)
+			}
+			taken := emit(d, next, nil)
+			if taken { // else the client takes the lookup back
+				c.Forget(d.Ino, 1)
+			}
+			return taken
+		})
+	})
+}
+
+// ReleaseDir ends a listing.
+func (t *Tree) ReleaseDir(ino ids.Inode, fh uint64) {
+	if c := t.at(ino); c != nil {
+		c.ReleaseDir(ino, fh)
+	}
+}
+
+// StatFS returns the root volume's totals and the space that is left for all. In a volume with a
+// quota they are that.
+func (t *Tree) StatFS(ctx context.Context, ino ids.Inode) (fusefs.StatFS, error) {
+	s, err := t.lastSpace(t.root.StatFS(looking(ctx), ino))
+	if quota, left := t.quotaOf(ino); quota > 0 && err == nil {
+		bs := uint64(s.BlockSize)
+		s.Free, s.Avail = min(left/bs, s.Free), min(left/bs, s.Avail)
+		s.Blocks = (quota-left)/bs + s.Free // the disks may have less room than that
+	}
+	return s, err
+}
+
+// GetXattr returns one extended attribute.
+func (t *Tree) GetXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode, name string) ([]byte, error) {
+	b, err := looked(t, ctx, ino, func(ctx context.Context, c *Client) ([]byte, error) { return c.GetXattr(ctx, who, ino, name) })
+	return b, t.noList(ino, err)
+}
+
+// SetXattr sets an extended attribute.
+func (t *Tree) SetXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode, name string, value []byte, flags uint32) error {
+	return t.do(ctx, ino, func(c *Client) error { return c.SetXattr(ctx, who, ino, name, value, flags) })
+}
+
+// ListXattr returns the names of all extended attributes.
+func (t *Tree) ListXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode) ([]string, error) {
+	names, err := looked(t, ctx, ino, func(ctx context.Context, c *Client) ([]string, error) { return c.ListXattr(ctx, who, ino) })
+	return names, t.noList(ino, err)
+}
+
+// RemoveXattr removes an extended attribute.
+func (t *Tree) RemoveXattr(ctx context.Context, who fusefs.Caller, ino ids.Inode, name string) error {
+	return t.do(ctx, ino, func(c *Client) error { return c.RemoveXattr(ctx, who, ino, name) })
+}
+
+// GetLock returns the first lock in the way of l, or l as an unlock.
+func (t *Tree) GetLock(ctx context.Context, ino ids.Inode, l meta.Lock) (meta.Lock, error) {
+	if e := t.errands.of(ctx); e != nil {
+		e.file.Store(&openFile{ino: ino, fh: fusefs.Through(ctx), owner: l.Owner})
+		l.Type = syscall.F_UNLCK
+		return l, nil
+	}
+	return on(t, ctx, ino, func(c *Client) (meta.Lock, error) { return c.GetLock(ctx, ino, l) })
+}
+
+// SetLock takes, changes or releases a lock.
+func (t *Tree) SetLock(ctx context.Context, ino ids.Inode, fh uint64, l meta.Lock, wait bool) error {
+	if e := t.estateOf(ctx, ino, &l); e != nil {
+		return t.do(ctx, ino, func(c *Client) error { return e.take(ctx, c, ino, fh, l) })
+	}
+	return t.do(ctx, ino, func(c *Client) error { return c.SetLock(ctx, ino, fh, l, wait) })
+}
+
+// Replied ends the admission of a read or write.
+func (t *Tree) Replied(op fusefs.Op, ino ids.Inode) {
+	if c := t.at(ino); c != nil {
+		c.Replied(op, ino)
+	}
+}
+
+// Fate asks the file's volume about a file that a session lost changes of.
+func (t *Tree) Fate(ctx context.Context, f *lostfound.File) (Fate, error) {
+	r, err := on(t, ctx, f.Attr.Ino, func(c *Client) (Fate, error) { return c.Fate(ctx, f) })
+	if r == "" && errs.Has(err, errs.NotFound) { // with its volume
+		return Removed, nil
+	}
+	return r, err
+}
+
+// Committed returns the committed content of such a file as it was under the lost
+// changes; ok is false if the volume has it no more.
+func (t *Tree) Committed(ctx context.Context, f *lostfound.File) (es []meta.Extent, ok bool, err error) {
+	es, err = on(t, ctx, f.Attr.Ino, func(c *Client) (es []meta.Extent, err error) {
+		es, ok, err = c.Committed(ctx, f)
+		return es, err
+	})
+	if errs.Has(err, errs.NotFound) {
+		return nil, false, nil
+	}
+	return es, ok, err
+}

@@ -1,0 +1,74 @@
+package client
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// A ship stores blocks first, and then names them in the volume's log. Storing nodes give blocks
+// that nothing names back, but none that was stored so lately that its name may be on its way: the
+// log counts collections, and refuses a name that comes later than that.
+
+// storeAgain stores the blocks that refused operations name once more. It returns the number of the
+// last collection before it began: see meta.Command.Stored.
+func (c *Client) storeAgain(ctx context.Context, s session, ops []meta.Op) (since uint64, err error) {
+	if err := c.renew(ctx, s); err != nil { // which tells that number
+		return 0, err
+	}
+	since = c.collected.Load()
+	seen := map[ids.BlockName]bool{}
+	for i := range ops {
+		for _, e := range ops[i].Extents {
+			if e.Block == nil || seen[*e.Block] {
+				continue
+			}
+			seen[*e.Block] = true
+			data, ok := c.packed[*e.Block]
+			if !ok {
+				return 0, errs.E(errs.Corrupt, "store blocks again", "", "%x was not stored by this ship", e.Block[:8])
+			}
+			if _, err := c.store(ctx, s, c.cfg.Blocks.PutAgain, data); err != nil {
+				return 0, errs.Wrap(err, "store blocks again", "")
+			}
+		}
+	}
+	return since, nil
+}
+
+// Bases calls yield for the blocks of all files that were changed here and are not shipped, or may turn
+// out to be when mappings are written back: should that be lost, others may have changed the file by
+// then, and what was under the changes is set aside with them. Class Busy: something is being set aside just now.
+func (t *Tree) Bases(yield func(ids.BlockName) bool) error {
+	for _, c := range t.clients() {
+		c.mu.Lock()
+		ins := slices.Collect(maps.Values(c.inodes))
+		c.mu.Unlock()
+		for _, in := range ins {
+			in.mu.Lock()
+			var base journal.Extents
+			if in.hold.Mode() == server.Write || !in.pending.Empty() || !in.shipping.Empty() || in.late != nil {
+				base = in.base
+			}
+			for i := range base {
+				if base[i].Block != nil && !yield(*base[i].Block) {
+					break
+				}
+			}
+			in.mu.Unlock()
+		}
+		c.mu.Lock()
+		losing := c.losing // by now: what was taken away meanwhile was not seen
+		c.mu.Unlock()
+		if losing {
+			return errs.E(errs.Busy, "look for blocks", "", "changes are being set aside")
+		}
+	}
+	return nil
+}

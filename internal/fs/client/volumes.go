@@ -1,0 +1,292 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+)
+
+// othersWait is how long an fsync waits for what is pending in other volumes than the
+// file's: it is to be durable with it, but a volume without a leader must not stop
+// the others.
+const othersWait = time.Second
+
+// Tree is all volumes as one tree: what the kernel sees. Each volume has a client,
+// from its first use on; the inode's number says which (route.go), and a mount entry
+// leads from one to the other (mount.go).
+type Tree struct {
+	cfg   Config
+	find  func(ctx context.Context, v ids.Volume) error
+	count *counts
+	root  *Client
+	known known // patience.go
+
+	errands errands                   // reopen.go
+	estates atomic.Pointer[[]*estate] // inherit.go; never changed in place, and only under mu
+
+	kernel Kernel
+	by     atomic.Pointer[map[ids.Volume]*Client] // never changed in place
+
+	mu    sync.Mutex
+	ctx   context.Context // of Run; nil: it does not run
+	stops map[ids.Volume]context.CancelFunc
+	wg    sync.WaitGroup
+}
+
+var _ fusefs.Tree = (*Tree)(nil)
+
+// NewTree returns the tree and registers its clients' callbacks. cfg is the clients',
+// whatever group it says. find returns nil for a volume that exists and an error of
+// class NotFound for one that is gone; one that is not known here yet it waits for.
+func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tree {
+	t := &Tree{cfg: cfg, find: find, count: newCounts(), stops: map[ids.Volume]context.CancelFunc{}}
+	t.by.Store(&map[ids.Volume]*Client{})
+	t.restore()
+	if t.root = t.at(ids.RootInode); t.root == nil {
+		t.root = t.newClient(0, nil)
+		t.put(0, t.root)
+	}
+	Serve(cfg.Peers, func(g ids.Group) *Client {
+		v, ok := g.Volume()
+		if !ok {
+			return nil
+		}
+		return (*t.by.Load())[v]
+	})
+	return t
+}
+
+// newClient returns the client of a volume; slot is what an earlier process has left of its
+// session, nil if that has left nothing.
+func (t *Tree) newClient(v ids.Volume, slot *fusefs.Slot) *Client {
+	cfg := t.cfg
+	cfg.Group, cfg.Rests, cfg.slot = v.Group(), v != 0, slot
+	if v != 0 {
+		cfg.Log = cfg.Log.With("volume", uint64(v))
+	}
+	if cfg.Own != nil {
+		cfg.Own(v, &cfg)
+	}
+	c := New(cfg)
+	c.count = t.count
+	if t.kernel != nil {
+		c.SetKernel(t.kernel)
+	}
+	return c
+}
+
+// SetKernel tells whose caches to empty, before Run.
+func (t *Tree) SetKernel(k Kernel) {
+	t.kernel = k
+	for _, c := range t.clients() {
+		c.SetKernel(k)
+	}
+}
+
+// Until returns when this node's session with the root volume ends, if it is not renewed;
+// 0 if there is none. Evict is called before another is opened.
+func (t *Tree) Until() clock.Instant {
+	if !t.root.alive() {
+		return 0
+	}
+	return clock.Instant(t.root.expires.Load())
+}
+
+// Run keeps the clients going until ctx ends.
+func (t *Tree) Run(ctx context.Context) error {
+	t.mu.Lock()
+	t.ctx = ctx
+	for v, c := range *t.by.Load() {
+		t.start(v, c)
+	}
+	t.mu.Unlock()
+	t.wg.Go(func() { t.countMissed(ctx) })
+	for ctx.Err() == nil {
+		pause(ctx, sweepEvery)
+		t.cfg.Memory.Trim()
+	}
+	t.mu.Lock()
+	t.ctx = nil
+	t.mu.Unlock()
+	t.wg.Wait()
+	return nil
+}
+
+// start runs a client if the tree runs. The caller holds t.mu.
+func (t *Tree) start(v ids.Volume, c *Client) {
+	if t.ctx == nil {
+		return
+	}
+	ctx, stop := context.WithCancel(t.ctx)
+	t.stops[v] = stop
+	t.wg.Go(func() { c.Run(ctx) })
+}
+
+// put changes which client a volume has; nil: none. The caller holds t.mu.
+func (t *Tree) put(v ids.Volume, c *Client) {
+	by := maps.Clone(*t.by.Load())
+	if by[v] = c; c == nil {
+		delete(by, v)
+	}
+	t.by.Store(&by)
+}
+
+// use returns the client of a volume, made now if this is the volume's first use, and
+// begins an operation on it, which leave ends.
+func (t *Tree) use(ctx context.Context, v ids.Volume) (*Client, error) {
+	c, known := (*t.by.Load())[v]
+	if !known {
+		ctx, cancel := limit(ctx)
+		defer cancel()
+		if err := t.find(ctx, v); err != nil {
+			return nil, err
+		}
+		t.mu.Lock()
+		if c, known = (*t.by.Load())[v]; !known {
+			c = t.newClient(v, nil)
+			t.put(v, c)
+			t.start(v, c)
+		}
+		t.mu.Unlock()
+	}
+	if c.gone.Load() {
+		return nil, errs.E(errs.NotFound, "use volume", "", "volume %d is gone", v)
+	}
+	c.enter()
+	return c, nil
+}
+
+// at returns the client that knows an inode, nil if none does.
+func (t *Tree) at(ino ids.Inode) *Client { return (*t.by.Load())[ino.Volume()] }
+
+// clients lists those that there are, the root volume's first.
+func (t *Tree) clients() []*Client {
+	by := *t.by.Load()
+	out := make([]*Client, 0, len(by))
+	for _, c := range by {
+		out = append(out, c)
+	}
+	slices.SortFunc(out, func(a, b *Client) int { return int(a.cfg.Group) - int(b.cfg.Group) })
+	return out
+}
+
+// Drop forgets a volume that is gone: whatever is done with its files fails.
+func (t *Tree) Drop(v ids.Volume) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := (*t.by.Load())[v]
+	if v == 0 || c == nil || c.gone.Swap(true) {
+		return
+	}
+	c.lose(c.epoch(), "the volume is gone")
+	stop := t.stops[v]
+	delete(t.stops, v)
+	go func() { // it is needed until the kernel has nothing of it, and the last request was replied to
+		c.emptied()
+		if stop != nil {
+			stop()
+		}
+		t.mu.Lock()
+		t.put(v, nil)
+		t.mu.Unlock()
+		c.end()
+	}()
+}
+
+// Settle ships what is pending, in all volumes.
+func (t *Tree) Settle(ctx context.Context) error {
+	return settle(ctx, t.unsettled(nil))
+}
+
+// Secure makes durable what was changed since an instant, in all volumes. It fails if a
+// part of it was lost with a session.
+func (t *Tree) Secure(ctx context.Context, since clock.Instant) error {
+	if err := t.Settle(ctx); err != nil {
+		return err
+	}
+	for _, c := range t.clients() {
+		if err := c.Secure(ctx, since); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// unsettled lists the clients with something pending, but one.
+func (t *Tree) unsettled(but *Client) (out []*Client) {
+	for _, c := range *t.by.Load() {
+		if c != but && !c.clean() {
+			out = append(out, c)
+		}
+	}
+	return out
+}
+
+// settle ships what is pending, in all volumes at once.
+func settle(ctx context.Context, cs []*Client) error {
+	failed := make([]error, len(cs))
+	var wg sync.WaitGroup
+	for i, c := range cs {
+		wg.Go(func() { failed[i] = c.Settle(ctx) })
+	}
+	wg.Wait()
+	return errors.Join(failed...)
+}
+
+// fsync makes what this node did so far durable: f does so for the file's volume.
+func (t *Tree) fsync(ctx context.Context, c *Client, f func() error) error {
+	others := t.unsettled(c)
+	if len(others) == 0 {
+		return f()
+	}
+	octx, cancel := context.WithTimeout(context.WithoutCancel(ctx), othersWait)
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- settle(octx, others) }()
+	err := f()
+	var oerr error
+	select {
+	case oerr = <-done:
+	case <-octx.Done(): // a ship that has begun goes on
+		oerr = octx.Err()
+	}
+	if oerr != nil { // it stays pending, and is told to who syncs it
+		t.cfg.Log.Warn("other volumes are not shipped with an fsync", "err", oerr)
+	}
+	return err
+}
+
+// Ready reports whether there is a session with the root volume's leader.
+func (t *Tree) Ready() bool { return t.root.Ready() }
+
+// Parted lists the volumes beside the root volume that are used here and have had no
+// session with their leader for so long.
+func (t *Tree) Parted(long time.Duration) (vs []ids.Volume) {
+	for _, c := range t.clients() {
+		if at := clock.Instant(c.parted.Load()); c != t.root && !c.gone.Load() && at != 0 && clock.Now().Sub(at) >= long {
+			v, _ := c.cfg.Group.Volume()
+			vs = append(vs, v)
+		}
+	}
+	return vs
+}
+
+// Busy returns how many files and directories of a volume are open here.
+func (t *Tree) Busy(v ids.Volume) int {
+	c := (*t.by.Load())[v]
+	if c == nil {
+		return 0
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.handles)
+}

@@ -1,0 +1,189 @@
+package client
+
+import (
+	"context"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// Write changes content under a write lease; it is pending when it returns, unless
+// nobody would ask for more.
+func (c *Client) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []byte, w fusefs.WriteInfo) (int, error) {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	in, h := c.inode(ino), c.handle(fh)
+	if err := h.check(); err != nil && !(w.FromCache && in.emptying()) { // else it is set aside with what the handle has lost
+		return 0, err
+	}
+	if off+uint64(len(data)) > meta.MaxFile {
+		return 0, errs.TooLarge.Err()
+	}
+	if w.FromCache {
+		return c.writeBack(ctx, in, off, data, w)
+	}
+	if err := c.room(ctx, len(data)); err != nil {
+		return 0, err
+	}
+	var s session
+	n := need{strip: true}
+	past := h != nil && direct(h.flags)
+	switch {
+	case !past: // the kernel has the pages locked, and believes nobody else about the size
+	case w.Append:
+		n.end = meta.MaxFile
+	default:
+		n.end = off + uint64(len(data))
+	}
+	maps := false
+	err := c.withinQuota(ctx, in, func() error {
+		return c.alter(ctx, in, n, func(p *journal.Pending, done *change) error {
+			s, _ = c.current()
+			if in.there(ctx) {
+				return nil
+			}
+			if w.Append {
+				off = in.attr.Size
+			}
+			if err := c.mayGrow(in, p, off, uint64(len(data))); err != nil {
+				return err
+			}
+			if w.Append {
+				in.appended = clock.Now()
+			}
+			if past {
+				maps = in.hold.WritePast(off, off+uint64(len(data)))
+			} else {
+				in.hold.SetPaged(true)
+			}
+			c.fillIn(in, p, done, off, data, w)
+			return nil
+		})
+	})
+	if err != nil {
+		return 0, err
+	}
+	if past {
+		c.emptyPast(in, off, len(data), maps)
+	}
+	c.useUntilReplied(in, false)
+	if w.Sync && past {
+		if _, err := c.shipWith(ctx, s, nil); err != nil {
+			return 0, err
+		}
+	}
+	return len(data), nil
+}
+
+// fillIn puts content into what is pending. It is called by what alter calls.
+func (c *Client) fillIn(in *inode, p *journal.Pending, done *change, off uint64, data []byte, w fusefs.WriteInfo) {
+	kept, stays := c.put(done, off, data)
+	p.Write(off, kept, stays)
+	in.attr.Size = max(in.attr.Size, off+uint64(len(data)))
+	in.modify(now())
+	in.keeps = in.attr.Size / perAnswer
+	if w.KillPriv {
+		in.killPriv(p, w.By)
+	}
+}
+
+// emptyPast empties the kernel's pages of what was written past them, where the kernel does
+// not, or a mapping may have changed one that it got while that was under way: that page
+// comes back whole. The caller is admitted, and the write not yet replied.
+func (c *Client) emptyPast(in *inode, off uint64, n int, maps bool) {
+	k := c.kernel.Load()
+	if k != nil && (maps || (*k).StalePages()) {
+		in.done() // a read at the gate may have the page locked, and who closed it waits for us
+		if err := c.empty(in, int64(off), int64(n)); err != nil {
+			c.cfg.Log.Error("kernel pages not emptied after a direct write", "inode", uint64(in.ino), "err", err)
+		}
+		in.mu.Lock()
+		in.hold.Readmit() // until it is replied
+		in.mu.Unlock()
+	}
+	if maps {
+		in.mu.Lock()
+		in.hold.WrittenPast(off, off+uint64(n))
+		in.mu.Unlock()
+	}
+}
+
+// writeBack takes pages that programs have changed in mappings.
+func (c *Client) writeBack(ctx context.Context, in *inode, off uint64, data []byte, w fusefs.WriteInfo) (int, error) {
+	var s session
+	all := len(data)
+	for {
+		err := c.alter(ctx, in, need{launder: true}, func(p *journal.Pending, done *change) error {
+			s, _ = c.current()
+			if in.there(ctx) {
+				data = nil
+				return nil
+			}
+			from, to := in.hold.Current(off, off+uint64(len(data)))
+			if from < to {
+				c.fillIn(in, p, done, from, data[from-off:to-off], w)
+			}
+			in.hold.SetPaged(true)
+			off, data = to, data[to-off:]
+			return nil
+		})
+		if err != nil {
+			if !c.late(in, off, data) {
+				c.cfg.Log.Error("a mapped change was dropped", "inode", uint64(in.ino), "bytes", len(data), "err", err)
+			}
+			return 0, err
+		}
+		if len(data) == 0 {
+			break
+		}
+		in.done()
+	}
+	c.holdBack(ctx, in, s)
+	c.useUntilReplied(in, false)
+	return all, nil
+}
+
+// holdBack keeps the kernel from writing back the pages of mappings faster than they are
+// shipped: the change is made, and its reply waits while more is pending than may be. Then
+// who dirties more waits too. It does not where somebody waits for these pages: who gives
+// the file or the session up, or ends the mount.
+func (c *Client) holdBack(ctx context.Context, in *inode, s session) {
+	wanted := func() bool {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		k := c.kernel.Load()
+		return in.hold.Revoking() || in.hold.Purging() || c.copies() || k != nil && (*k).Ending()
+	}
+	for c.full() && !wanted() && c.epoch() == s.epoch && ctx.Err() == nil {
+		c.hurry()
+		pause(ctx, heldBack)
+	}
+}
+
+// full reports whether more is pending than may be.
+func (c *Client) full() bool {
+	return c.dirty.Load() > c.most.Load() || c.record.Load() > maxRecord || c.changes.Size() > maxLog
+}
+
+// useUntilReplied hands an admission over to Replied; end says that it has read the page with the file's end.
+func (c *Client) useUntilReplied(in *inode, end bool) {
+	in.mu.Lock()
+	in.hold.Replying(end)
+	in.mu.Unlock()
+}
+
+// Replied ends the admission of a read or write.
+func (c *Client) Replied(op fusefs.Op, ino ids.Inode) {
+	if op != fusefs.OpRead && op != fusefs.OpWrite {
+		return
+	}
+	in := c.inode(ino)
+	in.mu.Lock()
+	in.hold.Replied(op == fusefs.OpRead)
+	in.changed()
+	in.mu.Unlock()
+}

@@ -1,0 +1,199 @@
+package client
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// attributes returns all extended attributes of an inode.
+func (c *Client) attributes(ctx context.Context, ino ids.Inode) ([]string, map[string][]byte, error) {
+	in := c.inode(ino)
+	var names []string
+	var values map[string][]byte
+	var seq uint64
+	var bare, caps bool
+	if _, err := c.ensure(ctx, in, need{mode: server.Read, once: true, bare: &bare}, func() {
+		names, values, seq, caps = in.names, in.xattrs, in.hold.Seq(), in.caps
+	}); err != nil || values != nil || bare {
+		return names, values, err
+	}
+	r, _, err := ask[server.XattrsReply](c, ctx, server.MethodXattrs, func(k server.Caller) any {
+		return server.XattrsRequest{Caller: k, Ino: ino}
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(r.Names) != len(r.Values) {
+		return nil, nil, errs.E(errs.Corrupt, "xattrs", "", "%d names, %d values", len(r.Names), len(r.Values))
+	}
+	values = make(map[string][]byte, len(r.Names))
+	for i, n := range r.Names {
+		values[n] = r.Values[i]
+	}
+	in.mu.Lock()
+	if seq != 0 && c.holds(in, server.Read) && in.hold.Seq() == seq && in.caps == caps && in.xattrs == nil { // the lease held all the time, and nothing was changed
+		in.names, in.xattrs = r.Names, values
+	}
+	in.mu.Unlock()
+	return r.Names, values, nil
+}
+
+// GetXattr returns one extended attribute.
+func (c *Client) GetXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode, name string) ([]byte, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	_, values, err := c.attributes(ctx, ino)
+	if err != nil {
+		return nil, err
+	}
+	v, ok := values[name]
+	if !ok {
+		return nil, errs.NoData.Err()
+	}
+	if name == meta.AccessList {
+		e, err := c.GetAttr(ctx, ino)
+		return meta.ListWithMode(v, e.Attr.Mode), err
+	}
+	return v, nil
+}
+
+// ListXattr returns the names of all extended attributes.
+func (c *Client) ListXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode) ([]string, error) {
+	ctx, cancel := limit(ctx)
+	defer cancel()
+	names, _, err := c.attributes(ctx, ino)
+	return names, err
+}
+
+// SetXattr sets an extended attribute.
+func (c *Client) SetXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode, name string, value []byte, flags uint32) error {
+	if len(name) > meta.MaxName || len(value) > meta.MaxXattr {
+		return errs.Range.Err()
+	}
+	op := meta.Op{Kind: meta.OpSetXattr, Ino: ino, Name: name, Value: value, Flags: flags &^ fusefs.XattrKillSetgid, Time: now()}
+	if flags&fusefs.XattrKillSetgid != 0 {
+		op.Mask = meta.KillPriv
+	}
+	return c.changeXattr(ctx, op)
+}
+
+// RemoveXattr removes an extended attribute.
+func (c *Client) RemoveXattr(ctx context.Context, _ fusefs.Caller, ino ids.Inode, name string) error {
+	return c.changeXattr(ctx, meta.Op{Kind: meta.OpRemoveXattr, Ino: ino, Name: name, Time: now()})
+}
+
+func (c *Client) changeXattr(ctx context.Context, op meta.Op) error {
+	ctx, cancel := steady(ctx)
+	defer cancel()
+	if was, err := c.wasOwn(ctx); was || err != nil {
+		return err
+	}
+	in := c.inode(op.Ino)
+	done, err := c.xattrOwn(ctx, op, in)
+	if err != nil {
+		return err
+	}
+	if done { // the kernel would take an answer about the attributes that another program has not got to yet
+		return c.empty(in, -1, 0)
+	}
+	var m mutation
+	m.touch(in)
+	_, err = c.mutate(ctx, op, m)
+	return err
+}
+
+// ownXattrs is how many bytes the values of an inode's extended attributes may have together if
+// this node is to change them by itself: the log record has no room for many large ones.
+const ownXattrs = 4 << 10
+
+// xattrOwn is changeXattr for what this node can do by itself. Access lists and capabilities are
+// the leader's, for they go with the mode and the content; but not those lists that cp -p, mv and
+// sed -i set on each file, which say no more than a mode.
+func (c *Client) xattrOwn(ctx context.Context, op meta.Op, in *inode) (done bool, err error) {
+	_, plain := op.PlainList(0)
+	plain = plain && op.Flags == 0
+	leaders := op.Name == meta.Capabilities || op.Name == meta.AccessList || op.Name == meta.DefaultList || len(op.Value) > ownXattrs
+	if leaders && !plain && op.Kind == meta.OpSetXattr { // one that is to be removed is mostly not there
+		return false, nil
+	}
+	if note, _ := fusefs.Noted(ctx); note != 0 || !c.lead(ctx, in) { // the leader was asked, and may have done it
+		return false, nil
+	}
+	if _, _, err := c.attributes(ctx, op.Ino); err != nil {
+		return false, nil
+	}
+	if plain {
+		return c.plainListOwn(ctx, op, in)
+	}
+	op.Value = append([]byte{}, op.Value...) // it is lent
+	return c.doOwn(ctx, &op, nil, in, nil, func() (bool, error) {
+		if in.xattrs == nil {
+			return true, nil
+		}
+		_, exists := in.xattrs[op.Name]
+		if err := op.JudgeXattr(exists, len(in.xattrs)); err != nil {
+			return false, err
+		}
+		size := len(op.Value)
+		for _, v := range in.xattrs {
+			size += len(v)
+		}
+		return size > ownXattrs || in.caps || leaders, nil
+	}, func() { in.setXattr(&op) })
+}
+
+// setXattr does to what is cached what op does. The caller holds in.mu.
+func (in *inode) setXattr(op *meta.Op) {
+	in.attr.Changed(op.Time)
+	in.xattrs = maps.Clone(in.xattrs) // callers of attributes may be reading it
+	if in.xattrs[op.Name] = op.Value; op.Kind == meta.OpRemoveXattr {
+		delete(in.xattrs, op.Name)
+	}
+	in.names = slices.Sorted(maps.Keys(in.xattrs))
+}
+
+// errListed says that an inode has an access list, or may have.
+var errListed = errs.E(errs.Exists, "", "", "it has an access list")
+
+// plainListOwn changes the mode as a plain access list does, if there is no other to be replaced.
+func (c *Client) plainListOwn(ctx context.Context, op meta.Op, in *inode) (done bool, err error) {
+	listed := func() bool { return in.xattrs == nil || in.xattrs[meta.AccessList] != nil }
+	in.mu.Lock()
+	dir := in.isDir()
+	in.mu.Unlock()
+	if dir {
+		set := meta.Op{Kind: meta.OpSetAttr, Ino: op.Ino, Mask: meta.SetMode}
+		return c.doOwn(ctx, &set, nil, in, nil, func() (bool, error) {
+			set.Mode, _ = op.PlainList(in.attr.Mode)
+			return listed(), nil
+		}, func() {
+			in.attr.Changed(set.Time)
+			in.attr.Mode = set.Mode
+		})
+	}
+	err = c.alter(ctx, in, need{}, func(p *journal.Pending, _ *change) error {
+		if listed() {
+			return errListed
+		}
+		in.attr.Mode, _ = op.PlainList(in.attr.Mode)
+		p.Set |= meta.SetMode
+		in.touch(now())
+		in.keeps = 0 // the kernel asks for the mode, and is to take the answer
+		return nil
+	})
+	if err == errListed {
+		return false, nil
+	}
+	if err == nil {
+		in.done()
+	}
+	return err == nil, err
+}

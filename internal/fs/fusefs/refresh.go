@@ -1,0 +1,174 @@
+package fusefs
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// A read through the kernel's pages goes by the size that the kernel has. When
+// the promise is over the kernel asks for the attributes first; but it drops the
+// answer if the inode was invalidated, written or answered for since it asked,
+// and reads on with the size it had, which may be of long ago. Neither side is
+// told. So a Tree that is asked for attributes while it is not sure of the
+// kernel's size has the kernel ask anew (Refresh) before it answers.
+
+// own is the set of threads of this process that use the mount in Refresh. What
+// they ask for is let through, and the Tree can tell it (Own).
+type own struct {
+	n       atomic.Int32
+	threads sync.Map // uint32, as a request's header has it
+}
+
+// has is asked of every request.
+func (o *own) has(tid uint32) bool {
+	if o.n.Load() == 0 {
+		return false
+	}
+	_, ok := o.threads.Load(tid)
+	return ok
+}
+
+// Own reports whether a request whose context is ctx comes of Refresh: whoever
+// waits for that must not be waited for.
+func Own(ctx context.Context) bool {
+	r := requestOf(ctx)
+	return r != nil && r.own
+}
+
+// Connection returns the context that ends with the mount of the request whose context is ctx;
+// one that never ends if there is no request. Nobody hears the answer then.
+func Connection(ctx context.Context) context.Context {
+	if r := requestOf(ctx); r != nil && r.mount != nil {
+		return r.mount.ctx
+	}
+	return context.Background()
+}
+
+// refreshAgain is the pause before the kernel is made to ask again; it doubles up
+// to refreshMost. While a file is being cut or made longer the kernel drops all
+// answers, and that may wait for another node.
+const refreshAgain, refreshMost = 100 * time.Microsecond, 20 * time.Millisecond
+
+// handleType is what the kernel calls the file handles of FUSE: node id, in two
+// halves, and generation.
+const handleType = 0x81
+
+// Refresh has the kernel ask for the attributes of ino, a regular file that it
+// knows, and take the answer. It returns what the Tree gave since Refresh was called
+// and the kernel goes by: size, mode and owners. A GetAttr may call it, but nothing that
+// an Own request waits for, and no change of the size: the kernel takes no answer
+// before that is over.
+func (m *Mount) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
+	defer m.asOwn()()
+	fd, err := m.openInode(ino)
+	if err != nil {
+		return meta.Attr{}, errs.Wrap(err, "refresh", m.cfg.Dir)
+	}
+	defer unix.Close(fd)
+	for wait := refreshAgain; ; wait = min(2*wait, refreshMost) {
+		told, err := judged(fd, unix.AT_STATX_FORCE_SYNC)
+		has, herr := judged(fd, unix.AT_STATX_DONT_SYNC)
+		if err := errors.Join(err, herr); err != nil {
+			return has, errs.Wrap(err, "refresh", m.cfg.Dir)
+		}
+		if told == has {
+			return has, nil
+		}
+		select { // this answer was dropped too
+		case <-ctx.Done():
+			return has, errs.E(errs.Timeout, "refresh", m.cfg.Dir, "the kernel takes no answer")
+		case <-time.After(wait):
+		}
+	}
+}
+
+// asOwn marks what the caller asks of the mount as our own, until the function it returns is
+// called.
+func (m *Mount) asOwn() (end func()) {
+	m.relieve(m.post.held.Load()) // the caller may be the listener
+	runtime.LockOSThread()
+	tid := uint32(unix.Gettid())
+	m.own.threads.Store(tid, nil)
+	m.own.n.Add(1)
+	return func() {
+		m.own.n.Add(-1)
+		m.own.threads.Delete(tid)
+		runtime.UnlockOSThread()
+	}
+}
+
+// visits is how often Visit looks if the kernel is at work on the directories.
+const visits = 5
+
+// Visit has the kernel look up a name. If a directory is found that it knows by another name, it
+// moves that, with all who work below.
+func (m *Mount) Visit(dir ids.Inode, name string) error {
+	defer m.asOwn()()
+	fd, err := m.openInode(dir)
+	if err != nil {
+		return errs.Wrap(err, "visit", m.cfg.Dir)
+	}
+	defer unix.Close(fd)
+	var st unix.Stat_t
+	for try := 1; ; try++ {
+		if err = unix.Fstatat(fd, name, &st, unix.AT_SYMLINK_NOFOLLOW); err != unix.ESTALE && err != unix.EBUSY || try == visits {
+			return errs.Wrap(err, "visit", m.cfg.Dir)
+		}
+		time.Sleep(time.Duration(try) * time.Millisecond)
+	}
+}
+
+// warmed is how much of a directory Warm has the kernel learn: as much as there is in one request
+// (since Linux 6.16), some 5,000 names.
+const warmed = maxWrite
+
+// Warm has the kernel list a directory, with the attributes of what is in it: programs that look at
+// one name after the other need not ask for each.
+func (m *Mount) Warm(dir ids.Inode) error {
+	defer m.asOwn()()
+	at, err := m.openInode(dir)
+	if err != nil {
+		return errs.Wrap(err, "list", m.cfg.Dir)
+	}
+	defer unix.Close(at)
+	fd, err := unix.Openat(at, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC|unix.O_NOATIME, 0)
+	if err != nil {
+		return errs.Wrap(err, "list", m.cfg.Dir)
+	}
+	defer unix.Close(fd)
+	_, err = unix.Getdents(fd, make([]byte, warmed))
+	return errs.Wrap(err, "list", m.cfg.Dir)
+}
+
+// judged returns those attributes of a file by which the kernel judges itself.
+func judged(fd, how int) (meta.Attr, error) {
+	var st unix.Statx_t
+	err := unix.Statx(fd, "", unix.AT_EMPTY_PATH|how, unix.STATX_BASIC_STATS, &st)
+	return meta.Attr{Size: st.Size, Mode: uint32(st.Mode), Uid: st.Uid, Gid: st.Gid, Nlink: st.Nlink}, err
+}
+
+// openInode returns a descriptor that names an inode of the mount and opens
+// nothing. No lookup is made: one would wait for the directory, and who has that
+// locked may be waiting for us.
+func (m *Mount) openInode(ino ids.Inode) (int, error) {
+	root, err := unix.Open(m.cfg.Dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(root)
+	var h [12]byte
+	binary.NativeEndian.PutUint32(h[:], uint32(ino>>32))
+	binary.NativeEndian.PutUint32(h[4:], uint32(ino))
+	return unix.OpenByHandleAt(root, unix.NewFileHandle(handleType, h[:]), unix.O_PATH|unix.O_CLOEXEC)
+}

@@ -1,0 +1,241 @@
+package hostfs
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+)
+
+const (
+	// maxSpare is how many files a view keeps open that no program has open: to open them again costs no question.
+	maxSpare = 1024
+	// spareFor is how long after its last use such a one is closed: it keeps its file system from being unmounted.
+	spareFor = 10 * time.Second
+)
+
+// forExec is among the flags of an open by execve(2).
+const forExec = 0x20
+
+// file is a handle of a view. Those who only read share one.
+type file struct {
+	ino   ids.Inode
+	flags uint32
+	users int
+	runs  bool          // one of them may execute it
+	kept  bool          // it stays open when they have gone
+	at    moment        // at which it was opened
+	mtime int64         // that it had then
+	used  clock.Instant // when a program has closed it last
+	slot  *fusefs.Slot
+}
+
+// newFile notes a handle, which has one user. The caller holds v.mu.
+func (v *view) newFile(fh uint64, ino ids.Inode, flags uint32, a *answer) *file {
+	f := &file{ino: ino, flags: flags, users: 1, runs: flags&forExec != 0, at: a.At, mtime: a.Attr.Mtime}
+	f.slot, v.files[fh] = v.memory.Take(slotFile, fh, uint64(ino), uint64(flags), uint64(f.mtime)), f
+	return f
+}
+
+// setRuns notes whether a file may be executed.
+func (f *file) setRuns(is bool) {
+	if f.runs, f.flags = is, f.flags&^forExec; is {
+		f.flags |= forExec
+	}
+	f.slot[3].Store(uint64(f.flags))
+}
+
+// closeFile ends a handle that has none. The caller holds v.mu.
+func (v *view) closeFile(fh uint64) {
+	v.memory.Free(v.files[fh].slot)
+	delete(v.files, fh)
+	v.drop(fh)
+}
+
+// Open opens a file.
+func (v *view) Open(ctx context.Context, _ fusefs.Caller, ino ids.Inode, flags uint32, killPriv bool) (fusefs.Opened, error) {
+	reads := flags&(unix.O_ACCMODE|unix.O_TRUNC) == unix.O_RDONLY
+	if fh := v.share(ino, flags, reads); fh != 0 {
+		return fusefs.Opened{Handle: fh, KeepCache: true}, nil
+	}
+	fh, a, err := v.open(ctx, ino, flags, killPriv)
+	if err == unix.ENFILE {
+		v.closeSpare(0)
+		fh, a, err = v.open(ctx, ino, flags, killPriv)
+	}
+	if err != nil {
+		return fusefs.Opened{}, err
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	f := v.newFile(fh, ino, flags, &a)
+	k, sure := v.watched(ino, a.Watch, a.At)
+	if k == nil {
+		return fusefs.Opened{Handle: fh, Direct: true}, nil
+	}
+	if reads && sure && k.kept == 0 {
+		k.kept, f.kept = fh, true
+	}
+	o := fusefs.Opened{Handle: fh, KeepCache: k.cached}
+	k.cached = true
+	return o, nil
+}
+
+// share returns the handle that is kept for those who read an inode; 0 if there is none, or it does not do.
+func (v *view) share(ino ids.Inode, flags uint32, reads bool) uint64 {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	k := v.known[ino]
+	if !reads || k == nil || k.kept == 0 {
+		return 0
+	}
+	f := v.files[k.kept]
+	if f.users++; f.users == 1 {
+		v.spare--
+	}
+	f.setRuns(f.runs || flags&forExec != 0)
+	return k.kept
+}
+
+// Create makes and opens a regular file.
+func (v *view) Create(ctx context.Context, c fusefs.Caller, dir ids.Inode, name string, mode, flags uint32) (fusefs.Entry, fusefs.Opened, error) {
+	e, o, a, err := v.create(ctx, c, dir, name, mode, flags)
+	if err == nil {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		v.newFile(o.Handle, e.Attr.Ino, flags, &a)
+		k, _ := v.watched(e.Attr.Ino, a.Watch, a.At)
+		o.Direct = k == nil
+	}
+	return e, o, err
+}
+
+// Release ends a program's use of a handle.
+func (v *view) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
+	v.mu.Lock()
+	f := v.files[fh]
+	last := f != nil && f.users == 1
+	v.mu.Unlock()
+	if unlock || last {
+		v.unlock(ino, func(l *lockKey, via uint64) bool { return last && via == fh || unlock && l.flock && l.owner == owner })
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if f == nil {
+		return
+	}
+	if f.users--; f.users > 0 {
+		return
+	}
+	if f.setRuns(false); !f.kept {
+		v.closeFile(fh)
+		return
+	}
+	f.used = clock.Now()
+	if v.spare++; v.spare > maxSpare {
+		for _, other := range v.files { // any
+			if other.users == 0 {
+				v.unkeep(v.known[other.ino])
+				break
+			}
+		}
+	}
+}
+
+// closeSpare closes the files that no program has had open for so long.
+func (v *view) closeSpare(idle time.Duration) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	now := clock.Now()
+	for _, f := range v.files {
+		if f.users == 0 && now.Sub(f.used) >= idle {
+			v.unkeep(v.known[f.ino])
+		}
+	}
+}
+
+// Write changes content. What an earlier daemon may have appended is not appended again.
+func (v *view) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []byte, w fusefs.WriteInfo) (int, error) {
+	if w.Append {
+		if err := v.once(ctx, w.By); err != nil {
+			return 0, err
+		}
+	}
+	defer func() { // who executes it next is to have a handle of after this change
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		if k := v.known[ino]; k != nil {
+			v.unkeep(k)
+		}
+	}()
+	return v.Tree.Write(ctx, ino, fh, off, data, w)
+}
+
+// unkeep has the handle that is kept for an inode end with its users. The caller holds v.mu.
+func (v *view) unkeep(k *known) {
+	if f := v.files[k.kept]; f != nil {
+		if f.kept = false; f.users == 0 {
+			v.spare--
+			v.closeFile(k.kept)
+		}
+	}
+	k.kept = 0
+}
+
+// runs reports whether a program may be running from an inode that has opened it before a moment. The caller holds v.mu.
+func (v *view) runs(ino ids.Inode, m moment) bool {
+	return slices.ContainsFunc(v.handlesOf(ino), func(fh uint64) bool {
+		f := v.files[fh]
+		return f != nil && f.runs && (f.at.Epoch != m.Epoch || f.at.Count <= m.Count)
+	})
+}
+
+// rewatch has the files of running programs watched in a new epoch, and retires those that were written meanwhile.
+func (v *view) rewatch(ctx context.Context, o outdated) {
+	running := map[ids.Inode]int64{}
+	v.mu.Lock()
+	for _, f := range v.files {
+		if f.runs {
+			running[f.ino] = f.mtime
+		}
+	}
+	v.mu.Unlock()
+	for ino, mtime := range running {
+		if e, err := v.GetAttr(ctx, ino); err == nil && e.Attr.Mtime != mtime {
+			v.retire(ino)
+		}
+		o.inodes[ino] = false // its pages are right, or all that it has
+	}
+}
+
+// reopen opens the same file again under a handle that the other node has lost with its daemon or its
+// connection. That does not do for one with locks: another may have had them meanwhile.
+func (v *view) reopen(ctx context.Context, fh uint64) bool {
+	v.mu.Lock()
+	f := v.files[fh]
+	v.mu.Unlock()
+	if f == nil || v.locked(f.ino) {
+		return false
+	}
+	_, _, err := v.do(ctx, f.ino, request{Op: opOpen, Handle: fh, Flags: f.flags &^ unix.O_TRUNC}, nil)
+	return err == nil
+}
+
+// close has the other node close all that the view has open. The kernel releases nothing when a mount ends.
+func (v *view) close() {
+	v.mu.Lock()
+	v.known, v.watches = map[ids.Inode]*known{}, map[int32][]ids.Inode{} // a late answer finds nothing to close
+	v.mu.Unlock()
+	v.Tree.mu.Lock()
+	all := slices.Collect(maps.Keys(v.handles))
+	v.Tree.mu.Unlock()
+	for _, fh := range all {
+		v.drop(fh)
+	}
+}

@@ -1,0 +1,238 @@
+package hostfs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strconv"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+)
+
+const (
+	// maxViews bounds those of a node: each is a mount, with threads and a process that guards it.
+	maxViews = 64
+	// keepView is how long one stays, with its caches, when no job uses it.
+	keepView = 5 * time.Minute
+)
+
+// Views mounts views as jobs need them.
+type Views struct {
+	disks *Tree
+	dir   string
+	owner string
+	log   *slog.Logger
+	begun chan struct{} // closed when those of an earlier daemon are taken over
+
+	mu  sync.Mutex      // guards what follows
+	ctx context.Context // of Run; nil before and after
+	all map[string]*View
+	wg  sync.WaitGroup
+}
+
+// View is one that is mounted.
+type View struct {
+	// Dir is where. Only root can reach it.
+	Dir string
+
+	view  *view
+	ready chan struct{} // closed when it is mounted
+	end   context.CancelFunc
+	users int         // guarded by Views.mu
+	idle  *time.Timer // likewise
+}
+
+// NewViews returns views that are mounted below dir, which is theirs alone. owner is as fusefs.Inherit has it.
+func NewViews(disks *Tree, dir, owner string, log *slog.Logger) *Views {
+	return &Views{disks: disks, dir: dir, owner: owner, log: log, begun: make(chan struct{}), all: map[string]*View{}}
+}
+
+// Run returns when ctx has ended and nothing is mounted.
+func (vs *Views) Run(ctx context.Context) error {
+	vs.mu.Lock()
+	vs.ctx = ctx
+	left, _ := os.ReadDir(vs.dir) // by a daemon that was killed
+	for _, e := range left {
+		dir := filepath.Join(vs.dir, e.Name())
+		if err := vs.inherit(dir); err != nil {
+			vs.log.Warn("the files of another node that jobs had here are given up", "dir", dir, "err", err)
+			unix.Unmount(dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
+			unix.Rmdir(dir)
+		}
+	}
+	vs.mu.Unlock()
+	close(vs.begun)
+	<-ctx.Done()
+	vs.mu.Lock()
+	vs.ctx = nil
+	vs.mu.Unlock()
+	vs.wg.Wait()
+	unix.Rmdir(vs.dir)
+	return nil
+}
+
+// inherit takes over the view at dir, for the jobs that have it. The caller holds vs.mu.
+func (vs *Views) inherit(dir string) error {
+	keep, err := fusefs.Inherit(dir, vs.owner, vs.log)
+	if err != nil {
+		return err
+	}
+	v, cached, err := inheritView(vs.disks, keep.Memory)
+	if err != nil {
+		return errors.Join(err, keep.Close())
+	}
+	vs.mount(dir, dir, v, keep, cached)
+	return nil
+}
+
+// Again is Get for a job that has had the view at dir from an earlier daemon; nil: it is gone.
+func (vs *Views) Again(dir string) (v *View, release func()) {
+	<-vs.begun
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	for _, v := range vs.all {
+		if v.Dir == dir {
+			return v, vs.hold(v)
+		}
+	}
+	return nil, nil
+}
+
+// Get returns a person's view of a node, in which all is seen that was done there before the call. It
+// stays mounted until release, or until it is lost.
+func (vs *Views) Get(ctx context.Context, node ids.Node, p Person) (v *View, release func(), err error) {
+	if v, release, err = vs.use(node, p); err != nil {
+		return nil, nil, err
+	}
+	select {
+	case <-v.ready:
+		err = v.Sync(ctx)
+	case <-v.Lost():
+		err = errs.E(errs.Unavailable, "", "", "they cannot be mounted: the daemon's log says why")
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err != nil {
+		release()
+		return nil, nil, errs.Wrap(err, "reach the files of node", node.String())
+	}
+	return v, release, nil
+}
+
+// use counts a user of a view, which it has mounted if there is none.
+func (vs *Views) use(node ids.Node, p Person) (*View, func(), error) {
+	key := fmt.Sprint(node, p)
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	if vs.ctx == nil {
+		return nil, nil, errs.E(errs.Unavailable, "", "", "the daemon starts or stops")
+	}
+	v := vs.all[key]
+	if v == nil {
+		for other, o := range vs.all {
+			if len(vs.all) >= maxViews && o.users == 0 {
+				vs.retire(other, o)
+			}
+		}
+		if len(vs.all) >= maxViews {
+			return nil, nil, errs.E(errs.Busy, "", "", "%d users work here with the files of other nodes, the limit", maxViews)
+		}
+		dir := filepath.Join(vs.dir, strconv.FormatUint(rand.Uint64(), 36))
+		keep, err := fusefs.Inherit(dir, vs.owner, vs.log) // of nothing
+		if err != nil {
+			return nil, nil, err
+		}
+		fresh := newView(vs.disks, node, p, keep.Memory, keep.Memory.Log(0))
+		fresh.diary.add(fresh.diary.first)
+		v = vs.mount(key, dir, fresh, keep, outdated{})
+	}
+	return v, vs.hold(v), nil
+}
+
+// hold counts a user of a view until release. The caller holds vs.mu.
+func (vs *Views) hold(v *View) (release func()) {
+	v.users++
+	return sync.OnceFunc(func() {
+		vs.mu.Lock()
+		defer vs.mu.Unlock()
+		v.users--
+		v.idle.Reset(keepView)
+	})
+}
+
+// mount begins to serve a view, of which the kernel may have something cached. The caller holds vs.mu.
+func (vs *Views) mount(key, dir string, view *view, keep *fusefs.Keep, cached outdated) *View {
+	ctx, end := context.WithCancel(vs.ctx)
+	v := &View{Dir: dir, view: view, ready: make(chan struct{}), end: end}
+	v.idle = time.AfterFunc(keepView, func() {
+		vs.mu.Lock()
+		defer vs.mu.Unlock()
+		if v.users == 0 {
+			vs.retire(key, v)
+		}
+	})
+	vs.all[key] = v
+	mount := fusefs.New(fusefs.Config{Dir: dir, Tree: view, Log: vs.log, Guard: true, Keep: keep, Grace: askAgain})
+	view.kernel = mount
+	vs.wg.Go(func() { vs.serve(ctx, key, v, mount, cached) })
+	return v
+}
+
+// retire ends a view. The caller holds vs.mu.
+func (vs *Views) retire(key string, v *View) {
+	if vs.all[key] == v {
+		delete(vs.all, key)
+		close(v.view.lost)
+		v.end()
+	}
+}
+
+// serve is the life of a view.
+func (vs *Views) serve(ctx context.Context, key string, v *View, mount *fusefs.Mount, cached outdated) {
+	over := func(err error) {
+		if err != nil {
+			vs.log.Warn("the files of a node are given up", "of", v.view.node.String(), "err", err)
+		}
+		vs.mu.Lock()
+		defer vs.mu.Unlock()
+		vs.retire(key, v)
+	}
+	var follows sync.WaitGroup
+	follows.Go(func() {
+		select {
+		case <-mount.Ready():
+			follows.Go(func() { over(v.view.guard(ctx)) })
+			if err := v.view.expire(cached, true); err != nil {
+				over(err)
+			}
+			close(v.ready)
+			v.view.follow(ctx)
+		case <-ctx.Done():
+		}
+	})
+	unix.Mkdir(vs.dir, 0o700)
+	unix.Mkdir(v.Dir, 0o700) // the mount says if it is not there
+	over(errors.Join(mount.Run(ctx), unix.Rmdir(v.Dir)))
+	follows.Wait()
+	v.view.close()
+	v.view.memory.Close()
+}
+
+// Lost is closed when the view is of no use any more: its node is silent, or this daemon stops.
+func (v *View) Lost() <-chan struct{} { return v.view.lost }
+
+// Sync returns when all is seen in the view that was done at its node before the call.
+func (v *View) Sync(ctx context.Context) error { return v.view.sync(ctx) }
+
+// Locked reports whether a program may have a lock on a file, by the number that stat shows.
+func (v *View) Locked(stIno uint64) bool { return v.view.locked(ids.Inode(stIno).Shown()) }

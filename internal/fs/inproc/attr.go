@@ -1,0 +1,50 @@
+package inproc
+
+import (
+	"context"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// SetAttr changes attributes.
+func (t *Tree) SetAttr(ctx context.Context, ino ids.Inode, s fusefs.SetAttr) error {
+	if _, err := t.venus.SetAttr(fusefs.Apart(ctx), fusefs.Caller{}, ino, 0, s); err != nil {
+		return err
+	}
+	if s.Mask&meta.SetSize != 0 {
+		return t.forget(ino, 0, 0)
+	}
+	return t.forget(ino, noPages, 0)
+}
+
+// GetXattr returns an extended attribute, which the caller does not change. Class NoData: there is none.
+func (t *Tree) GetXattr(ctx context.Context, ino ids.Inode, name string) ([]byte, error) {
+	return t.venus.GetXattr(fusefs.Apart(ctx), fusefs.Caller{}, ino, name)
+}
+
+// ListXattr returns the names of all extended attributes, which the caller does not change.
+func (t *Tree) ListXattr(ctx context.Context, ino ids.Inode) ([]string, error) {
+	return t.venus.ListXattr(fusefs.Apart(ctx), fusefs.Caller{}, ino)
+}
+
+// SetXattr sets an extended attribute. With onlyNew one that is there is class Exists.
+func (t *Tree) SetXattr(ctx context.Context, ino ids.Inode, name string, value []byte, onlyNew bool) error {
+	var flags uint32
+	if onlyNew {
+		flags = fusefs.XattrCreate
+	}
+	if err := t.venus.SetXattr(fusefs.Apart(ctx), fusefs.Caller{}, ino, name, value, flags); err != nil {
+		return err
+	}
+	return t.forget(ino, noPages, 0)
+}
+
+// RemoveXattr removes an extended attribute.
+func (t *Tree) RemoveXattr(ctx context.Context, ino ids.Inode, name string) error {
+	if err := t.venus.RemoveXattr(fusefs.Apart(ctx), fusefs.Caller{}, ino, name); err != nil {
+		return err
+	}
+	return t.forget(ino, noPages, 0)
+}

@@ -1,0 +1,93 @@
+package inproc
+
+import (
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+)
+
+// atOnce is how many bytes are read or written in one call of venus: no more than the kernel asks for.
+const atOnce = ids.MaxBlock
+
+// regular refuses what has no content, as the kernel does before it asks venus.
+func (t *Tree) regular(ctx context.Context, ino ids.Inode, off int64) error {
+	a, err := t.Stat(ctx, ino)
+	switch kind := a.Mode & syscall.S_IFMT; {
+	case err != nil:
+		return err
+	case kind == syscall.S_IFDIR:
+		return errs.IsDir.Err()
+	case kind != syscall.S_IFREG:
+		return errs.E(errs.Invalid, "", "", "inode %d is no regular file", ino)
+	case off < 0:
+		return errs.E(errs.Invalid, "", "", "offset %d", off)
+	}
+	return nil
+}
+
+// ReadAt fills p from off on; with fewer bytes only at the file's end, which is no error. The file may be a
+// removed one that is open on this node.
+func (t *Tree) ReadAt(ctx context.Context, ino ids.Inode, p []byte, off int64) (n int, err error) {
+	ctx = fusefs.Apart(ctx)
+	if err := t.regular(ctx, ino, off); err != nil {
+		return 0, err
+	}
+	for n < len(p) {
+		part := p[n:min(n+atOnce, len(p))]
+		got, err := t.venus.Read(ctx, ino, 0, uint64(off)+uint64(n), part)
+		t.venus.Replied(fusefs.OpRead, ino)
+		if n += got; err != nil || got < len(part) {
+			return n, err
+		}
+	}
+	return n, nil
+}
+
+// WriteAt writes all of p at off.
+func (t *Tree) WriteAt(ctx context.Context, ino ids.Inode, p []byte, off int64) error {
+	if err := t.write(ctx, ino, p, off, false); err != nil || len(p) == 0 {
+		return err
+	}
+	return t.forget(ino, off, int64(len(p)))
+}
+
+// Append writes p at the file's end, in one piece whoever else appends. It has ids.MaxBlock bytes at most.
+func (t *Tree) Append(ctx context.Context, ino ids.Inode, p []byte) error {
+	if len(p) > atOnce {
+		return errs.E(errs.TooLarge, "append", "", "%d bytes, limit %d", len(p), atOnce)
+	}
+	if err := t.write(ctx, ino, p, 0, true); err != nil {
+		return err
+	}
+	return t.forget(ino, noPages, 0) // venus has emptied the page with the end
+}
+
+func (t *Tree) write(ctx context.Context, ino ids.Inode, p []byte, off int64, atEnd bool) error {
+	ctx = fusefs.Apart(ctx)
+	if err := t.regular(ctx, ino, off); err != nil {
+		return err
+	}
+	o, err := t.venus.Open(ctx, fusefs.Caller{}, ino, syscall.O_WRONLY|client.Briefly, false)
+	if err != nil {
+		return err
+	}
+	defer t.venus.Release(ino, o.Handle, 0, false)
+	for n := 0; n < len(p) && err == nil; n += atOnce {
+		_, err = t.venus.Write(ctx, ino, o.Handle, uint64(off)+uint64(n), p[n:min(n+atOnce, len(p))], fusefs.WriteInfo{Append: atEnd})
+		t.venus.Replied(fusefs.OpWrite, ino)
+	}
+	return err
+}
+
+// Flush has the kernel hand over what programs on this node have changed in shared mappings of the file.
+// Before Linux 6.16 the last pages may still be on their way when it returns.
+func (t *Tree) Flush(ctx context.Context, ino ids.Inode) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return t.forget(ino, 0, 0)
+}

@@ -1,0 +1,107 @@
+package inproc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// Mkdir makes a directory with exactly this mode and these owners, and without access lists.
+func (t *Tree) Mkdir(ctx context.Context, dir ids.Inode, name string, mode, uid, gid uint32) (meta.Attr, error) {
+	return t.Make(ctx, dir, name, meta.Attr{Mode: syscall.S_IFDIR | mode&0o7777, Uid: uid, Gid: gid}, "")
+}
+
+// Create makes an empty file in the same way. Class Exists: the name is taken.
+func (t *Tree) Create(ctx context.Context, dir ids.Inode, name string, mode, uid, gid uint32) (meta.Attr, error) {
+	return t.Make(ctx, dir, name, meta.Attr{Mode: syscall.S_IFREG | mode&0o7777, Uid: uid, Gid: gid}, "")
+}
+
+// Make is Create for an inode of any kind: it has the Mode, Uid, Gid and Rdev of like. target is a symbolic link's.
+func (t *Tree) Make(ctx context.Context, dir ids.Inode, name string, like meta.Attr, target string) (meta.Attr, error) {
+	err := checkName(name)
+	if err != nil {
+		return meta.Attr{}, err
+	}
+	ctx, who := fusefs.Apart(ctx), fusefs.Caller{Uid: like.Uid, Gid: like.Gid}
+	var e fusefs.Entry
+	switch like.Mode & syscall.S_IFMT {
+	case syscall.S_IFDIR:
+		e, err = t.venus.Mkdir(ctx, who, dir, name, like.Mode)
+	case syscall.S_IFLNK:
+		e, err = t.venus.Symlink(ctx, who, dir, name, target)
+	default:
+		e, err = t.venus.Mknod(ctx, who, dir, name, like.Mode, like.Rdev)
+	}
+	if err != nil {
+		return meta.Attr{}, err
+	}
+	t.venus.Forget(e.Attr.Ino, 1)
+	a, err := t.disinherit(ctx, e.Attr, like)
+	return a, errors.Join(err, t.forgetName(dir, name, 0))
+}
+
+// disinherit takes from a new inode what its directory has handed on.
+func (t *Tree) disinherit(ctx context.Context, a, like meta.Attr) (meta.Attr, error) {
+	lists, err := t.ListXattr(ctx, a.Ino)
+	for _, name := range lists {
+		err = cmp.Or(err, t.RemoveXattr(ctx, a.Ino, name))
+	}
+	if err != nil || len(lists) == 0 && a.Mode == like.Mode && a.Gid == like.Gid {
+		return a, err
+	}
+	s := fusefs.SetAttr{Mask: meta.SetMode | meta.SetGid, Mode: like.Mode & 0o7777, Gid: like.Gid}
+	if err := t.SetAttr(ctx, a.Ino, s); err != nil {
+		return a, err
+	}
+	return t.Stat(ctx, a.Ino)
+}
+
+// Link gives a file another name.
+func (t *Tree) Link(ctx context.Context, ino, dir ids.Inode, name string) error {
+	if err := checkName(name); err != nil {
+		return err
+	}
+	if _, err := t.venus.Link(fusefs.Apart(ctx), fusefs.Caller{}, ino, dir, name); err != nil {
+		return err
+	}
+	t.venus.Forget(ino, 1)
+	return t.forgetName(dir, name, ino)
+}
+
+// Remove removes a name: that of a file, or of an empty directory.
+func (t *Tree) Remove(ctx context.Context, dir ids.Inode, name string) error {
+	a, err := t.Lookup(ctx, dir, name)
+	if err != nil {
+		return err
+	}
+	remove := t.venus.Unlink
+	if a.Mode&syscall.S_IFMT == syscall.S_IFDIR {
+		remove = t.venus.Rmdir
+	}
+	if err := remove(fusefs.Apart(ctx), fusefs.Caller{}, dir, name); err != nil {
+		return err
+	}
+	return t.forgetName(dir, name, a.Ino)
+}
+
+// Rename moves a name within a volume, in place of what is there.
+func (t *Tree) Rename(ctx context.Context, dir ids.Inode, name string, toDir ids.Inode, toName string) error {
+	a, err := t.Lookup(ctx, dir, name)
+	if err != nil {
+		return err
+	}
+	old, err := t.Lookup(ctx, toDir, toName)
+	if err != nil && !errs.Has(err, errs.NotFound) {
+		return err
+	}
+	if err := t.venus.Rename(fusefs.Apart(ctx), fusefs.Caller{}, dir, name, toDir, toName, 0); err != nil {
+		return err
+	}
+	return errors.Join(t.forgetName(dir, name, a.Ino), t.forgetName(toDir, toName, old.Ino))
+}

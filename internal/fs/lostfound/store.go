@@ -1,0 +1,401 @@
+package lostfound
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+const (
+	// maxRests is how many rests are kept: a list of them is one answer.
+	maxRests = 1000
+	// maxBytes is how much content they may have together: many times what
+	// can be pending on a node.
+	maxBytes = 1 << 30
+	// maxHeld is how much content may be held in memory.
+	maxHeld = 256 << 20
+	// keepFree is what a rest leaves free on the disk, for the groups' logs.
+	keepFree = 64 << 20
+	// tryAgain is the pause before a held rest is written again.
+	tryAgain = 5 * time.Second
+)
+
+// Store keeps the rests of a node.
+type Store struct {
+	fs  disk.FS
+	dir string
+	log *slog.Logger
+
+	writing sync.Mutex // one writes or removes at a time
+
+	mu      sync.Mutex // guards what follows
+	rests   map[uint64]*kept
+	next    uint64
+	dropped int64 // bytes of content for which there was no room, since the start
+}
+
+// kept is a rest with its files while it is held.
+type kept struct {
+	Rest
+	files []File
+
+	blocks []ids.BlockName // that its files name; nil: nobody has asked yet
+}
+
+const suffixPart = ".part"
+
+// Open returns the store in dir, which it makes when there is something to keep.
+func Open(fs disk.FS, dir string, log *slog.Logger) (*Store, error) {
+	s := &Store{fs: fs, dir: dir, log: log, rests: map[uint64]*kept{}, next: 1}
+	is, err := disk.Exists(fs, dir)
+	if err != nil || !is {
+		return s, errs.Wrap(err, "look for lost changes", dir)
+	}
+	names, err := fs.List(dir)
+	if err != nil {
+		return nil, errs.Wrap(err, "look for lost changes", dir)
+	}
+	for _, name := range names {
+		num, part := strings.CutSuffix(name, suffixPart)
+		id, err := strconv.ParseUint(num, 10, 64)
+		if err != nil {
+			continue // not ours
+		}
+		s.next = max(s.next, id+1)
+		r, err := s.head(name)
+		if err != nil && part {
+			log.Warn("lost changes whose writing had only begun are removed", "file", name, "err", err)
+			if err := fs.Remove(filepath.Join(dir, name)); err != nil {
+				return nil, errs.Wrap(err, "remove", name)
+			}
+			continue
+		}
+		if err != nil {
+			log.Error("lost changes cannot be read", "file", filepath.Join(dir, name), "err", err)
+			r.Why = "damaged: " + err.Error()
+		}
+		r.ID, r.Part = id, part
+		s.rests[id] = &kept{Rest: r}
+	}
+	return s, nil
+}
+
+func (s *Store) head(name string) (r Rest, err error) {
+	f, err := s.fs.Open(filepath.Join(s.dir, name))
+	if err != nil {
+		return r, err
+	}
+	defer f.Close()
+	return newDecoder(f).head()
+}
+
+// Keep takes the files that a loss left, which belong to the store from now on,
+// and returns when they are on disk, if it takes them. r says what is common to
+// all; there is a rest for each owner.
+func (s *Store) Keep(r Rest, files []File) {
+	owners := map[uint32][]File{}
+	for _, f := range files {
+		owners[f.Attr.Uid] = append(owners[f.Attr.Uid], f)
+	}
+	s.mu.Lock()
+	var all, held int64
+	for _, k := range s.rests {
+		all += k.Bytes
+		if k.Held {
+			held += k.Bytes
+		}
+	}
+	for owner, fs := range owners {
+		k := &kept{Rest: r, files: fs}
+		k.ID, k.Owner, k.Files, k.Bytes, k.Held = s.next, owner, len(fs), size(fs), true
+		tooMuch := func() bool { return all+k.Bytes > maxBytes || held+k.Bytes > maxHeld }
+		if tooMuch() { // the volume has what was committed, as long as nobody changes it
+			for i := range fs {
+				fs[i].Known, fs[i].Committed = false, nil
+			}
+			k.Bytes = size(fs)
+		}
+		if len(s.rests) >= maxRests || tooMuch() {
+			s.dropped += max(k.Bytes, 1)
+			for i := range fs {
+				s.log.Error("lost changes dropped: too many are kept already", "path", fs[i].Path, "inode", uint64(fs[i].Attr.Ino), "bytes", fs[i].bytes())
+			}
+			continue
+		}
+		all, held = all+k.Bytes, held+k.Bytes
+		s.next++
+		s.rests[k.ID] = k
+		s.log.Error("unshipped changes set aside", "lost", k.ID, "uid", owner, "files", k.Files, "bytes", k.Bytes)
+	}
+	s.mu.Unlock()
+	s.write()
+}
+
+// Put is Keep for files that are still there: it keeps all of them on disk, or none. It returns the rests' numbers.
+func (s *Store) Put(r Rest, files []File) (numbers []uint64, err error) {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	owners := map[uint32][]File{}
+	for _, f := range files {
+		owners[f.Attr.Uid] = append(owners[f.Attr.Uid], f)
+	}
+	if has := s.Summary(); has.Rests+len(owners) > maxRests || has.Bytes+size(files) > maxBytes {
+		return nil, errs.E(errs.NoSpace, "set aside", s.dir, "too much is kept already").WithRemedy("unum lost list, unum lost drop")
+	}
+	var saved []*kept
+	for _, owner := range slices.Sorted(maps.Keys(owners)) {
+		k := &kept{Rest: r, files: owners[owner]}
+		k.Owner, k.Files, k.Bytes = owner, len(k.files), size(k.files)
+		s.mu.Lock()
+		k.ID = s.next
+		s.next++
+		s.mu.Unlock()
+		if err := s.save(k); err != nil {
+			for _, k := range saved {
+				err = errors.Join(err, s.fs.Remove(s.file(k.Rest)))
+			}
+			return nil, errs.Wrap(err, "set aside", s.dir)
+		}
+		k.files, saved = nil, append(saved, k)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, k := range saved {
+		s.rests[k.ID], numbers = k, append(numbers, k.ID)
+	}
+	return numbers, nil
+}
+
+// write writes what is held. What cannot be written stays held.
+func (s *Store) write() {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	s.mu.Lock()
+	var todo []*kept
+	for _, k := range s.rests {
+		if k.Held {
+			todo = append(todo, k)
+		}
+	}
+	s.mu.Unlock()
+	slices.SortFunc(todo, func(a, b *kept) int { return int(a.ID) - int(b.ID) })
+	for _, k := range todo {
+		if err := s.save(k); err != nil {
+			s.log.Warn("lost changes are in memory only", "lost", k.ID, "bytes", k.Bytes, "err", err)
+			continue
+		}
+		s.mu.Lock()
+		k.Held, k.files = false, nil
+		s.mu.Unlock()
+	}
+}
+
+// file returns where a rest is that is on disk.
+func (s *Store) file(r Rest) string {
+	name := filepath.Join(s.dir, strconv.FormatUint(r.ID, 10))
+	if r.Part {
+		name += suffixPart
+	}
+	return name
+}
+
+// save writes a held rest, whose files nobody changes.
+func (s *Store) save(k *kept) (err error) {
+	if err := s.fs.MkdirAll(s.dir, 0o700); err != nil {
+		return err
+	}
+	if u, err := s.fs.GetDiskUsage(s.dir); err == nil && u.AvailBytes < keepFree+uint64(k.Bytes) {
+		return errs.E(errs.NoSpace, "write", s.dir, "%d MiB are free, %d are kept for the groups' logs", u.AvailBytes>>20, keepFree>>20)
+	}
+	whole := s.file(Rest{ID: k.ID})
+	part := whole + suffixPart
+	f, err := disk.Create(s.fs, part)
+	if err != nil {
+		return err
+	}
+	err = errors.Join(disk.SyncDir(s.fs, s.dir), disk.SyncDir(s.fs, filepath.Dir(s.dir))) // so that a part is found
+	if err == nil {
+		err = encode(f, k.Rest, k.files)
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	err = errors.Join(err, f.Close())
+	if err == nil {
+		err = s.fs.Rename(part, whole)
+	}
+	if err != nil {
+		return errors.Join(err, s.fs.Remove(part))
+	}
+	return disk.SyncDir(s.fs, s.dir)
+}
+
+// Run writes what is held when the disk takes it, until ctx ends.
+func (s *Store) Run(ctx context.Context) error {
+	t := time.NewTicker(tryAgain)
+	defer t.Stop()
+	for {
+		select {
+		case <-t.C:
+		case <-ctx.Done():
+			if n := s.Summary(); n.Held > 0 {
+				s.log.Error("lost changes that were in memory only are gone", "rests", n.Held)
+			}
+			return nil
+		}
+		if s.Summary().Held > 0 {
+			s.write()
+		}
+	}
+}
+
+// Summary is what health says of the rests.
+type Summary struct {
+	Rests, Held int
+	// Alarming counts the rests that somebody has to look at: those that are not Redone, or all once half of the room is used.
+	Alarming int
+	Bytes    int64
+	Dropped  int64 // for which there was no room, since the daemon's start
+}
+
+// Summary counts the rests.
+func (s *Store) Summary() (n Summary) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n.Dropped = s.dropped
+	for _, k := range s.rests {
+		n.Rests++
+		n.Bytes += k.Bytes
+		if k.Held {
+			n.Held++
+		}
+		if !k.Redone {
+			n.Alarming++
+		}
+	}
+	if n.Rests > maxRests/2 || n.Bytes > maxBytes/2 {
+		n.Alarming = n.Rests
+	}
+	return n
+}
+
+// List returns all rests, the oldest first.
+func (s *Store) List() []Rest {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out := make([]Rest, 0, len(s.rests))
+	for _, k := range s.rests {
+		out = append(out, k.Rest)
+	}
+	slices.SortFunc(out, func(a, b Rest) int { return int(a.ID) - int(b.ID) })
+	return out
+}
+
+// Get returns one rest; class NotFound.
+func (s *Store) Get(id uint64) (Rest, error) {
+	r, _, err := s.get(id)
+	return r, err
+}
+
+func (s *Store) get(id uint64) (Rest, []File, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	k := s.rests[id]
+	if k == nil {
+		return Rest{}, nil, errs.E(errs.NotFound, "find lost changes", fmt.Sprint(id), "there are none of that number here").WithRemedy("unum lost list")
+	}
+	return k.Rest, k.files, nil
+}
+
+// Read has v visit the files of a rest. Damage is an error after all that is
+// whole before it; the early end of one that was cut off is none.
+func (s *Store) Read(id uint64, v Visitor) error {
+	r, files, err := s.get(id)
+	if err != nil {
+		return err
+	}
+	if r.Held {
+		return visit(files, v)
+	}
+	name := s.file(r)
+	f, err := s.fs.Open(name)
+	if err != nil {
+		return errs.Wrap(err, "read lost changes", name)
+	}
+	defer f.Close()
+	d := newDecoder(f)
+	if _, err = d.head(); err == nil {
+		err = d.files(v)
+	}
+	if r.Part && d.torn {
+		return nil
+	}
+	return errs.Wrap(err, "read lost changes", name)
+}
+
+// Drop removes a rest for good.
+func (s *Store) Drop(id uint64) error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	r, err := s.Get(id)
+	if err != nil {
+		return err
+	}
+	if !r.Held {
+		name := s.file(r)
+		if err := errors.Join(s.fs.Remove(name), disk.SyncDir(s.fs, s.dir)); err != nil {
+			return errs.Wrap(err, "drop lost changes", name)
+		}
+	}
+	s.mu.Lock()
+	delete(s.rests, id)
+	s.mu.Unlock()
+	return nil
+}
+
+// Blocks returns the blocks with committed content that the rests name: they are needed for as
+// long as these are here. Of damaged rests it returns what can be read.
+func (s *Store) Blocks() ([]ids.BlockName, error) {
+	var out []ids.BlockName
+	for _, r := range s.List() {
+		s.mu.Lock()
+		k := s.rests[r.ID]
+		var known []ids.BlockName
+		if k != nil {
+			known = k.blocks
+		}
+		s.mu.Unlock()
+		if known == nil {
+			known = []ids.BlockName{}
+			err := s.Read(r.ID, Visitor{File: func(File) error { return nil }, Piece: func(e meta.Extent, _ bool) error {
+				if e.Block != nil {
+					known = append(known, *e.Block)
+				}
+				return nil
+			}})
+			if err != nil && !errs.Has(err, errs.Corrupt) && !errs.Has(err, errs.NotFound) {
+				return nil, err
+			}
+			s.mu.Lock()
+			if k := s.rests[r.ID]; k != nil {
+				k.blocks = known
+			}
+			s.mu.Unlock()
+		}
+		out = append(out, known...)
+	}
+	return out, nil
+}

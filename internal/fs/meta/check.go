@@ -1,0 +1,540 @@
+package meta
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"path"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+// Flaw is something in a volume's metadata that the machine never makes.
+type Flaw struct {
+	Ino  ids.Inode `cbor:"1,keyasint,omitempty"` // the file or directory; 0: the volume itself
+	What string    `cbor:"2,keyasint"`           // of it, as the rest of a sentence
+}
+
+// checkAtOnce is how many inodes Check has in memory, 32 MB. It goes over all names once for
+// each so many.
+const checkAtOnce = 1 << 19
+
+// checkTell is how many keys Check reads before it says that it goes on.
+const checkTell = 1 << 12
+
+// checked is what Check remembers of an inode.
+type checked struct {
+	ino, parent ids.Inode
+	size, alloc uint64
+	mode, nlink uint32
+	xattrs      uint32
+	broken      bool // its record cannot be read
+
+	names, entries, dirs, values uint32 // found
+}
+
+// checker is the work of one Check.
+type checker struct {
+	View
+	found func(Flaw)
+	more  func(keys int) bool
+	keys  int
+	stop  bool
+
+	inos   []checked // in the order of their numbers: all from from on, and before to
+	from   ids.Inode
+	to     ids.Inode
+	rooted map[ids.Inode]struct{} // directories that are known to lie below the root
+}
+
+// Check calls found for what breaks the invariants of this package, in the present or, after At, in a
+// snapshot. Its reader has to give one moment. Now and then it calls more with how many keys it has
+// read since, and ends when that returns false. An error is that the state cannot be read.
+func (v View) Check(found func(Flaw), more func(keys int) bool) (err error) {
+	defer caught(&err)
+	return v.check(checkAtOnce, found, more)
+}
+
+func (v View) check(atOnce int, found func(Flaw), more func(keys int) bool) error {
+	c := &checker{View: v, found: found, more: more, rooted: map[ids.Inode]struct{}{}}
+	if v.s.then != nil {
+		v.s.then.check()
+	}
+	inodes, bytes, last := uint64(0), uint64(0), ids.Inode(0)
+	for !c.stop && c.from != math.MaxUint64 {
+		c.load(atOnce)
+		c.entries()
+		c.extents()
+		c.xattrs()
+		for i := range c.inos {
+			c.judge(&c.inos[i])
+			bytes += c.inos[i].alloc
+			last = c.inos[i].ino
+		}
+		inodes += uint64(len(c.inos))
+		c.from = c.to
+	}
+	if c.stop || v.s.then != nil { // what a snapshot was counted to have is with the orphans of then
+		return nil
+	}
+	n := v.s.counters()
+	if n.Inodes != inodes {
+		c.say(0, "is said to have %d files and directories, and has %d", n.Inodes, inodes)
+	}
+	if n.Bytes != bytes {
+		c.say(0, "is said to have %d bytes of content, and has %d", n.Bytes, bytes)
+	}
+	if n.Next <= last {
+		c.say(0, "would give number %d to a new file, and there is a file %d", n.Next, last)
+	}
+	return nil
+}
+
+func (c *checker) say(ino ids.Inode, format string, args ...any) {
+	c.found(Flaw{ino, fmt.Sprintf(format, args...)})
+}
+
+// next counts a key, and reports whether to go on.
+func (c *checker) next() bool {
+	if c.keys++; c.keys == checkTell {
+		c.stop = c.stop || !c.more(c.keys)
+		c.keys = 0
+	}
+	return !c.stop
+}
+
+// load reads the next inodes.
+func (c *checker) load(atOnce int) {
+	s, root := &c.s, c.s.volume.Root()
+	c.inos, c.to = c.inos[:0], math.MaxUint64
+	s.scan(s.key(tagInode, uint64(c.from)), after(s.key(tagInode)), func(k, v []byte) bool {
+		ino := inoOf(k)
+		if len(c.inos) == atOnce {
+			c.to = ino
+			return false
+		}
+		if len(c.inos) == 0 && c.from <= root && ino != root { // it is not written yet
+			c.remember(rootInode(s.volume))
+		}
+		var n inode
+		switch err := wire.Unmarshal(v, &n); {
+		case err != nil:
+			c.say(ino, "has attributes that cannot be read: %v", err)
+			c.inos = append(c.inos, checked{ino: ino, broken: true})
+			return c.next()
+		case n.Attr.Ino != ino:
+			c.say(ino, "calls itself inode %d", n.Attr.Ino)
+			n.Attr.Ino = ino
+		}
+		if s.then == nil || s.then.has(&n) {
+			c.remember(n)
+		}
+		return c.next()
+	})
+	if len(c.inos) == 0 && c.from <= root {
+		c.remember(rootInode(s.volume))
+	}
+}
+
+func (c *checker) remember(n inode) {
+	a := &n.Attr
+	c.inos = append(c.inos, checked{ino: a.Ino, parent: a.Parent, size: a.Size, alloc: a.Alloc, mode: a.Mode, nlink: a.Nlink, xattrs: n.Xattrs})
+	if a.Mode&sIFMT == sIFLNK && a.Size != uint64(len(n.Target)) {
+		c.say(a.Ino, "is a symbolic link of %d bytes to a path of %d", a.Size, len(n.Target))
+	}
+}
+
+// of returns what is remembered of an inode; here: it would be, if it existed.
+func (c *checker) of(ino ids.Inode) (n *checked, here bool) {
+	if ino < c.from || ino >= c.to {
+		return nil, false
+	}
+	i, ok := slices.BinarySearchFunc(c.inos, ino, func(x checked, ino ids.Inode) int { return cmp.Compare(x.ino, ino) })
+	if !ok {
+		return nil, true
+	}
+	return &c.inos[i], true
+}
+
+// entries goes over all names: to count those in the directories, and those that lead to the inodes.
+func (c *checker) entries() {
+	s := &c.s
+	lo := s.key(tagEntry)
+	var dir *checked
+	var last ids.Inode // dir's number
+	here, skip := false, false
+	s.scan(lo, after(lo), func(k, v []byte) bool {
+		in, name := inoOf(k), string(k[8:])
+		if in != last {
+			last = in
+			dir, here = c.of(in)
+			there := dir != nil
+			if !here && s.then != nil {
+				_, there = s.inode(in)
+			}
+			skip = s.then != nil && !there // what was made since is no part of the snapshot
+			if here && !there && !skip {
+				c.say(in, "does not exist, and has entries, for instance %q", name)
+			}
+		}
+		if skip {
+			return c.next()
+		}
+		if len(v) != 12 {
+			if here {
+				c.say(in, "has an entry %q that cannot be read", name)
+			}
+			return c.next()
+		}
+		to, mode := decodeEntry(k, v)
+		if dir != nil {
+			dir.entries++
+			if isDir(mode) {
+				dir.dirs++
+			}
+		}
+		switch n, here := c.of(to); {
+		case !here:
+		case n == nil:
+			c.say(in, "names %q, which does not exist (inode %d)", name, to)
+		default:
+			n.names++
+			if n.mode&sIFMT != mode&sIFMT && !n.broken {
+				c.say(in, "says that %q is of type %#o, and it is %#o", name, mode&sIFMT, n.mode&sIFMT)
+			}
+			if isDir(n.mode) && n.parent != in {
+				c.say(to, "is in directory %d, and says that it is in %d", in, n.parent)
+			}
+		}
+		return c.next()
+	})
+}
+
+// extents holds the inodes' contents against their sizes.
+func (c *checker) extents() {
+	var n *checked
+	ino := ids.Inode(math.MaxUint64)
+	var end, sum uint64
+	done := func() {
+		if n != nil && sum != n.alloc && !n.broken {
+			c.say(n.ino, "is said to have %d bytes of content, and has %d", n.alloc, sum)
+		}
+		if n != nil {
+			n.alloc |= seen // not to be judged again
+		}
+	}
+	c.each(tagExtent, func(k, v []byte) {
+		if at := inoOf(k); at != ino {
+			done()
+			ino, end, sum = at, 0, 0
+			if n, _ = c.of(at); n == nil {
+				c.left(at, "content is")
+			}
+		}
+		if n == nil || n.broken {
+			return
+		}
+		var e Extent
+		if err := wire.Unmarshal(v, &e); err != nil || len(k) != 16 || e.Off != binary.BigEndian.Uint64(k[8:]) {
+			c.say(ino, "has a piece of content that cannot be read")
+			return
+		}
+		switch r := e.check(); {
+		case r.refused():
+			c.say(ino, "has a piece of content that makes no sense: %s", r.why)
+		case e.Hole():
+			c.say(ino, "has a hole at byte %d that is kept as content", e.Off)
+		case e.Off < end:
+			c.say(ino, "has two contents at byte %d", e.Off)
+		case e.End() > n.size:
+			c.say(ino, "has content up to byte %d, and %d bytes", e.End(), n.size)
+		case n.mode&sIFMT != sIFREG:
+			c.say(ino, "has content, and is no regular file")
+		}
+		end, sum = max(end, e.End()), sum+uint64(e.Len)
+	})
+	done()
+	for i := range c.inos {
+		x := &c.inos[i]
+		if x.alloc&seen == 0 && x.alloc != 0 {
+			c.say(x.ino, "is said to have %d bytes of content, and has none", x.alloc)
+		}
+		x.alloc &^= seen
+	}
+}
+
+// seen marks in checked.alloc an inode that has extents: no file is so large.
+const seen = 1 << 63
+
+// xattrs counts the extended attributes.
+func (c *checker) xattrs() {
+	var n *checked
+	ino := ids.Inode(math.MaxUint64)
+	c.each(tagXattr, func(k, _ []byte) {
+		if at := inoOf(k); at != ino {
+			ino = at
+			if n, _ = c.of(at); n == nil {
+				c.left(at, "extended attributes are")
+			}
+		}
+		if n != nil {
+			n.values++
+		}
+	})
+	for i := range c.inos {
+		if x := &c.inos[i]; x.xattrs != x.values && !x.broken {
+			c.say(x.ino, "is said to have %d extended attributes, and has %d", x.xattrs, x.values)
+		}
+	}
+}
+
+// each calls f with the keys of the inodes in memory.
+func (c *checker) each(tag byte, f func(k, v []byte)) {
+	hi := after(c.s.key(tag))
+	if c.to != math.MaxUint64 {
+		hi = c.s.key(tag, uint64(c.to))
+	}
+	c.s.scan(c.s.key(tag, uint64(c.from)), hi, func(k, v []byte) bool { f(k, v); return c.next() })
+}
+
+// left judges what an inode has that does not exist: of one that was removed it may still go to a
+// snapshot.
+func (c *checker) left(ino ids.Inode, what string) {
+	if c.s.then == nil && !c.s.has(c.s.key(tagRemains, uint64(ino))) {
+		c.say(ino, "does not exist, and its %s there", what)
+	}
+}
+
+// judge holds an inode against what was found of it.
+func (c *checker) judge(n *checked) {
+	root := n.ino == c.s.volume.Root()
+	switch dir := isDir(n.mode); {
+	case c.stop || n.broken:
+	case dir && uint64(n.entries) != n.size:
+		c.say(n.ino, "is said to have %d entries, and has %d", n.size, n.entries)
+	case !dir && n.entries > 0:
+		c.say(n.ino, "has %d entries, and is no directory", n.entries)
+	case n.nlink == 0 && n.names == 0:
+		if !c.kept(n.ino) {
+			c.say(n.ino, "has no name, and no program has it open: it takes room for nothing")
+		}
+	case n.nlink == 0:
+		c.say(n.ino, "counts as removed, and has %d names", n.names)
+	case dir && n.nlink != 2+n.dirs:
+		c.say(n.ino, "is said to have %d directories in it, and has %d", int64(n.nlink)-2, n.dirs)
+	case root && n.names != 0:
+		c.say(n.ino, "is the volume's root, and has a name in it")
+	case root:
+	case dir && n.names != 1:
+		c.say(n.ino, "is a directory with %d names", n.names)
+	case dir && !c.below(n.ino):
+		c.say(n.ino, "lies below itself, and is not to be reached")
+	case !dir && n.names != n.nlink:
+		c.say(n.ino, "is said to have %d names, and has %d", n.nlink, n.names)
+	}
+}
+
+// kept reports whether an open session keeps an inode without a name.
+func (c *checker) kept(ino ids.Inode) (is bool) {
+	s := &c.s
+	lo := s.key(tagKeeper, uint64(ino))
+	s.scan(lo, after(lo), func(k, _ []byte) bool {
+		id := number(k, 1)
+		is = s.has(s.key(tagSession, id)) && s.has(s.key(tagKept, id, uint64(ino)))
+		return !is
+	})
+	return is
+}
+
+// below reports whether a directory lies below the root.
+func (c *checker) below(ino ids.Inode) bool {
+	if len(c.rooted) > checkAtOnce {
+		clear(c.rooted)
+	}
+	way := map[ids.Inode]struct{}{}
+	for ino != c.s.volume.Root() {
+		if _, known := c.rooted[ino]; known {
+			break
+		}
+		if _, again := way[ino]; again {
+			return false
+		}
+		way[ino] = struct{}{}
+		n, ok := c.s.inode(ino)
+		if !ok { // whoever names it is told of
+			return true
+		}
+		ino = n.Attr.Parent
+	}
+	for d := range way {
+		c.rooted[d] = struct{}{}
+	}
+	return true
+}
+
+// Paths returns where inodes are in the volume, one name of each; those that have none are missing.
+// It reads all names.
+func (v View) Paths(inos []ids.Inode) (at map[ids.Inode]string, err error) {
+	defer caught(&err)
+	type place struct {
+		dir  ids.Inode
+		name string
+	}
+	root := v.s.volume.Root()
+	names, dirs := map[ids.Inode]place{}, map[ids.Inode]string{root: ""}
+	for _, ino := range inos {
+		names[ino] = place{}
+	}
+	lo := v.s.key(tagEntry)
+	v.s.scan(lo, after(lo), func(k, val []byte) bool {
+		if len(val) == 12 {
+			ino := ids.Inode(binary.BigEndian.Uint64(val))
+			if p, asked := names[ino]; asked && p.dir == 0 {
+				names[ino] = place{inoOf(k), string(k[8:])}
+			}
+		}
+		return true
+	})
+	// subdirs returns the names of a directory's subdirectories. It reads each directory once.
+	listed := map[ids.Inode]map[ids.Inode]string{}
+	subdirs := func(dir ids.Inode) map[ids.Inode]string {
+		if listed[dir] == nil {
+			listed[dir] = map[ids.Inode]string{}
+			lo := v.s.key(tagEntry, uint64(dir))
+			v.s.scan(lo, after(lo), func(k, val []byte) bool {
+				if len(val) == 12 && binary.BigEndian.Uint32(val[8:]) == sIFDIR {
+					listed[dir][ids.Inode(binary.BigEndian.Uint64(val))] = string(k[8:])
+				}
+				return true
+			})
+		}
+		return listed[dir]
+	}
+	// where returns the path of a directory, by its parents.
+	var where func(dir ids.Inode, depth int) (string, bool)
+	where = func(dir ids.Inode, depth int) (string, bool) {
+		if p, known := dirs[dir]; known {
+			return p, p != "" || dir == root
+		}
+		dirs[dir] = "" // until it is known: it may lie below itself
+		n, ok := v.s.inode(dir)
+		if !ok || depth > maxClimb {
+			return "", false
+		}
+		name := subdirs(n.Attr.Parent)[dir]
+		up, ok := where(n.Attr.Parent, depth+1)
+		if !ok || name == "" {
+			return "", false
+		}
+		dirs[dir] = path.Join(up, name)
+		return dirs[dir], true
+	}
+	at = map[ids.Inode]string{}
+	for ino, p := range names {
+		if ino == root {
+			at[ino] = ""
+		} else if p.dir != 0 {
+			if up, ok := where(p.dir, 0); ok {
+				at[ino] = path.Join(up, p.name)
+			}
+		}
+	}
+	return at, nil
+}
+
+// maxClimb bounds the directories above a path.
+const maxClimb = 4096
+
+// Use is a piece of a file for which a block is needed.
+type Use struct {
+	Snapshot uint64 // that keeps it; 0: the present has it
+	Ino      ids.Inode
+	Off      uint64
+	Len      uint32
+	Block    ids.BlockName
+}
+
+// Uses returns up to limit uses of blocks, in the present and in what the snapshots keep, after those
+// that were returned with next; nil is the first. next is nil at the end. Between two calls the volume
+// may go on: what is there all the time comes once at least.
+func (v View) Uses(from []byte, limit int) (uses []Use, next []byte, err error) {
+	defer caught(&err)
+	s := &v.s
+	s.then = nil
+	all := [][]byte{s.key(tagExtent)}
+	snaps := s.snapshots()
+	for i := len(snaps) - 1; i >= 0; i-- { // what a snapshot keeps may go to an older one
+		all = append(all, s.kept(snaps[i].id, all[0]))
+	}
+	order := func(way []byte) uint64 { // by the number of the snapshot, the greatest first
+		if way[len(s.prefix)] == tagExtent {
+			return math.MaxUint64
+		}
+		return number(way[len(s.prefix)+1:], 0)
+	}
+	for _, way := range all {
+		lo := way
+		if from != nil {
+			switch at := order(from); {
+			case order(way) > at:
+				continue
+			case order(way) == at:
+				lo = append(bytes.Clone(from), 0)
+			}
+		}
+		past := way[len(s.prefix)] == tagPast
+		s.scan(lo, after(way), func(k, val []byte) bool {
+			if len(uses) == limit {
+				return false
+			}
+			u, there := Use{}, true
+			next = append(bytes.Clone(way[:len(s.prefix)+1]), k...)
+			if past {
+				u.Snapshot = number(k, 0)
+				k = k[9:]
+				val, there = pastValue(val)
+			}
+			var e Extent
+			if there && wire.Unmarshal(val, &e) == nil && e.Block != nil { // Check tells of what cannot be read
+				u.Ino, u.Off, u.Len, u.Block = inoOf(k), e.Off, e.Len, *e.Block
+				uses = append(uses, u)
+			}
+			return true
+		})
+		if len(uses) == limit {
+			return uses, next, nil
+		}
+	}
+	return uses, nil, nil
+}
+
+// Needs reports whether a use is there still.
+func (v View) Needs(u Use) (is bool, err error) {
+	defer caught(&err)
+	s := &v.s
+	s.then = nil
+	if u.Snapshot != 0 {
+		val, ok := s.read(s.kept(u.Snapshot, s.key(tagExtent, uint64(u.Ino), u.Off)))
+		if !ok {
+			return false, nil
+		}
+		var e Extent
+		old, there := pastValue(val)
+		return there && wire.Unmarshal(old, &e) == nil && e.Block != nil && *e.Block == u.Block, nil
+	}
+	it := s.extentsFrom(u.Ino, u.Off, u.Off+uint64(u.Len))
+	defer it.close()
+	for {
+		e, ok := it.next()
+		if !ok {
+			return false, nil
+		}
+		if e.Block != nil && *e.Block == u.Block {
+			return true, nil
+		}
+	}
+}

@@ -1,0 +1,748 @@
+package meta
+
+import (
+	"fmt"
+	"slices"
+	"sort"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+// Window is how far a command's Seq may run ahead of what is acknowledged: it
+// bounds the results kept for a session.
+const Window = 1 << 16
+
+// maxTime bounds an operation's time, so that adding one to it cannot overflow.
+const maxTime = 1 << 62
+
+// Space names the keys of a group, which says which volume it is.
+type Space interface {
+	Key(parts ...[]byte) []byte
+	Group() ids.Group
+}
+
+// Machine is the state machine of one volume's metadata. Its state is in the
+// space that Apply is given; the value itself holds only the hooks, which are
+// set before the group runs.
+type Machine struct {
+	// OnBlocks is told the blocks that a command has newly referenced, from
+	// Apply, before the command's effects are committed. It must not block; the
+	// slice is its own. Nil: nobody is told.
+	OnBlocks func(names []ids.BlockName)
+	// OnFreed is told how many bytes of files are gone with a command, likewise. Nil:
+	// nobody is told.
+	OnFreed func(bytes uint64)
+	// OnFolded is told how many bytes of content a command has moved from the state to blocks,
+	// likewise. Nil: nobody is told.
+	OnFolded func(bytes uint64)
+	// OnInstalled is called when the state was replaced by another replica's, whose
+	// blocks nobody was told of. It must not block. Nil: nobody is told.
+	OnInstalled func()
+	// OnApplied is called when everything up to index is visible to readers. It
+	// must not block. Nil: nobody is told.
+	OnApplied func(index uint64)
+
+	few    int    // in tests: instead of stepKeys
+	little uint64 // in tests: instead of maxKept
+}
+
+// Applied tells that everything up to index is visible to readers.
+func (m *Machine) Applied(index uint64) {
+	if m.OnApplied != nil {
+		m.OnApplied(index)
+	}
+}
+
+// Installed tells that a snapshot has replaced the state.
+func (m *Machine) Installed() {
+	if m.OnInstalled != nil {
+		m.OnInstalled()
+	}
+}
+
+// ApplyTo does one command at index; b is an indexed batch, all reads and
+// writes go through it. It always returns a *Results.
+func (m *Machine) ApplyTo(b *pebble.Batch, space Space, index uint64, cmd []byte) *Results {
+	t := &txn{store: newStore(b, b, space), index: index, nodes: map[ids.Inode]*node{}, most: stepKeys, room: maxKept}
+	if m.few > 0 {
+		t.most = m.few
+	}
+	if m.little > 0 {
+		t.room = m.little
+	}
+	res := t.command(cmd)
+	if res.Err == 0 && (t.seen != nil || t.count != nil) {
+		t.digest()
+	}
+	t.flush()
+	if m.OnBlocks != nil && len(t.blocks) > 0 {
+		m.OnBlocks(t.blocks)
+	}
+	if m.OnFreed != nil && t.freed > 0 {
+		m.OnFreed(t.freed)
+	}
+	if m.OnFolded != nil && t.folded > 0 {
+		m.OnFolded(t.folded)
+	}
+	return res
+}
+
+// DecodeCommand decodes and checks the form of a command: what its author can
+// have got wrong without knowing the state. Errors have class Corrupt, TooLarge
+// or Invalid.
+func DecodeCommand(b []byte) (*Command, error) {
+	if len(b) > MaxBatch {
+		return nil, errs.E(errs.TooLarge, "command", "", "%d bytes, limit %d", len(b), MaxBatch)
+	}
+	var c Command
+	if err := wire.Unmarshal(b, &c); err != nil {
+		return nil, err
+	}
+	if len(c.Ops) > MaxOps || len(c.Fold) > MaxFolds {
+		return nil, errs.E(errs.TooLarge, "command", "", "%d operations and %d folds, limits %d and %d", len(c.Ops), len(c.Fold), MaxOps, MaxFolds)
+	}
+	kinds := 0
+	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
+		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil} {
+		if is {
+			kinds++
+		}
+	}
+	switch {
+	case kinds != 1:
+		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate; want one", kinds)
+	case c.Open != nil && c.Open.Node == 0:
+		return nil, errs.E(errs.Invalid, "command", "", "session of no node")
+	case c.Rules > Rules:
+		return nil, errs.E(errs.NotSupported, "command", "", "made by rules %d, this program knows %d", c.Rules, Rules)
+	case c.Away != nil && (c.Away.Session == 0 || len(c.Away.Taken) > MaxTaken):
+		return nil, errs.E(errs.Invalid, "command", "", "session %d is away, with %d inodes taken", c.Away.Session, len(c.Away.Taken))
+	case len(c.Ops) > 0 && c.Acked > c.Seq:
+		return nil, errs.E(errs.Invalid, "command", "", "sequence number %d, acknowledged %d", c.Seq, c.Acked)
+	case c.Snapshot != nil && (c.Snapshot.Time > maxTime || c.Snapshot.Time < -maxTime):
+		return nil, errs.E(errs.Invalid, "command", "", "time %d", c.Snapshot.Time)
+	}
+	for i := range c.Fold {
+		switch e := &c.Fold[i].Extent; {
+		case e.Block == nil:
+			return nil, errs.E(errs.Invalid, "command", "", "fold of inode %d to no block", c.Fold[i].Ino)
+		case e.check().refused():
+			return nil, errs.E(errs.Invalid, "command", "", "fold of inode %d: %s", c.Fold[i].Ino, e.check().why)
+		}
+	}
+	if c.Relocate != nil {
+		if err := c.Relocate.check(); err != nil {
+			return nil, err
+		}
+	}
+	if c.Snapshot != nil || c.DropSnapshot != "" {
+		name := c.DropSnapshot
+		if c.Snapshot != nil {
+			name = c.Snapshot.Name
+		}
+		if r := checkName(name); r.refused() {
+			return nil, errs.E(errs.Invalid, "command", "", "snapshot: %s", r.why)
+		}
+	}
+	return &c, nil
+}
+
+func refused(class errs.Class, format string, args ...any) *Results {
+	return &Results{Err: uint8(class), Why: fmt.Sprintf(format, args...)}
+}
+
+func (t *txn) command(cmd []byte) *Results {
+	c, err := DecodeCommand(cmd)
+	var res *Results
+	switch {
+	case err != nil:
+		res = refused(errs.ClassOf(err), "%v", err)
+	case c.Open != nil:
+		res = t.open(c.Open)
+	case c.End != 0:
+		res = t.end(c.End)
+	case c.Barrier:
+		res = &Results{}
+	case c.Reach != nil:
+		t.save(t.key(tagReach), c.Reach)
+		res = &Results{}
+	case c.Away != nil:
+		res = &Results{}
+		if _, open := t.store.session(c.Away.Session); open {
+			t.save(t.key(tagAway, uint64(c.Away.Session)), c.Away)
+		}
+	case c.Back != 0:
+		t.delete(t.key(tagAway, uint64(c.Back)))
+		res = &Results{}
+	case c.Collect != 0:
+		if n := t.counts(); c.Collect == n.Collections+1 {
+			n.Collections++
+		}
+		res = &Results{}
+	case c.Snapshot != nil:
+		res = t.takeSnapshot(c.Snapshot)
+	case c.DropSnapshot != "":
+		res = t.dropSnapshot(c.DropSnapshot)
+	case len(c.Fold) > 0:
+		if res = t.judgeBlocks(c); res == nil {
+			res = t.fold(c.Fold)
+		}
+	case c.Relocate != nil:
+		if res = t.judgeBlocks(c); res == nil {
+			res = t.relocate(c.Relocate)
+		}
+	default:
+		t.rules = c.Rules
+		return t.batch(c)
+	}
+	res.Index = t.index
+	return res
+}
+
+// batch does the operations of c, exactly once.
+func (t *txn) batch(c *Command) *Results {
+	s, ok := t.store.session(c.Session)
+	if !ok {
+		res := refused(errs.Stale, "session %d is over", c.Session)
+		res.Index = t.index
+		return res
+	}
+	if _, away := t.get(t.key(tagAway, uint64(c.Session))); away {
+		res := refused(errs.Busy, "session %d is away: it has to be renewed first", c.Session)
+		res.Index = t.index
+		return res
+	}
+	var res Results
+	if c.Seq == 0 { // not remembered: its operations may be done twice
+		if r := t.judgeBlocks(c); r != nil {
+			return r
+		}
+		if r := t.keepAhead(c); r != nil {
+			return r
+		}
+		return t.run(c, &res)
+	}
+	key := t.key(tagDone, uint64(c.Session), c.Seq)
+	if c.Seq >= s.Acked && t.load(key, &res) {
+		return &res
+	}
+	acked := max(s.Acked, c.Acked)
+	if c.Seq < acked || c.Seq-acked >= Window {
+		var r *Results
+		if c.Seq < acked {
+			r = refused(errs.Stale, "command %d was answered and acknowledged", c.Seq)
+		} else {
+			r = refused(errs.Busy, "command %d is more than %d ahead of what is acknowledged, %d", c.Seq, Window, acked)
+		}
+		r.Index = t.index
+		return r
+	}
+	if r := t.judgeBlocks(c); r != nil { // and not remembered: it can come again, with blocks that are stored anew
+		return r
+	}
+	if r := t.keepAhead(c); r != nil { // likewise
+		return r
+	}
+	if acked > s.Acked {
+		t.clear(t.key(tagDone, uint64(c.Session), s.Acked), t.key(tagDone, uint64(c.Session), acked))
+		s.Acked = acked
+		t.save(t.key(tagSession, uint64(c.Session)), s)
+	}
+	t.save(key, t.run(c, &res))
+	return &res
+}
+
+// judgeBlocks refuses a command that names blocks which may be gone.
+func (t *txn) judgeBlocks(c *Command) *Results {
+	names := len(c.Fold) > 0 || c.Relocate != nil || slices.ContainsFunc(c.Ops, func(op Op) bool {
+		return slices.ContainsFunc(op.Extents, func(e Extent) bool { return e.Block != nil })
+	})
+	if !names {
+		return nil
+	}
+	if n := t.known().Collections; n >= c.Stored+StoredFor {
+		r := refused(errs.BlockTooOld, "blocks stored before collection %d, and this is %d", c.Stored+1, n)
+		r.Index = t.index
+		return r
+	}
+	return nil
+}
+
+// run does the operations of c and puts their results into res.
+func (t *txn) run(c *Command, res *Results) *Results {
+	t.session = c.Session
+	t.own, _ = t.store.session(c.Session)
+	res.Index = t.index
+	res.Ops = make([]Result, len(c.Ops))
+	for i := range c.Ops {
+		res.Ops[i] = t.do(&c.Ops[i])
+	}
+	if t.numbered {
+		t.save(t.key(tagSession, uint64(t.session)), t.own)
+	}
+	if c.Brief {
+		abridge(c.Ops, res.Ops)
+	}
+	return res
+}
+
+// abridge takes attributes out of results where a later one has newer ones: see Command.Brief.
+func abridge(ops []Op, results []Result) {
+	told := make(map[ids.Inode]bool, len(ops))
+	for i := len(ops) - 1; i >= 0; i-- {
+		r := &results[i]
+		moves := ops[i].Kind == OpRename && slices.ContainsFunc(r.Attrs, func(a Attr) bool { return a.Ino == r.Ino && isDir(a.Mode) })
+		if !moves {
+			r.Attrs = slices.DeleteFunc(r.Attrs, func(a Attr) bool { return told[a.Ino] })
+		}
+		for j := range r.Attrs {
+			told[r.Attrs[j].Ino] = true
+		}
+		if len(r.Attrs) == 0 {
+			r.Attrs = nil // as when it is read again
+		}
+	}
+}
+
+// open opens a session. Results.Ops holds one Result with the inodes that went
+// with the node's older session, if any did.
+func (t *txn) open(o *OpenSession) *Results {
+	var old ids.Session
+	var again bool
+	for _, s := range t.sessions() {
+		if s.Node != o.Node {
+			continue
+		}
+		v, _ := t.store.session(s.ID)
+		old, again = s.ID, v.Nonce == o.Nonce
+	}
+	if again {
+		return &Results{Session: old}
+	}
+	res := &Results{}
+	if old != 0 {
+		res = t.end(old)
+	}
+	res.Session = ids.Session(t.index)
+	t.save(t.key(tagSession, t.index), session{Node: o.Node, Nonce: o.Nonce})
+	return res
+}
+
+// end ends a session with all it holds; ending one that is over is no error.
+// Results.Ops holds one Result with the inodes that went with it, if any did.
+func (t *txn) end(id ids.Session) *Results {
+	res := &Results{}
+	if _, ok := t.store.session(id); !ok {
+		return res
+	}
+	t.begin(0)
+	for _, ino := range t.inodesOf(tagKept, id) {
+		t.dropKeeper(ino, id)
+	}
+	for _, ino := range t.inodesOf(tagLocked, id) {
+		t.dropLocks(ino, id)
+	}
+	lo := t.key(tagDone, uint64(id))
+	t.clear(lo, after(lo))
+	t.delete(t.key(tagAway, uint64(id)))
+	t.delete(t.key(tagSession, uint64(id)))
+	if len(t.gone) > 0 {
+		res.Ops = []Result{{Gone: t.gone}}
+	}
+	return res
+}
+
+func (t *txn) inodesOf(tag byte, id ids.Session) []ids.Inode {
+	var inos []ids.Inode
+	lo := t.key(tag, uint64(id))
+	t.scan(lo, after(lo), func(k, _ []byte) bool {
+		inos = append(inos, ids.Inode(number(k, 1)))
+		return true
+	})
+	return inos
+}
+
+func (s *store) sessions() []SessionInfo {
+	var out []SessionInfo
+	lo := s.key(tagSession)
+	s.scan(lo, after(lo), func(k, v []byte) bool {
+		var rec session
+		s.decode(k, v, &rec)
+		i := SessionInfo{ID: ids.Session(number(k, 0)), Node: rec.Node}
+		var away Away
+		if s.load(s.key(tagAway, uint64(i.ID)), &away) {
+			i.Away = &away
+		}
+		out = append(out, i)
+		return true
+	})
+	return out
+}
+
+// refusal is why an operation is not done; zero means it is.
+type refusal struct {
+	class errs.Class
+	why   string
+	lock  *Lock
+}
+
+func no(class errs.Class, format string, args ...any) refusal {
+	return refusal{class: class, why: fmt.Sprintf(format, args...)}
+}
+
+func (r refusal) refused() bool { return r.class != 0 }
+
+// done means the operation was carried out.
+var done refusal
+
+// do carries one operation out. Each case checks everything first and changes
+// the state only when nothing can refuse it any more.
+func (t *txn) do(op *Op) Result {
+	t.begin(op.Time)
+	var ino ids.Inode
+	r := no(errs.Invalid, "operation %d is not known", op.Kind)
+	if op.Time > maxTime || op.Time < -maxTime {
+		r = no(errs.Invalid, "time %d", op.Time)
+	} else {
+		switch op.Kind {
+		case OpCreate:
+			ino, r = t.create(op)
+		case OpUnlink:
+			ino, r = t.unlink(op, false)
+		case OpRmdir:
+			ino, r = t.unlink(op, true)
+		case OpRename:
+			ino, r = t.rename(op)
+		case OpLink:
+			ino, r = t.link(op)
+		case OpSetAttr:
+			ino, r = op.Ino, t.setAttr(op)
+		case OpWrite:
+			ino, r = op.Ino, t.write(op)
+		case OpSetXattr:
+			ino, r = op.Ino, t.setXattr(op)
+		case OpRemoveXattr:
+			ino, r = op.Ino, t.removeXattr(op)
+		case OpDrop:
+			ino, r = op.Ino, t.drop(op)
+		case OpPunch:
+			ino, r = op.Ino, t.punch(op)
+		case OpSetLock:
+			ino, r = op.Ino, t.setLock(op)
+		case OpRetire:
+			ino, r = op.Ino, t.retire(op)
+		case OpAccess:
+			ino, r = op.Ino, t.access(op)
+		case OpReserve:
+			ino, r = t.reserve(op)
+		case OpInherit:
+			ino, r = op.Ino, t.inheritLock(op)
+		case OpSucceed:
+			ino, r = op.Ino, t.succeed(op)
+		case OpKeep:
+			ino, r = op.Ino, t.keepToo(op)
+		}
+	}
+	if r.refused() {
+		return Result{Err: uint8(r.class), Why: r.why, Lock: r.lock}
+	}
+	return Result{Ino: ino, Attrs: t.attrs(), Gone: t.gone}
+}
+
+// node is an inode during a command.
+type node struct {
+	inode
+	op    int  // the operation that last touched it
+	dirty bool // differs from the state
+	gone  bool // does not exist
+}
+
+func (n *node) isDir() bool { return n.Attr.Mode&sIFMT == sIFDIR }
+func (n *node) isReg() bool { return n.Attr.Mode&sIFMT == sIFREG }
+
+// txn is the work on one command: inodes and counters are held here and written
+// at its end, the rest goes to the batch at once.
+type txn struct {
+	store
+	index    uint64
+	session  ids.Session
+	own      session             // its record
+	numbered bool                // whose numbers have changed
+	rules    uint8               // of the command: see Rules
+	nodes    map[ids.Inode]*node // never ranged over
+	order    []*node             // nodes in the order in which they became dirty
+	count    *counters
+	seen     *counters // as the state has them; count goes before
+	blocks   []ids.BlockName
+	freed    uint64 // bytes that were in a file
+	folded   uint64 // bytes that were inside the state
+
+	// of snapshots
+	snaps          []*snapshot        // nil: not read yet
+	old            map[ids.Inode]bool // see shared; never ranged over
+	room           uint64             // bytes that this command may still keep: see maxKept
+	steps, stepped int                // keys and bytes that were moved
+	most           int                // keys that may be: stepKeys
+	asked          ids.Inode          // see inherits
+	answer         bool
+
+	// of the operation under way
+	op      int
+	time    int64
+	touched []*node
+	gone    []ids.Inode
+}
+
+func (t *txn) begin(time int64) {
+	t.op++
+	t.time, t.touched, t.gone = time, nil, nil
+}
+
+// node returns an inode that exists, or nil.
+func (t *txn) node(ino ids.Inode) *node {
+	n, ok := t.nodes[ino]
+	if !ok {
+		rec, found := t.store.inode(ino)
+		n = &node{inode: rec, gone: !found}
+		t.nodes[ino] = n
+	}
+	if n.gone {
+		return nil
+	}
+	return n
+}
+
+// dir returns a directory in which names may be changed.
+func (t *txn) dir(ino ids.Inode) (*node, refusal) {
+	n := t.node(ino)
+	switch {
+	case n == nil || n.isDir() && n.Attr.Nlink == 0:
+		return nil, no(errs.NotFound, "directory %d is gone", ino)
+	case !n.isDir():
+		return nil, no(errs.NotDir, "inode %d is not a directory", ino)
+	case n.Attr.Volume != 0:
+		return nil, no(errs.NotFound, "directory %d is a mount entry of volume %d, which is gone", ino, n.Attr.Volume)
+	}
+	return n, done
+}
+
+// file returns a regular file.
+func (t *txn) file(ino ids.Inode) (*node, refusal) {
+	n := t.node(ino)
+	switch {
+	case n == nil:
+		return nil, no(errs.NotFound, "inode %d is gone", ino)
+	case n.isDir():
+		return nil, no(errs.IsDir, "inode %d is a directory", ino)
+	case !n.isReg():
+		return nil, no(errs.Invalid, "inode %d is not a regular file", ino)
+	}
+	return n, done
+}
+
+// show puts n among the attributes of the result.
+func (t *txn) show(n *node) bool {
+	if n.op == t.op {
+		return false
+	}
+	n.op = t.op
+	t.touched = append(t.touched, n)
+	return true
+}
+
+// change marks n as changed by this operation.
+func (t *txn) change(n *node) {
+	if !t.show(n) {
+		return
+	}
+	n.Attr.Changed(t.time)
+	t.soil(n)
+}
+
+// changeData is change, and its data or entries changed.
+func (t *txn) changeData(n *node) {
+	t.change(n)
+	n.Attr.Mtime = n.Attr.Ctime
+}
+
+func (t *txn) soil(n *node) {
+	if !n.dirty {
+		n.dirty = true
+		t.order = append(t.order, n)
+	}
+}
+
+// attrs returns what the operation touched and still exists.
+func (t *txn) attrs() []Attr {
+	out := make([]Attr, 0, len(t.touched))
+	for _, n := range t.touched {
+		if !n.gone {
+			out = append(out, n.Attr)
+		}
+	}
+	return out
+}
+
+// counts returns the counters for change.
+func (t *txn) counts() *counters {
+	if t.count == nil {
+		c := *t.known()
+		t.count = &c
+	}
+	return t.count
+}
+
+// known returns the counters to be read.
+func (t *txn) known() *counters {
+	if t.count != nil {
+		return t.count
+	}
+	if t.seen == nil {
+		c := t.store.counters()
+		t.seen = &c
+	}
+	return t.seen
+}
+
+// set, save, delete and clear change the state: what a snapshot has of it is kept first.
+func (t *txn) set(key, value []byte) {
+	t.preserve(key)
+	t.put(key, value)
+}
+
+func (t *txn) save(key []byte, v any) { t.set(key, wire.MustMarshal(v)) }
+
+func (t *txn) delete(key []byte) {
+	t.preserve(key)
+	t.erase(key)
+}
+
+// clear deletes the keys in [lo, hi), which are of one inode if a snapshot may have them.
+func (t *txn) clear(lo, hi []byte) {
+	t.preserveRange(lo, hi)
+	t.wipe(lo, hi)
+}
+
+// alloc moves the bytes that n's extents cover.
+func (t *txn) alloc(n *node, by int64) {
+	if by != 0 {
+		n.Attr.Alloc = uint64(int64(n.Attr.Alloc) + by)
+		c := t.counts()
+		c.Bytes = uint64(int64(c.Bytes) + by)
+		t.freed += uint64(max(-by, 0))
+	}
+}
+
+// flush writes what the command changed.
+func (t *txn) flush() {
+	for _, n := range t.order {
+		if key := t.key(tagInode, uint64(n.Attr.Ino)); n.gone {
+			t.delete(key)
+		} else {
+			t.save(key, n.inode)
+		}
+	}
+	if t.count != nil {
+		t.save(t.key(tagCounters), *t.count)
+	}
+}
+
+// remove makes an inode without names and keepers cease to exist.
+func (t *txn) remove(n *node) {
+	ino := uint64(n.Attr.Ino)
+	buried := (n.Attr.Alloc > 0 || n.Xattrs > 0) && t.shared(n.Attr.Ino)
+	if buried {
+		t.bury(n)
+	}
+	if n.Attr.Alloc > 0 {
+		if !buried {
+			lo := t.key(tagExtent, ino)
+			t.clear(lo, after(lo))
+		}
+		bytes := n.Attr.Alloc
+		t.alloc(n, -int64(bytes))
+		if buried {
+			t.freed -= bytes // as yet
+		}
+	}
+	if n.Xattrs > 0 && !buried {
+		lo := t.key(tagXattr, ino)
+		t.clear(lo, after(lo))
+	}
+	t.saveLocks(n.Attr.Ino, nil)
+	t.counts().Inodes--
+	n.gone = true
+	t.soil(n)
+	t.gone = append(t.gone, n.Attr.Ino)
+}
+
+// orphan deals with n, whose last name went: the sessions of keep that are open
+// keep it; without any it ceases to exist.
+func (t *txn) orphan(n *node, keep []ids.Session) {
+	keep = append([]ids.Session(nil), keep...)
+	sort.Slice(keep, func(i, j int) bool { return keep[i] < keep[j] })
+	kept := false
+	for i, id := range keep {
+		if i > 0 && keep[i-1] == id {
+			continue
+		}
+		if _, open := t.store.session(id); open {
+			t.set(t.key(tagKeeper, uint64(n.Attr.Ino), uint64(id)), nil)
+			t.set(t.key(tagKept, uint64(id), uint64(n.Attr.Ino)), nil)
+			kept = true
+		}
+	}
+	if !kept {
+		t.remove(n)
+	}
+}
+
+func (t *txn) keepers(ino ids.Inode) []ids.Session {
+	var out []ids.Session
+	lo := t.key(tagKeeper, uint64(ino))
+	t.scan(lo, after(lo), func(k, _ []byte) bool {
+		out = append(out, ids.Session(number(k, 1)))
+		return true
+	})
+	return out
+}
+
+// dropKeeper makes session id keep ino no longer.
+func (t *txn) dropKeeper(ino ids.Inode, id ids.Session) {
+	t.delete(t.key(tagKeeper, uint64(ino), uint64(id)))
+	t.delete(t.key(tagKept, uint64(id), uint64(ino)))
+	if n := t.node(ino); n != nil && n.Attr.Nlink == 0 && len(t.keepers(ino)) == 0 {
+		t.remove(n)
+	}
+}
+
+// retire is OpRetire: from here on the volume stays as empty as it is. There is no
+// way back: once it has been done, it is done whatever is left in it.
+func (t *txn) retire(op *Op) refusal {
+	if t.volume == 0 || op.Ino != t.volume.Root() {
+		return no(errs.Invalid, "inode %d is not the root of a volume that can be deleted", op.Ino)
+	}
+	c := t.counts()
+	if !c.Retired && op.Flags&RetireForce == 0 {
+		switch {
+		case c.Inodes > 1:
+			return no(errs.NotEmpty, "it has %d files and directories", c.Inodes-1)
+		case c.Newest != 0:
+			return no(errs.NotEmpty, "it has snapshots")
+		}
+	}
+	c.Retired = true
+	return done
+}
+
+// drop is OpDrop: it succeeds also when the session keeps nothing there.
+func (t *txn) drop(op *Op) refusal {
+	if _, kept := t.get(t.key(tagKeeper, uint64(op.Ino), uint64(t.session))); kept {
+		t.dropKeeper(op.Ino, t.session)
+	}
+	return done
+}

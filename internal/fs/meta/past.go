@@ -1,0 +1,186 @@
+package meta
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// then makes a store read the state as it was when a snapshot was taken: what that keeps of a key,
+// or the first later one that keeps something of it, or else the present.
+type then struct {
+	Snapshot
+	next  ids.Inode // it has no inode from here on
+	chain []uint64  // it and the later ones
+	err   error     // it cannot be read
+}
+
+// At returns a view of the volume as it was when s was taken: for GetAttr, Look, Lookup, ReadDir,
+// Extents, Readlink, GetXattr, ListXattr and Stat; the others show the present. v's reader has to
+// give one moment. If s is there no more, all that is read is refused with class NotFound.
+func (v View) At(s Snapshot) View {
+	v.s.then = nil
+	past := &then{Snapshot: s}
+	past.err = past.find(&v.s)
+	v.s.then = past
+	return v
+}
+
+func (p *then) find(s *store) (err error) {
+	defer caught(&err)
+	for _, o := range s.snapshots() {
+		if o.id == p.ID && !o.Dropped {
+			p.next = o.Next
+		}
+		if p.next != 0 {
+			p.chain = append(p.chain, o.id)
+		}
+	}
+	if p.next == 0 {
+		return errs.E(errs.NotFound, "snapshot", p.Name, "it was dropped")
+	}
+	return nil
+}
+
+// check panics if the snapshot cannot be read; views return that.
+func (p *then) check() {
+	if p.err != nil {
+		e := errs.E(errs.ClassOf(p.err), "snapshot", p.Name, "%v", p.err)
+		panic(fault{e})
+	}
+}
+
+// has reports whether the snapshot has an inode of which the state had that: an orphan is not in it.
+func (p *then) has(n *inode) bool { return n.Attr.Ino < p.next && n.Attr.Nlink > 0 }
+
+func (p *then) get(s *store, key []byte) ([]byte, bool) {
+	p.check()
+	for _, id := range p.chain {
+		if v, ok := s.read(s.kept(id, key)); ok {
+			return pastValue(v)
+		}
+	}
+	return s.read(key)
+}
+
+// iter merges what the snapshots keep of [lo, hi) with the present.
+func (p *then) iter(s *store, lo, hi []byte) iterator {
+	p.check()
+	m := &merged{prefix: len(s.prefix), sources: make([]source, 0, len(p.chain)+1)}
+	for _, id := range p.chain {
+		m.sources = append(m.sources, source{it: s.present(s.kept(id, lo), s.kept(id, hi)), skip: len(s.prefix) + 9, past: true})
+	}
+	m.sources = append(m.sources, source{it: s.present(lo, hi), skip: len(s.prefix)})
+	return m
+}
+
+// source is one iterator of merged.
+type source struct {
+	it    *pebble.Iterator
+	skip  int // bytes before the part of its keys by which they are compared
+	past  bool
+	valid bool
+}
+
+// merged goes over the keys of some iterators: each key once, with the value of the first that has
+// it, but for those of which that says that there was none.
+type merged struct {
+	prefix     int // length of the space's
+	sources    []source
+	key, value []byte
+	err        error
+}
+
+func (m *merged) First() bool {
+	for i := range m.sources {
+		m.sources[i].valid = m.sources[i].it.First()
+	}
+	return m.Next()
+}
+
+func (m *merged) Next() bool {
+	for {
+		var least []byte
+		var from *source
+		for i := range m.sources {
+			s := &m.sources[i]
+			if !s.valid {
+				if m.err = s.it.Error(); m.err != nil {
+					return false
+				}
+				continue
+			}
+			if k := s.it.Key()[s.skip:]; from == nil || bytes.Compare(k, least) < 0 {
+				least, from = k, s
+			}
+		}
+		if from == nil {
+			return false
+		}
+		v, err := from.it.ValueAndErr()
+		if err != nil {
+			m.err = err
+			return false
+		}
+		there := true
+		if from.past {
+			v, there = pastValue(v)
+		}
+		m.key = append(m.key[:0], from.it.Key()[:m.prefix]...)
+		m.key = append(m.key, least...)
+		m.value = append(m.value[:0], v...)
+		least = m.key[m.prefix:]
+		for i := range m.sources {
+			if s := &m.sources[i]; s.valid && bytes.Equal(s.it.Key()[s.skip:], least) {
+				s.valid = s.it.Next()
+			}
+		}
+		if there {
+			return true
+		}
+	}
+}
+
+func (m *merged) Key() []byte                  { return m.key }
+func (m *merged) ValueAndErr() ([]byte, error) { return m.value, m.err }
+func (m *merged) Error() error                 { return m.err }
+
+func (m *merged) Close() error {
+	var err error
+	for i := range m.sources {
+		if e := m.sources[i].it.Close(); err == nil {
+			err = e
+		}
+	}
+	return err
+}
+
+// Changed returns, in order, the inodes that have changed between two snapshots, whichever is the
+// older, and perhaps some that were only read; and the number from which on the older one has none. Both
+// snapshots have to be there. It costs what has changed, not the volume's size.
+func (v View) Changed(a, b Snapshot) (inos []ids.Inode, next ids.Inode, err error) {
+	defer caught(&err)
+	v.s.then = nil
+	if a.ID > b.ID {
+		a, b = b, a
+	}
+	for _, s := range v.s.snapshots() {
+		if s.id < a.ID || s.id >= b.ID {
+			continue
+		}
+		if s.id == a.ID {
+			next = s.Next
+		}
+		lo := v.s.kept(s.id, v.s.key(tagInode))
+		v.s.scan(lo, after(lo), func(k, _ []byte) bool {
+			inos = append(inos, inoOf(k[9:])) // behind the snapshot's number and the tag
+			return true
+		})
+	}
+	slices.Sort(inos)
+	return slices.Compact(inos), next, nil
+}

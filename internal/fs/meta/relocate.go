@@ -1,0 +1,89 @@
+package meta
+
+import (
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+// MaxMoves is the number of moves in one Relocate at most.
+const MaxMoves = 1024
+
+// Relocate points extents at copies of their bytes, so that blocks with few live bytes can be collected.
+type Relocate struct {
+	Moves []Move `cbor:"1,keyasint"`
+	Freed uint64 `cbor:"2,keyasint,omitempty"` // size of the blocks that lose their last reference; it schedules a collection
+}
+
+// Move states that block To holds, from byte At on, the bytes that Old names. Blocks never change, so the
+// statement stays true whatever happens to the file: a move needs no version and no lease. It applies to what
+// is left of Old when the command is applied, in the file and in its snapshots.
+type Move struct {
+	Ino ids.Inode     `cbor:"1,keyasint"`
+	Old Extent        `cbor:"2,keyasint"`
+	To  ids.BlockName `cbor:"3,keyasint"`
+	At  uint32        `cbor:"4,keyasint,omitempty"`
+}
+
+// check judges the command's form.
+func (c *Relocate) check() error {
+	if len(c.Moves) > MaxMoves {
+		return errs.E(errs.TooLarge, "command", "", "%d moves, limit %d", len(c.Moves), MaxMoves)
+	}
+	for i := range c.Moves {
+		m := &c.Moves[i]
+		if m.Old.Block == nil || m.Old.check().refused() || uint64(m.At)+uint64(m.Old.Len) > ids.MaxBlock {
+			return errs.E(errs.Invalid, "command", "", "malformed move of inode %d at %d", m.Ino, m.Old.Off)
+		}
+	}
+	return nil
+}
+
+// relocate is Command.Relocate. Like a fold it keeps nothing for snapshots, because every key still means the
+// same bytes. It also changes the extents that snapshots keep, so they go on sharing blocks with the present.
+func (t *txn) relocate(c *Relocate) *Results {
+	t.moveBelow(t.key(tagExtent), nil, c.Moves)
+	for _, s := range t.all() {
+		t.moveBelow(t.kept(s.id, t.key(tagExtent)), []byte{1}, c.Moves)
+	}
+	for i := range c.Moves {
+		if to := c.Moves[i].To; i == 0 || to != c.Moves[i-1].To {
+			t.blocks = append(t.blocks, to)
+		}
+	}
+	t.freed += c.Freed
+	t.counts().Relocations++
+	return &Results{}
+}
+
+// moveBelow applies moves to the extents whose keys begin with prefix and whose values begin with head.
+func (t *txn) moveBelow(prefix, head []byte, moves []Move) {
+	key := func(ino ids.Inode, off uint64) []byte {
+		return append(prefix[:len(prefix):len(prefix)], t.key(tagExtent, uint64(ino), off)[len(t.prefix)+1:]...)
+	}
+	it := t.present(prefix, after(prefix))
+	defer it.Close() // its errors are checked after each move
+	for i := range moves {
+		m := &moves[i]
+		it.SetBounds(key(m.Ino, m.Old.Off), key(m.Ino, m.Old.End()))
+		for ok := it.First(); ok; ok = it.Next() {
+			val, err := it.ValueAndErr()
+			if err != nil {
+				fail(readClass(err), it.Key(), err)
+			}
+			if len(val) == 0 { // the snapshot had no such key
+				continue
+			}
+			var e Extent
+			t.decode(it.Key(), val[len(head):], &e)
+			if e.Block == nil || *e.Block != *m.Old.Block || e.From < m.Old.From || e.From+e.Len > m.Old.From+m.Old.Len {
+				continue
+			}
+			e.Block, e.From = &m.To, m.At+e.From-m.Old.From
+			t.put(it.Key(), append(head[:len(head):len(head)], wire.MustMarshal(e)...))
+		}
+		if err := it.Error(); err != nil {
+			fail(readClass(err), prefix, err)
+		}
+	}
+}

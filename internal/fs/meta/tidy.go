@@ -1,0 +1,49 @@
+package meta
+
+import (
+	"context"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+const (
+	// tidyExtents is how many extents Tidy goes over at once: if 4 KiB lay in each, to write the rest
+	// anew is a second's work.
+	tidyExtents = 16 << 10
+	// tidySlack is how much more than twice what is there may lie on the disk.
+	tidySlack = 1 << 20
+)
+
+// Tidy gives room back that the extents of files took before a fold, from one file on, and returns where
+// to go on: NoInode if that was all. The database does so by itself where as much is written again as was
+// there. A fold writes a few bytes in the place of many, and these would stay below for ever.
+func Tidy(ctx context.Context, db *pebble.DB, space Space, from ids.Inode) (next ids.Inode, err error) {
+	defer caught(&err)
+	s := newStore(db, nil, space)
+	next = NoInode
+	last, extents, live := from, 0, uint64(0)
+	s.scan(s.key(tagExtent, uint64(from)), after(s.key(tagExtent)), func(k, v []byte) bool {
+		if ino := inoOf(k); ino != last {
+			if extents >= tidyExtents {
+				next = ino
+				return false
+			}
+			last = ino
+		}
+		extents++
+		live += uint64(len(k) + len(v))
+		return ctx.Err() == nil
+	})
+	lo, hi := s.key(tagExtent, uint64(from)), s.key(tagExtent, uint64(next))
+	disk, err := db.EstimateDiskUsage(lo, hi)
+	if err == nil && disk > 2*live+tidySlack && ctx.Err() == nil {
+		err = db.Compact(ctx, lo, hi, false)
+	}
+	if err != nil {
+		return from, &errs.Error{Op: "tidy", Subject: "volume state", Class: readClass(err), Err: err}
+	}
+	return next, nil
+}

@@ -1,0 +1,132 @@
+package meta
+
+import (
+	"bytes"
+	"context"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/blockset"
+)
+
+// Attrs reads the attributes of many inodes of the present. In the order of their numbers it is
+// several times as fast as GetAttr. One goroutine uses it at a time.
+type Attrs struct {
+	s  store
+	it *pebble.Iterator
+}
+
+// Attrs returns a reader, which must be closed.
+func (v View) Attrs() (a *Attrs, err error) {
+	defer caught(&err)
+	lo := v.s.key(tagInode)
+	return &Attrs{s: v.s, it: v.s.present(lo, after(lo))}, nil
+}
+
+// Get returns the attributes of ino; bare: it has no extended ones.
+func (a *Attrs) Get(ino ids.Inode) (at Attr, bare bool, err error) {
+	defer caught(&err)
+	key := a.s.key(tagInode, uint64(ino))
+	// The next one is mostly the one wanted.
+	if !(a.it.Valid() && a.it.Next() && bytes.Equal(a.it.Key(), key)) && !(a.it.SeekGE(key) && bytes.Equal(a.it.Key(), key)) {
+		if err := a.it.Error(); err != nil {
+			fail(readClass(err), key, err)
+		}
+		n, ok := a.s.inode(ino) // a root that never changed
+		if !ok {
+			return Attr{}, false, gone("getattr", ino)
+		}
+		return n.Attr, n.Xattrs == 0, nil
+	}
+	val, err := a.it.ValueAndErr()
+	if err != nil {
+		fail(readClass(err), key, err)
+	}
+	var n inode
+	a.s.decode(key, val, &n)
+	return n.Attr, n.Xattrs == 0, nil
+}
+
+// Close frees it.
+func (a *Attrs) Close() error { return a.it.Close() }
+
+// PastBytes returns how many bytes snapshots alone keep: the content of what was changed or removed
+// since. It looks at that alone, until ctx ends; whole: that was all. A block counts once, without
+// the parts that the file still has. The view's reader has to give one moment.
+func (v View) PastBytes(ctx context.Context) (n uint64, whole bool, err error) {
+	defer caught(&err)
+	s := &v.s
+	s.then = nil
+	lo := s.key(tagExtent)
+	now := s.present(lo, after(lo))
+	defer now.Close() // its errors are seen by uses
+	var blocks blockset.Sample
+	for i, snap := range s.snapshots() {
+		if i == 0 { // else nothing is removed for their sake
+			s.remains(ctx, &blocks, &n)
+		}
+		past := s.kept(snap.id, lo)
+		s.scan(past, after(past), func(k, val []byte) bool {
+			old, there := pastValue(val)
+			if !there {
+				return ctx.Err() == nil
+			}
+			var e Extent
+			s.decode(k, old, &e)
+			switch {
+			case e.Block == nil:
+				n += uint64(e.Len)
+			case blocks.Takes(*e.Block):
+				blocks.Add(*e.Block, e.From+e.Len-s.uses(now, inoOf(k[9:]), &e))
+			}
+			return ctx.Err() == nil
+		})
+	}
+	_, bytes := blocks.Count()
+	return n + bytes, ctx.Err() == nil, nil
+}
+
+// remains counts what removed files have left in its place until the log comes to it.
+func (s *store) remains(ctx context.Context, blocks *blockset.Sample, n *uint64) {
+	lo := s.key(tagRemains)
+	s.scan(lo, after(lo), func(k, _ []byte) bool {
+		file := s.key(tagExtent, number(k, 0))
+		s.scan(file, after(file), func(k, val []byte) bool {
+			var e Extent
+			s.decode(k, val, &e)
+			if e.Block == nil {
+				*n += uint64(e.Len)
+			} else {
+				blocks.Add(*e.Block, e.From+e.Len)
+			}
+			return ctx.Err() == nil
+		})
+		return ctx.Err() == nil
+	})
+}
+
+// uses returns how many bytes of the block of e, up to the end of e, ino still has in their old place. it is
+// over all extents.
+func (s *store) uses(it *pebble.Iterator, ino ids.Inode, e *Extent) (n uint32) {
+	file := s.key(tagExtent, uint64(ino))
+	from := e.Off - min(e.Off, uint64(e.From))
+	for ok := it.SeekGE(s.key(tagExtent, uint64(ino), from)); ok && bytes.HasPrefix(it.Key(), file); ok = it.Next() {
+		val, err := it.ValueAndErr()
+		if err != nil {
+			fail(readClass(err), it.Key(), err)
+		}
+		var p Extent
+		s.decode(it.Key(), val, &p)
+		if p.Off >= e.End() {
+			break
+		}
+		if p.Block != nil && *p.Block == *e.Block {
+			n += p.Part(from, e.End()).Len
+		}
+	}
+	if err := it.Error(); err != nil {
+		fail(readClass(err), file, err)
+	}
+	return min(n, e.From+e.Len)
+}

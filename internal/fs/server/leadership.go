@@ -1,0 +1,260 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/lease"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// leadership is one term during which this node leads.
+type leadership struct {
+	s     *Server
+	term  uint64
+	since clock.Instant   // no session of an earlier leadership was renewed later
+	began clock.Instant   // of clock.Awake
+	ctx   context.Context // ends with the role
+	end   context.CancelCauseFunc
+	ready chan struct{}
+	wg    sync.WaitGroup
+
+	mu       sync.Mutex
+	over     bool // requests start nothing more
+	table    *lease.Table
+	changes  lease.Changes
+	trail    lease.Trail
+	ticket   uint64
+	waits    map[uint64]chan lease.Effect
+	sessions map[ids.Session]*session
+	locks    map[ids.Inode]chan struct{} // closed when a lock of the inode changed
+	lockers  map[locker][]locker         // who waits for whose locks
+	locking  map[ids.Inode]*locking      // files whose locks are asked for, or that a client takes by itself
+	locked   lease.Changes               // which sessions have asked for locks lately
+
+	manyLocking int                           // with so many, those of which nobody knows the locks are forgotten
+	freed       map[ids.Inode]chan struct{}   // closed when a lease on the inode ended
+	creates     map[ids.Inode][]chan struct{} // in the directory, of files that will be open; closed when in born
+	born        map[ids.Inode]*birth          // files whose creators open them
+	removals    map[ids.Inode][]chan struct{} // of the inode, proposed; closed when applied or refused
+	reach       meta.Reach                    // of this node's session: the log has it, or a larger one
+	untold      []Grant                       // to be in it
+	names       map[ids.Inode]bool            // directories on which leases for writing were given: who has one changes names there by himself
+
+	collected clock.Instant // when a collection began last, or the role
+	clearing  chan struct{} // semaphore of one, to clear snapshots
+
+	folding chan struct{} // likewise, to move content to blocks
+	inside  inside
+
+	telling chan struct{} // semaphore of one, to change reach
+	apart   []*apart
+}
+
+// birth says who created a file and may have it open without a lease or a note.
+type birth struct {
+	by   ids.Session
+	seq  uint64 // of the request; over when the client has acknowledged its answer
+	kept bool   // if it has no name the log keeps it for by, who may have closed it
+}
+
+// session is one open session as the leader knows it.
+type session struct {
+	id      ids.Session
+	node    ids.Node
+	renewed clock.Instant // of clock.Awake: it is silent when that is Term ago
+	away    bool          // its requests are refused: see apart
+	wanted  bool          // somebody wants a lock that it has, and it is silent
+	steps   uint64        // of its last renewal
+	sent    uint64        // TakeoverReply.Sent
+	left    []ids.Inode   // the log keeps them for it, and it has none open; until sent is acknowledged it may open some yet
+	greeted bool          // its client knows this term: it is renewed
+	taken   bool          // its leases of earlier terms are in the table
+	ending  bool          // its end is being proposed
+}
+
+func newLeadership(ctx context.Context, s *Server, term uint64) *leadership {
+	l := &leadership{
+		s: s, term: term, ready: make(chan struct{}),
+		table: lease.New(), waits: map[uint64]chan lease.Effect{},
+		sessions: map[ids.Session]*session{}, lockers: map[locker][]locker{}, locks: map[ids.Inode]chan struct{}{},
+		freed: map[ids.Inode]chan struct{}{}, removals: map[ids.Inode][]chan struct{}{},
+		creates: map[ids.Inode][]chan struct{}{}, born: map[ids.Inode]*birth{},
+		changes: lease.Changes{Quiet: sharedFor}, locked: lease.Changes{Quiet: sharedFor}, locking: map[ids.Inode]*locking{}, telling: make(chan struct{}, 1), names: map[ids.Inode]bool{},
+		began: clock.Awake(), collected: clock.Now(), clearing: make(chan struct{}, 1),
+		folding: make(chan struct{}, 1), inside: inside{noted: map[ids.Inode]bool{}},
+	}
+	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx)) // Run ends it, and says why
+	return l
+}
+
+// run takes over from the leader before, then watches the sessions.
+func (l *leadership) run() {
+	log := l.s.cfg.Log.With("group", uint64(l.s.cfg.Group), "term", l.term)
+	defer func() {
+		l.mu.Lock()
+		l.over = true // requests that entered before may go on for a while
+		l.mu.Unlock()
+		l.wg.Wait()
+	}()
+	defer l.end(errors.New("leadership ended"))
+	elected := clock.Now()
+	if err := l.takeover(); err != nil {
+		if l.ctx.Err() == nil {
+			log.Warn("takeover failed", "err", err)
+			l.end(err)
+			// Stand back; Run tries again at the next poll.
+		}
+		return
+	}
+	close(l.ready)
+	l.wg.Go(l.clear)
+	l.wg.Go(l.compact)
+	log.Info("serving", "after", clock.Now().Sub(elected).Round(time.Millisecond))
+	tick, minute, fold := time.NewTicker(expireTick), time.NewTicker(time.Minute), time.NewTicker(l.s.cfg.FoldAfter)
+	defer tick.Stop()
+	defer minute.Stop()
+	defer fold.Stop()
+	for {
+		select {
+		case <-l.ctx.Done():
+			return
+		case <-tick.C:
+			l.expire()
+			if l.wide() {
+				l.wg.Go(l.narrow)
+			}
+		case <-minute.C:
+			l.wg.Go(l.narrow)
+			l.wg.Go(l.clear)
+			l.bury()
+		case <-fold.C:
+			l.wg.Go(l.fold)
+		}
+	}
+}
+
+// sleep waits for d and reports whether ctx is still alive.
+func sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+		return false
+	case <-t.C:
+		return true
+	}
+}
+
+// propose puts one command into the log and returns its results. If the role ends
+// meanwhile the error is the reason for that, at which clients ask the next leader.
+func (l *leadership) propose(ctx context.Context, c *meta.Command) (*meta.Results, error) {
+	c.Rules = meta.Rules
+	b, err := wire.Marshal(c)
+	if err != nil {
+		return nil, err
+	}
+	if len(b) > meta.MaxBatch {
+		return nil, errs.E(errs.TooLarge, "propose", "", "%d bytes, limit %d", len(b), meta.MaxBatch)
+	}
+	for {
+		res, _, err := l.s.cfg.Replica.Propose(ctx, b)
+		if err != nil && l.ctx.Err() != nil {
+			err = context.Cause(l.ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+		r, ok := res.(*meta.Results)
+		switch {
+		case !ok:
+			return nil, errs.E(errs.Unknown, "propose", "", "unexpected result %T", res)
+		case r.Err != 0 && r.More: // a snapshot has much of what it changes: see meta.Results
+		case r.Err != 0:
+			return nil, errs.E(errs.Class(r.Err), "apply", "", "%s", r.Why)
+		default:
+			return r, nil
+		}
+	}
+}
+
+// endSession commits the end of a session, then drops what it held.
+func (l *leadership) endSession(ss *session, why string) error {
+	l.mu.Lock()
+	ss.ending = true
+	l.mu.Unlock()
+	if _, err := l.propose(l.ctx, &meta.Command{End: ss.id}); err != nil && !errs.Has(err, errs.Stale) {
+		return err
+	}
+	l.s.cfg.Log.Info("session ended", "session", uint64(ss.id), "node", ss.node.String(), "why", why)
+	l.s.count.ended.Add(1)
+	l.forget(ss.id)
+	return nil
+}
+
+// forget drops a session whose end is committed.
+func (l *leadership) forget(id ids.Session) {
+	l.mu.Lock()
+	delete(l.sessions, id)
+	l.rejoin(id)
+	l.answer(l.table.SessionEnded(clock.Now(), id))
+	wakeAll(l.locks) // its locks are gone, and its leases
+	wakeAll(l.freed)
+	l.mu.Unlock()
+}
+
+// answer hands answers to their waiters and has recalls sent, each until it is
+// answered or its session has ended. The caller holds l.mu.
+func (l *leadership) answer(effs []lease.Effect) {
+	for _, e := range effs {
+		if e.Kind == lease.Recall {
+			l.begin(func() { l.recall(e) })
+			continue
+		}
+		if ch := l.waits[e.Ticket]; ch != nil {
+			delete(l.waits, e.Ticket)
+			ch <- e
+		}
+	}
+}
+
+// begin runs f, which ends with the role, unless that is over. The caller holds l.mu.
+func (l *leadership) begin(f func()) {
+	if !l.over {
+		l.wg.Go(f)
+	}
+}
+
+// released takes a lease back. The caller holds l.mu.
+func (l *leadership) released(s ids.Session, ino ids.Inode, seq uint64) {
+	l.answer(l.table.Released(clock.Now(), s, ino, seq))
+	wake(l.freed, ino)
+}
+
+// wake wakes those who wait for something about ino.
+func wake(m map[ids.Inode]chan struct{}, ino ids.Inode) {
+	if ch := m[ino]; ch != nil {
+		close(ch)
+		delete(m, ino)
+	}
+}
+
+func wakeAll(m map[ids.Inode]chan struct{}) {
+	for ino := range m {
+		wake(m, ino)
+	}
+}
+
+// waitOn returns the channel that wake closes. The caller holds l.mu.
+func waitOn(m map[ids.Inode]chan struct{}, ino ids.Inode) <-chan struct{} {
+	if m[ino] == nil {
+		m[ino] = make(chan struct{})
+	}
+	return m[ino]
+}

@@ -1,0 +1,467 @@
+package server
+
+import (
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lease"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// Term is how long a session lasts after its last renewal was received, on the
+// leader's clock, and is the same on all nodes. A client counts ClientTerm from
+// when it sent the renewal, on its own, the same on all nodes: it is a tenth below
+// Term, for clocks that run at different speeds (P5 assumes drift below 10 %).
+const (
+	Term       = 5 * time.Second
+	ClientTerm = 4500 * time.Millisecond
+	RenewEvery = time.Second // between two renewals of a session
+)
+
+// Methods of the leader, called by clients.
+const (
+	MethodOpen    = "vice.open"    // OpenRequest -> OpenReply
+	MethodRenew   = "vice.renew"   // RenewRequest -> RenewReply
+	MethodAcquire = "vice.acquire" // AcquireRequest -> AcquireReply
+	MethodLookup  = "vice.lookup"  // LookupRequest -> LookupReply
+	MethodReadDir = "vice.readdir" // ReadDirRequest -> ReadDirReply
+	MethodSince   = "vice.since"   // SinceRequest -> SinceReply
+	MethodAttrs   = "vice.attrs"   // AttrsRequest -> AttrsReply
+	MethodExtents = "vice.extents" // ExtentsRequest -> ExtentsReply
+	MethodXattrs  = "vice.xattrs"  // XattrsRequest -> XattrsReply
+	MethodApply   = "vice.apply"   // ApplyRequest -> ApplyReply
+	MethodRelease = "vice.release" // ReleaseRequest -> Empty
+	MethodClosed  = "vice.closed"  // ClosedRequest -> Empty
+	MethodLock    = "vice.lock"    // LockRequest -> LockReply
+	MethodAwait   = "vice.await"   // the same with Wait: of these there may be many, and others do not queue behind them
+	MethodLocks   = "vice.locks"   // InodeRequest -> LocksReply
+	MethodKeep    = "vice.keep"    // InodeRequest -> Empty: the client has it open, and it may have no name
+	MethodStat    = "vice.stat"    // StatRequest -> StatReply
+	MethodWhere   = "vice.where"   // Caller -> WhereReply; any replica answers
+	MethodFence   = "vice.fence"   // FenceRequest -> Empty
+	MethodCollect = "vice.collect" // CollectRequest -> Empty
+
+	MethodSnapshot     = "vice.snapshot"     // SnapshotRequest -> SnapshotReply
+	MethodDropSnapshot = "vice.dropsnapshot" // DropSnapshotRequest -> Empty
+)
+
+// Methods of a client, called by the leader (the callbacks).
+const (
+	MethodRecall     = "venus.recall"     // RecallRequest -> RecallReply
+	MethodRecallMany = "venus.recallmany" // RecallManyRequest -> RecallManyReply
+	MethodTakeover   = "venus.takeover"   // TakeoverRequest -> TakeoverReply
+	MethodMoved      = "venus.moved"      // MovedRequest -> Empty
+	MethodSettle     = "venus.settle"     // Caller -> Empty: all that had returned before the call is committed
+)
+
+// MovedRequest tells a client which directories another has moved or renamed: programs
+// may be at work there, or below.
+type MovedRequest struct {
+	Caller
+	Moves []Move `cbor:"3,keyasint"`
+}
+
+// Move is where a directory is now.
+type Move struct {
+	Ino    ids.Inode `cbor:"1,keyasint"`
+	Parent ids.Inode `cbor:"2,keyasint"`
+	Name   string    `cbor:"3,keyasint"`
+}
+
+// Mode is a lease's strength. A stronger one is greater.
+type Mode = lease.Mode
+
+// The modes.
+const (
+	None  Mode = 0
+	Read       = lease.Read
+	Write      = lease.Write
+)
+
+// Grant is a lease given. Mode None: no lease; what the reply says was true at
+// some moment during the call and may be used once, not kept.
+type Grant struct {
+	Ino  ids.Inode `cbor:"1,keyasint"`
+	Mode Mode      `cbor:"2,keyasint,omitempty"`
+	Seq  uint64    `cbor:"3,keyasint,omitempty"` // grows from grant to grant within a term
+	Bare bool      `cbor:"4,keyasint,omitempty"` // the inode has no extended attributes: none need be asked for
+	Caps bool      `cbor:"5,keyasint,omitempty"` // it has capabilities, which a change of content takes away
+}
+
+// Caller is in every request of a client: which group, under which session, and
+// the leader's term in which the client knows itself (from OpenReply or a
+// takeover). A leader of another term refuses: a client that has dropped its
+// leases for a new leader can get none from the old.
+type Caller struct {
+	Group   ids.Group   `cbor:"1,keyasint"`
+	Session ids.Session `cbor:"2,keyasint,omitempty"`
+	Term    uint64      `cbor:"16,keyasint,omitempty"`
+}
+
+// OpenRequest asks for a session. Nonce makes a repeated request the same one.
+type OpenRequest struct {
+	Caller
+	Nonce uint64 `cbor:"3,keyasint"`
+}
+
+// OpenReply gives the session; it lasts ClientTerm from when the request left.
+type OpenReply struct {
+	Session ids.Session `cbor:"1,keyasint"`
+	Term    uint64      `cbor:"2,keyasint"` // the leader's raft term
+
+	Collections uint64 `cbor:"3,keyasint,omitempty"` // the volume's, as in RenewReply
+}
+
+// RenewRequest prolongs a session.
+type RenewRequest struct {
+	Caller
+	Acked uint64 `cbor:"3,keyasint,omitempty"` // as in ApplyRequest
+	Steps uint64 `cbor:"4,keyasint,omitempty"` // grows with all that is shipped: a recall that waits for slow disks is not forgotten
+}
+
+// RenewReply confirms it. An error of class Stale says that the session is over.
+type RenewReply struct {
+	Term        uint64 `cbor:"1,keyasint"`
+	Collections uint64 `cbor:"2,keyasint,omitempty"` // number of the volume's last: see meta.Command.Collect
+	Relocations uint64 `cbor:"3,keyasint,omitempty"` // as in meta.Usage
+}
+
+// AcquireRequest asks for a lease on an inode and its attributes. Open says that
+// the client opens the file: if no lease is given now, the leader remembers it as
+// an opener. Held says that a lease which the client has will do, whatever its mode: it
+// is named again, at once, also if it is being recalled.
+type AcquireRequest struct {
+	Caller
+	Ino  ids.Inode `cbor:"3,keyasint"`
+	Mode Mode      `cbor:"4,keyasint"`
+	Open bool      `cbor:"5,keyasint,omitempty"`
+	Held bool      `cbor:"6,keyasint,omitempty"`
+}
+
+// AcquireReply gives it. Noted: the leader remembers the client as an opener.
+type AcquireReply struct {
+	Grant   Grant     `cbor:"1,keyasint"`
+	Attr    meta.Attr `cbor:"2,keyasint"`
+	Noted   bool      `cbor:"3,keyasint,omitempty"`
+	Content *Content  `cbor:"4,keyasint,omitempty"`
+}
+
+// Content is all extents of a file, as they are under the grant that they come
+// with. Only a small file's do; the others' are asked for (ExtentsRequest).
+type Content struct {
+	Extents []meta.Extent `cbor:"1,keyasint,omitempty"`
+}
+
+// LookupRequest resolves one name.
+type LookupRequest struct {
+	Caller
+	Parent ids.Inode `cbor:"3,keyasint"`
+	Name   string    `cbor:"4,keyasint"`
+}
+
+// LookupReply: Ino zero means that there is no such name. Dir is the grant on
+// the parent, Child on what was found.
+type LookupReply struct {
+	Ino     ids.Inode `cbor:"1,keyasint,omitempty"`
+	Attr    meta.Attr `cbor:"2,keyasint"`
+	DirAttr meta.Attr `cbor:"3,keyasint"`
+	Dir     Grant     `cbor:"4,keyasint"`
+	Child   Grant     `cbor:"5,keyasint"`
+	Content *Content  `cbor:"6,keyasint,omitempty"` // of the child
+}
+
+// ReadDirRequest asks for entries after a name, in order of names.
+type ReadDirRequest struct {
+	Caller
+	Dir   ids.Inode `cbor:"3,keyasint"`
+	After string    `cbor:"4,keyasint,omitempty"`
+	Limit int       `cbor:"5,keyasint,omitempty"`
+}
+
+// ReadDirReply gives them. The directory's version tells whether pages of one
+// listing belong together.
+type ReadDirReply struct {
+	Entries []meta.Dirent `cbor:"1,keyasint,omitempty"`
+	More    bool          `cbor:"2,keyasint,omitempty"`
+	Attr    meta.Attr     `cbor:"3,keyasint"`
+	Dir     Grant         `cbor:"4,keyasint"`
+}
+
+// MaxSince is how many changes of a directory a SinceReply tells at most.
+const MaxSince = 2048
+
+// SinceRequest asks which names of a directory have changed since it had a version.
+type SinceRequest struct {
+	Caller
+	Dir     ids.Inode `cbor:"3,keyasint"`
+	Version uint64    `cbor:"4,keyasint"`
+}
+
+// SinceReply tells where they lead at a later version; inode 0: nowhere. No lease comes with it.
+type SinceReply struct {
+	Version uint64        `cbor:"1,keyasint,omitempty"` // 0: it is not known, or too much
+	Entries []meta.Dirent `cbor:"2,keyasint,omitempty"`
+}
+
+// AttrsRequest asks for leases for reading on inodes, MaxAttrs at most, where nobody is in
+// the way.
+type AttrsRequest struct {
+	Caller
+	Inos []ids.Inode `cbor:"3,keyasint"`
+}
+
+// AttrsReply gives them.
+type AttrsReply struct {
+	Found []Found `cbor:"1,keyasint,omitempty"`
+}
+
+// Found is an inode under a grant.
+type Found struct {
+	Grant   Grant     `cbor:"1,keyasint"`
+	Attr    meta.Attr `cbor:"2,keyasint"`
+	Content *Content  `cbor:"3,keyasint,omitempty"`
+}
+
+// ExtentsRequest asks for a file's extents from an offset on.
+type ExtentsRequest struct {
+	Caller
+	Ino  ids.Inode `cbor:"3,keyasint"`
+	From uint64    `cbor:"4,keyasint,omitempty"`
+}
+
+// ExtentsReply gives them, or a symbolic link's target.
+type ExtentsReply struct {
+	Extents []meta.Extent `cbor:"1,keyasint,omitempty"`
+	More    bool          `cbor:"2,keyasint,omitempty"`
+	Target  string        `cbor:"3,keyasint,omitempty"`
+}
+
+// XattrsRequest asks for all extended attributes of an inode.
+type XattrsRequest struct {
+	Caller
+	Ino ids.Inode `cbor:"3,keyasint"`
+}
+
+// XattrsReply gives them, sorted by name.
+type XattrsReply struct {
+	Names  []string `cbor:"1,keyasint,omitempty"`
+	Values [][]byte `cbor:"2,keyasint,omitempty"`
+}
+
+// Held is a lease as its holder gives it up. Open: the holder had the file open, at
+// an instant of its own clock. Answers and requests may overtake each other: by the
+// instants the leader knows whether the file was closed later.
+type Held struct {
+	Ino  ids.Inode     `cbor:"1,keyasint"`
+	Seq  uint64        `cbor:"2,keyasint"`
+	Open bool          `cbor:"3,keyasint,omitempty"`
+	At   clock.Instant `cbor:"4,keyasint,omitempty"`
+}
+
+// ApplyRequest asks for operations to be done, in order, once by (session, Seq).
+// Relinquish lists leases of the client's own that it has stopped using.
+type ApplyRequest struct {
+	Caller
+	Seq        uint64      `cbor:"3,keyasint"`
+	Acked      uint64      `cbor:"4,keyasint"`
+	Ops        []meta.Op   `cbor:"5,keyasint"`
+	Relinquish []Held      `cbor:"6,keyasint,omitempty"`
+	Want       []ids.Inode `cbor:"7,keyasint,omitempty"` // directories on which a read lease is wanted afterwards
+	Open       bool        `cbor:"8,keyasint,omitempty"` // what is created is kept for the client until Acked passes Seq: it opens it
+	Judged     *Judged     `cbor:"10,keyasint,omitempty"`
+	Keep       []ids.Inode `cbor:"12,keyasint,omitempty"` // directories on which the client keeps its lease for writing: nothing is waited for then
+	Own        bool        `cbor:"11,keyasint,omitempty"` // all of it was done at the client, under its leases for writing
+	Prompt     bool        `cbor:"9,keyasint,omitempty"`  // the last of several operations is left out if leases have to be waited for: it has no result then
+	Stored     uint64      `cbor:"13,keyasint,omitempty"` // as in meta.Command: an error of class BlockTooOld asks for all blocks once more
+}
+
+// Judged says by which inodes it was judged who may remove or rename a name: if that leads
+// elsewhere the operation is refused with class NameTooOld.
+type Judged struct {
+	Ino   ids.Inode `cbor:"1,keyasint"`
+	ToIno ids.Inode `cbor:"2,keyasint,omitempty"` // of the name that a rename makes; 0: there was none
+}
+
+// ApplyReply gives the results, and leases: on what was created (write), and on
+// what was wanted, where nobody is in the way.
+type ApplyReply struct {
+	Results []meta.Result `cbor:"1,keyasint"`
+	Grants  []Grant       `cbor:"2,keyasint,omitempty"`
+	Attrs   []meta.Attr   `cbor:"3,keyasint,omitempty"` // of what is granted, as it is under the grant
+	Busy    bool          `cbor:"5,keyasint,omitempty"` // with Keep: it would have to wait for leases, so nothing was done by this request
+	Born    []uint64      `cbor:"4,keyasint,omitempty"` // with Own: of each inode that was created, Seq of the lease that the client has on it
+}
+
+// ReleaseRequest gives idle leases back.
+type ReleaseRequest struct {
+	Caller
+	Leases []Held `cbor:"3,keyasint"`
+}
+
+// ClosedRequest says that the client has closed files for the last time that the
+// leader remembered it had open.
+type ClosedRequest struct {
+	Caller
+	Inos  []ids.Inode   `cbor:"3,keyasint"`
+	Acked uint64        `cbor:"4,keyasint,omitempty"` // as in ApplyRequest
+	At    clock.Instant `cbor:"5,keyasint,omitempty"` // when they were closed, on the client's clock
+}
+
+// LockRequest takes, changes or releases a lock (or, with Test, asks who is in
+// the way). Wait: answer when it is held, or when the caller's deadline is over.
+type LockRequest struct {
+	Caller
+	Ino  ids.Inode `cbor:"3,keyasint"`
+	Lock meta.Lock `cbor:"4,keyasint"`
+	Wait bool      `cbor:"5,keyasint,omitempty"`
+	Test bool      `cbor:"6,keyasint,omitempty"`
+	// With Passes, Lock does not count and no lock is waited for: the one of them is inherited, or
+	// with Succeed all are taken from their predecessors. An error of class NotFound says that a lock
+	// which this presumes is not held.
+	Passes  []meta.Pass `cbor:"7,keyasint,omitempty"`
+	Succeed bool        `cbor:"8,keyasint,omitempty"`
+}
+
+// InodeRequest names an inode.
+type InodeRequest struct {
+	Caller
+	Ino ids.Inode `cbor:"3,keyasint"`
+}
+
+// LocksReply has the locks that the log has of the caller's session on an inode.
+type LocksReply struct {
+	Locks []meta.Lock `cbor:"1,keyasint,omitempty"`
+}
+
+// LockReply: nil Conflict means held (or, for Test, free).
+type LockReply struct {
+	Conflict *meta.Lock `cbor:"1,keyasint,omitempty"`
+	// Known says that Locks are all of the inode's. They stay so while the client has the lease for
+	// writing, but for what it changes itself.
+	Known bool        `cbor:"2,keyasint,omitempty"`
+	Locks []meta.Lock `cbor:"3,keyasint,omitempty"`
+}
+
+// StatRequest asks for the volume's totals.
+type StatRequest struct {
+	Caller
+}
+
+// StatReply gives them.
+type StatReply struct {
+	Inodes uint64 `cbor:"1,keyasint"`
+	Bytes  uint64 `cbor:"2,keyasint"`
+}
+
+// WhereReply says who leads the group, as far as the asked node knows (0: unknown).
+type WhereReply struct {
+	Leader ids.Node `cbor:"1,keyasint,omitempty"`
+}
+
+// FenceRequest asks for the end of a node's session, if that is silent: what was done there
+// and is in no log is to be refused for ever. The log says when it is so.
+type FenceRequest struct {
+	Caller
+	Node ids.Node `cbor:"3,keyasint"`
+}
+
+// CollectRequest asks for another collection after number After: a storing node looks for
+// blocks that nothing names. The log says when it has begun.
+type CollectRequest struct {
+	Caller
+	After  uint64 `cbor:"3,keyasint"`
+	Urgent bool   `cbor:"4,keyasint,omitempty"` // a write waits for the space
+}
+
+// SnapshotRequest asks for a snapshot of the volume. The same name and time make a repeated
+// request the same one.
+type SnapshotRequest struct {
+	Caller
+	Name string `cbor:"3,keyasint"`
+	Time int64  `cbor:"4,keyasint"` // in nanoseconds since 1970
+}
+
+// SnapshotReply says which it is. What was done on the nodes Without shortly before the request may
+// be missing in it.
+type SnapshotReply struct {
+	Snapshot meta.Snapshot `cbor:"1,keyasint"`
+	Without  []ids.Node    `cbor:"2,keyasint,omitempty"`
+}
+
+// DropSnapshotRequest gives one up.
+type DropSnapshotRequest struct {
+	Caller
+	Name string `cbor:"3,keyasint"`
+}
+
+// RecallRequest asks a client to give up a lease.
+type RecallRequest struct {
+	Caller
+	Ino  ids.Inode `cbor:"4,keyasint"`
+	Seq  uint64    `cbor:"5,keyasint"`
+	Mode Mode      `cbor:"6,keyasint"` // what another wants; for a change of names it is Write
+}
+
+// RecallReply says that it is given up: the kernel's caches are empty, changes
+// are committed. Open and At are as in Held.
+type RecallReply struct {
+	Open bool          `cbor:"1,keyasint,omitempty"`
+	At   clock.Instant `cbor:"2,keyasint,omitempty"`
+	Done bool          `cbor:"3,keyasint,omitempty"` // in a RecallManyReply: else it is not given up yet
+}
+
+// RecallManyRequest asks a client to give up many leases, MaxAttrs at most.
+type RecallManyRequest struct {
+	Caller
+	Recalls []Recall `cbor:"3,keyasint"`
+}
+
+// Recall names one, as in RecallRequest.
+type Recall struct {
+	Ino  ids.Inode `cbor:"1,keyasint"`
+	Seq  uint64    `cbor:"2,keyasint"`
+	Mode Mode      `cbor:"3,keyasint"`
+}
+
+// RecallManyReply answers for each, in order.
+type RecallManyReply struct {
+	Replies []RecallReply `cbor:"1,keyasint"`
+}
+
+// TakeoverRequest comes from a new leader: it knows the session and none of its
+// leases, and gives nothing to anybody before the client has named them all. It asks
+// for at most Limit inodes (0: for all) after one, in order of their numbers.
+//
+// Away: the session was not renewed in time, and others were served meanwhile. Leases for
+// reading are void, and so are those for writing on what was Taken. If something had been
+// changed there that is not committed, the session is over.
+type TakeoverRequest struct {
+	Caller
+	After ids.Inode   `cbor:"3,keyasint,omitempty"`
+	Limit int         `cbor:"4,keyasint,omitempty"`
+	Away  bool        `cbor:"5,keyasint,omitempty"`
+	Taken []ids.Inode `cbor:"6,keyasint,omitempty"`
+}
+
+// Reclaimed is a lease that a client holds when a new leader takes over.
+type Reclaimed struct {
+	Ino  ids.Inode `cbor:"1,keyasint"`
+	Mode Mode      `cbor:"2,keyasint"`
+	Dir  bool      `cbor:"3,keyasint,omitempty"` // it is a directory, and the lease is for writing
+	// Locks says that the client knows the file's locks, and may have changed them.
+	Locks bool `cbor:"4,keyasint,omitempty"`
+}
+
+// TakeoverReply lists the leases that the client holds and goes on holding, and
+// the inodes it has open. Unknown: the client has no such session.
+type TakeoverReply struct {
+	Open    []ids.Inode `cbor:"1,keyasint,omitempty"`
+	Unknown bool        `cbor:"2,keyasint,omitempty"`
+	Held    []Reclaimed `cbor:"3,keyasint,omitempty"`
+	More    ids.Inode   `cbor:"4,keyasint,omitempty"` // there may be more after this one; 0: there are none
+	Sent    uint64      `cbor:"5,keyasint,omitempty"` // the last ApplyRequest.Seq so far: what is in those without an answer may be opened yet
+}
+
+// Empty is a reply with nothing to say.
+type Empty struct{}

@@ -1,0 +1,355 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lease"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+func (s *Server) where(context.Context, ids.Node, *Caller) (WhereReply, error) {
+	leader, _ := s.cfg.Replica.Leader()
+	return WhereReply{Leader: leader}, nil
+}
+
+// open opens a session for the calling node, and ends its earlier ones.
+func (s *Server) open(ctx context.Context, from ids.Node, q *OpenRequest) (OpenReply, error) {
+	arrived := clock.Awake()
+	l, err := s.serving(ctx)
+	if err != nil {
+		return OpenReply{}, err
+	}
+	r, err := l.propose(ctx, &meta.Command{Open: &meta.OpenSession{Node: from, Nonce: q.Nonce}})
+	if err != nil {
+		return OpenReply{}, err
+	}
+	l.mu.Lock()
+	var old []ids.Session
+	for id, ss := range l.sessions {
+		if ss.node == from && id < r.Session {
+			old = append(old, id)
+		}
+	}
+	over := false
+	if ss := l.sessions[r.Session]; ss == nil {
+		l.sessions[r.Session] = &session{id: r.Session, node: from, renewed: arrived, greeted: true, taken: true}
+	} else { // the same request again: its node counts from the later one
+		over = ss.ending
+		ss.renewed = max(ss.renewed, arrived)
+	}
+	l.mu.Unlock()
+	if over {
+		return OpenReply{}, errs.E(errs.Unavailable, "open session", "", "session %d is being ended", r.Session)
+	}
+	for _, id := range old { // the log ended them with the same entry
+		l.forget(id)
+	}
+	if err := l.tell(ctx, r.Session); err != nil {
+		return OpenReply{}, err
+	}
+	u, err := s.cfg.State.totals()
+	return OpenReply{Session: r.Session, Term: l.term, Collections: u.Collections}, err
+}
+
+// renew prolongs a session, unless it leaves recalls unanswered.
+func (s *Server) renew(ctx context.Context, from ids.Node, q *RenewRequest) (RenewReply, error) {
+	arrived, awake := clock.Now(), clock.Awake()
+	l, err := s.leading()
+	if err != nil {
+		return RenewReply{}, err
+	}
+	if err := l.leads(ctx); err != nil {
+		return RenewReply{}, err
+	}
+	u, err := s.cfg.State.totals()
+	if err != nil {
+		return RenewReply{}, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	ss := l.sessions[q.Session]
+	if ss == nil {
+		select {
+		case <-l.ready:
+			return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d is over", q.Session)
+		default:
+			return RenewReply{}, errs.E(errs.Unavailable, "renew", "", "the new leader is taking over")
+		}
+	}
+	if ss.node != from || ss.ending {
+		return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d is over", q.Session)
+	}
+	if !ss.greeted || ss.away {
+		if a := l.apartOf(q.Session); a != nil {
+			poke(a.there)
+		}
+		return RenewReply{}, errs.E(errs.Unavailable, "renew", "", "the new leader is taking over")
+	}
+	patience := recallPatience
+	if q.Steps != ss.steps { // it may have much to ship first, to slow disks
+		ss.steps, patience = q.Steps, recallLimit
+	}
+	if slices.Contains(l.table.Overdue(arrived, patience), ss.id) {
+		return RenewReply{}, errs.E(errs.Busy, "renew", "", "a recall has not been answered")
+	}
+	ss.renewed = max(ss.renewed, awake)
+	if ss.wanted { // it was silent for a moment, and nobody is to wait for its end
+		ss.wanted = false
+		wakeAll(l.locks)
+	}
+	l.grown(q.Session, q.Acked)
+	return RenewReply{Term: l.term, Collections: u.Collections, Relocations: u.Relocations}, nil
+}
+
+// acquire gives a lease and the attributes under it.
+func (s *Server) acquire(ctx context.Context, from ids.Node, q *AcquireRequest) (AcquireReply, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err != nil {
+		return AcquireReply{}, err
+	}
+	if q.Mode != Read && q.Mode != Write {
+		return AcquireReply{}, errs.E(errs.Invalid, "acquire", "", "mode %d", q.Mode)
+	}
+	r := AcquireReply{Noted: q.Open}
+	if q.Open {
+		// A removal either sees the opener or is over before the attributes are
+		// read, which then finds nothing. If this fails the client says that it is closed.
+		l.mu.Lock()
+		l.table.NoteOpen(q.Session, q.Ino)
+		removals := l.removals[q.Ino]
+		l.mu.Unlock()
+		if err := l.all(ctx, removals, "open"); err != nil {
+			return AcquireReply{}, err
+		}
+	}
+	held := false
+	if q.Held {
+		var h lease.Holder
+		l.mu.Lock()
+		h, held = l.table.Find(q.Session, q.Ino)
+		l.mu.Unlock()
+		r.Grant = Grant{Ino: q.Ino, Mode: h.Mode, Seq: h.Seq}
+	}
+	if !held {
+		if r.Grant, err = l.lease(ctx, q.Session, q.Ino, q.Mode); err != nil {
+			return AcquireReply{}, err
+		}
+	}
+	if r.Attr, err = s.cfg.State.under(q.Ino, &r.Grant); err == nil {
+		names := r.Grant.Mode == Write && r.Attr.Mode&syscall.S_IFMT == syscall.S_IFDIR
+		if names && !held { // what is retired takes no names: the log says so
+			u, err := s.cfg.State.totals()
+			if err != nil || u.Retired {
+				l.giveBack(q.Session, r.Grant)
+				r.Grant, names = Grant{Ino: q.Ino}, false
+			}
+			if err != nil {
+				return AcquireReply{}, err
+			}
+		}
+		if names {
+			l.mu.Lock()
+			l.names[q.Ino] = true
+			l.mu.Unlock()
+		}
+		r.Content, err = s.content(ctx, r.Grant, &r.Attr)
+	}
+	if err != nil {
+		if !held {
+			l.giveBack(q.Session, r.Grant)
+		}
+		return AcquireReply{}, err
+	}
+	return r, l.tell(ctx, q.Session, r.Grant)
+}
+
+// content returns a small file's extents to go with a grant, which keeps them as
+// they are: who opens a file mostly reads it next.
+func (s *Server) content(ctx context.Context, g Grant, a *meta.Attr) (*Content, error) {
+	if g.Mode == None || a.Mode&syscall.S_IFMT != syscall.S_IFREG || a.Alloc > contentWith {
+		return nil, nil
+	}
+	if a.Alloc == 0 {
+		return &Content{}, nil
+	}
+	r, err := s.cfg.State.extents(a.Ino, 0, maxContent+1)
+	if err != nil || r.More {
+		return nil, err
+	}
+	s.unfold(ctx, r.Extents)
+	return &Content{Extents: r.Extents}, nil
+}
+
+// giveBack ends a grant that its session will not hear of, unless it replaced one:
+// that is in use.
+func (l *leadership) giveBack(s ids.Session, g Grant) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if h, held := l.table.Find(s, g.Ino); held && h.Since == g.Seq {
+		l.released(s, g.Ino, g.Seq)
+	}
+}
+
+// lookup resolves one name, with leases on the directory and on what it found.
+func (s *Server) lookup(ctx context.Context, from ids.Node, q *LookupRequest) (LookupReply, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err != nil {
+		return LookupReply{}, err
+	}
+	var r LookupReply
+	if r.Dir, err = l.lease(ctx, q.Session, q.Parent, Read); err != nil {
+		return LookupReply{}, err
+	}
+	if r.DirAttr, err = s.cfg.State.under(q.Parent, &r.Dir); err != nil {
+		l.giveBack(q.Session, r.Dir)
+		return LookupReply{}, err
+	}
+	for {
+		d, err := s.cfg.State.Lookup(q.Parent, q.Name)
+		if errs.Has(err, errs.NotFound) {
+			return r, l.tell(ctx, q.Session, r.Dir)
+		}
+		if err != nil {
+			l.giveBack(q.Session, r.Dir)
+			return LookupReply{}, err
+		}
+		r.Ino = d.Ino
+		if r.Child, err = l.lease(ctx, q.Session, d.Ino, Read); err != nil {
+			l.giveBack(q.Session, r.Dir)
+			return LookupReply{}, err
+		}
+		r.Attr, err = s.cfg.State.named(q.Parent, q.Name, &r.Child)
+		if err == nil {
+			r.Content, err = s.content(ctx, r.Child, &r.Attr)
+		}
+		if err == nil {
+			return r, l.tell(ctx, q.Session, r.Dir, r.Child)
+		}
+		l.giveBack(q.Session, r.Child)
+		if !errs.Has(err, errs.NotFound) || ctx.Err() != nil {
+			l.giveBack(q.Session, r.Dir)
+			return LookupReply{}, err
+		}
+		// Removed or renamed since: the directory was not held, or not for long. Look again.
+		r.Child, r.Ino = Grant{}, 0
+	}
+}
+
+// readdir lists a directory.
+func (s *Server) readdir(ctx context.Context, from ids.Node, q *ReadDirRequest) (ReadDirReply, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err != nil {
+		return ReadDirReply{}, err
+	}
+	limit := q.Limit
+	if limit <= 0 || limit > listingPage {
+		limit = listingPage
+	}
+	var r ReadDirReply
+	if r.Dir, err = l.lease(ctx, q.Session, q.Dir, Read); err != nil {
+		return ReadDirReply{}, err
+	}
+	page, err := s.cfg.State.list(q.Dir, q.After, limit+1)
+	if err != nil {
+		l.giveBack(q.Session, r.Dir)
+		return ReadDirReply{}, err
+	}
+	r.Attr, r.Entries = page.attr, page.entries
+	if len(r.Entries) > limit {
+		r.Entries, r.More = r.Entries[:limit], true
+	}
+	return r, l.tell(ctx, q.Session, r.Dir)
+}
+
+// extents returns a page of a file's extents, or a symbolic link's target.
+func (s *Server) extents(ctx context.Context, from ids.Node, q *ExtentsRequest) (ExtentsReply, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err == nil {
+		err = l.upToDate(ctx, q.Session, q.Ino)
+	}
+	if err != nil {
+		return ExtentsReply{}, err
+	}
+	a, err := s.cfg.State.GetAttr(q.Ino)
+	if err != nil {
+		return ExtentsReply{}, err
+	}
+	if a.Mode&syscall.S_IFMT == syscall.S_IFLNK {
+		t, err := s.cfg.State.readlink(q.Ino)
+		return ExtentsReply{Target: t}, err
+	}
+	return s.cfg.State.extents(q.Ino, q.From, maxExtents)
+}
+
+func (s *Server) xattrs(ctx context.Context, from ids.Node, q *XattrsRequest) (XattrsReply, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err == nil {
+		err = l.upToDate(ctx, q.Session, q.Ino)
+	}
+	if err != nil {
+		return XattrsReply{}, err
+	}
+	return s.cfg.State.xattrs(q.Ino)
+}
+
+func (s *Server) stat(ctx context.Context, from ids.Node, q *StatRequest) (StatReply, error) {
+	if _, err := s.enter(ctx, from, &q.Caller); err != nil {
+		return StatReply{}, err
+	}
+	u, err := s.cfg.State.totals()
+	return StatReply{Inodes: u.Inodes, Bytes: u.Bytes}, err
+}
+
+// release takes idle leases back.
+func (s *Server) release(ctx context.Context, from ids.Node, q *ReleaseRequest) (Empty, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err != nil {
+		return Empty{}, err
+	}
+	l.mu.Lock()
+	for _, h := range q.Leases {
+		if h.Open {
+			l.table.HadOpen(q.Session, h.Ino, h.At)
+		}
+	}
+	l.mu.Unlock()
+	if err := l.confirm(ctx); err != nil {
+		return Empty{}, err
+	}
+	l.mu.Lock()
+	for _, h := range q.Leases {
+		l.released(q.Session, h.Ino, h.Seq)
+	}
+	l.mu.Unlock()
+	return Empty{}, nil
+}
+
+// closed forgets openers, and lets go of what only they kept.
+func (s *Server) closed(ctx context.Context, from ids.Node, q *ClosedRequest) (Empty, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err != nil {
+		return Empty{}, err
+	}
+	var closed []ids.Inode
+	l.mu.Lock()
+	l.grown(q.Session, q.Acked)
+	for _, ino := range q.Inos {
+		l.table.Closed(q.Session, ino, q.At)
+		if b := l.born[ino]; b != nil && b.by == q.Session {
+			b.kept = true // its creator may open it yet
+		} else {
+			closed = append(closed, ino)
+		}
+	}
+	l.mu.Unlock()
+	closed, err = l.nameless(ctx, closed)
+	if err != nil {
+		return Empty{}, err
+	}
+	return Empty{}, l.drop(ctx, q.Session, closed)
+}

@@ -1,0 +1,273 @@
+package server
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+const (
+	// recallPatience is how long a recall may go unanswered before its session is
+	// no longer renewed; with Term and expireTick it stays below maxWait. A healthy
+	// client answers in milliseconds; one that has to ship 64 MiB first to disks that
+	// others keep busy needs seconds, and must not lose what it ships.
+	recallPatience = 5 * time.Second
+	// recallLimit is the same for a client that goes on shipping meanwhile.
+	recallLimit = time.Minute
+	// expireTick is how often there is looked for clients that have not renewed: a
+	// small part of what was waited for them already.
+	expireTick = 500 * time.Millisecond
+	// maxWait bounds how long a request may wait for leases: longer than it takes
+	// to end a silent session, which is recallPatience, Term and expireTick.
+	maxWait = 12 * time.Second
+	// sharedFor is how long after the last change by another node a directory is not
+	// leased: nodes that change one together recall it from each other once in that
+	// time at most.
+	sharedFor = time.Second
+	// listingPage is the most entries in one answer.
+	listingPage = meta.MaxListing - 1
+	// extentPage is from how many bytes of inline data on an answer is full.
+	extentPage = 1 << 20
+	// maxExtents is the most extents in one answer.
+	maxExtents = 2048
+	// contentWith is up to how many bytes a file's content comes with the lease on
+	// it: much of what is opened is smaller, and who only wants its attributes gets
+	// few for nothing.
+	contentWith = 8 << 10
+	// maxContent is in how many extents at most: each is an entry to be read.
+	maxContent = 8
+	// greetFor is how long a new leader has every client answer it at least: they may all
+	// have stood still until just now.
+	greetFor = 2 * time.Second
+	// nudgePoll is how often there is looked whether this node leads, if nobody said
+	// so.
+	nudgePoll = time.Second
+	// takeoverLimit bounds one question of a new leader to a session what it holds;
+	// it is asked again until its Term is over.
+	takeoverLimit = 2 * time.Second
+	// takeoverPage is how many inodes a session names in one answer: 22 bytes each at
+	// most, of the 4 MiB that a message may have.
+	takeoverPage = 1 << 17
+)
+
+// Replica is the group's replica on this node.
+type Replica interface {
+	Propose(ctx context.Context, cmd []byte) (result any, index uint64, err error)
+	ReadIndex(ctx context.Context) (uint64, error)
+	Confirm(ctx context.Context) error // that its leader leads: waits for no disk
+	Leader() (leader ids.Node, term uint64)
+	Sole() clock.Instant // a leader's: no earlier one has confirmed what was asked for later
+}
+
+// Peers makes calls to clients, and takes theirs.
+type Peers interface {
+	Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error)
+	Handle(method string, h func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error))
+}
+
+// Config is what a Server needs.
+type Config struct {
+	Self    ids.Node
+	Group   ids.Group
+	Replica Replica
+	State   State // this node's applied state
+	Peers   Peers
+	Left    func(ids.Node) bool // whether a node has left the cluster for good; nil: none does
+	Blocks  Blocks              // nil: content that is in the metadata stays there
+	// FoldAfter is how long content lies in the metadata, at least, before it is moved to blocks, and
+	// FoldBlock from how many bytes on it is a block. Zero: a minute, and 128 KiB.
+	FoldAfter time.Duration
+	FoldBlock int
+	Log       *slog.Logger
+}
+
+// Server serves the clients of one group whenever this node leads it.
+type Server struct {
+	cfg   Config
+	nudge chan struct{}
+	count *counts
+	freed atomic.Uint64 // bytes of files dropped since this server's last compaction
+
+	mu   sync.Mutex
+	lead *leadership // nil while another leads
+}
+
+// New returns a server; it serves once Run runs and Serve has registered it.
+func New(cfg Config) *Server {
+	if cfg.FoldAfter == 0 {
+		cfg.FoldAfter = foldAfter
+	}
+	if cfg.FoldBlock == 0 {
+		cfg.FoldBlock = journal.SharedBlock
+	}
+	s := &Server{cfg: cfg, nudge: make(chan struct{}, 1), count: newCounts()}
+	s.Freed(FreedUnknown)
+	return s
+}
+
+// Serve registers the methods of the leaders of all groups; of returns the server of
+// one, nil if this node has none.
+func Serve(p Peers, of func(ids.Group) *Server) {
+	handle(p, of, MethodOpen, (*Server).open)
+	handle(p, of, MethodRenew, (*Server).renew)
+	handle(p, of, MethodAcquire, (*Server).acquire)
+	handle(p, of, MethodLookup, (*Server).lookup)
+	handle(p, of, MethodReadDir, (*Server).readdir)
+	handle(p, of, MethodSince, (*Server).since)
+	handle(p, of, MethodAttrs, (*Server).attrs)
+	handle(p, of, MethodExtents, (*Server).extents)
+	handle(p, of, MethodXattrs, (*Server).xattrs)
+	handle(p, of, MethodApply, (*Server).apply)
+	handle(p, of, MethodRelease, (*Server).release)
+	handle(p, of, MethodClosed, (*Server).closed)
+	handle(p, of, MethodLock, (*Server).lock)
+	handle(p, of, MethodAwait, (*Server).lock)
+	handle(p, of, MethodLocks, (*Server).ownLocks)
+	handle(p, of, MethodKeep, (*Server).keepOpen)
+	handle(p, of, MethodStat, (*Server).stat)
+	handle(p, of, MethodWhere, (*Server).where)
+	handle(p, of, MethodFence, (*Server).fence)
+	handle(p, of, MethodCollect, (*Server).collect)
+	handle(p, of, MethodSnapshot, (*Server).snapshot)
+	handle(p, of, MethodDropSnapshot, (*Server).dropSnapshot)
+}
+
+// handle binds a typed method: the server is that of the group in the request.
+func handle[Q any, R any](p Peers, of func(ids.Group) *Server, method string, f func(s *Server, ctx context.Context, from ids.Node, q *Q) (R, error)) {
+	p.Handle(method, func(ctx context.Context, from ids.Node, req, _ []byte) (any, []byte, error) {
+		var q Q
+		if err := wire.Unmarshal(req, &q); err != nil {
+			return nil, nil, err
+		}
+		g := any(&q).(interface{ group() ids.Group }).group()
+		s := of(g)
+		if s == nil {
+			return nil, nil, notServed(method, g)
+		}
+		r, err := f(s, ctx, from, &q)
+		if err != nil {
+			return nil, nil, forClient(method, err)
+		}
+		return r, nil, nil
+	})
+}
+
+// forClient is what a client hears of an error: a host whose disk fails ends, and
+// another node leads, so it asks there.
+func forClient(method string, err error) error {
+	if errs.Has(err, errs.IO) {
+		return errs.E(errs.Unavailable, method, "", "the leader's disk fails: %w", err)
+	}
+	return err
+}
+
+func (c *Caller) group() ids.Group { return c.Group }
+
+// Nudge tells the server that the group's leader or term may have changed. It
+// never blocks.
+func (s *Server) Nudge() {
+	select {
+	case s.nudge <- struct{}{}:
+	default:
+	}
+}
+
+// Run serves until ctx ends.
+func (s *Server) Run(ctx context.Context) error {
+	poll := time.NewTicker(nudgePoll) // a lost nudge costs a second, no more
+	defer poll.Stop()
+	var last uint64 // term in which this node led
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for {
+		leader, term := s.cfg.Replica.Leader()
+		s.mu.Lock()
+		l := s.lead
+		s.mu.Unlock()
+		if l != nil && (leader != s.cfg.Self || term != l.term) {
+			l.end(errs.E(errs.NotLeader, "serve", "", "n%d leads group %d now", leader, s.cfg.Group))
+			l = nil
+		}
+		if l == nil && leader == s.cfg.Self {
+			l = newLeadership(ctx, s, term)
+			if l.since = s.cfg.Replica.Sole(); term == last { // it has renewed sessions itself
+				l.since = clock.Now()
+			}
+			last = term
+			s.mu.Lock()
+			s.lead = l
+			s.mu.Unlock()
+			wg.Go(func() {
+				l.run()
+				s.mu.Lock()
+				if s.lead == l {
+					s.lead = nil
+				}
+				s.mu.Unlock()
+			})
+		}
+		select {
+		case <-ctx.Done():
+			if l != nil { // clients go on with the next leader
+				l.end(errs.E(errs.Unavailable, "serve", "", "this node stops serving group %d", s.cfg.Group))
+			}
+			return nil
+		case <-s.nudge:
+		case <-poll.C:
+		}
+	}
+}
+
+// leading returns the leadership in force, ready or not.
+func (s *Server) leading() (*leadership, error) {
+	s.mu.Lock()
+	l := s.lead
+	s.mu.Unlock()
+	if l == nil || l.ctx.Err() != nil {
+		leader, _ := s.cfg.Replica.Leader()
+		return nil, errs.E(errs.NotLeader, "serve", "", "group %d is led by %v", s.cfg.Group, leader)
+	}
+	return l, nil
+}
+
+// enter returns the leadership once it is ready, and the caller's session.
+func (s *Server) enter(ctx context.Context, from ids.Node, c *Caller) (*leadership, error) {
+	l, err := s.leading()
+	if err != nil {
+		return nil, err
+	}
+	if c.Term != l.term {
+		return nil, errs.E(errs.NotLeader, "serve", "", "the client knows term %d, this is term %d", c.Term, l.term)
+	}
+	select {
+	case <-l.ready:
+	case <-l.ctx.Done():
+		return nil, context.Cause(l.ctx)
+	case <-ctx.Done():
+		return nil, errs.E(errs.Timeout, "serve", "", "the new leader is still waiting for old sessions to end")
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for a := l.apartOf(c.Session); a != nil && !a.away; a = l.apartOf(c.Session) { // it has just named its leases: they must be known here
+		if err := l.news(ctx, a); err != nil {
+			return nil, err
+		}
+	}
+	ss := l.sessions[c.Session]
+	if ss == nil || ss.node != from || ss.ending {
+		return nil, errs.E(errs.Stale, "serve", "", "session %d of %v is over", c.Session, from)
+	}
+	if ss.away {
+		return nil, errAway(c.Session)
+	}
+	return l, nil
+}

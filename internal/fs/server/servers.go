@@ -1,0 +1,140 @@
+package server
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// Servers are a node's servers, one for each group of a volume of which it has a
+// replica. Groups may come and go while they run.
+type Servers struct {
+	FoldAfter time.Duration // as in Config, of groups that are added from then on
+
+	self  ids.Node
+	peers Peers
+	left  func(ids.Node) bool
+	log   *slog.Logger
+	count *counts
+
+	mu  sync.Mutex
+	by  map[ids.Group]*serving
+	ctx context.Context // of Run; nil: it does not run
+	wg  sync.WaitGroup
+}
+
+// serving is a server with what ends it.
+type serving struct {
+	*Server
+	stop context.CancelFunc // nil: it does not run
+}
+
+// NewServers registers the leaders' methods, for all groups. Left is as in Config.
+func NewServers(self ids.Node, peers Peers, left func(ids.Node) bool, log *slog.Logger) *Servers {
+	s := &Servers{self: self, peers: peers, left: left, log: log, count: newCounts(), by: map[ids.Group]*serving{}}
+	Serve(peers, s.of)
+	return s
+}
+
+// of returns the server of a group, nil if there is none.
+func (s *Servers) of(g ids.Group) *Server {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if x := s.by[g]; x != nil {
+		return x.Server
+	}
+	return nil
+}
+
+// Add serves a group whenever its replica here leads. The blocks are its volume's.
+func (s *Servers) Add(g ids.Group, r Replica, state State, b Blocks) {
+	x := &serving{Server: New(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, FoldAfter: s.FoldAfter, Log: s.log})}
+	x.count = s.count
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.by[g] = x
+	s.start(x)
+}
+
+// start runs a server if others run. The caller holds s.mu.
+func (s *Servers) start(x *serving) {
+	if s.ctx == nil {
+		return
+	}
+	ctx, stop := context.WithCancel(s.ctx)
+	x.stop = stop
+	s.wg.Go(func() { x.Run(ctx) })
+}
+
+// Drop serves a group no more.
+func (s *Servers) Drop(g ids.Group) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if x := s.by[g]; x != nil && x.stop != nil {
+		x.stop()
+	}
+	delete(s.by, g)
+}
+
+// Nudge tells that a group's leader or term may have changed. It never blocks for
+// long.
+func (s *Servers) Nudge(g ids.Group) {
+	if x := s.of(g); x != nil {
+		x.Nudge()
+	}
+}
+
+// Freed is Server.Freed for a group.
+func (s *Servers) Freed(g ids.Group, bytes uint64) {
+	if x := s.of(g); x != nil {
+		x.Freed(bytes)
+	}
+}
+
+// Run serves all groups until ctx ends.
+func (s *Servers) Run(ctx context.Context) error {
+	s.mu.Lock()
+	s.ctx = ctx
+	for _, x := range s.by {
+		s.start(x)
+	}
+	s.mu.Unlock()
+	<-ctx.Done()
+	s.mu.Lock() // whoever was adding one has begun; who comes now begins nothing
+	s.ctx = nil
+	s.mu.Unlock()
+	s.wg.Wait()
+	return nil
+}
+
+// sum adds up what f says of the groups that are led here.
+func (s *Servers) sum(f func(l *leadership) int) func() float64 {
+	return func() (n float64) {
+		s.mu.Lock()
+		all := make([]*Server, 0, len(s.by))
+		for _, x := range s.by {
+			all = append(all, x.Server)
+		}
+		s.mu.Unlock()
+		for _, x := range all {
+			x.mu.Lock()
+			l := x.lead
+			x.mu.Unlock()
+			if l != nil {
+				l.mu.Lock()
+				n += float64(f(l))
+				l.mu.Unlock()
+			}
+		}
+		return n
+	}
+}
+
+// notServed is said by a node without a replica of the group: another has one.
+func notServed(method string, g ids.Group) error {
+	return errs.E(errs.NotLeader, method, "", "group %d is not served here", g)
+}

@@ -1,0 +1,167 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+const (
+	// settleLimit is how long a snapshot waits for a client that is there, and still has not
+	// shipped what it had: its disks are slow.
+	settleLimit = 20 * time.Second
+	// settleAsk bounds the question to one that is silent already.
+	settleAsk = time.Second
+	// settleAgain is the pause before a client is asked again.
+	settleAgain = 100 * time.Millisecond
+)
+
+// snapshot keeps the volume as it is now. All that had returned on any node before the call
+// is in it, but for the nodes that the answer names.
+func (s *Server) snapshot(ctx context.Context, _ ids.Node, q *SnapshotRequest) (SnapshotReply, error) {
+	l, err := s.serving(ctx)
+	if err != nil {
+		return SnapshotReply{}, err
+	}
+	var r SnapshotReply
+	if r.Snapshot, err = s.taken(q); err == nil { // asked again
+		return r, nil
+	}
+	r.Without = l.settle(ctx)
+	_, err = l.propose(ctx, &meta.Command{Snapshot: &meta.TakeSnapshot{Name: q.Name, Time: q.Time}})
+	if errs.Has(err, errs.Exists) { // perhaps since an earlier leader was asked
+		if t, terr := s.taken(q); terr == nil {
+			r.Snapshot = t
+			return r, nil
+		}
+	}
+	if err != nil {
+		return SnapshotReply{}, err
+	}
+	r.Snapshot, err = s.taken(q)
+	return r, err
+}
+
+// taken returns the snapshot that was asked for, if it is there: the time is of this request.
+func (s *Server) taken(q *SnapshotRequest) (meta.Snapshot, error) {
+	ss, err := s.cfg.State.snapshots()
+	if err != nil {
+		return meta.Snapshot{}, err
+	}
+	i := slices.IndexFunc(ss, func(x meta.Snapshot) bool { return x.Name == q.Name && x.Time == q.Time })
+	if i < 0 {
+		return meta.Snapshot{}, errs.NotFound.Err()
+	}
+	return ss[i], nil
+}
+
+// serving returns the leadership once it is ready, for who needs no session.
+func (s *Server) serving(ctx context.Context) (*leadership, error) {
+	l, err := s.leading()
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case <-l.ready:
+		return l, nil
+	case <-l.ctx.Done():
+		return nil, context.Cause(l.ctx)
+	case <-ctx.Done():
+		return nil, errs.E(errs.Timeout, "serve", "", "the new leader is still waiting for old sessions to end")
+	}
+}
+
+// settle has every client ship what is pending there, and returns the nodes that may not have:
+// they are silent, or too slow.
+func (l *leadership) settle(ctx context.Context) (without []ids.Node) {
+	ctx, cancel := context.WithTimeout(ctx, settleLimit)
+	defer cancel()
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	l.mu.Lock()
+	for _, ss := range l.sessions {
+		wg.Go(func() {
+			if !l.settleOne(ctx, ss) {
+				mu.Lock()
+				without = append(without, ss.node)
+				mu.Unlock()
+			}
+		})
+	}
+	l.mu.Unlock()
+	wg.Wait()
+	slices.Sort(without)
+	return slices.Compact(without)
+}
+
+// settleOne has one client ship, and reports whether it has. One that does not answer is waited for
+// until others may take what it has. One that is not renewed is asked too: mostly it has nothing, and
+// rests.
+func (l *leadership) settleOne(ctx context.Context, ss *session) bool {
+	for {
+		l.mu.Lock()
+		left := Term - clock.Awake().Sub(ss.renewed)
+		l.mu.Unlock()
+		cctx, cancel := context.WithTimeout(ctx, max(left, settleAsk))
+		_, err := l.s.cfg.Peers.Call(cctx, ss.node, MethodSettle, Caller{Group: l.s.cfg.Group, Session: ss.id, Term: l.term}, nil, nil)
+		cancel()
+		if err == nil {
+			return true
+		}
+		if left <= 0 || !sleep(ctx, settleAgain) {
+			return false
+		}
+	}
+}
+
+// dropSnapshot gives a snapshot up. It is not there any more when this returns; what it has kept goes
+// by and by.
+func (s *Server) dropSnapshot(ctx context.Context, _ ids.Node, q *DropSnapshotRequest) (Empty, error) {
+	l, err := s.serving(ctx)
+	if err != nil {
+		return Empty{}, err
+	}
+	ss, err := s.cfg.State.snapshots()
+	if err != nil {
+		return Empty{}, err
+	}
+	if !slices.ContainsFunc(ss, func(x meta.Snapshot) bool { return x.Name == q.Name }) { // or it is being dropped
+		return Empty{}, errs.E(errs.NotFound, "", "", "there is no snapshot %s", q.Name)
+	}
+	if _, err := l.propose(ctx, &meta.Command{DropSnapshot: q.Name}); err != nil {
+		return Empty{}, err
+	}
+	l.mu.Lock()
+	l.begin(l.clear)
+	l.mu.Unlock()
+	return Empty{}, nil
+}
+
+// clear goes on with the snapshots that are being dropped, until there are none.
+func (l *leadership) clear() {
+	select {
+	case l.clearing <- struct{}{}:
+		defer func() { <-l.clearing }()
+	default:
+		return // somebody does so
+	}
+	for l.ctx.Err() == nil {
+		ss, err := l.s.cfg.State.dropping()
+		if err == nil && len(ss) == 0 {
+			return
+		}
+		if err == nil {
+			_, err = l.propose(l.ctx, &meta.Command{DropSnapshot: ss[0].Name})
+		}
+		if err != nil && !errs.Has(err, errs.NotFound) {
+			l.s.cfg.Log.Debug("a snapshot is not cleared yet", "err", err)
+			return // until the next minute
+		}
+	}
+}

@@ -1,0 +1,140 @@
+package server
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// takeover makes sure that no lease given before this term is in use unknown, but
+// those that sessions apart may have within their reach.
+func (l *leadership) takeover() error {
+	// Commit something of this term: with it everything committed before is
+	// applied here, and this node surely led at some moment after its election.
+	if _, err := l.propose(l.ctx, &meta.Command{Barrier: true}); err != nil {
+		return err
+	}
+	open, err := l.s.cfg.State.sessions()
+	if err != nil {
+		return err
+	}
+	former, next, err := l.s.cfg.State.reach()
+	if err != nil {
+		return err
+	}
+	var own ids.Session
+	var wg sync.WaitGroup
+	errc := make(chan error, len(open))
+	for _, si := range open {
+		ss := &session{id: si.ID, node: si.Node, renewed: l.began}
+		if si.Node == l.s.cfg.Self {
+			own = si.ID
+		}
+		l.mu.Lock()
+		l.sessions[si.ID] = ss
+		switch {
+		case si.Away != nil:
+			l.part(ss, si.Away.Leases, next).isAway(si.Away.Taken)
+		case si.ID == former.Session && si.ID != own:
+			l.part(ss, former.Leases, next)
+		default:
+			wg.Go(func() { errc <- l.takeSession(ss) })
+		}
+		l.mu.Unlock()
+	}
+	wg.Wait()
+	close(errc)
+	for err := range errc {
+		if err != nil {
+			return err
+		}
+	}
+	// What the log has said until now is over when the first new lease is given.
+	l.telling <- struct{}{} // this node's session may be away, and named its leases just now
+	defer func() { <-l.telling }()
+	l.mu.Lock()
+	r := l.reachOf(own)
+	l.mu.Unlock()
+	return l.announce(r)
+}
+
+// takeSession has one session name its leases, or ends it when it has been silent for too
+// long. Once it has begun, which takes as long as it has leases, it is renewed as any other.
+func (l *leadership) takeSession(ss *session) error {
+	req := TakeoverRequest{Caller: Caller{Group: l.s.cfg.Group, Session: ss.id, Term: l.term}, Limit: takeoverPage}
+	for l.ctx.Err() == nil {
+		l.mu.Lock()
+		left := l.patience(ss)
+		ss.ending = left <= 0
+		l.mu.Unlock()
+		if left <= 0 {
+			return l.endSession(ss, "silent when a new leader took over")
+		}
+		switch answered, why := l.greet(ss, &req, left); {
+		case why != "":
+			return l.endSession(ss, why)
+		case answered && req.After == 0:
+			return nil
+		case !answered && !sleep(l.ctx, 100*time.Millisecond):
+		}
+	}
+	return context.Cause(l.ctx)
+}
+
+// patience is for how long a session is still waited for that has to name its leases. The
+// caller holds l.mu.
+func (l *leadership) patience(ss *session) time.Duration {
+	if ss.greeted {
+		return Term - clock.Awake().Sub(ss.renewed)
+	}
+	return max(l.since.Add(Term).Sub(clock.Now()), greetFor-clock.Awake().Sub(l.began))
+}
+
+// greet has a session name one page of its leases, and req ask for the next one; 0: there
+// is none. Why says that the session is over.
+func (l *leadership) greet(ss *session, req *TakeoverRequest, limit time.Duration) (answered bool, why string) {
+	ctx, cancel := context.WithTimeout(l.ctx, min(limit, takeoverLimit))
+	defer cancel()
+	var r TakeoverReply
+	_, err := l.s.cfg.Peers.Call(ctx, ss.node, MethodTakeover, *req, nil, &r)
+	switch {
+	case err != nil:
+		return false, ""
+	case r.Unknown:
+		return true, "its node does not know it"
+	case !l.reclaim(ss, &r):
+		return true, "it claims leases that another holds"
+	}
+	req.After = r.More
+	return true, ""
+}
+
+// reclaim puts what a session holds into the table. It cannot meet a conflict
+// unless somebody lies. Renewals need not wait until it is done.
+func (l *leadership) reclaim(ss *session, r *TakeoverReply) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	ss.greeted = !ss.away // it is renewed from now on, but for one that is to be whole before
+	for _, h := range r.Held {
+		if h.Mode != Read && h.Mode != Write || l.grantIfFree(ss.id, h.Ino, h.Mode).Mode < h.Mode {
+			return false
+		}
+		if h.Dir {
+			l.names[h.Ino] = true
+		}
+		if h.Locks {
+			l.locksOf(h.Ino).told = ss.id
+		}
+		l.mu.Unlock()
+		l.mu.Lock()
+	}
+	for _, ino := range r.Open {
+		l.table.NoteOpen(ss.id, ino)
+	}
+	ss.taken, ss.sent = r.More == 0, r.Sent
+	return true
+}

@@ -1,0 +1,69 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// A change of one name costs the others their leases on the directory, but not what they know of it:
+// they are told which names have changed since.
+
+// changed notes what a session's operations have done to directories. The caller holds l.mu.
+func (l *leadership) changed(by ids.Session, ops []meta.Op, done []meta.Result) {
+	if len(done) != len(ops) { // the results are of what an earlier process of the client has sent
+		return
+	}
+	now := clock.Now()
+	versions := map[ids.Inode]uint64{} // backwards: of a ship only the last result has a directory's
+	for i := range slices.Backward(ops) {
+		op := &ops[i]
+		if done[i].Err != 0 {
+			continue
+		}
+		for _, dir := range op.Dirs() {
+			l.changes.Note(now, by, dir)
+			if a := done[i].AttrOf(dir); a != nil {
+				versions[dir] = a.Version
+			}
+			if v := versions[dir]; v != 0 {
+				l.trail.Note(dir, v, op.Name, op.ToName)
+				versions[dir] = v - 1
+			}
+		}
+	}
+}
+
+// since tells where the names lead that were changed in a directory since a version.
+func (s *Server) since(ctx context.Context, from ids.Node, q *SinceRequest) (SinceReply, error) {
+	l, err := s.enter(ctx, from, &q.Caller)
+	if err != nil {
+		return SinceReply{}, err
+	}
+	return read(s.cfg.State, func(v meta.View) (SinceReply, error) {
+		dir, err := v.GetAttr(q.Dir)
+		if err != nil || dir.Version-q.Version > MaxSince {
+			return SinceReply{}, err
+		}
+		l.mu.Lock()
+		names, known := l.trail.Between(q.Dir, q.Version, dir.Version)
+		l.mu.Unlock()
+		if !known {
+			return SinceReply{}, nil
+		}
+		r := SinceReply{Version: dir.Version}
+		for _, name := range names {
+			a, err := v.Lookup(q.Dir, name)
+			if err != nil && !errs.Has(err, errs.NotFound) {
+				return SinceReply{}, err
+			}
+			r.Entries = append(r.Entries, meta.Dirent{Name: name, Ino: a.Ino, Mode: a.Mode & syscall.S_IFMT})
+		}
+		return r, nil
+	})
+}

@@ -1,0 +1,124 @@
+package snapshot
+
+import (
+	"context"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+const (
+	// pageExtents is how many extents are read at a time, and pageData of how many bytes of
+	// their own about.
+	pageExtents = 64
+	pageData    = 1 << 20
+)
+
+// Blocks fetches content.
+type Blocks interface {
+	Get(ctx context.Context, name ids.BlockName) ([]byte, error)
+}
+
+// extents calls f with the extents of a file from off on, in order, until it returns false.
+func extents(v meta.View, ino ids.Inode, off uint64, f func(e *meta.Extent) bool) error {
+	for more := true; more; {
+		var es []meta.Extent
+		var err error
+		if es, more, err = v.Extents(ino, off, pageExtents, pageData); err != nil {
+			return err
+		}
+		for i := range es {
+			if !f(&es[i]) {
+				return nil
+			}
+			off = es[i].End()
+		}
+	}
+	return nil
+}
+
+// Read fills buf from off as far as the file reaches.
+func (t *Tree) Read(ctx context.Context, ino ids.Inode, _, off uint64, buf []byte) (int, error) {
+	var missed *ids.BlockName
+	for {
+		n, block, err := t.read(ctx, ino, off, buf)
+		if block == nil || missed != nil && *missed == *block {
+			return n, err
+		}
+		missed = block // compaction may have moved its bytes since the extents were read
+	}
+}
+
+// read is one attempt of Read. If a block cannot be fetched it returns its name with the error.
+func (t *Tree) read(ctx context.Context, ino ids.Inode, off uint64, buf []byte) (int, *ids.BlockName, error) {
+	var parts []meta.Extent
+	n := 0
+	err := t.see(ctx, ino, func(v meta.View, own ids.Inode) error {
+		a, err := v.GetAttr(own)
+		if err != nil || off >= a.Size {
+			return err
+		}
+		n = int(min(uint64(len(buf)), a.Size-off))
+		end := off + uint64(n)
+		return extents(v, own, off, func(e *meta.Extent) bool {
+			if e.Off < end {
+				parts = append(parts, e.Part(off, end))
+			}
+			return e.End() < end
+		})
+	})
+	if err != nil {
+		return 0, nil, err
+	}
+	clear(buf[:n])
+	for _, e := range parts {
+		dst, src := buf[e.Off-off:][:e.Len], e.Data
+		if e.Block != nil {
+			b, err := t.cfg.Blocks.Get(ctx, *e.Block)
+			if err != nil {
+				return 0, e.Block, err
+			}
+			if int(e.From)+len(dst) > len(b) {
+				return 0, nil, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, %d are named", e.Block[:4], len(b), int(e.From)+len(dst))
+			}
+			src = b[e.From:]
+		}
+		copy(dst, src)
+	}
+	return n, nil, nil
+}
+
+// Seek finds data or a hole.
+func (t *Tree) Seek(ctx context.Context, ino ids.Inode, _, off uint64, whence uint32) (at uint64, err error) {
+	const seekData = 3
+	err = t.see(ctx, ino, func(v meta.View, own ids.Inode) error {
+		a, err := v.GetAttr(own)
+		if err != nil {
+			return err
+		}
+		if off >= a.Size {
+			return syscall.ENXIO
+		}
+		at = off
+		data := false // at at
+		err = extents(v, own, off, func(e *meta.Extent) bool {
+			switch {
+			case whence == seekData:
+				at, data = max(at, e.Off), true
+				return false
+			case e.Off > at:
+				return false
+			}
+			at = e.End()
+			return true
+		})
+		if err == nil && whence == seekData && !data {
+			return syscall.ENXIO
+		}
+		at = min(at, a.Size)
+		return err
+	})
+	return at, err
+}

@@ -1,0 +1,327 @@
+package procfs
+
+import (
+	"context"
+	"maps"
+	"strconv"
+	"sync"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/sched/policy"
+)
+
+// Jobs is the process table (agent.Home).
+type Jobs interface {
+	PS(ctx context.Context, all bool) agent.PSResp
+	Job(ctx context.Context, id ids.Job) (agent.JobInfo, error)
+	Shown(j *agent.JobInfo) *api.Job
+	Kill(ctx context.Context, id ids.Job, signal int, uid uint32) error
+	Logs(ctx context.Context, id ids.Job, uid uint32, follow bool, out func(fd int, data []byte) error) error
+}
+
+// Config is what New needs.
+type Config struct {
+	Below fusefs.Tree // the volumes
+	Disks fusefs.Tree // of the nodes (package hostfs), from the inode Disks on
+	Past  fusefs.Tree // the volumes' snapshots (package snapshot), from the inode snapshot.Inodes on
+	Jobs  Jobs
+	// Members lists who belongs to the cluster; Volumes all volumes, the root volume too.
+	// Neither waits.
+	Members func() []state.Member
+	Volumes func() []state.Volume
+	// Node and Volume say what the control API says of one, Load what it is placed by.
+	Node   func(ctx context.Context, m state.Member) *api.Member
+	Load   func(id ids.Node) (l policy.Load, ok bool) // not of one that is down
+	Volume func(ctx context.Context, v state.Volume) *api.Volume
+}
+
+// kind says what a thing is.
+type kind uint8
+
+// The kinds. They are in the numbers that the kernel has, so append only.
+const (
+	top kind = iota
+	nodes
+	jobs
+	volumes
+	node // and below it, of the same id:
+	nodeStatus
+	nodeLoad
+	job // likewise
+	jobStatus
+	jobCmdline
+	jobOutput
+	jobCtl
+	aVolume
+	nodeDisk // of the same id as node; the numbers of this kind are exportfs's
+)
+
+// Disks is the first inode of the nodes' disks. The root of node n's is Disks + n.
+const Disks = ids.Synthetic | ids.Inode(nodeDisk)<<kindShift
+
+const (
+	dir  = syscall.S_IFDIR
+	file = syscall.S_IFREG
+)
+
+// kinds has the name of each kind in the directory that it is in. Those without one are
+// named after their id.
+var kinds = [...]struct {
+	name string
+	in   kind
+	mode uint32
+}{
+	top:        {Name, top, dir | 0o555},
+	nodes:      {"nodes", top, dir | 0o555},
+	jobs:       {"jobs", top, dir | 0o555},
+	volumes:    {"volumes", top, dir | 0o555},
+	node:       {"", nodes, dir | 0o555},
+	nodeStatus: {"status", node, file | 0o444},
+	nodeLoad:   {"load", node, file | 0o444},
+	job:        {"", jobs, dir | 0o555},
+	jobStatus:  {"status", job, file | 0o444},
+	jobCmdline: {"cmdline", job, file | 0o444},
+	jobOutput:  {"output", job, file | 0o400}, // as its owner and root may ask for it
+	jobCtl:     {"ctl", job, file | 0o200},
+	aVolume:    {"", volumes, file | 0o444},
+	nodeDisk:   {"fs", node, dir},
+}
+
+// kindShift is where a thing's kind begins in its inode's number; below it is the id.
+const kindShift = 56
+
+// thing is a directory or file of /unum/@. id is that of the node, job or volume that
+// it is of, if it is of one.
+type thing struct {
+	kind kind
+	id   uint64
+}
+
+func (x thing) inode() ids.Inode {
+	return ids.Synthetic | ids.Inode(x.kind)<<kindShift | ids.Inode(x.id)
+}
+
+// thingOf returns what an inode stands for; class Stale if that is nothing here.
+func thingOf(ino ids.Inode) (thing, error) {
+	rest := uint64(ino &^ ids.Synthetic)
+	if k := rest >> kindShift; ino >= ids.Synthetic && k < uint64(len(kinds)) {
+		return thing{kind(k), rest & (1<<kindShift - 1)}, nil
+	}
+	return thing{}, errs.Stale.Err()
+}
+
+// owned is what does not change of a job.
+type owned struct {
+	uid      uint32
+	began    int64
+	detached bool
+}
+
+// maxOwned is how many jobs' owners are remembered: more than unum ps --all shows on
+// most days. All are forgotten when there are more.
+const maxOwned = 10_000
+
+// files are the things of /unum/@.
+type files struct {
+	fusefs.Fixed
+	cfg Config
+
+	mu      sync.Mutex // guards what follows
+	owners  map[ids.Job]owned
+	handles map[uint64]*open
+	handle  uint64 // the last that was given
+}
+
+func noted(r *agent.JobRecord) owned { return owned{r.UID, r.Start, r.Detached} }
+
+// owner returns whose a job is. Class NotFound: there is no such job.
+func (f *files) owner(ctx context.Context, id ids.Job) (owned, error) {
+	f.mu.Lock()
+	o, ok := f.owners[id]
+	f.mu.Unlock()
+	if ok {
+		return o, nil
+	}
+	j, err := f.cfg.Jobs.Job(ctx, id)
+	if err != nil {
+		return o, err
+	}
+	o = noted(&j.Record)
+	f.remember(map[ids.Job]owned{id: o})
+	return o, nil
+}
+
+func (f *files) remember(more map[ids.Job]owned) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.owners)+len(more) > maxOwned {
+		clear(f.owners)
+	}
+	maps.Copy(f.owners, more)
+}
+
+// member returns a node; class NotFound if it belongs to the cluster no more.
+func (f *files) member(id ids.Node) (state.Member, error) {
+	for _, m := range f.cfg.Members() {
+		if m.ID == id {
+			return m, nil
+		}
+	}
+	return state.Member{}, errs.E(errs.NotFound, "", "", "no node %v", id)
+}
+
+func (f *files) volume(id ids.Volume) (state.Volume, error) {
+	for _, v := range f.cfg.Volumes() {
+		if v.ID == id {
+			return v, nil
+		}
+	}
+	return state.Volume{}, errs.E(errs.NotFound, "", "", "no volume %d", id)
+}
+
+// has reports whether a thing is there: not all nodes have a load, and only detached jobs
+// an output. An error says that what it is of is not.
+func (f *files) has(ctx context.Context, x thing) (o owned, there bool, err error) {
+	there = true
+	switch x.kind {
+	case node, nodeStatus, nodeLoad, nodeDisk:
+		var m state.Member
+		m, err = f.member(ids.Node(x.id))
+		there = x.kind == node || x.kind == nodeStatus || m.Role == state.RoleStore
+	case job, jobStatus, jobCmdline, jobOutput, jobCtl:
+		o, err = f.owner(ctx, ids.Job(x.id))
+		there = x.kind != jobOutput || o.detached
+	case aVolume:
+		_, err = f.volume(ids.Volume(x.id))
+	}
+	return o, there && err == nil, err
+}
+
+func (f *files) entry(ctx context.Context, x thing) (fusefs.Entry, error) {
+	o, there, err := f.has(ctx, x)
+	if err != nil {
+		return fusefs.Entry{}, err
+	}
+	if !there {
+		return fusefs.Entry{}, errs.NotFound.Err()
+	}
+	if x.kind == nodeDisk {
+		return f.cfg.Disks.GetAttr(ctx, x.inode())
+	}
+	k := kinds[x.kind]
+	a := meta.Attr{Ino: x.inode(), Mode: k.mode, Nlink: 1, Uid: o.uid, Atime: o.began, Mtime: o.began, Ctime: o.began, Btime: o.began}
+	if k.mode&dir != 0 {
+		a.Nlink, a.Parent = 2, f.parent(x)
+	}
+	return fusefs.Entry{Attr: a}, nil
+}
+
+func (f *files) parent(x thing) ids.Inode {
+	switch in := kinds[x.kind].in; {
+	case x.kind == top:
+		return ids.RootInode
+	case in == node || in == job:
+		return thing{in, x.id}.inode()
+	default:
+		return thing{kind: in}.inode()
+	}
+}
+
+// GetAttr returns attributes: sizes are 0, as in /proc.
+func (f *files) GetAttr(ctx context.Context, ino ids.Inode) (fusefs.Entry, error) {
+	x, err := thingOf(ino)
+	if err != nil {
+		return fusefs.Entry{}, err
+	}
+	return f.entry(ctx, x)
+}
+
+// Lookup resolves one name.
+func (f *files) Lookup(ctx context.Context, _ fusefs.Caller, parent ids.Inode, name string) (fusefs.Entry, error) {
+	in, err := thingOf(parent)
+	if err != nil {
+		return fusefs.Entry{}, err
+	}
+	switch name {
+	case ".":
+		return f.entry(ctx, in)
+	case "..":
+		return f.GetAttr(ctx, f.parent(in))
+	}
+	x, ok := f.named(in, name)
+	if !ok {
+		return fusefs.Entry{}, errs.NotFound.Err()
+	}
+	return f.entry(ctx, x)
+}
+
+// named returns the thing of a name in a directory, if there may be one.
+func (f *files) named(in thing, name string) (thing, bool) {
+	switch in.kind {
+	case nodes:
+		n, err := ids.ParseNode(name)
+		return thing{node, uint64(n)}, err == nil && n.String() == name
+	case jobs:
+		n, err := strconv.ParseUint(name, 10, kindShift)
+		return thing{job, n}, err == nil && n > 0 && strconv.FormatUint(n, 10) == name
+	case volumes:
+		for _, v := range f.cfg.Volumes() {
+			if v.Name == name {
+				return thing{aVolume, uint64(v.ID)}, true
+			}
+		}
+		return thing{}, false
+	}
+	for k := top + 1; int(k) < len(kinds); k++ {
+		if kinds[k].in == in.kind && kinds[k].name == name {
+			return thing{k, in.id}, true
+		}
+	}
+	return thing{}, false
+}
+
+// list returns what is in a directory.
+func (f *files) list(ctx context.Context, in thing) (out []meta.Dirent, err error) {
+	add := func(x thing, name string) {
+		out = append(out, meta.Dirent{Name: name, Ino: x.inode(), Mode: kinds[x.kind].mode & syscall.S_IFMT})
+	}
+	switch in.kind {
+	case nodes:
+		for _, m := range f.cfg.Members() {
+			add(thing{node, uint64(m.ID)}, m.ID.String())
+		}
+	case jobs:
+		seen := map[ids.Job]owned{}
+		for _, j := range f.cfg.Jobs.PS(ctx, true).Jobs {
+			seen[j.Record.Job] = noted(&j.Record)
+			add(thing{job, uint64(j.Record.Job)}, strconv.FormatUint(uint64(j.Record.Job), 10))
+		}
+		f.remember(seen)
+	case volumes:
+		for _, v := range f.cfg.Volumes() {
+			add(thing{aVolume, uint64(v.ID)}, v.Name)
+		}
+	default:
+		for k := top + 1; int(k) < len(kinds); k++ {
+			if kinds[k].in != in.kind {
+				continue
+			}
+			x := thing{k, in.id}
+			_, there, err := f.has(ctx, x)
+			if err != nil {
+				return nil, err
+			}
+			if there {
+				add(x, kinds[k].name)
+			}
+		}
+	}
+	return out, nil
+}

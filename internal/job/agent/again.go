@@ -1,0 +1,310 @@
+package agent
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/shim"
+)
+
+// A job with Restart runs again where its node is lost. The record decides which
+// incarnation there is and whose it is (internal/cluster/state/again.go); here it is kept
+// that the one before is over when the next begins:
+//
+//   - The record says that an incarnation runs on a node before it does.
+//   - It lives within that node's session with the tree. When that is over the shim stops
+//     or kills it, whatever became of the daemon. It lives on in another session only if
+//     the record says that it is still the one.
+//   - The next one begins when the node of the one before has said that it is dead and
+//     its changes are in the tree, or when the tree's log says that the node has no
+//     session: what it had not shipped is then never applied.
+
+const (
+	// commitTimeout bounds the telling of the record that an incarnation begins.
+	commitTimeout = 10 * time.Second
+	// overTimeout bounds one question whether an incarnation is over; a node that was
+	// heard of no more mostly does not answer.
+	overTimeout = time.Second
+	// overAgain is how soon it is asked again. The end of a session that the next
+	// incarnation waits for is some seconds away at most.
+	overAgain = 100 * time.Millisecond
+	// sessionLimit is how long an incarnation waits for its node to have a session with the
+	// tree, until another node is looked for. After an outage of many nodes it takes some
+	// seconds; one that has none for a minute has a trouble of its own.
+	sessionLimit = time.Minute
+	// restFirst is how long after the beginning of an incarnation the second one may begin;
+	// it doubles with each further one up to restMost. One that ran for longer than that is
+	// followed at once; what is lost again and again right after its beginning gets rarer.
+	restFirst = time.Second
+	restMost  = time.Minute
+	// nextPoll is how often who follows a job's output looks whether it runs again.
+	nextPoll = 200 * time.Millisecond
+)
+
+// Give finds a node for a job that waits for one, and has the record say which. Class
+// Busy: it is not its time yet, or no node can take it.
+func (h *Home) Give(ctx context.Context, r JobRecord) error {
+	if left := r.due().Sub(h.cfg.Clock.Wall()); left > 0 && left <= restMost { // else a clock is wrong
+		return errs.E(errs.Busy, "", "", "the incarnations before have ended too soon: the next begins in %v", left)
+	}
+	l, err := r.launch()
+	if err != nil {
+		return err
+	}
+	d := *l.Restart
+	d.Processor = d.processor()
+	d.UID, d.Argv, d.Cwd = l.UID, l.Program.Argv, l.Program.Cwd
+	var last error
+	for {
+		elsewhere := d
+		elsewhere.Not = slices.Concat(d.Not, r.Before)
+		if r.Node, r.Receipt, err = h.cfg.Place(ctx, elsewhere); err != nil {
+			// The node that was lost may be the only one, and back.
+			if r.Node, r.Receipt, err = h.cfg.Place(ctx, d); err != nil {
+				return errors.Join(err, last)
+			}
+		}
+		if _, last = h.cfg.RPC.Call(ctx, r.Node, methodFits, fitsReq{l, r.Home}, nil, nil); last == nil {
+			break
+		}
+		d.Not = append(d.Not, r.Node)
+	}
+	r.Again = nil
+	return h.cfg.Registry.Commit(ctx, r)
+}
+
+// due returns when the incarnation that waits may begin, by how the one before began.
+func (r *JobRecord) due() time.Time {
+	rest := restFirst
+	for n := ids.Incarnation(2); n < r.Runs() && rest < restMost; n++ {
+		rest *= 2
+	}
+	return time.Unix(0, r.Start).Add(min(rest, restMost))
+}
+
+// launch returns what starts a job that waits.
+func (r *JobRecord) launch() (launch, error) {
+	var l launch
+	if err := wire.Unmarshal(r.Again, &l); err != nil {
+		return l, errs.Wrap(err, "start again", fmt.Sprintf("job %d", r.Job))
+	}
+	if l.Restart == nil || len(l.Program.Argv) == 0 {
+		return l, errs.E(errs.Corrupt, "start again", fmt.Sprintf("job %d", r.Job), "the record does not say what it is")
+	}
+	l.Incarnation, l.Receipt, l.Pinned = r.Incarnation, r.Receipt, false
+	if l.From != nil {
+		l.From.Force = nil // that was said of what others had seen then
+	}
+	return l, nil
+}
+
+// Again starts an incarnation that the record has given to this node, when those before
+// it are over. It returns at once; to say so again changes nothing.
+func (m *Manager) Again(r JobRecord) error {
+	if old, _, _ := m.find(r.Job); old != nil {
+		if old.record().Incarnation < r.Incarnation { // it is called again, and finds it gone
+			old.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "it was given up for lost"})
+		}
+		return nil
+	}
+	l, err := r.launch()
+	if err == nil {
+		err = m.become(&l, r.Home)
+	}
+	if errs.Has(err, errs.Permission) { // no node would do better
+		r.State, r.Code, r.End, r.Text, r.Again = Killed, jobapi.CodeFailed, m.cfg.Clock.Wall().UnixNano(), errs.Line(err), nil
+		m.cfg.Registry.Put(r)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	j := m.newJob(l, r.Home)
+	j.rec.State, j.rec.Past, j.rec.Moves = Waiting, r.Past, r.Moves
+	base, leave, err := m.enter(j)
+	if err != nil {
+		return err
+	}
+	go func() {
+		defer leave()
+		for _, n := range r.Before {
+			if !j.wait(base, func(ctx context.Context) bool { return j.past(ctx, n) }) {
+				return
+			}
+		}
+		late := time.AfterFunc(sessionLimit, func() {
+			j.kill(&ending{State: Killed, Text: fmt.Sprintf("node %v had no session with the tree for %v", m.cfg.Self, sessionLimit)})
+		})
+		defer late.Stop()
+		if !j.wait(base, func(context.Context) bool { return m.cfg.Session() > clock.Now() }) {
+			return
+		}
+		late.Stop()
+		j.runDetached(base, make(chan *ending, 1))
+	}()
+	return nil
+}
+
+// past reports whether no earlier incarnation of the job can run or write on node n any
+// more.
+func (j *job) past(ctx context.Context, n ids.Node) bool {
+	if j.m.cfg.Gone(ctx, n) {
+		return true
+	}
+	_, err := j.m.cfg.RPC.Call(ctx, n, methodOver, overReq{j.l.Job, j.l.Incarnation - 1}, nil, nil)
+	return err == nil
+}
+
+// wait asks until it is so, before the job begins. It returns false if the job is given up
+// before, or the daemon ends: the next one finds it waiting.
+func (j *job) wait(ctx context.Context, so func(context.Context) bool) bool {
+	for {
+		c, cancel := context.WithTimeout(ctx, overTimeout)
+		is := so(c)
+		cancel()
+		j.mu.Lock()
+		why := j.why
+		j.mu.Unlock()
+		switch {
+		case why != nil:
+			j.mu.Lock()
+			defer j.mu.Unlock()
+			j.finish(why)
+			return false
+		case is:
+			return true
+		}
+		t := time.NewTimer(overAgain)
+		select {
+		case <-t.C:
+		case <-ctx.Done():
+			t.Stop()
+			return false
+		}
+	}
+}
+
+// handleOver answers when no incarnation up to the given one runs here and what it
+// wrote is in the tree, or lost with a session.
+func (m *Manager) handleOver(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
+	var r overReq
+	if err := wire.Unmarshal(req, &r); err != nil {
+		return nil, nil, err
+	}
+	m.mu.Lock()
+	ready, j := m.base != nil, m.jobs[r.Job]
+	m.mu.Unlock()
+	if !ready { // it may have jobs that it does not know of yet
+		return nil, nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", m.cfg.Self)
+	}
+	if j != nil && j.record().Incarnation <= r.Incarnation {
+		j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("node %v had been given up for lost", m.cfg.Self)})
+		select {
+		case <-j.dead:
+		case <-j.over: // never started
+		case <-ctx.Done():
+			return nil, nil, ctx.Err()
+		}
+		if !j.awaitCheckpoint(ctx) {
+			return nil, nil, ctx.Err()
+		}
+	}
+	if m.cfg.Secure == nil {
+		return nil, nil, nil
+	}
+	return nil, nil, m.cfg.Secure(ctx, clock.Now()) // what was lost before is not asked for
+}
+
+// begin has the record say that this incarnation runs here. It comes before the
+// program: who starts the next one looks for it where the record says that it is.
+func (j *job) begin(ctx context.Context) error {
+	j.telling.Lock()
+	defer j.telling.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	r := j.record()
+	r.State, r.Offer = Running, j.offered
+	if r.Restart && r.Incarnation == 1 && j.adopted == nil {
+		r.Again = wire.MustMarshal(j.l)
+	}
+	if err := j.m.cfg.Registry.Commit(ctx, r); err != nil {
+		return err
+	}
+	j.mu.Lock()
+	j.rec.State = Running
+	j.mu.Unlock()
+	return nil
+}
+
+// unbegun makes the record of an incarnation final that was not started, however far
+// it came.
+func (j *job) unbegun(e *ending) {
+	select {
+	case <-j.over:
+		j.m.cfg.Registry.Put(j.record())
+	default:
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		j.finish(e)
+	}
+}
+
+// hold keeps a job alive for as long as this node has its session with the tree, until
+// done. The shim looks for the end of that time in the job's directory, where the next
+// daemon can put it off as well. That one asks the record first, and so does this one when
+// the time had run out: the job may have been given to another meanwhile.
+func (j *job) hold(ctx context.Context, done <-chan struct{}) {
+	tick := time.NewTicker(leaseBeat)
+	defer tick.Stop()
+	j.mu.Lock()
+	mine, last := j.adopted == nil, j.lease
+	j.mu.Unlock()
+	for {
+		if until := j.m.cfg.Session(); until > clock.Now() && j.here() { // read before the record is asked
+			if mine = mine && clock.Now() < last; !mine { // else it is the same session
+				err := j.begin(ctx)
+				if mine = err == nil; errs.Has(err, errs.Stale) {
+					j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "it was given up for lost"})
+					return
+				}
+			}
+			if mine {
+				last = until
+				if err := writeLease(j.m.jobDir(j.l.Job), until); err != nil {
+					j.m.cfg.Log.Warn("the lease of a job cannot be prolonged", "job", j.l.Job, "err", err)
+				}
+			}
+		}
+		select {
+		case <-tick.C:
+		case <-done:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// writeLease tells the shim of a detached job how long it may live.
+func writeLease(dir string, until clock.Instant) error {
+	f, err := os.OpenFile(filepath.Join(dir, shim.LeaseFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_, err = f.WriteAt(binary.LittleEndian.AppendUint64(nil, uint64(deadline(until))), 0)
+	return err
+}

@@ -1,0 +1,316 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
+	"github.com/unum-os/unum/internal/job/migrate/postcopy"
+	"github.com/unum-os/unum/internal/sys/procinfo"
+)
+
+// firstLease is that of an attached job that has arrived. If its old node dies just then, its home
+// has first to find that out.
+const firstLease = 2 * leaseTerm
+
+// arrival is a move as the new node does it.
+type arrival struct {
+	restore
+	from  ids.Node
+	t     *talk
+	p     *proposal
+	leave func() // of Manager.enter
+	dir   string // the job's, if it is detached
+	asked bool   // the record may say that the job is this node's
+}
+
+// serveMove takes a job from another node.
+func (m *Manager) serveMove(ctx context.Context, from ids.Node, conn net.Conn) {
+	defer conn.Close()
+	a := &arrival{restore: restore{m: m}, from: from, t: &talk{Conn: conn}}
+	first, _, err := a.hear()
+	if a.p = first.Proposal; err != nil || a.p == nil {
+		return
+	}
+	defer a.close()
+	base, err := a.admit(ctx)
+	if err != nil {
+		a.t.send(toOld{Refused: refuse(err)})
+		return
+	}
+	ctx, cancel := m.lingering()
+	defer cancel()
+	defer context.AfterFunc(ctx, func() {
+		conn.SetReadDeadline(time.Unix(1, 0))
+		conn.Close()
+	})()
+	for _, step := range []func(context.Context) error{a.prepare, a.receive, a.ready, a.take, a.resume} {
+		if err := step(ctx); err != nil {
+			a.fail(base, err)
+			return
+		}
+	}
+	a.j.arrived(base, a.leave)
+	m.reach(StepRuns)
+	a.t.send(toOld{Runs: true})
+	if err = a.complete(ctx); err != nil {
+		a.t.send(toOld{Refused: refuse(err), Spent: true})
+		return
+	}
+	a.t.send(toOld{Whole: true})
+}
+
+// hear returns the next message of the old node, with its bytes.
+func (a *arrival) hear() (m toNew, body []byte, err error) {
+	limit := stepLimit
+	if a.p != nil {
+		limit += time.Duration(a.p.Holds.Memory/criuRate) * time.Second
+	}
+	a.t.SetReadDeadline(time.Now().Add(limit))
+	f, err := wire.ReadFrame(a.t.Conn, maxMessage)
+	if err != nil {
+		return m, nil, errs.E(errs.Unavailable, "", "", "node %v has given the move up, or is silent", a.from)
+	}
+	err = wire.Unmarshal(f.Header, &m)
+	return m, f.Body, err
+}
+
+// admit makes room for the job, if it fits here.
+func (a *arrival) admit(ctx context.Context) (base context.Context, err error) {
+	m, p, r := a.m, a.p, &a.p.Record
+	if r.Node != m.cfg.Self || len(r.Argv) == 0 {
+		return nil, errs.E(errs.Invalid, "", "", "what is proposed is no job for node %v", m.cfg.Self)
+	}
+	if a.fit, err = m.suits(ctx, p, true); err != nil {
+		return nil, err
+	}
+	if r.As != nil {
+		r.As.Here = idmap.Way{idmap.Group: a.groups}.IDs(r.As.Here)
+	}
+	r.Scratch = m.newScratch(r.Job)
+	a.j = m.newJob(p.launch(), r.Home)
+	a.j.rec, a.j.arriving, a.j.moving = *r, true, fmt.Sprintf("it is coming from %v", a.from)
+	base, a.leave, err = m.enter(a.j)
+	return base, err
+}
+
+// prepare does what can be done while the job still runs at its old node.
+func (a *arrival) prepare(ctx context.Context) (err error) {
+	if err := a.j.newShim(); err != nil {
+		return err
+	}
+	var dir *os.File
+	if a.j.l.Detach {
+		a.dir = a.m.jobDir(a.j.l.Job)
+		if dir, err = a.j.makeDir(a.dir); err != nil {
+			return errs.Wrap(err, "keep its output", "")
+		}
+		defer dir.Close()
+	}
+	if err := a.open(dir); err != nil {
+		return err
+	}
+	if a.p.Record.Root != nil {
+		if err := a.j.alike(ctx, &a.p.Holds, false); err != nil {
+			return err
+		}
+	}
+	if a.images, err = criu.NewImages(); err != nil {
+		return err
+	}
+	a.m.reach(StepFits)
+	return a.t.send(toOld{Fits: true, Lazy: a.can.Lazy, Needs: a.p.Record.lender()})
+}
+
+// receive takes the pieces.
+func (a *arrival) receive(context.Context) error {
+	for a.pack == nil {
+		m, body, err := a.hear()
+		if err == nil && m.Piece != nil {
+			err = m.Piece.put(a.images, a.dir, body)
+		}
+		if a.pack = m.Packed; err != nil {
+			return err
+		}
+	}
+	a.m.reach(StepReceived)
+	if len(a.pack.Holds.PIDs) == 0 {
+		return errs.E(errs.Invalid, "", "", "it has no processes")
+	}
+	if a.dir != "" {
+		return keepOnly(a.dir, a.pack.Output)
+	}
+	return nil
+}
+
+// ready makes the processes, and says so.
+func (a *arrival) ready(ctx context.Context) error {
+	if !a.pack.Lazy { // the proposal had only an estimate
+		size, err := a.images.Footprint()
+		if err = errors.Join(err, a.m.roomFor(size, 0, "the job")); err != nil {
+			return err
+		}
+	}
+	if err := a.make(ctx, a.fetch); err != nil {
+		return err
+	}
+	return a.t.send(toOld{Ready: true})
+}
+
+// fetch begins to bring the memory that the images lack.
+func (a *arrival) fetch(ctx context.Context) error {
+	pids, err := a.images.PIDs() // with the stand-in, if the job has orphans
+	if err != nil {
+		return err
+	}
+	layout, err := postcopy.NewLayout(a.images, pids)
+	if err != nil {
+		return err
+	}
+	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := a.m.cfg.RPC.Dial(dctx, a.from, streamPages)
+	if err != nil {
+		return err
+	}
+	var l *net.UnixListener
+	if err = (&talk{Conn: conn}).send(pagesReq{a.p.Record.Job, a.p.Record.Move}); err == nil {
+		l, err = net.ListenUnix("unix", &net.UnixAddr{Name: a.images.Path(criu.LazySocket)})
+	}
+	if err != nil {
+		conn.Close()
+		return err
+	}
+	l.SetUnlinkOnClose(false) // by then its path may be of other images
+	conn.SetDeadline(time.Time{})
+	shim := a.job.Shim
+	a.pages = postcopy.Fetch(layout, l, conn, a.door, func() map[int]int { return procinfo.Descendants(shim) })
+	return nil
+}
+
+// take has the record say that the job is this node's.
+func (a *arrival) take(ctx context.Context) error {
+	j, m := a.j, a.m
+	if said, _, err := a.hear(); err != nil {
+		return err
+	} else if !said.Yours {
+		return errs.E(errs.Invalid, "", "", "node %v says things out of their order", a.from)
+	}
+	m.reach(StepYours)
+	r := j.record()
+	var lease clock.Instant
+	if r.Restart {
+		if lease = m.cfg.Session(); lease <= clock.Now() {
+			return errs.E(errs.Unavailable, "", "", "node %v has no session with the tree", m.cfg.Self)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	a.asked, r.Offer = true, &Offer{a.from, r.Move} // if it does not begin here after all
+	if err := m.cfg.Registry.Commit(ctx, r); err != nil {
+		return errs.Wrap(err, "tell the record", "")
+	}
+	j.mu.Lock()
+	j.lease = lease
+	j.mu.Unlock()
+	m.reach(StepTaken)
+	return nil
+}
+
+// arrived makes a job that runs again one like any other. leave is called when it has ended.
+func (j *job) arrived(base context.Context, leave func()) {
+	j.release()
+	j.mu.Lock()
+	j.arriving = false
+	j.mu.Unlock()
+	go func() {
+		defer leave()
+		if j.l.Detach {
+			j.letGo()
+			done := make(chan struct{})
+			if j.record().Restart {
+				go j.hold(base, done)
+			}
+			j.note(j.m.jobDir(j.l.Job))
+			j.attendDetached(base, done)
+			return
+		}
+		j.attendAgain(base)
+	}()
+}
+
+// complete returns when the job needs nothing more of its old node, or is dead.
+func (a *arrival) complete(ctx context.Context) error {
+	j := a.j
+	defer j.setMoving("")
+	if a.pages == nil {
+		return nil
+	}
+	j.setMoving(fmt.Sprintf("its memory is still coming from %v", a.from))
+	err := a.pages.Wait(ctx)
+	if err == nil {
+		err = a.whole()
+	}
+	if err != nil {
+		j.kill(a.m.killed(fmt.Sprintf("it had just moved there, and a part of its memory has not come from node %v", a.from)))
+		a.m.cfg.Log.Warn("the memory of a job that has moved here does not come", "job", j.l.Job, "err", err)
+		<-j.dead
+	}
+	return err
+}
+
+// fail leaves nothing of a job that has not begun to run here, and says so.
+func (a *arrival) fail(ctx context.Context, why error) {
+	j, m := a.j, a.m
+	m.cfg.Log.Info("a job has not moved here", "job", j.l.Job, "from", a.from, "err", why)
+	if j.link != nil {
+		j.kill(nil)
+		j.reap()
+		j.letGo()
+	} else {
+		close(j.dead)
+	}
+	a.close()
+	r := j.record()
+	if err := r.Scratch.Remove(); err != nil {
+		m.cfg.Log.Warn("temporary files of a job that has not moved here cannot be removed", "job", r.Job, "err", err)
+	}
+	if a.dir != "" {
+		os.RemoveAll(a.dir)
+	}
+	r.State, r.End = Lost, m.cfg.Clock.Wall().UnixNano()
+	r.Text = fmt.Sprintf("it was lost while it moved from node %v to %v: %s", a.from, m.cfg.Self, errs.Line(why))
+	if a.spent {
+		m.remember(r)
+	}
+	a.leave()
+	a.t.send(toOld{Refused: refuse(why), Spent: a.spent})
+	if !a.spent { // the old node closes when it has the job back
+		a.t.SetReadDeadline(time.Now().Add(commitTimeout))
+		io.Copy(io.Discard, a.t.Conn)
+	}
+	for a.asked && ctx.Err() == nil { // else the next daemon finds it gone
+		c, cancel := context.WithTimeout(ctx, commitTimeout)
+		err := m.cfg.Registry.Commit(c, r)
+		if cancel(); err == nil {
+			m.remember(r)
+		}
+		if err == nil || errs.Has(err, errs.Stale) { // it is not this node's
+			return
+		}
+		select {
+		case <-time.After(resolveAgain):
+		case <-ctx.Done():
+		}
+	}
+}

@@ -1,0 +1,523 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sort"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+// PSResp are the jobs of the cluster.
+type PSResp struct {
+	Jobs   []JobInfo
+	Silent []ids.Node // whose jobs may be others by now: they did not answer
+	Record string     // why the record could not be read, if so
+}
+
+// PS collects the jobs of all live nodes and what the record knows beside them.
+func (h *Home) PS(ctx context.Context, all bool) PSResp { return h.ps(ctx, all, listReq{}) }
+
+// ps is PS, or with a job asks the nodes for that one, also if it has ended.
+func (h *Home) ps(asked context.Context, all bool, req listReq) PSResp {
+	ctx, cancel := context.WithTimeout(asked, askTimeout)
+	defer cancel()
+	var (
+		resp PSResp
+		mu   sync.Mutex
+		wg   sync.WaitGroup
+		seen = map[ids.Job]ids.Incarnation{}
+	)
+	nodes := h.cfg.Members()
+	live := map[ids.Node]bool{}
+	for _, n := range nodes {
+		wg.Add(1)
+		go func() {
+			defer wg.Done()
+			var r listResp
+			_, err := h.cfg.RPC.Call(ctx, n, methodList, listReq{Job: req.Job}, nil, &r)
+			if err == nil && req.Moves && len(r.Jobs) > 0 {
+				r = h.surveyed(asked, n, req, r)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				resp.Silent = append(resp.Silent, n)
+				return
+			}
+			live[n] = true
+			for _, j := range r.Jobs {
+				seen[j.Record.Job] = max(seen[j.Record.Job], j.Record.Incarnation)
+				if all || !j.Record.State.Finished() {
+					resp.Jobs = append(resp.Jobs, j)
+				}
+			}
+		}()
+	}
+	rs, err := h.cfg.Registry.List(ctx)
+	wg.Wait()
+	if err != nil {
+		resp.Record = err.Error()
+	}
+	for _, r := range rs {
+		switch {
+		case seen[r.Job] != 0 && seen[r.Job] >= r.Incarnation:
+		case r.State.Finished() && !all:
+		case r.State == Running && live[r.Node] && r.Moves == 0: // else it may be about to run there
+			// It ended between the two answers; the record will hear.
+		default:
+			resp.Jobs = append(resp.Jobs, JobInfo{Record: r, CPU: r.CPU})
+			if r.State == Running && !live[r.Node] && !slices.Contains(resp.Silent, r.Node) { // it is dead, and the record cannot be told
+				resp.Silent = append(resp.Silent, r.Node)
+			}
+		}
+	}
+	slices.SortFunc(resp.Jobs, func(a, b JobInfo) int {
+		return cmp.Or(cmp.Compare(a.Record.Job, b.Record.Job), cmp.Compare(b.Record.Incarnation, a.Record.Incarnation))
+	})
+	// An incarnation that is given up may be there yet.
+	resp.Jobs = slices.CompactFunc(resp.Jobs, func(a, b JobInfo) bool { return a.Record.Job == b.Record.Job })
+	sort.Slice(resp.Silent, func(a, b int) bool { return resp.Silent[a] < resp.Silent[b] })
+	return resp
+}
+
+// surveyed asks a node that has answered whether its jobs can move. That takes longer than a node may take to count
+// as responsive. If it fails, the plain answer stands.
+func (h *Home) surveyed(ctx context.Context, n ids.Node, req listReq, plain listResp) (r listResp) {
+	ctx, cancel := context.WithTimeout(ctx, obstacleTime+askTimeout)
+	defer cancel()
+	if _, err := h.cfg.RPC.Call(ctx, n, methodList, req, nil, &r); err != nil {
+		return plain
+	}
+	return r
+}
+
+// locateFor is how long a job is looked for that nobody knows, while a node does not answer
+// that is believed to live: its daemon may have been killed, and the next one knows the job.
+const locateFor = 5 * time.Second
+
+// locate finds the node of a job: by the record, else by asking the nodes, for a
+// job so young that the record has not heard of it, or so old that it has forgotten it.
+func (h *Home) locate(ctx context.Context, id ids.Job) (JobRecord, error) {
+	var r JobRecord
+	var err error
+	for began := clock.Now(); ; {
+		if r, err = h.cfg.Registry.Get(ctx, id); err == nil {
+			return r, nil
+		}
+		now := h.ps(ctx, true, listReq{Job: id})
+		for _, j := range now.Jobs {
+			if j.Record.Job == id {
+				return j.Record, nil
+			}
+		}
+		if len(now.Silent) == 0 || clock.Now().Sub(began) > locateFor || ctx.Err() != nil {
+			break
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(waitFirst):
+		}
+	}
+	if errs.Has(err, errs.NotFound) {
+		return r, errs.E(errs.NotFound, "", "", "no job %d", id).WithRemedy("unum ps --all")
+	}
+	return r, err
+}
+
+// lethal are the signals that end a job that does not run at the moment.
+var lethal = []syscall.Signal{unix.SIGKILL, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT}
+
+// Job returns a job: while it runs, as its node sees it now, if that answers.
+func (h *Home) Job(ctx context.Context, id ids.Job) (JobInfo, error) {
+	return h.job(ctx, listReq{Job: id})
+}
+
+func (h *Home) job(ctx context.Context, req listReq) (JobInfo, error) {
+	id := req.Job
+	ctx, cancel := context.WithTimeout(ctx, locateFor+askTimeout)
+	defer cancel()
+	rec, err := h.locate(ctx, id)
+	if err != nil {
+		return JobInfo{}, err
+	}
+	if rec.State == Running {
+		var r listResp
+		if _, err := h.cfg.RPC.Call(ctx, rec.Node, methodList, req, nil, &r); err == nil {
+			for _, j := range r.Jobs {
+				if j.Record.Job == id && j.Record.Incarnation >= rec.Incarnation {
+					return j, nil
+				}
+			}
+		}
+	}
+	return JobInfo{Record: rec, CPU: rec.CPU}, nil
+}
+
+// Kill signals a job for a user.
+func (h *Home) Kill(ctx context.Context, id ids.Job, signal int, uid uint32) error {
+	ctx, cancel := context.WithTimeout(ctx, locateFor+askTimeout)
+	defer cancel()
+	return h.at(ctx, id, func(rec *JobRecord) error { return h.kill(ctx, *rec, signal, uid) })
+}
+
+func (h *Home) kill(ctx context.Context, rec JobRecord, signal int, uid uint32) error {
+	id := rec.Job
+	// A lost one may live: its node was perhaps only cut off.
+	if rec.State.Finished() && rec.State != Lost {
+		return errs.E(errs.NotFound, "", "", "job %d has ended (%v)", id, rec.State)
+	}
+	if rec.State == Waiting && signal != 0 && !slices.Contains(lethal, syscall.Signal(signal)) {
+		return errs.E(errs.Busy, "", "", "job %d waits to run again: until it does it can be ended, as by TERM, and no other signal reaches it", id)
+	}
+	if rec.State == Waiting && rec.Node == 0 {
+		switch {
+		case uid != 0 && uid != rec.UID:
+			return errs.E(errs.Permission, "", "", "job %d belongs to another user", id)
+		case signal == 0:
+			return nil
+		}
+		rec.State, rec.End, rec.Text = Killed, h.cfg.Clock.Wall().UnixNano(), "it was killed while it waited to run again"
+		return h.cfg.Registry.Commit(ctx, rec)
+	}
+	_, err := h.cfg.RPC.Call(ctx, rec.Node, methodKill, killReq{id, signal, uid}, nil, nil)
+	return errs.Wrap(err, "", "")
+}
+
+// waitFirst is the pause before a node that did not answer Wait is asked again; it
+// doubles up to waitMost.
+const (
+	waitFirst = 50 * time.Millisecond
+	waitMost  = time.Second
+)
+
+// Wait returns the final record of a job. A node that falls silent is asked
+// again until the record says what became of the job. That a job is lost is a
+// guess: its node is asked first. Of one that may run again its node's word is not the
+// last: the record's is.
+func (h *Home) Wait(ctx context.Context, id ids.Job) (JobRecord, error) {
+	rec, err := h.locate(ctx, id)
+	if err != nil {
+		return rec, err
+	}
+	ask := func() (w waitResp, err error) {
+		wctx, cancel := context.WithTimeout(ctx, waitPoll+askTimeout)
+		defer cancel()
+		_, err = h.cfg.RPC.Call(wctx, rec.Node, methodWait, waitReq{id}, nil, &w)
+		return w, err
+	}
+	if rec.State == Lost {
+		if w, err := ask(); err == nil && w.Known {
+			rec = w.Record
+		}
+	}
+	pause := waitFirst
+	for !rec.State.Finished() {
+		w, err := ask()
+		switch {
+		case ctx.Err() != nil:
+			return rec, ctx.Err()
+		case err != nil || !w.Known || w.Record.Incarnation < rec.Incarnation: // what it remembers is of before a move
+		case w.Record.Node != rec.Node:
+			rec = w.Record
+			continue
+		case w.Record.State.Finished() && !rec.Restart:
+			return w.Record, nil
+		case !w.Record.State.Finished():
+			pause = waitFirst
+			continue // it asked long enough by itself
+		}
+		if now, err := h.cfg.Registry.Get(ctx, id); err == nil {
+			rec = now
+		} else if rec.Restart && errs.Has(err, errs.NotFound) { // it was there before it began: it has ended, and is forgotten
+			if rec, err = h.locate(ctx, id); err != nil {
+				return rec, err
+			}
+		}
+		if rec.State.Finished() {
+			break
+		}
+		t := time.NewTimer(pause)
+		select {
+		case <-t.C:
+		case <-ctx.Done():
+			t.Stop()
+			return rec, ctx.Err()
+		}
+		pause = min(2*pause, waitMost)
+	}
+	return rec, nil
+}
+
+// Forget forgets a job that has ended, for the user it belongs to: what it has printed, and
+// that it was.
+func (h *Home) Forget(ctx context.Context, id ids.Job, uid uint32) error {
+	ctx, cancel := context.WithTimeout(ctx, locateFor+askTimeout)
+	defer cancel()
+	rec, err := h.locate(ctx, id)
+	switch {
+	case err != nil:
+		return err
+	case uid != 0 && uid != rec.UID:
+		return errs.E(errs.Permission, "", "", "job %d belongs to another user", id)
+	case !rec.State.Finished():
+		return errs.E(errs.Busy, "", "", "job %d is %v", id, rec.State).WithRemedy("unum kill %d", id)
+	}
+	if rec.Node != 0 {
+		_, err := h.cfg.RPC.Call(ctx, rec.Node, methodForget, forgetReq{id}, nil, nil)
+		if _, left := h.cfg.Resolve(rec.Node.String()); err != nil && !errs.Has(left, errs.NotFound) { // who left for good has taken it along
+			return errs.Wrap(err, "", "")
+		}
+	}
+	if rec.Detached {
+		h.uncopy(ctx, id)
+	}
+	if err := h.cfg.Registry.Forget(ctx, id); err != nil && !errs.Has(err, errs.NotFound) {
+		return err
+	}
+	return nil
+}
+
+// Logs gives what a detached job has written, piece by piece (fd is 1 or 2), to
+// the user it belongs to; with follow until the job ends. A piece with fd 0 is a sentence
+// about the output. Data is out's until it returns.
+func (h *Home) Logs(ctx context.Context, id ids.Job, uid uint32, follow bool, out func(fd int, data []byte) error) error {
+	return h.output(ctx, id, uid, follow, &seen{}, out)
+}
+
+// seen is how much of a job's output somebody has: of an incarnation so many bytes of
+// stdout and of stderr.
+type seen struct {
+	incarnation ids.Incarnation
+	at          [2]int64
+}
+
+// output is Logs for one who has seen some of it, of which it keeps count. Who follows a
+// job whose node falls silent has the rest when it answers again, unless the record says
+// by then that the job is lost.
+func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, has *seen, out func(fd int, data []byte) error) error {
+	rec, err := h.locateOutput(ctx, id)
+	if err != nil {
+		return err
+	}
+	if !rec.Detached {
+		return errs.E(errs.NotFound, "", "", "job %d was not detached: its output went to its caller", id)
+	}
+	for {
+		switch {
+		case rec.State == Waiting:
+			err = errs.E(errs.Unavailable, "", "", "job %d waits to run again: %s", id, rec.Past)
+		case rec.Node == 0:
+			err = errs.E(errs.Unavailable, "", "", "%s", rec.Text)
+		default:
+			if has.incarnation != rec.Runs() {
+				if text := h.anew(ctx, &rec, has); text != "" {
+					if err := out(0, []byte(text)); err != nil {
+						return err
+					}
+				}
+			}
+			err = h.logs(ctx, &rec, logsReq{UID: uid, Follow: follow}, has, out)
+		}
+		if errs.Has(err, errs.Stale) { // it has moved, and its output with it
+			time.Sleep(waitFirst)
+			if rec, err = h.locate(ctx, id); err != nil {
+				return err
+			}
+			continue
+		}
+		away := errs.Has(err, errs.Unavailable) || rec.Restart && errs.Has(err, errs.NotFound) // it is said to run before it has a directory
+		switch {
+		case !follow, !away && (err != nil || !rec.Restart):
+			return h.fromCopy(ctx, rec, uid, has, out, err)
+		case away && rec.State.Finished(): // not Unavailable: nobody need ask again
+			if err = h.fromCopy(ctx, rec, uid, has, out, err); err == nil || errs.Has(err, errs.Permission) {
+				return err
+			}
+			return errs.E(errs.IO, "", "", "job %d is over (%v), and the rest of its output cannot be had: %w", id, rec.State, err)
+		}
+		var more bool
+		if rec, more = h.next(ctx, &rec, away); !more {
+			return err
+		}
+	}
+}
+
+// anew has somebody read the output of the job's latest run, and returns what he is to be told of that. If it has gone
+// on from a checkpoint he keeps what he has of the time before.
+func (h *Home) anew(ctx context.Context, rec *JobRecord, has *seen) string {
+	was := *has
+	if *has = (seen{incarnation: rec.Runs()}); rec.Past == "" {
+		return ""
+	}
+	now := h.told(ctx, *rec).Record
+	r := now.Resumed
+	if r == nil && now.Every > 0 && now.State == Killed { // it has not run again
+		return now.Text
+	}
+	if r == nil || r.Number == 0 {
+		return fmt.Sprintf("job %d was started again, on node %s, and what it wrote before is not here: %s", rec.Job, h.nodeName(rec.Node), rec.Past)
+	}
+	text := fmt.Sprintf("%s, and job %d %s", rec.Past, rec.Job, r)
+	if was.incarnation != 0 && was.incarnation == has.incarnation-1 {
+		has.at = [2]int64{min(was.at[0], r.Output[0]), min(was.at[1], r.Output[1])}
+	}
+	if has.at != was.at {
+		text += "; some of its output comes again"
+	}
+	return text
+}
+
+// next waits until a job whose output ended has ended too, or runs again: then it
+// returns its new record. If its node is away it does so when it is time to ask there
+// again, at the end for the last time.
+func (h *Home) next(ctx context.Context, rec *JobRecord, away bool) (JobRecord, bool) {
+	t := time.NewTicker(nextPoll)
+	defer t.Stop()
+	for pause := away; ; pause = true {
+		if pause {
+			select {
+			case <-t.C:
+			case <-ctx.Done():
+			}
+		}
+		now, err := h.cfg.Registry.Get(ctx, rec.Job)
+		switch {
+		case errs.Has(err, errs.NotFound), ctx.Err() != nil:
+			return now, false
+		case err == nil && now.State.Finished():
+			return now, away
+		case err == nil && now.State == Running && (away || now.Incarnation > rec.Incarnation):
+			return now, true
+		}
+	}
+}
+
+// logs gives the output that is on the node of rec, but for what somebody has.
+func (h *Home) logs(ctx context.Context, rec *JobRecord, req logsReq, has *seen, out func(fd int, data []byte) error) error {
+	id := rec.Job
+	req.Job, req.From = id, has.at
+	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	conn, err := h.cfg.RPC.Dial(dctx, rec.Node, streamLogs)
+	cancel()
+	if err != nil {
+		return (&errs.Error{Subject: fmt.Sprintf("output of job %d is on node %s", id, h.nodeName(rec.Node)), Class: errs.ClassOf(err), Err: err}).
+			WithRemedy("unum nodes; if it has left the cluster, look on that machine: jobs/%d in its data directory", id)
+	}
+	defer conn.Close()
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stop()
+	t := &talk{Conn: conn}
+	if err := t.send(req); err != nil {
+		return errs.Wrap(err, "", h.nodeName(rec.Node))
+	}
+	for {
+		f, err := wire.ReadFrame(conn, maxMessage)
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err != nil:
+			return errs.E(errs.Unavailable, "", "", "node %s went silent", h.nodeName(rec.Node))
+		}
+		switch f.Type {
+		case logOut, logErr:
+			if err := out(int(f.Type), f.Body); err != nil {
+				return err
+			}
+			has.at[f.Type-logOut] += int64(len(f.Body))
+		case logGone:
+			var m missing
+			if err := wire.Unmarshal(f.Header, &m); err != nil || m.Stream < 0 || m.Stream >= len(has.at) {
+				return errs.E(errs.Corrupt, "", "", "node %s says nonsense of the output", h.nodeName(rec.Node))
+			}
+			where, fate := "the beginning", "is not kept any more"
+			if has.at[m.Stream] > 0 {
+				where = "a part"
+			}
+			if req.Copy {
+				fate = "is not in the copy"
+			}
+			has.at[m.Stream] += m.Bytes
+			if err := out(0, fmt.Appendf(nil, "%s of its %s, %d bytes, %s", where, [2]string{"stdout", "stderr"}[m.Stream], m.Bytes, fate)); err != nil {
+				return err
+			}
+		case logEnd:
+			return nil
+		default:
+			var bad refusal
+			if err := wire.Unmarshal(f.Header, &bad); err != nil {
+				return err
+			}
+			return errs.E(errs.Class(bad.Class), "", "", "%s", bad.Text)
+		}
+	}
+}
+
+// Why explains the placement of a job.
+func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error) {
+	rec, err := h.locate(ctx, id)
+	if err != nil {
+		return "", err
+	}
+	again := ""
+	if rec.Past != "" && !asJSON {
+		again = fmt.Sprintf("job %d is in incarnation %d: %s.\n", id, rec.Incarnation, rec.Past)
+		if rec.Moves > 0 {
+			again += fmt.Sprintf("Each move begins an incarnation too; unum ps counts only the starts, of which there were %d.\n", uint64(rec.Incarnation)-uint64(rec.Moves))
+		}
+	}
+	if rec.State == Running && !asJSON {
+		now, err := h.job(ctx, listReq{Job: id, Moves: true})
+		if err == nil && now.Obstacle != "" {
+			again += fmt.Sprintf("cannot move %d: %s.\n", id, now.Obstacle)
+		} else if now.Tied != "" {
+			again += fmt.Sprintf("job %d can move, but may miss its machine, and so stays unless it is told: %s.\n", id, now.Tied)
+		}
+		again += h.explainRisks(ctx, &now)
+	}
+	if rec.Detached && rec.Node != 0 && rec.State != Lost && !asJSON {
+		now := h.told(ctx, rec)
+		again += h.saves(&now.Record)
+	}
+	if rec.Came != "" && !asJSON {
+		again += fmt.Sprintf("job %d has moved to %s; %s.\n", id, h.nodeName(rec.Node), rec.Came)
+	}
+	if rec.Differs != "" && !asJSON {
+		again += rec.Differs + ".\n"
+	}
+	if rec.Declined != "" && !asJSON {
+		again += "asked before, and did not take it: " + rec.Declined + ".\n"
+	}
+	switch {
+	case len(rec.Receipt) > 0:
+		text, err := h.cfg.Explain(rec.Receipt, asJSON)
+		return again + text, err
+	case rec.Came != "" && asJSON:
+		b, err := json.Marshal(map[string]any{"job": id, "chosen": rec.Node.String(), "reason": rec.Came})
+		return string(b) + "\n", err
+	case rec.Came != "":
+		return again, nil
+	case rec.State == Waiting && asJSON:
+		return fmt.Sprintf("{\"job\": %d, \"reason\": \"waits to run again\"}\n", id), nil
+	case rec.State == Waiting:
+		return again + "it waits for a node that can take it.\n", nil
+	case rec.Declined != "" && asJSON:
+		return fmt.Sprintf("{\"job\": %d, \"chosen\": %q, \"reason\": \"no node seemed to have what it needs\"}\n", id, rec.Node), nil
+	case rec.Declined != "":
+		return again + fmt.Sprintf("job %d was tried on %s: no node seemed to have what it needs.\n", id, h.nodeName(rec.Node)), nil
+	case asJSON:
+		return fmt.Sprintf("{\"job\": %d, \"chosen\": %q, \"reason\": \"named by its user\"}\n", id, rec.Node), nil
+	}
+	return again + fmt.Sprintf("job %d was placed on %s because its user named that node.\n", id, h.nodeName(rec.Node)), nil
+}

@@ -1,0 +1,329 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	unified "github.com/unum-os/unum/internal/sys/cgroup"
+	"github.com/unum-os/unum/internal/sys/procinfo"
+)
+
+// cgroups is where the control groups of a node's jobs are made: below base in
+// each hierarchy that is mounted. It is empty on a machine that has none.
+type cgroups struct {
+	v1 []string // base directories of the hierarchies used, freezer, pids, ...
+	v2 string   // base directory in the unified hierarchy
+
+	top, base string // v2 is base below top, which is not ours
+}
+
+// v1Controllers are the hierarchies a job is put in: to count its time, to find
+// its processes, and for limits to come.
+var v1Controllers = []string{"cpuacct", "memory", "pids", "freezer"}
+
+// The memory that all jobs together leave to the daemon and the system: a sixteenth of the
+// machine's within these bounds, in bytes, but never more than half. Without a limit the kernel
+// evicts every cached page of the machine before it kills a job that takes all memory.
+const (
+	minMemoryReserve = 384 << 20 // the least memory that jobs leave, in bytes: a daemon and a small system
+	maxMemoryReserve = 1 << 30   // the most memory that jobs leave, in bytes: a busy daemon with its caches
+)
+
+// jobsMemory returns how much of total the jobs may use.
+func jobsMemory(total uint64) uint64 {
+	return total - min(max(total/16, minMemoryReserve), maxMemoryReserve, total/2)
+}
+
+// openCgroups makes the base directories; in the unified hierarchy, below the group parent.
+// The error says which hierarchies could not be used; the rest can.
+func openCgroups(parent, base string) (*cgroups, error) {
+	c := &cgroups{base: base}
+	b, err := os.ReadFile("/proc/self/mounts")
+	if err != nil {
+		return c, err
+	}
+	var problems error
+	seen := map[string]bool{}
+	for line := range strings.Lines(string(b)) {
+		f := strings.Fields(line)
+		if len(f) < 4 || f[2] != "cgroup" || seen[f[1]] ||
+			!slices.ContainsFunc(strings.Split(f[3], ","), func(o string) bool { return slices.Contains(v1Controllers, o) }) {
+			continue
+		}
+		seen[f[1]] = true
+		d := filepath.Join(f[1], base)
+		if err := os.MkdirAll(d, 0o755); err != nil {
+			problems = errors.Join(problems, err)
+			continue
+		}
+		c.v1 = append(c.v1, d)
+	}
+	if mount := unified.Mount(); mount != "" {
+		c.top = filepath.Join(mount, parent)
+		problems = errors.Join(problems, c.makeUnified())
+		if d := filepath.Join(c.top, base); exists(d) {
+			c.v2 = d
+		}
+	}
+	return c, problems
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// makeUnified makes the base directory in the unified hierarchy, and limits its memory.
+func (c *cgroups) makeUnified() error {
+	err := unified.Make(c.top, c.base)
+	limit := filepath.Join(c.top, c.base, "memory.max")
+	var info unix.Sysinfo_t
+	if !exists(limit) || unix.Sysinfo(&info) != nil {
+		return err
+	}
+	total := uint64(info.Totalram) * uint64(info.Unit)
+	b, _ := os.ReadFile(filepath.Join(unified.Mount(), "memory.max")) // a container's, which the daemon shares
+	if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64); err == nil {
+		total = min(total, n)
+	}
+	return errors.Join(err, os.WriteFile(limit, fmt.Append(nil, jobsMemory(total)), 0))
+}
+
+// bases returns the base directories.
+func (c *cgroups) bases() []string {
+	if c.v2 == "" {
+		return c.v1
+	}
+	return append(slices.Clip(c.v1), c.v2)
+}
+
+// close removes the base directories where nothing is left in them, and those
+// made on the way to them, which other nodes of this machine may use.
+func (c *cgroups) close() {
+	for _, d := range c.bases() {
+		for range 1 + strings.Count(c.base, "/") {
+			if os.Remove(d) != nil {
+				break
+			}
+			d = filepath.Dir(d)
+		}
+	}
+}
+
+// sweep removes groups that an earlier life of the daemon left and nothing is in.
+func (c *cgroups) sweep() {
+	for _, base := range c.bases() {
+		es, err := os.ReadDir(base)
+		if err != nil {
+			continue
+		}
+		for _, e := range es {
+			if e.IsDir() {
+				os.Remove(filepath.Join(base, e.Name())) // busy where something lives
+			}
+		}
+	}
+}
+
+// cgroup is one job's.
+type cgroup struct {
+	dirs []string
+	past time.Duration // processor time of the jobs before, of the same shim
+}
+
+// anew returns the group for the next job of its shim.
+func (g *cgroup) anew() *cgroup { return &cgroup{g.dirs, g.past + g.cpu()} }
+
+// make makes the groups of a job and puts pid into them.
+func (c *cgroups) make(name string, pid int) (*cgroup, error) {
+	g := &cgroup{}
+	var problems error
+	if c.v2 != "" && !exists(c.v2) { // systemd removes the groups of a unit that restarts
+		problems = c.makeUnified()
+	}
+	for _, base := range c.bases() {
+		d := filepath.Join(base, name)
+		if err := os.Mkdir(d, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
+			problems = errors.Join(problems, err)
+			continue
+		}
+		g.dirs = append(g.dirs, d)
+		if err := os.WriteFile(filepath.Join(d, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0); err != nil {
+			problems = errors.Join(problems, err)
+		}
+	}
+	return g, problems
+}
+
+// find returns the groups into which an earlier daemon has put a shim.
+func (c *cgroups) find(shim int, past time.Duration) *cgroup {
+	g, name := &cgroup{past: past}, groupName(shim)
+	for _, base := range c.bases() {
+		d := filepath.Join(base, name)
+		if was := unified.Of(shim); base == c.v2 && filepath.Base(was) == name {
+			d = filepath.Join(unified.Mount(), was) // only one of the two daemons may run under systemd
+		}
+		if exists(d) {
+			g.dirs = append(g.dirs, d)
+		}
+	}
+	return g
+}
+
+// file returns the path of a file of the group in the unified hierarchy, or "".
+func (g *cgroup) file(name string) string {
+	if len(g.dirs) == 0 {
+		return ""
+	}
+	if path := filepath.Join(g.dirs[len(g.dirs)-1], name); exists(path) {
+		return path
+	}
+	return ""
+}
+
+// setNice gives the group the CPU weight of a nice value, which by itself counts only inside the group.
+func (g *cgroup) setNice(nice int) {
+	if path := g.file("cpu.weight.nice"); path != "" {
+		_ = os.WriteFile(path, fmt.Append(nil, nice), 0) // the job then has the default weight
+	}
+}
+
+// followNice is setNice for a restored program, which is given by its PID in the job's namespace.
+func (g *cgroup) followNice(program int) {
+	if g.file("cpu.weight.nice") == "" {
+		return
+	}
+	for _, pid := range g.pids() {
+		if procinfo.StatusOf(pid).Inner() != program {
+			continue
+		}
+		if priority, err := unix.Getpriority(unix.PRIO_PROCESS, pid); err == nil {
+			g.setNice(20 - priority) // the system call's encoding
+		}
+		return
+	}
+}
+
+// freezeLimit is how long the processes of a group may take to freeze.
+const freezeLimit = 5 * time.Second
+
+// freeze returns when no process of the group runs. It interrupts blocking calls as SIGSTOP does (see
+// waits.Keeper.Suspend), but no parent is told. Unlike with the freezer of version 1, SIGKILL still works.
+func (g *cgroup) freeze() error {
+	path := g.file("cgroup.freeze")
+	if path == "" {
+		return errors.New("this machine has no control groups of version 2")
+	}
+	if err := os.WriteFile(path, []byte("1"), 0); err != nil {
+		return err
+	}
+	for end := time.Now().Add(freezeLimit); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+		if b, err := os.ReadFile(g.file("cgroup.events")); err != nil || strings.Contains(string(b), "frozen 1") {
+			return err
+		}
+	}
+	return fmt.Errorf("its processes did not freeze within %v", freezeLimit)
+}
+
+func (g *cgroup) thaw() error { return os.WriteFile(g.file("cgroup.freeze"), []byte("0"), 0) }
+
+// pids returns the processes in the group.
+func (g *cgroup) pids() []int {
+	var out []int
+	if len(g.dirs) == 0 {
+		return nil
+	}
+	b, err := os.ReadFile(filepath.Join(g.dirs[0], "cgroup.procs"))
+	if err != nil {
+		return nil
+	}
+	for _, f := range strings.Fields(string(b)) {
+		if n, err := strconv.Atoi(f); err == nil {
+			out = append(out, n)
+		}
+	}
+	return out
+}
+
+// cpu returns the processor time that the job has used so far.
+func (g *cgroup) cpu() time.Duration {
+	for _, d := range g.dirs {
+		if b, err := os.ReadFile(filepath.Join(d, "cpuacct.usage")); err == nil {
+			n, _ := strconv.ParseInt(strings.TrimSpace(string(b)), 10, 64)
+			return time.Duration(n) - g.past
+		}
+		if b, err := os.ReadFile(filepath.Join(d, "cpu.stat")); err == nil {
+			for line := range strings.SplitSeq(string(b), "\n") {
+				if v, ok := strings.CutPrefix(line, "usage_usec "); ok {
+					n, _ := strconv.ParseInt(v, 10, 64)
+					return time.Duration(n)*time.Microsecond - g.past
+				}
+			}
+		}
+	}
+	return 0
+}
+
+// starved reports whether the kernel has killed a process of the group for want of memory. A shim of which that is
+// known gets no other job.
+func (g *cgroup) starved() bool {
+	for _, d := range g.dirs {
+		for _, name := range []string{"memory.oom_control", "memory.events"} {
+			b, _ := os.ReadFile(filepath.Join(d, name))
+			if _, n, has := strings.Cut(string(b), "\noom_kill "); has && !strings.HasPrefix(n, "0") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// look returns the resident memory of the group's processes but one, the shim, and whether
+// all of them are stopped.
+func (g *cgroup) look(shim int) (rss int64, stopped bool) {
+	there, halted := 0, 0
+	for _, pid := range g.pids() {
+		if pid == shim {
+			continue
+		}
+		st := procinfo.StatOf(pid)
+		if st.State == 0 || st.State == 'Z' {
+			continue
+		}
+		there++
+		if st.State == 'T' {
+			halted++
+		}
+		rss += int64(st.RSS) * int64(os.Getpagesize())
+	}
+	return rss, there > 0 && halted == there
+}
+
+// removeLimit is how long a group is tried to be removed, in pauses that double.
+const removeLimit = time.Second
+
+// remove removes the groups. Processes of a namespace that has just ended may
+// still be leaving; the kernel says EBUSY until they have.
+func (g *cgroup) remove() error {
+	var problems error
+	for _, d := range g.dirs {
+		var err error
+		for wait := time.Millisecond; wait < removeLimit; wait *= 2 {
+			if err = os.Remove(d); err == nil || errors.Is(err, os.ErrNotExist) {
+				err = nil
+				break
+			}
+			time.Sleep(wait)
+		}
+		problems = errors.Join(problems, err)
+	}
+	return problems
+}

@@ -1,0 +1,272 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/job/checkpoint/pagestore"
+	"github.com/unum-os/unum/internal/job/checkpoint/rollback"
+	"github.com/unum-os/unum/internal/job/jobapi"
+)
+
+// What users ask of checkpoints, on the node where they type it. Their rights in the tree are judged here.
+
+// Checkpoint is what is shown of one.
+type Checkpoint struct {
+	pagestore.Manifest
+	Path   string
+	Record JobRecord     // of the job as it was; empty if that had only begun
+	Memory int64         // bytes
+	Freeze time.Duration // for which the job stood still, if it was just made
+	Since  rollback.Since
+}
+
+func shown(c saved, path string) Checkpoint {
+	out := Checkpoint{Manifest: c.Manifest, Path: path}
+	if c.portrait != nil {
+		out.Record, out.Memory = c.Was.Record, c.Pack.Holds.Memory
+	}
+	return out
+}
+
+// Save makes a checkpoint of a job in the directory at path, which is made if it is not there; "" is the usual one.
+func (h *Home) Save(ctx context.Context, who inproc.Who, id ids.Job, path string) (c Checkpoint, err error) {
+	defer func() { err = errs.Wrap(err, fmt.Sprintf("no checkpoint of job %d", id), "") }()
+	s := h.cfg.Shelf
+	if s == nil {
+		return c, errNoShelf
+	}
+	ctx, cancel := context.WithTimeout(ctx, migrateLimit)
+	defer cancel()
+	req := saveReq{Job: id, UID: h.actingOn(ctx, id, who.UID, who.Also)}
+	if path != "" {
+		if req.Dir, err = s.dir(ctx, who, path, mayWrite); errs.Has(err, errs.NotFound) {
+			var above ids.Inode
+			if above, err = s.dir(ctx, who, filepath.Dir(path), mayWrite); err != nil {
+				return c, err
+			}
+			a, merr := s.Files.Mkdir(ctx, above, filepath.Base(path), 0o700, who.UID, who.GID)
+			if req.Dir, err = a.Ino, errs.Wrap(merr, "make", path); err == nil {
+				defer func() {
+					if err != nil {
+						s.Files.Remove(ctx, above, filepath.Base(path)) // if it is empty
+					}
+				}()
+			}
+		}
+		if err == nil {
+			err = s.Settle(ctx) // the job's node asks for it by its number
+		}
+		if err != nil {
+			return c, err
+		}
+	}
+	var resp saveResp
+	err = h.at(ctx, id, func(rec *JobRecord) error {
+		if rec.State != Running {
+			return errs.E(errs.NotFound, "", "", "it is %v", rec.State)
+		}
+		_, err := h.cfg.RPC.Call(ctx, rec.Node, methodSave, req, nil, &resp)
+		return err
+	})
+	if err != nil {
+		return c, err
+	}
+	made, err := s.open(ctx, resp.Dir)
+	if err != nil {
+		return c, err
+	}
+	if path == "" {
+		path = s.usualPath(made.UID, id)
+	}
+	c = shown(made, path)
+	c.Freeze = resp.Freeze
+	return c, nil
+}
+
+// Named is a checkpoint as people name it: by its directory, or by the job whose usual one it is.
+type Named struct {
+	Path string
+	Job  ids.Job
+}
+
+// find returns a checkpoint for its user or root, who have the rights in want in its directory.
+func (h *Home) find(ctx context.Context, who inproc.Who, n *Named, want uint32) (c saved, dir ids.Inode, err error) {
+	s := h.cfg.Shelf
+	if s == nil {
+		return c, 0, errNoShelf
+	}
+	if n.Path == "" {
+		if n.Path, err = s.pathOf(ctx, who, n.Job); err != nil {
+			return c, 0, err
+		}
+	}
+	if dir, err = s.dir(ctx, who, n.Path, want); err != nil {
+		return c, 0, err
+	}
+	if c, err = s.open(ctx, dir); err == nil && who.UID != 0 && who.UID != c.UID && !slices.Contains(who.Also, c.UID) {
+		err = errs.E(errs.Permission, "", "", "it is the checkpoint of another user's job")
+	}
+	return c, dir, errs.Wrap(err, "", n.Path)
+}
+
+// pathOf returns that of a job's usual checkpoint. Root's is looked for among all users': the job may be forgotten.
+func (s *Shelf) pathOf(ctx context.Context, who inproc.Who, id ids.Job) (string, error) {
+	users := []string{fmt.Sprint(who.UID)}
+	for _, uid := range who.Also {
+		users = append(users, fmt.Sprint(uid))
+	}
+	if top, err := s.Files.Lookup(ctx, ids.RootInode, shelfName); err == nil && who.UID == 0 {
+		all, _ := s.Files.List(ctx, top.Ino)
+		users = append(users, all...)
+	}
+	for _, user := range users {
+		uid, bad := strconv.ParseUint(user, 10, 32)
+		if bad != nil {
+			continue
+		}
+		_, dir, err := s.usual(ctx, uint32(uid), 0, id, false)
+		if err == nil && uint32(uid) != who.UID { // a user can give any directory that name
+			var c saved
+			if c, err = s.open(ctx, dir); err == nil && c.Job != id && (c.portrait == nil || c.Was.Record.Job != id) {
+				continue
+			}
+		}
+		if !errs.Has(err, errs.NotFound) && (err == nil || passing(err) || uint32(uid) == who.UID) {
+			return s.usualPath(uint32(uid), id), err
+		}
+	}
+	return "", errs.E(errs.NotFound, "", "", "job %d has no checkpoint in %s", id, filepath.Dir(s.usualPath(who.UID, id))).
+		WithRemedy("name the directory, if it was made in another")
+}
+
+// Show says what a checkpoint is, and what has happened since.
+func (h *Home) Show(ctx context.Context, who inproc.Who, n Named) (Checkpoint, error) {
+	c, dir, err := h.find(ctx, who, &n, 0)
+	if err != nil {
+		return Checkpoint{}, err
+	}
+	out := shown(c, n.Path)
+	if out.Since, err = h.cfg.Shelf.since(ctx, c); errs.Has(err, errs.NotFound) || out.Since.Doubt == string(errNoLog) {
+		if next, err := h.cfg.Shelf.open(ctx, dir); err == nil && next.Log != c.Log { // it has just taken its place
+			return h.Show(ctx, who, n)
+		}
+	}
+	for i, p := range out.Since.Paths {
+		if filepath.IsAbs(p) {
+			out.Since.Paths[i] = h.cfg.Shelf.Mount + p
+		}
+	}
+	return out, err
+}
+
+// Restore has a new, detached job go on from a checkpoint, on the node named or the cheapest. With force it does so
+// whatever others have seen of the old one's files since. The warnings say how the restore may change the job's result.
+func (h *Home) Restore(ctx context.Context, who inproc.Who, n Named, on string, force bool) (_ JobInfo, warnings []string, _ error) {
+	c, dir, err := h.find(ctx, who, &n, mayWrite)
+	if err == nil {
+		err = errs.Wrap(h.restorable(ctx, c, force), "", n.Path)
+	}
+	if err != nil {
+		return JobInfo{}, nil, err
+	}
+	was := &c.Was.Record
+	r := &run{h: h, l: c.Was.launch(), tell: func(jobapi.Event) {}, ask: &jobapi.Ask{Detach: true, On: on, Restart: was.Restart && was.Every > 0}}
+	r.processor = was.Wants.processor()
+	if w := was.Wants; w != nil && on == "" {
+		r.ask.CPUs, r.ask.Memory, r.ask.Labels = w.CPUs, w.Memory, w.Labels
+		for _, not := range w.NotOn {
+			if _, err := h.cfg.Resolve(not.String()); err == nil {
+				r.ask.NotOn = append(r.ask.NotOn, not.String())
+			}
+		}
+	}
+	l := &r.l
+	l.Incarnation, l.Name, l.Every, l.Pinned, l.Memory, l.From = 1, was.Name, was.Every, on != "", uint64(max(c.Pack.Holds.Memory, 0)), &origin{Dir: dir, Job: was.Job}
+	if force {
+		l.From.Force = &who
+	}
+	if l.Program.Argv = CutArgv(was.Argv, keptArgv); who.UID == l.UID || slices.Contains(who.Also, l.UID) {
+		l.Groups = who.Groups
+	}
+	h.restoredAt(l)
+	if l.Job, err = h.cfg.Registry.NewID(ctx); err != nil {
+		return JobInfo{}, nil, errs.Wrap(err, "no job number", "")
+	}
+	if ev := r.place(ctx); ev.Ended {
+		return JobInfo{}, nil, errs.E(errs.Busy, "", n.Path, "%s", ev.Text)
+	}
+	warnings, _ = c.risks().At(deviceAt(ctx, h.cfg.RPC, r.node))
+	return h.told(ctx, JobRecord{Job: l.Job, Node: r.node, State: Running}), warnings, nil
+}
+
+// restorable refuses early what the node that restores would.
+func (h *Home) restorable(ctx context.Context, c saved, force bool) error {
+	if rec, err := h.locate(ctx, c.Job); err == nil && !rec.State.Finished() {
+		return errRuns(&rec)
+	}
+	if c.portrait == nil {
+		return errs.E(errs.NotFound, "", "", "job %d had only begun, and made no checkpoint: run its command again", c.Job)
+	}
+	since, err := h.cfg.Shelf.since(ctx, c)
+	switch {
+	case err != nil:
+		return err
+	case since.Gone != "":
+		return errs.E(errs.NotFound, "", "", "%s", since.Gone).WithRemedy("give it that name again")
+	case since.Doubt != "" && !force:
+		return errs.E(errs.Busy, "", "", "%s%s", since.Doubt, forceHint)
+	}
+	return h.cfg.Shelf.Settle(ctx) // it may be a copy that was just made, and other nodes ask for it by its number
+}
+
+// told returns a job as its node tells it, also if it has ended; else as the record does.
+func (h *Home) told(ctx context.Context, rec JobRecord) JobInfo {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	var list listResp
+	if _, err := h.cfg.RPC.Call(ctx, rec.Node, methodList, listReq{Job: rec.Job}, nil, &list); err == nil && len(list.Jobs) > 0 && list.Jobs[0].Record.Incarnation >= rec.Incarnation {
+		return list.Jobs[0]
+	}
+	return JobInfo{Record: rec}
+}
+
+// saves says in whole sentences what there is to say of a job's checkpoints.
+func (h *Home) saves(r *JobRecord) (text string) {
+	ago := func(at int64) time.Duration { return h.cfg.Clock.Wall().Sub(time.Unix(0, at)).Round(time.Second) }
+	if r.Resumed != nil {
+		text = fmt.Sprintf("job %d %s.\n", r.Job, r.Resumed)
+	}
+	if r.Saves > 0 && !r.State.Finished() {
+		text += fmt.Sprintf("checkpoint %d of job %d was made %v ago.\n", r.Saves, r.Job, ago(r.Saved))
+	}
+	if r.Every > 0 && r.State == Killed && r.Text != "" {
+		text += fmt.Sprintf("job %d is over: %s.\n", r.Job, r.Text)
+	}
+	if r.Unsaved != "" {
+		text += fmt.Sprintf("job %d gets no checkpoint: %s.\n", r.Job, r.Unsaved)
+	}
+	return text
+}
+
+// String goes on from "job 41".
+func (r *Resumed) String() string {
+	text := fmt.Sprintf("went on from its checkpoint %d on node %v", r.Number, r.Node)
+	if r.Number == 0 {
+		text = fmt.Sprintf("had no checkpoint yet, and began anew on node %v", r.Node)
+	}
+	switch r.Files {
+	case 0:
+		return text
+	case 1:
+		return text + "; one file was put back (unum lost list there has its later content)"
+	}
+	return fmt.Sprintf("%s; %d files were put back (unum lost list there has their later content)", text, r.Files)
+}

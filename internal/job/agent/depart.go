@@ -1,0 +1,358 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/job/shim"
+)
+
+// departure is a move as the old node does it.
+type departure struct {
+	dump
+	req  migrateReq
+	move uint64 // of the offer
+	out  sender
+
+	device uint64 // of the new node's mount
+
+	heard   chan toOld
+	refusal atomic.Pointer[toOld] // the new node's, when ctx has ended by it
+
+	offered bool // the record may have the offer
+	left    bool // the job does not go on here, or may not
+	result  Moved
+}
+
+// handleMigrate moves a job. Once it has begun it does not depend on who has asked.
+func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
+	var r migrateReq
+	if err := wire.Unmarshal(req, &r); err != nil {
+		return nil, nil, err
+	}
+	j, err := m.running(r.Job, r.UID)
+	if err != nil {
+		return nil, nil, err
+	}
+	if r.To == m.cfg.Self {
+		return migrateResp{Moved: Moved{From: r.To, To: r.To, Incarnation: j.record().Incarnation, Method: Unmoved, Why: "it runs there"}}, nil, nil
+	}
+	done, err := j.claim(fmt.Sprintf("it is moving to %v", r.To))
+	if err != nil {
+		return nil, nil, err
+	}
+	defer done()
+	base, cancel := m.lingering()
+	defer cancel()
+	j.awaitCheckpoint(base)
+	d := &departure{dump: dump{j: j, lends: !r.Unasked && !r.Drains}, req: r, move: rand.Uint64() | 1, heard: make(chan toOld, 4), result: Moved{From: m.cfg.Self, To: r.To}}
+	began := time.Now()
+	err = d.run(base)
+	d.result.Total = time.Since(began)
+	if err != nil {
+		m.count.stays.Add(1)
+		m.cfg.Log.Info("a job did not move", "job", r.Job, "to", r.To, "err", err)
+		there := errors.As(err, new(elsewhere))
+		if class := errs.ClassOf(err); !d.left && class != errs.NotSupported && class != errs.NotFound {
+			err = errs.E(errs.Busy, "", "", "%s; it goes on at %v", errs.Line(err), m.cfg.Self)
+		}
+		if there {
+			return migrateResp{Refused: refuse(err)}, nil, nil
+		}
+		return nil, nil, err
+	}
+	m.count.moves.Observe(d.result.Freeze.Seconds())
+	m.cfg.Log.Info("a job has moved", "job", r.Job, "to", r.To, "method", d.result.Method, "freeze", d.result.Freeze, "total", d.result.Total)
+	return migrateResp{Moved: d.result}, nil, nil
+}
+
+// elsewhere is a failure that lies with the new node, and after which the job runs on here.
+type elsewhere struct{ error }
+
+func (e elsewhere) Unwrap() error { return e.error }
+
+// run does the move, and leaves the job either running here or gone.
+func (d *departure) run(base context.Context) error {
+	j := d.j
+	defer d.close()
+	p, err := d.propose(base)
+	if err != nil {
+		return err
+	}
+	dctx, cancel := context.WithTimeout(base, dialTimeout)
+	conn, err := j.m.cfg.RPC.Dial(dctx, d.req.To, streamMove)
+	cancel()
+	if err != nil {
+		return elsewhere{err}
+	}
+	d.out.t = &talk{Conn: conn}
+	ctx, end := context.WithCancelCause(base)
+	var listens sync.WaitGroup
+	listens.Go(func() { end(d.listen()) })
+	defer func() {
+		conn.SetDeadline(time.Unix(1, 0))
+		conn.Close()
+		listens.Wait()
+	}()
+
+	if err = d.handOver(ctx, p); err != nil {
+		if ctx.Err() == nil {
+			closeWrite(conn) // the new node gives up, if it still can
+		}
+		return d.fail(base, ctx, err)
+	}
+	return d.finish(ctx, &p.Record)
+}
+
+// listen hears the new node, and returns why it says no more.
+func (d *departure) listen() error {
+	for range cap(d.heard) + 1 {
+		var m toOld
+		if err := d.out.t.recv(&m); err != nil {
+			break
+		}
+		if m.Refused != nil {
+			d.refusal.Store(&m)
+			return elsewhere{m.Refused.err()}
+		}
+		select {
+		case d.heard <- m:
+		default:
+		}
+	}
+	return elsewhere{errs.E(errs.Unavailable, "", "", "the connection to node %v broke", d.req.To)}
+}
+
+// expect waits for the next word of the new node.
+func (d *departure) expect(ctx context.Context, limit <-chan time.Time, is func(*toOld) bool) (m toOld, err error) {
+	select {
+	case m = <-d.heard:
+	case <-ctx.Done():
+		if len(d.heard) == 0 {
+			return m, context.Cause(ctx)
+		}
+		m = <-d.heard
+	case <-limit:
+		return m, elsewhere{errs.E(errs.Timeout, "", "", "node %v does not get on with it", d.req.To)}
+	}
+	if !is(&m) {
+		return m, errs.E(errs.Invalid, "", "", "node %v says things out of their order", d.req.To)
+	}
+	return m, nil
+}
+
+// propose finds out what can be while the job runs.
+func (d *departure) propose(ctx context.Context) (*proposal, error) {
+	p, err := d.look(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if d.req.Unasked && p.Holds.Tied != "" {
+		return nil, errs.E(errs.NotSupported, "", "", "%s", p.Holds.Tied)
+	}
+	d.device = deviceAt(ctx, d.j.m.cfg.RPC, d.req.To)
+	if err := d.weigh(&p.Holds.Risks); err != nil {
+		return nil, err
+	}
+	r := &p.Record
+	if d.req.Drains && r.Root != nil && r.Root.Node == d.j.m.cfg.Self {
+		return nil, errs.E(errs.NotSupported, "", "", "it has this node's files, wherever it runs")
+	}
+	// One that has become another user, as by sudo, would leave that one's rights to all that its owner types within it.
+	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && r.Root == nil && !r.Restart && who.UID == r.person().Here.UID {
+		p.Lends = &Root{Node: d.j.m.cfg.Self, As: who, Tree: orAlike(d.j.m.cfg.People).Map().ToTree.IDs(who)}
+	}
+	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt
+	r.Came, r.Differs, r.Declined, r.View = fmt.Sprintf("it came from node %v: %s", d.j.m.cfg.Self, d.req.Reason), "", "", ""
+	for _, w := range d.result.Warnings {
+		r.Came += "; warning: " + w
+	}
+	return p, nil
+}
+
+// choose says how the memory moves, and why.
+func choose(asked Method, m memory, free int64, can bool) (Method, string) {
+	switch lazy := asked == Lazy || asked == "" && m.sum >= lazyFrom; {
+	case lazy && !m.readable:
+		return Straight, "it has protected pages, which this kernel lets only CRIU read"
+	case asked == "" && m.forked() && m.Own <= free:
+		return Straight, fmt.Sprintf("its processes share memory by fork, and would need %d MiB more after a lazy move", m.Copies>>20)
+	case lazy && !can:
+		return Straight, "the kernel there cannot let memory follow"
+	case asked != "":
+		return asked, "that was asked for"
+	case lazy:
+		return Lazy, fmt.Sprintf("it would stand still for %d MiB; from %d on they follow", m.sum>>20, lazyFrom>>20)
+	}
+	return Straight, fmt.Sprintf("it has less than %d MiB", lazyFrom>>20)
+}
+
+// handOver returns when the job runs at the new node.
+func (d *departure) handOver(ctx context.Context, p *proposal) error {
+	j, m, free := d.j, d.j.m, freeMemory()
+	if method, _ := choose(d.req.Method, d.memory, free, true); method == Straight && d.memory.forked() {
+		p.Holds.Memory = d.memory.Own // the restore shares those pages again
+	}
+	if err := d.out.t.sendWith(toNew{Proposal: p}, nil); err != nil {
+		return err
+	}
+	fits, err := d.expect(ctx, time.After(stepLimit), func(m *toOld) bool { return m.Fits })
+	if err != nil {
+		return err
+	}
+	d.result.Method, d.result.Why = choose(d.req.Method, d.memory, free, fits.Lazy)
+	d.result.Needs = fits.Needs
+	if d.result.Method != Lazy {
+		if err := d.reserve(ctx); err != nil {
+			return err
+		}
+	}
+	if p.Record.Detached {
+		if _, err := d.out.output(ctx, m.jobDir(j.l.Job)); err != nil {
+			return err
+		}
+	}
+	d.offered = true
+	if err := j.offer(ctx, Offer{d.req.To, d.move}); err != nil {
+		return errs.Wrap(err, "tell the record", "")
+	}
+	m.reach(StepOffered)
+
+	frozen := time.Now()
+	pack, err := d.take(ctx, d.result.Method == Lazy)
+	if err != nil {
+		return err
+	}
+	if err := d.weigh(&d.holds.Risks); err != nil { // it may have taken a lock since the proposal
+		return err
+	}
+	if pack.Lazy {
+		j.mu.Lock()
+		j.departure = d
+		j.mu.Unlock()
+	}
+	m.reach(StepDumped)
+	if err := d.out.images(ctx, d.images); err != nil {
+		return err
+	}
+	if p.Record.Detached {
+		if pack.Output, err = d.out.output(ctx, m.jobDir(j.l.Job)); err != nil {
+			return err
+		}
+	}
+	if err := d.out.t.sendWith(toNew{Packed: pack}, nil); err != nil {
+		return err
+	}
+	limit := time.After(stepLimit + time.Duration(d.holds.Memory/criuRate)*time.Second)
+	if _, err := d.expect(ctx, limit, func(m *toOld) bool { return m.Ready }); err != nil {
+		return err
+	}
+	// Pages of shared mappings have come to the tree only since the new node has opened their files.
+	if err := j.safe(ctx); err != nil {
+		return err
+	}
+	if err := j.yield(); err != nil {
+		return err
+	}
+	if _, err := d.door.Do(shim.Order{Yield: true}); err != nil {
+		return err
+	}
+	m.reach(StepYielded)
+	j.said()
+	if err := d.out.t.send(toNew{Yours: true}); err != nil {
+		return err
+	}
+	_, err = d.expect(ctx, limit, func(m *toOld) bool { return m.Runs })
+	d.result.Freeze = time.Since(frozen)
+	return err
+}
+
+// finish ends a move whose job runs at the new node as r says, and returns when nothing of it is here.
+func (d *departure) finish(ctx context.Context, r *JobRecord) error {
+	j := d.j
+	d.result.Incarnation, d.left = r.Incarnation, true
+	var err error
+	if d.layout != nil {
+		_, err = d.door.Do(shim.Order{Gone: true})
+		d.out.bytes += d.layout.Size()
+	}
+	j.wentTo(r)
+	if d.result.Bytes = d.out.bytes; err == nil {
+		_, err = d.expect(ctx, nil, func(m *toOld) bool { return m.Whole })
+	}
+	j.bury(d.holds.PIDs)
+	if err != nil && d.layout != nil {
+		return errs.E(errs.IO, "", "", "it ran on node %v, and is lost there if its memory had not all come: %s", r.Node, err.Error())
+	}
+	return nil
+}
+
+// fail ends a move that has gone wrong, and returns what is to be said of it.
+func (d *departure) fail(base, ctx context.Context, why error) error {
+	j := d.j
+	if !j.inDoubt() {
+		if ctx.Err() != nil { // which is why a write has failed
+			why = context.Cause(ctx)
+		}
+		j.stay(d.door)
+		if d.offered {
+			j.offer(base, Offer{Move: d.move}) // nobody takes it: this only tidies the record
+		}
+		return why
+	}
+	j.m.cfg.Log.Warn("the record is asked whose a job is", "job", j.l.Job, "why", why)
+	select {
+	case <-ctx.Done():
+	case <-time.After(silence): // for the new node's last word
+	}
+	refusal := d.refusal.Load()
+	now, err := j.resolve(base, d.door, d.move, refusal != nil && !refusal.Spent)
+	switch d.left = err != nil || now != nil; {
+	case err != nil:
+		return errs.E(errs.Unavailable, "", "", "%s; where it goes on is not decided yet", why.Error())
+	case now == nil:
+		return why
+	}
+	j.bury(d.holds.PIDs)
+	ask, cancel := context.WithTimeout(base, askTimeout)
+	defer cancel()
+	if _, silent := j.m.cfg.RPC.Call(ask, d.req.To, methodKill, killReq{Job: j.l.Job}, nil, nil); silent != nil || now.State != Running || d.layout != nil {
+		return errs.E(errs.IO, "", "", "it has left node %v, and may be lost: %s", j.m.cfg.Self, why.Error()).WithRemedy("unum wait %d", j.l.Job)
+	}
+	d.result.Incarnation, d.result.Bytes = now.Incarnation, d.out.bytes
+	return nil
+}
+
+// servePages gives the new node of a job its memory.
+func (m *Manager) servePages(ctx context.Context, from ids.Node, conn net.Conn) {
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
+	conn.SetReadDeadline(time.Now().Add(rendezvous))
+	var r pagesReq
+	if (&talk{Conn: conn}).recv(&r) != nil {
+		return
+	}
+	conn.SetReadDeadline(time.Time{})
+	j, _, _ := m.find(r.Job)
+	if j == nil {
+		return
+	}
+	j.mu.Lock()
+	d := j.departure
+	serves := d != nil && d.move == r.Move && d.req.To == from
+	j.mu.Unlock()
+	if serves {
+		if err := d.layout.Serve(conn, d.holds.Here); err != nil {
+			m.cfg.Log.Debug("the memory of a job is not sent to its end", "job", r.Job, "err", err)
+		}
+	}
+}

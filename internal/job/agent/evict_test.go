@@ -1,0 +1,157 @@
+package agent
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/sys/procinfo"
+)
+
+// TestStuckJob: a job whose killed program is not let go by who traces it does not keep the
+// daemon from stopping.
+func TestStuckJob(t *testing.T) {
+	r := newRig(t)
+	c := r.cmd("run", "sh", "-c", "echo up; exec sleep 1000")
+	out, _ := c.StdoutPipe()
+	if err := c.Start(); err != nil {
+		t.Fatal(err)
+	}
+	io.ReadFull(out, make([]byte, 3))
+	shim := r.only().proc.Pid
+	program := eldest(procinfo.Children(shim))
+	traced, over, let := make(chan error), make(chan struct{}), make(chan struct{})
+	go func() {
+		runtime.LockOSThread() // who traces is a thread
+		defer close(let)
+		traced <- unix.PtraceSeize(program)
+		<-over
+		unix.Wait4(program, nil, unix.WALL, nil)
+	}()
+	if err := <-traced; err != nil {
+		t.Fatal(err)
+	}
+	stopped := make(chan struct{})
+	go func() { r.stop(); close(stopped) }()
+	select {
+	case <-stopped:
+	case <-time.After(4 * evictTimeout):
+		t.Error("the daemon does not stop")
+	}
+	if born(shim) == 0 {
+		t.Error("nothing was stuck")
+	}
+	close(over)
+	<-let
+	<-stopped
+	c.Wait()
+	until(t, "it is gone", func() bool { return born(shim) == 0 })
+	r.up() // and removes its control group
+}
+
+// TestFrozenShim: who cannot tell a shim something holds up nobody who asks for the jobs of
+// the node, or kills them.
+func TestFrozenShim(t *testing.T) {
+	r := newRig(t)
+	id := r.detach("sleep", "1000")
+	m, j := r.mgrs[2], r.only()
+	if err := unix.Kill(j.proc.Pid, unix.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	// A thread that still runs would read on, and make room.
+	until(t, "all threads of the shim are stopped", func() bool {
+		threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", j.proc.Pid))
+		return !slices.ContainsFunc(threads, func(e os.DirEntry) bool {
+			tid, _ := strconv.Atoi(e.Name())
+			state := procinfo.StatOf(tid).State
+			return state != 0 && state != 'T'
+		})
+	})
+	var signal bytes.Buffer
+	shim.Write(&signal, shim.ToShim{Signal: int(unix.SIGURG)})
+	full := error(nil)
+	rc, err := j.link.SyscallConn()
+	if err == nil {
+		err = rc.Write(func(fd uintptr) bool {
+			for full == nil {
+				_, full = unix.Write(int(fd), signal.Bytes())
+			}
+			return true
+		})
+	}
+	if err != nil || full != unix.EAGAIN {
+		t.Fatal(err, full)
+	}
+	told := make(chan error, 1)
+	go func() { told <- j.signal(int(unix.SIGURG)) }()
+	until(t, "it is being told", func() bool {
+		free := j.sending.TryLock()
+		if free {
+			j.sending.Unlock()
+		}
+		return !free
+	})
+	if n := len(m.Jobs()); n != 1 || len(told) > 0 {
+		t.Errorf("%d jobs, and they were waited for: %v", n, len(told) > 0)
+	}
+	m.Evict("a test")
+	if err := <-told; !errs.Has(err, errs.NotFound) {
+		t.Error(err)
+	}
+	r.wait(id)
+}
+
+// TestEvict: a node that lost its session with the volume kills what it runs for
+// others, attached or not, and says why; when Evict returns they are dead.
+func TestEvict(t *testing.T) {
+	r := newRig(t)
+	id := r.detach("sleep", "1000")
+	c := r.cmd("run", "sh", "-c", "echo up; sleep 1000")
+	out, _ := c.StdoutPipe()
+	var stderr strings.Builder
+	c.Stderr = &stderr
+	if err := c.Start(); err != nil {
+		t.Fatal(err)
+	}
+	io.ReadFull(out, make([]byte, 3))
+	m := r.mgrs[2]
+	var pids []int
+	m.mu.Lock()
+	for _, j := range m.jobs {
+		pids = append(pids, j.proc.Pid)
+	}
+	m.mu.Unlock()
+	m.Evict("a test")
+	for _, pid := range pids {
+		if err := unix.Kill(pid, 0); err != unix.ESRCH {
+			t.Errorf("process %d: %v", pid, err)
+		}
+	}
+	c.Wait()
+	if len(pids) != 2 || c.ProcessState.ExitCode() != 125 || !strings.Contains(stderr.String(), "killed on node n2: a test") {
+		t.Errorf("%d jobs, %v, %q", len(pids), c.ProcessState, stderr.String())
+	}
+	if j := r.wait(id); j.State != Killed || j.ExitCode() != 125 || !strings.Contains(j.Text, "a test") {
+		t.Errorf("%+v", j)
+	}
+	// The node's own jobs stay: their callers are there, and are told by EIO.
+	id = r.detach("sleep", "1000")
+	r.only().home = m.cfg.Self
+	m.Evict("a test")
+	if r.only().record().State != Running {
+		t.Error("a job of this node's own was killed")
+	}
+	r.only().kill(&ending{State: Killed})
+	r.wait(id)
+}

@@ -1,0 +1,699 @@
+package agent
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/ringbuf"
+)
+
+// HomeConfig is what NewHome needs.
+type HomeConfig struct {
+	Self     ids.Node
+	RPC      RPC
+	Registry Registry
+	Log      *slog.Logger
+	Place    PlaceFunc
+	// Resolve finds a node by what people call it: n2, or a host name.
+	Resolve func(name string) (ids.Node, error)
+	// Members returns the nodes that run commands and are alive now.
+	Members func() []ids.Node
+	// Host returns the host name of a node for messages; "" if unknown.
+	Host func(ids.Node) string
+	// Explain turns a receipt into the text of `unum why`; JSON when asked.
+	Explain func(receipt []byte, json bool) (string, error)
+	// Shelf is where checkpoints are kept. Nil: there are none.
+	Shelf *Shelf
+	// Here has the jobs in which commands may be typed. Nil: there are none.
+	Here *Manager
+	// Clock gives the times of jobs; nil: the machine's.
+	Clock clock.Clock
+	// People says who is who. Nil: numbers mean the same everywhere.
+	People People
+}
+
+const (
+	// dialTimeout bounds the opening of a control stream.
+	dialTimeout = 3 * time.Second
+	// maxOffers bounds the nodes asked for one command.
+	maxOffers = 8
+	// askTimeout bounds a question to another node about its jobs.
+	askTimeout = 2 * time.Second
+	// watchTick is how often silence is looked for; two looks in a row decide, so
+	// that a home that was stopped itself first reads what is waiting for it.
+	watchTick = 250 * time.Millisecond
+
+	// maxWords bounds the arguments and variables of a command: the kernel takes fewer,
+	// with the usual limit of a stack.
+	maxWords = 1 << 18
+	// maxNamed bounds the nodes that a request excludes, and the labels it asks for.
+	maxNamed = 1 << 12
+	// maxLimits bounds its resource limits, maxSignals the signals to be ignored: the kernel
+	// has so many.
+	maxLimits  = 16
+	maxSignals = 64
+	// maxName bounds a command's name and its working directory, in bytes.
+	maxName = 4096
+)
+
+// Home is the home side of commands typed on this node.
+type Home struct{ cfg HomeConfig }
+
+// NewHome returns the home side. It starts nothing.
+func NewHome(cfg HomeConfig) *Home {
+	if cfg.Clock == nil {
+		cfg.Clock = clock.Real
+	}
+	return &Home{cfg}
+}
+
+// nodeName is how a node appears in sentences.
+func (h *Home) nodeName(n ids.Node) string {
+	if h.cfg.Host != nil {
+		if s := h.cfg.Host(n); s != "" && s != n.String() {
+			return fmt.Sprintf("%v (%s)", n, s)
+		}
+	}
+	return n.String()
+}
+
+// Run runs a command for the user peer and tells how it ended, which is always
+// something to tell the caller; for a detached one it tells that it has started. set
+// are the streams of an attached one, whose start is told too. Messages of the caller
+// come through tells. The end of ctx is the caller's going away, and kills the command.
+func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ringbuf.Set, tells <-chan jobapi.Tell, tell func(jobapi.Event)) {
+	r := &run{h: h, ask: a, set: set, tells: tells, tell: tell, began: h.cfg.Clock.Wall().UnixNano()}
+	r.l = launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
+		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Parent: parent(a.Program.Env), Every: a.Every}
+	if a.Stops {
+		r.launcher.pid = peer.PID
+	}
+	var ev jobapi.Event
+	if err := h.vouch(ctx, &r.l); err != nil {
+		ev = failed(err)
+	} else if a.Again != nil {
+		r.l.Job, r.begun = ids.Job(a.Again.Job), true
+		ev, _ = r.on(ctx, ids.Node(a.Again.Node))
+	} else if err := r.chooseRoot(); err != nil {
+		ev = failed(err)
+	} else if id, err := h.cfg.Registry.NewID(ctx); err != nil {
+		ev = failed(errs.Wrap(err, "no job number", ""))
+	} else {
+		r.l.Job = id
+		ev = r.place(ctx)
+	}
+	r.end(ev)
+}
+
+// parent returns the job in which a command was typed, 0 if in none.
+func parent(env [][]byte) ids.Job {
+	for _, e := range env {
+		if v, ok := bytes.CutPrefix(e, []byte("UNUM_JOB=")); ok {
+			n, _ := strconv.ParseUint(string(v), 10, 64)
+			return ids.Job(n)
+		}
+	}
+	return 0
+}
+
+func failed(err error) jobapi.Event {
+	return jobapi.Event{Ended: true, Code: jobapi.CodeFailed, Text: err.Error()}
+}
+
+// run is one command on its way.
+type run struct {
+	h     *Home
+	ask   *jobapi.Ask
+	l     launch
+	set   *ringbuf.Set // nil for a detached command
+	tells <-chan jobapi.Tell
+	tell  func(jobapi.Event)
+	began int64 // Unix nanoseconds
+
+	processor string // of the checkpoint from which it goes on
+
+	node  ids.Node      // that was offered the command last
+	good  clock.Instant // when all ways to it were last seen to work
+	begun bool          // the caller knows that it has started
+	ended bool          // the caller knows how it ended
+
+	launcher launcher
+}
+
+// end tells the caller how the command ended, once. What has come of its output is
+// then all: no stream of a course may still be open, unless it is at its end.
+func (r *run) end(ev jobapi.Event) {
+	if r.ended {
+		return
+	}
+	r.ended = true
+	if r.set != nil {
+		r.set.Rings[0].Refuse()
+		for _, out := range r.set.Rings[1:] {
+			if !out.Over() {
+				out.End(out.At())
+			}
+		}
+	}
+	r.h.cfg.Here.refresh(r.l.Parent)
+	ev.Job, ev.Node = uint64(r.l.Job), uint64(r.node)
+	r.tell(ev)
+}
+
+// place offers the command to one node after the other until one takes it.
+func (r *run) place(ctx context.Context) jobapi.Event {
+	h := r.h
+	d := Demand{UID: r.l.UID, Argv: r.l.Program.Argv, Cwd: r.l.Program.Cwd, CPUs: r.ask.CPUs, Memory: r.ask.Memory, Labels: r.ask.Labels}
+	d.Processor = r.processor
+	for _, name := range r.ask.NotOn {
+		n, err := h.cfg.Resolve(name)
+		if err != nil {
+			return failed(err)
+		}
+		d.NotOn = append(d.NotOn, n)
+	}
+	wants := &Demand{NotOn: d.NotOn, CPUs: d.CPUs, Memory: d.Memory, Labels: d.Labels}
+	if r.ask.Restart {
+		r.l.Restart = wants
+	}
+	if len(d.NotOn)+len(d.Labels) > 0 || d.CPUs > 0 || d.Memory > 0 {
+		r.l.Wants = wants
+	}
+	var last error
+	var lack []ids.Node // those that do not seem to have what the command needs
+	for began, busy := clock.Now(), 0; busy < maxOffers; {
+		var node ids.Node
+		var err error
+		if r.ask.On != "" {
+			if node, err = h.cfg.Resolve(r.ask.On); err != nil {
+				return failed(err)
+			}
+		} else if node, r.l.Receipt, err = h.cfg.Place(ctx, d); err != nil {
+			if len(lack) == 0 {
+				return failed(errors.Join(err, last))
+			}
+			// One starts it all the same, and it runs, or fails as it would without Unum: the node
+			// where it was typed, unless its user wants it elsewhere.
+			node, r.l.Pinned, r.l.Blind = h.cfg.Self, true, true
+			if slices.Contains(d.NotOn, h.cfg.Self) || len(d.Labels) > 0 || d.Memory > 0 {
+				node = lack[0]
+			}
+		}
+		ev, err := r.on(ctx, node)
+		if err == nil {
+			return ev
+		}
+		last = fmt.Errorf("%s: %w", h.nodeName(node), err)
+		if r.ask.On != "" && errs.Has(err, errs.Unavailable) && clock.Now().Sub(began) < dialTimeout && slices.Contains(h.cfg.Members(), node) {
+			select {
+			case <-time.After(goOn): // it lives, and has much to do, or its daemon starts
+				continue
+			case <-ctx.Done():
+			}
+		}
+		if r.l.Pinned || ctx.Err() != nil {
+			return failed(last)
+		}
+		if errors.As(err, new(lacking)) {
+			lack = append(lack, node)
+		} else {
+			busy++
+		}
+		d.Not = append(d.Not, node)
+		if more := last.Error(); len(r.l.Declined)+len(more) < maxDeclined {
+			r.l.Declined = strings.TrimPrefix(r.l.Declined+"; "+more, "; ")
+		}
+	}
+	return failed(fmt.Errorf("%d nodes were asked, none took the command; the last, %w", len(d.Not), last))
+}
+
+// maxDeclined bounds what is noted of nodes that did not take a command, in bytes: a few
+// sentences.
+const maxDeclined = 1 << 10
+
+// lacking is the refusal of a node that does not have what a command needs: its directory,
+// its program, or what that is run by. It says what.
+type lacking string
+
+func (l lacking) Error() string { return string(l) }
+
+var (
+	// errBroken says that the way to a node that may have the command broke.
+	errBroken = errors.New("the connection broke")
+	// errTorn says that a stream ended before its end.
+	errTorn = errors.New("a part of the output was lost on the way")
+)
+
+// goOn is the pause before a way that broke is opened again: its node, or the daemon
+// there, may be starting.
+const goOn = 50 * time.Millisecond
+
+// on runs the command on node. When the way there breaks, an attached command goes on
+// by another one, as long as the node would not have been given up for its silence. An
+// error means that the node has certainly not started it: another may be asked.
+func (r *run) on(ctx context.Context, node ids.Node) (jobapi.Event, error) {
+	r.node, r.good = node, clock.Awake()
+	goes := func() toNode { return toNode{Again: &again{r.l.Job, r.l.Incarnation, r.l.UID}} }
+	first := toNode{Launch: &r.l}
+	if r.ask.Again != nil {
+		first = goes()
+	}
+	for {
+		ev, err := r.offer(ctx, r.node, first)
+		broke := err == errBroken || err == errTorn
+		switch {
+		case err == nil:
+			return ev, nil
+		case err == errGone, (broke || first.Again != nil) && !r.ask.Detach && r.found(ctx):
+			first = goes()
+			continue
+		case first.Launch != nil && !broke:
+			return ev, err
+		case errs.Has(err, errs.NotFound), errs.Has(err, errs.Permission):
+			return failed(err), nil
+		case r.ask.Detach, clock.Awake().Sub(r.good) > silence:
+			return r.lost(err), nil
+		}
+		first = goes()
+		select {
+		case <-time.After(goOn):
+		case <-ctx.Done():
+			return failed(ctx.Err()), nil
+		}
+	}
+}
+
+// offer opens a way to the node and follows the command there to its end.
+func (r *run) offer(ctx context.Context, node ids.Node, first toNode) (jobapi.Event, error) {
+	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	conn, err := r.h.cfg.RPC.Dial(dctx, node, streamJob)
+	cancel()
+	if err != nil && first.Again != nil {
+		err = errBroken // whatever the reason: it may be starting
+	}
+	if err != nil {
+		return jobapi.Event{}, err
+	}
+	defer conn.Close()
+	t := &talk{Conn: conn}
+	if err := t.send(first); err != nil {
+		if errs.Has(err, errs.TooLarge) {
+			return failed(errs.E(errs.TooLarge, "", "", "arguments and environment exceed %d bytes", maxMessage)), nil
+		}
+		return jobapi.Event{}, errBroken // it may have arrived. The node kills what has no home.
+	}
+	c := &course{r: r, t: t, fresh: first.Launch != nil, msgs: make(chan toHome, 16), ended: make(chan ended, ringbuf.Streams)}
+	sctx, cancel := context.WithCancel(ctx)
+	defer func() {
+		cancel()
+		conn.Close()
+		c.wg.Wait()
+	}()
+	c.wg.Go(func() { // the node's messages; ends with t
+		defer close(c.msgs)
+		for {
+			var m toHome
+			if err := t.recv(&m); err != nil {
+				return
+			}
+			select {
+			case c.msgs <- m:
+			case <-sctx.Done():
+				return
+			}
+		}
+	})
+	ev, err := c.follow(ctx, sctx)
+	if err == nil && r.set != nil && r.whole() {
+		r.end(ev)
+		t.send(toNode{Done: true})
+	}
+	return ev, err
+}
+
+// whole reports whether all output is in the caller's hands.
+func (r *run) whole() bool {
+	for fd := 1; fd < ringbuf.Streams; fd++ {
+		if r.l.Program.Carries(fd) && !r.set.Rings[fd].Over() {
+			return false
+		}
+	}
+	return true
+}
+
+// remark says what a person may not expect of a command that has started: that the program
+// is another there, and that files which it writes beside it stay there.
+func (r *run) remark(m *toHome) string {
+	differs := m.Differs
+	switch {
+	case m.Borrows != 0 && r.ask.Detach:
+		return fmt.Sprintf("it runs on node %s with the files of %s, and ends if that goes away; --root here or a root in /unum would not", r.h.nodeName(r.node), r.h.nodeName(m.Borrows))
+	case m.Borrows != 0, r.l.Root != nil && r.l.Like == nil:
+		return ""
+	case r.l.Like != nil && r.l.Like.Dir != "": // it is the same directory
+		return differs
+	}
+	if p := &r.l.Program; r.l.Every > 0 && !p.InTree() && len(p.Cwd) > 1 {
+		return fmt.Sprintf("it works in %s, which is not below /unum: what it writes there is in no checkpoint, and it goes wrong if it needs that afterwards", p.Cwd)
+	}
+	if p := &r.l.Program; r.ask.On != "" || r.node == r.h.cfg.Self || p.InTree() || len(p.Cwd) < 2 {
+		return differs
+	}
+	cwd := fmt.Sprintf("it runs on node %s, in the %s of that node: only what is below /unum is the same on all", r.h.nodeName(r.node), r.l.Program.Cwd)
+	if differs != "" {
+		cwd += "; " + differs
+	}
+	return cwd
+}
+
+// lost is the end of a command of which nobody knows more, and why.
+func (r *run) lost(why error) jobapi.Event {
+	name := r.h.nodeName(r.node)
+	text := fmt.Sprintf("node %s went silent: whether the command ended there is unknown; if it still runs, it is killed within %d s", name, int(leaseTerm.Seconds()))
+	switch {
+	case r.ask.Detach:
+		text = fmt.Sprintf("node %s went silent: it is unknown whether the command was started; see unum ps", name)
+	case why == errTorn:
+		text = fmt.Sprintf("%v from node %s", errTorn, name)
+	}
+	if !r.ask.Detach && r.ask.Again == nil { // whose job that is only its node knows, which tells the record, as who buries the node does
+		now := r.h.cfg.Clock.Wall().UnixNano()
+		r.h.cfg.Registry.Put(JobRecord{Job: r.l.Job, Incarnation: r.l.Incarnation, Home: r.h.cfg.Self, Node: r.node, UID: r.l.UID, Argv: r.l.Program.Argv,
+			Cwd: r.l.Program.Cwd, State: Lost, Name: r.l.Name, Receipt: r.l.Receipt, Start: r.began, End: now, Text: text})
+	}
+	return jobapi.Event{Ended: true, Code: jobapi.CodeFailed, Text: text}
+}
+
+// course is one way to a command on its node: a control stream and a stream for each
+// of its inputs and outputs.
+type course struct {
+	r     *run
+	t     *talk
+	fresh bool // it began with the command, and so did its lease
+	msgs  chan toHome
+	ended chan ended
+	wg    sync.WaitGroup
+}
+
+// ended is a stream of a course that is over.
+type ended struct {
+	stream int
+	err    error
+}
+
+// follow hears the node out. The streams end with sctx.
+func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
+	r, p := c.r, &c.r.l.Program
+	var (
+		end     *ending
+		started bool
+		flowing bool
+		beats   int
+		fins    [ringbuf.Streams]bool            // the node has said how long it is
+		over    [ringbuf.Streams]bool            // nothing more comes this way
+		torn    [ringbuf.Streams]bool            // and the node has not closed it
+		gone    [ringbuf.Streams]<-chan struct{} // nobody reads what the command writes there
+		heard   = clock.Awake()
+		quiet   int
+	)
+	if r.set != nil {
+		for fd := 1; fd < ringbuf.Streams; fd++ {
+			if p.Carries(fd) {
+				gone[fd] = r.set.Rings[fd].Gone()
+			}
+		}
+	}
+	say := func(m toNode) {
+		if c.t.send(m) != nil {
+			// What the node said before is heard out first: an exit status beats loss.
+			c.t.Conn.SetReadDeadline(time.Now().Add(watchTick))
+		}
+	}
+	tick := time.NewTicker(watchTick)
+	defer tick.Stop()
+	for {
+		if end != nil && (!started || r.whole()) {
+			return c.event(end), nil
+		}
+		for fd := range over {
+			// The node closes the streams of a command that it could not start.
+			if started && over[fd] && (fins[fd] || torn[fd]) && (fd == 0 || !r.set.Rings[fd].Over()) {
+				return jobapi.Event{}, errTorn
+			}
+		}
+		select {
+		case m, ok := <-c.msgs:
+			if !ok {
+				return jobapi.Event{}, errBroken
+			}
+			heard, quiet = clock.Awake(), 0
+			if p.Peeks && r.set != nil {
+				r.set.Rings[0].Use(m.Used)
+			}
+			switch {
+			case m.Time != 0:
+				if beats++; beats > 1 {
+					r.good = heard
+				}
+				if !flowing && r.set != nil {
+					flowing = true
+					c.flow(sctx)
+				}
+				if beats > 1 || !c.fresh { // else the node has better to do: it starts the command
+					say(toNode{Echo: m.Time})
+				}
+			case m.Refused != nil:
+				return jobapi.Event{}, errs.E(errs.Class(m.Refused.Class), "", "", "%s", m.Refused.Text)
+			case m.Started && r.ask.Detach:
+				return jobapi.Event{Text: r.remark(&m)}, nil
+			case m.Started:
+				started = true
+				if !r.begun {
+					r.begun = true
+					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(&m), Peeks: p.Peeks})
+				}
+			case m.Stopped != nil && r.launcher.hears(m.Stopped):
+				r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Stopped: m.Stopped})
+			case m.NoInput && r.set != nil:
+				r.set.Rings[0].Refuse()
+			case m.Fin != nil && r.set != nil && m.Fin.Stream > 0 && m.Fin.Stream < ringbuf.Streams:
+				fins[m.Fin.Stream] = true
+				r.set.Rings[m.Fin.Stream].End(m.Fin.Length)
+			case m.End != nil && m.End.Moved != nil:
+				if r.follows(m.End.Moved) {
+					return jobapi.Event{}, errGone
+				}
+				return jobapi.Event{}, errBroken
+			case m.End != nil && m.End.Lacks:
+				return jobapi.Event{}, lacking(c.event(m.End).Text)
+			case m.End != nil:
+				end = m.End
+			}
+		case e := <-c.ended:
+			over[e.stream], torn[e.stream] = true, e.err != nil && e.err != io.EOF
+		case <-gone[1]:
+			gone[1] = nil
+			say(toNode{Gone: 1})
+		case <-gone[2]:
+			gone[2] = nil
+			say(toNode{Gone: 2})
+		case tell, ok := <-r.tells:
+			if !ok {
+				r.tells = nil
+				continue
+			}
+			r.launcher.says(tell)
+			say(toNode{Signal: tell.Signal, Window: tell.Window, Front: tell.Front, Turn: tell.Turn})
+		case <-tick.C:
+			if started && r.launcher.newlyStopped() {
+				say(toNode{Signal: int(syscall.SIGSTOP)})
+			}
+			if clock.Awake().Sub(heard) < silence {
+				quiet = 0
+			} else if quiet++; quiet > 1 {
+				if r.found(ctx) {
+					return jobapi.Event{}, errGone
+				}
+				return r.lost(errBroken), nil
+			}
+		case <-ctx.Done():
+			c.t.send(toNode{Done: true})
+			return failed(errs.E(errs.Interrupted, "", "", "the caller went away")), nil
+		}
+	}
+}
+
+func (c *course) event(e *ending) jobapi.Event {
+	ev := jobapi.Event{Ended: true, Code: e.Code, Signal: e.Signal, Text: e.Text, Taken: e.Taken}
+	if e.Signal != 0 {
+		ev.Code, ev.Cause = jobapi.CodeSignal+e.Signal, e.cause(c.r.h.nodeName(c.r.node))
+	}
+	if e.State == Killed && e.Code == 0 {
+		ev.Code, ev.Signal = jobapi.CodeFailed, 0
+	}
+	h, root := c.r.h, c.r.l.Root
+	switch {
+	case e.State != 0 || e.Code != jobapi.CodeNotFound && e.Code != jobapi.CodeNotExecutable:
+	case root != nil && root.Dir != "":
+		ev.Text += fmt.Sprintf(" in its root %s (working directory %s)", root.Dir, c.r.l.Program.Cwd)
+	case len(h.cfg.Members()) > 1:
+		ev.Text += " on node " + h.nodeName(c.r.node)
+	}
+	return ev
+}
+
+// flow opens the inputs and outputs and carries them.
+func (c *course) flow(ctx context.Context) {
+	for fd := range ringbuf.Streams {
+		if !c.r.l.Program.Carries(fd) {
+			continue
+		}
+		c.wg.Go(func() { c.ended <- ended{fd, c.carry(ctx, fd)} })
+	}
+}
+
+func (c *course) carry(ctx context.Context, fd int) error {
+	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	conn, err := c.r.h.cfg.RPC.Dial(dctx, c.r.node, streamIO)
+	cancel()
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if err := (&talk{Conn: conn}).send(ioHello{c.r.l.Job, c.r.l.Incarnation, uint8(fd)}); err != nil {
+		return err
+	}
+	conn.SetWriteDeadline(time.Time{})
+	r := c.r.set.Rings[fd]
+	if fd > 0 {
+		return receive(ctx, r, conn)
+	}
+	return send(ctx, r, conn, func(length uint64) { c.t.send(toNode{Fin: &fin{0, length}}) })
+}
+
+// Register makes commands known to the node's control socket: running them, which
+// needs descriptors, by frames, everything else by the API.
+func (h *Home) Register(s *socket.Server, a *api.Server) {
+	s.Handle(jobapi.Verb, h.serveRun)
+	s.Handle(jobapi.VerbImages, h.serveImages)
+	api.RegisterJobsServer(a, &jobsAPI{h: h})
+}
+
+// serveRun runs one command for a command line.
+func (h *Home) serveRun(ctx context.Context, c *socket.Conn, req []byte) error {
+	var a jobapi.Ask
+	if err := wire.Unmarshal(req, &a); err != nil {
+		return err
+	}
+	if err := check(&a); err != nil {
+		return err
+	}
+	if c.Peer.UID != 0 {
+		if err := bound(&a.Program, c.Peer); err != nil {
+			return err
+		}
+	}
+	tell := func(ev jobapi.Event) { c.Send(wire.MustMarshal(ev)) } // a caller that went away ends ctx
+	var set *ringbuf.Set
+	if !a.Detach {
+		var err error
+		if set, err = streams(ctx, c, &a); err != nil {
+			return err
+		}
+		defer set.Close()
+	}
+	tells := make(chan jobapi.Tell, 16)
+	done := make(chan struct{})
+	rctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer close(done)
+		for {
+			b, err := c.Recv(rctx)
+			if err != nil {
+				return
+			}
+			var t jobapi.Tell
+			if wire.Unmarshal(b, &t) != nil {
+				continue
+			}
+			select {
+			case tells <- t:
+			case <-rctx.Done():
+				return
+			}
+		}
+	}()
+	h.Run(ctx, c.Peer, &a, set, tells, tell)
+	cancel()
+	<-done
+	return nil
+}
+
+// check refuses what cannot be run, and what is kept while it runs and takes far more memory
+// than the request had bytes.
+func check(a *jobapi.Ask) error {
+	p := &a.Program
+	for _, x := range []struct {
+		what     string
+		n, limit int
+	}{
+		{"arguments and variables", len(p.Argv) + len(p.Env), maxWords}, {"nodes not to run on", len(a.NotOn), maxNamed}, {"labels", len(a.Labels), maxNamed},
+		{"resource limits", len(p.Rlimits), maxLimits}, {"ignored signals", len(p.Ignored), maxSignals},
+		{"bytes of a name", len(a.Name), maxName}, {"bytes of a root", len(a.Root), maxName}, {"bytes of a working directory", len(p.Cwd), maxName},
+	} {
+		if x.n > x.limit {
+			return errs.E(errs.TooLarge, "", "", "the command has %d %s, limit %d", x.n, x.what, x.limit)
+		}
+	}
+	switch {
+	case len(p.Argv) == 0:
+		return errs.E(errs.Invalid, "", "", "no command")
+	case !a.Detach && p.NeedsTTY() && (p.Stdio[0] != jobapi.TTY || p.Stdio[1] != jobapi.TTY):
+		return errs.E(errs.Invalid, "", "", "a terminal is for input and output")
+	case a.Detach && a.Again != nil:
+		return errs.E(errs.Invalid, "", "", "a detached command needs nobody to go on")
+	case a.Every != 0 && a.Every < int64(minEvery):
+		return errs.E(errs.Invalid, "", "", "--checkpoint-every takes %v or more", minEvery)
+	case a.Every != 0 && !a.Restart:
+		return errs.E(errs.Invalid, "", "", "checkpoints at intervals are for commands that are to run again")
+	case a.Restart && (!a.Detach || a.On != "" && a.Every == 0):
+		return errs.E(errs.Invalid, "", "", "--restart is for detached commands that may run on more than one node: with --detach, without --on")
+	}
+	return nil
+}
+
+// streams makes the streams of a command and gives them to the caller, their keeper. One
+// who has some from an earlier daemon says when he has moved.
+func streams(ctx context.Context, c *socket.Conn, a *jobapi.Ask) (*ringbuf.Set, error) {
+	set, files, err := ringbuf.New()
+	if err != nil {
+		return nil, err
+	}
+	err = c.Send(wire.MustMarshal(jobapi.Event{}), files...)
+	ringbuf.Close(files)
+	if err == nil && a.Again != nil {
+		_, err = c.Recv(ctx)
+	}
+	if err != nil {
+		set.Close()
+		return nil, err
+	}
+	return set, nil
+}

@@ -1,0 +1,573 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"sort"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/hostfs"
+	"github.com/unum-os/unum/internal/job/logs"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
+	"github.com/unum-os/unum/internal/job/migrate/inspect"
+	"github.com/unum-os/unum/internal/job/ringbuf"
+)
+
+// ManagerConfig is what NewManager needs.
+type ManagerConfig struct {
+	Self     ids.Node
+	RPC      RPC
+	Registry Registry
+	Log      *slog.Logger
+	// Dir is the node's data directory; detached jobs keep their output in
+	// Dir/jobs/ID.
+	Dir string
+	// Output says how much is kept of it.
+	Output logs.Bound
+	// Stores returns the live nodes that keep something for others: some get copies of it. Nil: none does.
+	Stores func() []ids.Node
+	// Exe is the light binary, whose shim starts programs. It is opened once by
+	// NewManager: replacing the file later changes nothing for this daemon.
+	Exe string
+	// Cgroup is the path of the node's control group below each hierarchy's root,
+	// as in "unum/n2".
+	Cgroup string
+	// CgroupParent, if set, takes the place of the root in the unified hierarchy.
+	CgroupParent string
+	// Accept decides by this node's own fresh numbers whether a job may start
+	// here: nil, or an error of class Busy. Nil accepts all.
+	Accept func(Demand) error
+	// Drained reports whether this node starts only what root names it for. Nil: it never is.
+	Drained func() bool
+	// Socket, when set, becomes UNUM_SOCKET of the programs started here.
+	Socket string
+	// Secure makes safe what programs here have written to the tree since an
+	// instant, or says that it is lost. It comes before another node is told that a
+	// command has ended well or ill: whoever knows the exit code can rely on the
+	// files. Nil: there is no tree.
+	Secure func(ctx context.Context, since clock.Instant) error
+	// Session returns the end of this node's session with the tree, 0 if it has none
+	// now. A job that is to run again lives within it.
+	Session func() clock.Instant
+	// Gone reports whether a node surely has no session with the tree: nothing that was
+	// done there and is not in the tree will ever be.
+	Gone func(ctx context.Context, n ids.Node) bool
+	// Clock gives the times of jobs; nil: the machine's.
+	Clock clock.Clock
+	// Numbers sees to it that this node owns so many pages of process numbers, new ones
+	// below the one given, and returns all that it owns; they may be fewer. Nil: it never
+	// has any.
+	Numbers func(ctx context.Context, pages, below uint32) ([]uint32, error)
+	// Tree is the file tree, for jobs that move, and Mount where it is. Nil: there is none.
+	Tree  Tree
+	Mount string
+	// MountState describes that mount. Nil: jobs do not depend on one.
+	MountState *MountState
+	// Shelf is where checkpoints are kept. Nil: there are none.
+	Shelf *Shelf
+	// Views gives jobs the files of other nodes. Nil: they get none.
+	Views *hostfs.Views
+	// Reach, if it is set, is called at each step of a move, which waits for it.
+	Reach func(Step)
+	// People says who is who. Nil: numbers mean the same everywhere.
+	People People
+}
+
+// maxJobs bounds the jobs of one node: each costs a shim and some ten
+// descriptors. Of one user other than root there are maxUserJobs at most, and rootJobs
+// are root's alone, so that nobody can keep the others out.
+const (
+	maxJobs     = 1500
+	maxUserJobs = 1200
+	rootJobs    = 100
+)
+
+// keepEnded is how many ended jobs a node remembers for those who ask, beyond what the
+// record keeps: so many detached ones, with their output, and as many others.
+const keepEnded = 1000
+
+const (
+	// keepOutput is how long what an ended job has printed is kept: who wants to know how
+	// something went asks within a month.
+	keepOutput = 30 * 24 * time.Hour
+	// littleOutput is what is kept, in bytes, though the disk is short of space: results are
+	// mostly short, and to remove them would free nothing.
+	littleOutput = 256 << 10
+	// tidyEvery is how often there is looked for output that is to go.
+	tidyEvery = 10 * time.Second
+)
+
+// keptArgv bounds the command line of an ended job that is remembered, in bytes.
+const keptArgv = 4 << 10
+
+// listArgv bounds the command lines in an answer about jobs, in bytes, and so the names,
+// the directories, and what differs: the jobs share it.
+const listArgv = 1 << 20
+
+// rendezvous is how long the first message of a stream may take.
+const rendezvous = 10 * time.Second
+
+// Manager is the node manager.
+type Manager struct {
+	cfg   ManagerConfig
+	count *counts
+	exe   int // O_PATH descriptor of the light binary
+	cg    *cgroups
+	nums  numbers
+	criu  criu.Machine
+	sums  inspect.Sums
+
+	copier   copier
+	promised promises
+
+	ready chan *vessel  // shims that wait for jobs
+	late  chan struct{} // closed evictTimeout after Run was told to end
+
+	mu         sync.Mutex // guards what follows
+	jobs       map[ids.Job]*job
+	users      map[uint32]int // how many of jobs are whose
+	ended      map[ids.Job]JobRecord
+	last       [2][]ids.Job    // the keys of ended, oldest first; in 1 those of detached jobs
+	base       context.Context // of Run; nil before and after
+	evicted    clock.Instant   // when Evict was called last: what began before and comes back later dies too
+	evictedWhy string
+	filling    bool             // somebody is in refill
+	looks      map[ids.Job]bool // in fits
+	wg         sync.WaitGroup   // jobs and refill; Add under mu, before Run has base taken away
+}
+
+// NewManager returns a manager and registers its handlers; Run starts it.
+func NewManager(cfg ManagerConfig) (*Manager, error) {
+	if cfg.Clock == nil {
+		cfg.Clock = clock.Real
+	}
+	fd, err := unix.Open(cfg.Exe, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, errs.Wrap(err, "open the program that starts jobs", cfg.Exe)
+	}
+	// High, out of the way of the low numbers a child is given.
+	high, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 64)
+	unix.Close(fd)
+	if err != nil {
+		return nil, errs.Wrap(err, "open the program that starts jobs", cfg.Exe)
+	}
+	m := &Manager{cfg: cfg, count: newCounts(), exe: high, cg: &cgroups{}, ready: make(chan *vessel, maxReady), late: make(chan struct{}), jobs: map[ids.Job]*job{}, users: map[uint32]int{}, ended: map[ids.Job]JobRecord{}, looks: map[ids.Job]bool{}}
+	m.nums = numbers{grant: cfg.Numbers, log: cfg.Log, wg: &m.wg, lent: map[ids.Job]*os.File{}}
+	cfg.RPC.HandleStream(streamJob, m.serveJob)
+	cfg.RPC.HandleStream(streamIO, m.serveIO)
+	cfg.RPC.HandleStream(streamLogs, m.serveLogs)
+	cfg.RPC.HandleStream(streamMove, m.serveMove)
+	cfg.RPC.HandleStream(streamPages, m.servePages)
+	cfg.RPC.Handle(methodMigrate, m.handleMigrate)
+	cfg.RPC.Handle(methodDevice, m.handleDevice)
+	cfg.RPC.Handle(methodSave, m.handleSave)
+	cfg.RPC.Handle(methodTell, m.handleTell)
+	cfg.RPC.Handle(methodList, m.handleList)
+	cfg.RPC.Handle(methodKill, m.handleKill)
+	cfg.RPC.Handle(methodWait, m.handleWait)
+	cfg.RPC.Handle(methodOver, m.handleOver)
+	cfg.RPC.Handle(methodForget, m.handleForget)
+	cfg.RPC.Handle(methodFits, m.handleFits)
+	m.handleCopies()
+	return m, nil
+}
+
+// Run adopts the detached jobs of an earlier life, then serves until ctx ends.
+// It returns when attached jobs have been killed and everything it started has
+// ended, but for what does not die (evictTimeout). For detached jobs see leaveMount.
+func (m *Manager) Run(until context.Context) error {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(until))
+	defer cancel()
+	defer unix.Close(m.exe)
+	if m.cfg.Cgroup != "" {
+		cg, err := openCgroups(m.cfg.CgroupParent, m.cfg.Cgroup)
+		if err != nil {
+			m.cfg.Log.Warn("some control groups cannot be used", "err", err)
+		}
+		m.cg = cg
+		defer cg.close()
+	}
+	if err := os.MkdirAll(m.jobsDir(), 0o711); err != nil {
+		return errs.Wrap(err, "make job directory", m.jobsDir())
+	}
+	if err := m.nums.open(filepath.Join(m.cfg.Dir, numbersFile)); err != nil {
+		return err
+	}
+	defer m.nums.close()
+	m.adoptAll(ctx)
+	m.cg.sweep()
+	began := m.cfg.Clock.Wall().UnixNano()
+	m.mu.Lock()
+	m.base = ctx
+	m.mu.Unlock()
+	m.nums.more(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() { m.orphans(ctx, began) })
+	wg.Go(m.refill)
+	wg.Go(func() { m.tendCopies(ctx) })
+	wg.Go(func() {
+		select {
+		case <-time.After(tidyEvery): // attached jobs have come back by then, or are dead
+			m.sweepScratch()
+		case <-ctx.Done():
+		}
+	})
+	wg.Go(func() {
+		t := time.NewTicker(tidyEvery)
+		defer t.Stop()
+		for {
+			m.tidy()
+			m.nums.reclaim(ctx, m.cfg.Registry)
+			select {
+			case <-t.C:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	<-until.Done()
+	m.mu.Lock()
+	m.base = nil
+	m.mu.Unlock()
+	m.leaveMount()
+	cancel()
+	defer time.AfterFunc(evictTimeout, func() { close(m.late) }).Stop()
+	m.wg.Wait()
+	wg.Wait()
+	close(m.ready)
+	for v := range m.ready {
+		v.discard()
+	}
+	return nil
+}
+
+// evictTimeout bounds the wait for the end of processes that were killed: one may sit in
+// the kernel, from which it does not return to its program, or its user traces it and
+// does not let it go.
+const evictTimeout = 5 * time.Second
+
+// Evict kills the jobs that run here for other nodes, attached or not, and those that are
+// to run again, and returns when they are dead. Their homes are told why. What waits to run
+// again has done nothing that could be lost, and goes on waiting.
+func (m *Manager) Evict(why string) {
+	m.mu.Lock()
+	m.evicted, m.evictedWhy = clock.Now(), why
+	var guests []*job
+	for _, j := range m.jobs {
+		if r := j.record(); (j.home != m.cfg.Self || r.Restart) && r.State != Waiting && !closed(j.dead) {
+			guests = append(guests, j)
+		}
+	}
+	m.mu.Unlock()
+	for _, j := range guests {
+		j.kill(m.killed(why))
+	}
+	t := time.NewTimer(evictTimeout)
+	defer t.Stop()
+	for _, j := range guests {
+		select {
+		case <-j.dead:
+		case <-j.over: // never started
+		case <-t.C:
+			m.cfg.Log.Error("a guest does not die", "job", j.rec.Job, "why", why)
+			return
+		}
+	}
+}
+
+// Yield kills those that are to run again: they do so elsewhere. To say so again changes
+// nothing.
+func (m *Manager) Yield(why string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, j := range m.jobs {
+		if j.record().Restart && !closed(j.dead) {
+			j.kill(m.killed(why))
+		}
+	}
+}
+
+// killed is the end of a job that this node has killed.
+func (m *Manager) killed(why string) *ending {
+	return &ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed on node %v: %s", m.cfg.Self, why)}
+}
+
+// Outputs returns the directory with what detached jobs have printed here, by job; "" if
+// there is none.
+func (m *Manager) Outputs() string {
+	if jobs, err := os.ReadDir(m.jobsDir()); err != nil || len(jobs) == 0 {
+		return ""
+	}
+	return m.jobsDir()
+}
+
+func (m *Manager) jobsDir() string { return filepath.Join(m.cfg.Dir, "jobs") }
+
+func (m *Manager) jobDir(id ids.Job) string {
+	return filepath.Join(m.jobsDir(), fmt.Sprint(uint64(id)))
+}
+
+// NodeDead tells the record that the unfinished jobs of n are lost. To say so
+// again changes nothing; a node that was only cut off says later how they ended. Those
+// that are to run again do so then.
+func (m *Manager) NodeDead(ctx context.Context, n ids.Node) error {
+	rs, err := m.cfg.Registry.List(ctx)
+	if err != nil {
+		return errs.Wrap(err, "mark jobs lost", n.String())
+	}
+	for _, r := range rs {
+		if r.Node == n && !r.State.Finished() {
+			r.State, r.End = Lost, m.cfg.Clock.Wall().UnixNano()
+			r.Text = fmt.Sprintf("node %v died", n)
+			m.cfg.Registry.Put(r)
+		}
+	}
+	return nil
+}
+
+// Jobs returns the jobs running here, by id.
+func (m *Manager) Jobs() []JobInfo {
+	m.mu.Lock()
+	js := make([]*job, 0, len(m.jobs))
+	for _, j := range m.jobs {
+		if j.here() {
+			js = append(js, j)
+		}
+	}
+	m.mu.Unlock()
+	out := make([]JobInfo, 0, len(js))
+	for _, j := range js {
+		out = append(out, j.info())
+	}
+	sort.Slice(out, func(a, b int) bool { return out[a].Record.Job < out[b].Record.Job })
+	return out
+}
+
+// enter makes room for a job. The function it returns gives it back.
+func (m *Manager) enter(j *job) (ctx context.Context, leave func(), err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	uid := j.rec.UID
+	switch {
+	case m.base == nil:
+		return nil, nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", m.cfg.Self)
+	case uid != 0 && m.users[uid] >= maxUserJobs:
+		return nil, nil, errs.E(errs.Busy, "", "", "user %d runs %d jobs on node %v, the limit of one user", uid, m.users[uid], m.cfg.Self)
+	case uid != 0 && len(m.jobs) >= maxJobs-rootJobs:
+		return nil, nil, errs.E(errs.Busy, "", "", "node %v runs %d jobs, its limit: the rest is root's", m.cfg.Self, len(m.jobs))
+	}
+	leave, err = m.admitLocked(j)
+	return m.base, leave, err
+}
+
+// admitLocked is enter, while there is no base yet too.
+func (m *Manager) admitLocked(j *job) (leave func(), err error) {
+	switch {
+	case len(m.jobs) >= maxJobs:
+		return nil, errs.E(errs.Busy, "", "", "node %v runs %d jobs, its limit", m.cfg.Self, maxJobs)
+	case m.jobs[j.rec.Job] != nil && !m.jobs[j.rec.Job].declined(): // else it is asked for the last time
+		return nil, errs.E(errs.Exists, "", "", "job %d already runs on %v", j.rec.Job, m.cfg.Self)
+	}
+	m.jobs[j.rec.Job] = j
+	m.users[j.rec.UID]++
+	m.wg.Add(1)
+	if j.from < m.evicted && (j.home != m.cfg.Self || j.rec.Restart) {
+		j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed on node %v: %s", m.cfg.Self, m.evictedWhy)})
+	}
+	if j.rec.View != "" && j.rec.Root != nil && m.cfg.Views != nil {
+		go j.borrowAgain()
+	}
+	if j.rec.Every > 0 {
+		go j.saveOften()
+	}
+	return func() {
+		j.unfollow()
+		r := j.record()
+		if r.State.Finished() && !j.declined() || r.Node != m.cfg.Self {
+			m.remember(r)
+		}
+		m.mu.Lock()
+		if m.jobs[r.Job] == j {
+			delete(m.jobs, r.Job)
+		}
+		if m.users[r.UID]--; m.users[r.UID] == 0 {
+			delete(m.users, r.UID)
+		}
+		m.mu.Unlock()
+		close(j.left)
+		j.dropUsual()
+		m.wg.Done()
+	}, nil
+}
+
+// declined reports whether the job did not begin because this node does not have what it
+// needs: it is another's then.
+func (j *job) declined() bool { return closed(j.over) && j.fate.Lacks }
+
+// remember keeps an ended job for those who ask, and forgets the oldest of its kind when
+// there are too many: then the output of a detached one goes too.
+func (m *Manager) remember(r JobRecord) {
+	r.Argv = CutArgv(r.Argv, keptArgv)
+	last := &m.last[0]
+	if r.Detached {
+		last = &m.last[1]
+	}
+	m.mu.Lock()
+	if _, again := m.ended[r.Job]; again {
+		*last = slices.DeleteFunc(*last, func(id ids.Job) bool { return id == r.Job })
+	}
+	m.ended[r.Job] = r
+	*last = append(*last, r.Job)
+	var old ids.Job
+	if len(*last) > keepEnded {
+		old, *last = (*last)[0], (*last)[1:]
+		delete(m.ended, old)
+	}
+	gone := old != 0 && r.Detached && m.jobs[old] == nil // else it runs here again
+	m.mu.Unlock()
+	if gone {
+		if err := os.RemoveAll(m.jobDir(old)); err != nil {
+			m.cfg.Log.Warn("output of an ended job cannot be removed", "job", old, "err", err)
+		}
+	}
+}
+
+// tidy removes what ended jobs have printed and is old, or takes space that the disk is
+// short of, the oldest first.
+func (m *Manager) tidy() {
+	m.mu.Lock()
+	var ended []JobRecord
+	for _, id := range m.last[1] {
+		if m.jobs[id] == nil {
+			ended = append(ended, m.ended[id])
+		}
+	}
+	m.mu.Unlock()
+	old := m.cfg.Clock.Wall().Add(-keepOutput).UnixNano()
+	for _, r := range ended {
+		dir := m.jobDir(r.Job)
+		if r.End > old && !(m.cfg.Output.Short(m.jobsDir()) && logs.Size(dir) > littleOutput) {
+			continue
+		}
+		if err := os.RemoveAll(dir); err != nil {
+			m.cfg.Log.Warn("output of an ended job cannot be removed", "job", r.Job, "err", err)
+		}
+	}
+}
+
+// find returns a running job, or what is remembered of one that has ended or moved on. One
+// that is on its way here is not known yet.
+func (m *Manager) find(id ids.Job) (*job, JobRecord, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	j := m.jobs[id]
+	if j != nil && !j.arrives() {
+		return j, JobRecord{}, true
+	}
+	r, ok := m.ended[id]
+	return nil, r, ok && j == nil
+}
+
+// arrives reports whether a job is on its way to this node.
+func (m *Manager) arrives(id ids.Job) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.jobs[id] != nil
+}
+
+// attached returns a running attached job of that home; the error is of class
+// NotFound if it is over, of class Stale if it has moved, of class Unavailable if it may still turn up.
+func (m *Manager) attached(from ids.Node, id ids.Job, inc ids.Incarnation) (*job, error) {
+	j, rec, known := m.find(id)
+	switch {
+	case j != nil && j.home == from && !j.l.Detach:
+		return j, nil
+	case known && j == nil && rec.Node != m.cfg.Self:
+		return nil, errMoved(&rec)
+	case known && j == nil && rec.Home == from && rec.Incarnation >= inc:
+		why := rec.Text
+		if why == "" {
+			why = fmt.Sprintf("its home was silent for %v", leaseTerm)
+		}
+		return nil, errs.E(errs.NotFound, "", "", "job %d is over (%v) and its streams are gone: %s", id, rec.State, why)
+	}
+	return nil, errs.E(errs.Unavailable, "", "", "node %v does not have job %d any more", m.cfg.Self, id)
+}
+
+// serveIO carries an input or output stream of a job.
+func (m *Manager) serveIO(ctx context.Context, from ids.Node, conn net.Conn) {
+	defer conn.Close()
+	t := &talk{Conn: conn}
+	conn.SetReadDeadline(time.Now().Add(rendezvous))
+	var hello ioHello
+	if err := t.recv(&hello); err != nil || hello.Stream >= ringbuf.Streams {
+		return
+	}
+	conn.SetReadDeadline(time.Time{})
+	if j, err := m.attached(from, hello.Job, hello.Incarnation); err == nil {
+		j.flow(ctx, hello.Stream, conn)
+	}
+}
+
+// obstacleTime is for how long a node looks whether its jobs can move, for one list. The jobs that it
+// has not reached by then get no verdict.
+const obstacleTime = 10 * time.Second
+
+// obstacles says of jobs whether they can move.
+func (m *Manager) obstacles(ctx context.Context, js []JobInfo, walk bool) {
+	ctx, cancel := context.WithTimeout(ctx, obstacleTime)
+	defer cancel()
+	for i := range js {
+		info := &js[i]
+		if j, _, _ := m.find(info.Record.Job); j != nil && info.Record.State == Running && ctx.Err() == nil {
+			why, holds := j.obstacle(walk)
+			tied := holds.Tied
+			if len(js) == 1 { // a list must stay small
+				info.Risks = &holds.Risks
+			}
+			info.Movable, info.Obstacle, info.Tied = why == "", why[:min(len(why), maxDeclined)], tied[:min(len(tied), maxDeclined)]
+		}
+	}
+}
+
+// handleList answers with the jobs that run here, or with one, also if it has ended. An
+// answer is small, whatever their command lines are: no user can have it refused.
+func (m *Manager) handleList(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
+	var r listReq
+	if err := wire.Unmarshal(req, &r); err != nil {
+		return nil, nil, err
+	}
+	var js []JobInfo
+	if r.Job == 0 {
+		js = m.Jobs()
+		for i := range js {
+			js[i].Record.Receipt = nil
+		}
+	} else if j, ended, known := m.find(r.Job); j != nil && j.here() {
+		js = append(js, j.info())
+	} else if known && ended.Node == m.cfg.Self {
+		js = append(js, JobInfo{Record: ended, CPU: ended.CPU})
+	}
+	if r.Moves {
+		m.obstacles(ctx, js, r.Job != 0)
+	}
+	for i := range js {
+		r, most := &js[i].Record, listArgv/len(js)
+		r.Argv = CutArgv(r.Argv, most)
+		r.Cwd, r.Name, r.Differs, r.Declined = r.Cwd[:min(len(r.Cwd), most)], r.Name[:min(len(r.Name), most)], r.Differs[:min(len(r.Differs), most)], r.Declined[:min(len(r.Declined), most)]
+		r.Came = r.Came[:min(len(r.Came), most)]
+	}
+	return listResp{Jobs: js}, nil, nil
+}

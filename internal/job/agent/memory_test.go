@@ -1,0 +1,110 @@
+package agent
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/migrate/postcopy"
+)
+
+func TestChooseMethod(t *testing.T) {
+	const mib = 1 << 20
+	of := func(own, copies int64, readable bool) memory {
+		return memory{postcopy.Usage{Own: own * mib, Copies: copies * mib}, (own + copies) * mib, readable}
+	}
+	for name, c := range map[string]struct {
+		asked, want Method
+		memory
+	}{
+		"small":                      {"", Straight, of(8, 0, true)},
+		"large":                      {"", Lazy, of(500, 10, true)},
+		"forked":                     {"", Straight, of(500, 3500, true)},
+		"forked, lazy on request":    {Lazy, Lazy, of(500, 3500, true)},
+		"forked, no room for images": {"", Lazy, of(2000, 2000, true)},
+		"closed pages":               {"", Straight, of(500, 0, false)},
+		"closed pages, lazy asked":   {Lazy, Straight, of(8, 0, false)},
+	} {
+		if got, why := choose(c.asked, c.memory, 1000*mib, true); got != c.want {
+			t.Errorf("%s: %s, because %s", name, got, why)
+		}
+	}
+}
+
+func TestImagesNeedFreeMemory(t *testing.T) {
+	m := new(Manager)
+	if err := m.roomFor(1<<50, 0, "it"); !errs.Has(err, errs.NoSpace) {
+		t.Error(err)
+	}
+	if err := m.roomFor(2*lazyFrom, 0, "it"); err != nil {
+		t.Error(err)
+	}
+	m.promised.reserve(t.Context(), 1<<50, []string{wholeMachine}, func(map[string]int64) error { return nil })
+	if _, err := m.reserveImages(cancelled(), 2*lazyFrom, nil); !errs.Has(err, errs.NoSpace) {
+		t.Errorf("while another dump has all memory: %v", err)
+	}
+}
+
+func TestImagesNeedRoomInEveryGroupAbove(t *testing.T) {
+	for version, files := range map[string]map[string]string{
+		"1": {"memory.limit_in_bytes": "800000000", "memory.usage_in_bytes": "700000000", "job/memory.limit_in_bytes": "9223372036854771712",
+			"memory.stat": "active_file 600000000\ntotal_active_file 50000000\ntotal_inactive_file 150000000"},
+		"2": {"memory.max": "800000000", "memory.current": "700000000", "job/memory.max": "max",
+			"memory.stat": "shmem 400000000\nactive_file 50000000\ninactive_file 150000000"},
+	} {
+		dir := t.TempDir()
+		g := &cgroup{dirs: []string{filepath.Join(dir, "job")}}
+		if err := os.Mkdir(g.dirs[0], 0o755); err != nil {
+			t.Fatal(err)
+		}
+		files["cgroup.procs"], files["job/cgroup.procs"] = "", ""
+		for name, text := range files {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text+"\n"), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		m := new(Manager)
+		_, exceeds := m.reserveImages(t.Context(), 300e6, g.lineage())
+		_, fits := m.reserveImages(t.Context(), 280e6, g.lineage())
+		_, second := m.reserveImages(cancelled(), 100e6, []string{dir})
+		if fits != nil || !errs.Has(exceeds, errs.NoSpace) || !errs.Has(second, errs.NoSpace) {
+			t.Errorf("version %s: %v; %v; %v", version, fits, exceeds, second)
+		}
+	}
+}
+
+func cancelled() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}
+
+func TestDumpsTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p promises
+		reserve := func() (func(), error) {
+			return p.reserve(t.Context(), 3, []string{wholeMachine}, func(promised map[string]int64) error {
+				if promised[wholeMachine]+3 > 4 {
+					return errs.E(errs.NoSpace, "", "", "no room")
+				}
+				return nil
+			})
+		}
+		release, err := reserve()
+		if err != nil {
+			t.Fatal(err)
+		}
+		began := time.Now()
+		time.AfterFunc(time.Second, release)
+		if _, err := reserve(); err != nil || time.Since(began) != time.Second {
+			t.Errorf("the second dump, after %v: %v", time.Since(began), err)
+		}
+		if _, err := reserve(); !errs.Has(err, errs.NoSpace) || time.Since(began) != time.Second+roomWait {
+			t.Errorf("the third dump, after %v: %v", time.Since(began), err)
+		}
+	})
+}

@@ -1,0 +1,147 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/job/jobapi"
+)
+
+// Wish says what move is wanted.
+type Wish struct {
+	Job     ids.Job
+	To      ids.Node // 0: the cheapest other node that takes it
+	UID     uint32   // who asks
+	Method  Method
+	Reason  string // for unum why: "root asked for it"
+	Receipt []byte // by which To was chosen, if it was
+	// Unasked says that nobody has named this job. Then it stays if anything shows that it may
+	// miss its machine (JobInfo.Tied).
+	Unasked bool
+	// Drains says that it is to need nothing of its node afterwards, not its files either.
+	Drains bool
+}
+
+// migrateLimit bounds the wait for a move, whose steps have bounds of their own: memory of some
+// hundred GB at 1 Gbit/s.
+const migrateLimit = time.Hour
+
+// Migrate moves a job. Unless the error is of class IO or Unavailable, it then runs where it did.
+// Class NotSupported: as the job or that node is, it cannot.
+func (h *Home) Migrate(ctx context.Context, w Wish) (Moved, error) {
+	ctx, cancel := context.WithTimeout(ctx, migrateLimit)
+	defer cancel()
+	var moved Moved
+	err := h.at(ctx, w.Job, func(rec *JobRecord) (err error) {
+		if rec.State != Running {
+			return errs.E(errs.NotFound, "", "", "it is %v", rec.State)
+		}
+		if w.To != 0 {
+			if moved, err = h.migrate(ctx, rec.Node, w); errors.As(err, new(elsewhere)) {
+				return errs.Wrap(err, "", "node "+h.nodeName(w.To))
+			}
+			return err
+		}
+		moved, err = h.cheapest(ctx, w)
+		return err
+	})
+	return moved, errs.Wrap(err, fmt.Sprintf("cannot move %d", w.Job), "")
+}
+
+// cheapest offers a job to one node after the other, as at its start.
+func (h *Home) cheapest(ctx context.Context, w Wish) (Moved, error) {
+	info, err := h.Job(ctx, w.Job)
+	if err != nil {
+		return Moved{}, err
+	}
+	r := &info.Record
+	var d Demand
+	if r.Wants != nil {
+		d = *r.Wants
+	}
+	d.UID, d.Argv, d.Cwd, d.Not, d.Memory = r.UID, r.Argv, r.Cwd, []ids.Node{r.Node}, max(d.Memory, uint64(info.RSS))
+	d.Processor = d.processor()
+	var declined []string
+	for range maxOffers {
+		if w.To, w.Receipt, err = h.cfg.Place(ctx, d); err != nil {
+			break
+		}
+		moved, err := h.migrate(ctx, r.Node, w)
+		if !errors.As(err, new(elsewhere)) {
+			return moved, err
+		}
+		d.Not, declined = append(d.Not, w.To), append(declined, fmt.Sprintf("%s: %s", h.nodeName(w.To), errs.Line(err)))
+	}
+	if len(declined) == 0 {
+		return Moved{}, errs.E(errs.Busy, "", "", "there is no other node that could take it").WithRemedy("unum nodes")
+	}
+	return Moved{}, errs.E(errs.Busy, "", "", "no other node takes it (%s)", strings.Join(declined, "; "))
+}
+
+func (h *Home) migrate(ctx context.Context, from ids.Node, w Wish) (Moved, error) {
+	var resp migrateResp
+	req := migrateReq{Job: w.Job, To: w.To, UID: w.UID, Method: w.Method, Receipt: w.Receipt, Reason: w.Reason, Unasked: w.Unasked, Drains: w.Drains}
+	_, err := h.cfg.RPC.Call(ctx, from, methodMigrate, req, nil, &resp)
+	if errs.Has(err, errs.Unavailable) {
+		return Moved{}, errs.E(errs.Unavailable, "", "", "whether it has left node %s is not known (%s)", h.nodeName(from), errs.Line(err)).WithRemedy("unum ps")
+	}
+	if err != nil {
+		return Moved{}, err
+	}
+	if resp.Refused != nil {
+		return Moved{}, elsewhere{resp.Refused.err()}
+	}
+	return resp.Moved, nil
+}
+
+// at calls f with a job's record, and again while f finds that the job has just moved (class Stale).
+func (h *Home) at(ctx context.Context, id ids.Job, f func(*JobRecord) error) error {
+	for began := clock.Now(); ; {
+		c, cancel := context.WithTimeout(ctx, locateFor+askTimeout)
+		rec, err := h.locate(c, id)
+		cancel()
+		if err == nil {
+			err = f(&rec)
+		}
+		if !errs.Has(err, errs.Stale) || clock.Now().Sub(began) > locateFor {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(waitFirst):
+		}
+	}
+}
+
+// errGone says that an attached job has moved, and run.node is where to.
+var errGone = errors.New("it has moved")
+
+// follows has a command be looked for where it has moved, if that is news.
+func (r *run) follows(to *whereabouts) bool {
+	if to.Incarnation <= r.l.Incarnation {
+		return false
+	}
+	r.node, r.l.Incarnation, r.good = to.Node, to.Incarnation, clock.Awake()
+	if r.begun {
+		r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node)}) // for the next daemon
+	}
+	return true
+}
+
+// recordLook bounds a look into the record for a command whose node does not answer.
+const recordLook = 200 * time.Millisecond
+
+// found asks the record whether a command has moved, whose node may have died before it could say so.
+func (r *run) found(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, recordLook)
+	defer cancel()
+	rec, err := r.h.cfg.Registry.Get(ctx, r.l.Job)
+	return err == nil && rec.Moves > 0 && rec.Node != r.node && r.follows(&whereabouts{rec.Node, rec.Incarnation})
+}

@@ -1,0 +1,215 @@
+package agent
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/handoff"
+	"github.com/unum-os/unum/internal/job/migrate/inspect"
+	"github.com/unum-os/unum/internal/job/shim"
+)
+
+// A job moves by what its old node (depart.go) and its new one (arrive.go) say to each other on
+// one stream, and to the record (internal/cluster/state/move.go). docs/migration.md draws it.
+//
+//	old: Proposal   pieces … [the job stands still] pieces … Packed        Yours
+//	new:         Fits                                            Ready        [record] Runs  Whole
+//
+// Until Yours the old node may have the job go on whenever it likes. After it only the record
+// says whose the job is.
+
+// Streams and methods of the endpoint.
+const (
+	streamMove    = "job.move"  // the old node opens it
+	streamPages   = "job.pages" // the new one does: package postcopy
+	methodMigrate = "job.migrate"
+	methodTell    = "job.tell"
+	methodSave    = "job.checkpoint"
+)
+
+const (
+	// stepLimit bounds a step of a move that has neither a lease nor a size to bound it. That the
+	// other node has died shows long before.
+	stepLimit = 2 * time.Minute
+	// pieceLimit bounds the sending of one piece of a file.
+	pieceLimit = 20 * time.Second
+	// criuLimit bounds a dump or a restore, and criuRate adds to it: memory in bytes a second.
+	criuLimit = 20 * time.Second
+	criuRate  = 20 << 20
+	// lazyFrom is from how much memory on, in bytes, it follows the job. Below, to stand still for
+	// it costs about as much as the rest of a move, and nothing depends on the old node afterwards.
+	lazyFrom = 32 << 20
+)
+
+// Method is how a job's memory moves.
+type Method string
+
+// The methods. The empty one leaves the choice to the old node.
+const (
+	Straight Method = "straight" // while the job stands still
+	Lazy     Method = "lazy"     // after it runs again
+	Unmoved  Method = "none"     // it was there already
+)
+
+// Tree is what a move needs of the file tree; docs/coherence-reference.md says how it is done.
+type Tree interface {
+	// Locks returns those that processes which stand still hold through their descriptors.
+	Locks(ctx context.Context, open []handoff.Descriptor) ([]handoff.Lock, error)
+	// Locked returns a file that running processes may have locked since they opened it; 0: none.
+	Locked(open []handoff.Descriptor) ids.Inode
+	// Pass lets another node open files that have no name.
+	Pass(ctx context.Context, inos []ids.Inode) error
+	// Inherit lets threads take locks beside those of another node, until drop ends those, or forget.
+	Inherit(locks []handoff.Lock, is func(thread uint32) bool) (drop func(context.Context) error, forget func())
+	// Reopen opens a file that was passed.
+	Reopen(ctx context.Context, mount string, ino ids.Inode, write bool) (*os.File, error)
+}
+
+// Offer says to the record which node may take a job; with To 0, that none may any more.
+type Offer struct {
+	To   ids.Node `cbor:"1,keyasint"`
+	Move uint64   `cbor:"2,keyasint"`
+}
+
+// migrateReq asks a job's node to move it.
+type migrateReq struct {
+	Job     ids.Job  `cbor:"1,keyasint"`
+	To      ids.Node `cbor:"2,keyasint"`
+	UID     uint32   `cbor:"3,keyasint"` // who asks
+	Method  Method   `cbor:"4,keyasint,omitempty"`
+	Receipt []byte   `cbor:"5,keyasint,omitempty"` // by which To was chosen
+	Reason  string   `cbor:"6,keyasint"`
+	Unasked bool     `cbor:"7,keyasint,omitempty"`  // nobody has named this job: it stays if it may miss its machine
+	Drains  bool     `cbor:"30,keyasint,omitempty"` // it is to need nothing of this node afterwards
+}
+
+// Moved says how a job has moved.
+type Moved struct {
+	From        ids.Node        `cbor:"1,keyasint"`
+	To          ids.Node        `cbor:"2,keyasint"`
+	Incarnation ids.Incarnation `cbor:"3,keyasint"`
+	Method      Method          `cbor:"4,keyasint"`
+	Why         string          `cbor:"5,keyasint"` // that method
+	Freeze      time.Duration   `cbor:"6,keyasint"` // from before it stood still until after it ran again
+	Total       time.Duration   `cbor:"7,keyasint"` // until nothing of it was on the old node
+	Bytes       int64           `cbor:"8,keyasint"`
+	Needs       ids.Node        `cbor:"9,keyasint,omitempty"`  // another node, whose files it has
+	Warnings    []string        `cbor:"10,keyasint,omitempty"` // how the move may change the job's result
+}
+
+// migrateResp is the answer to a migrateReq.
+type migrateResp struct {
+	Moved   Moved    `cbor:"1,keyasint"`
+	Refused *refusal `cbor:"2,keyasint,omitempty"` // by the new node: another may do better
+}
+
+// tellReq passes on to a job's new node what has come for it at the old one.
+type tellReq struct {
+	Job  ids.Job     `cbor:"1,keyasint"`
+	Tell shim.ToShim `cbor:"2,keyasint"`
+}
+
+// pagesReq is the first message of streamPages.
+type pagesReq struct {
+	Job  ids.Job `cbor:"1,keyasint"`
+	Move uint64  `cbor:"2,keyasint"`
+}
+
+// toNew is a message of the old node. One field is set.
+type toNew struct {
+	Proposal *proposal `cbor:"1,keyasint,omitempty"`
+	Piece    *piece    `cbor:"2,keyasint,omitempty"` // with its bytes as the frame's body
+	Packed   *packed   `cbor:"3,keyasint,omitempty"`
+	Yours    bool      `cbor:"4,keyasint,omitempty"`
+}
+
+// proposal says what is to come, while the job still runs.
+type proposal struct {
+	Record JobRecord      `cbor:"1,keyasint"` // as it is to be at the new node
+	GID    uint32         `cbor:"2,keyasint"`
+	Stdio  [3]uint8       `cbor:"3,keyasint"`
+	Temp   []byte         `cbor:"4,keyasint,omitempty"` // its TMPDIR
+	Limit  int64          `cbor:"5,keyasint,omitempty"` // its --timeout, in nanoseconds
+	CPU    []byte         `cbor:"6,keyasint"`           // criu.Abilities
+	Holds  inspect.Survey `cbor:"7,keyasint"`
+	Mount  string         `cbor:"8,keyasint"`            // of the tree
+	Lends  *Root          `cbor:"30,keyasint,omitempty"` // the old node's files, for a new one whose own do not do
+	Wears  []worn         `cbor:"20,keyasint,omitempty"`
+}
+
+// packed says that all pieces were sent, and what they do not.
+type packed struct {
+	Holds   inspect.Survey `cbor:"1,keyasint"`
+	Lazy    bool           `cbor:"2,keyasint,omitempty"`
+	Locks   []handoff.Lock `cbor:"3,keyasint,omitempty"` // with the processes' numbers in the job
+	Pipes   [3]uint64      `cbor:"4,keyasint"`           // the inodes of its streams
+	Streams shim.Streams   `cbor:"5,keyasint"`
+	Output  []string       `cbor:"6,keyasint,omitempty"` // the pieces of it that are still kept
+	Left    int64          `cbor:"7,keyasint,omitempty"` // of its time, in nanoseconds; 0: it has no limit
+	CPU     int64          `cbor:"8,keyasint,omitempty"` // that it has used, in nanoseconds
+	Logs    []ids.Inode    `cbor:"9,keyasint,omitempty"` // of its checkpoints
+}
+
+// toOld is a message of the new node. One field is set, but for Lazy and Spent.
+type toOld struct {
+	Fits    bool     `cbor:"1,keyasint,omitempty"`
+	Lazy    bool     `cbor:"2,keyasint,omitempty"` // with Fits: memory can follow
+	Ready   bool     `cbor:"3,keyasint,omitempty"` // it is restored, and does not run
+	Runs    bool     `cbor:"4,keyasint,omitempty"`
+	Whole   bool     `cbor:"5,keyasint,omitempty"` // it has all its memory
+	Refused *refusal `cbor:"6,keyasint,omitempty"` // nothing is left of it here
+	Spent   bool     `cbor:"7,keyasint,omitempty"` // with Refused: it may have run here, or its locks are gone
+	Needs   ids.Node `cbor:"8,keyasint,omitempty"` // with Fits: see Moved
+}
+
+func (r *refusal) err() error { return errs.E(errs.Class(r.Class), "", "", "%s", r.Text) }
+
+// sendWith sends a message with bytes behind it.
+func (t *talk) sendWith(m any, body []byte) error {
+	b, err := wire.Marshal(m)
+	if err != nil {
+		return err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.SetWriteDeadline(time.Now().Add(pieceLimit))
+	return wire.WriteFrame(t.Conn, 0, b, body)
+}
+
+// criuTime bounds CRIU's work on a job with so much memory.
+func criuTime(ctx context.Context, memory int64) (context.Context, context.CancelFunc) {
+	limit := criuLimit + time.Duration(memory/criuRate)*time.Second
+	return context.WithTimeoutCause(ctx, limit, errs.E(errs.Timeout, "", "", "CRIU has not done it in %v", limit))
+}
+
+// Step is a point of a move, at the old node or the new, at which a test can have something happen.
+type Step string
+
+// The steps, in their order.
+const (
+	StepFits     Step = "fits"     // new: it has a shim for the job, and has not said so
+	StepOffered  Step = "offered"  // old: the record has the offer; the job still runs
+	StepFrozen   Step = "frozen"   // old: it stands still
+	StepDumped   Step = "dumped"   // old: the images are complete
+	StepReceived Step = "received" // new: it has them
+	StepRestored Step = "restored" // new: the processes are there
+	StepYielded  Step = "yielded"  // old: it is about to say Yours
+	StepYours    Step = "yours"    // new: it has heard that
+	StepTaken    Step = "taken"    // new: the record says so
+	StepComplete Step = "complete" // new: the processes are about to run
+	StepRuns     Step = "runs"     // new: they do, and their memory may be still to come
+
+	// Of a checkpoint, beside frozen and dumped; and of its restore, beside restored and complete.
+	StepWritten Step = "written"  // its pages are in the tree, its manifest is not
+	StepPutBack Step = "put-back" // the job's files are, and the old log is still there
+)
+
+func (m *Manager) reach(s Step) {
+	if m.cfg.Reach != nil {
+		m.cfg.Reach(s)
+	}
+}

@@ -1,0 +1,116 @@
+package agent
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// tenantEnv makes the test program a command that looks for what others have left in its
+// shim, and then leaves all that it can.
+const tenantEnv = "UNUM_TEST_TENANT"
+
+// tenant prints which shim it has, and what it finds there; 0 if all went well.
+func tenant() int {
+	const name, id = "unum-test-tenant", 0x756e756d
+	ns, err := os.Readlink("/proc/self/ns/pid")
+	if err != nil {
+		fmt.Println(err)
+		return 1
+	}
+	fmt.Println(ns, born(1))
+
+	if in, err := os.Readlink("/proc/self/fd/0"); in != "/dev/null" {
+		fmt.Println("its input is", in, err)
+	}
+	ps, err := filepath.Glob("/proc/[0-9]*")
+	if err != nil || len(ps) != 2 { // the shim and itself
+		fmt.Println("processes:", ps, err)
+	}
+	if _, err := unix.SysvShmGet(id, 4096, 0); err != unix.ENOENT {
+		fmt.Println("shared memory:", err)
+	}
+	if _, err := unix.KeyctlSearch(unix.KEY_SPEC_SESSION_KEYRING, "user", name, 0); err != unix.ENOKEY {
+		fmt.Println("a key:", err)
+	}
+	// A user who has no session shares one with all his others.
+	if s, err := unix.KeyctlString(unix.KEYCTL_DESCRIBE, unix.KEY_SPEC_SESSION_KEYRING); !strings.HasSuffix(s, ";_ses") {
+		fmt.Println("the session's keys:", s, err)
+	}
+
+	c := exec.Command("sleep", "1000")
+	c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if err := c.Start(); err != nil {
+		fmt.Println(err)
+		return 1
+	}
+	if _, err := unix.SysvShmGet(id, 4096, unix.IPC_CREAT|0o666); err != nil {
+		fmt.Println(err)
+		return 1
+	}
+	if _, err := unix.AddKey("user", name, []byte("secret"), unix.KEY_SPEC_SESSION_KEYRING); err != nil {
+		fmt.Println(err)
+		return 1
+	}
+	return 0
+}
+
+// TestNextTenant: what a command of one user leaves is not there for the next one, of
+// another, in the same shim.
+func TestNextTenant(t *testing.T) {
+	r := newRig(t)
+	path := filepath.Join(filepath.Dir(r.sock), "tenant") // where any user may execute it
+	testenv.Self(t, path)
+	shims := map[string]int{}
+	for uid := 1000; uid < 1000+4*maxReady; uid++ {
+		c := exec.Command("setpriv", "--reuid", strconv.Itoa(uid), "--regid", strconv.Itoa(uid), "--clear-groups", unumBin, "run", path)
+		c.Env, c.Dir = append(os.Environ(), "UNUM_SOCKET="+r.sock, tenantEnv+"=1"), "/"
+		got := r.finish(c, nil)
+		shim, found, _ := strings.Cut(got.out, "\n")
+		if got.code != 0 || found != "" || got.err != "" {
+			t.Errorf("user %d, after %v: %+v", uid, shims, got)
+		}
+		if shims[shim]++; shims[shim] == 3 {
+			return
+		}
+	}
+	t.Errorf("no shim was used again: %v", shims)
+}
+
+// TestTimeOfTheNext: the time that jobs before have used in the same shim is not a job's
+// own, after a restart of the daemon either.
+func TestTimeOfTheNext(t *testing.T) {
+	r := newRig(t)
+	if got := r.run(nil, "run", "sh", "-c", "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"); got.code != 0 {
+		t.Fatalf("%+v", got)
+	}
+	var id ids.Job
+	var past time.Duration
+	for range 4 * maxReady {
+		id = r.detach("sleep", "1000")
+		j, _, _ := r.mgrs[2].find(id)
+		if past = j.cg.past; past != 0 {
+			break
+		}
+	}
+	if past < 50*time.Millisecond {
+		t.Fatalf("the job's shim has used %v before", past)
+	}
+	r.stop()
+	r.up()
+	j, _, _ := r.mgrs[2].find(id)
+	if cpu := time.Duration(j.info().CPU); cpu >= past {
+		t.Errorf("the job has used %v, those before %v", cpu, past)
+	}
+}

@@ -1,0 +1,230 @@
+package agent
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/job/shim"
+)
+
+// numbers are the process numbers of this node's jobs (shim.Numbers says how they are shared
+// out). That a daemon knows nothing of what its predecessor gave away does no harm: it is
+// locked.
+type numbers struct {
+	grant func(ctx context.Context, pages, below uint32) ([]uint32, error) // ManagerConfig.Numbers
+	log   *slog.Logger
+	wg    *sync.WaitGroup // the manager's
+	file  *os.File        // in which they are locked
+	below uint32          // the end of the pages that the kernel here can use
+
+	mu     sync.Mutex // guards what follows
+	pages  []uint32
+	turn   uint32
+	asked  time.Time     // when the record was asked for more last
+	heard  chan struct{} // closed when it has answered; nil: it was not asked, or has
+	scarce time.Time     // when it had fewer than wanted
+
+	lent map[ids.Job]*os.File // what keeps the numbers of jobs that have moved away
+}
+
+// numbersFile is its name in the data directory.
+const numbersFile = "numbers"
+
+const (
+	// numbersWait is how long a job waits for the record to grant process numbers, when its
+	// node has none left. Then it runs with some that others may have.
+	numbersWait = time.Second
+	// numbersAgain is how soon a record that had no more is asked again.
+	numbersAgain = time.Minute
+	// pageJobs is for how many jobs a page of process numbers is: half of its ranges are for
+	// those that need many.
+	pageJobs = shim.PageSize / shim.RangeSize / 2
+)
+
+// open opens the file in the node's data directory, and finds out whether the kernel lets
+// processes have the numbers that the record would grant.
+func (n *numbers) open(path string) (err error) {
+	if n.file, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
+		return errs.Wrap(err, "open the file of process numbers", path)
+	}
+	why := ""
+	if n.below = highestPage(); n.below < 2 {
+		why = "kernel.pid_max is too low; sysctl kernel.pid_max=4194304 and a restart of the node mend it"
+	} else if _, err := os.Stat("/proc/sys/kernel/ns_last_pid"); err != nil {
+		why = "the kernel was built without CONFIG_CHECKPOINT_RESTORE"
+	}
+	if why != "" {
+		n.grant = nil
+		n.log.Warn("processes of different jobs here may have the same number", "why", why)
+	}
+	return nil
+}
+
+// holder returns the file opened anew: what is locked through that is one shim's, as long as
+// it or this process has it.
+func (n *numbers) holder() (*os.File, error) {
+	return os.OpenFile("/proc/self/fd/"+strconv.Itoa(int(n.file.Fd())), os.O_RDWR, 0)
+}
+
+// holderOf returns that of a shim which an earlier daemon has started; nil if it has none.
+func (n *numbers) holderOf(pid int) *os.File {
+	p, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return nil
+	}
+	defer unix.Close(p)
+	fd, err := unix.PidfdGetfd(p, shim.NumbersFD, 0)
+	if err != nil {
+		return nil
+	}
+	f := os.NewFile(uintptr(fd), "numbers")
+	if mine, err := n.file.Stat(); err == nil {
+		if its, err := f.Stat(); err == nil && os.SameFile(mine, its) {
+			return f
+		}
+	}
+	f.Close() // one of before there were any
+	return nil
+}
+
+// lend keeps the ranges taken in which a job that has left has processes: they have their numbers still.
+func (n *numbers) lend(job ids.Job, pids []int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.lent[job].Close()
+	delete(n.lent, job)
+	for _, pid := range pids {
+		if !slices.Contains(n.pages, uint32(pid/shim.PageSize)) {
+			continue
+		}
+		if n.lent[job] == nil {
+			f, err := n.holder()
+			if err != nil {
+				return
+			}
+			n.lent[job] = f
+		}
+		unix.FcntlFlock(n.lent[job].Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Start: int64(pid - pid%shim.RangeSize), Len: shim.RangeSize})
+	}
+}
+
+// reclaim takes back those of the jobs that have ended.
+func (n *numbers) reclaim(ctx context.Context, record Registry) {
+	n.mu.Lock()
+	jobs := slices.Collect(maps.Keys(n.lent))
+	n.mu.Unlock()
+	for _, job := range jobs {
+		if r, err := record.Get(ctx, job); errs.Has(err, errs.NotFound) || err == nil && r.State != Running {
+			n.lend(job, nil)
+		}
+	}
+}
+
+func (n *numbers) close() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, f := range n.lent {
+		f.Close()
+	}
+	n.file.Close()
+}
+
+// next returns where a job finds its numbers. So many run here, with it.
+func (n *numbers) next(ctx context.Context, jobs int) shim.Numbers {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.turn++
+	if jobs > len(n.pages)*pageJobs {
+		n.moreLocked(ctx, (jobs+pageJobs-1)/pageJobs)
+	}
+	if heard := n.heard; heard != nil && jobs > 2*len(n.pages)*pageJobs {
+		t := time.NewTimer(time.Until(n.asked.Add(numbersWait)))
+		defer t.Stop()
+		n.mu.Unlock()
+		select {
+		case <-heard:
+		case <-t.C:
+		}
+		n.mu.Lock()
+	}
+	return shim.Numbers{Pages: n.pages, Turn: n.turn}
+}
+
+// more asks for another page.
+func (n *numbers) more(ctx context.Context) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.moreLocked(ctx, len(n.pages)+1)
+}
+
+// moreLocked asks the record to see to it that the node has so many pages, and does not
+// wait for the answer. n.wg is not at zero.
+func (n *numbers) moreLocked(ctx context.Context, pages int) {
+	if n.grant == nil || n.heard != nil || time.Since(n.scarce) < numbersAgain {
+		return
+	}
+	heard := make(chan struct{})
+	n.heard, n.asked = heard, time.Now()
+	n.wg.Go(func() {
+		own, err := n.grant(ctx, uint32(pages), n.below)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if err == nil {
+			n.pages = own
+		} else if ctx.Err() == nil {
+			n.log.Warn("the record grants no process numbers: jobs here may have those of others", "err", err)
+		}
+		if err == nil && len(own) < pages {
+			n.scarce = time.Now()
+			n.log.Warn("the cluster has no process numbers left: jobs here may have those of others", "pages", len(own), "wanted", pages)
+		}
+		n.heard = nil
+		close(heard)
+	})
+}
+
+// number returns where the next job finds its process numbers.
+func (m *Manager) number() shim.Numbers {
+	m.mu.Lock()
+	ctx, jobs := m.base, len(m.jobs)
+	m.mu.Unlock()
+	if ctx == nil { // the job ends with the manager
+		return shim.Numbers{}
+	}
+	return m.nums.next(ctx, jobs)
+}
+
+// crowded is called when a job found most numbers of this node taken.
+func (m *Manager) crowded() {
+	m.mu.Lock()
+	ctx := m.base
+	m.mu.Unlock()
+	if ctx != nil {
+		m.nums.more(ctx)
+	}
+}
+
+// highestPage returns the end of the pages whose numbers this kernel gives.
+func highestPage() uint32 {
+	const all = 1 << 22 / shim.PageSize
+	if shim.Limited() {
+		return all
+	}
+	b, err := os.ReadFile("/proc/sys/kernel/pid_max")
+	if err != nil {
+		return all
+	}
+	most, _ := strconv.Atoi(strings.TrimSpace(string(b)))
+	return uint32(min(most/shim.PageSize, all))
+}

@@ -1,0 +1,302 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/sys/procinfo"
+)
+
+// Between nodes, in the record and in checkpoints users and groups have their tree numbers (package
+// people). Local ones are those of a caller until Home.Run, and those of a job's processes.
+
+// sureLimit is how long a node that is offered a job waits for a new account of its own to be in the
+// table. The home, which hears nothing meanwhile, asks again or elsewhere.
+const sureLimit = time.Second
+
+// People translates the numbers of users and groups (idmapfs.Ledger).
+type People interface {
+	// Map returns this node's translation, Of another's. Neither waits.
+	Map() idmap.Map
+	Of(ids.Node) idmap.Map
+	// Sure is Map, once it is certain who is meant by the local numbers that local gives. Class
+	// Unavailable: it has not become so.
+	Sure(ctx context.Context, local func(idmap.Map) idmap.IDs) (idmap.Map, error)
+}
+
+// alike is People where all numbers mean the same everywhere.
+type alike struct{}
+
+func (alike) Map() idmap.Map        { return idmap.Map{} }
+func (alike) Of(ids.Node) idmap.Map { return idmap.Map{} }
+func (alike) Sure(context.Context, func(idmap.Map) idmap.IDs) (idmap.Map, error) {
+	return idmap.Map{}, nil
+}
+
+func orAlike(p People) People {
+	if p == nil {
+		return alike{}
+	}
+	return p
+}
+
+// Person is as whom a job runs.
+type Person struct {
+	Name string    `cbor:"1,keyasint,omitempty"` // "": the number had none
+	Tree idmap.IDs `cbor:"2,keyasint"`
+	Home idmap.IDs `cbor:"3,keyasint"`           // the caller's numbers on the node where it was typed
+	Here idmap.IDs `cbor:"4,keyasint"`           // those of its processes; set by the node that runs it
+	Seen uint64    `cbor:"5,keyasint,omitempty"` // the version of the table by which its home went; 0: that had not told its accounts
+
+	Groups []string `cbor:"6,keyasint,omitempty"` // as Name, of its group and then the further ones
+}
+
+// person returns as whom the job runs. Of one that release 091ccdd began only the user's number is known.
+func (r *JobRecord) person() Person {
+	if r.As != nil {
+		return *r.As
+	}
+	x := idmap.IDs{UID: r.UID}
+	return Person{Tree: x, Home: x, Here: x}
+}
+
+// typedBy makes the job that of a caller with those numbers on a node that has that translation.
+func (l *launch) typedBy(caller idmap.IDs, m idmap.Map) {
+	t := m.ToTree.IDs(caller)
+	l.UID, l.GID, l.Groups = t.UID, t.GID, t.Groups
+	l.As = &Person{Name: m.Name(idmap.User, t.UID), Tree: t, Home: caller, Seen: m.Version}
+	for _, g := range numbersOf(t)[1:] {
+		l.As.Groups = append(l.As.Groups, m.Name(g.Kind, g.Number))
+	}
+}
+
+// taken says which of the job's tree numbers is somebody else's by now; "" if none is.
+func (p *Person) taken(m idmap.Map) string {
+	names := append([]string{p.Name}, p.Groups...)
+	for i, tree := range numbersOf(p.Tree) {
+		if now := m.Name(tree.Kind, tree.Number); i < len(names) && now != names[i] && now != "" && names[i] != "" {
+			return fmt.Sprintf("the number %d, which was %s's in the tree, is %s's now", tree.Number, names[i], now)
+		}
+	}
+	return ""
+}
+
+// Has reports whether the job runs with a tree number.
+func (r *JobRecord) Has(k idmap.Kind, tree uint32) bool {
+	return slices.Contains(numbersOf(r.person().Tree), number{k, tree})
+}
+
+// vouch says whose command it is: l has the caller's local numbers until then.
+func (h *Home) vouch(ctx context.Context, l *launch) error {
+	caller := idmap.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}
+	m, err := orAlike(h.cfg.People).Sure(ctx, func(idmap.Map) idmap.IDs { return caller })
+	if err == nil {
+		l.typedBy(caller, m)
+	}
+	return err
+}
+
+// restoredAt says whose job it is that goes on from a checkpoint, with this node as its home.
+func (h *Home) restoredAt(l *launch) {
+	m, tree := orAlike(h.cfg.People).Map(), idmap.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}
+	l.As = &Person{Name: m.Name(idmap.User, l.UID), Tree: tree, Home: m.ToLocal.IDs(tree), Seen: m.Version} // the checkpoint is whose its number is
+}
+
+// become finds the numbers under which a job is to run here, or says why it cannot.
+func (m *Manager) become(l *launch, home ids.Node) error {
+	ps := orAlike(m.cfg.People)
+	if l.As == nil { // release 091ccdd has left it in the record, with the numbers of its home
+		l.typedBy(idmap.IDs{UID: l.UID, GID: l.GID, Groups: l.Groups}, ps.Of(home))
+	}
+	if was := *l.As; was.taken(ps.Map()) != "" { // by an older member, perhaps
+		again := *l
+		if again.typedBy(was.Home, ps.Of(home)); again.As.Name == was.Name && slices.Equal(again.As.Groups, was.Groups) {
+			*l = again
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), sureLimit)
+	defer cancel()
+	p := *l.As
+	own, err := ps.Sure(ctx, func(own idmap.Map) idmap.IDs { return own.ToLocal.IDs(p.Tree) })
+	if err != nil {
+		return err
+	}
+	p.Here = own.ToLocal.IDs(p.Tree)
+	if why := p.changed(own); why != "" {
+		return errs.E(errs.Permission, "", "", "on node %v %s", m.cfg.Self, why)
+	}
+	l.As = &p
+	return nil
+}
+
+// changed says how the job's numbers have come to mean somebody else; "" if they have not.
+func (p *Person) changed(m idmap.Map) string {
+	if why := p.taken(m); why != "" {
+		return why
+	}
+	for i, tree := range numbersOf(p.Tree) {
+		k, here := tree.Kind, numbersOf(p.Here)[i].Number
+		if m.Is(k, here, tree.Number) {
+			continue
+		}
+		if now := m.Name(k, m.ToTree.Of(k, here)); now != "" {
+			return fmt.Sprintf("the number %d, which it had as %s, is %s's now", here, called(m, tree), now)
+		}
+		if k == idmap.User { // a group that has become nobody's gives no rights
+			return fmt.Sprintf("%s has another number than %d now", called(m, tree), here)
+		}
+	}
+	return ""
+}
+
+// number is a user's or a group's.
+type number struct {
+	Kind   idmap.Kind `cbor:"1,keyasint,omitempty"`
+	Number uint32     `cbor:"2,keyasint"`
+}
+
+func numbersOf(x idmap.IDs) []number {
+	out := []number{{idmap.User, x.UID}, {idmap.Group, x.GID}}
+	for _, g := range x.Groups {
+		out = append(out, number{idmap.Group, g})
+	}
+	return out
+}
+
+// called returns the words for whom a tree number stands.
+func called(m idmap.Map, tree number) string {
+	if name := m.Name(tree.Kind, tree.Number); name != "" {
+		return fmt.Sprintf("%v %s", tree.Kind, name)
+	}
+	return fmt.Sprintf("%v %d", tree.Kind, tree.Number)
+}
+
+// Disown kills the jobs whose numbers have come to mean somebody else: on this node, or on that whose files they have.
+func (m *Manager) Disown(own idmap.Map) {
+	m.mu.Lock()
+	js := slices.Collect(maps.Values(m.jobs))
+	m.mu.Unlock()
+	for _, j := range js {
+		r := j.record()
+		p := r.person()
+		on, why := m.cfg.Self, p.changed(own)
+		if p.Seen == 0 && why == "" { // nobody knew then whose number that was at its home
+			here, began := p.Here.UID, orAlike(m.cfg.People).Of(r.Home).ToTree.Of(idmap.User, p.Home.UID)
+			if !own.Is(idmap.User, here, began) && own.Name(idmap.User, own.ToTree.Of(idmap.User, here)) != own.Name(idmap.User, began) {
+				why = fmt.Sprintf("its number %d is not that of %s, who began it", here, called(own, number{idmap.User, began}))
+			}
+		}
+		if root := r.Root; why == "" && root != nil && root.Node != 0 && root.Tree.UID != 0 {
+			if its := orAlike(m.cfg.People).Of(root.Node); its.Version >= p.Seen { // else this node is behind
+				there := Person{Tree: root.Tree, Here: root.As}
+				on, why = root.Node, there.changed(its)
+			}
+		}
+		if why != "" && !r.State.Finished() {
+			j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("on node %v %s", on, why)})
+		}
+	}
+}
+
+// worn is a number that a process of a job has, with the tree number that it stands for.
+type worn struct {
+	Local number `cbor:"1,keyasint"`
+	Tree  uint32 `cbor:"2,keyasint"`
+	// Further says that they have it only as a further group. That can be changed: programs hardly keep it in mind.
+	Further bool   `cbor:"3,keyasint,omitempty"`
+	Name    string `cbor:"4,keyasint,omitempty"` // whose Tree was
+}
+
+// wears notes in a proposal the numbers of the processes below a shim, which their images keep.
+func (m *Manager) wears(p *proposal, shim int) *proposal {
+	as := p.Record.person()
+	own, all := orAlike(m.cfg.People).Map(), numbersOf(as.Here)
+	first := map[number]bool{all[0]: true, all[1]: true}
+	for pids := procinfo.Children(shim); len(pids) > 0; pids = append(pids[1:], procinfo.Children(pids[0])...) {
+		status := procinfo.StatusOf(pids[0])
+		for field, k := range map[string]idmap.Kind{"Uid": idmap.User, "Gid": idmap.Group, "Groups": idmap.Group} {
+			for _, word := range status.Words(field) {
+				v, _ := strconv.ParseUint(word, 10, 32)
+				n := number{k, uint32(v)}
+				all, first[n] = append(all, n), first[n] || field != "Groups"
+			}
+		}
+	}
+	seen := map[number]bool{}
+	for _, n := range all {
+		if n.Number != 0 && !seen[n] {
+			tree := own.ToTree.Of(n.Kind, n.Number)
+			seen[n], p.Wears = true, append(p.Wears, worn{n, tree, !first[n], own.Name(n.Kind, tree)})
+		}
+	}
+	p.GID = own.ToTree.Of(idmap.Group, p.GID)
+	return p
+}
+
+// samePeople refuses the images of processes whose user or group has another number here, and returns
+// the numbers here of their further groups, where they are others.
+func (m *Manager) samePeople(ctx context.Context, p *proposal) (map[uint32]uint32, error) {
+	ctx, cancel := context.WithTimeout(ctx, sureLimit)
+	defer cancel()
+	groups := map[uint32]uint32{}
+	for _, w := range p.Wears {
+		k := w.Local.Kind
+		own, err := orAlike(m.cfg.People).Sure(ctx, func(own idmap.Map) idmap.IDs {
+			if k == idmap.Group {
+				return idmap.IDs{GID: own.ToLocal.Of(k, w.Tree)}
+			}
+			return idmap.IDs{UID: own.ToLocal.Of(k, w.Tree)}
+		})
+		if err != nil {
+			return nil, err
+		}
+		switch here, now := own.ToLocal.Of(k, w.Tree), own.Name(k, w.Tree); {
+		case k == idmap.Group && w.Name != "" && now != w.Name: // a checkpoint may be older than the table; it goes with its user's number
+			return nil, errs.E(errs.NotSupported, "", "", "its processes are in the group %s, whose number %d in the tree is %s's now", w.Name, w.Tree, now)
+		case here == w.Local.Number:
+		case w.Further && now == w.Name:
+			groups[w.Local.Number] = here
+		default:
+			return nil, errs.E(errs.NotSupported, "", "", "its processes have the number %d for %s, which has %d there", w.Local.Number, called(own, number{k, w.Tree}), here)
+		}
+	}
+	return groups, nil
+}
+
+// actingOn returns as which of her tree numbers a user asks about a job: the job's, if that is one of them.
+func (h *Home) actingOn(ctx context.Context, id ids.Job, uid uint32, also []uint32) uint32 {
+	if len(also) > 0 {
+		if r, err := h.locateOutput(ctx, id); err == nil && slices.Contains(also, r.UID) {
+			return r.UID
+		}
+	}
+	return uid
+}
+
+// Shown is ToAPI for the users of this node.
+func (h *Home) Shown(j *JobInfo) *api.Job {
+	p, m := ToAPI(j), orAlike(h.cfg.People).Map()
+	p.Uid, p.User = h.localUID(p.Uid), api.Text(m.Name(idmap.User, p.Uid))
+	return p
+}
+
+func (h *Home) localUID(tree uint32) uint32 {
+	return orAlike(h.cfg.People).Map().ToLocal.Of(idmap.User, tree)
+}
+
+// checkpointShown is Checkpoint.toAPI for the users of this node.
+func (h *Home) checkpointShown(c *Checkpoint) *api.CheckpointResponse {
+	p := c.toAPI()
+	p.Uid = h.localUID(p.Uid)
+	return p
+}

@@ -1,0 +1,110 @@
+package agent
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// upgrading is a cluster whose members tell their accounts one after the other, as one of them sees it.
+type upgrading struct {
+	self  ids.Node
+	table idmap.Table
+	told  map[ids.Node]idmap.Accounts
+}
+
+func (u *upgrading) tell(t *testing.T, n ids.Node, passwd string) {
+	as := idmap.Accounts{idmap.Parse(passwd), idmap.Parse(passwd)} // each has a group of her own
+	table, err := u.table.Enter(n, as, true, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	u.table, u.told[n] = table, as
+}
+
+func (u *upgrading) Map() idmap.Map          { return u.Of(u.self) }
+func (u *upgrading) Of(n ids.Node) idmap.Map { return u.table.Map(u.told[n]) }
+func (u *upgrading) Sure(context.Context, func(idmap.Map) idmap.IDs) (idmap.Map, error) {
+	return u.Map(), nil
+}
+
+// A job that bob has begun at n2 as 1001 never goes on at n3 as ana, who has that number on the oldest member.
+func TestJobsKeepTheirPersonInAnUpgrade(t *testing.T) {
+	const ana, bob, both = "ana:x:1001:1::", "bob:x:1001:1::", "ana:x:1001:1::\nbob:x:1002:1::"
+	begin := func() (*upgrading, *Manager) {
+		u := &upgrading{self: 3, told: map[ids.Node]idmap.Accounts{}}
+		return u, &Manager{cfg: ManagerConfig{Self: 3, People: u, Clock: clock.Real}, jobs: map[ids.Job]*job{}}
+	}
+	runsAs := func(m *Manager, l launch) uint32 {
+		t.Helper()
+		if err := m.become(&l, 2); err != nil {
+			t.Fatal(err)
+		}
+		return l.As.Here.UID
+	}
+
+	t.Run("an older member takes the number", func(t *testing.T) {
+		u, m := begin()
+		u.tell(t, 2, bob)
+		var l launch
+		l.typedBy(idmap.IDs{UID: 1001}, u.Of(2))
+		u.tell(t, 3, both)
+		u.tell(t, 1, ana)
+		if uid := runsAs(m, l); uid != 1002 {
+			t.Errorf("it begins again as %d", uid)
+		}
+	})
+
+	t.Run("or that of a group", func(t *testing.T) {
+		u, m := begin()
+		u.tell(t, 2, bob)
+		var l launch
+		l.typedBy(idmap.IDs{UID: 4711, Groups: []uint32{1001}}, u.Of(2))
+		u.tell(t, 3, both)
+		u.tell(t, 1, ana)
+		if err := m.become(&l, 2); err != nil || l.As.Here.Groups[0] != 1002 {
+			t.Errorf("it begins again as %v: %v", l.As.Here, err)
+		}
+	})
+
+	t.Run("a checkpoint has the group's old number", func(t *testing.T) {
+		u, m := begin()
+		u.tell(t, 2, bob)
+		u.tell(t, 3, both)
+		p := &proposal{Wears: []worn{{number{idmap.Group, 1001}, 1001, true, "bob"}}}
+		if groups, err := m.samePeople(t.Context(), p); err != nil || groups[1001] != 1002 {
+			t.Errorf("%v, %v", groups, err)
+		}
+		u.tell(t, 1, ana)
+		if groups, err := m.samePeople(t.Context(), p); err == nil {
+			t.Errorf("it goes on in ana's group: %v", groups)
+		}
+	})
+
+	t.Run("its home tells late", func(t *testing.T) {
+		u, m := begin()
+		u.tell(t, 1, ana)
+		u.tell(t, 3, both)
+		left := launch{Job: 1, UID: 1001} // by the release before
+		l := left
+		if err := m.become(&l, 2); err != nil {
+			t.Fatal(err)
+		}
+		j := m.newJob(l, 2)
+		m.jobs[1], j.rec.State = j, Running
+		if m.Disown(u.Map()); j.why != nil {
+			t.Fatalf("it is killed too soon: %s", j.why.Text)
+		}
+		u.tell(t, 2, bob)
+		if m.Disown(u.Map()); j.why == nil || !strings.Contains(j.why.Text, "not that of user bob") {
+			t.Errorf("it goes on as ana: %+v", j.why)
+		}
+		if uid := runsAs(m, left); uid != 1002 {
+			t.Errorf("it begins again as %d", uid)
+		}
+	})
+}

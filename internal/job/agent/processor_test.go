@@ -1,0 +1,50 @@
+package agent
+
+import (
+	"context"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+// TestJobKeepsItsProcessor: who looks for a job's next node asks for the job's processor, not for its own.
+func TestJobKeepsItsProcessor(t *testing.T) {
+	r := newRig(t)
+	id := r.detach("--restart", "sleep", "600")
+	until(t, "it runs", r.runs(id, 1, 2))
+	var asked string
+	h := &Home{cfg: r.home.cfg}
+	h.cfg.Place = func(_ context.Context, d Demand) (ids.Node, []byte, error) {
+		asked = d.Processor
+		return 0, nil, errs.Busy.Err()
+	}
+	if h.cheapest(t.Context(), Wish{Job: id}); asked != runtime.GOARCH {
+		t.Errorf("for a move: %q", asked)
+	}
+
+	rec, _ := r.reg.Get(t.Context(), id)
+	l, err := rec.launch()
+	if err != nil || l.Restart.Processor != runtime.GOARCH || rec.Wants.Processor != runtime.GOARCH {
+		t.Fatalf("its node has noted %+v and %+v: %v", l.Restart, rec.Wants, err)
+	}
+	for noted, want := range map[string]string{"riscv64": "riscv64", "": "amd64"} {
+		l.Restart.Processor = noted
+		rec.Again, rec.Start = wire.MustMarshal(l), 0
+		if h.Give(t.Context(), rec); asked != want {
+			t.Errorf("to begin again: %q, want %q", asked, want)
+		}
+	}
+
+	// As for a move or a checkpoint whose user has named the node.
+	_, err = r.mgrs[1].suits(t.Context(), &proposal{Record: JobRecord{Wants: &Demand{Processor: "riscv64"}}}, false)
+	if !errs.Has(err, errs.NotSupported) || !strings.Contains(err.Error(), "the job is for riscv64") {
+		t.Errorf("a job of another processor: %v", err)
+	}
+	if err := (&job{m: r.mgrs[1]}).giveRoot(nil, &Root{Node: 1, Processor: "riscv64"}, ""); !errs.Has(err, errs.NotSupported) {
+		t.Errorf("the files of another processor: %v", err)
+	}
+}

@@ -1,0 +1,342 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/hostfs"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/migrate/inspect"
+	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/sched/policy"
+	"github.com/unum-os/unum/internal/sys/procinfo"
+)
+
+// Root says whose files a job sees, wherever it runs: one node's, or a directory of the tree. docs/roots.md has the rules.
+type Root struct {
+	Node ids.Node  `cbor:"1,keyasint,omitempty"`
+	As   idmap.IDs `cbor:"2,keyasint,omitzero"` // its user there
+	Tree idmap.IDs `cbor:"5,keyasint,omitzero"` // for whom those numbers have stood
+
+	Dir   string `cbor:"3,keyasint,omitempty"`
+	Fixed bool   `cbor:"4,keyasint,omitempty"` // it is an image's
+
+	Processor string `cbor:"6,keyasint,omitempty"` // that its programs are for; "": not known
+}
+
+// inTree returns the shim's word for a root in the tree, else nil.
+func (r *Root) inTree() *shim.Root {
+	if r == nil || r.Dir == "" {
+		return nil
+	}
+	return &shim.Root{Dir: r.Dir, Named: true, Fixed: r.Fixed}
+}
+
+// chooseRoot says in the launch whose files the command is to see.
+func (r *run) chooseRoot() error {
+	a, l, h := r.ask, &r.l, r.h
+	home := &Root{Node: h.cfg.Self, As: l.As.Home, Tree: l.As.Tree, Processor: runtime.GOARCH}
+	within := h.cfg.Here.rootOf(l.Parent, l.UID) // those are the files that its caller sees
+	switch {
+	case a.Like != nil && len(a.Like.Files) > jobapi.MaxStamps:
+		return errs.E(errs.TooLarge, "", "", "the command names %d files that it needs, limit %d", len(a.Like.Files), jobapi.MaxStamps)
+	case a.Root == jobapi.RootHere, a.Root == "" && a.Like == nil && (within == nil || a.On != "" || a.Restart && within.Dir == ""):
+	case within != nil && (a.Root == "" || a.Root == jobapi.RootHome):
+		l.Root = within
+	case a.Root == "":
+		l.Root, l.Like = home, a.Like
+	case a.Root == jobapi.RootHome:
+		l.Root = home
+	case a.Root != filepath.Clean(a.Root) || !strings.HasPrefix(a.Root+"/", jobapi.Tree):
+		return errs.E(errs.Invalid, "", "", "a root is here, home, or a directory in /unum")
+	default:
+		l.Root = &Root{Dir: a.Root, Fixed: a.Fixed}
+		if a.Fixed { // see package image
+			_, l.Root.Processor, _ = strings.Cut(filepath.Base(a.Root), "-")
+		}
+		if p := &l.Program; !p.InTree() {
+			p.Cwd, p.CwdGone = []byte("/"), false
+		}
+	}
+	switch {
+	case l.Root == nil:
+	case a.Every > 0:
+		return errs.E(errs.Invalid, "", "", "a job with checkpoints has the files of its node: --checkpoint-every does not go with --root")
+	case a.Restart && l.Root.Node != 0:
+		return errs.E(errs.Invalid, "", "", "a job with --restart is to outlive any machine, and one with --root home ends with its home").WithRemedy("--root with a directory in /unum, or an archive")
+	}
+	return nil
+}
+
+// imagesName is the directory in the tree's root in which each user has one for images.
+const imagesName = ".roots"
+
+// serveImages answers with the caller's.
+func (h *Home) serveImages(ctx context.Context, c *socket.Conn, _ []byte) error {
+	s := h.cfg.Shelf
+	if s == nil {
+		return errNoShelf
+	}
+	who := launch{UID: c.Peer.UID, GID: c.Peer.GID}
+	if err := h.vouch(ctx, &who); err != nil {
+		return err
+	}
+	way := []level{{name: imagesName, mode: 0o755}, {fmt.Sprint(who.UID), 0o700, who.UID, who.GID}}
+	if _, _, err := s.down(ctx, true, way); err != nil {
+		return err
+	}
+	return c.Send([]byte(filepath.Join(s.Mount, way[0].name, way[1].name)))
+}
+
+// parent returns a job here in which a command was typed, or nil. m may be nil.
+func (m *Manager) parent(id ids.Job) *job {
+	if m == nil || id == 0 {
+		return nil
+	}
+	j, _, _ := m.find(id)
+	return j
+}
+
+// refresh has such a job see what its command has done to the files of a third node.
+func (m *Manager) refresh(id ids.Job) {
+	j := m.parent(id)
+	if j == nil {
+		return
+	}
+	j.mu.Lock()
+	view := j.view
+	j.mu.Unlock()
+	if view != nil {
+		view.Sync(context.Background()) // if that node is silent the job finds out
+	}
+}
+
+// rootOf returns the root of such a job of a user's; nil if it has this node's files.
+func (m *Manager) rootOf(id ids.Job, uid uint32) *Root {
+	j := m.parent(id)
+	if j == nil {
+		return nil
+	}
+	if r := j.record(); r.UID == uid && r.Root != nil && r.Root.Node != m.cfg.Self {
+		return r.Root
+	}
+	return nil
+}
+
+// lendsRoots reports whether jobs here can have other nodes' files.
+func (m *Manager) lendsRoots() bool {
+	return m.cfg.Views != nil && (m.cfg.Mount == "" || m.cfg.Mount+"/" == jobapi.Tree)
+}
+
+// takeRoot is giveRoot for a job that begins, which is given up if that fails.
+func (j *job) takeRoot(spec *shim.Spec, root *Root, unlike string) {
+	if unlike != "" && !j.m.lendsRoots() {
+		return
+	}
+	if err := j.giveRoot(spec, root, unlike); err != nil {
+		j.kill(&ending{Code: jobapi.CodeFailed, Text: fmt.Sprintf("node %v: %s", j.m.cfg.Self, errs.Line(err)), Lacks: !j.l.Pinned})
+	}
+}
+
+// giveRoot gets the files of a root ready, and names them to the shim. unlike is the path for which it was chosen.
+func (j *job) giveRoot(spec *shim.Spec, root *Root, unlike string) (err error) {
+	if root == nil {
+		return nil
+	}
+	var whose string
+	switch m := j.m; {
+	case root.Processor != "" && root.Processor != runtime.GOARCH:
+		return errs.E(errs.NotSupported, "", "", "%s", policy.OtherProcessor(runtime.GOARCH, root.Processor))
+	case root.Dir != "":
+		spec.Root, whose = root.inTree(), "those in "+root.Dir
+	case root.Node == m.cfg.Self:
+	case !m.lendsRoots():
+		return errs.E(errs.NotSupported, "", "", "a command gets the files of another node only where the tree is mounted at /unum")
+	default:
+		ps := orAlike(m.cfg.People)
+		way := ps.Map().From(ps.Of(root.Node))
+		view, err := j.borrow(root.Node, hostfs.Person{There: root.As, Here: spec.Who(),
+			Users: way[idmap.User], Groups: way[idmap.Group]})
+		if err != nil {
+			return err
+		}
+		spec.Root, whose = &shim.Root{Dir: view.Dir, Users: way[idmap.User], Groups: way[idmap.Group]}, "those of node "+root.Node.String()
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.rec.Root = root; whose == "" {
+		return nil
+	}
+	j.rec.Differs = fmt.Sprintf("the files of job %d are %s, but for /%s, which are node %v's", j.l.Job, whose, strings.Join(jobapi.Own, ", /"), j.m.cfg.Self)
+	if unlike != "" {
+		j.rec.Differs += fmt.Sprintf(": %q is not the same on both", unlike[:min(len(unlike), maxName)])
+	}
+	return nil
+}
+
+// borrow returns a view of another node's files, with which the job lives and ends.
+func (j *job) borrow(n ids.Node, p hostfs.Person) (*hostfs.View, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), dialTimeout)
+	defer cancel()
+	view, release, err := j.m.cfg.Views.Get(ctx, n, p)
+	if err != nil {
+		return nil, err
+	}
+	j.mu.Lock()
+	j.view, j.rec.View = view, view.Dir
+	j.mu.Unlock()
+	go j.liveWith(view, release, n)
+	return view, nil
+}
+
+// liveWith ends the job when its view of a node is lost.
+func (j *job) liveWith(view *hostfs.View, release func(), n ids.Node) {
+	defer release()
+	select {
+	case <-view.Lost():
+		j.kill(j.m.killed(fmt.Sprintf("it had the files of node %v, which has gone silent", n)))
+	case <-j.left:
+	}
+}
+
+// borrowAgain is borrow for a job of an earlier daemon.
+func (j *job) borrowAgain() {
+	r := j.record()
+	view, release := j.m.cfg.Views.Again(r.View)
+	if view == nil {
+		j.kill(j.m.killed(fmt.Sprintf("it had the files of node %v, and they went with the daemon", r.Root.Node)))
+		return
+	}
+	j.mu.Lock()
+	j.view = view
+	j.mu.Unlock()
+	j.liveWith(view, release, r.Root.Node)
+}
+
+// specAgain gives the shim its spec once more, now that the job's root is chosen.
+func (j *job) specAgain(spec *shim.Spec, dir *os.File) error {
+	spec.Like, spec.Note = nil, j.shimNote()
+	if dir != nil {
+		if err := writeMeta(j.m.jobDir(j.l.Job), j); err != nil {
+			return err
+		}
+	}
+	j.sending.Lock()
+	defer j.sending.Unlock()
+	j.mu.Lock()
+	spec.Deadline = deadline(j.lease) // it has not listened to renewals meanwhile
+	j.mu.Unlock()
+	return shim.Give(j.link, shim.ToShim{Spec: spec}, nil)
+}
+
+// begunAs tells the home of the job's start, or of the end that it has found instead.
+func (j *job) begunAs(e *ending) toHome {
+	r := j.record()
+	return toHome{Started: e == nil, End: e, Differs: r.Differs, Borrows: r.lender()}
+}
+
+// lender returns the other node whose files the job has; 0 if there is none.
+func (r *JobRecord) lender() ids.Node {
+	if r.Root == nil || r.Root.Node == r.Node {
+		return 0
+	}
+	return r.Root.Node
+}
+
+// Borrowers returns the jobs on other nodes that end without a node because they have its files: not those that
+// were typed there and are attached, which do anyway. Nodes that do not answer are left out.
+func (h *Home) Borrowers(ctx context.Context, of ids.Node) (jobs []JobInfo) {
+	var mu sync.Mutex
+	h.askAll(ctx, func(ctx context.Context, n ids.Node) {
+		var list listResp
+		if n != of {
+			h.cfg.RPC.Call(ctx, n, methodList, listReq{}, nil, &list)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		for _, j := range list.Jobs {
+			if r := &j.Record; r.lender() == of && (r.Detached || r.Home != of) {
+				jobs = append(jobs, j)
+			}
+		}
+	})
+	return jobs
+}
+
+// rootGoes returns why a job with that root gets no images.
+func (d *dump) rootGoes(root *Root) error {
+	switch {
+	case root == nil:
+	case root.Dir != "": // CRIU would be root among a user's libraries and settings
+		return errs.E(errs.NotSupported, "", "", "it has %s for its root", root.Dir)
+	case d.lasting:
+		return errs.E(errs.NotSupported, "", "", "it has the files of node %v, and would not go on without that", root.Node).WithRemedy("unum run --root here")
+	}
+	return nil
+}
+
+// survey looks at what the job holds.
+func (d *dump) survey(still bool) (*inspect.Survey, error) {
+	j := d.j
+	j.mu.Lock()
+	root, view, restart, who := j.rec.Root, j.view, j.rec.Restart, j.rec.person().Here
+	j.mu.Unlock()
+	if err := d.rootGoes(root); err != nil {
+		return nil, err
+	}
+	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil
+	holds, err := inspect.Take(d.job, still)
+	if err == nil {
+		err = holds.CheckUsers(who.UID, who.GID)
+	}
+	if err != nil {
+		return nil, err
+	}
+	holds.Tied = cmp.Or(holds.Tied, holds.Risks.Copied)
+	if j.m.noteLocks(holds); root == nil {
+		return holds, nil
+	}
+	for _, f := range holds.Files {
+		if view != nil && f.Place != inspect.Tree && view.Locked(f.Ino) {
+			return nil, errs.E(errs.NotSupported, "", "", "it has %s of node %v open, which is locked", f.Path, root.Node)
+		}
+	}
+	return holds, nil
+}
+
+// alike is inspect.Sums.Alike among the files that the job has here.
+func (j *job) alike(ctx context.Context, holds *inspect.Survey, still bool) error {
+	j.mu.Lock()
+	root, view := j.rec.Root, j.view
+	j.mu.Unlock()
+	dir := ""
+	if view != nil {
+		if err := view.Sync(ctx); err != nil {
+			return errs.Wrap(err, "reach the files of node", root.Node.String())
+		}
+		dir = view.Dir
+	} else if root != nil {
+		dir = "/"
+	}
+	return j.m.sums.Alike(holds, dir, still)
+}
+
+// whoIs returns the user of a process.
+func whoIs(pid int) idmap.IDs {
+	const nobody = 65534 // of one that has ended
+	s := procinfo.StatusOf(pid)
+	if s == "" {
+		return idmap.IDs{UID: nobody, GID: nobody}
+	}
+	return idmap.IDs{UID: uint32(s.Number("Uid", 0)), GID: uint32(s.Number("Gid", 0)), Groups: s.Groups()}
+}

@@ -1,0 +1,217 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/job/checkpoint/pagestore"
+	"github.com/unum-os/unum/internal/job/checkpoint/rollback"
+	"github.com/unum-os/unum/internal/job/migrate/inspect"
+)
+
+// Shelf is the tree, as checkpoints need it.
+type Shelf struct {
+	Files *inproc.Tree
+	Undo  *rollback.Tree
+	Mount string
+	// Settle makes what this node has changed known to the others.
+	Settle func(context.Context) error
+}
+
+// shelfName is the directory in the tree's root in which a job's checkpoint lies unless another is named: in
+// UID/JOB. The two are the user's, so that he can remove it.
+const shelfName = ".checkpoints"
+
+// heirsName is the directory in that one which says who has gone on for whom: see pagestore.Claim.
+const heirsName = "heirs"
+
+var errNoShelf = errs.E(errs.NotSupported, "", "", "this node has no tree")
+
+// Rights, as inproc.Tree.Permits takes them.
+const (
+	maySearch = 1 << iota
+	mayWrite
+	mayRead
+)
+
+// usualPath returns where a job's checkpoint lies unless another place is named.
+func (s *Shelf) usualPath(uid uint32, id ids.Job) string {
+	return fmt.Sprintf("%s/%s/%d/%d", s.Mount, shelfName, uid, id)
+}
+
+// level is one directory on a way from the shelf down.
+type level struct {
+	name           string
+	mode, uid, gid uint32
+}
+
+// below returns a directory below the shelf, and the one above it. With create it makes them.
+func (s *Shelf) below(ctx context.Context, create bool, way ...level) (above, dir ids.Inode, err error) {
+	return s.down(ctx, create, append([]level{{name: shelfName, mode: 0o755}}, way...))
+}
+
+// down is below for a way from the tree's root.
+func (s *Shelf) down(ctx context.Context, create bool, way []level) (above, dir ids.Inode, err error) {
+	dir, path := ids.RootInode, s.Mount
+	for _, l := range way {
+		a, err := s.Files.Lookup(ctx, dir, l.name)
+		if create && errs.Has(err, errs.NotFound) {
+			if a, err = s.Files.Mkdir(ctx, dir, l.name, l.mode, l.uid, l.gid); errs.Has(err, errs.Exists) {
+				a, err = s.Files.Lookup(ctx, dir, l.name)
+			}
+		}
+		if path += "/" + l.name; err == nil && (!isDir(&a) || a.Uid != l.uid) {
+			err = errs.E(errs.Permission, "", "", "it is in the way: it is no directory of user %d", l.uid)
+		}
+		if err != nil {
+			return 0, 0, errs.Wrap(err, "", path)
+		}
+		above, dir = dir, a.Ino
+	}
+	return above, dir, nil
+}
+
+// usual is below for the directory at usualPath.
+func (s *Shelf) usual(ctx context.Context, uid, gid uint32, id ids.Job, create bool) (above, dir ids.Inode, err error) {
+	return s.below(ctx, create, level{fmt.Sprint(uid), 0o700, uid, gid}, level{fmt.Sprint(uint64(id)), 0o700, uid, gid})
+}
+
+// claim is pagestore.Claim.
+func (s *Shelf) claim(ctx context.Context, job, heir ids.Job, over func(ids.Job) error) error {
+	if job == heir {
+		return nil
+	}
+	_, dir, err := s.below(ctx, true, level{name: heirsName, mode: 0o700})
+	if err != nil {
+		return err
+	}
+	return pagestore.Claim(ctx, s.Files, dir, job, heir, over)
+}
+
+// drop removes a job's usual checkpoint, if nobody has asked for it and ready returns nil.
+func (s *Shelf) drop(uid uint32, id ids.Job, ready func(context.Context, *pagestore.Checkpoint) error) error {
+	ctx, cancel := context.WithTimeout(context.Background(), tidyLimit)
+	defer cancel()
+	above, dir, err := s.usual(ctx, uid, 0, id, false)
+	var c *pagestore.Checkpoint
+	if err == nil {
+		c, err = pagestore.Open(ctx, s.Files, dir)
+	}
+	if err == nil && c.Asked {
+		return nil
+	}
+	if err == nil {
+		err = ready(ctx, c)
+	}
+	if err == nil {
+		err = c.Remove(ctx)
+	}
+	if err == nil {
+		err = s.Files.Remove(ctx, above, fmt.Sprint(uint64(id)))
+	}
+	if err == errNeeded || errs.Has(err, errs.NotFound) {
+		return nil
+	}
+	return err
+}
+
+// errNeeded says to drop that a checkpoint stays.
+var errNeeded = errors.New("it is needed")
+
+// hold notes in a new log which files of the tree a job holds.
+func (s *Shelf) hold(ctx context.Context, log ids.Inode, holds *inspect.Survey) error {
+	var files []rollback.Held
+	for _, f := range holds.Files {
+		if f.Place == inspect.Tree {
+			files = append(files, rollback.Held{Ino: inproc.Numbered(f.Ino), Path: strings.TrimPrefix(string(f.Path), s.Mount), Exact: f.Write || f.Mapped})
+		}
+	}
+	return s.Undo.Hold(ctx, log, files)
+}
+
+func isDir(a *meta.Attr) bool { return a.Mode&syscall.S_IFMT == syscall.S_IFDIR }
+
+// walk returns what a path of this machine leads to, for a user who has all the rights in want there.
+func (s *Shelf) walk(ctx context.Context, who inproc.Who, path string, want uint32) (meta.Attr, error) {
+	below, ok := strings.CutPrefix(filepath.Clean(path)+"/", s.Mount+"/")
+	if !ok {
+		return meta.Attr{}, errs.E(errs.Invalid, "", path, "a checkpoint lies below %s, where all nodes find it", s.Mount)
+	}
+	a, err := s.Files.Walk(ctx, who, strings.TrimSuffix(below, "/"))
+	if err == nil {
+		if ok, err = s.Files.Permits(ctx, who, a, want); err == nil && !ok {
+			err = errs.Permission.Err()
+		}
+	}
+	switch class := errs.ClassOf(err); class { // in a shell's words
+	case errs.Permission:
+		err = errs.E(class, "", "", "%s", Errno(syscall.EACCES))
+	case errs.NotFound, errs.NotDir:
+		err = errs.E(class, "", "", "%s", Errno(class.Errno()))
+	}
+	return a, errs.Wrap(err, "", path)
+}
+
+// dir is walk for a directory.
+func (s *Shelf) dir(ctx context.Context, who inproc.Who, path string, want uint32) (ids.Inode, error) {
+	a, err := s.walk(ctx, who, path, 0)
+	if err == nil && !isDir(&a) {
+		return 0, errs.E(errs.NotDir, "", path, "a checkpoint is a directory")
+	}
+	if err == nil {
+		a, err = s.walk(ctx, who, path, want|maySearch)
+	}
+	return a.Ino, err
+}
+
+// portrait is what a checkpoint has beside the images.
+type portrait struct {
+	Was    proposal `cbor:"1,keyasint"` // its Holds are Pack's
+	Pack   packed   `cbor:"2,keyasint"`
+	Output [2]int64 `cbor:"3,keyasint"` // as Resumed's
+}
+
+func (s portrait) encode() []byte {
+	s.Was.Holds = inspect.Survey{}
+	return wire.MustMarshal(s)
+}
+
+// saved is a checkpoint with its portrait; that is nil if it stands for a job's beginning.
+type saved struct {
+	*pagestore.Checkpoint
+	*portrait
+}
+
+// open returns the checkpoint in a directory.
+func (s *Shelf) open(ctx context.Context, dir ids.Inode) (c saved, err error) {
+	if c.Checkpoint, err = pagestore.Open(ctx, s.Files, dir); err != nil || c.Number == 0 {
+		return c, err
+	}
+	c.portrait = &portrait{}
+	if err := wire.Unmarshal(c.State, c.portrait); err != nil || len(c.Pack.Holds.PIDs) == 0 || len(c.Was.Record.Argv) == 0 {
+		return c, errs.E(errs.Corrupt, "", "", "the checkpoint is damaged: it does not say what the job is")
+	}
+	c.Was.Holds = c.Pack.Holds
+	return c, nil
+}
+
+// errNoLog is the doubt of a checkpoint that has lost its log.
+const errNoLog = rollback.Doubt("it is a copy, or its log was removed: what the job has changed since is not known")
+
+// since says what has happened to the job's files after a checkpoint.
+func (s *Shelf) since(ctx context.Context, c saved) (rollback.Since, error) {
+	has, err := c.HasLog(ctx)
+	if err != nil || !has {
+		return rollback.Since{Doubt: string(errNoLog)}, err
+	}
+	return s.Undo.Look(ctx, c.Log)
+}

@@ -1,0 +1,75 @@
+package rollback
+
+import (
+	"context"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+)
+
+// A request may have pages of its file locked while a log is written for it. A recall that is not answered costs the node its
+// session, and no session follows a lost one before the pages are free. So a log is not waited for at any price.
+
+const (
+	// pagesWait is how long the emptying of a file's pages is held up for logs, by all requests together.
+	pagesWait = 2 * time.Second
+	// pagesLook is how often a request that waits for a log looks whether it holds that up.
+	pagesLook = 50 * time.Millisecond
+)
+
+var (
+	errWanted = errs.E(errs.IO, "", "", "the log of a checkpoint took too long, while others waited for the file")
+	errLost   = errs.E(errs.IO, "", "", "the node has lost its session with the volume")
+)
+
+// beside does f for a request on ino, and gives it up with one of those errors; not for a signal. back says that the request
+// is a page that comes back from a mapping: unlike others, that is not to wait for a session that is in doubt.
+func (t *Tree) beside(ctx context.Context, ino ids.Inode, back bool, f func(context.Context) error) error {
+	pressed := func() error {
+		switch s := t.venus.Standing(ino); {
+		case s.Lost:
+			return errLost
+		case s.Wanted > pagesWait && (s.Sure || back):
+			return errWanted
+		}
+		return nil
+	}
+	if err := pressed(); err == errLost || err != nil && back { // there may be thousands more of them
+		return err
+	}
+	fusefs.Waits(ctx)
+	ctx, cancel := context.WithCancel(fusefs.Connection(ctx))
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- f(ctx) }()
+	look := time.NewTicker(pagesLook)
+	defer look.Stop()
+	for {
+		select {
+		case err := <-done:
+			return err
+		case <-look.C:
+			if err := pressed(); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// later tells logs of a change to ino that has not waited for them: it tries f until that succeeds, or the change is
+// lost with the session of epoch. One at a time does so for each key.
+func (t *Tree) later(ctx context.Context, key any, ino ids.Inode, epoch uint64, f func(context.Context) error) {
+	if _, does := t.behind.LoadOrStore(key, nil); does {
+		return
+	}
+	go func(ctx context.Context) {
+		defer t.behind.Delete(key)
+		for ; ctx.Err() == nil; time.Sleep(pagesLook) {
+			if s := t.venus.Standing(ino); s.Epoch != epoch || s.Sure && f(ctx) == nil {
+				return
+			}
+		}
+	}(fusefs.Connection(ctx))
+}

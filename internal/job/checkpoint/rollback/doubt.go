@@ -1,0 +1,147 @@
+package rollback
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"sync"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// The extended attributes.
+const (
+	markName  = meta.PrivatePrefix + "undo"  // the numbers of logs, in eight bytes each
+	doubtName = meta.PrivatePrefix + "doubt" // a sentence
+)
+
+const (
+	// maxTold is of how many logs a node remembers that they are told, or gone.
+	maxTold = 1 << 16
+	// maxSentence bounds a doubt, in bytes.
+	maxSentence = 1 << 10
+)
+
+// Doubt says in a sentence why a log is not to be put back.
+type Doubt string
+
+func (d Doubt) Error() string { return string(d) }
+
+// told is the logs that need not be told again.
+type told struct {
+	mu   sync.Mutex
+	logs map[ids.Inode]bool
+}
+
+func (s *told) has(log ids.Inode) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.logs[log]
+}
+
+func (s *told) add(log ids.Inode) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.logs == nil || len(s.logs) >= maxTold {
+		s.logs = map[ids.Inode]bool{}
+	}
+	s.logs[log] = true
+}
+
+// tell gives logs a doubt, durably, unless they have one or are gone.
+func (t *Tree) tell(ctx context.Context, logs []ids.Inode, why string) error {
+	if len(why) > maxSentence { // of a long path the end says most
+		why = "..." + string([]rune(why[len(why)-maxSentence:]))
+	}
+	since, volumes := clock.Now(), map[ids.Volume]bool{}
+	for _, log := range logs {
+		if t.told.has(log) {
+			continue
+		}
+		a, err := t.alive(ctx, log)
+		if err == nil && a.Ino != 0 {
+			volumes[log.Volume()] = true // also if it has one: that may be on its way
+			err = t.direct.SetXattr(ctx, log, doubtName, []byte(why), true)
+		}
+		if err != nil && !errs.Has(err, errs.Exists) && !errs.Has(err, errs.NotFound) {
+			return errs.Wrap(err, "write to the log of a checkpoint", "")
+		}
+	}
+	if err := t.secure(ctx, volumes, since); err != nil {
+		return errs.Wrap(err, "write to the log of a checkpoint", "")
+	}
+	for _, log := range logs {
+		t.told.add(log)
+	}
+	return nil
+}
+
+// doubtOf returns a log's doubt; empty: it has none.
+func (t *Tree) doubtOf(ctx context.Context, log ids.Inode) (string, error) {
+	why, err := t.direct.GetXattr(ctx, log, doubtName)
+	if errs.Has(err, errs.NoData) {
+		return "", nil
+	}
+	return string(why), err
+}
+
+// markOf returns the mark that names logs.
+func markOf(logs []*jobLog) (mark []byte) {
+	for _, l := range logs {
+		mark = binary.BigEndian.AppendUint64(mark, uint64(l.ino))
+	}
+	return mark
+}
+
+// untold returns the logs of a mark that are still to be told of what j does, which may be nil.
+func (t *Tree) untold(mark []byte, j *job) (logs []ids.Inode) {
+	for ; len(mark) >= 8; mark = mark[8:] {
+		if log := ids.Inode(binary.BigEndian.Uint64(mark)); !j.has(log) && !t.told.has(log) {
+			logs = append(logs, log)
+		}
+	}
+	return logs
+}
+
+// use is what somebody has done to an inode, as a sentence has it.
+type use string
+
+const (
+	wasOpened  use = "opened"
+	wasRead    use = "read"
+	wasChanged use = "changed"
+)
+
+// used comes between a request and its answer, and tells the logs that mark the inode, but those of the caller's own job.
+// It comes after the request, so that it goes by the same lease: to ask before could cost another, and miss a mark.
+func (t *Tree) used(ctx context.Context, who fusefs.Caller, j *job, ino ids.Inode, how use) error {
+	if t.unmarked(ino, j) || daemons(who.Pid) {
+		return nil
+	}
+	return t.beside(ctx, ino, false, func(ctx context.Context) error {
+		return t.tellMarked(ctx, ino, j, fmt.Sprintf("%s on node %v by user %d", how, t.cfg.Self, who.Uid))
+	})
+}
+
+// unmarked reports whether it is known that no log is to be told of what j, which may be nil, does to an inode.
+func (t *Tree) unmarked(ino ids.Inode, j *job) bool {
+	mark, known := t.venus.KnownTag(ino, markName)
+	return known && len(t.untold(mark, j)) == 0
+}
+
+// tellMarked tells those logs that the inode was used so.
+func (t *Tree) tellMarked(ctx context.Context, ino ids.Inode, j *job, how string) error {
+	mark, err := t.venus.Tag(ctx, ino, markName)
+	if errs.Has(err, errs.NotFound) {
+		return nil
+	}
+	logs := t.untold(mark, j)
+	if err != nil || len(logs) == 0 {
+		return err
+	}
+	return t.tell(ctx, logs, t.shown(t.lastPath(ino), ino)+" was "+how)
+}

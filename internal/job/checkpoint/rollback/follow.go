@@ -1,0 +1,209 @@
+package rollback
+
+import (
+	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// followed is what the next daemon is told of a job.
+type followed struct {
+	Job    ids.Job     `json:"job"`
+	Shim   int         `json:"shim"`
+	Began  string      `json:"began"` // the shim's, as the kernel says it: another process may have its number later
+	Logs   []ids.Inode `json:"logs"`
+	Writes []ids.Inode `json:"writes"`
+}
+
+// followedFormat is the version of the file that has them.
+const followedFormat = 1
+
+type followedFile struct {
+	Version int        `json:"version"`
+	Jobs    []followed `json:"jobs"`
+}
+
+// job is one that is followed. Follow makes it anew.
+type job struct {
+	followed
+	space namespace
+	logs  []*jobLog
+}
+
+// jobLog is a log of a followed job.
+type jobLog struct {
+	ino  ids.Inode
+	gone atomic.Bool
+
+	mu    sync.Mutex
+	noted map[ids.Inode]*noted
+}
+
+// live returns the logs that are not known to be gone.
+func (j *job) live() []*jobLog {
+	gone := func(l *jobLog) bool { return l.gone.Load() }
+	if !slices.ContainsFunc(j.logs, gone) {
+		return j.logs
+	}
+	return slices.DeleteFunc(slices.Clone(j.logs), gone)
+}
+
+// has reports whether a log is the job's; j may be nil.
+func (j *job) has(log ids.Inode) bool { return j != nil && slices.Contains(j.Logs, log) }
+
+// newJob goes on with what old, which may be nil, has noted.
+func newJob(f followed, old *job) (*job, error) {
+	space, err := openNamespace(f.Shim)
+	if err != nil {
+		return nil, err
+	}
+	j := &job{followed: f, space: space}
+	for _, ino := range f.Logs {
+		l := &jobLog{ino: ino}
+		if old.has(ino) && old.space.id == space.id {
+			l = old.logs[slices.Index(old.Logs, ino)]
+		}
+		j.logs = append(j.logs, l)
+	}
+	return j, nil
+}
+
+// find returns a job, nil if it is not followed.
+func (t *Tree) find(id ids.Job) *job {
+	for _, j := range *t.jobs.Load() {
+		if j.Job == id {
+			return j
+		}
+	}
+	return nil
+}
+
+// Follow has what a job changes from now on noted in exactly these logs. shim is process 1 of its PID namespace, and
+// writes are the files that it has open for writing. The job stands still meanwhile, or has not begun.
+func (t *Tree) Follow(id ids.Job, shim int, logs, writes []ids.Inode) error {
+	t.following.Lock()
+	defer t.following.Unlock()
+	began, err := beginning(shim)
+	if err != nil {
+		return errs.Wrap(err, "follow job", "")
+	}
+	j, err := newJob(followed{id, shim, began, slices.Clone(logs), slices.Clone(writes)}, t.find(id))
+	if err != nil {
+		return errs.Wrap(err, "follow job", "")
+	}
+	jobs := append(t.others(id), j)
+	if err := t.save(jobs); err != nil {
+		j.space.close()
+		return errs.Wrap(err, "follow job", t.cfg.File)
+	}
+	t.replace(id, jobs)
+	for _, h := range t.venus.Handles(0) { // the threads that have opened them may end
+		if t.jobOf(h.Opener) == j {
+			t.venus.SetOpener(h.Ino, h.Number, uint32(shim))
+		}
+	}
+	return nil
+}
+
+// Unfollow ends that. The logs stay as they are.
+func (t *Tree) Unfollow(id ids.Job) {
+	t.following.Lock()
+	defer t.following.Unlock()
+	if t.find(id) == nil {
+		return
+	}
+	jobs := t.others(id)
+	t.replace(id, jobs)
+	if err := t.save(jobs); err != nil {
+		t.cfg.Log.Warn("the next daemon may follow a job in vain", "job", uint64(id), "err", err)
+	}
+}
+
+// Logs returns those of a job that are not known to be gone.
+func (t *Tree) Logs(id ids.Job) (logs []ids.Inode) {
+	if j := t.find(id); j != nil {
+		for _, l := range j.live() {
+			logs = append(logs, l.ino)
+		}
+	}
+	return logs
+}
+
+// Lost says that changes were lost with a session: entries and marks may be among them.
+func (t *Tree) Lost() {
+	for _, j := range *t.jobs.Load() {
+		for _, l := range j.logs {
+			l.mu.Lock()
+			l.noted = nil
+			l.mu.Unlock()
+		}
+	}
+}
+
+func (t *Tree) others(id ids.Job) []*job {
+	return slices.DeleteFunc(slices.Clone(*t.jobs.Load()), func(j *job) bool { return j.Job == id })
+}
+
+// replace makes jobs those that are followed, of which that with this id is new, or missing.
+func (t *Tree) replace(id ids.Job, jobs []*job) {
+	old := t.find(id)
+	t.jobs.Store(&jobs)
+	if old != nil {
+		old.space.close()
+	}
+}
+
+// save does not sync: no job outlives its machine.
+func (t *Tree) save(jobs []*job) error {
+	if len(jobs) == 0 {
+		return t.cfg.FS.RemoveAll(t.cfg.File)
+	}
+	all := followedFile{Version: followedFormat}
+	for _, j := range jobs {
+		all.Jobs = append(all.Jobs, j.followed)
+	}
+	part := t.cfg.File + ".part"
+	f, err := disk.Create(t.cfg.FS, part)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(json.NewEncoder(f).Encode(all), f.Close()); err != nil {
+		return errors.Join(err, t.cfg.FS.Remove(part))
+	}
+	return t.cfg.FS.Rename(part, t.cfg.File)
+}
+
+// load returns the jobs of the daemon before whose shims are still there.
+func (t *Tree) load() (jobs []*job, err error) {
+	f, err := t.cfg.FS.Open(t.cfg.File)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	var all followedFile
+	if err := json.NewDecoder(f).Decode(&all); err != nil && err != io.EOF { // an empty one is of before a loss of power
+		return nil, err
+	}
+	if all.Version > followedFormat {
+		return nil, errs.E(errs.NotSupported, "", "", "written by a later version of unum: format %d, this one knows %d", all.Version, followedFormat)
+	}
+	for _, f := range all.Jobs {
+		if began, err := beginning(f.Shim); err != nil || began != f.Began {
+			continue
+		}
+		if j, err := newJob(f, nil); err == nil { // else it has just ended
+			jobs = append(jobs, j)
+		}
+	}
+	return jobs, nil
+}

@@ -1,0 +1,248 @@
+package frontend
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/unum-os/unum/internal/job/jobapi"
+)
+
+const runUsage = `Usage: unum run [flags] [--] COMMAND [ARGUMENT...]
+
+Run a command on the cluster as if it had been typed here: same input, output,
+terminal, directory, environment, user, limits, signals and exit code. The node
+is chosen by price, as the cluster's policy says (unum policy show); unum why JOB
+explains the choice.
+
+Flags:
+      --on NODE        run on this node (n2, or its host name)
+      --root WHICH     whose files it sees: here (that node's), home (this machine's), a
+                       directory in /unum, or a tar or OCI image file; also UNUM_ROOT
+      --not-on NODE    not on this one; may be repeated, or a list with commas
+      --label KEY=VALUE  on a node with this label (unum up --labels); may be repeated.
+                       processor=arm64 or amd64: for another than this node's
+      --cpus N         it keeps so many processors busy: prices are for that
+      --mem SIZE       only where so much memory is free, as in 512MiB or 4GiB
+  -d, --detach         print the job's number and return; see unum logs, wait, kill
+      --restart        with --detach: run it again, from its beginning, where its node dies
+      --checkpoint-every TIME  detach it and save it so often, as in 10m; where its node
+                       dies it goes on from the last time, unless another process has read
+                       what it wrote since (unum checkpoint --help)
+      --name NAME      a name shown in unum ps --json
+      --timeout TIME   end the command after this time, as in 90s or 2h (code 124)
+  -e, --env KEY=VALUE  set a variable of its environment, also over an image's; may be repeated
+      --tty, --no-tty  give the command a terminal, or none, whatever the caller has
+  -h, --help           this text
+
+Without --root it sees its node's files where its program, libraries and directory are
+the same there, else this machine's; with --on or --restart always its node's. /tmp is
+its node's anyway. What it leaves running in the background ends with it. There
+is no queue: unum each runs many, as many at once as there is room.
+
+Exit code: the command's own; 128+n if signal n killed it; 125 if Unum failed,
+126 if the command cannot be executed, 127 if it was not found.
+
+Examples:
+  unum run make -j8
+  unum run --on n2 hostname
+  id=$(unum run --detach ./simulate); unum logs -f $id
+`
+
+const shUsage = `Usage: unum sh [ARGUMENT...]
+
+Run /bin/sh on the cluster with these arguments, so that programs which start
+commands through a shell spread them over the nodes:
+
+  unum sh -c 'uname -n; nproc'
+  make -j8 SHELL="unum sh"
+  parallel 'unum sh -c {}' < commands
+
+A make that is started by another runs where that one does, so that both count to the
+same -j; the commands that it starts are spread. Each finds this machine's programs where its
+node has others; UNUM_ROOT=home says so for what those start in turn, too.
+
+A Makefile that wants bash, pipefail or .ONESHELL needs a SHELL of one word, which make
+knows for a shell. A link to unum that is called bash, or sh, is such a one:
+
+  ln -s "$(command -v unum)" /unum/home/bash
+  make -j8 SHELL=/unum/home/bash
+`
+
+// Usage is the help of the light face's verbs, run and sh.
+func Usage(verb string) string {
+	if verb == "sh" {
+		return shUsage
+	}
+	return runUsage
+}
+
+type options struct {
+	ask     jobapi.Ask
+	tty     *bool
+	shell   bool // keep the caller's output processing: others may be writing
+	command []string
+}
+
+// parse reads the flags in front of the command. help is set when help was asked
+// for.
+func parse(args []string) (o options, help bool, err error) {
+	yes, no := true, false
+	for len(args) > 0 {
+		a := args[0]
+		if a == "--" {
+			args = args[1:]
+			break
+		}
+		if len(a) < 2 || a[0] != '-' {
+			break
+		}
+		args = args[1:]
+		flag, val, has := strings.Cut(a, "=")
+		value := func() (string, error) {
+			if has {
+				return val, nil
+			}
+			if len(args) == 0 {
+				return "", fmt.Errorf("%s needs a value", flag)
+			}
+			v := args[0]
+			args = args[1:]
+			return v, nil
+		}
+		duration := func() (int64, error) {
+			v, err := value()
+			d, bad := time.ParseDuration(v)
+			if err == nil && (bad != nil || d <= 0) {
+				err = fmt.Errorf("%s %q: want a time as in 90s or 2h", flag, v)
+			}
+			return int64(d), err
+		}
+		switch flag {
+		case "--on":
+			o.ask.On, err = value()
+		case "--root":
+			if o.ask.Root, err = value(); err == nil && o.ask.Root == "" {
+				err = fmt.Errorf("--root: want here, home, a directory or an archive")
+			}
+		case "--not-on":
+			var v string
+			if v, err = value(); err == nil {
+				for n := range strings.SplitSeq(v, ",") {
+					o.ask.NotOn = append(o.ask.NotOn, n)
+				}
+			}
+		case "--label":
+			var v string
+			if v, err = value(); err == nil {
+				k, val, ok := strings.Cut(v, "=")
+				if !ok || k == "" {
+					err = fmt.Errorf("--label %q: want KEY=VALUE", v)
+				}
+				o.ask.Labels = append(o.ask.Labels, jobapi.Label{Key: k, Value: val})
+			}
+		case "--cpus":
+			var v string
+			if v, err = value(); err == nil {
+				if o.ask.CPUs, err = strconv.ParseFloat(v, 64); err != nil || !(o.ask.CPUs > 0 && o.ask.CPUs < 1e6) {
+					err = fmt.Errorf("--cpus %q: want a number of processors", v)
+				}
+			}
+		case "--mem":
+			var v string
+			if v, err = value(); err == nil {
+				o.ask.Memory, err = ParseSize(v)
+				if err != nil {
+					err = fmt.Errorf("--mem %w", err)
+				}
+			}
+		case "--detach", "-d":
+			o.ask.Detach = true
+		case "--restart":
+			o.ask.Restart = true
+		case "--name":
+			o.ask.Name, err = value()
+		case "--timeout":
+			o.ask.Timeout, err = duration()
+		case "--checkpoint-every":
+			o.ask.Detach, o.ask.Restart = true, true
+			o.ask.Every, err = duration()
+		case "--env", "-e":
+			var v string
+			if v, err = value(); err == nil {
+				if i := strings.IndexByte(v, '='); i < 1 {
+					err = fmt.Errorf("--env %q: want KEY=VALUE", v)
+				}
+				o.ask.SetEnv = append(o.ask.SetEnv, v)
+			}
+		case "--tty":
+			o.tty = &yes
+		case "--no-tty":
+			o.tty = &no
+		case "--help", "-h":
+			return o, true, nil
+		default:
+			err = fmt.Errorf("unknown flag %s", flag)
+		}
+		if err != nil {
+			return o, false, err
+		}
+	}
+	o.command = args
+	if len(args) == 0 {
+		return o, false, fmt.Errorf("no command")
+	}
+	return o, false, nil
+}
+
+// ParseSize reads a size in bytes: 4GiB, 512MiB, 1.5G, 100K; letters stand for powers of
+// 1024.
+func ParseSize(s string) (uint64, error) {
+	num := strings.TrimRight(strings.ToUpper(s), "IB")
+	shift := 0
+	if n := len(num); n > 0 {
+		if i := strings.IndexByte("KMGT", num[n-1]); i >= 0 {
+			num, shift = num[:n-1], 10*(i+1)
+		}
+	}
+	f, err := strconv.ParseFloat(num, 64)
+	if f *= float64(uint64(1) << shift); err != nil || !(f >= 1 && f < 1<<62) {
+		return 0, fmt.Errorf("%q: want a size as in 512MiB or 4GiB", s)
+	}
+	return uint64(f), nil
+}
+
+// environment returns the process's, with sets on top.
+func environment(sets []string) [][]byte {
+	var env [][]byte
+	for _, e := range os.Environ() {
+		env = append(env, []byte(e))
+	}
+	return withVariables(env, sets)
+}
+
+// withVariables returns env with sets on top. Of two sets of one variable the later counts.
+func withVariables(env [][]byte, sets []string) [][]byte {
+	if len(sets) == 0 {
+		return env
+	}
+	key := func(e string) string { k, _, _ := strings.Cut(e, "="); return k }
+	last := make(map[string]int, len(sets))
+	for i, s := range sets {
+		last[key(s)] = i
+	}
+	var out [][]byte
+	for _, e := range env {
+		if _, set := last[key(string(e))]; !set {
+			out = append(out, e)
+		}
+	}
+	for i, s := range sets {
+		if last[key(s)] == i {
+			out = append(out, []byte(s))
+		}
+	}
+	return out
+}

@@ -1,0 +1,216 @@
+package inspect
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/handoff"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
+)
+
+type fileKey struct {
+	path       string
+	mount, ino uint64
+}
+
+// files notes what a process has open, has mapped, works in and runs.
+func (s *surveyor) files(p *process) error {
+	s.Open = append(s.Open, handoff.Descriptor{PID: p.pid, FD: -1}) // a mapping can hold a lock too
+	if err := s.use(p, "cwd", -1); err != nil {
+		return err
+	}
+	for _, dir := range []string{"fd", "map_files"} {
+		d, err := os.Open(p.path(dir))
+		if err != nil {
+			return err
+		}
+		names, err := d.Readdirnames(-1)
+		d.Close()
+		if err != nil {
+			return err
+		}
+		for _, name := range names {
+			fd, err := strconv.Atoi(name)
+			if err != nil {
+				fd = -1
+			}
+			if err := s.use(p, dir+"/"+name, fd); err != nil && !os.IsNotExist(err) {
+				return err
+			}
+		}
+	}
+	return s.use(p, "exe", -1)
+}
+
+// look returns what the kernel knows of a file without asking its file system.
+func look(path string) (*unix.Statx_t, error) {
+	var st unix.Statx_t
+	return &st, unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS|unix.STATX_MNT_ID, &st)
+}
+
+// follow describes the file behind a link in /proc that has just read as path. A running process
+// may have replaced the file since, for example by exec; then the file counts as gone.
+func follow(link, path string) (*unix.Statx_t, error) {
+	fd, err := unix.Open(link, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(fd)
+	pinned := "/proc/self/fd/" + strconv.Itoa(fd)
+	if now, err := os.Readlink(pinned); err != nil || now != path {
+		return nil, os.ErrNotExist
+	}
+	return look(pinned)
+}
+
+func device(st *unix.Statx_t) uint64 { return unix.Mkdev(st.Dev_major, st.Dev_minor) }
+
+// What CRIU makes anew by itself.
+var (
+	plainDevices = []string{"/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty", "/dev/ptmx"}
+	plainInodes  = []string{"eventfd", "eventpoll", "signalfd", "timerfd", "inotify", "pidfd"}
+	plainMemory  = []string{"/memfd:", "/dev/zero", "/SYSV", "/[aio]", "/anon_hugepage"}
+)
+
+// byOpener are files of the kernel that show more when root has opened them, as CRIU does.
+var byOpener = []string{"kallsyms", "modules", "pagemap", "iomem", "ioports", "mem", "stack", "syscall", "timer_list", "config"}
+
+func hasPrefix(s string, prefixes ...string) bool {
+	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(s, p) })
+}
+
+// use notes what a link of a process leads to: a descriptor, or with fd -1 something else.
+func (s *surveyor) use(p *process, link string, fd int) error {
+	via := p.path(link)
+	path, err := os.Readlink(via)
+	if err != nil {
+		return err
+	}
+	has := func(what string) string {
+		switch {
+		case fd >= 0:
+			return fmt.Sprintf("it has %s open (pid %d, fd %d)", what, p.inner, fd)
+		case link == "cwd":
+			return fmt.Sprintf("it works in %s (pid %d)", what, p.inner)
+		}
+		return fmt.Sprintf("it has %s mapped (pid %d)", what, p.inner)
+	}
+	kind, what, _ := strings.Cut(path, ":")
+	switch what = strings.Trim(what, "[]"); {
+	case kind == "anon_inode" && what == "inotify" && s.images == 0:
+		return s.inotify(p, fd, has("an inotify"))
+	case kind == "anon_inode" && what == "pidfd" && s.images == 0:
+		return s.pidfd(p, fd, has("a pidfd"))
+	case kind == "pipe", kind == "socket" && s.images != 0, kind == "anon_inode" && slices.Contains(plainInodes, what):
+		return nil
+	case kind == "socket" && fd >= 0:
+		if err := s.socket(p, fd); err != nil {
+			return err
+		}
+		return s.sockets.add(p, fd, s.spaces["pid"])
+	case kind == "anon_inode":
+		return cannot("%s", has("an "+what))
+	case !strings.HasPrefix(path, "/"):
+		return cannot("%s", has(path))
+	}
+	st, err := follow(via, path)
+	if err != nil {
+		return err
+	}
+	f := File{Device: device(st), Ino: st.Ino, Mount: st.Mnt_id, Mode: uint32(st.Mode), UID: st.Uid, GID: st.Gid, Size: int64(st.Size), Via: via, version: versionOf(st)}
+	inTree := device(st) == s.tree
+	path, f.Nameless = strings.CutSuffix(path, " (deleted)")
+	f.Path = []byte(path)
+	f.Read, f.Write = access(p, link, fd)
+	if now, err := look(via); err != nil || device(now) != f.Device || now.Ino != f.Ino {
+		return os.ErrNotExist // the access mode may be that of the descriptor's next file
+	}
+	f.Mapped = fd < 0 && link != "cwd"
+	format := st.Mode & unix.S_IFMT
+	switch {
+	case f.Nameless && !s.mounts[f.Mount] && hasPrefix(path, plainMemory...):
+		return nil
+	case f.Nameless && !s.mounts[f.Mount] && path == "/secretmem":
+		return cannot("%s", has("memory from memfd_secret"))
+	case !s.mounts[f.Mount] && isQueue(p, fd):
+		return cannot("%s", has("the POSIX message queue "+path))
+	case s.images != 0 && (f.Device == s.images || path == "/" && !s.mounts[f.Mount]): // CRIU's log, and its /proc
+		return nil
+	case hasPrefix(path, "/proc/", "/sys/") && slices.Contains(byOpener, filepath.Base(path)):
+		return cannot("%s, which would show it what only root may see", has(path))
+	case format == unix.S_IFCHR && (slices.Contains(plainDevices, path) || hasPrefix(path, "/dev/pts/")), hasPrefix(path+"/", "/proc/", "/sys/"):
+		f.Place, f.Nameless = Kernel, false
+		s.terminals.add(p, fd, path, has(path))
+	case format == unix.S_IFCHR, format == unix.S_IFBLK, format == unix.S_IFSOCK, format == unix.S_IFLNK && !inTree, inTree && hasPrefix(path+"/", s.treePath+"/@/"):
+		return cannot("%s", has(path))
+	case f.Nameless && format != unix.S_IFREG:
+		return cannot("%s, which was removed", has(path))
+	case inTree && format != unix.S_IFIFO:
+		f.Place = Tree
+		if fd >= 0 {
+			s.Open = append(s.Open, handoff.Descriptor{PID: p.pid, FD: fd, Ino: ids.Inode(f.Ino)})
+		}
+	case f.Nameless, !inTree && tmpfiles.Has(path):
+		f.Place = Copied
+	case format == unix.S_IFIFO:
+		return cannot("%s, a named pipe: its other end would stay here", has(path))
+	case f.Write && (!s.shares || f.Mapped || jobapi.IsOwn(path)):
+		return cannot("%s for writing, and that file is this machine's own", has(path))
+	case s.shares && !jobapi.IsOwn(path) && fd >= 0 && locks(p, fd):
+		return cannot("%s and locked, and that file is this machine's own", has(path))
+	default:
+		f.Place = Machine
+		if f.Write {
+			s.Tied = has(path) + " for writing, and that file is this machine's own"
+		}
+		if link == "cwd" && path != "/" {
+			s.Tied = has(path) + ", which is this machine's own"
+		}
+	}
+	if s.images == 0 && (f.Place == Copied || f.Place == Machine) {
+		if err := s.outside(p, fd, &f, st.Nlink, has); err != nil {
+			return err
+		}
+		path = string(f.Path)
+	}
+	if !f.Nameless && !s.mounts[f.Mount] && !hasPrefix(path, "/dev/pts/") {
+		return cannot("%s, which was opened outside the job", has(path))
+	}
+	key := fileKey{path, f.Mount, f.Ino}
+	if i, ok := s.seen[key]; ok {
+		s.Files[i].Read = s.Files[i].Read || f.Read
+		s.Files[i].Write = s.Files[i].Write || f.Write
+		s.Files[i].Mapped = s.Files[i].Mapped || f.Mapped
+		s.Files[i].Relinked = s.Files[i].Relinked || f.Relinked
+		return nil
+	}
+	s.seen[key] = len(s.Files)
+	s.Files = append(s.Files, f)
+	return nil
+}
+
+// locks reports whether the kernel here has a lock of a descriptor.
+func locks(p *process, fd int) bool {
+	b, _ := os.ReadFile(p.path("fdinfo/" + strconv.Itoa(fd)))
+	return strings.Contains(string(b), "\nlock:")
+}
+
+// access returns what a file was opened for, which the mode of its link tells.
+func access(p *process, link string, fd int) (read, write bool) {
+	if fd < 0 && !strings.HasPrefix(link, "map_files/") {
+		return false, false
+	}
+	var st unix.Stat_t
+	if unix.Lstat(p.path(link), &st) != nil {
+		return false, false
+	}
+	return st.Mode&unix.S_IRUSR != 0, st.Mode&unix.S_IWUSR != 0
+}

@@ -1,0 +1,111 @@
+package inspect
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
+)
+
+// sockets are those of a job. A connection goes along only if both its ends do.
+type sockets struct {
+	ends      []end
+	paths     [][]byte
+	tied      string
+	multipath bool
+}
+
+// end is a socket of IP that has a peer.
+type end struct {
+	self, peer netip.AddrPort
+	who        string
+}
+
+// tcpEstablished is the state of a connection of which no side has closed.
+const tcpEstablished = 1
+
+func address(a unix.Sockaddr) netip.AddrPort {
+	switch a := a.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
+	case *unix.SockaddrInet6:
+		return netip.AddrPortFrom(netip.AddrFrom16(a.Addr).Unmap(), uint16(a.Port))
+	}
+	return netip.AddrPort{}
+}
+
+// add looks at a descriptor. pids is the job's namespace of them.
+func (ss *sockets) add(p *process, fd int, pids string) error {
+	pidfd, err := unix.PidfdOpen(p.pid, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(pidfd)
+	sock, err := unix.PidfdGetfd(pidfd, fd, 0)
+	if err != nil {
+		return os.ErrNotExist // it was just closed
+	}
+	defer unix.Close(sock)
+	who := fmt.Sprintf("(pid %d, fd %d)", p.inner, fd)
+	name, _ := unix.Getsockname(sock)
+	peer, _ := unix.Getpeername(sock)
+	if name, is := name.(*unix.SockaddrUnix); is {
+		if cred, err := unix.GetsockoptUcred(sock, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && peer != nil {
+			if its, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", cred.Pid)); err == nil && its != pids {
+				return cannot("it is connected to %s, a program outside the job %s", peer.(*unix.SockaddrUnix).Name, who)
+			}
+		}
+		switch {
+		case name.Name == "", strings.HasPrefix(name.Name, "@"):
+		case tmpfiles.Has(name.Name) && !strings.Contains(name.Name, "/../"):
+			ss.paths = append(ss.paths, []byte(name.Name))
+		default:
+			return cannot("it serves at %s, where others on this machine look for it %s", name.Name, who)
+		}
+		return nil
+	}
+	if proto, _ := unix.GetsockoptInt(sock, unix.SOL_SOCKET, unix.SO_PROTOCOL); proto == unix.IPPROTO_MPTCP {
+		if peer != nil {
+			return cannot("it has a Multipath TCP connection %s", who)
+		}
+		ss.multipath = true
+	}
+	self, other := address(name), address(peer)
+	switch info, err := unix.GetsockoptTCPInfo(sock, unix.IPPROTO_TCP, unix.TCP_INFO); {
+	case !self.IsValid(): // of another family: CRIU knows
+	case other.IsValid() && !other.Addr().IsLoopback():
+		return cannot("it is connected to %v %s", other, who)
+	case !self.Addr().IsLoopback() && !self.Addr().IsUnspecified():
+		return cannot("it has the address %v, which is this machine's %s", self, who)
+	case other.IsValid() && err == nil && info.State == tcpEstablished:
+		ss.ends = append(ss.ends, end{self, other, who})
+	case other.IsValid() && err == nil: // one side has closed it
+		ss.ends = append(ss.ends, end{self: self, peer: other})
+	case !other.IsValid() && self.Port() != 0:
+		ss.tied = fmt.Sprintf("it serves at port %d %s, and its clients would not find it", self.Port(), who)
+	}
+	return nil
+}
+
+// judge says whether each connection has both ends in the job.
+func (ss *sockets) judge(s *Survey, still bool) error {
+	s.Sockets, s.Multipath = ss.paths, ss.multipath
+	if ss.tied != "" {
+		s.Tied = ss.tied
+	}
+	has := map[[2]netip.AddrPort]bool{}
+	for _, e := range ss.ends {
+		has[[2]netip.AddrPort{e.self, e.peer}] = true
+	}
+	for _, e := range ss.ends {
+		// Of a job that runs and serves, the other end may have come since it was looked for.
+		if e.who != "" && !has[[2]netip.AddrPort{e.peer, e.self}] && (still || ss.tied == "") {
+			return cannot("it is connected to %v, which is not in the job %s", e.peer, e.who)
+		}
+	}
+	return nil
+}

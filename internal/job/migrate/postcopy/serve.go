@@ -1,0 +1,104 @@
+package postcopy
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
+)
+
+// Serve answers each number of a chunk, four bytes, with that chunk, until the new node closes.
+// It reads the processes that were dumped, which stand still; here are their numbers on this
+// node, by those in the job.
+func (l *Layout) Serve(conn io.ReadWriter, here map[int]int) error {
+	r, err := l.open(here)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	in, buf := bufio.NewReader(conn), make([]byte, chunkSize)
+	for {
+		var n uint32
+		if err := binary.Read(in, binary.BigEndian, &n); err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		if int(n) >= l.chunks() {
+			return errs.E(errs.Invalid, "", "", "chunk %d of %d is asked for", n, l.chunks())
+		}
+		at, size := l.chunk(int(n))
+		for _, p := range l.procs {
+			for _, s := range p.spans.within(at, size) {
+				if err := r.Read(p.pid, s.addr, buf[s.at-at:][:s.size]); err != nil {
+					return errs.Wrap(err, "read the memory of", fmt.Sprintf("process %d", p.pid))
+				}
+			}
+		}
+		if _, err := conn.Write(buf[:size]); err != nil {
+			return err
+		}
+	}
+}
+
+// Complete adds the layout's memory to the images that lack it; see criu.Images.Complete.
+func (l *Layout) Complete(ctx context.Context, im *criu.Images, here map[int]int, room int64) error {
+	r, err := l.open(here)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	return im.Complete(ctx, r.Read, room)
+}
+
+// reader reads the memory of stopped processes.
+type reader struct {
+	here   map[int]int
+	mems   map[int]*os.File
+	forked bool
+}
+
+// open returns one for the processes that have memory in the layout.
+func (l *Layout) open(here map[int]int) (*reader, error) {
+	r := &reader{here, map[int]*os.File{}, l.Forked}
+	for _, p := range l.procs {
+		if p.size == 0 {
+			continue
+		}
+		mem, err := os.Open(fmt.Sprintf("/proc/%d/mem", here[p.pid]))
+		if err != nil {
+			r.Close()
+			return nil, err
+		}
+		r.mems[p.pid] = mem
+	}
+	return r, nil
+}
+
+// Close closes its files.
+func (r *reader) Close() {
+	for _, mem := range r.mems {
+		mem.Close()
+	}
+}
+
+// Read is a criu.Memory. The file in /proc is slower than the system call, but may have what the process itself
+// cannot read (see Readable). And the call pins the pages, which gives the process its own copy of each shared one.
+func (r *reader) Read(inner int, addr uint64, b []byte) error {
+	if !r.forked {
+		to := unix.Iovec{Base: &b[0]}
+		to.SetLen(len(b))
+		if n, _ := unix.ProcessVMReadv(r.here[inner], []unix.Iovec{to}, []unix.RemoteIovec{{Base: uintptr(addr), Len: len(b)}}, 0); n == len(b) {
+			b = b[:1] // the number may be another's by now; the file is the process's for good
+		}
+	}
+	_, err := r.mems[inner].ReadAt(b, int64(addr))
+	return err
+}

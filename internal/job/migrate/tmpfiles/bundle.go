@@ -1,0 +1,350 @@
+package tmpfiles
+
+import (
+	"archive/tar"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+// Choice says what may be a job's.
+type Choice struct {
+	Own    Own
+	Held   []string  // paths of what it has open, or works in
+	Temp   string    // its TMPDIR, which is looked through as the areas are
+	UID    uint32    // its user
+	Groups []uint32  // its groups
+	Since  time.Time // its beginning on this node
+}
+
+// Size returns how many bytes would go along now, or that they are too many.
+func (c Choice) Size() (int64, error) {
+	p := &packer{Choice: c}
+	err := p.all()
+	return p.size, err
+}
+
+// Pack writes the bundle.
+func (c Choice) Pack(w io.Writer) error {
+	p := &packer{Choice: c, tar: tar.NewWriter(w)}
+	return errors.Join(p.all(), p.tar.Close())
+}
+
+type packer struct {
+	Choice
+	tar   *tar.Writer // nil: it only counts
+	size  int64
+	done  map[string]bool   // paths that are in the bundle
+	names map[uint64]string // of the files with several
+	area  string
+	own   bool // the job has its own
+	known origins
+	root  int // a descriptor of it, or of what stands for it
+
+	searched map[string]bool // directories of a machine's area
+	examined int             // names in them
+}
+
+// entryCost is what a name counts for, in bytes, so that their number has a bound too.
+const entryCost = 8 << 10
+
+// cost returns what an entry counts for. A header may claim any size, and no sum is to overflow.
+func cost(h *tar.Header) int64 {
+	n := min(max(h.Size, 0), Most) + entryCost
+	for key, value := range h.PAXRecords {
+		if strings.HasPrefix(key, xattrRecord) {
+			n += int64(len(key) + len(value))
+		}
+	}
+	return n
+}
+
+func (p *packer) all() error {
+	p.done = map[string]bool{}
+	for _, p.area = range Areas {
+		dir, own := p.area, p.Own.has(p.area)
+		if own {
+			dir = p.Own.dir(p.area)
+		}
+		var err error
+		if p.root, err = unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err != nil {
+			if err == unix.ENOENT && !own { // a machine need not have both
+				continue
+			}
+			return &os.PathError{Op: "open", Path: dir, Err: err}
+		}
+		p.own, p.names = own, map[uint64]string{}
+		if own {
+			p.known = p.Own.origins(p.area)
+			err = p.add(".", true)
+		} else {
+			err = p.choose()
+		}
+		unix.Close(p.root)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// open opens a name of the area; it is nil where that is gone or leads elsewhere.
+func (p *packer) open(name string, flags uint64) (*os.File, error) {
+	fd, err := unix.Openat2(p.root, name, &unix.OpenHow{Flags: flags | unix.O_NOFOLLOW | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV})
+	switch err {
+	case nil:
+		return os.NewFile(uintptr(fd), name), nil
+	case unix.ENOENT, unix.ENOTDIR, unix.ELOOP, unix.EXDEV:
+		return nil, nil
+	}
+	return nil, &os.PathError{Op: "open", Path: filepath.Join(p.area, name), Err: err}
+}
+
+func statAt(dir *os.File, name string) (*unix.Statx_t, error) {
+	var st unix.Statx_t
+	return &st, unix.Statx(int(dir.Fd()), name, unix.AT_EMPTY_PATH|unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &st)
+}
+
+// add adds a name, after the directories above it.
+func (p *packer) add(name string, whole bool) error {
+	path := filepath.Join(p.area, name)
+	if !p.done[path] {
+		if up := filepath.Dir(name); up != "." {
+			if err := p.add(up, false); err != nil {
+				return err
+			}
+		}
+		if err := p.entry(name, path); err != nil {
+			return err
+		}
+	}
+	if whole {
+		return p.each(name, func(_ *unix.Statx_t, name string, _ *unix.Statx_t) error { return p.add(name, true) })
+	}
+	return nil
+}
+
+func (p *packer) entry(name, path string) error {
+	f, err := p.open(name, unix.O_PATH)
+	if f == nil {
+		return err
+	}
+	defer f.Close()
+	st, err := statAt(f, "")
+	if err != nil {
+		return err
+	}
+	h := &tar.Header{Name: path, Mode: int64(st.Mode &^ unix.S_IFMT), Uid: int(st.Uid), Gid: int(st.Gid), ModTime: time.Unix(st.Mtime.Sec, int64(st.Mtime.Nsec)), Format: tar.FormatPAX}
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFDIR:
+		h.Typeflag = tar.TypeDir
+	case unix.S_IFIFO:
+		h.Typeflag = tar.TypeFifo
+	case unix.S_IFLNK:
+		b := make([]byte, unix.PathMax)
+		n, err := unix.Readlinkat(int(f.Fd()), "", b)
+		if err != nil {
+			return err
+		}
+		h.Typeflag, h.Linkname = tar.TypeSymlink, string(b[:n])
+	case unix.S_IFREG:
+		// A copy is to lend nobody's rights but the user's: its contents are read later than its
+		// mode, and the mount here may not heed that.
+		if p.UID != 0 {
+			if h.Mode &^= unix.S_ISGID; st.Uid != p.UID {
+				h.Mode &^= unix.S_ISUID
+			}
+		}
+		if h.Linkname = p.names[st.Ino]; h.Linkname != "" {
+			h.Typeflag = tar.TypeLink
+		} else {
+			h.Typeflag, h.Size, p.names[st.Ino] = tar.TypeReg, int64(st.Size), path
+		}
+	default: // a socket is bound anew
+		return nil
+	}
+	p.done[path], h.PAXRecords = true, p.known.records(path, st, p.own)
+	if (h.Typeflag == tar.TypeReg || h.Typeflag == tar.TypeDir) && name != "." {
+		if err := readXattrs(f, h); err != nil {
+			return err
+		}
+	}
+	var data *os.File
+	var extents []extent
+	if h.Size > 0 {
+		if data, err = os.OpenFile("/proc/self/fd/"+strconv.Itoa(int(f.Fd())), os.O_RDONLY|unix.O_NOATIME, 0); err != nil { // else it would count as used
+			return err
+		}
+		defer data.Close()
+		if st.Blocks*512 < st.Size {
+			if extents, err = sparsen(h, data); err != nil {
+				return err
+			}
+		}
+	}
+	if p.size += cost(h); p.size > Most {
+		return errs.E(errs.NotSupported, "", "", "more than %d MiB in %s may be its own, %s among them", Most>>20, p.area, path)
+	}
+	if p.tar == nil {
+		return nil
+	}
+	if err := p.tar.WriteHeader(h); err != nil || h.Size == 0 {
+		return err
+	}
+	if h.Typeflag == typeSparse {
+		return packExtents(p.tar, data, extents)
+	}
+	return extent{0, h.Size}.copy(p.tar, data)
+}
+
+type zeros struct{}
+
+func (zeros) Read(p []byte) (int, error) {
+	clear(p)
+	return len(p), nil
+}
+
+// Unpack makes the job's own areas of a bundle, and sees that the paths which it holds are there.
+// group gives the number here of a group in the bundle.
+func (o Own) Unpack(r io.Reader, held []string, group func(uint32) uint32) error {
+	var dirs []*tar.Header
+	var size int64
+	records := map[string]map[string]string{}
+	for t := tar.NewReader(r); ; {
+		h, err := t.Next()
+		if err == io.EOF {
+			break
+		}
+		if err == nil {
+			if size += cost(h); size > Most {
+				return errs.E(errs.Corrupt, "", "", "the job's temporary files are more than %d MiB", Most>>20)
+			}
+			h.Gid = int(group(uint32(h.Gid)))
+			err = o.place(h, t)
+		}
+		if err != nil {
+			return errs.Wrap(err, "copy the job's temporary files", "")
+		}
+		if h.Typeflag == tar.TypeDir {
+			dirs = append(dirs, h)
+		}
+		if of := h.PAXRecords[recordOf]; of != "" && len(of) < entryCost {
+			records[h.Name] = map[string]string{recordOf: of, recordSame: h.PAXRecords[recordSame]}
+		}
+	}
+	for _, h := range dirs { // what was put into them has changed their times
+		if path, err := o.path(h.Name); err == nil {
+			touch(path, h.ModTime)
+		}
+	}
+	for _, name := range held {
+		if path, err := o.path(name); name != area(name) && (err != nil || !plain(path)) {
+			return errs.E(errs.Busy, "", "", "%s has just been replaced", name)
+		}
+	}
+	return o.remember(records)
+}
+
+// plain reports whether a path leads to something, and through no link.
+func plain(path string) bool {
+	fd, err := unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	if err == nil {
+		unix.Close(fd)
+	}
+	return err == nil
+}
+
+// path returns where a path of the job lies in its own area, in a directory that is there.
+func (o Own) path(name string) (string, error) {
+	a := area(name)
+	if a == "" || filepath.Clean(name) != name {
+		return "", errs.E(errs.Corrupt, "", "", "%q is no temporary file", name)
+	}
+	dir, err := o.make(a)
+	if err == nil {
+		dir, err = filepath.EvalSymlinks(dir) // the machine's area may be a link
+	}
+	path := filepath.Join(dir, name[len(a):])
+	if err == nil && !plain(filepath.Dir(path)) {
+		err = errs.E(errs.Corrupt, "", "", "%q is in no directory", name)
+	}
+	return path, err
+}
+
+// place makes one entry of a bundle.
+func (o Own) place(h *tar.Header, data io.Reader) error {
+	path, err := o.path(h.Name)
+	if err != nil || h.Name == area(h.Name) {
+		return err
+	}
+	switch h.Typeflag {
+	case tar.TypeDir:
+		err = os.Mkdir(path, 0o700)
+	case tar.TypeFifo:
+		err = unix.Mkfifo(path, 0o600)
+	case tar.TypeSymlink:
+		err = os.Symlink(h.Linkname, path)
+	case tar.TypeLink:
+		first, err := o.path(h.Linkname)
+		if err != nil {
+			return err
+		}
+		return os.Link(first, path)
+	case tar.TypeReg, typeSparse:
+		var f *os.File
+		if f, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err == nil {
+			if h.Typeflag == typeSparse {
+				err = unpackExtents(f, h, data)
+			} else {
+				_, err = io.Copy(f, data)
+			}
+			err = errors.Join(err, f.Close())
+		}
+	default:
+		err = errs.E(errs.Corrupt, "", "", "%q is of an unknown kind", h.Name)
+	}
+	if err == nil {
+		err = writeXattrs(path, h)
+	}
+	if err == nil {
+		err = os.Lchown(path, h.Uid, h.Gid)
+	}
+	if err == nil && h.Typeflag != tar.TypeSymlink {
+		err = unix.Chmod(path, uint32(h.Mode))
+	}
+	if err == nil {
+		touch(path, h.ModTime)
+	}
+	return err
+}
+
+func touch(path string, at time.Time) {
+	t := unix.NsecToTimespec(at.UnixNano())
+	unix.UtimesNanoAt(unix.AT_FDCWD, path, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
+}
+
+// Nameless returns a new file in /tmp that has no name, with these contents, mode and owner. It
+// lends nobody's rights: the original may have been of a mount that does not heed set-id bits.
+func Nameless(data io.Reader, mode, uid, gid uint32) (*os.File, error) {
+	f, err := os.CreateTemp(Areas[0], Prefix)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	if err = os.Remove(f.Name()); err == nil {
+		_, err = io.Copy(f, data)
+	}
+	if err = errors.Join(err, f.Chown(int(uid), int(gid)), unix.Fchmod(int(f.Fd()), mode&0o777)); err != nil {
+		return nil, err
+	}
+	return os.Open("/proc/self/fd/" + strconv.Itoa(int(f.Fd()))) // a program cannot be run from a file that is open for writing
+}

@@ -1,0 +1,146 @@
+// Package tmpfiles takes along what a job has in /tmp and /dev/shm when it moves.
+//
+// Words: an area is one of the two; a job's own area is a directory that stands in its place, for
+// that job alone; a bundle is a tar archive of what goes along.
+//
+// Nothing says whose a file in a machine's area is, and a program need not have open what it will
+// use. So all goes along that may be the job's: what it holds, and what has changed there
+// since it began and its user could have changed. It is copied, and stays where it was. At the new node it is put into
+// areas of the job's own, where it takes no name from anybody; from there it goes along whole.
+//
+// Invariants: no link is followed, and no other file system entered. An own area lies in a
+// directory that is root's alone.
+//
+// On failure: who cannot pack or unpack does not move.
+package tmpfiles
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Areas are the directories of a machine in which programs keep what they need while they run.
+var Areas = []string{"/tmp", "/dev/shm"}
+
+// Prefix begins the name of each directory in a machine's area that holds one of a job's own.
+const Prefix = "unum-job-"
+
+// Most is how much goes along at most, in bytes of data: the job stands still meanwhile.
+const Most = 1 << 30
+
+// area returns that in which a path lies; "" if in none.
+func area(path string) string {
+	if i := slices.IndexFunc(Areas, func(a string) bool { return strings.HasPrefix(path+"/", a+"/") }); i >= 0 {
+		return Areas[i]
+	}
+	return ""
+}
+
+// Has reports whether a path lies in an area.
+func Has(path string) bool { return area(path) != "" }
+
+// Own is the name of a job's own areas on this node, which begins with Prefix; "": it has none.
+type Own string
+
+// New returns a name for a job's. tag tells apart the nodes that have the same areas.
+func New(job uint64, tag string) Own {
+	return Own(fmt.Sprintf("%s%d-%x-%s", Prefix, job, rand.Uint64(), tag))
+}
+
+// List returns those with a tag that are on this machine, but for what was left to its user.
+func List(tag string) (found []Own) {
+	for _, a := range Areas {
+		es, _ := os.ReadDir(a)
+		for _, e := range es {
+			if o := Own(e.Name()); strings.HasPrefix(e.Name(), Prefix) && strings.HasSuffix(e.Name(), "-"+tag) && o.has(a) && !slices.Contains(found, o) {
+				found = append(found, o)
+			}
+		}
+	}
+	return found
+}
+
+// dir returns where the job's own area is that stands for one of the machine's.
+func (o Own) dir(area string) string { return filepath.Join(area, string(o), "files") }
+
+// has reports whether the job has an own one. A name can be anybody's after root's has gone.
+func (o Own) has(area string) bool {
+	var st unix.Stat_t
+	return o != "" && unix.Lstat(filepath.Join(area, string(o)), &st) == nil && st.Uid == 0 && st.Mode == unix.S_IFDIR|0o700
+}
+
+// make returns an own area, which is made if it is not there.
+func (o Own) make(area string) (string, error) {
+	dir := o.dir(area)
+	if o.has(area) {
+		return dir, nil
+	}
+	if err := os.Mkdir(filepath.Dir(dir), 0o700); err != nil {
+		return "", err
+	}
+	return dir, errors.Join(os.Mkdir(dir, 0o700), os.Chmod(dir, 0o777|os.ModeSticky))
+}
+
+// Mounts returns the directories that are to stand for areas, by those.
+func (o Own) Mounts() map[string]string {
+	m := map[string]string{}
+	for _, a := range Areas {
+		if o.has(a) {
+			m[a] = o.dir(a)
+		}
+	}
+	return m
+}
+
+// Remove removes the areas of a job that has left, or never came.
+func (o Own) Remove() (err error) {
+	for _, a := range Areas {
+		if o.has(a) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(a, string(o))))
+		}
+	}
+	return err
+}
+
+// Leave puts what a job that has ended has made or changed in its areas into the machine's, as if it
+// had always run here: a file also in the place of that from which it was copied, if nobody has
+// changed that. What else finds its name taken stays in a directory that is then the user's; those
+// are returned. Copies that it has not used go: they are where they came from.
+func (o Own) Leave(uid int) (kept []string, err error) {
+	for _, a := range Areas {
+		if !o.has(a) {
+			continue
+		}
+		dir, outer := o.dir(a), filepath.Join(a, string(o))
+		es, rerr := os.ReadDir(dir)
+		err = errors.Join(err, rerr)
+		known := o.origins(a)
+		os.Remove(o.originsFile(a))
+		es = slices.DeleteFunc(es, func(e os.DirEntry) bool {
+			return known.unchanged(a, dir, e.Name()) && os.RemoveAll(filepath.Join(dir, e.Name())) == nil
+		})
+		for _, e := range es {
+			to, how := filepath.Join(a, e.Name()), uint(unix.RENAME_NOREPLACE)
+			if e.Type().IsRegular() && known[to].Of == stampAt(to, stamp) {
+				how = 0
+			}
+			from := filepath.Join(dir, e.Name())
+			if unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, how) == unix.EEXIST {
+				unix.Rmdir(from) // if it is an empty directory, as each Java program leaves one, nothing is lost
+			}
+		}
+		if os.Remove(dir) == nil {
+			err = errors.Join(err, os.Remove(outer))
+			continue
+		}
+		kept, err = append(kept, dir), errors.Join(err, os.Chmod(outer, 0o700|os.ModeSticky), os.Chown(outer, uid, -1)) // by which root's is no own area any more either
+	}
+	return kept, err
+}

@@ -1,0 +1,459 @@
+package image
+
+import (
+	"archive/tar"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/sha512"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+const (
+	// maxJSON bounds an index, a manifest or a configuration of an image, in bytes, as registries do.
+	maxJSON = 4 << 20
+	// maxMembers is how many files of an archive are noted in case that it is an image.
+	maxMembers = 1 << 16
+	// maxMemberName is the longest name of such a file, in bytes: a blob's has 141 at most.
+	maxMemberName = 255
+	// maxManifests bounds the indexes and manifests that are read in the search for this processor's image.
+	maxManifests = 256
+	// maxLayers bounds the layers of an image; docker's own bound is 127.
+	maxLayers = 512
+)
+
+// The files that make an archive an image.
+const (
+	layoutFile = "oci-layout"
+	indexFile  = "index.json"
+	dockerFile = "manifest.json"
+)
+
+// A catalogue says where the files of an archive are.
+type catalogue struct {
+	tar        *io.SectionReader
+	compressed bool
+	members    map[string]member
+	saved      []saved // what dockerFile says, if it is docker's
+	visits     int     // of indexes and manifests
+}
+
+// A member is a file in a tar, or a link to one.
+type member struct {
+	at, size int64
+	link     string
+}
+
+// A layer is an archive whose digest is right; name is for errors.
+type layer struct {
+	name    string
+	content *io.SectionReader
+}
+
+// saved is an image as docker save lists it.
+type saved struct {
+	Config string
+	Layers []string
+}
+
+type platform struct{ OS, Architecture, Variant string }
+
+type descriptor struct {
+	MediaType, Digest string
+	Size              int64
+	Platform          platform
+}
+
+// A manifest is an index, which has Manifests, or an image's own.
+type manifest struct {
+	Manifests []descriptor
+	Config    descriptor
+	Layers    []descriptor
+}
+
+// An image is what a root is made of: layers, the lowest first, and the environment of its programs.
+type image struct {
+	layers []layer
+	env    []string
+}
+
+type configuration struct {
+	platform
+	Config struct{ Env []string }
+	RootFS struct {
+		DiffIDs []string `json:"diff_ids"`
+	}
+}
+
+// survey reads a whole archive, so that a bad one is refused before anything is written.
+func survey(ctx context.Context, content *io.SectionReader) (*catalogue, error) {
+	s, err := decompressed(ctx, content)
+	if err != nil {
+		return nil, err
+	}
+	defer s.close()
+	c := &catalogue{tar: content, compressed: s.compressed, members: map[string]member{}}
+	empty := true
+	err = entries(s, false, func(name string, h *tar.Header, r io.Reader) error {
+		empty = empty && name == "."
+		if len(name) > maxMemberName || len(h.Linkname) > maxMemberName || len(c.members) >= maxMembers && name != layoutFile && name != indexFile {
+			return nil
+		}
+		name = strings.Clone(name) // it may be a part of a long header
+		switch h.Typeflag {
+		case tar.TypeSymlink:
+			c.members[name] = member{link: path.Join(path.Dir(name), h.Linkname)}
+		case tar.TypeLink:
+			c.members[name] = member{link: path.Join(".", h.Linkname)}
+		case tar.TypeReg:
+			c.members[name] = member{at: s.at, size: h.Size}
+			if name == dockerFile && json.NewDecoder(io.LimitReader(r, maxJSON)).Decode(&c.saved) != nil {
+				c.saved = nil // a root may have a file of that name
+			}
+		}
+		return nil
+	})
+	if err == nil && empty {
+		err = refuse(errs.Invalid, "it is empty")
+	}
+	return c, err
+}
+
+func (c *catalogue) has(name string) bool {
+	_, ok := c.members[name]
+	return ok
+}
+
+func (c *catalogue) isSaved() bool { return len(c.saved) > 0 && c.saved[0].Config != "" }
+func (c *catalogue) isImage() bool { return c.has(layoutFile) || c.isSaved() }
+
+// layoutBelow returns the directory that has all the archive's files, if those are an image's; else "".
+func (c *catalogue) layoutBelow() (dir string) {
+	for name := range c.members {
+		top, _, _ := strings.Cut(name, "/")
+		if dir = cmp.Or(dir, top); top != dir || !c.has(dir+"/"+layoutFile) {
+			return ""
+		}
+	}
+	return dir
+}
+
+// spool decompresses the archive into a file without a name, for its members are needed in another order than they have.
+func (c *catalogue) spool(ctx context.Context, name string) (*os.File, error) {
+	s, err := decompressed(ctx, c.tar)
+	if err != nil {
+		return nil, err
+	}
+	defer s.close()
+	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	n, err := io.Copy(f, s)
+	if err = errors.Join(err, os.Remove(name)); err != nil {
+		f.Close()
+		return nil, err
+	}
+	c.tar = io.NewSectionReader(f, 0, n)
+	return f, nil
+}
+
+// file returns a member's content.
+func (c *catalogue) file(name string) (*io.SectionReader, error) {
+	m, ok := c.members[path.Clean(name)]
+	for i := 0; ok && m.link != "" && i < maxLinks; i++ {
+		m, ok = c.members[m.link]
+	}
+	if !ok || m.link != "" {
+		return nil, refuse(errs.Corrupt, "the image lacks %.200q", name)
+	}
+	return io.NewSectionReader(c.tar, m.at, m.size), nil
+}
+
+func blobPath(d descriptor) string { return "blobs/" + strings.Replace(d.Digest, ":", "/", 1) }
+
+// blob returns what a descriptor points to, verified.
+func (c *catalogue) blob(ctx context.Context, d descriptor) (*io.SectionReader, error) {
+	if _, err := hashOf(d.Digest); err != nil {
+		return nil, err
+	}
+	name := blobPath(d)
+	f, err := c.file(name)
+	if err != nil {
+		return nil, err
+	}
+	if f.Size() != d.Size {
+		return nil, refuse(errs.Corrupt, "%s has %d bytes, and the image says %d", name, f.Size(), d.Size)
+	}
+	return f, verify(reading(ctx, f), name, d.Digest)
+}
+
+// hashOf returns the function that a digest is of.
+func hashOf(digest string) (hash.Hash, error) {
+	var h hash.Hash
+	kind, sum, _ := strings.Cut(digest, ":")
+	switch kind {
+	case "sha256":
+		h = sha256.New()
+	case "sha512":
+		h = sha512.New()
+	}
+	if h == nil || len(sum) != 2*h.Size() || strings.Trim(sum, "0123456789abcdef") != "" {
+		return nil, refuse(errs.Corrupt, "%.200q is not a digest of sha256 or sha512", digest)
+	}
+	return h, nil
+}
+
+func verify(r io.Reader, name, digest string) error {
+	h, err := hashOf(digest)
+	if err != nil {
+		return err
+	}
+	if _, err := io.Copy(h, r); err != nil {
+		return err
+	}
+	if sum := hex.EncodeToString(h.Sum(nil)); !strings.HasSuffix(digest, ":"+sum) {
+		return refuse(errs.Corrupt, "%.200q has a wrong digest: the image says %.19s, and it is %.12s", name, digest, sum)
+	}
+	return nil
+}
+
+func decode(f *io.SectionReader, name string, v any) error {
+	if f.Size() > maxJSON {
+		return refuse(errs.TooLarge, "%.200q is larger than %d MiB", name, maxJSON>>20)
+	}
+	b := make([]byte, f.Size())
+	if _, err := io.ReadFull(f, b); err != nil {
+		return damaged(err)
+	}
+	if err := json.Unmarshal(b, v); err != nil {
+		return refuse(errs.Corrupt, "%.200q is damaged: %w", name, err)
+	}
+	return nil
+}
+
+func (c *catalogue) decodeBlob(ctx context.Context, d descriptor, v any) error {
+	f, err := c.blob(ctx, d)
+	if err != nil {
+		return err
+	}
+	return decode(f, d.Digest, v)
+}
+
+// A choice collects the images of an archive, to find the one that runs here.
+type choice struct {
+	ours      map[string]func() (*image, error) // by their configuration's digest or name; only of the lowest variant
+	missing   error                             // the first blob that a suitable image lacks
+	processor string
+	variant   string
+	others    map[string]bool
+}
+
+// suits reports whether programs for p run on the processor, and notes it if not. What an image does not say is not held against it.
+func (ch *choice) suits(p platform) bool {
+	is := cmp.Or(p.OS, "linux") == "linux" && cmp.Or(p.Architecture, ch.processor) == ch.processor
+	if !is && p.OS != "unknown" { // that is a signature or the like
+		ch.others[fmt.Sprintf("%.20s/%.20s", cmp.Or(p.OS, "linux"), p.Architecture)] = true
+	}
+	return is
+}
+
+// offer adds an image. The lowest variant of a processor is the one that every node can run.
+// An index may list one image several times, with differently compressed layers: the first counts.
+func (ch *choice) offer(name, variant string, env []string, layers func() ([]layer, error)) {
+	if len(ch.ours) == 0 || variant < ch.variant {
+		ch.ours, ch.variant = map[string]func() (*image, error){}, variant
+	}
+	if variant == ch.variant && ch.ours[name] == nil {
+		ch.ours[name] = func() (*image, error) {
+			list, err := layers()
+			return &image{list, env}, err
+		}
+	}
+}
+
+// lacks reports whether one of the blobs is not in the archive, and notes it. An index may list images that were never pulled.
+func (c *catalogue) lacks(ch *choice, list ...descriptor) bool {
+	for _, d := range list {
+		if _, err := hashOf(d.Digest); err != nil {
+			continue // blob refuses it
+		}
+		if _, err := c.file(blobPath(d)); err != nil {
+			ch.missing = cmp.Or(ch.missing, err)
+			return true
+		}
+	}
+	return false
+}
+
+// choose returns the image for a processor.
+func (c *catalogue) choose(ctx context.Context, processor string) (_ *image, err error) {
+	ch := &choice{processor: processor, others: map[string]bool{}}
+	if c.has(layoutFile) {
+		err = c.searchLayout(ctx, ch)
+	}
+	if len(ch.ours) == 0 && c.isSaved() { // some releases of docker write a layout that is of no use beside it
+		err = c.searchSaved(ctx, ch)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(ch.ours) > 1 {
+		return nil, refuse(errs.Invalid, "it holds %d images for linux/%s", len(ch.ours), processor).WithRemedy("an archive of one of them")
+	}
+	for _, read := range ch.ours {
+		return read()
+	}
+	if ch.missing != nil {
+		return nil, ch.missing
+	}
+	if len(ch.others) > 0 {
+		names := slices.Sorted(maps.Keys(ch.others))
+		return nil, refuse(errs.NotSupported, "the image is for %.200q, and the command for linux/%s", strings.Join(names, ", "), processor)
+	}
+	return nil, refuse(errs.Invalid, "it lists no image")
+}
+
+func (c *catalogue) searchLayout(ctx context.Context, ch *choice) error {
+	f, err := c.file(indexFile)
+	if err != nil {
+		return err
+	}
+	var index manifest
+	if err := decode(f, indexFile, &index); err != nil {
+		return err
+	}
+	return c.searchIndex(ctx, ch, index.Manifests)
+}
+
+func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []descriptor) error {
+	for _, d := range list {
+		// The blobs of other platforms need not be there.
+		if !ch.suits(d.Platform) || !isOneOf(d.MediaType, "image.index.v1", "image.manifest.v1", "manifest.list.v2", "distribution.manifest.v2") {
+			continue
+		}
+		if c.visits++; c.visits > maxManifests {
+			return refuse(errs.TooLarge, "it has more than %d manifests", maxManifests)
+		}
+		if c.lacks(ch, d) {
+			continue
+		}
+		var m manifest
+		if err := c.decodeBlob(ctx, d, &m); err != nil {
+			return err
+		}
+		if m.Config.Digest == "" {
+			if err := c.searchIndex(ctx, ch, m.Manifests); err != nil {
+				return err
+			}
+			continue
+		}
+		if !isOneOf(m.Config.MediaType, "image.config.v1", "container.image.v1") || c.lacks(ch, m.Config) {
+			continue
+		}
+		var conf configuration
+		if err := c.decodeBlob(ctx, m.Config, &conf); err != nil {
+			return err
+		}
+		if err := countLayers(len(m.Layers)); err != nil {
+			return err
+		}
+		if n := len(conf.RootFS.DiffIDs); n > len(m.Layers) {
+			return refuse(errs.Corrupt, "the image has %d layers and digests for %d", len(m.Layers), n)
+		}
+		if ch.suits(conf.platform) && !c.lacks(ch, m.Layers...) {
+			ch.offer(m.Config.Digest, cmp.Or(d.Platform.Variant, conf.Variant), conf.Config.Env, func() ([]layer, error) { return c.blobLayers(ctx, m.Layers) })
+		}
+	}
+	return nil
+}
+
+// isOneOf reports whether a media type is of one of these kinds, or not said.
+func isOneOf(mediaType string, kinds ...string) bool {
+	return mediaType == "" || slices.ContainsFunc(kinds, func(k string) bool { return strings.HasSuffix(mediaType, "."+k+"+json") })
+}
+
+func countLayers(n int) error {
+	if n > maxLayers {
+		return refuse(errs.TooLarge, "the image has more than %d layers", maxLayers)
+	}
+	return nil
+}
+
+func (c *catalogue) blobLayers(ctx context.Context, list []descriptor) (layers []layer, err error) {
+	for i, d := range list {
+		f, err := c.blob(ctx, d)
+		if err != nil {
+			return nil, err
+		}
+		layers = append(layers, layer{fmt.Sprint("layer ", i+1), f})
+	}
+	return layers, nil
+}
+
+// searchSaved reads the form that docker save had before it took OCI's, and podman has.
+func (c *catalogue) searchSaved(ctx context.Context, ch *choice) error {
+	if len(c.saved) > maxManifests {
+		return refuse(errs.TooLarge, "it has more than %d manifests", maxManifests)
+	}
+	for _, s := range c.saved {
+		f, err := c.file(s.Config)
+		if err != nil {
+			return err
+		}
+		// Only its name says what the configuration's digest is.
+		digest := "sha256:" + strings.TrimPrefix(strings.TrimSuffix(path.Base(s.Config), ".json"), "sha256:")
+		if _, err := hashOf(digest); err == nil {
+			if err := verify(reading(ctx, f), s.Config, digest); err != nil {
+				return err
+			}
+		}
+		var conf configuration
+		if err := decode(f, s.Config, &conf); err != nil {
+			return err
+		}
+		if err := countLayers(len(s.Layers)); err != nil {
+			return err
+		}
+		if len(conf.RootFS.DiffIDs) != len(s.Layers) {
+			return refuse(errs.Corrupt, "the image has %d layers and digests for %d", len(s.Layers), len(conf.RootFS.DiffIDs))
+		}
+		if ch.suits(conf.platform) {
+			ch.offer(s.Config, conf.Variant, conf.Config.Env, func() ([]layer, error) { return c.savedLayers(ctx, s.Layers, conf.RootFS.DiffIDs) })
+		}
+	}
+	return nil
+}
+
+// savedLayers verifies layers whose digests are of what they decompress to.
+func (c *catalogue) savedLayers(ctx context.Context, names, digests []string) (layers []layer, err error) {
+	for i, name := range names {
+		f, err := c.file(name)
+		if err != nil {
+			return nil, err
+		}
+		l := layer{fmt.Sprint("layer ", i+1), f}
+		s, err := decompressed(ctx, f)
+		if err == nil {
+			err = verify(s, name, digests[i])
+			s.close()
+		}
+		if err != nil {
+			return nil, errs.Wrap(err, "", l.name)
+		}
+		layers = append(layers, l)
+	}
+	return layers, nil
+}

@@ -1,0 +1,647 @@
+package shim
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"os"
+	"os/signal"
+	"runtime"
+	"runtime/debug"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/ringbuf"
+	"github.com/unum-os/unum/internal/sys/proctitle"
+)
+
+// Main is the shim's whole life. It does not return.
+func Main() {
+	runtime.LockOSThread() // no job gets this thread, which stays
+	// A program of root's that signals process 1 must not take the shim with it.
+	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2,
+		unix.SIGPIPE, unix.SIGALRM, unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU)
+	proctitle.Set()
+	unix.CloseRange(linkFD, ^uint(0), unix.CLOSE_RANGE_CLOEXEC)
+	if os.Getpid() != 1 {
+		os.Stderr.WriteString("unum: this is started by the daemon, not by hand\n")
+		os.Exit(125)
+	}
+	link := os.NewFile(linkFD, "link")
+	var streams []*os.File
+	for i := range ringbuf.Files {
+		streams = append(streams, os.NewFile(uintptr(ringFD+i), "streams"))
+	}
+	warm()
+	go openDoor()
+	for first := true; ; first = false {
+		next := make(chan []*os.File)
+		go func() {
+			// Never unlocked: the thread ends with the job, and with it the job's view of the
+			// mounts and its IPC namespace.
+			runtime.LockOSThread()
+			next <- (&shim{link: link}).main(streams, first)
+		}()
+		streams = <-next
+	}
+}
+
+// shim is one job's.
+type shim struct {
+	link *os.File // written by listen alone, under mu
+	spec Spec
+	dir  int // the job's directory, for a detached job
+
+	share uintptr // of shares
+	null  int     // /dev/null of the node, for the shim itself when the program has its descriptors
+	timer *timer  // of the lease
+	set   *ringbuf.Set
+	ends  ends
+	procs procs
+	nums  *numbers
+	next  chan []*os.File // the streams of the next job
+
+	thread int               // that has the job's mounts
+	own    map[string]string // Tool.Mounts of its restore
+	pts    devpts            // of a job that arrives, until it runs
+	renew  func(int64)       // moves the end of the lease
+
+	mu      sync.Mutex // guards what follows, and writes on link
+	program int        // its pid
+	size    int64      // of its file, if it is known
+	pgid    int        // its process group; 0 before its start and after its end
+	end     *Exited    // how it ended
+	turn    int        // of the last jobapi.Tell that continued it
+	halts   int        // counts its stops and continues
+	stopped *jobapi.Stopped
+	frozen  bool // by freeze
+	ending  bool // the program has ended
+	leaving *leaving
+}
+
+// main waits for a job, with all done that can be done before, and runs it. It returns
+// the streams of the next one when the manager has another use for the shim.
+func (s *shim) main(streams []*os.File, first bool) []*os.File {
+	s.prepare(streams)
+	if !first {
+		Write(s.link, FromShim{Ready: true}) // the manager's end shows in what follows
+	}
+	r := &receiver{link: s.link, still: true}
+	s.hear(r)
+	if path := s.spec.unlike(); path != "" {
+		Write(s.link, FromShim{Unlike: path})
+		s.hear(r)
+	}
+	err := setup()
+	if err == nil {
+		if err := s.spec.enter(); err != nil {
+			s.fail(&Failed{Step: StepRoot, Errno: int(errno(err)), Text: err.Error()})
+		}
+		s.procs, err = openProcs()
+	}
+	if err != nil {
+		s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: err.Error()})
+	}
+	if f := s.spec.look(); f != nil {
+		s.fail(f)
+	}
+	if s.spec.Only {
+		Write(s.link, FromShim{Ready: true})
+		os.Exit(0)
+	}
+	s.dir = -1
+	if len(r.fds) == 1 {
+		s.dir = r.fds[0]
+	}
+	if s.spec.Arrives {
+		err = s.layArriving()
+	} else {
+		err = s.ends.lay(&s.spec, s.set.Rings[0])
+	}
+	if err != nil {
+		s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: err.Error()})
+	}
+	s.thread, s.renew = unix.Gettid(), func(int64) {}
+	arrived, over := make(chan struct{}), make(chan struct{})
+	if s.spec.Arrives {
+		// Until now the numbers were low, and none of the job's.
+		run := s.arrive(arrived)
+		s.program, s.turn, s.spec.Deadline, s.spec.Note = run.Program, run.Streams.Turn, run.Deadline, run.Note
+	} else {
+		close(arrived)
+	}
+	s.nums = number(s.spec.Numbers, s.procs)
+	s.mu.Lock() // until the program exists
+	if s.spec.Deadline != 0 {
+		if s.renew, err = s.timer.watch(s.spec.Deadline, s.noted, s.freeze); err != nil {
+			s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: "lease timer: " + err.Error()})
+		}
+	}
+	go s.listen()
+	var host sync.WaitGroup
+	host.Go(func() {
+		<-arrived
+		s.host(over)
+	})
+	s.run()
+	streams = <-s.next // the streams are kept until the manager has no more need of them, or the lease ends
+	close(over)
+	host.Wait()
+	s.timer.close()
+	s.procs.dir.Close()
+	s.ends.free(s.set)
+	s.set.Close()
+	return streams
+}
+
+// hear waits for a spec.
+func (s *shim) hear(r *receiver) {
+	var m ToShim
+	for m.Spec == nil {
+		if err := Read(r, &m); err != nil {
+			os.Exit(125) // the manager has gone, or gave the job up before it began
+		}
+	}
+	s.spec = *m.Spec
+}
+
+// warm goes through what a job will need once: code is paged in, the codec knows its
+// types. It halves the time from the first spec to its program.
+func warm() {
+	sample := ToShim{Spec: &Spec{Groups: []uint32{0}, Program: jobapi.Program{Argv: [][]byte{{'x'}}, Env: [][]byte{{'x'}}, Rlimits: []jobapi.Rlimit{{}}},
+		Like: &jobapi.Likeness{Files: []jobapi.Stamp{{}}}}}
+	var back ToShim
+	if wire.Unmarshal(wire.MustMarshal(sample), &back) != nil {
+		os.Exit(125)
+	}
+	wire.MustMarshal(FromShim{Started: 1})
+}
+
+// prepare does for the next job what can be done before it is known.
+func (s *shim) prepare(streams []*os.File) {
+	debug.SetGCPercent(-1) // fork says why
+	s.next, s.share = make(chan []*os.File, 1), shares()
+	err := unix.Unshare(unix.CLONE_NEWIPC)
+	if err == nil {
+		// Opened anew while this thread sees the node's mounts: that of the job before
+		// has its flags and locks, and a name among mounts that are gone.
+		if s.null, err = unix.Open("/dev/null", unix.O_RDWR|unix.O_CLOEXEC, 0); err == nil {
+			err = s.hush()
+		}
+	}
+	if err == nil {
+		s.timer, err = newTimer()
+	}
+	if err == nil {
+		s.set, err = ringbuf.Open(streams)
+	}
+	if err != nil {
+		os.Exit(125)
+	}
+}
+
+// hush makes the shim's own descriptors 0, 1 and 2 /dev/null.
+func (s *shim) hush() error {
+	for fd := range 3 {
+		if err := unix.Dup3(s.null, fd, 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// receiver reads the link and keeps the descriptors that come with it.
+type receiver struct {
+	link  *os.File
+	still bool // the thread itself waits: the program starts sooner than by way of the poller
+	fds   []int
+}
+
+// files returns the descriptors that have come.
+func (r *receiver) files() (fs []*os.File) {
+	for _, fd := range r.fds {
+		fs = append(fs, os.NewFile(uintptr(fd), "given"))
+	}
+	return fs
+}
+
+func (r *receiver) Read(p []byte) (n int, err error) {
+	rc, err := r.link.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	oob := make([]byte, unix.CmsgSpace(4*maxFiles))
+	oobn := 0
+	err = unix.EAGAIN
+	for err == unix.EAGAIN || err == unix.EINTR {
+		if r.still {
+			unix.Poll([]unix.PollFd{{Fd: linkFD, Events: unix.POLLIN}}, -1)
+		}
+		if rerr := rc.Read(func(fd uintptr) bool {
+			n, oobn, _, _, err = unix.Recvmsg(int(fd), p, oob, unix.MSG_CMSG_CLOEXEC|unix.MSG_DONTWAIT)
+			return err != unix.EAGAIN || r.still
+		}); rerr != nil {
+			return 0, rerr
+		}
+	}
+	if err != nil {
+		return 0, err
+	}
+	if oobn > 0 {
+		ms, err := unix.ParseSocketControlMessage(oob[:oobn])
+		if err != nil {
+			return 0, err
+		}
+		for i := range ms {
+			fds, err := unix.ParseUnixRights(&ms[i])
+			if err != nil {
+				return 0, err
+			}
+			r.fds = append(r.fds, fds...)
+		}
+	}
+	if n == 0 {
+		return 0, io.EOF
+	}
+	return n, nil
+}
+
+// setup makes this thread's own view of the mounts, and the program's, which is
+// forked from it: mounts made later on the node still appear here, none made
+// here appear there, and /proc shows the job alone. It is done now and not at the
+// shim's own start so that what was mounted in between is there.
+func setup() error {
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		return &os.SyscallError{Syscall: "unshare", Err: err}
+	}
+	if err := unix.Chdir("/"); err != nil {
+		return err
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return &os.PathError{Op: "make mounts private", Path: "/", Err: err}
+	}
+	if err := unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+		return &os.PathError{Op: "mount", Path: "/proc", Err: err}
+	}
+	return nil
+}
+
+// timer wakes on the boot-time clock.
+type timer struct {
+	fd int
+	f  *os.File
+	wg sync.WaitGroup // who waits for it
+}
+
+// close returns when the timer can end nothing any more.
+func (t *timer) close() {
+	t.f.Close()
+	t.wg.Wait()
+}
+
+func newTimer() (*timer, error) {
+	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC)
+	if err != nil {
+		return nil, err
+	}
+	return &timer{fd: fd, f: os.NewFile(uintptr(fd), "lease")}, nil
+}
+
+// noted returns the end of the lease as the job's directory says it; 0: it does not.
+func (s *shim) noted() int64 {
+	if s.dir < 0 {
+		return 0
+	}
+	fd, err := unix.Openat(s.dir, LeaseFile, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return 0
+	}
+	defer unix.Close(fd)
+	var b [8]byte
+	if n, err := unix.Pread(fd, b[:], 0); err != nil || n < len(b) {
+		return 0
+	}
+	return int64(binary.LittleEndian.Uint64(b[:]))
+}
+
+// watch ends the shim, and with it the job, when the time is over and noted does not know a
+// later one; the function it returns moves that time. Where the shim stood still itself, its
+// home may not have been silent: then the job stands still for a while, in which the time
+// can be moved.
+func (t *timer) watch(deadline int64, noted func() int64, freeze func() (thaw func())) (func(int64), error) {
+	fd, f := t.fd, t.f
+	set := func(at int64) error {
+		if at < 1 {
+			at = 1 // zero would disarm it
+		}
+		it := unix.ItimerSpec{Value: unix.NsecToTimespec(at)}
+		return unix.TimerfdSettime(fd, unix.TFD_TIMER_ABSTIME, &it, nil)
+	}
+	var mu sync.Mutex
+	last, next := deadline, firstLook(deadline)
+	if err := set(next); err != nil {
+		return nil, err
+	}
+	var stood bool        // since the time was moved last
+	var thaw func()       // not nil: the job stands still
+	var end clock.Instant // of that
+	t.wg.Go(func() {
+		var b [8]byte
+		for {
+			_, err := f.Read(b[:])
+			if errors.Is(err, os.ErrClosed) {
+				return // the job is over
+			}
+			later := noted()
+			mu.Lock()
+			now := clock.Now()
+			stood = stood || now.Sub(clock.Instant(next)) > frozenLook
+			if later > last { // it may be over as well: who stood still did not see it coming
+				last, stood = later, stood && now >= clock.Instant(later)
+			}
+			over := now >= clock.Instant(last)
+			switch {
+			case err != nil, over && !stood, over && thaw != nil && now >= end:
+				quit(nil) // what it has in /tmp is for the daemon to put away
+			case over && thaw == nil:
+				thaw, end = freeze(), now.Add(frozenFor)
+			case !over && thaw != nil:
+				thaw()
+				thaw = nil
+			}
+			if next = min(last, int64(now.Add(leaseLook))); thaw != nil {
+				next = int64(now.Add(frozenLook))
+			}
+			set(next)
+			mu.Unlock()
+		}
+	})
+	return func(at int64) {
+		mu.Lock()
+		defer mu.Unlock()
+		if at <= last {
+			return
+		}
+		if last = at; thaw == nil {
+			next, stood = firstLook(at), false
+			set(next)
+		}
+	}, nil
+}
+
+// firstLook is when the shim looks whether it stands still itself, while it hears of no
+// later end of the lease; then every leaseLook.
+func firstLook(deadline int64) int64 {
+	return min(deadline, max(deadline-int64(2*leaseLook), int64(clock.Now().Add(leaseLook))))
+}
+
+// listen obeys the manager, and after the death of a daemon the next one's. Signals come
+// when the program exists.
+func (s *shim) listen() {
+	for {
+		var m ToShim
+		r := &receiver{link: s.link}
+		if err := Read(r, &m); err != nil {
+			if s.dir >= 0 {
+				return
+			}
+			s.back()
+			continue
+		}
+		if m.Next {
+			s.next <- r.files()
+			return
+		}
+		if m.Deadline != 0 {
+			s.renew(m.Deadline)
+		}
+		if m.Window != nil {
+			s.ends.resize(m.Window)
+		}
+		if m.Front || m.Signal != 0 {
+			s.tell(&m)
+		}
+	}
+}
+
+// backAgain is the pause before the next daemon is looked for again.
+const backAgain = 100 * time.Millisecond
+
+// back gives the job to the next daemon. The end of the lease bounds it, for it ends
+// this process.
+func (s *shim) back() {
+	for {
+		link, err := s.offer()
+		if err == nil {
+			s.mu.Lock()
+			s.link.Close()
+			s.link = link
+			// The one before may not have heard it.
+			if s.end != nil {
+				Write(s.link, FromShim{Exited: s.end})
+			} else if s.stopped != nil {
+				Write(s.link, FromShim{Stopped: s.stopped})
+			}
+			s.mu.Unlock()
+			return
+		}
+		time.Sleep(backAgain)
+	}
+}
+
+// offer offers the job to the daemon that runs now.
+func (s *shim) offer() (*os.File, error) {
+	c, err := socket.Dial(context.Background(), s.spec.Socket)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	s.mu.Lock()
+	b := Back{Program: s.program, Note: s.spec.Note, Argv: s.spec.Program.Argv, Size: s.size}
+	s.mu.Unlock()
+	if err := c.Start(Verb, wire.MustMarshal(b)); err != nil {
+		return nil, err
+	}
+	_, files, err := c.Recv()
+	if err != nil {
+		return nil, err
+	}
+	if len(files) != 1+ringbuf.Files {
+		ringbuf.Close(files)
+		return nil, errors.New("the daemon's answer is malformed")
+	}
+	if err = s.set.Move(files[1:]); err == nil {
+		if err = c.Send(nil); err == nil {
+			_, _, err = c.Recv()
+		}
+	}
+	if err != io.EOF {
+		files[0].Close()
+		return nil, errors.Join(errors.New("the daemon does not take the job"), err)
+	}
+	return files[0], nil
+}
+
+// tell gives the program's process group the terminal, or a signal.
+func (s *shim) tell(m *ToShim) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.pgid == 0 {
+		return
+	}
+	cont := m.Signal == int(unix.SIGCONT)
+	if cont && m.Turn > 0 && m.Turn <= s.turn {
+		return // said again
+	}
+	if m.Front && s.ends.front() == unix.Getpgrp() { // else a shell there has given it to somebody
+		s.ends.give(s.pgid)
+	}
+	if cont {
+		s.turn = max(s.turn, m.Turn)
+		s.halts++
+		s.stopped = nil
+	}
+	if m.Signal != 0 {
+		unix.Kill(-s.pgid, syscall.Signal(m.Signal))
+	}
+}
+
+// halted takes the terminal from the program, which was stopped, and tells the manager
+// when what it has shown before is on its way. s.mu is held.
+func (s *shim) halted(sig syscall.Signal) {
+	s.ends.give(unix.Getpgrp())
+	s.halts++
+	now, m := s.halts, &jobapi.Stopped{Signal: int(sig), Turn: s.turn}
+	s.ends.pump(func() {
+		m.Shown = s.ends.shown(s.set)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.halts == now && s.pgid != 0 {
+			s.stopped = m
+			Write(s.link, FromShim{Stopped: m})
+		}
+	})
+}
+
+func (s *shim) run() {
+	pid, size := s.program, int64(0)
+	if !s.spec.Arrives {
+		var failed *Failed
+		if pid, size, failed = start(&s.spec, s.share); failed != nil {
+			s.mu.Unlock()
+			s.fail(failed)
+		}
+	}
+	s.program, s.pgid, s.size = pid, pid, size
+	Write(s.link, FromShim{Started: pid, Size: size, Crowded: s.nums.crowded()})
+	debug.SetGCPercent(100)
+
+	// From here on the program alone holds its descriptors, so that their ends
+	// are seen as ends.
+	if err := s.hush(); err != nil {
+		os.Exit(125) // cannot be: nothing new is opened
+	}
+	unix.Close(s.null)
+	if s.dir >= 0 {
+		s.ends.keepIn(s.dir, s.spec.Output)
+	}
+	s.ends.resume(s.set)
+	s.mu.Unlock()
+	for {
+		var ws syscall.WaitStatus
+		var ru syscall.Rusage
+		err := unix.Waitid(unix.P_ALL, 0, nil, unix.WEXITED|unix.WSTOPPED|unix.WNOWAIT, nil)
+		p := 0
+		if err == nil {
+			s.mu.Lock() // a stop that a signal of ours has ended is none
+			switch p, err = syscall.Wait4(-1, &ws, unix.WNOHANG|unix.WUNTRACED, &ru); {
+			case p != pid:
+			case !ws.Stopped():
+				s.ending = true
+			case s.dir >= 0 || s.frozen:
+			case s.leaving == nil:
+				s.halted(ws.StopSignal())
+			case s.leaving.stopped == nil: // else it is the shim's own
+				s.leaving.missed = ws.StopSignal()
+			}
+			s.mu.Unlock()
+		}
+		if err != nil && err != unix.EINTR {
+			os.Exit(125) // no child left, and the program not seen: cannot be
+		}
+		if p == pid && !ws.Stopped() {
+			s.exited(ws, &ru)
+			return
+		}
+	}
+}
+
+func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
+	if quitting.Load() {
+		select {} // until quit is through
+	}
+	e := Exited{CPU: ru.Utime.Nano() + ru.Stime.Nano(), End: time.Now().UnixNano(), Peak: ru.Maxrss << 10}
+	if ws.Signaled() {
+		e.Signal = int(ws.Signal())
+	} else {
+		e.Code = ws.ExitStatus()
+	}
+	if s.dir >= 0 {
+		leave(s.dir, e)
+	}
+	// What the program leaves behind ends with it, before anybody hears of its end.
+	unix.Kill(-1, unix.SIGKILL)
+	for {
+		if _, err := syscall.Wait4(-1, nil, 0, nil); err != nil && err != unix.EINTR {
+			break
+		}
+	}
+	s.nums.close()
+	e.Taken = s.ends.intake.end()
+	s.ends.meter.end()
+	s.ends.close()
+	if s.dir >= 0 {
+		s.ends.wg.Wait() // until all that it has printed is in its files
+	}
+	s.mu.Lock()
+	s.pgid, s.end = 0, &e
+	Write(s.link, FromShim{Exited: &e})
+	if s.dir >= 0 {
+		os.Exit(0)
+	}
+	s.mu.Unlock()
+}
+
+// leave writes the exit file, whole or not at all.
+func leave(dir int, e Exited) {
+	const tmp = ExitFile + ".new"
+	fd, err := unix.Openat(dir, tmp, unix.O_WRONLY|unix.O_CREAT|unix.O_TRUNC|unix.O_CLOEXEC, 0o644)
+	if err != nil {
+		return // the manager has it by the link, if it lives
+	}
+	f := os.NewFile(uintptr(fd), tmp)
+	defer f.Close()
+	if _, err := f.Write(wire.MustMarshal(e)); err != nil || f.Sync() != nil {
+		return
+	}
+	unix.Renameat(dir, tmp, dir, ExitFile)
+}
+
+func (s *shim) fail(f *Failed) {
+	Write(s.link, FromShim{Failed: f})
+	os.Exit(0)
+}
+
+func errno(err error) syscall.Errno {
+	var en syscall.Errno
+	errors.As(err, &en)
+	return en
+}

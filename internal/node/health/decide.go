@@ -1,0 +1,657 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// What is too much, or too little.
+const (
+	// ClockApart is the difference of clocks from which it is said.
+	ClockApart = time.Second
+	// SpaceLeft is the space below which a disk is low: a few times what writers
+	// leave (96 MiB), so that there is time to act; on a small disk a twentieth, but
+	// LeastLeft at least.
+	SpaceLeft = 1 << 30
+	LeastLeft = 192 << 20
+	// Behind is how many entries a replica may lag: some seconds of a busy group.
+	Behind = 50_000
+	// LogTimes is how much longer than its aim a log may be: it is cut when it has
+	// grown to that, and grows to four times for a replica that needs it.
+	LogTimes = 5
+	// BlocksFor is how long copies may be missing before it is said: a new node
+	// lacks all at first, and busy ones a few at any moment.
+	BlocksFor = 10 * time.Second
+	// LostFor is how long no node may have a good copy of a block before it is said: it may be
+	// one that no file has any more, and that is found out within two minutes.
+	LostFor = 5 * time.Minute
+	// SilentFor is how long a group may be without leader before more is said
+	// than that an election is under way.
+	SilentFor = 5 * time.Second
+)
+
+// Member is a member of the cluster as this node sees it.
+type Member struct {
+	ID       ids.Node
+	Host     string
+	Admitted bool
+	Stores   bool // keeps replicas and blocks
+	Witness  bool // votes, and keeps no state
+	Guest    bool // keeps replicas and no blocks, votes like a witness, and may come and go
+	Leaving  bool // its seat and its blocks are being taken over
+	Alive    bool
+	Lives    bool          // it is not alive for this node, which cannot connect to it, but is heard of
+	Addr     string        // where this node fails to connect to it; empty: it does not try, or does not fail
+	Refuses  bool          // its machine does: nobody listens there
+	Denies   bool          // it answers there, and refuses this node
+	Release  int           // below 0: it runs an older version of unum, above 0: a newer one
+	Silent   time.Duration // for how long it has been dead
+	Never    bool          // it has not been heard of since this node started
+	// Displaced is the member that answers at its address in its place; 0: none.
+	Displaced ids.Node
+	// Successor is the last member that came after it at its address, which may
+	// have left since; 0: none. The machine may be the same, and then this member
+	// does not come back.
+	Successor ids.Node
+	Free      uint64 // bytes on its disk, as it says
+	Disk      uint64 // size of it; 0: unknown
+}
+
+// name is how people know the member.
+func (m Member) name() string {
+	if m.Host == "" {
+		return m.ID.String()
+	}
+	return fmt.Sprintf("%v (%s)", m.ID, m.Host)
+}
+
+// silence says how a member is dead for this node, and since when.
+func (m Member) silence() string {
+	switch {
+	case m.Release < 0:
+		return "running an older version of unum"
+	case m.Release > 0:
+		return "running a newer version of unum"
+	case m.Denies:
+		return "refusing this node at " + m.Addr
+	case m.Lives:
+		return "not to be reached at " + m.Addr
+	}
+	how := "silent for " + m.Silent.Round(time.Second).String()
+	if m.Never {
+		how = fmt.Sprintf("not heard of in the %v since this node started", m.Silent.Round(time.Second))
+	}
+	switch {
+	case m.Addr == "":
+		return how
+	case m.Refuses:
+		return how + " (nobody listens at " + m.Addr + ")"
+	}
+	return how + " (no answer from " + m.Addr + ")"
+}
+
+// revive says what brings a dead member back; "" if its machine has become another.
+func (m Member) revive() string {
+	switch {
+	case m.Release < 0:
+		return "upgrade unum on " + m.name()
+	case m.Release > 0:
+		return "upgrade unum on this machine"
+	case m.Lives:
+		return "open TCP port " + port(m.Addr) + " on " + m.name()
+	case m.Displaced > m.ID || m.Successor != 0:
+		return ""
+	}
+	return "unum up -d on " + m.name()
+}
+
+// astray reports whether a dead member may be at another address: nothing says why it is
+// silent.
+func (m Member) astray() bool {
+	return !m.Lives && !m.Refuses && !m.Denies && m.Release == 0 && m.revive() != ""
+}
+
+// nameOne is what to do when addresses have changed and nodes do not find each other. Pairs
+// that name each other do not find the rest.
+const nameOne = "unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others)"
+
+// askedWhy is what to do about a member that is there and refuses this node: never to go
+// on without it, for it may have gone on without this one.
+const askedWhy = "wait: this node asks why it is refused, and says so within seconds; if it does not, compare the clocks of the two"
+
+func port(addr string) string { return addr[strings.LastIndex(addr, ":")+1:] }
+
+// Miss is a member that is up, and that another cannot connect to.
+type Miss struct {
+	From, To ids.Node
+	Addr     string // where it tries
+	Astray   bool   // the machine of To says that it has no such address
+}
+
+// Group is a replicated group as this node's replica of it sees it.
+type Group struct {
+	ID          ids.Group
+	Name        string // what it keeps
+	Leader      ids.Node
+	Leaderless  time.Duration // for how long, if Leader is 0
+	Voters      []ids.Node
+	Commit      uint64
+	Applied     uint64
+	LogBytes    int64
+	LogAim      int64               // what its log should not much exceed
+	Match       map[ids.Node]uint64 // on the leader: what each other replica has
+	Contradicts ids.Node            // who has other entries committed than this node; 0: nobody
+	Unreplaced  []ids.Node          // voters silent for long whose seat nobody can take
+}
+
+func (g Group) subject() string { return fmt.Sprintf("group %d", g.ID) }
+
+// Input is what conditions follow from.
+type Input struct {
+	Self    ids.Node
+	Mount   string
+	Members []Member // all that are in the cluster, this node included
+	Misses  []Miss
+	Groups  []Group
+	Wanted  int // voters that so many members should have
+
+	Stores     bool // what this node is: only then what follows means something
+	Session    bool
+	Parted     []string // other volumes that are used here, without a session for longer than SilentFor
+	Leader     ids.Node // of the root volume
+	Mounted    bool
+	Missing    int           // copies of blocks
+	MissesSize uint64        // about how many bytes these are; 0: not known
+	MissingFor time.Duration // for how long there have been any
+	NoCopy     int           // of Missing: no node has a good copy
+	NoCopyFor  time.Duration // for how long there have been any
+	Lost       int           // sets of changes that never came into the tree
+	LostHeld   int           // of these: in memory only, for want of space
+	LostGone   int64         // bytes of such changes that could not even be kept
+
+	People map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
+
+	Reserve, ReserveWhole int64                      // bytes kept for the logs, now and wanted
+	Certificate           time.Duration              // that is left of it
+	Renewed               time.Duration              // that is left when it should have been renewed long ago
+	Clocks                map[ids.Node]time.Duration // how far ahead of this node's
+	Files, MaxFiles       uint64
+	Metrics               error // why they cannot be read
+	Keyless               error // why this voter cannot sign
+	Departing             bool  // somebody has this node leave
+	Removed               error // what others say when this node asks whether it is a member, if it is none
+}
+
+// Decide returns the conditions that hold, the most severe first.
+func Decide(in Input) []Condition {
+	d := &decision{in: in, cs: []Condition{}}
+	if in.Removed != nil { // all else follows from it, or does not matter any more
+		d.say(Removed, d.self(), "", "%v is no member any more: %s", d.here(), words(in.Removed))
+		d.lost()
+		Sort(d.cs)
+		return d.cs
+	}
+	d.membership()
+	for _, g := range in.Groups {
+		d.quorum(g)
+		d.voters(g)
+		d.log(g)
+	}
+	d.files()
+	d.lost()
+	d.members()
+	d.reach()
+	d.clocks()
+	d.machine()
+	d.people()
+	Sort(d.cs)
+	return d.cs
+}
+
+// decision collects conditions.
+type decision struct {
+	in Input
+	cs []Condition
+}
+
+// say adds a condition; remedy "" takes the table's.
+func (d *decision) say(c Code, subject, remedy, format string, args ...any) {
+	k := table[place(c)]
+	if remedy == "" {
+		remedy = k.Remedy
+	}
+	d.cs = append(d.cs, Condition{Code: c, Severity: k.Severity, Subject: subject, Text: fmt.Sprintf(format, args...), Remedy: remedy})
+}
+
+func (d *decision) self() string { return d.in.Self.String() }
+
+// here is how people know this node.
+func (d *decision) here() string { return d.member(d.in.Self).name() }
+
+// member returns what is known of n; one that is not a member is dead.
+func (d *decision) member(n ids.Node) Member {
+	for _, m := range d.in.Members {
+		if m.ID == n {
+			return m
+		}
+	}
+	return Member{ID: n}
+}
+
+// alive reports whether n is a member that answers; this node does.
+func (d *decision) alive(n ids.Node) bool { return n == d.in.Self || d.member(n).Alive }
+
+// membership is about this node's place in the cluster.
+func (d *decision) membership() {
+	if !d.member(d.in.Self).Admitted {
+		d.say(NotAdmitted, d.self(), "", "%v is not admitted to the cluster yet", d.here())
+	}
+	if d.member(d.in.Self).Leaving && !d.in.Departing {
+		d.say(Leaving, d.self(), "", "%v is marked as leaving, and nobody has it leave", d.here())
+	}
+	storing, witness := 0, false
+	for _, m := range d.in.Members {
+		if m.Stores && !m.Leaving {
+			storing++
+		}
+		witness = witness || m.Witness || m.Guest
+	}
+	if storing == 2 && !witness {
+		remedy := ""
+		if slices.ContainsFunc(d.in.Groups, func(g Group) bool { return g.Leader == 0 && len(g.Voters) > 0 }) { // a token is a change, too
+			remedy = "see to no-quorum first: nobody can be added until a majority of the voters is up"
+		}
+		d.say(TwoNodes, "cluster", remedy, "with two nodes and no third voter, the death of either stops all changes until it is back")
+	}
+}
+
+// quorum is about a group without a leader.
+func (d *decision) quorum(g Group) {
+	if g.Leader != 0 || len(g.Voters) == 0 {
+		return
+	}
+	var missing []string
+	var start []string
+	denied, astray := false, false
+	for _, v := range g.Voters {
+		if m := d.member(v); !d.alive(v) {
+			denied = denied || m.Denies
+			astray = astray || m.astray()
+			missing = append(missing, m.name()+" "+m.silence())
+			if how := m.revive(); how != "" && !slices.Contains(start, how) {
+				start = append(start, how)
+			}
+		}
+	}
+	if len(start) == 0 {
+		start = []string{"bring back what the missing ones had on their disks"}
+	}
+	if astray {
+		start = append(start, nameOne)
+	}
+	alive := len(g.Voters) - len(missing)
+	have := fmt.Sprintf("%s (%s) has no leader: %d of its %d voters are alive", g.subject(), g.Name, alive, len(g.Voters))
+	switch {
+	case len(missing) == 0 && g.Leaderless < SilentFor:
+		d.say(NoQuorum, g.subject(), "wait: an election takes a second or two", "%s and are electing one", have)
+	case len(missing) == 0:
+		d.say(NoQuorum, g.subject(), "see that the nodes reach each other both ways, and their logs", "%s and have elected none for %v", have, g.Leaderless.Round(time.Second))
+	case denied:
+		d.say(NoQuorum, g.subject(), askedWhy, "%s; %s", have, strings.Join(missing, "; "))
+	case len(g.Voters) == 2:
+		d.say(NoQuorum, g.subject(), fmt.Sprintf("%s: of two voters both must be up; if it is lost permanently: %s", strings.Join(start, ", or "), d.recovery(g)),
+			"%s; %s", have, missing[0])
+	default:
+		remedy := fmt.Sprintf("%s, or see why the network does not reach them; %d of %d voters must be up", strings.Join(start, ", or "), len(g.Voters)/2+1, len(g.Voters))
+		if alive*2 <= len(g.Voters) {
+			remedy += "; if they are lost permanently: " + d.recovery(g)
+		}
+		d.say(NoQuorum, g.subject(), remedy, "%s; %s", have, strings.Join(missing, "; "))
+	}
+}
+
+// recovery is the command that continues without the missing nodes. It must name all that have
+// replicas, not only the voters of g.
+func (d *decision) recovery(g Group) string {
+	lost := slices.Clone(g.Voters)
+	for _, m := range d.in.Members {
+		if m.Stores || m.Witness || m.Guest {
+			lost = append(lost, m.ID)
+		}
+	}
+	slices.Sort(lost)
+	command := "sudo unum recover"
+	for _, n := range slices.DeleteFunc(slices.Compact(lost), d.alive) {
+		command += " " + n.String()
+	}
+	if d.member(d.in.Self).Witness {
+		command += ", on a storage node"
+	}
+	return command
+}
+
+// voters is about who votes, and who could.
+func (d *decision) voters(g Group) {
+	in := d.in
+	vote := slices.Contains(g.Voters, in.Self)
+	if self := d.member(in.Self); self.Stores && !self.Leaving && !vote && len(g.Voters) < in.Wanted && g.Leader != 0 {
+		d.say(NoVote, g.subject(), "", "%v has no vote in %s (%s) yet", d.here(), g.subject(), g.Name)
+	}
+	if len(g.Voters) > 0 && len(g.Voters) < in.Wanted {
+		var why []string
+		for _, m := range in.Members {
+			if m.Stores && !m.Leaving && !slices.Contains(g.Voters, m.ID) {
+				switch {
+				case !d.alive(m.ID):
+					why = append(why, m.name()+" is "+m.silence())
+				case !m.Admitted:
+					why = append(why, m.name()+" is joining")
+				default:
+					why = append(why, m.name()+" has not caught up")
+				}
+			}
+		}
+		if len(why) == 0 {
+			why = append(why, "there is no other storing node")
+		}
+		d.say(FewVoters, g.subject(), "", "%s (%s) has %d of %d voters: %s", g.subject(), g.Name, len(g.Voters), in.Wanted, strings.Join(why, "; "))
+	}
+	if len(g.Voters) < 3 { // of two the survivor can change nothing: said above
+		return
+	}
+	for _, v := range g.Unreplaced {
+		if !d.alive(v) {
+			d.say(NoReplacement, g.subject(), "", "%s votes in %s (%s) and is %s; there is no other storing node to take its place", d.member(v).name(), g.subject(), g.Name, d.member(v).silence())
+		}
+	}
+}
+
+// Brief returns conditions as people are to read them: that a voter has no replacement is said
+// once, not for each group. It takes apart the text that voters makes, for only that names the node.
+func Brief(cs []Condition) []Condition {
+	var out []Condition
+	first, groups := map[string]int{}, map[string]int{}
+	for _, c := range cs {
+		who, rest, _ := strings.Cut(c.Text, " votes in ")
+		if _, how, ok := strings.Cut(rest, " and is "); ok && c.Code == NoReplacement {
+			if groups[who]++; groups[who] > 1 {
+				out[first[who]].Text = fmt.Sprintf("%s votes in %d groups and is %s", who, groups[who], how)
+				continue
+			}
+			first[who] = len(out)
+		}
+		out = append(out, c)
+	}
+	return out
+}
+
+// log is about a group's log, and who follows it.
+func (d *decision) log(g Group) {
+	if g.Contradicts != 0 {
+		d.say(ReplicasDiffer, g.subject(), "", "%s and %v have different entries of %s (%s) committed: one of them lacks what was acknowledged", d.member(g.Contradicts).name(), d.here(), g.subject(), g.Name)
+	}
+	if g.LogAim > 0 && g.LogBytes > LogTimes*g.LogAim {
+		d.say(LogLong, g.subject(), "", "the log of %s (%s) has %d MiB here, %d are its aim", g.subject(), g.Name, g.LogBytes>>20, g.LogAim>>20)
+	}
+	if g.Commit > g.Applied && g.Commit-g.Applied > Behind {
+		d.say(ReplicaBehind, g.subject()+" on "+d.self(), "", "%v has yet to apply %s of %s (%s)", d.here(), many(g.Commit-g.Applied, "entry", "entries"), g.subject(), g.Name)
+	}
+	for n, match := range g.Match {
+		if n != d.in.Self && g.Commit > match && g.Commit-match > Behind && d.alive(n) {
+			d.say(ReplicaBehind, g.subject()+" on "+n.String(), "", "%s lacks %s of %s (%s)", d.member(n).name(), many(g.Commit-match, "entry", "entries"), g.subject(), g.Name)
+		}
+	}
+}
+
+// files is about the tree on this node.
+func (d *decision) files() {
+	in := d.in
+	if !in.Stores {
+		return // it has no tree
+	}
+	if !in.Session {
+		who := "the root volume has no leader"
+		if in.Leader != 0 {
+			who = "the root volume's leader is " + d.member(in.Leader).name()
+		}
+		d.say(NoSession, d.self(), "", "%v has no session: %s", d.here(), who)
+	}
+	for _, v := range in.Parted {
+		d.say(NoSession, "volume "+v, "", "%v has no session with the leader of volume %s, which is used here", d.here(), v)
+	}
+	if !in.Mounted {
+		remedy := ""
+		if !in.Session {
+			remedy = "wait: it is mounted when there is a session"
+		}
+		d.say(NotMounted, in.Mount, remedy, "%s is not mounted on %v", in.Mount, d.here())
+	}
+	if in.NoCopy > 0 && in.NoCopyFor >= LostFor {
+		d.say(BlocksLost, d.self(), "", "%s that %v is to keep: no node has a good copy", many(in.NoCopy, "block", "blocks"), d.here())
+		in.Missing -= in.NoCopy
+	}
+	if in.Missing > 0 && in.MissingFor >= BlocksFor {
+		size := ""
+		if in.MissesSize > 0 {
+			size = " (" + Bytes(in.MissesSize) + ")"
+		}
+		d.say(BlocksMissing, d.self(), "", "%v lacks %s of blocks%s, and has lacked some for %v", d.here(), many(in.Missing, "copy", "copies"), size, in.MissingFor.Round(time.Second))
+	}
+}
+
+// many is how many there are of something.
+func many[N int | uint64](n N, one, more string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, more)
+}
+
+// lost is about changes that lost sessions left on this node.
+func (d *decision) lost() {
+	in := d.in
+	text := fmt.Sprintf("%v keeps %s of changes that are not in the tree", d.here(), many(in.Lost, "set", "sets"))
+	if in.LostHeld > 0 {
+		text += fmt.Sprintf(", %d of them in memory only until its disk has room", in.LostHeld)
+	}
+	if in.LostGone > 0 {
+		text += fmt.Sprintf("; %d KiB more were dropped since its start, for too many are kept: the daemon's log names the files", (in.LostGone+1023)>>10)
+	}
+	if in.Lost > 0 || in.LostGone > 0 {
+		d.say(ChangesLost, d.self(), "", "%s", text)
+	}
+}
+
+// members is about the others, and all disks.
+func (d *decision) members() {
+	astray := 0 // one finds the others by itself, or says that it finds none
+	for _, m := range d.in.Members {
+		if (m.Stores || m.Witness) && !d.alive(m.ID) && m.astray() {
+			astray++
+		}
+	}
+	for _, m := range d.in.Members {
+		if !m.Stores && !m.Witness && !(m.Guest && d.alive(m.ID)) {
+			continue // clients and guests come and go: unum nodes says since when one is away
+		}
+		if !d.alive(m.ID) && m.Release != 0 {
+			d.say(OtherVersion, m.ID.String(), m.revive(), "%s is %s", m.name(), m.silence())
+			continue
+		}
+		if !d.alive(m.ID) && m.Displaced > m.ID {
+			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; else unum up -d there", m.ID, m.Displaced),
+				"%s is gone: %s answers at its address", m.name(), d.member(m.Displaced).name())
+			continue
+		}
+		if !d.alive(m.ID) && m.Successor != 0 {
+			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; else unum up -d there", m.ID, m.Successor),
+				"%s is %s; %v came after it at its address", m.name(), m.silence(), d.member(m.Successor).name())
+			continue
+		}
+		if !d.alive(m.ID) && m.Lives {
+			continue // see reach
+		}
+		if !d.alive(m.ID) && m.Denies {
+			d.say(MemberDead, m.ID.String(), askedWhy, "%s is %s", m.name(), m.silence())
+			continue
+		}
+		if !d.alive(m.ID) {
+			remedy := "unum up -d on " + m.name()
+			if !m.Refuses {
+				remedy += ", or see why the network does not reach it"
+			}
+			if m.Addr != "" && !m.Refuses {
+				remedy += " (TCP port " + port(m.Addr) + " must be open)"
+			}
+			if astray > 1 && m.astray() {
+				remedy += ", or " + nameOne
+			}
+			d.say(MemberDead, m.ID.String(), remedy, "%s is %s", m.name(), m.silence())
+			continue
+		}
+		if !m.Witness && m.Disk > 0 && m.Free < min(SpaceLeft, max(m.Disk/20, LeastLeft)) {
+			d.say(DiskLow, m.ID.String(), "", "%s has %d MiB free on the disk of its data, %d in all", m.name(), m.Free>>20, m.Disk>>20)
+		}
+	}
+}
+
+// reach is about members that are up and do not reach each other. Of all that fails the
+// node is named first that has most to do with it: one firewall is one sentence.
+func (d *decision) reach() {
+	left := slices.Clone(d.in.Misses)
+	slices.SortFunc(left, func(a, b Miss) int { return cmp.Or(cmp.Compare(a.To, b.To), cmp.Compare(a.From, b.From)) })
+	for len(left) > 0 {
+		to, from := map[ids.Node]int{}, map[ids.Node]int{}
+		for _, m := range left {
+			to[m.To]++
+			from[m.From]++
+		}
+		worst, most, out := ids.Node(0), 0, false
+		for _, m := range left { // not the maps, whose order changes
+			if to[m.To] > most {
+				worst, most, out = m.To, to[m.To], false
+			}
+			if from[m.From] > most {
+				worst, most, out = m.From, from[m.From], true
+			}
+		}
+		var names, places []string
+		var first Miss
+		left = slices.DeleteFunc(left, func(m Miss) bool {
+			if out && m.From != worst || !out && m.To != worst {
+				return false
+			}
+			if first.To == 0 {
+				first = m
+			}
+			names = append(names, d.member(m.From).name())
+			places = append(places, d.member(m.To).name()+" at "+m.Addr)
+			return true
+		})
+		name := d.member(worst).name()
+		switch {
+		case out:
+			d.say(Unreachable, worst.String(), fmt.Sprintf("let %s connect to TCP port %s of the others: its own firewall, or its network, keeps it from that", name, port(first.Addr)),
+				"%s cannot reach %s", name, strings.Join(places, ", "))
+		case first.Astray:
+			d.say(Unreachable, worst.String(), fmt.Sprintf("on %s: unum down, then unum up --addr auto", name),
+				"%s announces %s, an address that its machine does not have: it cannot be reached from %s", name, first.Addr, strings.Join(names, ", "))
+		default:
+			d.say(Unreachable, worst.String(), fmt.Sprintf("open TCP port %s on %s", port(first.Addr), name),
+				"%s cannot be reached at %s from %s", name, first.Addr, strings.Join(names, ", "))
+		}
+	}
+}
+
+// clocks finds whose clock is wrong, by majority: this node's, if all others agree
+// that it is, and those of the fewer, if more agree with this node. Of two, and
+// where there is no majority, nobody knows.
+func (d *decision) clocks() {
+	var off []ids.Node
+	for n, by := range d.in.Clocks {
+		if by.Abs() > ClockApart && d.alive(n) {
+			off = append(off, n)
+		}
+	}
+	slices.Sort(off)
+	here := d.here()
+	by := make([]time.Duration, 0, len(off))
+	for _, n := range off {
+		by = append(by, d.in.Clocks[n])
+	}
+	slices.Sort(by)
+	agree := len(d.in.Clocks) - len(off) + 1 // with this node, itself included
+	if len(off) > 1 && agree == 1 && by[len(by)-1]-by[0] <= ClockApart {
+		d.say(ClockDiffers, d.self(), "", "the clock of %s is %s those of all %d others", here, ahead(-by[len(by)/2]), len(off))
+		return
+	}
+	for _, n := range off {
+		if agree > len(off) {
+			d.say(ClockDiffers, n.String(), "", "the clock of %s is %s that of %s", d.member(n).name(), ahead(d.in.Clocks[n]), here)
+			continue
+		}
+		d.say(ClockDiffers, fmt.Sprintf("%v, %v", d.in.Self, n), "see which of them is wrong (date, on both), set it, and keep both right with an NTP client, such as chrony",
+			"of the clocks of %s and %s one is wrong: the second is %s the first; too few others answer to tell which", here, d.member(n).name(), ahead(d.in.Clocks[n]))
+	}
+}
+
+func ahead(by time.Duration) string {
+	if by < 0 {
+		return (-by).Round(100*time.Millisecond).String() + " behind"
+	}
+	return by.Round(100*time.Millisecond).String() + " ahead of"
+}
+
+// words puts an error on one line, without what to type.
+func words(err error) string {
+	var out []string
+	for l := range strings.Lines(err.Error()) {
+		if l = strings.TrimSpace(l); l != "" && !strings.HasPrefix(l, "try: ") {
+			out = append(out, l)
+		}
+	}
+	return strings.Join(out, "; ")
+}
+
+// machine is about what this node stands on.
+func (d *decision) machine() {
+	in := d.in
+	if in.ReserveWhole > 0 && in.Reserve < in.ReserveWhole {
+		d.say(ReserveUsed, d.self(), "", "of %d MiB kept for the groups' logs on the disk of %v %d are left", in.ReserveWhole>>20, d.here(), in.Reserve>>20)
+	}
+	switch left := in.Certificate; {
+	case left <= 0:
+		d.say(CertificateEnds, d.self(), "", "the certificate of %v ended %v ago", d.here(), (-left).Round(time.Minute))
+	case left < in.Renewed:
+		d.say(CertificateEnds, d.self(), "", "the certificate of %v ends in %v and has not been renewed", d.here(), left.Round(time.Minute))
+	}
+	if in.Keyless != nil {
+		d.say(NoAuthority, d.self(), "", "%v votes and cannot sign certificates: %s", d.here(), words(in.Keyless))
+	}
+	if in.MaxFiles > 0 && in.Files > in.MaxFiles/10*9 {
+		d.say(DescriptorsLow, d.self(), "", "the daemon of %v has %d of %d files open", d.here(), in.Files, in.MaxFiles)
+	}
+	if in.Metrics != nil {
+		d.say(MetricsOff, d.self(), "", "no metrics: %v", in.Metrics)
+	}
+}
+
+// peopleNamed is how many differences of a member's accounts are spelled out.
+const peopleNamed = 3
+
+func (d *decision) people() {
+	for _, m := range d.in.Members {
+		all, more := d.in.People[m.ID], ""
+		if len(all) > peopleNamed {
+			all, more = all[:peopleNamed], fmt.Sprintf(", and %d more", len(all)-peopleNamed)
+		}
+		if len(all) > 0 {
+			d.say(PeopleDiffer, m.ID.String(), "", "people differ: on %s %s%s", m.name(), strings.Join(all, ", "), more)
+		}
+	}
+}

@@ -1,0 +1,176 @@
+package policy
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// The balancer of a real node asks what Move asks in the simulator. But its loads are measured,
+// its moves take time and may fail, and it is not the only one that sees an idle node: the rules
+// here say when the answer is acted on.
+
+// BalanceSetting is the key of the cluster's record whose value BalanceOn has nodes move jobs by themselves.
+const (
+	BalanceSetting = "settings/balance"
+	BalanceOn      = "on"
+)
+
+const (
+	// youngCPU is the CPU seconds below which the balancer leaves a job alone: most end before a
+	// move has paid.
+	youngCPU = 1
+	// idleCPUs is the part of a CPU that a job must want to count as busy: others gain nothing by a move.
+	idleCPUs = 0.1
+	// settleFor is how long a job stays where it has moved to, for each move that it has made,
+	// and settleMost how long at most.
+	settleFor  = 60 * time.Second
+	settleMost = 600 * time.Second
+	// steadyLooks is at how many looks in a row a move must have been worth it.
+	steadyLooks = 2
+	// restMoved is how long a node moves nothing after a move, until the loads show it; restFailed
+	// after one that failed.
+	restMoved  = 5 * time.Second
+	restFailed = 15 * time.Second
+	// restJob is how long the balancer leaves a job alone that did not move.
+	restJob = 300 * time.Second
+	// gateFor is how long a node waits for a job that it has let come, before it lets another.
+	gateFor = 120 * time.Second
+	// gateRest is how long it lets none come after one has: until all have seen its new load.
+	gateRest = StaleAfter
+)
+
+// Running is a job that runs on the node which balances.
+type Running struct {
+	Job    ids.Job
+	Age    float64       // CPU seconds that it has used, on all nodes
+	Use    float64       // CPUs that it has had of late
+	Memory uint64        // bytes that it has
+	Here   time.Duration // since when it is known to run on this node
+	Moves  uint64        // how often it has moved
+	Fixed  bool          // it must stay
+	NotOn  []ids.Node    // where its user does not want it
+}
+
+// wants is how many CPUs a job would use if it had them, on a node with that load.
+func (j *Running) wants(l *Load) float64 { return amount(j.Use) * max(l.Jobs()/max(l.CPUs, 1), 1) }
+
+// CountAges returns the ages of the busy ones among the jobs of a node with that load: a shell that
+// waits loses nothing to another job, however young it is.
+func CountAges(jobs []Running, l *Load) (a Ages) {
+	for i := range jobs {
+		if jobs[i].wants(l) >= idleCPUs {
+			a.Add(jobs[i].Age, 1)
+		}
+	}
+	return a
+}
+
+// Balancer is what a node remembers between its looks. The zero value has not looked yet. Times
+// are since any fixed instant.
+type Balancer struct {
+	steady int                       // looks in a row that found a move
+	until  time.Duration             // it rests
+	failed map[ids.Job]time.Duration // until when they are left alone
+}
+
+// Best returns which of the jobs on in.At gains most by a move, among those that may move, and
+// the decision about it; -1 if none gains. in's demand is not looked at.
+func (b *Balancer) Best(now time.Duration, in Inputs, jobs []Running) (which int, best Decision) {
+	which = -1
+	at := slices.IndexFunc(in.Loads, func(l Load) bool { return l.Node == in.At })
+	if at < 0 || !in.Policy.Known().Moves() {
+		return which, best
+	}
+	here := in.Loads[at]
+	// Jobs are counted whole, as in the simulator. What an old job takes from the young weighs
+	// thousands of times its own loss: it would flee from the hum of an idle machine.
+	in.Loads = slices.Clone(in.Loads)
+	for i := range in.Loads {
+		l := &in.Loads[i]
+		l.Runnable, l.Used = math.Round(l.Jobs()-l.PendingJobs), 0
+	}
+	in.Loads[at].Ages = CountAges(jobs, &here)
+	gain := 0.0
+	for k := range jobs {
+		j := &jobs[k]
+		wants := j.wants(&here)
+		if j.Fixed || j.Age < youngCPU || wants < idleCPUs || now < b.failed[j.Job] ||
+			j.Here < time.Duration(min(j.Moves, uint64(settleMost/settleFor)))*settleFor {
+			continue
+		}
+		// Rounded up: a job must not take a part of its own load for that of others.
+		in.Demand, in.NotOn = Demand{CPUs: max(math.Ceil(wants-idleCPUs), 1), Memory: j.Memory, Age: j.Age, Processor: here.Runs()}, j.NotOn
+		d := Decide(in)
+		if saves := d.Gain(); saves > gain {
+			which, best, gain = k, d, saves
+		}
+	}
+	return which, best
+}
+
+// Gain is by how much a job that runs is cheaper where it is to go, the move included; 0 if it stays.
+func (d Decision) Gain() float64 {
+	if d.Chosen == 0 || d.Inputs.At == 0 {
+		return 0
+	}
+	return max(d.candidate(d.Inputs.At).Total-d.candidate(d.Chosen).Total, 0)
+}
+
+// Due takes the outcome of a regular look, whether Best has found a move, and reports whether
+// that is to be made.
+func (b *Balancer) Due(now time.Duration, found bool) bool {
+	if !found || now < b.until {
+		b.steady = 0
+		return false
+	}
+	b.steady++
+	return b.steady >= steadyLooks
+}
+
+// Moved notes that a job has moved.
+func (b *Balancer) Moved(now time.Duration) { b.steady, b.until = 0, now+restMoved }
+
+// Failed notes that the move of a job has failed.
+func (b *Balancer) Failed(now time.Duration, job ids.Job) {
+	b.steady, b.until = 0, now+restFailed
+	b.Leave(now, job)
+}
+
+// Leave has a job left alone for a while: it cannot move as it is.
+func (b *Balancer) Leave(now time.Duration, job ids.Job) {
+	for id, until := range b.failed {
+		if now >= until {
+			delete(b.failed, id)
+		}
+	}
+	if b.failed == nil {
+		b.failed = map[ids.Job]time.Duration{}
+	}
+	b.failed[job] = now + restJob
+}
+
+// Gate lets the jobs that balancers send come to a node one at a time, so that several which see
+// it idle do not all act on that. The zero value is open.
+type Gate struct {
+	from  ids.Node
+	until time.Duration
+}
+
+// Enter reports whether a node may send a job now. It says Done when that is over, well or ill.
+func (g *Gate) Enter(now time.Duration, from ids.Node) bool {
+	if now < g.until {
+		return false
+	}
+	g.from, g.until = from, now+gateFor
+	return true
+}
+
+// Done notes that the move of a node is over.
+func (g *Gate) Done(now time.Duration, from ids.Node) {
+	if g.from == from {
+		g.from, g.until = 0, now+gateRest
+	}
+}

@@ -1,0 +1,140 @@
+package block
+
+import (
+	"context"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+// MethodCheck asks a storing node about its copies: checkMsg and names one after the other. The answer
+// has a Copy for each.
+const MethodCheck = "block.check"
+
+// Copy is what a node says of its copy of a block.
+type Copy byte
+
+// The copies. They travel between nodes: append only.
+const (
+	Absent  Copy = 0 // not there, and the node does not know that it should be
+	Foreign Copy = 1 // not there, and others are to keep it
+	Coming  Copy = 2 // not there yet: the node fetches it, or is finding out what it is to keep
+	There   Copy = 3
+	Read    Copy = 4 // there, and it was read and is what its name says
+	Bad     Copy = 5 // there it was, and damaged: another is being fetched
+)
+
+// Exists reports whether there is a copy, as far as is known.
+func (c Copy) Exists() bool { return c == There || c == Read }
+
+type checkMsg struct {
+	Read   bool       `cbor:"1,keyasint,omitempty"` // from the disk, and hold them against their names
+	Bring  bool       `cbor:"2,keyasint,omitempty"` // fetch those that are absent
+	Volume ids.Volume `cbor:"3,keyasint,omitempty"` // whose blocks they are
+}
+
+const (
+	// CheckAtOnce is how many copies can be asked for at a time, and ReadAtOnce how many of them
+	// can be read: 16 MiB, which take a slow disk some seconds.
+	CheckAtOnce = maxHas
+	ReadAtOnce  = 16
+	// checkTime bounds the reading of so many, on a disk that is busy.
+	checkTime = time.Minute
+)
+
+// Check asks a node, this one too, about its copies of some blocks of a volume. read has it read them, and bring
+// fetch those that it lacks without knowing.
+func (c *Client) Check(ctx context.Context, node ids.Node, v ids.Volume, names []ids.BlockName, read, bring bool) ([]Copy, error) {
+	req := make([]byte, 0, len(names)*len(ids.BlockName{}))
+	for _, n := range names {
+		req = append(req, n[:]...)
+	}
+	limit := c.times.call
+	if read {
+		limit = checkTime
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	b, err := c.cfg.RPC.Call(ctx, node, MethodCheck, checkMsg{read, bring, v}, req, nil)
+	if err != nil {
+		return nil, err
+	}
+	if len(b) != len(names) {
+		return nil, errs.E(errs.Corrupt, "ask for copies", node.String(), "%d answers for %d blocks", len(b), len(names))
+	}
+	out := make([]Copy, len(b))
+	for i := range b {
+		out[i] = Copy(b[i])
+	}
+	return out, nil
+}
+
+func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+	var m checkMsg
+	if err := wire.Unmarshal(req, &m); err != nil {
+		return nil, nil, err
+	}
+	most := CheckAtOnce
+	if m.Read {
+		most = ReadAtOnce
+	}
+	size := len(ids.BlockName{})
+	n := len(data) / size
+	if n*size != len(data) || n > most {
+		return nil, nil, errs.E(errs.Invalid, "ask for copies", "", "%d bytes of names, at most %d names", len(data), most)
+	}
+	out := make([]byte, n)
+	for i := range out {
+		if ctx.Err() != nil {
+			return nil, nil, context.Cause(ctx)
+		}
+		state, err := c.copyOf(ids.BlockName(data[i*size:]), m)
+		if err != nil {
+			return nil, nil, err
+		}
+		out[i] = byte(state)
+	}
+	return nil, out, nil
+}
+
+// copyOf finds out about the copy here. An error is that this cannot be: the store is closed.
+func (c *Client) copyOf(name ids.BlockName, m checkMsg) (Copy, error) {
+	for c.cfg.Local.Has(name) {
+		if !m.Read {
+			return There, nil
+		}
+		err := c.cfg.Local.Check(name, c.is)
+		switch {
+		case err == nil:
+			return Read, nil
+		case errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO):
+			c.count.damaged.Add(1)
+			c.lost(name)
+			return Bad, nil
+		case !errs.Has(err, errs.NotFound):
+			return 0, err
+		}
+	}
+	switch {
+	case !c.keeps(m.Volume, name):
+		return Foreign, nil
+	case m.Bring:
+		c.list(&wanted{name: name, of: m.Volume, due: time.Now()})
+		return Coming, nil
+	case c.coming(name):
+		return Coming, nil
+	case c.cfg.Local.Has(name): // it came at this moment
+		return There, nil
+	}
+	return Absent, nil
+}
+
+// coming reports whether a block that is not here is on repair's list, or may be soon.
+func (c *Client) coming(name ids.BlockName) bool {
+	r := &c.repair
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.wanted[name] != nil || r.walk || c.walked.Load() != c.cfg.Placement()
+}

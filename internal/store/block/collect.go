@@ -1,0 +1,270 @@
+package block
+
+import (
+	"context"
+	"encoding/binary"
+	"math/rand/v2"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/placement"
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// A collection gives back the blocks that nothing names. Each node does it for its own disk:
+//
+//  1. From here on the store notes which blocks are put or named. Those stay.
+//  2. All others were put before. Config.Settled waits until whoever put them has named them in
+//     the metadata that this node has, or cannot do so any more.
+//  3. What the metadata does not name now, and this node does not need for itself, is forgotten.
+//     So is what others are to keep, by the placement, when each of them has said that it does.
+
+const (
+	// collectBytes is how much must have been removed from files before a collection is
+	// worth a look at all names in the metadata; less than that waits for times.later.
+	collectBytes = 16 << 20
+	// scarceBytes is how much room is so little that nothing waits for that.
+	scarceBytes = 512 << 20
+	// collectPart is the part of the time that collections may take, as 1 of so many.
+	collectPart = 10
+	// reclaimBytes is how much must have been removed for a write that lacks space to wait for a collection.
+	reclaimBytes = 1 << 20
+	// reclaimPoll is how often such a write checks whether it can continue.
+	reclaimPoll = 50 * time.Millisecond
+)
+
+// Freed says that so many bytes of files are gone: there may be blocks that nothing names.
+func (c *Client) Freed(bytes uint64) { c.freed.Add(bytes) }
+
+// Reclaim has the garbage that exists now collected without delay. It returns when that is done, when enough
+// reports true, or when ctx ends; at once if there is hardly any garbage.
+func (c *Client) Reclaim(ctx context.Context, enough func() bool) {
+	c.waiters.Add(1)
+	defer c.waiters.Add(-1)
+	last := (c.rounds.Load() + 3) &^ 1 // the end of the first collection that begins from now on
+	for !enough() {
+		freed := c.freed.Load() // first: a collection begins before it resets this
+		if round := c.rounds.Load(); round >= last || round%2 == 0 && freed < reclaimBytes {
+			return
+		}
+		select {
+		case <-time.After(reclaimPoll):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Urgent reports whether a write waits for a collection.
+func (c *Client) Urgent() bool { return c.waiters.Load() > 0 }
+
+// Collected returns when the last successful collection began; 0 if there was none.
+func (c *Client) Collected() clock.Instant { return clock.Instant(c.swept.Load()) }
+
+// collects gives blocks back whenever that is worth it, until ctx ends.
+func (c *Client) collects(ctx context.Context) {
+	if c.cfg.Settled == nil {
+		return
+	}
+	c.freed.Store(collectBytes) // what an earlier process has forgotten is there again
+	last, took, pause := time.Now(), time.Duration(0), c.times.collect
+	tick := time.NewTicker(c.times.tick)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		since := time.Since(last)
+		if time.Since(c.spared.checked) >= min(since/sparedPart, c.times.again) {
+			c.Freed(c.spared.release(c.cfg.Kept))
+		}
+		freed := c.freed.Load()
+		if since >= c.times.again && c.again.Swap(false) {
+			freed = collectBytes
+			c.freed.Store(freed)
+		}
+		early := freed == 0 || since < pause || since < collectPart*took && !c.scarce() || freed < collectBytes && since < c.times.later && !c.scarce()
+		if early && !(c.Urgent() && freed >= reclaimBytes) {
+			continue
+		}
+		c.rounds.Add(1)
+		c.freed.Add(-freed)
+		last = time.Now()
+		began := clock.Now()
+		if err := c.collect(ctx, &took); err != nil && ctx.Err() == nil {
+			c.log.Warn("blocks that nothing names are not given back yet", "err", err)
+			c.freed.Add(freed)
+			pause = min(2*pause, c.times.later)
+		} else {
+			c.swept.Store(int64(began))
+			pause = c.times.collect
+		}
+		c.rounds.Add(1)
+	}
+}
+
+// scarce reports whether the disk has so little room that a small part of it counts.
+func (c *Client) scarce() bool {
+	free, err := c.cfg.Local.Free()
+	return err == nil && free < scarceBytes
+}
+
+// collect is one collection. took is set to how long it was at work.
+func (c *Client) collect(ctx context.Context, took *time.Duration) error {
+	sweep, number := c.cfg.Local.Sweep(), c.repair.begin()
+	repaired := c.count.repairedBytes.Load()
+	named, err := c.named(ctx, took)
+	began := time.Now()
+	if err != nil {
+		named = func(segment.Name) bool { return true }
+	}
+	blocks, bytes := sweep.Drop(named)
+	if err != nil {
+		return err
+	}
+	c.repair.useless(number, named)
+	// What repair has brought meanwhile stays, though nothing may name it: after a power loss the log
+	// names removed files once more. The next collection looks at it.
+	c.Freed(c.count.repairedBytes.Load() - repaired)
+	*took += time.Since(began) // cleaning rests by itself
+	freed, err := c.cfg.Local.Clean(ctx)
+	c.count.collected.Add(uint64(bytes))
+	if blocks > 0 {
+		c.log.Info("blocks given back that nothing named", "blocks", blocks, "bytes", bytes, "disk_bytes", freed)
+	}
+	return err
+}
+
+// named returns what tells of the blocks that were put before the call whether they are needed.
+// Of some that are not it says so too.
+func (c *Client) named(ctx context.Context, took *time.Duration) (func(segment.Name) bool, error) {
+	installs := c.installs.Load()
+	if err := c.cfg.Settled(ctx); err != nil {
+		return nil, err
+	}
+	began := time.Now()
+	defer func() { *took = time.Since(began) }()
+	f := newFilter(c.cfg.Local.Stats().Blocks)
+	add := func(n ids.BlockName) bool {
+		f.add(n)
+		return ctx.Err() == nil
+	}
+	place := c.cfg.Placement()
+	var spare []ids.BlockName // here, and others' to keep, all of one volume
+	var of ids.Volume
+	sure := true
+	settle := func() {
+		for _, n := range c.unsure(ctx, place, of, spare) {
+			f.add(n)
+			sure = false
+		}
+		spare = spare[:0]
+	}
+	// First what this node needs for itself: what was lost meanwhile is in one of the two.
+	own := map[ids.BlockName]bool{}
+	if c.cfg.Kept != nil {
+		if err := c.cfg.Kept(func(n ids.BlockName) bool { own[n] = true; return ctx.Err() == nil }); err != nil {
+			return nil, err
+		}
+	}
+	err := c.cfg.Walk(func(v ids.Volume, n ids.BlockName) bool {
+		if v != of {
+			settle()
+			of = v
+		}
+		if place.Keeps(c.cfg.Self, v, n) {
+			return add(n)
+		}
+		if !c.cfg.Local.Has(segment.Name(n)) { // others' names would only fill the filter
+			return ctx.Err() == nil
+		}
+		if spare = append(spare, n); len(spare) == maxHas {
+			settle()
+		}
+		return ctx.Err() == nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	settle()
+	if !sure { // they may be on their way
+		c.again.Store(true)
+	}
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	if c.installs.Load() != installs || c.cfg.Placement() != place { // names have come of which nobody was told
+		return nil, errs.E(errs.Busy, "collect blocks", "", "the metadata was replaced meanwhile")
+	}
+	c.spared.sizes = map[ids.BlockName]uint32{}
+	for n := range own {
+		if size := c.cfg.Local.Size(segment.Name(n)); size > 0 && !f.has(segment.Name(n)) {
+			c.spared.sizes[n] = size
+		}
+		f.add(n)
+	}
+	return f.has, nil
+}
+
+// unsure returns those blocks of a volume that not every node has that is to keep them. Such a node says so only if
+// it knows of that, and gives none up afterwards without asking in its turn: so one never counts
+// on another that counts on it.
+func (c *Client) unsure(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) []ids.BlockName {
+	ask := map[ids.Node][]int{}
+	lacks := make([]bool, len(names))
+	for i, n := range names {
+		keepers := place.Of(v, n)
+		lacks[i] = len(keepers) == 0 // a placement without nodes: nobody would have it
+		for _, p := range keepers {
+			ask[p] = append(ask[p], i)
+		}
+	}
+	for p, is := range ask {
+		list := make([]ids.BlockName, len(is))
+		for k, i := range is {
+			list[k] = names[i]
+		}
+		has, err := c.has(ctx, p, v, list)
+		for k, i := range is {
+			lacks[i] = lacks[i] || err != nil || !has[k]
+		}
+	}
+	var out []ids.BlockName
+	for i, n := range names {
+		if lacks[i] {
+			out = append(out, n)
+		}
+	}
+	return out
+}
+
+// filter remembers names, in two bytes each. It may take one for another: one that was not
+// added in a hundred, and another one each time.
+type filter struct {
+	bits []uint64
+	at   int // where in a name it looks, for names are hashes
+}
+
+func newFilter(names int) *filter {
+	return &filter{bits: make([]uint64, names/4+1024), at: rand.IntN(len(ids.BlockName{}) - 15)}
+}
+
+func (f *filter) places(n *ids.BlockName) (a, b uint64) {
+	size := uint64(len(f.bits)) * 64
+	return binary.LittleEndian.Uint64(n[f.at:]) % size, binary.LittleEndian.Uint64(n[f.at+8:]) % size
+}
+
+func (f *filter) add(n ids.BlockName) {
+	a, b := f.places(&n)
+	f.bits[a/64] |= 1 << (a % 64)
+	f.bits[b/64] |= 1 << (b % 64)
+}
+
+func (f *filter) has(n segment.Name) bool {
+	a, b := f.places((*ids.BlockName)(&n))
+	return f.bits[a/64]>>(a%64)&1 == 1 && f.bits[b/64]>>(b%64)&1 == 1
+}

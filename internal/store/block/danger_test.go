@@ -1,0 +1,299 @@
+package block
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// fetching notes in which order a node begins to fetch blocks.
+type fetching struct {
+	RPC
+	mu    sync.Mutex
+	order []ids.BlockName
+}
+
+func (f *fetching) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
+	f.mu.Lock()
+	if m, ok := req.(nameMsg); ok && method == MethodGet && !slices.Contains(f.order, m.Name) {
+		f.order = append(f.order, m.Name)
+	}
+	f.mu.Unlock()
+	return f.RPC.Call(ctx, to, method, req, data, resp)
+}
+
+func (f *fetching) begun() []ids.BlockName {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.order)
+}
+
+// Blocks come in the order of the copies that are left of them, however repair has heard of them; when
+// another node dies meanwhile, in the order of those that are left then.
+func TestMostEndangeredFirst(t *testing.T) {
+	for _, tt := range []struct {
+		what   string
+		ensure bool
+		at     [][]ids.Node // who has the blocks, in turns
+		dies   ids.Node
+	}{
+		{what: "walked", at: [][]ids.Node{{1, 2, 3}, {2, 3}, {1}, {1, 3}, {3}}},
+		{what: "named in the log", ensure: true, at: [][]ids.Node{{1, 2, 3}, {2, 3}, {1}, {1, 3}, {3}}},
+		{what: "another dies", at: [][]ids.Node{{1, 2}, {2, 3}}, dies: 1},
+	} {
+		t.Run(tt.what, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const blocks = 60
+				c := newCluster(t, 4)
+				n4 := c.nodes[4]
+				f := &fetching{RPC: n4.cfg.RPC}
+				n4.cfg.RPC = f
+				at := map[ids.BlockName][]ids.Node{}
+				for i := range blocks {
+					b := data(i, 100)
+					name := NameOf([32]byte{42}, b)
+					at[name] = tt.at[i%len(tt.at)]
+					for _, n := range at[name] {
+						if err := c.nodes[n].store.Put(segment.Name(name), b); err != nil {
+							t.Fatal(err)
+						}
+						c.delay[n] = time.Second
+					}
+					if tt.ensure {
+						n4.Ensure(0, []ids.BlockName{name})
+					} else {
+						c.named[name] = true
+					}
+				}
+				ctx, stop := context.WithCancel(t.Context())
+				var run sync.WaitGroup
+				defer run.Wait() // it writes into its directory as it ends
+				defer stop()
+				run.Go(func() { _ = n4.Run(ctx) }) // the others do not repair
+				before := 0
+				if tt.dies != 0 {
+					time.Sleep(3500 * time.Millisecond)
+					set(c, c.dead, tt.dies, true)
+					time.Sleep(n4.times.tick)
+					if before = len(f.begun()); before == 0 || before > blocks/3 {
+						t.Fatalf("%d were begun when it died", before)
+					}
+				}
+				time.Sleep(2 * time.Minute)
+				synctest.Wait()
+				var left []int
+				for _, name := range f.begun()[before:] {
+					left = append(left, len(slices.DeleteFunc(slices.Clone(at[name]), func(n ids.Node) bool { return n == tt.dies })))
+				}
+				for i := repairers; i < len(left); i++ { // those that begin at once do so in any order
+					if slices.Max(left[:i-repairers+1]) > left[i] {
+						t.Fatalf("the copies that were left, in the order of fetching: %v", left)
+					}
+				}
+				if has := n4.store.Stats().Blocks; has != blocks || !n4.Whole() {
+					t.Errorf("it has %d of %d", has, blocks)
+				}
+			})
+		})
+	}
+}
+
+// Of more missing blocks than the list has room for it holds the most endangered, though the metadata names them
+// last. Once it is known that no others are in more danger, a walk ends when the list is full.
+func TestMostEndangeredOfMany(t *testing.T) {
+	const safe, endangered = maxWanted + 3*CheckAtOnce, 1000
+	c := newCluster(t, 3)
+	n3 := c.nodes[3]
+	name := func(i int) (n ids.BlockName) {
+		binary.LittleEndian.PutUint32(n[:], uint32(i))
+		return n
+	}
+	has := map[ids.Node]int{1: safe + endangered, 2: safe} // the blocks below this number
+	for n, below := range has {
+		c.handlers[n][MethodCheck] = func(_ context.Context, _ ids.Node, _, names []byte) (_ any, out []byte, _ error) {
+			for b := range slices.Chunk(names, len(ids.BlockName{})) {
+				is := Absent
+				if int(binary.LittleEndian.Uint32(b)) < below {
+					is = There
+				}
+				out = append(out, byte(is))
+			}
+			return nil, out, nil
+		}
+	}
+	walked := 0
+	n3.cfg.Walk = func(yield func(ids.Volume, ids.BlockName) bool) error {
+		for walked = 0; walked < safe+endangered && yield(0, name(walked)); walked++ {
+			if n := len(n3.repair.wanted); n > maxWanted || len(n3.repair.due) != n {
+				t.Fatalf("%d in the list, %d wait", n, len(n3.repair.due))
+			}
+		}
+		return nil
+	}
+	n3.walk(t.Context())
+	for i := range endangered {
+		if _, is := n3.repair.lists(name(safe + i)); !is {
+			t.Fatalf("block %d of those with one copy is not in the list", i)
+		}
+	}
+	if n := len(n3.repair.wanted); n != maxWanted || !n3.repair.walk || n3.Whole() {
+		t.Errorf("%d in the list; another walk: %v", n, n3.repair.walk)
+	}
+	if n3.walk(t.Context()); walked >= safe {
+		t.Errorf("the second walk went over %d names", walked)
+	}
+	n3.repair.uncount()
+	if n3.walk(t.Context()); walked < safe {
+		t.Errorf("after a death it went over %d names only", walked)
+	}
+
+	// Blocks that nobody has fill the list, and wait for their next attempt. They make room.
+	r := &n3.repair
+	for _, w := range r.wanted {
+		r.forget(w)
+	}
+	r.prune()
+	for i := range maxWanted {
+		w := &wanted{name: name(safe + endangered + i)}
+		r.wanted[w.name] = w
+		n3.done(w, true, errs.IO.Err())
+	}
+	r.uncount()
+	n3.walk(t.Context())
+	for i := range endangered {
+		if _, is := r.lists(name(safe + i)); !is {
+			t.Fatalf("block %d of those with one copy is not in the list, beside %d that are lost", i, r.lost)
+		}
+	}
+}
+
+// Two nodes are lost for good while a new one fetches its part and the others give up what it has got. Every block
+// can be read at once, and comes to have three copies again.
+func TestTwoLostWhileOneRepairs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const blocks = 120
+		c := newCluster(t, 6)
+		all := c.replicas
+		c.copies, c.replicas = 3, all[:5]
+		content := map[ids.BlockName][]byte{}
+		for i := range blocks {
+			name := c.put(100, data(i, 100))
+			content[name], c.named[name] = data(i, 100), true
+		}
+		synctest.Wait()
+		// A collection that finds nothing rests until repair is over: the first waits until there is something.
+		begun := make(chan struct{})
+		for _, n := range all {
+			c.delay[n] = time.Second
+			c.nodes[n].cfg.Settled = func(ctx context.Context) error {
+				select {
+				case <-begun:
+				case <-ctx.Done():
+				}
+				return ctx.Err()
+			}
+			c.nodes[n].times.collect, c.nodes[n].times.again = time.Second, time.Second
+		}
+		c.replicas = all
+		defer c.run()()
+		collected := func() (bytes uint64) {
+			for _, n := range all {
+				bytes += c.nodes[n].count.collected.Load()
+			}
+			return bytes
+		}
+		until := func(what string, holds func() bool) {
+			for began := time.Now(); !holds(); time.Sleep(100 * time.Millisecond) {
+				if time.Since(began) > time.Minute {
+					t.Fatalf("nothing is %s", what)
+				}
+			}
+		}
+		until("fetched", func() bool { return c.nodes[6].store.Stats().Blocks >= 2*repairers })
+		close(begun)
+		until("given up", func() bool { return collected() > 0 })
+		if c.nodes[6].Missing() == 0 {
+			t.Fatal("the new node has all already")
+		}
+		set(c, c.dead, 1, true)
+		set(c, c.dead, 2, true)
+		var wg sync.WaitGroup
+		for name, want := range content {
+			wg.Go(func() {
+				if got, err := c.nodes[100].Get(t.Context(), name); err != nil || !slices.Equal(got, want) {
+					t.Errorf("%s: %v", short(name), err)
+				}
+			})
+		}
+		wg.Wait()
+		c.mu.Lock()
+		c.replicas = all[2:]
+		c.mu.Unlock()
+		time.Sleep(3 * time.Minute)
+		synctest.Wait()
+		for name := range content {
+			for _, n := range c.placement().Of(0, name) {
+				if !c.nodes[n].store.Has(segment.Name(name)) {
+					t.Errorf("%v is to keep %s, which is at %v", n, short(name), c.has(name))
+				}
+			}
+		}
+	})
+}
+
+// Repair is slower while programs work, here or elsewhere, but not for a block's last copy; and it ends all the same.
+func TestRepairYields(t *testing.T) {
+	const blocks, each = 400, 50 * time.Millisecond
+	const alone, beside = blocks * each / repairers, blocks * each * 100 / repairShare
+	for _, tt := range []struct {
+		what          string
+		at            []ids.Node
+		changes, read bool
+		want          time.Duration
+	}{
+		{what: "nobody works", at: []ids.Node{1, 2}, want: alone},
+		{what: "files change", at: []ids.Node{1, 2}, changes: true, want: beside},
+		{what: "files are read here", at: []ids.Node{1, 2}, read: true, want: beside},
+		{what: "last copies", at: []ids.Node{1}, changes: true, want: alone},
+	} {
+		t.Run(tt.what, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t, len(tt.at)+1)
+				n := c.nodes[ids.Node(len(tt.at)+1)]
+				here := c.put(n.id, data(blocks, 100))
+				var all []segment.Block
+				for i := range blocks {
+					name := NameOf([32]byte{42}, data(i, 100))
+					all, c.named[name] = append(all, segment.Block{Name: name, Data: data(i, 100)}), true
+				}
+				for _, p := range tt.at {
+					if err := c.nodes[p].store.PutBatch(all); err != nil {
+						t.Fatal(err)
+					}
+					set(c, c.delay, p, each)
+				}
+				began := time.Now()
+				if tt.changes {
+					n.cfg.Changes = func() uint64 { return uint64(time.Since(began)) }
+				}
+				defer c.run()()
+				for ; !n.Whole() && time.Since(began) < 2*beside; time.Sleep(each) {
+					if tt.read {
+						c.wantGet(n.id, here, data(blocks, 100))
+					}
+				}
+				if took := time.Since(began) - n.times.settle; took < tt.want*9/10 || took > tt.want*11/10 {
+					t.Errorf("it took %v, want about %v", took, tt.want)
+				}
+			})
+		})
+	}
+}

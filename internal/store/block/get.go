@@ -1,0 +1,254 @@
+package block
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// fetch is a get under way; those who want the same block share it.
+type fetch struct {
+	waiters int  // guarded by Client.mu
+	keep    bool // in the cache; guarded by Client.mu
+	cancel  context.CancelFunc
+	done    chan struct{} // closed when data and err are final
+	data    *held         // used once for each waiter
+	err     error
+}
+
+// Get returns the block's bytes, verified. They are shared: nobody may change
+// them. Memory is asked first, then the own store, then the replicas in turn. It
+// fails with class Unavailable when a replica that may have the block does not
+// answer, IO when all have answered and none has a good copy, or Timeout or
+// Interrupted when ctx ends.
+func (c *Client) Get(ctx context.Context, name ids.BlockName) ([]byte, error) {
+	h, err := c.get(ctx, name, true)
+	if err != nil {
+		return nil, err
+	}
+	return h.data, nil // and h is never let go
+}
+
+// Borrow is Get for who calls done when it does not need the bytes any more: their memory
+// is used again then. once says that it takes all of them and does not come back, as who
+// reads a large file: a block of the own store is not kept in memory for its sake.
+func (c *Client) Borrow(ctx context.Context, name ids.BlockName, once bool) (data []byte, done func(), err error) {
+	h, err := c.get(ctx, name, !once || c.cfg.Local == nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	return h.data, h.release, nil
+}
+
+// Near is Borrow for a block that this node has; it reports whether there is one.
+func (c *Client) Near(ctx context.Context, name ids.BlockName) (data []byte, done func(), ok bool) {
+	if c.cfg.Local == nil || !c.cfg.Local.Has(segment.Name(name)) {
+		return nil, nil, false
+	}
+	data, done, err := c.Borrow(ctx, name, false)
+	return data, done, err == nil
+}
+
+// get returns the block, used once for the caller. keep says that others may want it soon.
+func (c *Client) get(ctx context.Context, name ids.BlockName, keep bool) (*held, error) {
+	c.count.gets.Add(1)
+	if h := c.cache.get(name); h != nil {
+		c.count.cacheHits.Add(1)
+		return h, nil
+	}
+	c.mu.Lock()
+	f := c.fetches[name]
+	if f == nil {
+		fctx, cancel := context.WithCancel(c.base)
+		f = &fetch{cancel: cancel, done: make(chan struct{})}
+		if !c.tasks.goes(func() { c.fetch(fctx, name, f) }) {
+			c.mu.Unlock()
+			cancel()
+			return nil, errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")
+		}
+		c.fetches[name] = f
+	}
+	f.waiters++
+	f.keep = f.keep || keep
+	c.mu.Unlock()
+
+	select {
+	case <-f.done:
+		return f.data, f.err
+	case <-ctx.Done():
+	}
+	c.mu.Lock()
+	if f.waiters--; f.waiters == 0 {
+		f.cancel() // nobody wants it any more
+		if c.fetches[name] == f {
+			delete(c.fetches, name)
+		}
+	}
+	c.mu.Unlock()
+	return nil, gaveUp(ctx, "get block", name)
+}
+
+// fetch carries a get out.
+func (c *Client) fetch(ctx context.Context, name ids.BlockName, f *fetch) {
+	defer f.cancel()
+	var buf *[ids.MaxBlock]byte
+	if c.cfg.Local != nil {
+		buf = spare.Get().(*[ids.MaxBlock]byte)
+	}
+	data, bad, err := c.ask(ctx, name, buf)
+	if f.err = err; err == nil {
+		f.data = hold(data, buf)
+		defer f.data.release()
+	}
+	c.mu.Lock()
+	if err == nil {
+		f.data.uses.Add(int32(f.waiters))
+		if f.keep {
+			c.cache.put(name, f.data)
+		}
+	}
+	if c.fetches[name] == f {
+		delete(c.fetches, name)
+	}
+	c.mu.Unlock()
+	close(f.done)
+	if !bad || err != nil {
+		return
+	}
+	if of, wanted := c.repair.lists(name); wanted { // repair need not fetch it again; if this fails it does
+		_ = c.mend(of, name, f.data.data)
+	}
+}
+
+// mend puts a verified block into the own store, which lacked it.
+func (c *Client) mend(of ids.Volume, name ids.BlockName, data []byte) error {
+	if c.cfg.Local.Has(segment.Name(name)) {
+		return nil
+	}
+	if err := c.write(name, data, c.packed(of)); err != nil {
+		return err
+	}
+	c.count.repaired.Add(1)
+	c.came(name, len(data))
+	return nil
+}
+
+// ask asks those who may have a block, one after the other: the next when one has failed
+// or been silent for a while, as a dying disk is, this node's own too. bad says that the
+// own store has no good copy. What that has is read to buf, if it fits; unless that is what is
+// returned, it may come there later.
+func (c *Client) ask(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte) (data []byte, bad bool, err error) {
+	nodes := c.order(name)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	type result struct {
+		node ids.Node
+		data []byte
+		err  error
+	}
+	results := make(chan result, len(nodes))
+	hedge := time.NewTimer(0) // the first at once
+	defer hedge.Stop()
+	var failures []error
+	silent := false
+	for asked, left := 0, len(nodes); left > 0; {
+		select {
+		case <-hedge.C:
+		case r := <-results:
+			left--
+			if r.err == nil {
+				return r.data, bad, nil
+			}
+			failures = append(failures, r.err)
+			if r.node == c.cfg.Self {
+				bad = true
+			} else if !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt) {
+				silent = true
+			}
+		case <-ctx.Done():
+			return nil, bad, gaveUp(ctx, "get block", name)
+		}
+		if asked < len(nodes) {
+			n := nodes[asked]
+			asked++
+			if !c.tasks.goes(func() {
+				data, err := c.getFrom(ctx, n, name, buf)
+				results <- result{n, data, err}
+			}) {
+				results <- result{n, nil, errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")}
+			}
+			hedge.Reset(c.times.hedge)
+		}
+	}
+	why := errors.Join(failures...)
+	if silent {
+		return nil, bad, errs.E(errs.Unavailable, "get block", short(name), "no replica gave it: %w", why)
+	}
+	return nil, bad, errs.E(errs.IO, "get block", short(name), "no replica has a good copy: %w", why)
+}
+
+// maxReading is how many reads the own disk has in hand when it is asked last: each may
+// keep a thread for as long as it hangs.
+const maxReading = 64
+
+// order returns those who may have a block as they are to be asked: this node, unless its
+// disk is behind, then the live ones, those first that keep it: others for each block, so that reads spread.
+func (c *Client) order(name ids.BlockName) []ids.Node {
+	all := c.cfg.Placement().Order(name)
+	var live, dead []ids.Node
+	switch behind := c.count.reading.Load() >= maxReading; {
+	case c.cfg.Local == nil:
+	case behind:
+		dead = append(dead, c.cfg.Self)
+	default:
+		live = append(live, c.cfg.Self)
+	}
+	for _, n := range all {
+		switch {
+		case n == c.cfg.Self:
+		case c.cfg.Alive(n):
+			live = append(live, n)
+		default:
+			dead = append(dead, n)
+		}
+	}
+	if c.cfg.Holders != nil {
+		for _, n := range c.cfg.Holders() {
+			if n != c.cfg.Self && !slices.Contains(all, n) && c.cfg.Alive(n) {
+				live = append(live, n)
+			}
+		}
+	}
+	return append(live, dead...)
+}
+
+// getFrom asks one node, this one too (to buf, if it fits), and verifies what it has.
+func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, error) {
+	if n == c.cfg.Self {
+		defer c.count.reading.Add(-1)
+		c.count.reading.Add(1)
+		data, err := c.local(name, buf)
+		if err == nil {
+			c.count.localReads.Add(1)
+		}
+		return data, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.times.call)
+	defer cancel()
+	data, err := c.cfg.RPC.Call(ctx, n, MethodGet, nameMsg{Name: name}, nil, nil)
+	if err != nil {
+		return nil, errs.Wrap(err, "get block from", n.String())
+	}
+	if NameOf(c.cfg.Key, data) != name {
+		c.count.badPeer.Add(1)
+		c.log.Warn("a peer sent bytes that are not the block asked for", "peer", n, "block", short(name), "bytes", len(data))
+		return nil, errs.E(errs.Corrupt, "get block from", n.String(), "it sent something else")
+	}
+	c.count.peerReads.Add(1)
+	return data, nil
+}

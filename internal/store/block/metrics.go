@@ -1,0 +1,68 @@
+package block
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/metric"
+)
+
+// MissingFor returns how many blocks are known to be missing here, as Missing,
+// and for how long there have been any.
+func (c *Client) MissingFor() (n int, since time.Duration) {
+	r := &c.repair
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.missing == 0 {
+		return 0, 0
+	}
+	return r.missing, clock.Now().Sub(r.since)
+}
+
+// LostFor returns how many blocks this node is to keep of which no node has a good copy, and for
+// how long there have been any. For a while these may be some that no file has any more.
+func (c *Client) LostFor() (n int, since time.Duration) {
+	r := &c.repair
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.lost == 0 {
+		return 0, 0
+	}
+	return r.lost, clock.Now().Sub(r.lostAt)
+}
+
+// Collectors returns what the client counts.
+func (c *Client) Collectors() []prometheus.Collector {
+	n := &c.count
+	return []prometheus.Collector{
+		metric.Gauge("unum_block_missing", "Copies known to be missing on this node.", func() float64 { return float64(c.Missing()) }),
+		metric.Counters("unum_block_reads_total", "Blocks read, by where they were: memory, the own store, a peer.", "source", func(yield func(string, float64)) {
+			yield("memory", float64(n.cacheHits.Load()))
+			yield("store", float64(n.localReads.Load()))
+			yield("peer", float64(n.peerReads.Load()))
+		}),
+		metric.Counter("unum_block_written_total", "Blocks made durable on enough replicas.", &n.puts),
+		metric.Counter("unum_block_written_bytes_total", "Bytes of blocks made durable on enough replicas.", &n.putBytes),
+		metric.Counter("unum_block_degraded_total", "Blocks that reached enough replicas, but not all of them at once.", &n.degraded),
+		metric.Counter("unum_block_repaired_total", "Copies fetched to this node because they were missing or bad.", &n.repaired),
+		metric.Counter("unum_block_repaired_bytes_total", "Bytes of the copies that unum_block_repaired_total counts.", &n.repairedBytes),
+		metric.Gauge("unum_block_restoring_bytes", "Bytes of copies that this node is still to get, about.", func() float64 { return float64(c.Restoring().Bytes) }),
+		metric.Counter("unum_block_collected_bytes_total", "Bytes of blocks that nothing named any more and this node gave back.", &n.collected),
+		metric.Counters("unum_block_bad_total", "Copies that were not what their name says, by where they were: the own store, a peer.", "source", func(yield func(string, float64)) {
+			yield("store", float64(n.badLocal.Load()))
+			yield("peer", float64(n.badPeer.Load()))
+		}),
+		metric.Counter("unum_block_walks_total", "Times that all block names in the metadata were compared with the store.", &n.walks),
+		metric.Gauge("unum_block_scrub_timestamp_seconds", "When all blocks here had last been read by the scrub, in Unix time; 0: not yet.", func() float64 { return float64(n.scrubbed.Load()) }),
+		metric.Counter("unum_block_scrub_read_bytes_total", "Bytes that the scrub has read.", &n.read),
+		metric.Counter("unum_block_scrub_damaged_total", "Places on this node's disk that the scrub has found damaged, also before the daemon's start.", &n.damaged),
+		metric.Counter("unum_block_scrub_mended_total", "Of these, how many are mended, or needed no more.", &c.repair.mended),
+		metric.Gauge("unum_block_cache_bytes", "Memory for blocks read.", func() float64 {
+			c.cache.mu.Lock()
+			defer c.cache.mu.Unlock()
+			return float64(c.cache.size)
+		}),
+	}
+}

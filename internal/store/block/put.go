@@ -1,0 +1,238 @@
+package block
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+)
+
+// maxLate bounds the bytes still on their way to slow replicas after their puts
+// have returned; beyond it a put that returns gives its slow copies up, and repair
+// brings them. It also bounds what the own disk has in hand: nobody can interrupt it.
+const maxLate = 16 << 20
+
+// Put stores data for a volume on all live replicas and returns its name when all have synced
+// it, or Need of all have and the rest have failed or been silent for 250 ms.
+// Copies may still be on their way then: the caller must not change data any
+// more. It fails with class NoQuorum when fewer than Need can have it, NoSpace
+// when a needed one is full, TooLarge, or Timeout or Interrupted when ctx ends;
+// the block may be on some replicas then.
+// Who fails is replaced by the next one that the placement names. Where some refuse because they
+// leave, and Need is not reached, the placement is looked at anew, for as long as one call may take.
+func (c *Client) Put(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
+	return c.put(ctx, v, data, false)
+}
+
+// PutAgain is Put for what was put before: a replica that still has it is not sent it once more, and
+// keeps it from the collection under way as if it were.
+func (c *Client) PutAgain(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
+	return c.put(ctx, v, data, true)
+}
+
+func (c *Client) put(ctx context.Context, v ids.Volume, data []byte, again bool) (ids.BlockName, error) {
+	began := time.Now()
+	for {
+		name, err := c.putOnce(ctx, v, data, again)
+		if !errors.Is(err, errs.Stale.Err()) || time.Since(began) > c.times.call {
+			return name, err
+		}
+		select { // until the change of the voters is known here
+		case <-time.After(c.times.grace):
+		case <-ctx.Done():
+			return name, gaveUp(ctx, "put block", name)
+		}
+	}
+}
+
+// putOnce is Put with the placement as it is known now. An error that has class
+// Stale in it may be another's when they are asked again.
+func (c *Client) putOnce(ctx context.Context, v ids.Volume, data []byte, again bool) (ids.BlockName, error) {
+	if len(data) > ids.MaxBlock {
+		return ids.BlockName{}, errs.E(errs.TooLarge, "put block", "", "%d bytes, limit %d", len(data), ids.MaxBlock)
+	}
+	name := NameOf(c.cfg.Key, data)
+	place := c.cfg.Placement()
+	keep := place.Copies(v)
+	var live []ids.Node // who keeps it first, then who stands in for one that cannot
+	for _, n := range place.Order(name) {
+		if c.alive(n) {
+			live = append(live, n)
+		}
+	}
+	need := c.need(keep, len(live))
+	if len(live) < need {
+		return name, c.tooFew(name, need, keep, 0, nil)
+	}
+
+	calls, cancel := context.WithTimeout(c.base, c.times.call)
+	type result struct {
+		node ids.Node
+		err  error
+	}
+	results := make(chan result, len(live))
+	left := 0
+	ask := func() { // the next one
+		n := live[0]
+		live = live[1:]
+		left++
+		started := c.tasks.goes(func() { results <- result{n, c.putTo(calls, n, name, data, c.packed(v), again)} })
+		if !started {
+			results <- result{n, errs.E(errs.Unavailable, "put block", short(name), "this node is stopping")}
+		}
+	}
+	for left < keep && len(live) > 0 {
+		ask()
+	}
+
+	got := 0
+	defer func() {
+		if left == 0 {
+			cancel()
+		} else {
+			c.late(int64(len(data)), left, cancel, func() { <-results })
+		}
+	}()
+	var failures []error
+	lacking := false // the own store
+	slow := time.NewTicker(c.times.grace)
+	defer slow.Stop()
+	var grace <-chan time.Time
+wait:
+	for left > 0 && got+left+len(live) >= need {
+		select {
+		case r := <-results:
+			left--
+			if r.err != nil {
+				failures = append(failures, r.err)
+				lacking = lacking || r.node == c.cfg.Self
+				if len(live) > 0 {
+					ask()
+				}
+				continue
+			}
+			if got++; got == need && left > 0 {
+				t := time.NewTimer(c.times.grace)
+				defer t.Stop()
+				grace = t.C
+			}
+		case <-slow.C:
+			if got < need && len(live) > 0 { // somebody may be dead, and nobody knows yet
+				ask()
+			}
+		case <-grace:
+			break wait
+		case <-ctx.Done():
+			cancel()
+			return name, gaveUp(ctx, "put block", name)
+		}
+	}
+	if got < need {
+		cancel()
+		return name, c.tooFew(name, need, keep, got, failures)
+	}
+	if lacking {
+		c.want(v, name, c.times.settle)
+	}
+	c.count.puts.Add(1)
+	c.count.putBytes.Add(uint64(len(data)))
+	if got < keep {
+		c.count.degraded.Add(1)
+	}
+	if c.cfg.Local == nil { // what was written is often read, and there is no other copy near
+		c.cache.put(name, hold(bytes.Clone(data), nil))
+	}
+	return name, nil
+}
+
+// PutWhole stores data for a volume on all nodes that are to keep it, and fails if one of them does not
+// say that it is durable there: for who can wait, and has something to lose. Nothing is stored while one is dead.
+func (c *Client) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error) {
+	name := NameOf(c.cfg.Key, data)
+	keepers := c.cfg.Placement().Of(v, name)
+	for _, n := range keepers {
+		if !c.alive(n) {
+			return name, errs.E(errs.Unavailable, "put block", short(name), "%v is to keep it too, and is not alive", n)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.times.call)
+	defer cancel()
+	results := make(chan error, len(keepers))
+	for _, n := range keepers {
+		if !c.tasks.goes(func() { results <- c.putTo(ctx, n, name, data, c.packed(v), false) }) {
+			results <- errs.E(errs.Unavailable, "put block", short(name), "this node is stopping")
+		}
+	}
+	var failed error
+	for range keepers {
+		failed = errors.Join(failed, <-results)
+	}
+	if failed == nil && len(keepers) == 0 {
+		failed = errs.E(errs.Unavailable, "put block", short(name), "no node is to keep it")
+	}
+	return name, failed
+}
+
+// need returns how many copies of a block have to be durable, of so many that are kept.
+func (c *Client) need(keep, live int) int {
+	votes := keep
+	if c.cfg.Votes != nil {
+		votes = c.cfg.Votes()
+	}
+	return min(Need(votes, live, c.cfg.Witnessed != nil && c.cfg.Witnessed()), max(keep, 1))
+}
+
+// late lets copies under way go on, if there are not too many of them, and
+// cancels what is left of them in the end.
+func (c *Client) late(size int64, left int, cancel func(), wait func()) {
+	n := size * int64(left)
+	if c.count.late.Add(n) > maxLate {
+		cancel()
+	}
+	follow := func() {
+		for range left {
+			wait()
+		}
+		c.count.late.Add(-n)
+		cancel()
+	}
+	if !c.tasks.goes(follow) {
+		c.count.late.Add(-n)
+		cancel()
+	}
+}
+
+// putTo stores the block on one replica.
+func (c *Client) putTo(ctx context.Context, n ids.Node, name ids.BlockName, data []byte, packed, again bool) error {
+	if n == c.cfg.Self && c.cfg.Local != nil {
+		defer c.count.writing.Add(-int64(len(data)))
+		if c.count.writing.Add(int64(len(data))) > maxLate {
+			return errs.E(errs.Busy, "put block", short(name), "the disk of this node is behind with earlier ones")
+		}
+		return c.take(func() error { return c.write(name, data, packed) })
+	}
+	if again {
+		if _, err := c.cfg.RPC.Call(ctx, n, MethodPut, nameMsg{Name: name, Held: true}, nil, nil); err == nil {
+			return nil
+		}
+	}
+	_, err := c.cfg.RPC.Call(ctx, n, MethodPut, nameMsg{Name: name, Packed: packed}, data, nil)
+	return errs.Wrap(err, "put block on", n.String())
+}
+
+// tooFew is the error of a put that did not reach Need.
+func (c *Client) tooFew(name ids.BlockName, need, all, got int, failures []error) error {
+	why := errors.Join(failures...)
+	for _, f := range failures {
+		if errs.Has(f, errs.NoSpace) {
+			return errs.E(errs.NoSpace, "put block", short(name), "%d of %d replicas have it, %d are needed: %w", got, all, need, why)
+		}
+	}
+	if why == nil {
+		return errs.E(errs.NoQuorum, "put block", short(name), "fewer than %d of %d replicas are alive", need, all)
+	}
+	return errs.E(errs.NoQuorum, "put block", short(name), "%d of %d replicas have it, %d are needed: %w", got, all, need, why)
+}

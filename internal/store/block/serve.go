@@ -1,0 +1,157 @@
+package block
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// The calls that storing nodes answer. The answers of MethodGet are big: node
+// assembly sends its calls on rpc's bulk lane.
+const (
+	MethodPut = "block.put" // nameMsg and the block, unless it is held; the answer means: durable here
+	MethodGet = "block.get" // nameMsg; the answer is the block
+	MethodHas = "block.has" // hasMsg, and names one after the other; the answer has a bit for each, lowest first: it is to keep the block, and has it
+)
+
+// maxHas bounds the names of one block.has.
+const maxHas = 4096
+
+// nameMsg asks for, or announces, one block.
+type nameMsg struct {
+	Name   ids.BlockName `cbor:"1,keyasint"`
+	Held   bool          `cbor:"2,keyasint,omitempty"` // put what is there already: class NotFound if it is not
+	Packed bool          `cbor:"3,keyasint,omitempty"` // it is to be kept so
+}
+
+// hasMsg says of which volume the blocks are.
+type hasMsg struct {
+	Volume ids.Volume `cbor:"1,keyasint,omitempty"`
+}
+
+// short is enough of a name for a message.
+func short(n ids.BlockName) string { return fmt.Sprintf("%x", n[:8]) }
+
+// serve registers the handlers.
+func (c *Client) serve() {
+	c.cfg.RPC.Handle(MethodPut, c.servePut)
+	c.cfg.RPC.Handle(MethodGet, c.serveGet)
+	c.cfg.RPC.Handle(MethodHas, c.serveHas)
+	c.cfg.RPC.Handle(MethodSizes, c.serveSizes)
+	c.cfg.RPC.Handle(MethodCheck, c.serveCheck)
+}
+
+func (c *Client) servePut(_ context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
+	var m nameMsg
+	if err := wire.Unmarshal(req, &m); err != nil {
+		return nil, nil, err
+	}
+	return nil, nil, c.take(func() error {
+		if !m.Held {
+			return c.store(&m, data, from)
+		}
+		if !c.cfg.Local.Claim(segment.Name(m.Name)) {
+			return errs.E(errs.NotFound, "put block", short(m.Name), "not in the store")
+		}
+		return nil
+	})
+}
+
+// take stores a block, unless this node takes none any more: then the writer must
+// not count this copy. That is asked before, to write nothing, and again when it is
+// durable, for a sync takes its time.
+func (c *Client) take(store func() error) error {
+	if err := c.takes(); err != nil {
+		return err
+	}
+	if err := store(); err != nil {
+		return err
+	}
+	return c.takes()
+}
+
+// takes refuses, with class Stale, what is to be kept by a node that keeps nothing
+// any more. A writer that was held up, and knows the replicas as they were, would
+// count a copy that is gone when the block is named.
+func (c *Client) takes() error {
+	if c.cfg.Leaving != nil && c.cfg.Leaving() {
+		return errs.E(errs.Stale, "put block", "", "%v leaves, and others have its place among the storing nodes: it takes no blocks any more", c.cfg.Self)
+	}
+	return nil
+}
+
+// store puts data, which from sent as the block of that name, into the own store.
+func (c *Client) store(m *nameMsg, data []byte, from ids.Node) error {
+	name := m.Name
+	if len(data) > ids.MaxBlock {
+		return errs.E(errs.TooLarge, "put block", short(name), "%d bytes, limit %d", len(data), ids.MaxBlock)
+	}
+	if NameOf(c.cfg.Key, data) != name {
+		return errs.E(errs.Corrupt, "put block", short(name), "what %v sent has another hash", from)
+	}
+	return c.write(name, data, m.Packed)
+}
+
+func (c *Client) serveGet(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var m nameMsg
+	if err := wire.Unmarshal(req, &m); err != nil {
+		return nil, nil, err
+	}
+	data, err := c.local(m.Name, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	return nil, data, nil
+}
+
+func (c *Client) serveHas(_ context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+	var m hasMsg
+	if err := wire.Unmarshal(req, &m); err != nil {
+		return nil, nil, err
+	}
+	n := len(data) / len(ids.BlockName{})
+	if n*len(ids.BlockName{}) != len(data) || n > maxHas {
+		return nil, nil, errs.E(errs.Invalid, "ask for blocks", "", "%d bytes of names, at most %d names", len(data), maxHas)
+	}
+	bits := make([]byte, (n+7)/8)
+	place, began := c.cfg.Placement(), time.Now()
+	alone := place.Copies(m.Volume) == 1 // then this copy is read, before the others are given up
+	for i := range n {
+		if alone && time.Since(began) > c.times.call/2 { // who asks does so again
+			break
+		}
+		// Claimed, for who asks may give its own copy up by the answer.
+		name := segment.Name(data[i*len(segment.Name{}):])
+		if place.Keeps(c.cfg.Self, m.Volume, name) && c.cfg.Local.Claim(name) && (!alone || c.cfg.Local.Check(name, c.is) == nil) {
+			bits[i/8] |= 1 << (i % 8)
+		}
+	}
+	return nil, bits, nil
+}
+
+// has asks a node which blocks of a volume it has and is to keep, at most 4096 at a time.
+func (c *Client) has(ctx context.Context, node ids.Node, v ids.Volume, names []ids.BlockName) ([]bool, error) {
+	req := make([]byte, 0, len(names)*len(ids.BlockName{}))
+	for _, n := range names {
+		req = append(req, n[:]...)
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.times.call)
+	defer cancel()
+	bits, err := c.cfg.RPC.Call(ctx, node, MethodHas, hasMsg{v}, req, nil)
+	if err != nil {
+		return nil, err
+	}
+	if len(bits) != (len(names)+7)/8 {
+		return nil, errs.E(errs.Corrupt, "ask for blocks", node.String(), "%d bytes of answer for %d names", len(bits), len(names))
+	}
+	has := make([]bool, len(names))
+	for i := range has {
+		has[i] = bits[i/8]&(1<<(i%8)) != 0
+	}
+	return has, nil
+}

@@ -1,0 +1,106 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+// Stop ends the process that holds the pid file and returns its pid when it has
+// ended. None running is an error of class NotFound; one that does not end in
+// time is left alone, with an error of class Timeout.
+//
+// A process that systemd supervises is stopped through systemd, which would
+// start it again otherwise.
+func Stop(ctx context.Context, path string, wait time.Duration, tell io.Writer) (int, error) {
+	return end(ctx, path, syscall.SIGTERM, wait, tell)
+}
+
+// SignalHandOver has a daemon end and leave all that it can to the next one.
+const SignalHandOver = syscall.SIGUSR1
+
+// SignalDrain has a daemon move its jobs to other nodes, and kill the rest, when it is next stopped.
+const SignalDrain = syscall.SIGUSR2
+
+// Drain is Stop for a daemon that must leave no job behind.
+func Drain(ctx context.Context, path string, wait time.Duration, tell io.Writer) (int, error) {
+	if pid, runs, err := Running(path); err == nil && runs && pid > 0 {
+		if err := terminate(path, pid, SignalDrain); err != nil {
+			return pid, err
+		}
+	}
+	return Stop(ctx, path, wait, tell)
+}
+
+// HandOver is Stop for a daemon that is started again soon.
+func HandOver(ctx context.Context, path string, wait time.Duration, tell io.Writer) (int, error) {
+	return end(ctx, path, SignalHandOver, wait, tell)
+}
+
+func end(ctx context.Context, path string, how syscall.Signal, wait time.Duration, tell io.Writer) (int, error) {
+	pid, runs, err := Running(path)
+	if err != nil {
+		return 0, err
+	}
+	if !runs {
+		return 0, errs.E(errs.NotFound, "stop the node", "", "no daemon is running on this machine")
+	}
+	if pid <= 0 {
+		return 0, errs.E(errs.NotSupported, "stop the node", "", "the daemon runs where its processes cannot be seen from here").WithRemedy("unum down there")
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, wait, errs.Timeout.Err())
+	defer cancel()
+	if unit := UnitOf(pid); unit != "" && how != SignalHandOver {
+		if _, err := systemctl(ctx, systemdLimit, "stop", "--no-block", unit); err != nil {
+			return pid, errs.E(errs.Unavailable, "stop the node", unit, "%v", err).WithRemedy("sudo unum down")
+		}
+	} else if err := terminate(path, pid, how); err != nil {
+		return pid, err
+	}
+	w := waiting{out: tell}
+	look := time.NewTicker(lookEvery)
+	defer look.Stop()
+	for {
+		now, runs, err := Running(path)
+		if err != nil {
+			return pid, err
+		}
+		if !runs || now != pid {
+			return pid, nil
+		}
+		w.tell(fmt.Sprintf("waiting: process %d is stopping", pid))
+		select {
+		case <-look.C:
+		case <-ctx.Done():
+			if context.Cause(ctx) != errs.Timeout.Err() {
+				return pid, context.Cause(ctx)
+			}
+			return pid, errs.E(errs.Timeout, "stop the node", "", "process %d has not ended after %v", pid, wait).
+				WithRemedy("wait and say it again, or kill -KILL %d, which costs what is not shipped yet", pid)
+		}
+	}
+}
+
+// terminate sends a signal to the holder of the pid file. The process is held by
+// a descriptor before it is looked at again, so that its number cannot have
+// passed to another.
+func terminate(path string, pid int, how syscall.Signal) error {
+	p, err := os.FindProcess(pid)
+	if err != nil {
+		return errs.Wrap(err, "stop the node", fmt.Sprintf("process %d", pid))
+	}
+	defer p.Release()
+	now, runs, err := Running(path)
+	if err != nil || !runs || now != pid {
+		return err // it has ended
+	}
+	if err := p.Signal(how); err != nil && err != os.ErrProcessDone {
+		return (&errs.Error{Op: "stop the node", Subject: fmt.Sprintf("process %d", pid), Class: errs.ClassOf(err), Err: err}).WithRemedy("sudo unum down")
+	}
+	return nil
+}
