@@ -1,6 +1,6 @@
 # make build: bin/unum. make test: everything. make demo: see it work.
 # make deb: a Debian package. make torture: the long runs. make bench-economy: the
-# figures and plots of docs/economy.md. With GOARCH=arm64, build and deb are for that processor.
+# figures and plots of docs/reference/performance.md. With GOARCH=arm64, build and deb are for that processor.
 GO ?= go
 export CGO_ENABLED = 0
 VERSION := $(shell scripts/version)
@@ -13,7 +13,7 @@ TAGS = grpcnotrace
 # Tests and linters get the same flags, so that each package is compiled once.
 export GOFLAGS += -trimpath -tags=$(TAGS)
 
-.PHONY: lint build test test-race test-guests torture demo unit cluster deps clean check deb proto bench-economy
+.PHONY: limits lint build test test-race test-guests torture demo unit cluster deps clean check deb proto bench-economy
 
 build: bin/unum
 
@@ -52,6 +52,10 @@ lint:
 	$(GO) vet ./...
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
 	shellcheck $(SCRIPTS)
+
+# Every timeout, size and bound in the code, with its comment.
+limits:
+	@cd internal && $(GO) test -run 'TestLimits$$' -list-limits
 
 # The Go code of the control API, from its .proto file.
 proto:

@@ -10,7 +10,6 @@ import (
 	"go/printer"
 	"go/token"
 	"io/fs"
-	"os"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -19,13 +18,9 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write docs/limits.md anew")
+var list = flag.Bool("list-limits", false, "print all limits, for make limits")
 
-const (
-	limitsPage = "docs/limits.md"
-	updateLine = "go test ./internal -run TestLimitsPage -update"
-	module     = "github.com/unum-os/unum/"
-)
+const module = "github.com/unum-os/unum/"
 
 // noLimits are numbers that look like limits and are codes: of messages, calls,
 // flags, descriptors, keys, exits. A name that ends in * stands for all that begin so.
@@ -43,7 +38,7 @@ var noLimits = []string{
 	"internal/base/wire.major*",
 }
 
-// A limit is one row of the page.
+// A limit is one row of the list.
 type limit struct {
 	pkg, file, name string
 	value, what     string
@@ -62,14 +57,13 @@ func (l *limit) isNoLimit(used map[string]bool) bool {
 	return false
 }
 
-// TestLimitsPage keeps the page of all limits true: a limit is a constant or
+// TestLimits checks that every limit has a comment. A limit is a constant or
 // variable of a package whose value is a plain number or a
 // duration, however composed, and whose type is not one of our own. Names that
 // stand for codes are in noLimits; blocks with iota and numbers in hex are none.
-func TestLimitsPage(t *testing.T) {
+func TestLimits(t *testing.T) {
 	limits := findLimits(t)
-	var page bytes.Buffer
-	page.WriteString(limitsHead)
+	var table bytes.Buffer
 	pkg := ""
 	for _, l := range limits {
 		if l.what == "" {
@@ -77,9 +71,9 @@ func TestLimitsPage(t *testing.T) {
 		}
 		if l.pkg != pkg {
 			pkg = l.pkg
-			fmt.Fprintf(&page, "\n## %s\n\n| name | value | file | what it is |\n|---|---|---|---|\n", pkg)
+			fmt.Fprintf(&table, "\n## %s\n\n| name | value | file | what it is |\n|---|---|---|---|\n", pkg)
 		}
-		fmt.Fprintf(&page, "| `%s` | `%s` | %s | %s |\n", l.name, cell(l.value), l.file, cell(l.what))
+		fmt.Fprintf(&table, "| `%s` | `%s` | %s | %s |\n", l.name, cell(l.value), l.file, cell(l.what))
 	}
 	if t.Failed() {
 		return
@@ -87,31 +81,9 @@ func TestLimitsPage(t *testing.T) {
 	if len(limits) < 200 {
 		t.Fatalf("only %d limits found", len(limits))
 	}
-	where := filepath.Join("..", limitsPage)
-	if *update {
-		if err := os.WriteFile(where, page.Bytes(), 0o666); err != nil {
-			t.Fatal(err)
-		}
-		return
+	if *list {
+		fmt.Print(&table)
 	}
-	have, err := os.ReadFile(where)
-	if err != nil {
-		t.Fatalf("%v\ntry: %s", err, updateLine)
-	}
-	if !bytes.Equal(have, page.Bytes()) {
-		t.Errorf("%s is not what the code says%s\ntry: %s", limitsPage, firstDifference(have, page.Bytes()), updateLine)
-	}
-}
-
-// firstDifference shows the first line in which two pages differ.
-func firstDifference(have, want []byte) string {
-	h, w := strings.Split(string(have), "\n"), strings.Split(string(want), "\n")
-	for i := range min(len(h), len(w)) {
-		if h[i] != w[i] {
-			return fmt.Sprintf(", line %d:\n  page: %s\n  code: %s", i+1, h[i], w[i])
-		}
-	}
-	return ", one ends early"
 }
 
 // cell makes a text fit a cell of a table.
@@ -149,10 +121,8 @@ func findLimits(t *testing.T) []*limit {
 	})
 	all = onlyLimits(t, all)
 	rank := map[string]int{}
-	for _, layer := range layers {
-		for _, p := range layer {
-			rank["internal/"+p] = len(rank)
-		}
+	for i, layer := range layers {
+		rank["internal/"+layer] = i
 	}
 	slices.SortStableFunc(all, func(a, b *limit) int {
 		return 2*compareRank(rank, a.pkg, b.pkg) + strings.Compare(a.pkg, b.pkg)
@@ -363,25 +333,8 @@ func sentence(comment, name string) string {
 	return first
 }
 
-const limitsHead = `# Limits: every timeout, size, bound and version, and where it stands
-
-Made from the code; do not edit: "` + updateLine + `" writes it anew, and the same without "-update", which is part
-of "make test", fails where page and code differ, where one has no comment, and where a deadline has no name.
-
-What a person may choose is no constant but a setting or a flag: the settings, with their defaults, are in docs/node-reference.md,
-"Settings", and in the function Default of internal/node/config/config.go ("unum config --example" prints them); the flags of a verb in its
-file of cmd/unum-core, "--help" prints their defaults. Exit codes are in docs/commands-reference.md, formats and their versions in docs/node-reference.md.
-
-A value is as written in the code: "<< 10", "<< 20" and "<< 30" make KiB, MiB and GiB where it counts bytes. Packages
-are in the order of docs/architecture.md, files are those of the package. One name may stand in several packages and mean another
-thing in each ("maxWait" is one of vice, for leases, and one of node, for changes), so search by what it does, too: "grep -n -i lease docs/limits.md".
-What belongs together has one comment, and says the same in each line. Where a line names other limits, look at these before you change it.
-Those of internal/cluster/state and internal/fs/meta are part of a replicated machine: docs/record.md, "How to add a command", says what that means. Not here:
-numbers of messages, flags, states and keys; and pauses of a fraction of a second between two looks, which stand where they are made.
-`
-
 // TestDeadlinesHaveNames sees to it that how long something may take is a limit
-// with a name, which the page has.
+// with a name.
 func TestDeadlinesHaveNames(t *testing.T) {
 	files, seen := token.NewFileSet(), 0
 	eachFile(t, files, func(pkg, file string, f *ast.File) {

@@ -161,7 +161,7 @@ func TestPackage(t *testing.T) {
 echo 'PRUNEFS="nfs fuse.sshfs"' > "$R/etc/updatedb.conf"
 at dpkg --no-triggers -i /run/unum.deb || die install
 changed > "$W/installed"
-for f in /usr/bin/unum /lib/systemd/system/unum{,-jobs}.service /usr/share/doc/unum/docs/install.md /etc/unum/unum.toml /usr/share/man/man1/unum-up.1.gz /usr/share/doc/unum/copyright \
+for f in /usr/bin/unum /lib/systemd/system/unum{,-jobs}.service /usr/share/doc/unum/docs/operations/install.md /etc/unum/unum.toml /usr/share/man/man1/unum-up.1.gz /usr/share/doc/unum/copyright \
   /usr/share/bash-completion/completions/unum /usr/share/zsh/vendor-completions/_unum /usr/share/fish/vendor_completions.d/unum.fish; do
   [ -f "$R$f" ] || die "no $f"
 done

@@ -38,7 +38,7 @@ func (k moveCase) from(step string) bool {
 	return at(k.step) >= at(step)
 }
 
-// mayCost reports whether the job may be lost by it: docs/migration.md has the table.
+// mayCost reports whether the job may be lost by it: docs/internals/migration.md has the table.
 func (k moveCase) mayCost() bool {
 	switch {
 	case k.what == "criu":

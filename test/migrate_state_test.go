@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
 
-// TestProcessState covers the table "Process state" in docs/migration.md: what a move or a checkpoint carries,
+// TestProcessState covers the table "Process state" in docs/guide/migration.md: what a move or a checkpoint carries,
 // refuses and loses.
 func TestProcessState(t *testing.T) {
 	t.Parallel()

@@ -200,7 +200,7 @@ all-knowing, which no real one can reach; or all, without that one.
 
 A trace is in the Standard Workload Format, or what unum ps --all --json prints, where
 ended jobs have no memory. Its machines are said by --machines: 3x8x16GiB is three, each
-with 8 CPUs and 16 GiB. docs/economy.md tells more.
+with 8 CPUs and 16 GiB. docs/reference/performance.md tells more.
 
 Presets:
 ` + presets(),

@@ -1,7 +1,7 @@
 // Package node puts the parts of a node together: it makes a node (Found, Join),
 // starts its parts in order, and stops them in reverse.
 //
-// Words: see docs/terms.md. The steward is the loop that, where this node leads
+// Words: see docs/reference/glossary.md. The steward is the loop that, where this node leads
 // a group, brings the group's voters into line with the members, has the jobs of
 // dead nodes marked lost, and renews this node's certificate.
 //

@@ -80,7 +80,7 @@ const (
 	// fileVersion is the format of the whole data directory: whatever changes in it
 	// so that an older daemon would take harm, adds one. Version 2 had no sum, version
 	// 3 no operations on access lists, access times and volumes in the logs; version 4 is
-	// that of the first release. docs/node-reference.md has the list.
+	// that of the first release. docs/internals/formats.md has the list.
 	fileVersion = 6
 	sumBlank    = "--------"
 	sumKey      = `"sum": "`

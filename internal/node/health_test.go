@@ -29,7 +29,7 @@ import (
 	"github.com/unum-os/unum/internal/node/health"
 )
 
-var update = flag.Bool("update", false, "write the table of docs/metrics.md")
+var update = flag.Bool("update", false, "write the table of docs/reference/metrics.md")
 
 // pair is a founded node and one that has joined it; change is done to both.
 func pair(t *testing.T, change ...func(*Node)) (*Node, *Node, func()) {
@@ -76,7 +76,7 @@ func scrape(t *testing.T, n *Node) map[string]*dto.MetricFamily {
 	return fs
 }
 
-// lines returns the table of docs/metrics.md for what was scraped.
+// lines returns the table of docs/reference/metrics.md for what was scraped.
 func lines(fs map[string]*dto.MetricFamily) []string {
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(fs)) {
@@ -95,7 +95,7 @@ func lines(fs map[string]*dto.MetricFamily) []string {
 	return out
 }
 
-// What a node shows is well formed, is what docs/metrics.md lists, and has the
+// What a node shows is well formed, is what docs/reference/metrics.md lists, and has the
 // conditions that status has.
 func TestMetrics(t *testing.T) {
 	n, _, _ := pair(t, func(n *Node) { n.clockEvery = 50 * time.Millisecond })
@@ -143,7 +143,7 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 
-	path := filepath.Join("..", "..", "docs", "metrics.md")
+	path := filepath.Join("..", "..", "docs", "reference", "metrics.md")
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -165,7 +165,7 @@ func TestMetrics(t *testing.T) {
 	}
 	have := strings.Split(strings.TrimSpace(strings.Join(row.FindAllString(string(b), -1), "")), "\n")
 	if !slices.Equal(have, want) {
-		t.Errorf("docs/metrics.md lists other metrics (go test ./internal/node -run TestMetrics -update writes the table):\n%s\nwant\n%s", strings.Join(have, "\n"), strings.Join(want, "\n"))
+		t.Errorf("docs/reference/metrics.md lists other metrics (go test ./internal/node -run TestMetrics -update writes the table):\n%s\nwant\n%s", strings.Join(have, "\n"), strings.Join(want, "\n"))
 	}
 
 	// One list: status, its JSON, the metrics.

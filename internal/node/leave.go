@@ -313,7 +313,7 @@ func (n *Node) holding(ctx context.Context, due *map[ids.Group]uint64) (string, 
 	if *due == nil {
 		// What this node had taken and is named up to here, others have before it goes.
 		// What a writer that was held up names later is on a majority of the voters that
-		// were: docs/blocks.md says when that is not enough.
+		// were: docs/internals/blocks.md says when that is not enough.
 		*due = map[ids.Group]uint64{}
 		for id, g := range leaders { // also of volumes that this node never heard of: it may have taken blocks of theirs
 			if _, is := id.Volume(); is {

@@ -314,7 +314,7 @@ func (w *writer) check(n *Node, acked map[string]int) error {
 }
 
 // converged waits until the nodes agree: all are members and no others, and
-// vote as docs/quorum.md says; and each has what was acknowledged.
+// vote as docs/internals/consensus.md says; and each has what was acknowledged.
 func converged(t *testing.T, what string, boxes []*box) {
 	t.Helper()
 	var why string
@@ -681,7 +681,7 @@ func leaveAgain(t *testing.T, ctx context.Context, what string, b *box) {
 	b.mu.Unlock()
 }
 
-// Clusters of 1, 2, 3, 5 and 7: the voters are as many as docs/quorum.md says;
+// Clusters of 1, 2, 3, 5 and 7: the voters are as many as docs/internals/consensus.md says;
 // any minority of them loses its power at once while the others go on, and
 // returns; then all lose it, and return in any order.
 func TestOneToSeven(t *testing.T) {

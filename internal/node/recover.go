@@ -17,7 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 )
 
-// Recovery from the loss of the majority (docs/recovery.md), as the coordinating survivor runs
+// Recovery from the loss of the majority (docs/operations/recovery.md), as the coordinating survivor runs
 // it. The other side is in survivor.go. The coordinator keeps no state: it derives each step from
 // the survivors' replicas, so an interrupted recovery can be repeated on any survivor.
 

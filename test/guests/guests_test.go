@@ -77,7 +77,7 @@ func (w *world) install(t *testing.T) {
 				g.boot(t)
 				g.put(t, deb, "unum.deb")
 				g.put(t, "../../bin/unum", "/opt/unum")
-				g.must(t, "chmod +x /opt/unum; dpkg --force-unsafe-io -i unum.deb; test -f /usr/share/doc/unum/docs/install.md; uname -r; stat -fc %T /sys/fs/cgroup", "\n6.1.", "cgroup2fs")
+				g.must(t, "chmod +x /opt/unum; dpkg --force-unsafe-io -i unum.deb; test -f /usr/share/doc/unum/docs/operations/install.md; uname -r; stat -fc %T /sys/fs/cgroup", "\n6.1.", "cgroup2fs")
 			})
 		})
 	}

@@ -5,7 +5,7 @@
 // numbers that it has anyway, which are read when somebody asks. Its Collectors
 // are registered on a registry of the node's own: several nodes live in one test
 // process. Names are unum_<part>_<thing>_<unit>; labels come from small fixed
-// sets, never from a path, a user or a job. docs/metrics.md lists all of them.
+// sets, never from a path, a user or a job. docs/reference/metrics.md lists all of them.
 //
 // Invariants. The endpoint answers GET /metrics and nothing else; what it shows
 // is no secret; a client can neither hold it for long nor have many connections.

@@ -170,7 +170,7 @@ func (t *tray) SetDeadline(time.Time) error      { return nil }
 func (t *tray) SetReadDeadline(time.Time) error  { return nil }
 func (t *tray) SetWriteDeadline(time.Time) error { return nil }
 
-// spared leaves out what the engine does not survive in one piece (docs/disk.md).
+// spared leaves out what the engine does not survive in one piece (docs/internals/testing.md).
 func spared(k disk.Kind, path string) bool {
 	return k == disk.OpSyncDir && (strings.Contains(path, "raftlog") || strings.Contains(path, "state"))
 }

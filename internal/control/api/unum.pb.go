@@ -1,5 +1,5 @@
 // The control API: what local programs ask of the node's daemon, over gRPC on
-// its unix socket. docs/control.md says how to add a method.
+// its unix socket. docs/reference/control-api.md says how to add a method.
 //
 // Fields and methods are added, never renumbered nor given another meaning; what
 // cannot be had so is a package unum.v2 beside this one. Strings are UTF-8; what
@@ -1610,7 +1610,7 @@ func (x *StatusResponse) GetDeparting() bool {
 	return false
 }
 
-// Condition is something that is not as it should be; docs/health.md lists the
+// Condition is something that is not as it should be; docs/reference/health.md lists the
 // codes.
 type Condition struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`

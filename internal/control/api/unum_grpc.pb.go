@@ -1,5 +1,5 @@
 // The control API: what local programs ask of the node's daemon, over gRPC on
-// its unix socket. docs/control.md says how to add a method.
+// its unix socket. docs/reference/control-api.md says how to add a method.
 //
 // Fields and methods are added, never renumbered nor given another meaning; what
 // cannot be had so is a package unum.v2 beside this one. Strings are UTF-8; what
@@ -1341,7 +1341,7 @@ const (
 //
 // Record is the cluster's replicated record: keys with revisions, its changes,
 // and who did what. Reads are linearizable unless stale is asked for. Who may do
-// what: docs/principals.md.
+// what: docs/operations/users.md.
 type RecordClient interface {
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*GetResponse, error)
 	// Put writes a key; it answers when that is durable. Asked again after an
@@ -1441,7 +1441,7 @@ func (c *recordClient) Audit(ctx context.Context, in *AuditRequest, opts ...grpc
 //
 // Record is the cluster's replicated record: keys with revisions, its changes,
 // and who did what. Reads are linearizable unless stale is asked for. Who may do
-// what: docs/principals.md.
+// what: docs/operations/users.md.
 type RecordServer interface {
 	Get(context.Context, *GetRequest) (*GetResponse, error)
 	// Put writes a key; it answers when that is durable. Asked again after an

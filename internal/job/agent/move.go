@@ -14,7 +14,7 @@ import (
 )
 
 // A job moves by what its old node (depart.go) and its new one (arrive.go) say to each other on
-// one stream, and to the record (internal/cluster/state/move.go). docs/migration.md draws it.
+// one stream, and to the record (internal/cluster/state/move.go). docs/internals/migration.md draws it.
 //
 //	old: Proposal   pieces … [the job stands still] pieces … Packed        Yours
 //	new:         Fits                                            Ready        [record] Runs  Whole
@@ -55,7 +55,7 @@ const (
 	Unmoved  Method = "none"     // it was there already
 )
 
-// Tree is what a move needs of the file tree; docs/coherence-reference.md says how it is done.
+// Tree is what a move needs of the file tree; docs/internals/coherence.md says how it is done.
 type Tree interface {
 	// Locks returns those that processes which stand still hold through their descriptors.
 	Locks(ctx context.Context, open []handoff.Descriptor) ([]handoff.Lock, error)

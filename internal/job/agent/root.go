@@ -22,7 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
-// Root says whose files a job sees, wherever it runs: one node's, or a directory of the tree. docs/roots.md has the rules.
+// Root says whose files a job sees, wherever it runs: one node's, or a directory of the tree. docs/guide/roots.md has the rules.
 type Root struct {
 	Node ids.Node  `cbor:"1,keyasint,omitempty"`
 	As   idmap.IDs `cbor:"2,keyasint,omitzero"` // its user there

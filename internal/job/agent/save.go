@@ -20,7 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
 )
 
-// A checkpoint is made by the job's node; docs/checkpoints.md draws it.
+// A checkpoint is made by the job's node; docs/internals/migration.md draws it.
 //
 //	new log ─► [the job stands still] images, its changes go to that log too [it runs] ─► pages ─► manifest, the old log goes
 //

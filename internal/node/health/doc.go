@@ -11,6 +11,6 @@
 // nothing. The node gathers the values (package node, health.go).
 //
 // Invariants. A code has one severity, and stands in the table once, with what it
-// means and what to do about it; docs/health.md explains each. Nothing in the
+// means and what to do about it; docs/reference/health.md explains each. Nothing in the
 // system decides by a condition: they are for people and their programs.
 package health

@@ -287,7 +287,7 @@ func TestTableIsWhole(t *testing.T) {
 		}
 		return string(b)
 	}
-	doc, decide, tests := read(filepath.Join("..", "..", "docs", "health.md")), read("decide.go"), read("health_test.go")
+	doc, decide, tests := read(filepath.FromSlash("../../../docs/reference/health.md")), read("decide.go"), read("health_test.go")
 	consts := regexp.MustCompile(`(?m)^\t(\w+)\s+Code = "([a-z-]+)"$`).FindAllStringSubmatch(read("health.go"), -1)
 	if len(consts) != len(table) || len(consts) == 0 {
 		t.Fatalf("%d codes, %d in the table", len(consts), len(table))
@@ -310,7 +310,7 @@ func TestTableIsWhole(t *testing.T) {
 			t.Errorf("no test decides %s", code)
 		}
 		if line := fmt.Sprintf("| `%s` | %s | %s |", code, k.Severity, k.Means); !strings.Contains(doc, line) {
-			t.Errorf("docs/health.md lacks the line\n%s", line)
+			t.Errorf("docs/reference/health.md lacks the line\n%s", line)
 		}
 	}
 	for i, k := range Kinds() {

@@ -4,7 +4,7 @@
 //
 // It also notes the attributes of threads and mappings that CRIU drops, and gives them back after a
 // restore (Reinstate). Some of them only the process itself can read (Probe).
-// docs/migration.md has the table of what is carried, refused and lost.
+// docs/guide/migration.md has the table of what is carried, refused and lost.
 //
 // Words: a survey is what was found; a file's place says how it comes to the other node.
 //
