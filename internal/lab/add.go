@@ -63,7 +63,7 @@ func (l *Lab) Add(ctx context.Context, o AddOptions) ([]string, error) {
 			return err
 		}
 		if len(s.Nodes)+o.Count > MaxNodes {
-			return errs.E(errs.Invalid, "lab add", l.name, "it has %d nodes; with %d more they would be over %d", len(s.Nodes), o.Count, MaxNodes)
+			return errs.E(errs.Invalid, "lab add", l.name, "the lab has %d nodes; %d more would exceed the limit of %d", len(s.Nodes), o.Count, MaxNodes)
 		}
 		fresh := s.grow(slices.Repeat([]Kind{o.Kind}, o.Count), func(string) string { return o.Root })
 		for _, n := range fresh {
@@ -78,7 +78,7 @@ func (l *Lab) Add(ctx context.Context, o AddOptions) ([]string, error) {
 		return nil, err
 	}
 	say := o.progress(began)
-	say("%s: power", strings.Join(names, ", "))
+	say("%s: powered on", strings.Join(names, ", "))
 	if o.Parallel {
 		return names, l.join(ctx, names, !o.NoWait, say)
 	}
@@ -112,7 +112,7 @@ func (s *state) whole(op string) error {
 	if s.Complete {
 		return nil
 	}
-	return errs.E(errs.Stale, op, s.Name, "the lab is half made").WithRemedy("unum lab down --name %s", s.Name)
+	return errs.E(errs.Stale, op, s.Name, "the lab is incomplete").WithRemedy("unum lab down --name %s", s.Name)
 }
 
 // grow enters new nodes into the state; nothing is made yet.

@@ -92,5 +92,5 @@ func (s *state) writeHosts() error {
 	for _, n := range s.Nodes {
 		text += fmt.Sprintf("%s %s\n", n.Addr, n.Name)
 	}
-	return errs.Wrap(os.WriteFile(filepath.Join(s.Dir, "hosts"), []byte(text), 0o644), "lab: names of", s.Name)
+	return errs.Wrap(os.WriteFile(filepath.Join(s.Dir, "hosts"), []byte(text), 0o644), "lab: write hosts file of", s.Name)
 }

@@ -120,7 +120,7 @@ func (s *state) spawn(spec initSpec, flags uintptr, sock *net.UnixListener) (*bo
 	if b.proc, err = identify(cmd.Process.Pid); err != nil {
 		_ = cmd.Process.Kill()
 		b.close()
-		return nil, errs.E(errs.IO, "lab: start", spec.Member, "it ended at once: %v", err)
+		return nil, errs.E(errs.IO, "lab: start", spec.Member, "init exited immediately: %v", err)
 	}
 	return b, nil
 }
@@ -137,7 +137,7 @@ func (b *booting) proceed(ctx context.Context) error {
 		return err
 	}
 	if _, err := b.goOn.Write([]byte{'g'}); err != nil {
-		return fmt.Errorf("its init ended: %w", err)
+		return fmt.Errorf("init exited: %w", err)
 	}
 	line, err := bufio.NewReader(io.LimitReader(b.reply, 64<<10)).ReadString('\n')
 	switch line = strings.TrimSpace(line); {
@@ -148,7 +148,7 @@ func (b *booting) proceed(ctx context.Context) error {
 	case line != "":
 		return errs.E(errs.IO, "", "", "%s", line)
 	}
-	return fmt.Errorf("its init said nothing: %w", err)
+	return fmt.Errorf("init did not respond: %w", err)
 }
 
 // startSwitch starts the switch and makes the bridge in it.
@@ -259,7 +259,7 @@ func (s *state) boot(ctx context.Context, nodes []*nodeState, before func() erro
 // deviceRemedy says what to do about a device that cannot be opened.
 func deviceRemedy(err error, module string) string {
 	if errors.Is(err, os.ErrPermission) {
-		return "root may not use it here: in a container, run it with --privileged"
+		return "root may not use the device here: in a container, run it with --privileged"
 	}
 	return "modprobe " + module + ", or a kernel that has it; in a container, run it with --privileged"
 }

@@ -169,7 +169,7 @@ func killCgroups(dirs []string) error {
 			stuck = time.Now().Add(stuckAfter)
 		}
 		if time.Now().After(deadline) {
-			return errs.E(errs.Timeout, "lab: kill", "", "%d processes (the first: %d) do not die", len(pids), pids[0])
+			return errs.E(errs.Timeout, "lab: kill", "", "%d processes (the first: %d) did not exit", len(pids), pids[0])
 		}
 		time.Sleep(2 * time.Millisecond)
 	}

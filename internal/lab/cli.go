@@ -80,36 +80,36 @@ func Command(h Hooks) *cobra.Command {
 	var name string
 	root := &cobra.Command{
 		Use:   "lab",
-		Short: "A whole cluster on this machine, to try and to torment",
-		Long: `A lab is a whole cluster on one machine. Every node has its own network, host
-name, processes, /run, and a disk of its own; /unum is at the same path in each.
-The rest of the machine's files are visible in every node as they are, unless
---root gives it others. Nodes reach each other and nothing else. Needs root.`,
+		Short: "Run a test cluster on this machine and inject faults",
+		Long: `A lab is a complete cluster on one machine. Each node has its own network, host
+name, processes, /run and disk, and mounts /unum at the same path. A node sees
+the machine's other files unchanged, unless --root gives it a different root
+directory. Nodes can reach only each other. Requires root.`,
 		Example: `  unum lab up --nodes 3
   unum lab exec n2 -- sh -c 'echo hello > /unum/greeting'
   unum lab exec n3 -- cat /unum/greeting
-  unum lab kill n2                    # power loss: only what was synced stays
+  unum lab kill n2                    # power loss: only synced data survives
   unum lab start n2
-  unum lab restart n2                 # only its daemon dies, and the next one starts
-  unum lab cut n1 n2,n3               # n1 hears nobody
+  unum lab restart n2                 # kill and restart only the daemon
+  unum lab cut n1 n2,n3               # partition n1 from the others
   unum lab heal
   unum lab delay n3 20ms; unum lab loss n3 5%; unum lab rate n3 10mbit
   unum lab pause n2; unum lab resume n2
   unum lab clock n2 +1h
-  unum lab move n1,n2,n3              # all have new addresses
+  unum lab move n1,n2,n3              # give the nodes new addresses
   unum lab add --client               # n4
   unum lab down`,
 	}
-	root.PersistentFlags().StringVar(&name, "name", DefaultName, "which lab; several can stand side by side")
+	root.PersistentFlags().StringVar(&name, "name", DefaultName, "name of the lab; several labs can run at once")
 	open := func() (*Lab, error) { return Open(name, h) }
 	root.AddCommand(upCommand(h, &name), execCommand(&name, h), downCommand(&name))
 
 	root.AddCommand(
 		&cobra.Command{
-			Use: "kill NODE...", Short: "Take the power from nodes: their disks keep only what was synced",
-			Long: `Take the power from nodes, all at once. Their disks are shut down without
-flushing the journal, so that only what was synced is on them, names included;
-then everything that ran on them is gone. No signal reaches any program first.`,
+			Use: "kill NODE...", Short: "Power off nodes; their disks keep only synced data",
+			Long: `Power off nodes simultaneously. Their disks shut down without flushing the
+journal, so only synced data and directory entries survive. Then all their
+processes are killed. No program receives a signal beforehand.`,
 			Example: "  unum lab kill n2\n  unum lab kill n1,n2,n3",
 			Args:    cobra.MinimumNArgs(1),
 			RunE: verb(func(ctx context.Context, _ *cobra.Command, args []string) error {
@@ -130,10 +130,10 @@ then everything that ran on them is gone. No signal reaches any program first.`,
 func startCommand(open opener) *cobra.Command {
 	var noWait bool
 	c := &cobra.Command{
-		Use: "start NODE...", Short: "Give nodes power: same disk, same address",
-		Long: `Give nodes power again, with the disks and addresses they had, and wait until
-they are healthy. It does not wait when they cannot be healthy: while a cut is in
-force, or while most nodes of the lab have no power or are paused.`,
+		Use: "start NODE...", Short: "Power on nodes with the same disks and addresses",
+		Long: `Power on nodes with their previous disks and addresses, and wait until they are
+healthy. The command does not wait if they cannot become healthy: during a
+network cut, or while most of the lab's nodes are powered off or paused.`,
 		Example: "  unum lab start n2\n  unum lab start --no-wait n2,n3",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: verb(func(ctx context.Context, _ *cobra.Command, args []string) error {
@@ -150,11 +150,11 @@ force, or while most nodes of the lab have no power or are paused.`,
 
 func restartCommand(open opener) *cobra.Command {
 	return &cobra.Command{
-		Use: "restart NODE...", Short: "Kill the daemons of nodes, and start the next ones",
-		Long: `Kill the daemons of nodes, all at once, as a crash or an upgrade does, and start
-the next ones, as a supervisor does. Commands that run there, and programs that use
-/unum, are left alone. It waits until the nodes are healthy, as start does, and says
-how long after the kill that was.`,
+		Use: "restart NODE...", Short: "Kill and restart the daemons of nodes",
+		Long: `Kill the daemons of nodes simultaneously, as in a crash or an upgrade, and
+restart them as a supervisor would. Running jobs and programs that use /unum are
+left alone. Like start, the command waits until the nodes are healthy. It prints
+the time since the kill.`,
 		Example: "  unum lab restart n2",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: verb(func(ctx context.Context, cmd *cobra.Command, args []string) error {
@@ -172,7 +172,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 	size := "4G"
 	var roots []string
 	c := &cobra.Command{
-		Use: "up", Short: "Make a lab; returns when every node is healthy",
+		Use: "up", Short: "Create a lab and wait until every node is healthy",
 		Example: "  unum lab up\n  unum lab up --nodes 5 --name big --disk-size 8G\n  unum lab up --nodes 2 --witness --clients 1   # n3 is the witness, n4 the client\n" +
 			"  unum lab up --root n2=/srv/bookworm   # n2 has its own users and programs",
 		Args: cobra.NoArgs,
@@ -185,7 +185,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 				return errs.E(errs.Invalid, "lab up", *name, "%d nodes: want 1 to %d", cfg.Nodes, MaxNodes)
 			}
 			if cfg.Timeout <= 0 {
-				return errs.E(errs.Invalid, "lab up", *name, "want a time-out above 0")
+				return errs.E(errs.Invalid, "lab up", *name, "the timeout must be positive")
 			}
 			if cfg.Roots, err = parseRoots(roots); err != nil {
 				return err
@@ -206,14 +206,14 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 			return nil
 		}),
 	}
-	c.Flags().IntVar(&cfg.Nodes, "nodes", DefaultNodes, "how many nodes that store")
-	c.Flags().BoolVar(&cfg.Witness, "witness", false, "and a witness, numbered after them")
-	c.Flags().IntVar(&cfg.Clients, "clients", 0, "and so many clients, numbered last")
+	c.Flags().IntVar(&cfg.Nodes, "nodes", DefaultNodes, "number of storage nodes")
+	c.Flags().BoolVar(&cfg.Witness, "witness", false, "add a witness, numbered after the storage nodes")
+	c.Flags().IntVar(&cfg.Clients, "clients", 0, "number of clients, numbered last")
 	c.Flags().StringVar(&cfg.Dir, "dir", "", "directory for disks, logs and state (default "+defaultBase+"/NAME)")
-	c.Flags().StringVar(&size, "disk-size", size, "size of each node's disk; takes only what is written")
+	c.Flags().StringVar(&size, "disk-size", size, "size of each node's disk; only written data takes up space")
 	c.Flags().DurationVar(&cfg.Timeout, "timeout", defaultTimeout, "give up and clean up after this time")
-	c.Flags().BoolVar(&cfg.Keep, "keep", false, "if it fails, leave what was made for a look at it")
-	c.Flags().StringArrayVar(&roots, "root", nil, "`NODE=DIR`: that node sees DIR as /, and never changes it; may be repeated")
+	c.Flags().BoolVar(&cfg.Keep, "keep", false, "on failure, keep the lab for inspection")
+	c.Flags().StringArrayVar(&roots, "root", nil, "`NODE=DIR`: use DIR as the node's root directory, without modifying DIR; may be repeated")
 	return c
 }
 
@@ -253,11 +253,11 @@ func parseSize(s string) (int64, error) {
 func execCommand(name *string, h Hooks) *cobra.Command {
 	c := &cobra.Command{
 		Use: "exec NODE -- CMD...", Short: "Run a command in a node",
-		Long: `Run a command in a node: its network, its files, its processes. Input, output,
-terminal and signals are passed through. unum is found there: where none is in PATH,
-the directory of this one is added at its end. The exit code is the command's own,
-128+n when signal n ended it, 126 when it cannot be executed, 127 when it was not
-found, 125 when the lab failed.`,
+		Long: `Run a command in a node's network, mount and PID namespaces. Input, output, the
+terminal and signals are passed through. If unum is not in PATH, this program's
+directory is appended to PATH. The exit code is the command's own, 128+n if
+signal n killed it, 126 if it cannot be executed, 127 if it was not found, or
+125 if the lab failed.`,
 		Example: "  unum lab exec n2 -- hostname\n  unum lab exec n2 -- unum ps\n  unum lab exec n1 -- bash",
 		Args:    cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -336,7 +336,7 @@ func execHere(ctx context.Context, l *Lab, node string, argv []string) (int, err
 func statusCommand(open opener) *cobra.Command {
 	var asJSON bool
 	c := &cobra.Command{
-		Use: "status", Short: "How the lab and its nodes are", Args: cobra.NoArgs,
+		Use: "status", Short: "Show the status of the lab and its nodes", Args: cobra.NoArgs,
 		Example: "  unum lab status\n  unum lab status --json",
 		RunE: verb(func(ctx context.Context, cmd *cobra.Command, _ []string) error {
 			l, err := open()
@@ -355,14 +355,14 @@ func statusCommand(open opener) *cobra.Command {
 			return e.Encode(st)
 		}),
 	}
-	c.Flags().BoolVar(&asJSON, "json", false, "for programs")
+	c.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return c
 }
 
 func downCommand(name *string) *cobra.Command {
 	var all bool
 	c := &cobra.Command{
-		Use: "down", Short: "Remove a lab and everything it made, also a half made one",
+		Use: "down", Short: "Remove a lab, even an incomplete one, and everything it created",
 		Example: "  unum lab down\n  unum lab down --all",
 		Args:    cobra.NoArgs,
 		RunE: verb(func(ctx context.Context, cmd *cobra.Command, _ []string) error {
@@ -384,7 +384,7 @@ func downCommand(name *string) *cobra.Command {
 			return errors.Join(failed...)
 		}),
 	}
-	c.Flags().BoolVar(&all, "all", false, "every lab of this machine")
+	c.Flags().BoolVar(&all, "all", false, "remove every lab on this machine")
 	return c
 }
 

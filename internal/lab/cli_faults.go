@@ -55,9 +55,9 @@ func faultCommands(open opener) []*cobra.Command {
 
 func moveCommand(open opener) *cobra.Command {
 	return &cobra.Command{
-		Use: "move NODE...", Short: "Give nodes new addresses, as another router does",
-		Long: `Give nodes new addresses, all at once, as another router or network does. They keep
-their names and cables. A node without power has its new address when it starts.`,
+		Use: "move NODE...", Short: "Give nodes new IP addresses",
+		Long: `Give nodes new IP addresses simultaneously, as a change of router or network would.
+They keep their names and links. A powered-off node gets its address when it starts.`,
 		Example: "  unum lab move n1\n  unum lab move n1,n2,n3",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: verb(func(ctx context.Context, _ *cobra.Command, args []string) error {
@@ -73,11 +73,11 @@ their names and cables. A node without power has its new address when it starts.
 func cutCommand(open opener) *cobra.Command {
 	var oneWay bool
 	c := &cobra.Command{
-		Use: "cut NODES [NODES]", Short: "Drop everything between two sets of nodes",
-		Long: `Drop everything between two sets of nodes, both ways and silently, as a cut
-cable does. With one set, between it and all other nodes. With --one-way only what
-the first set sends to the second is dropped. Several cuts add up.`,
-		Example: "  unum lab cut n1 n2,n3\n  unum lab cut n1\n  unum lab cut --one-way n1 n2,n3     # they do not hear n1; n1 hears them",
+		Use: "cut NODES [NODES]", Short: "Drop all traffic between two sets of nodes",
+		Long: `Silently drop all traffic between two sets of nodes, in both directions. If only
+one set is given, cut it off from all other nodes. With --one-way, drop only
+traffic from the first set to the second. Cuts are cumulative.`,
+		Example: "  unum lab cut n1 n2,n3\n  unum lab cut n1\n  unum lab cut --one-way n1 n2,n3     # n1 can receive but not send",
 		Args:    cobra.RangeArgs(1, 2),
 		RunE: verb(func(ctx context.Context, _ *cobra.Command, args []string) error {
 			l, err := open()
@@ -93,15 +93,15 @@ the first set sends to the second is dropped. Several cuts add up.`,
 			return l.Cut(ctx, names(args[0]), names(args[1:]...))
 		}),
 	}
-	c.Flags().BoolVar(&oneWay, "one-way", false, "drop only what the first set sends to the second")
+	c.Flags().BoolVar(&oneWay, "one-way", false, "drop only traffic from the first set to the second")
 	return c
 }
 
 func healCommand(open opener) *cobra.Command {
 	return &cobra.Command{
-		Use: "heal [NODE...]", Short: "End cuts, delays, losses and rates, all or those of some nodes",
-		Long: `End what is wrong with the network: all cuts, delays, losses and rates, or those
-of the named nodes. What is paused stays paused, and clocks stay as they are.`,
+		Use: "heal [NODE...]", Short: "Remove network faults from some or all nodes",
+		Long: `Remove the cuts, delays, packet loss and rate limits of the named nodes, or of
+all nodes. Paused nodes stay paused, and clock offsets remain.`,
 		Example: "  unum lab heal\n  unum lab heal n1",
 		Args:    cobra.ArbitraryArgs,
 		RunE: verb(func(ctx context.Context, _ *cobra.Command, args []string) error {
@@ -120,15 +120,15 @@ of the named nodes. What is paused stays paused, and clocks stay as they are.`,
 
 func delayCommand(open opener) *cobra.Command {
 	return &cobra.Command{
-		Use: "delay NODES TIME", Short: "Hold what nodes send and receive for a time",
-		Long: `Hold what nodes send and receive for a time, each way: a round trip takes twice
-as long. It combines with loss and rate; 0 ends it.`,
+		Use: "delay NODES TIME", Short: "Delay the network traffic of nodes",
+		Long: `Delay the traffic of nodes by TIME in each direction, so a round trip gains twice
+that time. The delay combines with loss and rate; 0 removes it.`,
 		Example: "  unum lab delay n1 20ms\n  unum lab delay n1 0",
 		Args:    cobra.ExactArgs(2),
 		RunE: onNodes(open, firstArg, func(ctx context.Context, l *Lab, node string, args []string) error {
 			d, err := time.ParseDuration(args[1])
 			if err != nil {
-				return errs.E(errs.Invalid, "lab delay", args[1], "want a time with its unit, as in 20ms")
+				return errs.E(errs.Invalid, "lab delay", args[1], "want a duration with a unit, as in 20ms")
 			}
 			return l.Delay(ctx, node, d)
 		}),
@@ -138,10 +138,10 @@ as long. It combines with loss and rate; 0 ends it.`,
 func lossCommand(open opener) *cobra.Command {
 	var seed uint32
 	c := &cobra.Command{
-		Use: "loss NODES PERCENT", Short: "Lose a part of what nodes send and receive",
-		Long: `Lose a part of the frames that nodes send and receive, each way, chosen at random.
-The seed of the choice is in the lab's status. It combines with delay and rate; 0
-ends it.`,
+		Use: "loss NODES PERCENT", Short: "Drop a percentage of the packets of nodes",
+		Long: `Drop a random percentage of the frames that nodes send and receive, in each
+direction. The lab's status shows the random seed. The loss combines with delay
+and rate; 0 removes it.`,
 		Example: "  unum lab loss n1 30%\n  unum lab loss --seed 7 n1 0.5%\n  unum lab loss n1 0",
 		Args:    cobra.ExactArgs(2),
 		RunE: onNodes(open, firstArg, func(ctx context.Context, l *Lab, node string, args []string) error {
@@ -152,7 +152,7 @@ ends it.`,
 			return l.Loss(ctx, node, p, seed)
 		}),
 	}
-	c.Flags().Uint32Var(&seed, "seed", 0, "choose the same again; 0: a new one")
+	c.Flags().Uint32Var(&seed, "seed", 0, "random seed, to repeat a loss pattern; 0 picks a new seed")
 	return c
 }
 
@@ -161,17 +161,17 @@ func parsePercent(s string) (float64, error) {
 	num, ok := strings.CutSuffix(s, "%")
 	p, err := strconv.ParseFloat(num, 64)
 	if err != nil || !ok && p != 0 {
-		return 0, errs.E(errs.Invalid, "lab loss", s, "want a part in percent, as in 30%%")
+		return 0, errs.E(errs.Invalid, "lab loss", s, "want a percentage, as in 30%%")
 	}
 	return p / 100, nil
 }
 
 func rateCommand(open opener) *cobra.Command {
 	return &cobra.Command{
-		Use: "rate NODES RATE", Short: "Make the line of nodes slow",
-		Long: `Let nodes send, and be sent, no more than so many bits a second, each way. Half a
-second's worth waits in a queue; what is more is lost. It combines with delay and
-loss; 0 ends it.`,
+		Use: "rate NODES RATE", Short: "Limit the bandwidth of nodes",
+		Long: `Limit nodes to RATE bits per second in each direction. Up to half a second of
+traffic is queued, and the excess is dropped. The limit combines with delay and
+loss; 0 removes it.`,
 		Example: "  unum lab rate n1 1mbit\n  unum lab rate n1 500kbit\n  unum lab rate n1 0",
 		Args:    cobra.ExactArgs(2),
 		RunE: onNodes(open, firstArg, func(ctx context.Context, l *Lab, node string, args []string) error {
@@ -204,22 +204,22 @@ func parseRate(s string) (int64, error) {
 func pauseCommand(open opener) *cobra.Command {
 	var daemonOnly bool
 	c := &cobra.Command{
-		Use: "pause NODE...", Short: "Stop all that runs on nodes, or their daemons, as SIGSTOP does",
-		Long: `Stop all that runs on nodes, or only their daemons, as SIGSTOP does. The nodes keep
-power and network. What exec starts in them later runs.`,
+		Use: "pause NODE...", Short: "Pause nodes or their daemons, as SIGSTOP does",
+		Long: `Pause all processes of nodes, or only their daemons, as SIGSTOP does. The nodes
+stay powered on and connected. Commands started later with exec are not paused.`,
 		Example: "  unum lab pause n1\n  unum lab pause --daemon n1",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: onNodes(open, allArgs, func(ctx context.Context, l *Lab, node string, _ []string) error {
 			return l.Pause(ctx, node, daemonOnly)
 		}),
 	}
-	c.Flags().BoolVar(&daemonOnly, "daemon", false, "only the node's daemon")
+	c.Flags().BoolVar(&daemonOnly, "daemon", false, "pause only the node's daemon")
 	return c
 }
 
 func resumeCommand(open opener) *cobra.Command {
 	return &cobra.Command{
-		Use: "resume NODE...", Short: "Let what was paused on nodes go on",
+		Use: "resume NODE...", Short: "Resume paused nodes or daemons",
 		Example: "  unum lab resume n1",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: onNodes(open, allArgs, func(ctx context.Context, l *Lab, node string, _ []string) error {
@@ -231,11 +231,11 @@ func resumeCommand(open opener) *cobra.Command {
 func clockCommand(open opener) *cobra.Command {
 	var boot bool
 	c := &cobra.Command{
-		Use: "clock NODES OFFSET", Short: "Make the clocks of nodes' daemons wrong",
-		Long: `Set how far the time of day is from the machine's, as the daemons of nodes see it;
-with --boot, how much more time has gone since boot, as after a suspend. Other
-programs see the machine's time. 0 ends it. The time of day stays wrong when a
-node loses power; the time since boot begins anew.`,
+		Use: "clock NODES OFFSET", Short: "Offset the clocks of nodes' daemons",
+		Long: `Offset the time of day that the daemons of nodes see. With --boot, advance the
+time since boot instead, as a suspend would. Other programs see the machine's
+time. An offset of 0 removes the fault. A power loss keeps the time-of-day offset
+and resets the boot-time offset.`,
 		Example: "  unum lab clock n1 +1h\n  unum lab clock n1 -1h\n  unum lab clock --boot n1 30s\n  unum lab clock n1 0",
 		Args:    cobra.ExactArgs(2),
 		RunE: onNodes(open, firstArg, func(ctx context.Context, l *Lab, node string, args []string) error {
@@ -252,7 +252,7 @@ node loses power; the time since boot begins anew.`,
 			})
 		}),
 	}
-	c.Flags().BoolVar(&boot, "boot", false, "the time since boot, not the time of day")
+	c.Flags().BoolVar(&boot, "boot", false, "offset the time since boot instead of the time of day")
 	c.Flags().SetInterspersed(false) // -1h is no flag
 	return c
 }
@@ -261,7 +261,7 @@ func addCommand(open opener) *cobra.Command {
 	var o AddOptions
 	var witness, client bool
 	c := &cobra.Command{
-		Use: "add", Short: "Add nodes to a lab; returns when they are healthy",
+		Use: "add", Short: "Add nodes to a lab and wait until they are healthy",
 		Example: "  unum lab add\n  unum lab add --count 2 --client\n  unum lab add --count 100 --parallel --timeout 5m",
 		Args:    cobra.NoArgs,
 		RunE: verb(func(ctx context.Context, cmd *cobra.Command, _ []string) error {
@@ -281,7 +281,7 @@ func addCommand(open opener) *cobra.Command {
 				return errs.E(errs.Invalid, "lab add", l.name, "%d nodes: want 1 to %d", o.Count, MaxNodes)
 			}
 			if o.Timeout <= 0 {
-				return errs.E(errs.Invalid, "lab add", l.name, "want a time-out above 0")
+				return errs.E(errs.Invalid, "lab add", l.name, "the timeout must be positive")
 			}
 			if o.Root == "" && cmd.Flags().Changed("root") {
 				return errs.E(errs.Invalid, "lab add", l.name, "--root names no directory")
@@ -295,11 +295,11 @@ func addCommand(open opener) *cobra.Command {
 		}),
 	}
 	f := c.Flags()
-	f.IntVar(&o.Count, "count", 1, "how many")
-	f.BoolVar(&witness, "witness", false, "a witness: it votes and stores nothing")
-	f.BoolVar(&client, "client", false, "clients: they only use the cluster")
-	f.StringVar(&o.Root, "root", "", "they see `DIR` as /, and never change it")
-	f.BoolVar(&o.Parallel, "parallel", false, "let all join at the same time; their numbers in the cluster are then by chance")
+	f.IntVar(&o.Count, "count", 1, "number of nodes to add")
+	f.BoolVar(&witness, "witness", false, "add a witness, which votes but stores no files")
+	f.BoolVar(&client, "client", false, "add clients, which only use the cluster")
+	f.StringVar(&o.Root, "root", "", "use `DIR` as the nodes' root directory, without modifying it")
+	f.BoolVar(&o.Parallel, "parallel", false, "join all nodes at once; their node IDs are then assigned in arbitrary order")
 	f.BoolVar(&o.NoWait, "no-wait", false, "start their daemons and return")
 	f.DurationVar(&o.Timeout, "timeout", defaultTimeout, "give up after this time")
 	return c
@@ -307,9 +307,9 @@ func addCommand(open opener) *cobra.Command {
 
 func wipeCommand(open opener) *cobra.Command {
 	return &cobra.Command{
-		Use: "wipe NODE...", Short: "Take the power from nodes and give them empty disks",
-		Long: `Take the power from nodes and give them empty disks. They stay without power; at
-their next start they join the cluster as new machines with the old address.`,
+		Use: "wipe NODE...", Short: "Power off nodes and erase their disks",
+		Long: `Power off nodes and erase their disks. At their next start, they join the cluster
+as new machines with their old addresses.`,
 		Example: "  unum lab wipe n2 && unum lab start n2",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: verb(func(ctx context.Context, _ *cobra.Command, args []string) error {
@@ -325,7 +325,7 @@ their next start they join the cluster as new machines with the old address.`,
 func logsCommand(open opener) *cobra.Command {
 	var follow bool
 	c := &cobra.Command{
-		Use: "logs NODE", Short: "What a node's init and daemon wrote",
+		Use: "logs NODE", Short: "Print the log of a node's init and daemon",
 		Example: "  unum lab logs n2\n  unum lab logs -f n2",
 		Args:    cobra.ExactArgs(1),
 		RunE: verb(func(ctx context.Context, cmd *cobra.Command, args []string) error {
@@ -340,6 +340,6 @@ func logsCommand(open opener) *cobra.Command {
 			return err
 		}),
 	}
-	c.Flags().BoolVarP(&follow, "follow", "f", false, "go on until it is interrupted or the lab is gone")
+	c.Flags().BoolVarP(&follow, "follow", "f", false, "follow the log until interrupted or the lab is removed")
 	return c
 }

@@ -176,7 +176,7 @@ func waitLoops(dir string) error {
 		}
 		if time.Now().After(deadline) {
 			return errs.E(errs.Busy, "lab", dir, "still in use through %s", strings.Join(devs, ", ")).
-				WithRemedy("losetup -l; find who has it mounted (grep %s /proc/*/mountinfo), unmount it, then say the verb again", devs[0])
+				WithRemedy("losetup -l; find the process that has it mounted (grep %s /proc/*/mountinfo), unmount it, then run the command again", devs[0])
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
@@ -207,7 +207,7 @@ func (s *state) cutDiskPower(n *nodeState) error {
 	}
 	// Never the machine's own disk: 7 is the loop devices' major number.
 	if st.Type != unix.EXT4_SUPER_MAGIC || unix.Major(dirSt.Dev) != 7 || dirSt.Dev == rootSt.Dev {
-		return errs.E(errs.Invalid, "lab kill", n.Name, "%s is not the node's own disk any more", s.DataDir)
+		return errs.E(errs.Invalid, "lab kill", n.Name, "%s is no longer the node's own disk", s.DataDir)
 	}
 	flag := uint32(shutdownNoLogFlush)
 	if _, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), ext4Shutdown, uintptr(unsafe.Pointer(&flag))); e != 0 {

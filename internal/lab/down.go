@@ -104,7 +104,7 @@ func (s *state) freeze(n *nodeState) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return errs.E(errs.Timeout, "lab kill: stop", n.Name, "a process does not stand still: what it acknowledged at the last moment may be lost")
+			return errs.E(errs.Timeout, "lab kill: stop", n.Name, "a process could not be frozen: writes that it acknowledged at the last moment may be lost")
 		}
 	}
 }
@@ -113,7 +113,7 @@ func waitGone(p procID) error {
 	deadline := time.Now().Add(goneTimeout)
 	for p.alive() {
 		if time.Now().After(deadline) {
-			return errs.E(errs.Timeout, "lab: kill", strconv.Itoa(p.Pid), "the process does not die")
+			return errs.E(errs.Timeout, "lab: kill", strconv.Itoa(p.Pid), "the process did not exit")
 		}
 		time.Sleep(time.Millisecond)
 	}

@@ -268,7 +268,7 @@ func (p *Process) terminal(o ExecOptions, std *[3]*os.File, own func(*os.File) *
 	in, ok1 := o.Stdin.(*os.File)
 	outF, ok2 := o.Stdout.(*os.File)
 	if !ok1 || !ok2 || !term.IsTerminal(int(in.Fd())) {
-		return errs.E(errs.Invalid, "", "", "a terminal was asked for, but input and output are none")
+		return errs.E(errs.Invalid, "", "", "a terminal was requested, but standard input or output is not a terminal")
 	}
 	master, slave, err := pty.Open()
 	if err != nil {
@@ -355,7 +355,7 @@ func (l *Lab) lost(op, node string, err error) error {
 	if !n.On || !n.Proc.alive() {
 		return errs.E(errs.Unavailable, op, node, "the node has no power").WithRemedy("unum lab start --name %s %s", l.name, node)
 	}
-	return errs.E(errs.Unavailable, op, node, "its init does not do it: %w", err)
+	return errs.E(errs.Unavailable, op, node, "the request to the node's init failed: %w", err)
 }
 
 // askTime bounds a question to a node's init, which answers from memory (only a

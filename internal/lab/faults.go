@@ -178,10 +178,10 @@ func (l *Lab) setClock(ctx context.Context, node string, f func(*Clock)) error {
 		c := s.Clocks[node]
 		f(&c)
 		if c.Wall.Abs() > maxSkew || c.Boot < 0 || c.Boot > maxSkew {
-			return errs.E(errs.Invalid, "lab clock", c.String(), "want the wall clock at most %v off, and the boot clock not behind", maxSkew)
+			return errs.E(errs.Invalid, "lab clock", c.String(), "the wall clock offset must be at most %v, and the boot clock offset must not be negative", maxSkew)
 		}
 		if c.Boot < s.Clocks[node].Boot && n.On && n.Proc.alive() {
-			return errs.E(errs.Invalid, "lab clock", node, "the time since boot does not go back while a node has power").
+			return errs.E(errs.Invalid, "lab clock", node, "the time since boot cannot go back while the node is powered on").
 				WithRemedy("unum lab kill --name %s %s, then start", s.Name, node)
 		}
 		if s.Clocks == nil {

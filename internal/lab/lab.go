@@ -114,7 +114,7 @@ var nameRE = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,31}$`)
 
 func checkName(name string) error {
 	if !nameRE.MatchString(name) {
-		return errs.E(errs.Invalid, "lab", name, "a lab's name is 1 to 32 of a-z, 0-9 and -, as in lab2")
+		return errs.E(errs.Invalid, "lab", name, "a lab name must have 1 to 32 characters from a-z, 0-9 and -, as in lab2")
 	}
 	return nil
 }
@@ -133,7 +133,7 @@ func (c *Config) fill() error {
 		return errs.E(errs.Invalid, "lab up", c.Name, "%d nodes: want 1 to %d", c.Nodes, MaxNodes)
 	}
 	if c.Clients < 0 || c.Clients > MaxNodes || len(c.kinds()) > MaxNodes {
-		return errs.E(errs.Invalid, "lab up", c.Name, "%d clients: want %d nodes of all kinds at most", c.Clients, MaxNodes)
+		return errs.E(errs.Invalid, "lab up", c.Name, "%d clients: a lab can have at most %d nodes in total", c.Clients, MaxNodes)
 	}
 	if c.DiskSize == 0 {
 		c.DiskSize = DefaultDiskSize
@@ -268,7 +268,7 @@ func (l *Lab) invite(ctx context.Context, s *state, nodes []Node) error {
 		}
 	}
 	if from == nil {
-		return errs.E(errs.Unavailable, "lab: join", s.Name, "no node of the cluster has power and goes, to give a token").
+		return errs.E(errs.Unavailable, "lab: join", s.Name, "no running node is available to issue a token").
 			WithRemedy("unum lab status --name %s", s.Name)
 	}
 	if failed != nil {

@@ -98,7 +98,7 @@ func (l *Lab) Delay(ctx context.Context, node string, d time.Duration) error {
 func (l *Lab) Loss(ctx context.Context, node string, p float64, seed uint32) error {
 	if !(p >= 0 && p < 1) {
 		return errs.E(errs.Invalid, "lab loss", fmt.Sprintf("%g%%", 100*p), "want 0%% or more and less than 100%%").
-			WithRemedy("unum lab cut --name %s %s, to lose all", l.name, node)
+			WithRemedy("unum lab cut --name %s %s, to drop all traffic", l.name, node)
 	}
 	for seed == 0 {
 		seed = rand.Uint32()

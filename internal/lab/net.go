@@ -174,7 +174,7 @@ func (l *Lab) cut(ctx context.Context, c cut) error {
 		}
 		for _, n := range c.A {
 			if slices.Contains(c.B, n) {
-				return errs.E(errs.Invalid, "lab cut", n, "it is on both sides of the cut")
+				return errs.E(errs.Invalid, "lab cut", n, "the node is on both sides of the cut")
 			}
 		}
 		if slices.ContainsFunc(s.Cuts, func(o cut) bool {

@@ -55,18 +55,18 @@ func checkRoot(op, dir, labDir string) (string, error) {
 		return "", errs.Wrap(err, op, dir)
 	}
 	if !utf8.ValidString(root) {
-		return "", errs.E(errs.Invalid, op, dir, "its path is not UTF-8, and the lab's state cannot hold it")
+		return "", errs.E(errs.Invalid, op, dir, "the path is not UTF-8, so the lab's state file cannot store it")
 	}
 	if lab := realPath(labDir); within(lab, root) || within(root, lab) {
-		return "", errs.E(errs.Invalid, op, dir, "it and the lab's directory %s lie one in the other: the lab would change it", labDir)
+		return "", errs.E(errs.Invalid, op, dir, "overlaps the lab's directory %s, so the lab would modify it", labDir)
 	}
 	// Links are followed as the node will: an absolute one does not lead to the machine's shell.
 	sh, err := unix.Openat2(fd, "bin/sh", &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 	if err == nil {
 		unix.Close(sh)
 	} else if err != unix.EAGAIN { // a rename somewhere on the machine; init tries the shell anyway
-		return "", errs.E(errs.Invalid, op, dir, "it is no root: /bin/sh in it: %v", err).
-			WithRemedy("debootstrap --variant=minbase stable DIR makes one")
+		return "", errs.E(errs.Invalid, op, dir, "not a root file system: /bin/sh: %v", err).
+			WithRemedy("debootstrap --variant=minbase stable DIR creates one")
 	}
 	return root, nil
 }
@@ -214,7 +214,7 @@ func removeNodeDir(dir string) error {
 		defer unix.Close(fd)
 		if err := os.RemoveAll(filepath.Join(fdPath(fd), overlayDir)); errors.Is(err, unix.EBUSY) {
 			return errs.E(errs.Busy, "", "", "something is mounted in %s", filepath.Join(dir, overlayDir)).
-				WithRemedy("findmnt shows it; unmount it, then say the verb again")
+				WithRemedy("findmnt shows it; unmount it, then run the command again")
 		} else if err != nil {
 			return err
 		}

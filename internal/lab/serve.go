@@ -135,7 +135,7 @@ func (v *server) start(req request, fds []int, daemon bool) (int, chan int, erro
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if daemon && v.daemon.Running {
-		return 0, nil, fmt.Errorf("the node's daemon runs already")
+		return 0, nil, fmt.Errorf("the node's daemon is already running")
 	}
 	pid, err := syscall.ForkExec("/bin/sh", argv, attr)
 	if err != nil {
@@ -171,7 +171,7 @@ func (v *server) serve(c *net.UnixConn) error {
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		if !v.daemon.Running {
-			return fmt.Errorf("the node's daemon does not run")
+			return fmt.Errorf("the node's daemon is not running")
 		}
 		if err := unix.Kill(v.daemon.pid, unix.Signal(req.Sig)); err != nil {
 			return err

@@ -92,10 +92,10 @@ func noLab(name string) error {
 		return errs.E(errs.NotFound, "lab", name, "there is no such lab on this machine").WithRemedy("unum lab up --name %s", name)
 	case 1:
 		return errs.E(errs.NotFound, "lab", name, "there is no such lab on this machine; there is one called %s", labs[0]).
-			WithRemedy("the same with --name %s, before the node's name", labs[0])
+			WithRemedy("repeat the command with --name %s before the node's name", labs[0])
 	default:
 		return errs.E(errs.NotFound, "lab", name, "there is no such lab on this machine; there are %s", strings.Join(labs, ", ")).
-			WithRemedy("the same with --name and one of these, before the node's name")
+			WithRemedy("repeat the command with --name and one of these before the node's name")
 	}
 }
 
@@ -106,7 +106,7 @@ func readPointer(name string) (pointer, error) {
 	if err == nil {
 		var p pointer
 		if err := json.Unmarshal(b, &p); err != nil || p.Dir == "" {
-			return pointer{}, errs.E(errs.Corrupt, "lab", pointerPath(name), "not a lab's pointer: %v", err)
+			return pointer{}, errs.E(errs.Corrupt, "lab", pointerPath(name), "invalid lab pointer file: %v", err)
 		}
 		return p, nil
 	}
@@ -129,7 +129,7 @@ func readState(dir string) (*state, error) {
 	b, err := os.ReadFile(filepath.Join(dir, "state.json"))
 	if err != nil {
 		if os.IsNotExist(err) {
-			return nil, errs.E(errs.NotFound, "lab", dir, "the lab is half made: it has no state").WithRemedy("unum lab down")
+			return nil, errs.E(errs.NotFound, "lab", dir, "the lab is incomplete: it has no state file").WithRemedy("unum lab down")
 		}
 		if os.IsPermission(err) {
 			return nil, needsRoot("lab")
@@ -141,7 +141,7 @@ func readState(dir string) (*state, error) {
 		return nil, errs.E(errs.Corrupt, "lab", dir, "state.json: %v", err)
 	}
 	if s.Version < plainVersion || s.Version > stateVersion {
-		return nil, errs.E(errs.NotSupported, "lab", dir, "state.json has version %d, this program knows %d to %d", s.Version, plainVersion, stateVersion)
+		return nil, errs.E(errs.NotSupported, "lab", dir, "state.json has version %d, this program supports %d to %d", s.Version, plainVersion, stateVersion)
 	}
 	return &s, nil
 }
@@ -213,7 +213,7 @@ func lockDir(ctx context.Context, path string) (unlock func(), err error) {
 		}
 		select {
 		case <-ctx.Done():
-			return nil, errs.E(errs.Busy, "lab: lock", filepath.Base(path), "another lab verb is at work on it")
+			return nil, errs.E(errs.Busy, "lab: lock", filepath.Base(path), "another lab subcommand holds the lock")
 		case <-tick.C:
 		}
 	}

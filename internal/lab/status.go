@@ -135,7 +135,7 @@ func (l *Lab) nodeStatus(ctx context.Context, s *state, n *nodeState) NodeStatus
 func (st *Status) Print(w io.Writer) error {
 	half := ""
 	if !st.Complete {
-		half = "; half made (unum lab down --name " + st.Name + " removes it)"
+		half = "; incomplete (unum lab down --name " + st.Name + " removes it)"
 	}
 	fmt.Fprintf(w, "lab %s: %d nodes on %s, in %s%s\n", st.Name, len(st.Nodes), st.Subnet, st.Dir, half)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)

@@ -29,7 +29,7 @@ func Up(ctx context.Context, cfg Config) (*Lab, error) {
 		return nil, err
 	}
 	exists := func() error {
-		return errs.E(errs.Exists, "lab up", cfg.Name, "there is a lab of this name, whole or half made").
+		return errs.E(errs.Exists, "lab up", cfg.Name, "a lab with this name already exists, possibly incomplete").
 			WithRemedy("unum lab down --name %s, or choose another --name", cfg.Name)
 	}
 	if _, err := readPointer(cfg.Name); err == nil {
@@ -49,7 +49,7 @@ func Up(ctx context.Context, cfg Config) (*Lab, error) {
 	l := &Lab{name: cfg.Name, dir: cfg.Dir, hooks: cfg.Hooks}
 	if ents, err := os.ReadDir(cfg.Dir); err == nil && len(ents) > 0 {
 		_ = unix.Rmdir(runDir(cfg.Name)) // made by the lock
-		return nil, errs.E(errs.NotEmpty, "lab up", cfg.Dir, "the directory has something in it already")
+		return nil, errs.E(errs.NotEmpty, "lab up", cfg.Dir, "the directory is not empty")
 	}
 	s, err := l.build(ctx, &cfg)
 	if err == nil {
@@ -202,7 +202,7 @@ func (l *Lab) waitHealthy(ctx context.Context, n Node) error {
 			if last == nil {
 				last = ctx.Err()
 			}
-			return errs.E(c, "lab: start", n.Name, "not healthy yet: %v; the end of its log:\n%s", last, l.logTail(n.Name))
+			return errs.E(c, "lab: start", n.Name, "still not healthy: %v; the end of its log:\n%s", last, l.logTail(n.Name))
 		case <-tick.C:
 		}
 	}
@@ -331,7 +331,7 @@ func (l *Lab) waitNoDaemon(ctx context.Context, node string) error {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return errs.E(errs.Timeout, "lab restart", node, "its daemon does not die: %w", context.Cause(ctx))
+			return errs.E(errs.Timeout, "lab restart", node, "the daemon did not exit: %w", context.Cause(ctx))
 		}
 	}
 }

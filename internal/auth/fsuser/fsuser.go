@@ -1,6 +1,6 @@
-// Package fsuser lets a process of root's use files with a user's rights, on one thread and for one call.
+// Package fsuser lets a root process access files with a user's credentials, on one thread and for one call.
 //
-// On failure: a thread that does not get its own rights back ends with its goroutine.
+// If a thread cannot restore its own credentials, it exits with its goroutine.
 package fsuser
 
 import (

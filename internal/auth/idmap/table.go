@@ -176,7 +176,7 @@ func (b *book) provide(name string) {
 
 func (b *book) close(k Kind) ([]Claim, error) {
 	if len(b.claims) > MaxClaims {
-		return nil, errs.E(errs.NoSpace, "", "", "the cluster would know %d numbers of %vs, limit %d", len(b.claims), k, MaxClaims)
+		return nil, errs.E(errs.NoSpace, "", "", "the cluster would have %d %v IDs, limit %d", len(b.claims), k, MaxClaims)
 	}
 	return b.claims, nil
 }
@@ -216,7 +216,7 @@ func (t Table) Give(k Kind, name string, number uint32) (_ Table, err error) {
 		return t, errs.E(errs.NotFound, "", "", "no member has had a %v of that name", k).WithRemedy("unum user map")
 	}
 	if _, known := b.at[number]; !known && !claimable(number) {
-		return t, errs.E(errs.Invalid, "", "", "the number %d cannot be given to anybody", number)
+		return t, errs.E(errs.Invalid, "", "", "ID %d is reserved and cannot be assigned", number)
 	}
 	b.provide(b.give(name, number, 0))
 	t[k], err = b.close(k)

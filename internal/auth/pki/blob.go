@@ -11,7 +11,7 @@ import (
 // given for one purpose holds for no other.
 func blobMessage(domain string, blob []byte) []byte {
 	if domain == "" || len(domain) > 255 {
-		panic("identity: a domain has 1 to 255 bytes: " + domain) // domains are constants
+		panic("pki: a domain must have 1 to 255 bytes: " + domain) // domains are constants
 	}
 	m := append(make([]byte, 0, 20+len(domain)+len(blob)), "unum signed blob\x00"...)
 	m = append(append(m, byte(len(domain))), domain...)
@@ -29,7 +29,7 @@ func (c *CA) SignBlob(domain string, blob []byte) []byte {
 func (t *Trust) VerifyBlob(domain string, blob, sig []byte) error {
 	pub, ok := t.cert.PublicKey.(ed25519.PublicKey)
 	if !ok || len(sig) != ed25519.SignatureSize || !ed25519.Verify(pub, blobMessage(domain, blob), sig) {
-		return errs.E(errs.Unauthorized, "verify "+domain, "", "the signature is not that of this cluster's authority")
+		return errs.E(errs.Unauthorized, "verify "+domain, "", "not signed by this cluster's certificate authority")
 	}
 	return nil
 }

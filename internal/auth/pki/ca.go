@@ -60,11 +60,11 @@ func NewCA(cluster string) (*CA, error) { return NewCAAt(cluster, time.Now()) }
 // NewCAAt is NewCA at another time than the machine's.
 func NewCAAt(cluster string, now time.Time) (*CA, error) {
 	if !clusterName.MatchString(cluster) {
-		return nil, errs.E(errs.Invalid, "make authority", cluster, "a cluster's name is 1 to 63 lower-case letters, digits and dashes, with a letter or digit at both ends")
+		return nil, errs.E(errs.Invalid, "create certificate authority", cluster, "a cluster name must have 1 to 63 lower-case letters, digits and dashes, with a letter or digit at both ends")
 	}
 	pub, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return nil, errs.Wrap(err, "make authority", cluster)
+		return nil, errs.Wrap(err, "create certificate authority", cluster)
 	}
 	serial, err := newSerial()
 	if err != nil {
@@ -83,7 +83,7 @@ func NewCAAt(cluster string, now time.Time) (*CA, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, t, t, pub, key)
 	if err != nil {
-		return nil, errs.Wrap(err, "make authority", cluster)
+		return nil, errs.Wrap(err, "create certificate authority", cluster)
 	}
 	trust, err := newTrust(der)
 	if err != nil {
@@ -103,7 +103,7 @@ func ParseCA(certPEM, keyPEM []byte) (*CA, error) {
 		return nil, err
 	}
 	if !key.Public().(ed25519.PublicKey).Equal(t.cert.PublicKey) {
-		return nil, errs.E(errs.Corrupt, "read authority", t.cluster, "the key is not the certificate's")
+		return nil, errs.E(errs.Corrupt, "read certificate authority", t.cluster, "the key does not match the certificate")
 	}
 	return &CA{trust: t, key: key}, nil
 }
@@ -123,7 +123,7 @@ func (c *CA) KeyPEM() []byte { return encodeKey(c.key) }
 // except the proof that the asker has the key.
 func (c *CA) Sign(csr []byte, n ids.Node, role Role, now time.Time) ([]byte, error) {
 	if n == 0 || (role != RoleStore && role != RoleClient && role != RoleWitness) {
-		return nil, errs.E(errs.Invalid, "sign certificate", n.String(), "no such node or role %q", role)
+		return nil, errs.E(errs.Invalid, "sign certificate", n.String(), "invalid node ID or role %q", role)
 	}
 	pub, err := requestKey(csr)
 	if err != nil {
@@ -155,11 +155,11 @@ func (c *CA) Sign(csr []byte, n ids.Node, role Role, now time.Time) ([]byte, err
 func NewRequest() (keyPEM, csr []byte, err error) {
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return nil, nil, errs.Wrap(err, "make key", "")
+		return nil, nil, errs.Wrap(err, "generate key", "")
 	}
 	csr, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, nil, errs.Wrap(err, "make certificate request", "")
+		return nil, nil, errs.Wrap(err, "create certificate request", "")
 	}
 	return encodeKey(key), csr, nil
 }
@@ -174,7 +174,7 @@ func requestKey(csr []byte) (ed25519.PublicKey, error) {
 	}
 	pub, ok := r.PublicKey.(ed25519.PublicKey)
 	if !ok {
-		return nil, errs.E(errs.Invalid, "read certificate request", "", "key of kind %v, want Ed25519", r.PublicKeyAlgorithm)
+		return nil, errs.E(errs.Invalid, "read certificate request", "", "key type is %v, want Ed25519", r.PublicKeyAlgorithm)
 	}
 	if err := r.CheckSignature(); err != nil {
 		return nil, errs.E(errs.Unauthorized, "read certificate request", "", "%w", err)
@@ -189,7 +189,7 @@ func nodeURI(cluster string, n ids.Node) *url.URL {
 func newSerial() (*big.Int, error) {
 	n, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
-		return nil, errs.Wrap(err, "make serial number", "")
+		return nil, errs.Wrap(err, "generate serial number", "")
 	}
 	return n, nil
 }
@@ -197,7 +197,7 @@ func newSerial() (*big.Int, error) {
 func encodeKey(k ed25519.PrivateKey) []byte {
 	der, err := x509.MarshalPKCS8PrivateKey(k)
 	if err != nil {
-		panic("identity: an Ed25519 key does not encode: " + err.Error()) // fails for unknown key types only
+		panic("pki: cannot encode an Ed25519 key: " + err.Error()) // fails for unknown key types only
 	}
 	return pem.EncodeToMemory(&pem.Block{Type: pemKey, Bytes: der})
 }
@@ -213,7 +213,7 @@ func parseKey(p []byte) (ed25519.PrivateKey, error) {
 	}
 	ed, ok := k.(ed25519.PrivateKey)
 	if !ok {
-		return nil, errs.E(errs.Corrupt, "read key", "", "a %T, want Ed25519", k)
+		return nil, errs.E(errs.Corrupt, "read key", "", "key type is %T, want Ed25519", k)
 	}
 	return ed, nil
 }

@@ -34,7 +34,7 @@ type Token struct {
 func NewToken(authority [32]byte) (Token, error) {
 	t := Token{Authority: authority}
 	if _, err := rand.Read(t.Secret[:]); err != nil {
-		return Token{}, errs.Wrap(err, "make token", "")
+		return Token{}, errs.Wrap(err, "create token", "")
 	}
 	return t, nil
 }
@@ -47,7 +47,7 @@ func (t Token) String() string {
 // GoString and LogValue keep the secret out of logs.
 func (t Token) GoString() string {
 	id := t.ID()
-	return "identity.Token(id " + hex.EncodeToString(id[:4]) + ")"
+	return "pki.Token(id " + hex.EncodeToString(id[:4]) + ")"
 }
 
 // LogValue keeps the secret out of logs.
@@ -67,7 +67,7 @@ func ParseToken(s string) (Token, error) {
 	if s = trimLine(s); !strings.HasPrefix(s, tokenPrefix) {
 		e.Err, e.Remedy = fmt.Errorf("a token begins with %s", tokenPrefix), "unum token on a machine of the cluster"
 		if v, _, ok := strings.Cut(s, "-"); ok && strings.HasPrefix(v, "unum") && strings.Trim(v[4:], "0123456789") == "" && len(v) > 4 {
-			e.Err, e.Remedy = fmt.Errorf("version %s, this program knows version 1", v[4:]), "install the version of unum that the cluster runs"
+			e.Err, e.Remedy = fmt.Errorf("version %s, but this program supports only version 1", v[4:]), "install the version of unum that the cluster runs"
 		}
 	}
 	return Token{}, e

@@ -52,11 +52,11 @@ func DecodeLine(prefix, s string, size int) ([]byte, error) {
 		return nil, errs.E(errs.Invalid, "", "", format, args...)
 	}
 	if len(s) > maxLine {
-		return bad("it is too long")
+		return bad("the token is too long")
 	}
 	rest, ok := strings.CutPrefix(trimLine(s), prefix)
 	if !ok {
-		return bad("it begins with %s", prefix)
+		return bad("the token must begin with %s", prefix)
 	}
 	if want := crockford.EncodedLen(size + lineSum); len(rest) != want {
 		return bad("%d characters after %s, want %d", len(rest), prefix, want)
@@ -64,10 +64,10 @@ func DecodeLine(prefix, s string, size int) ([]byte, error) {
 	rest = strings.NewReplacer("i", "1", "l", "1", "o", "0").Replace(rest)
 	b, err := crockford.DecodeString(rest)
 	if err != nil || crockford.EncodeToString(b) != rest {
-		return bad("a character is mistyped: there are digits, and letters without u")
+		return bad("a character is mistyped: a token contains only digits and letters other than u")
 	}
 	if string(b[size:]) != string(sumLine(prefix, b[:size])) {
-		return bad("the checksum does not hold: a character is mistyped")
+		return bad("the checksum does not match: a character is mistyped")
 	}
 	return b[:size], nil
 }

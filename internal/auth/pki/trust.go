@@ -44,13 +44,13 @@ func ParseTrust(certPEM []byte) (*Trust, error) {
 func newTrust(der []byte) (*Trust, error) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, errs.E(errs.Corrupt, "read authority", "", "%w", err)
+		return nil, errs.E(errs.Corrupt, "read certificate authority", "", "%w", err)
 	}
 	if !cert.IsCA || len(cert.URIs) != 1 || cert.URIs[0].Scheme != scheme || cert.URIs[0].Path != "" || !clusterName.MatchString(cert.URIs[0].Host) {
-		return nil, errs.E(errs.Corrupt, "read authority", "", "the certificate is not that of a cluster")
+		return nil, errs.E(errs.Corrupt, "read certificate authority", "", "not the certificate of a Unum cluster")
 	}
 	if err := cert.CheckSignatureFrom(cert); err != nil {
-		return nil, errs.E(errs.Corrupt, "read authority", "", "%w", err)
+		return nil, errs.E(errs.Corrupt, "read certificate authority", "", "%w", err)
 	}
 	pool := x509.NewCertPool()
 	pool.AddCert(cert)
@@ -73,13 +73,13 @@ func (t *Trust) Fingerprint() [32]byte { return sha256.Sum256(t.cert.Raw) }
 // Unauthorized.
 func (t *Trust) Verify(chain []*x509.Certificate, use x509.ExtKeyUsage, now time.Time) (Peer, error) {
 	if len(chain) == 0 {
-		return Peer{}, errs.E(errs.Unauthorized, "verify certificate", "", "none was shown")
+		return Peer{}, errs.E(errs.Unauthorized, "verify certificate", "", "the peer presented no certificate")
 	}
 	leaf := chain[0]
 	if _, err := leaf.Verify(x509.VerifyOptions{Roots: t.pool, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{use}}); err != nil {
 		e := errs.E(errs.Unauthorized, "verify certificate", leaf.Subject.CommonName, "%w", err)
 		if now.After(leaf.NotAfter) || now.Before(leaf.NotBefore) {
-			e = e.WithRemedy("compare the clocks of both machines; a running node renews its certificate by itself, and says in its log if it cannot")
+			e = e.WithRemedy("compare the clocks of both machines; a running node renews its certificate automatically and logs any failure")
 		}
 		return Peer{}, e
 	}
@@ -92,22 +92,22 @@ func (t *Trust) read(leaf *x509.Certificate) (Peer, error) {
 		return errs.E(errs.Unauthorized, "verify certificate", leaf.Subject.CommonName, "%s", why)
 	}
 	if len(leaf.URIs) != 1 || leaf.IsCA {
-		return Peer{}, bad("not a node's")
+		return Peer{}, bad("not a node certificate")
 	}
 	num, ok := strings.CutPrefix(leaf.URIs[0].Path, "/node/")
 	if !ok || leaf.URIs[0].Scheme != scheme {
-		return Peer{}, bad("not a node's")
+		return Peer{}, bad("not a node certificate")
 	}
 	if leaf.URIs[0].Host != t.cluster {
-		return Peer{}, bad("of cluster " + leaf.URIs[0].Host + ", not " + t.cluster)
+		return Peer{}, bad("issued for cluster " + leaf.URIs[0].Host + ", not " + t.cluster)
 	}
 	n, err := ids.ParseNode("n" + num)
 	if err != nil || len(leaf.Subject.OrganizationalUnit) != 1 {
-		return Peer{}, bad("not a node's")
+		return Peer{}, bad("not a node certificate")
 	}
 	pub, ok := leaf.PublicKey.(ed25519.PublicKey)
 	if !ok {
-		return Peer{}, bad("its key is not of the kind that nodes have")
+		return Peer{}, bad("wrong key type for a node certificate")
 	}
 	return Peer{Node: n, Role: Role(leaf.Subject.OrganizationalUnit[0]), Key: sha256.Sum256(pub), Until: leaf.NotAfter}, nil
 }
@@ -153,7 +153,7 @@ func (h *Holder) Swap(certPEM, keyPEM []byte) error {
 		return errs.E(errs.Unauthorized, "read certificate", leaf.Subject.CommonName, "%w", err)
 	}
 	if !key.Public().(ed25519.PublicKey).Equal(leaf.PublicKey) {
-		return errs.E(errs.Corrupt, "read certificate", leaf.Subject.CommonName, "the key is not the certificate's")
+		return errs.E(errs.Corrupt, "read certificate", leaf.Subject.CommonName, "the key does not match the certificate")
 	}
 	p, err := h.trust.read(leaf)
 	if err != nil {
@@ -206,7 +206,7 @@ func (h *Holder) GetChain(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 // must end in the authority with the fingerprint and hold for a node of it.
 func VerifyJoin(chain []*x509.Certificate, fingerprint [32]byte, now time.Time) (*Trust, error) {
 	if len(chain) < 2 {
-		return nil, errs.E(errs.Unauthorized, "verify certificate", "", "the server showed no authority")
+		return nil, errs.E(errs.Unauthorized, "verify certificate", "", "the server presented no CA certificate")
 	}
 	der := chain[len(chain)-1].Raw
 	if sum := sha256.Sum256(der); !bytes.Equal(sum[:], fingerprint[:]) {
@@ -219,8 +219,8 @@ func VerifyJoin(chain []*x509.Certificate, fingerprint [32]byte, now time.Time) 
 	}
 	p, err := t.Verify(chain, x509.ExtKeyUsageServerAuth, now)
 	if err == nil && p.Role != RoleStore { // others are not trusted with a token's secret
-		err = errs.E(errs.Unauthorized, "verify certificate", p.Node.String(), "it is a %s node", p.Role).
-			WithRemedy("join at the address of a node that stores")
+		err = errs.E(errs.Unauthorized, "verify certificate", p.Node.String(), "the server is a %s node", p.Role).
+			WithRemedy("join at the address of a storage node")
 	}
 	if err != nil {
 		return nil, err

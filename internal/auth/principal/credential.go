@@ -68,7 +68,7 @@ func New(cluster, user string, uid, gid uint32, groups []uint32, node ids.Node, 
 	c := Credential{Cluster: cluster, User: user, UID: uid, GID: gid, Groups: slices.Clone(groups), Node: node,
 		Issued: now.UnixNano(), Expires: now.Add(Validity).UnixNano(), Renewable: now.Add(Renewal).UnixNano()}
 	if _, err := io.ReadFull(random, c.Serial[:]); err != nil {
-		return Credential{}, errs.Wrap(err, "make credential", user)
+		return Credential{}, errs.Wrap(err, "create credential", user)
 	}
 	return c, c.check()
 }
@@ -79,10 +79,10 @@ func New(cluster, user string, uid, gid uint32, groups []uint32, node ids.Node, 
 // After the end of renewal the error is of class Unauthorized.
 func (c *Credential) Renewed(uid, gid uint32, groups []uint32, now time.Time, random io.Reader) (Credential, error) {
 	if now.UnixNano() >= c.Renewable {
-		return Credential{}, refuse(Expired, c.User, "it could be renewed until %s", stamp(c.Renewable)).WithRemedy("unum login")
+		return Credential{}, refuse(Expired, c.User, "the renewal period ended at %s", stamp(c.Renewable)).WithRemedy("unum login")
 	}
 	if uid != c.UID {
-		return Credential{}, refuse(OtherUser, c.User, "its uid is %d now, the credential's is %d", uid, c.UID).WithRemedy("unum login")
+		return Credential{}, refuse(OtherUser, c.User, "the user now has uid %d, but the credential has uid %d", uid, c.UID).WithRemedy("unum login")
 	}
 	n, err := New(c.Cluster, c.User, uid, gid, groups, c.Node, now, random)
 	n.Renewable = c.Renewable
@@ -110,21 +110,21 @@ func (c *Credential) check() error {
 	why := ""
 	switch {
 	case c.Cluster == "" || len(c.Cluster) > 63:
-		why = "no cluster"
+		why = "the cluster name is missing or too long"
 	case !ValidName(c.User):
-		why = "no user's name: lower-case letters, digits and _ . -, at most 32"
+		why = "invalid user name: use at most 32 lower-case letters, digits and _ . -"
 	case c.UID == 0 || c.UID == NoUID:
-		why = fmt.Sprintf("uid %d is no user's of the cluster", c.UID)
+		why = fmt.Sprintf("uid %d is not valid for a cluster user", c.UID)
 	case c.GID == NoUID || len(c.Groups) > MaxGroups || slices.Contains(c.Groups, NoUID):
-		why = fmt.Sprintf("group %d, %d more groups; limit %d", c.GID, len(c.Groups), MaxGroups)
+		why = fmt.Sprintf("invalid groups: gid %d and %d supplementary groups, limit %d", c.GID, len(c.Groups), MaxGroups)
 	case c.Node == 0:
-		why = "no node"
+		why = "the node ID is missing"
 	case c.Issued <= 0 || c.Issued >= c.Expires || c.Expires > c.Renewable || c.Expires-c.Issued > int64(Validity) || c.Renewable-c.Issued > int64(Renewal):
-		why = "its times are out of order or too far apart"
+		why = "the validity times are out of order or too far apart"
 	default:
 		return nil
 	}
-	return errs.E(errs.Invalid, "make credential", c.User, "%s", why)
+	return errs.E(errs.Invalid, "create credential", c.User, "%s", why)
 }
 
 // Proof is a signed credential as it travels: whoever has it, on the node it is
@@ -159,7 +159,7 @@ func Sign(ca *pki.CA, c Credential) (Proof, error) {
 		return nil, err
 	}
 	if c.Cluster != ca.Trust().Cluster() {
-		return nil, errs.E(errs.Invalid, "make credential", c.User, "for cluster %s by the authority of %s", c.Cluster, ca.Trust().Cluster())
+		return nil, errs.E(errs.Invalid, "create credential", c.User, "the credential is for cluster %s, but the certificate authority belongs to %s", c.Cluster, ca.Trust().Cluster())
 	}
 	body := wire.MustMarshal(c)
 	return wire.MustMarshal(signed{body, ca.SignBlob(domain, body)}), nil
@@ -175,12 +175,12 @@ func Verify(trust *pki.Trust, p Proof, node ids.Node, now time.Time) (*Credentia
 	t := now.UnixNano()
 	switch {
 	case c.Node != node:
-		return nil, refuse(OtherNode, c.User, "the credential is bound to %v, %v shows it", c.Node, node).WithRemedy("unum login")
+		return nil, refuse(OtherNode, c.User, "the credential is bound to %v, but %v presented it", c.Node, node).WithRemedy("unum login")
 	case t < c.Issued-int64(Tolerance):
-		return nil, refuse(NotYet, c.User, "the credential begins %s, it is %s", stamp(c.Issued), stamp(t)).
+		return nil, refuse(NotYet, c.User, "the credential is valid from %s; the time is now %s", stamp(c.Issued), stamp(t)).
 			WithRemedy("compare the clocks of the nodes")
 	case t >= c.Expires:
-		return nil, refuse(Expired, c.User, "the credential ended %s, it is %s", stamp(c.Expires), stamp(t)).
+		return nil, refuse(Expired, c.User, "the credential expired at %s; the time is now %s", stamp(c.Expires), stamp(t)).
 			WithRemedy("unum login")
 	}
 	return c, nil
@@ -210,7 +210,7 @@ func open(trust *pki.Trust, p Proof) (*Credential, error) {
 		return nil, bad("%v", err)
 	}
 	if !bytes.Equal(wire.MustMarshal(s), p) {
-		return nil, bad("not in its one encoding")
+		return nil, bad("the encoding is not canonical")
 	}
 	var c Credential
 	if err := wire.Unmarshal(s.Body, &c); err != nil {
@@ -220,18 +220,18 @@ func open(trust *pki.Trust, p Proof) (*Credential, error) {
 	// forged one. Nothing but the name of the cluster is believed of it.
 	if c.Cluster != trust.Cluster() {
 		if c.check() != nil {
-			return nil, bad("the credential makes no sense")
+			return nil, bad("the credential has invalid fields")
 		}
-		return nil, refuse(OtherCluster, "", "of cluster %s, this is %s", c.Cluster, trust.Cluster())
+		return nil, refuse(OtherCluster, "", "the credential is for cluster %s, but this is cluster %s", c.Cluster, trust.Cluster())
 	}
 	if trust.VerifyBlob(domain, s.Body, s.Signature) != nil {
-		return nil, refuse(BadSignature, "", "this cluster's authority has not signed it")
+		return nil, refuse(BadSignature, "", "not signed by this cluster's certificate authority")
 	}
 	if err := c.check(); err != nil {
 		return nil, bad("%v", err)
 	}
 	if !bytes.Equal(wire.MustMarshal(c), s.Body) {
-		return nil, bad("not in its one encoding")
+		return nil, bad("the encoding is not canonical")
 	}
 	return &c, nil
 }

@@ -1,33 +1,25 @@
-// Package principal says who asks: a user through a node, or a node itself; and
-// how a user proves it on a node that is not believed.
+// Package principal identifies the caller of a request and authenticates users of untrusted nodes.
 //
-// # Words
+// # Terms
 //
-// A principal is who asks. A system principal is a node itself: its steward, its
-// job manager; the node's certificate proves it. A node vouches for its local
-// users when it says their uid and is believed: storing nodes are, others never.
-// A credential is the cluster's signed, short-lived word that a user may speak
-// from one node. A proof is a credential as it travels. The door is where a node
-// that serves a request finds out who asks.
+// A principal is the caller: a user acting through a node, or a node itself (a system principal,
+// proven by the node's certificate). Storage nodes are trusted to state the UIDs of their local
+// users; other nodes never are. A credential is a short-lived statement, signed by the cluster, that
+// a user may act from one node. A proof is an encoded credential.
 //
 // # Invariants
 //
-//   - A principal has been proven at the door before it stands in a command of
-//     the record: Believe is the rule. What it may do is the record's to say.
-//   - A credential holds for one cluster, one node and one time. Its signature is
-//     over a domain of its own, so that no other signature of the authority can
-//     be taken for one.
-//   - One credential has one encoding; any other is malformed.
-//   - A proof shows in no log: its text is whose it is and when it ends.
+//   - The serving node authenticates a principal with Believe before it appears in a command to the
+//     cluster state. The cluster state decides what the principal may do.
+//   - A credential is valid for one cluster, one node and one period. It is signed in its own
+//     domain, so no other signature of the certificate authority can pass for one.
+//   - A credential has exactly one encoding; any other is malformed.
+//   - A proof never appears in a log: its string form reveals no secret.
 //
-// Rules only: no clock, no I/O; random numbers are the caller's.
-//
-// # Locks
-//
-// None.
+// The package has no clock, I/O or locks, and the caller supplies randomness.
 //
 // # Failure
 //
-// Whatever is wrong with a proof is class Unauthorized, and Reason says what.
-// Making one of senseless parts is class Invalid.
+// A rejected proof is an error of class Unauthorized with a Reason. Creating a credential from
+// invalid fields is an error of class Invalid.
 package principal

@@ -51,15 +51,15 @@ func (p Principal) Valid() bool {
 func Believe(from ids.Node, trusted bool, claim Principal, proof Proof, trust *pki.Trust, now time.Time) error {
 	switch {
 	case !claim.Valid():
-		return refuse(Malformed, claim.String(), "the request says nobody asks")
+		return refuse(Malformed, claim.String(), "the request names no caller")
 	case trusted:
 		return nil
 	case claim.Node != from:
-		return refuse(OtherNode, claim.String(), "%v may not speak for %v", from, claim.Node)
+		return refuse(OtherNode, claim.String(), "%v may not act for %v", from, claim.Node)
 	case claim.System:
 		return nil
 	case len(proof) == 0:
-		return refuse(Missing, claim.String(), "%v is not believed about its users", from).
+		return refuse(Missing, claim.String(), "%v is not trusted to identify its users", from).
 			WithRemedy("unum login")
 	}
 	c, err := Verify(trust, proof, from, now)
@@ -67,7 +67,7 @@ func Believe(from ids.Node, trusted bool, claim Principal, proof Proof, trust *p
 		return err
 	}
 	if c.UID != claim.UID || c.User != claim.User {
-		return refuse(OtherUser, claim.String(), "the credential is that of %s (uid %d)", c.User, c.UID)
+		return refuse(OtherUser, claim.String(), "the credential belongs to %s (uid %d)", c.User, c.UID)
 	}
 	return nil
 }
@@ -92,5 +92,5 @@ func (r Reason) Error() string { return string(r) }
 
 // refuse makes an error in whose chain the reason is.
 func refuse(r Reason, subject, format string, args ...any) *errs.Error {
-	return errs.E(errs.Unauthorized, "prove", subject, "%w: %s", r, fmt.Sprintf(format, args...))
+	return errs.E(errs.Unauthorized, "authenticate", subject, "%w: %s", r, fmt.Sprintf(format, args...))
 }

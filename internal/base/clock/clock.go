@@ -1,15 +1,12 @@
-// Package clock tells how much time has passed, suspension included, and what
-// time of day it is.
+// Package clock measures elapsed time, including suspension, and reads the time of day.
 //
-// Leases live on durations, never on times of day (P5). The source is
-// CLOCK_BOOTTIME, which goes on while the machine sleeps: a laptop that slept
-// an hour wakes with its leases over. The time of day decides only what is
-// written down for other days and machines: whether a certificate or a token
-// still holds, and when a job began. Timers use neither, but Go's own clock.
+// Leases depend on durations, never on the time of day. Durations come from CLOCK_BOOTTIME, which
+// advances during suspend, so a laptop that slept for an hour wakes with its leases expired. The
+// time of day is used only for stored or shared timestamps, such as the validity of certificates
+// and tokens and a job's start time. Timers use Go's own clock.
 //
-// A Clock is the seam: Real; Shifted, which a lab steps while the daemon runs;
-// Manual, for tests. The functions Now and Wall read the process's clock, which
-// is Real unless Use has said otherwise.
+// Clock has three implementations: Real, Shifted (which a lab adjusts while the daemon runs) and
+// Manual (for tests). Now and Wall read the process's clock, which is Real unless Use replaced it.
 package clock
 
 import (

@@ -131,7 +131,7 @@ func (s *Shifted) Follow(ctx context.Context, path string, log *slog.Logger) err
 			switch {
 			case errors.Is(err, fs.ErrNotExist): // not yet, or no more
 			case err != nil:
-				log.Warn("clock not set", "err", err)
+				log.Warn("cannot set the clock", "err", err)
 			default:
 				log.Info("clock set", "wall", time.Duration(s.wall.Load()), "boot", time.Duration(s.boot.Load()))
 			}

@@ -28,7 +28,7 @@ func Truncate(f File, size int64) error {
 	if t, ok := f.(interface{ Truncate(int64) error }); ok {
 		return t.Truncate(size)
 	}
-	return errs.E(errs.NotSupported, "truncate", "", "not on a %T", f)
+	return errs.E(errs.NotSupported, "truncate", "", "not supported on a %T", f)
 }
 
 // Allocate takes disk space for the bytes from from to to, which read as zeros
@@ -41,7 +41,7 @@ func Allocate(f File, from, to int64) error {
 	}
 	fd := f.Fd()
 	if fd == vfs.InvalidFd {
-		return errs.E(errs.NotSupported, "allocate", "", "not on a %T", f)
+		return errs.E(errs.NotSupported, "allocate", "", "not supported on a %T", f)
 	}
 	for {
 		err := unix.Fallocate(int(fd), 0, from, to-from)

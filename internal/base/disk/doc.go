@@ -1,22 +1,20 @@
-// Package disk is the way to the disk for every part that keeps a promise: the
-// groups' databases, the block store, a node's identity and node.json.
+// Package disk provides file access for everything that must be durable: the Raft databases, the
+// block store, a node's identity and node.json.
 //
-// Words. FS is the file system interface of the storage engine, so that one
-// object serves the engine and us. A change is an operation after which a power
-// failure may find something else: write, truncation, allocation, sync, create,
-// link, rename, remove, mkdir. What is synced is durable: the bytes of a file
-// when the file is synced, a name when its directory is.
+// FS is the storage engine's file system interface, so one object serves both the engine and Unum.
+// A change is an operation that can alter what survives a power failure: write, truncate, allocate,
+// sync, create, link, rename, remove or mkdir. A file's contents are durable once the file is
+// synced, and its name once its directory is synced.
 //
-// Three implementations:
-//   - Real: the operating system's. Files are for their owner only, whatever the
-//     umask; a lock names the process that holds it.
-//   - Mem: memory, which Crash copies as a power failure would leave it: without
-//     what was not synced, or with a part of it, by a seed.
-//   - Failing: another FS of which chosen operations fail, or are told of.
+// Implementations:
+//   - Real uses the operating system. Files are private to their owner regardless of the umask, and
+//     a lock names the process that holds it.
+//   - Mem uses memory. Crash copies it as a power failure would leave it, with none of the unsynced
+//     data or a part chosen by a seed.
+//   - Failing wraps another FS and fails or reports chosen operations.
 //
-// Invariants: Mem and Crash are functions of the operations and the seed alone:
-// the same give the same bytes. Names of one directory survive in the order in
-// which they were made; nothing else that was not synced has an order.
+// Invariants: the results of Mem and Crash depend only on the operations and the seed. Names in one
+// directory survive in order of creation; other unsynced changes are unordered.
 //
-// Lock order: Failing's mutex is never held over an operation. Mem has one mutex.
+// Lock order: Failing's mutex is never held during an operation. Mem has one mutex.
 package disk

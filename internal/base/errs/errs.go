@@ -1,6 +1,6 @@
-// Package errs is the one error type of Unum: what failed, on what, why, and
-// what to do next. A class decides which errno a program sees; the text is for
-// people. Classes cross the wire, texts do too, Go types do not.
+// Package errs defines Unum's error type, which holds an operation, a subject, a cause and a remedy.
+// The class determines the errno that a program sees; the text is for people. Classes and texts
+// are sent between nodes, but Go types are not.
 package errs
 
 import (

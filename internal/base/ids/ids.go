@@ -1,7 +1,7 @@
-// Package ids holds the typed names of the things Unum speaks about.
+// Package ids defines Unum's typed identifiers.
 //
-// All are numbers given out once and never reused, so that an old message can
-// never be taken for one about a new thing.
+// Numeric IDs are allocated once and never reused, so an old message cannot be mistaken for one
+// about a new object.
 package ids
 
 import (

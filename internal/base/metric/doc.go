@@ -1,15 +1,13 @@
-// Package metric is how a node shows what it counts: the shapes that all parts
-// use, and the HTTP endpoint where Prometheus reads them.
+// Package metric provides shared metric types and the HTTP endpoint that Prometheus scrapes.
 //
-// Each part counts for itself, in its metrics.go, mostly with atomics or in
-// numbers that it has anyway, which are read when somebody asks. Its Collectors
-// are registered on a registry of the node's own: several nodes live in one test
-// process. Names are unum_<part>_<thing>_<unit>; labels come from small fixed
-// sets, never from a path, a user or a job. docs/reference/metrics.md lists all of them.
+// Each package defines its metrics in its metrics.go, mostly as atomics or existing values that are
+// read at scrape time. Each node has its own registry, because tests run several nodes in one
+// process. Names have the form unum_<part>_<thing>_<unit>. Labels come from small fixed sets, never
+// from a path, user or job. docs/reference/metrics.md lists all metrics.
 //
-// Invariants. The endpoint answers GET /metrics and nothing else; what it shows
-// is no secret; a client can neither hold it for long nor have many connections.
+// Invariants: the endpoint serves only GET /metrics, exposes no secrets, and limits the duration
+// and number of connections.
 //
-// Failure. If the address cannot be listened on, the endpoint tries again until
-// it can; meanwhile Err says why, which the node shows as a condition.
+// Failure: if the endpoint cannot listen on its address, it keeps retrying. Meanwhile Err returns
+// the reason, which the node reports as a health condition.
 package metric

@@ -91,7 +91,7 @@ func (s *Server) Run(ctx context.Context) error {
 			err = errs.Wrap(err, "listen", s.addr)
 		} else {
 			s.set(l.Addr(), nil)
-			s.log.Info("metrics can be read", "addr", l.Addr().String())
+			s.log.Info("serving metrics", "addr", l.Addr().String())
 			stop := context.AfterFunc(ctx, func() { s.http.Close() })
 			err = s.http.Serve(&bounded{Listener: l, free: make(chan struct{}, maxConns), closed: make(chan struct{})})
 			stop()
@@ -101,7 +101,7 @@ func (s *Server) Run(ctx context.Context) error {
 			err = errs.Wrap(err, "serve metrics", s.addr)
 		}
 		if s.set(nil, err) {
-			s.log.Warn("metrics cannot be read", "err", err)
+			s.log.Warn("cannot serve metrics", "err", err)
 		}
 		t := time.NewTimer(s.again)
 		select {

@@ -1,6 +1,5 @@
-// Package testenv is for tests only: it gives them what they need of the machine. Where
-// that is missing a test is skipped; where UNUM_TEST_REQUIRE is set, as in CI, it
-// fails: a test that nobody has run proves nothing.
+// Package testenv checks and provides what tests require of the machine. A test with a missing
+// requirement is skipped, or fails if UNUM_TEST_REQUIRE is set, as it is in CI.
 package testenv
 
 import (
@@ -68,7 +67,7 @@ func Address(t testing.TB) string {
 	}
 	var end int // from here on ports are for outgoing connections
 	if _, err := fmt.Sscan(string(b), &end); err != nil || end <= 10000 {
-		t.Fatalf("%s: %q: servers have no ports of their own here", file, b)
+		t.Fatalf("%s: %q: the ephemeral port range leaves no ports for test servers", file, b)
 	}
 	for range 1000 {
 		port := 10000 + rand.IntN(end-10000)

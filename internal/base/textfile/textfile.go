@@ -1,9 +1,8 @@
-// Package textfile reads files as people save them. Editors and shells of Windows put a
-// byte-order mark in front, or write UTF-16: neither is a character of the file's.
+// Package textfile reads text files that may start with a byte-order mark or be encoded in UTF-16,
+// as Windows editors and shells write them.
 //
-// Invariant: what has no mark comes as it is, byte for byte, and as soon as it is there.
-//
-// On failure: a NUL, which no text has, is an error of class Invalid.
+// Input without a mark is passed through unchanged, as soon as it is available. A NUL is an error
+// of class Invalid.
 package textfile
 
 import (
@@ -41,7 +40,7 @@ func (r *Reader) Read(p []byte) (int, error) {
 	}
 	n, err := r.out.Read(p)
 	if i := bytes.IndexByte(p[:n], 0); i >= 0 {
-		r.err = errs.E(errs.Invalid, "", "", "there is a NUL in it, which no text has").WithRemedy("save it as UTF-8")
+		r.err = errs.E(errs.Invalid, "", "", "not a text file: it contains a NUL byte").WithRemedy("save it as UTF-8")
 		return i, r.err
 	}
 	return n, err

@@ -5,11 +5,10 @@
 //
 //	[length u32, big endian, of all that follows][type u8][header length u32][header][body]
 //
-// The header is one CBOR item, the body is raw bytes (a block, a piece of a
-// stream) that are never copied through the codec. Every length is checked
-// against a limit before memory is taken for it; decoding is strict: unknown
-// fields are ignored (a newer peer may send them), everything malformed is
-// refused with class Corrupt.
+// The header is one CBOR item. The body is raw bytes, such as a block or part of a
+// stream, and is never copied through the codec. Every length is checked against a
+// limit before memory is allocated. Unknown fields are ignored, because a newer peer
+// may send them. Malformed input is an error of class Corrupt.
 package wire
 
 import (

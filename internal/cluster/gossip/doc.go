@@ -1,27 +1,30 @@
-// Package gossip knows which nodes of the cluster are alive, and tells all of
-// them small things.
+// Package gossip tracks which nodes are alive and broadcasts small values to all of them.
 //
-// Words. Alive is what the nodes believe of each other by SWIM gossip
-// (hashicorp/memberlist): each pings another every half second; one that answers
-// neither directly nor through others is suspected, and dead if it does not
-// contradict within a second and a half. Being alive is an opinion: authority
-// comes from leases and quorums only. A broadcast is the latest word of a node
-// on a kind of thing (its load, say): newer replaces older, everywhere in the
-// end. A seed is a node that belongs to the cluster, as far as is known, and that we
-// try to reach while it is not alive.
+// # Terms
 //
-// Packets travel as casts of package rpc and streams as its streams, so gossip
-// needs no port and hears nobody who has no certificate. memberlist wants
-// addresses: they are made up from node numbers (address.go).
+// Liveness comes from SWIM (hashicorp/memberlist). Each node pings another every half second. A
+// node that answers neither directly nor indirectly is suspected, and is declared dead unless it
+// refutes that within 1.5 seconds. Liveness is advisory: only leases and quorums grant authority.
+// A broadcast is a node's latest value of one kind, such as its load; newer values eventually
+// replace older ones everywhere. A seed is a known member that the node keeps trying to reach while
+// that member is not alive.
 //
-// Invariants. Callbacks come from one goroutine, with no lock held; quick changes
-// may be told as one. A node is never told dead to itself.
+// Packets and streams travel over package rpc, so gossip needs no port and accepts only peers with
+// a certificate. The addresses that memberlist requires are derived from node IDs (address.go).
 //
-// Locks: Members.mu is a leaf; memberlist calls back with its own locks held, so
-// nothing of memberlist is called under mu.
+// # Invariants
 //
-// Failure. A peer killed or cut off is dead after about two seconds, three at
-// most in a small cluster. One that returns under the same id contradicts its
-// death as soon as it has reached one node. Both halves of a cluster that was cut
-// apart longer find each other again through their seeds.
+// Callbacks run on one goroutine with no lock held, and rapid changes may be coalesced. A node is
+// never reported dead to itself.
+//
+// # Locks
+//
+// Members.mu is a leaf. memberlist holds its own locks during callbacks, so it is never called
+// under mu.
+//
+// # Failure
+//
+// A killed or partitioned peer is declared dead after about two seconds, at most three in a small
+// cluster. A peer that returns with the same ID refutes its death as soon as it reaches one node.
+// After a long partition, the two sides reconnect through their seeds.
 package gossip

@@ -78,7 +78,7 @@ type Members struct {
 // New makes a Members that registers with cfg.RPC and waits for Run.
 func New(cfg Config) (*Members, error) {
 	if len(cfg.Meta) > memberlist.MetaMaxSize {
-		return nil, errs.E(errs.TooLarge, "start membership", cfg.Self.String(), "%d bytes of meta data, limit %d", len(cfg.Meta), memberlist.MetaMaxSize)
+		return nil, errs.E(errs.TooLarge, "start membership", cfg.Self.String(), "%d bytes of metadata, limit %d", len(cfg.Meta), memberlist.MetaMaxSize)
 	}
 	m := &Members{
 		cfg: cfg, trans: newTransport(cfg.RPC, cfg.Self),
@@ -165,7 +165,7 @@ func (m *Members) Meet(n ids.Node) error {
 	case <-m.started:
 		return m.meet(n)
 	default:
-		return errs.E(errs.Unavailable, "join gossip", m.cfg.Self.String(), "it has not begun")
+		return errs.E(errs.Unavailable, "join gossip", m.cfg.Self.String(), "gossip has not started")
 	}
 }
 
@@ -300,7 +300,7 @@ func (e events) NotifyAlive(n *memberlist.Node) error {
 		return err
 	}
 	if at, ok := nodeOfIP(n.Addr); !ok || at != id || n.Port != port {
-		return errs.E(errs.Invalid, "accept member", n.Name, "its address %v is not that of its name", n.Addr)
+		return errs.E(errs.Invalid, "accept member", n.Name, "address %v does not match the node name", n.Addr)
 	}
 	return nil
 }

@@ -35,9 +35,9 @@ func (m *Members) Collectors() []prometheus.Collector {
 	}
 	return []prometheus.Collector{
 		metric.Gauge("unum_member_alive", "Nodes believed alive, this one included.", locked(func() int { return len(m.alive) })),
-		metric.Gauge("unum_member_dead", "Nodes that were alive since this one started and are not now.", locked(func() int { return len(m.gone) })),
+		metric.Gauge("unum_member_dead", "Nodes that were seen alive since this node started and are now considered dead.", locked(func() int { return len(m.gone) })),
 		metric.Counter("unum_member_deaths_total", "Times that another node was found dead.", &m.deaths),
-		metric.Counter("unum_member_returns_total", "Times that another node came alive, the first included.", &m.returns),
-		metric.Counter("unum_member_suspicions_total", "Times that another node did not answer this one's ping, neither directly nor through others.", &m.suspicions),
+		metric.Counter("unum_member_returns_total", "Times that another node became alive, including its first appearance.", &m.returns),
+		metric.Counter("unum_member_suspicions_total", "Times that another node did not answer this node's direct or indirect pings.", &m.suspicions),
 	}
 }

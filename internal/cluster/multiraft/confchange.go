@@ -97,7 +97,7 @@ func (w *worker) applyChange(g *Group, e *pb.Entry) (*pb.ConfState, error) {
 	g.proof = g.log.last + 1
 	g.publish() // before the answer: who asked looks at the status
 	g.resolve(entryID(e), outcome{index: e.GetIndex()})
-	w.h.log.Info("group's replicas changed", "group", uint64(g.id), "voters", g.conf.Voters,
+	w.h.log.Info("group replicas changed", "group", uint64(g.id), "voters", g.conf.Voters,
 		"outgoing", g.conf.VotersOutgoing, "learners", g.conf.Learners)
 	return g.conf, nil
 }
@@ -219,7 +219,7 @@ func (g *Group) reseat(add, demote, drop []ids.Node) plan {
 				continue
 			}
 			if !c.learner(n) {
-				return nil, errs.E(errs.Invalid, "", n.String(), "it is no learner of group %d", g.id)
+				return nil, errs.E(errs.Invalid, "", n.String(), "the node is not a learner of group %d", g.id)
 			}
 			var pr raftProgress
 			g.rn.WithProgress(func(id uint64, _ raft.ProgressType, p raftProgress) {
@@ -228,7 +228,7 @@ func (g *Group) reseat(add, demote, drop []ids.Node) plan {
 				}
 			})
 			if !g.caughtUp(n, pr) {
-				return nil, errs.E(errs.Busy, "", n.String(), "it has %d of %d entries of group %d", pr.Match, g.log.last, g.id)
+				return nil, errs.E(errs.Busy, "", n.String(), "the node has only %d of %d entries of group %d", pr.Match, g.log.last, g.id)
 			}
 			todo = append(todo, n)
 		}
@@ -252,7 +252,7 @@ func (g *Group) reseat(add, demote, drop []ids.Node) plan {
 		case len(cc.Changes) == 0:
 			return nil, nil
 		case left <= 0:
-			return nil, errs.E(errs.Invalid, "", fmt.Sprint("group ", g.id), "no voter with the state would be left")
+			return nil, errs.E(errs.Invalid, "", fmt.Sprint("group ", g.id), "no voter with a full replica would remain")
 		}
 		return cc, nil
 	}
@@ -271,7 +271,7 @@ func (g *Group) remove(n ids.Node) plan {
 		full := g.full(c.voters())
 		switch {
 		case len(full) == 1 && full[0] == n:
-			return nil, errs.E(errs.Invalid, "", n.String(), "it is the last voter of group %d that has the state", g.id)
+			return nil, errs.E(errs.Invalid, "", n.String(), "the node is the last voter of group %d with a full replica", g.id)
 		case !c.voter(n) && !c.learner(n):
 			return nil, nil
 		}
@@ -286,9 +286,9 @@ func (g *Group) transfer(op string, to ids.Node) error {
 	case b.RaftState != raft.StateLeader:
 		return &NotLeaderError{g.id, ids.Node(b.Lead)}
 	case !slices.Contains(g.conf.Voters, uint64(to)):
-		return errs.E(errs.Invalid, op, "", "it is no voter of group %d", g.id)
+		return errs.E(errs.Invalid, op, "", "the node is not a voter of group %d", g.id)
 	case g.h.witness(to):
-		return errs.E(errs.Invalid, op, "", "it is a witness: it has no state")
+		return errs.E(errs.Invalid, op, "", "the node is a witness and has no state")
 	}
 	g.rn.TransferLeader(uint64(to))
 	return nil
@@ -315,7 +315,7 @@ func (g *Group) TransferLeadership(ctx context.Context, to ids.Node) error {
 	}
 	err := g.wait(ctx, op, func(st Status) bool { return st.Leader == to })
 	if errs.Has(err, errs.Timeout) {
-		return errs.E(errs.Unavailable, op, "", "it did not take over group %d", g.id)
+		return errs.E(errs.Unavailable, op, "", "the node did not take over group %d", g.id)
 	}
 	return err
 }

@@ -667,7 +667,7 @@ func TestLogThatLostIsDamage(t *testing.T) {
 		if cerr := back.h.Close(); cerr != nil {
 			t.Fatal(cerr)
 		}
-		if !errs.Has(err, errs.Corrupt) || !strings.Contains(err.Error(), "lost what it had confirmed") {
+		if !errs.Has(err, errs.Corrupt) || !strings.Contains(err.Error(), "lost acknowledged writes") {
 			t.Fatalf("it ended with %v", err)
 		}
 		h, err := New(config(n, f.id, old.CrashClone(vfs.CrashCloneCfg{}), &atomic.Bool{}))

@@ -1,63 +1,62 @@
-// Package multiraft runs the replicas of many raft groups on one node: one log, one
-// sync for what all of them have at a time, one state database.
+// Package multiraft runs one node's replicas of many Raft groups, with a shared log, batched syncs
+// and one state database. go.etcd.io/raft implements consensus; this package provides storage,
+// message framing, snapshots and waiting for results.
 //
-// Words. A group is a replicated state machine; a replica is this node's part
-// of it; the host runs all replicas of a node. A machine is the deterministic
-// code that applies a group's commands to its space, the keys of the state
-// database that are the group's. A voter counts for majorities, a learner only
-// follows. The log holds commands not yet known to be durable in the state; its
-// truncation point is the last entry taken away. A snapshot is a group's whole
-// state at one index, streamed from a leader to a replica that is too far back
-// for the log. A witness is a node whose replicas keep the log only: they vote,
-// have no machine, and lead only to hand over; the other replicas are full. A
-// floor is the last entry that no full replica lacks; a bare snapshot, for a
-// witness, has index, term and configuration and no state.
+// # Terms
 //
-// Consensus itself is go.etcd.io/raft. This package owns storage, transport
-// framing, snapshots, and the waiting of callers.
+// A group is a replicated state machine, a replica is one node's part of it, and the host runs all
+// replicas of a node. A machine is the deterministic code that applies a group's commands to its
+// space, the group's key range in the state database. The log holds commands not known to be durable
+// in the state; its truncation point is the last entry removed. A snapshot is a group's whole state
+// at one index, streamed to a replica that is too far behind for the log.
 //
-// Goroutines. The worker steps all groups and owns their raft state and log;
-// nothing else touches the log database after Open. It is two goroutines that take
-// turns, so that one can wait for the log's disk while the other goes on. The applier owns the state
-// database's writes: it applies commands and installs snapshots. The trimmer
-// syncs the state so that the worker may truncate logs. Snapshots are sent and
-// received on goroutines of their own, a few at a time. All of these only call
-// steps; a Stepper calls them from one goroutine, for the simulator.
+// A witness keeps only the log: it votes, has no machine, and leads only to transfer leadership.
+// Other replicas are full. A floor is the last entry that every full replica has. A bare snapshot,
+// sent to a witness, has an index, a term and a configuration, but no state.
 //
-// Invariants:
-//   - A vote or an acknowledgement leaves only after what it promises is synced.
-//   - Beats, their answers, read barriers and ticks wait for no disk.
-//   - The applied index, its term and the configuration at it are written in
-//     the same batch as the effects of the commands up to it.
+// # Goroutines
+//
+// The worker steps all groups and owns their Raft state and log; nothing else touches the log
+// database after Open. It consists of two alternating goroutines, so that one can continue while the
+// other waits for the disk. The applier makes all writes to the state database: it applies commands
+// and installs snapshots. The trimmer syncs the state so that the worker can truncate logs. A few
+// goroutines send and receive snapshots. All of them only call step functions, which a Stepper calls
+// from a single goroutine for the simulator.
+//
+// # Invariants
+//
+//   - A vote or acknowledgement is sent only after the data it covers is synced.
+//   - Heartbeats, their responses, read barriers and ticks never wait for a disk.
+//   - The applied index, its term and its configuration are written in the same batch as the effects
+//     of the commands up to that index.
 //   - truncation point <= index durable in the state <= applied <= last entry.
-//   - The commit of a change of replicas is synced before it is told or acted on. A
-//     leader calls the change done when a majority of the new voters have it synced.
-//   - A snapshot is installed by one atomic ingestion. A marker in the log,
-//     synced before it, lets a restart tell an installed snapshot whose log was
-//     not yet reset from damage.
-//   - A proposal is answered exactly once: with its result when its own entry,
-//     known by a unique id inside it, is applied; otherwise with an error that
-//     says whether it is lost or unknown. Never with success by index alone.
-//   - Each attempt of a read barrier carries a context of its own; contexts are
-//     never reused.
-//   - A witness truncates up to a floor, and beyond it only at its limit in
-//     bytes. A full learner becomes a voter only when it has everything that a
-//     witness may lack.
-//   - Of a group that was dropped nothing is written once the applier has erased it;
-//     a mark in the log lets a restart finish that.
-//   - No full replica takes a bare snapshot; no witness takes, keeps or sends
-//     state. A directory never changes from one to the other.
+//   - The commit of a configuration change is synced before it is announced or acted on. The leader
+//     reports completion once a majority of the new voters have synced it.
+//   - A snapshot is installed by one atomic ingestion. A marker synced to the log beforehand lets a
+//     restart distinguish corruption from an installed snapshot whose log was not reset.
+//   - A proposal is answered exactly once: with its result when its own entry, identified by a unique
+//     ID, is applied, or else with an error that says whether it was lost or its outcome is unknown.
+//     An index alone never implies success.
+//   - Each attempt of a read barrier has its own context, which is never reused.
+//   - A witness truncates up to a floor, and further only at its size limit. A full learner becomes a
+//     voter only when it has every entry that a witness may lack.
+//   - Nothing is written for a dropped group once the applier has erased it. A marker in the log lets
+//     a restart finish the erasure.
+//   - A full replica never accepts a bare snapshot, and a witness never accepts, stores or sends
+//     state. A directory never changes between the two roles.
 //
-// Lock order: Host.mu or worker.mu, then Group.mu, then gate.mu or inbox.mu, then
-// Host.failMu. None is held over a sync, a send, a machine's method or a
-// watcher, but that worker.mu is held over each step of the worker; only Bootstrap, Join, Open, Drop and Close hold Host.mu over the disk, and
-// no message waits for it.
+// # Lock order
 //
-// Failure. The host is fail-stop: when a write or sync of either database
-// fails, or raft finds its invariants broken, nothing more is acknowledged and
-// Run returns the error; the databases are then not closed, since the storage
-// engine's state is unknown, and the process should end. Damage found at start
-// is an error of class Corrupt that names the place. A lost message, a peer that
-// is down, or a snapshot that breaks off costs time only. Machine methods that
-// panic stop the host in the same way.
+// Host.mu or worker.mu, then Group.mu, then gate.mu or inbox.mu, then Host.failMu. No lock is held
+// across a sync, a send, a machine's method or a watcher, with two exceptions: worker.mu is held for
+// each step of the worker, and Bootstrap, Join, Open, Drop and Close hold Host.mu during disk I/O.
+// No message waits for Host.mu.
+//
+// # Failure
+//
+// The host is fail-stop. If a write or sync of either database fails, Raft detects a broken
+// invariant, or a machine panics, nothing more is acknowledged and Run returns the error. The
+// databases stay open, because the engine's state is unknown, and the process should exit.
+// Corruption found at startup is an error of class Corrupt that names the location. A lost message,
+// an unavailable peer or an interrupted snapshot only causes delay.
 package multiraft

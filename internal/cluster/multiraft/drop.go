@@ -52,7 +52,7 @@ func (h *Host) erase(g ids.Group) error {
 }
 
 // isGone is what the sender of a snapshot hears.
-const isGone = "the group is no more"
+const isGone = "the group was deleted"
 
 // drop has the worker forget a group; the applier erases it when it has done with
 // what it was given before.
@@ -86,5 +86,5 @@ func (g *Group) refuse(e *event) {
 }
 
 func errGone(g ids.Group) error {
-	return errs.E(errs.NotFound, "use group", fmt.Sprint(g), "it is no more")
+	return errs.E(errs.NotFound, "use group", fmt.Sprint(g), "the group was deleted")
 }

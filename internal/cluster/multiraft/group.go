@@ -178,7 +178,7 @@ func (g *Group) proposal(ctx, room context.Context, cmd []byte) (*proposal, erro
 	case errs.Has(err, errs.Unavailable):
 		return nil, err
 	case err != nil:
-		return nil, errs.E(errs.Busy, "propose to group", place, "too much is waiting to be applied")
+		return nil, errs.E(errs.Busy, "propose to group", place, "too many proposals are waiting to be applied")
 	}
 	p := &proposal{id: g.h.newID(), ctx: ctx, size: n, done: make(chan outcome, 1)}
 	p.data = append(append(append(make([]byte, 0, entryHeader+len(cmd)), entryVersion), p.id[:]...), cmd...)

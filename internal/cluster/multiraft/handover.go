@@ -107,7 +107,7 @@ func decodeOwn(b []byte) (groupMessage, error) {
 		v[n], rest = x, rest[k:]
 	}
 	if n < 2 || v[0] == 0 || n == 3 && v[2] == 0 {
-		return groupMessage{}, fmt.Errorf("floor or committed entry %x", b)
+		return groupMessage{}, fmt.Errorf("invalid floor or committed entry %x", b)
 	}
 	return groupMessage{g: ids.Group(v[0]), index: v[1], term: v[2], size: 64}, nil
 }

@@ -235,7 +235,7 @@ func (h *Host) openAll() (err error) {
 func (h *Host) guard(f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		var err error = errs.E(errs.IO, "use database", h.cfg.Dir, "it ended the operation")
+		var err error = errs.E(errs.IO, "use database", h.cfg.Dir, "the database aborted the operation")
 		defer func() {
 			if r := recover(); r != nil {
 				h.fail(panicErr("use database", r))
@@ -288,7 +288,7 @@ func (h *Host) Bootstrap(g ids.Group, voters []ids.Node) error {
 		return errs.E(errs.Invalid, "bootstrap", fmt.Sprintf("group %d", g), "%v is not among the voters", h.cfg.Self)
 	}
 	if h.cfg.Witness && len(voters) == 1 {
-		return errs.E(errs.Invalid, "bootstrap", fmt.Sprintf("group %d", g), "%v is a witness: another must have the state", h.cfg.Self)
+		return errs.E(errs.Invalid, "bootstrap", fmt.Sprintf("group %d", g), "%v is a witness: another voter must hold the state", h.cfg.Self)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -296,7 +296,7 @@ func (h *Host) Bootstrap(g ids.Group, voters []ids.Node) error {
 		return err
 	}
 	if h.Group(g) != nil {
-		return errs.E(errs.Exists, "bootstrap", fmt.Sprintf("group %d", g), "it is open")
+		return errs.E(errs.Exists, "bootstrap", fmt.Sprintf("group %d", g), "the group is already open")
 	}
 	if h.disk[g] { // from a bootstrap that a crash interrupted: then it is empty
 		var l *groupLog
@@ -304,7 +304,7 @@ func (h *Host) Bootstrap(g ids.Group, voters []ids.Node) error {
 			return err
 		}
 		if l.last != 0 || l.hard.GetTerm() != 0 {
-			return errs.E(errs.Exists, "bootstrap", fmt.Sprintf("group %d", g), "there is a replica")
+			return errs.E(errs.Exists, "bootstrap", fmt.Sprintf("group %d", g), "a replica already exists")
 		}
 	}
 	if err := h.guard(func() error { return h.createReplica(g) }); err != nil {
@@ -343,10 +343,10 @@ func (h *Host) Open(g ids.Group, m Machine) (*Group, error) {
 		return nil, errs.E(errs.NotFound, "open", place, "%v has no replica of it", h.cfg.Self)
 	}
 	if h.Group(g) != nil {
-		return nil, errs.E(errs.Exists, "open", place, "it is open")
+		return nil, errs.E(errs.Exists, "open", place, "the group is already open")
 	}
 	if h.cfg.Witness != (m == nil) {
-		return nil, errs.E(errs.Invalid, "open", place, "only a witness has no machine")
+		return nil, errs.E(errs.Invalid, "open", place, "only a witness may omit the state machine")
 	}
 	if m == nil {
 		m = nothing{}
@@ -463,7 +463,7 @@ func (h *Host) begin() error {
 		return err
 	}
 	if h.running {
-		return errs.E(errs.Invalid, "run groups", h.cfg.Dir, "they run already")
+		return errs.E(errs.Invalid, "run groups", h.cfg.Dir, "the groups are already running")
 	}
 	h.running = true
 	return nil
@@ -494,7 +494,7 @@ func (h *Host) spawn(wg *sync.WaitGroup, what string, f func() error) {
 				h.log.Error("groups stopped by a broken invariant", "in", what, "panic", r, "stack", string(debug.Stack()))
 				h.fail(panicErr("run groups: "+what, r))
 			} else if !returned {
-				h.fail(errs.E(errs.IO, "run groups", what, "ended by the database"))
+				h.fail(errs.E(errs.IO, "run groups", what, "aborted by the database"))
 			}
 		}()
 		err := f()
@@ -527,7 +527,7 @@ func (h *Host) Close() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.running {
-		return errs.E(errs.Busy, "close groups", h.cfg.Dir, "they still run")
+		return errs.E(errs.Busy, "close groups", h.cfg.Dir, "the groups are still running")
 	}
 	if h.closed {
 		return nil

@@ -183,7 +183,7 @@ func (l *groupLog) read(lo, hi uint64, add func(*pb.Entry) bool) (full bool, err
 func decodeEntry(g ids.Group, it *pebble.Iterator, want uint64) (*pb.Entry, error) {
 	place := fmt.Sprintf("entry %d of group %d", want, g)
 	if k := it.Key(); len(k) != 17 || binary.BigEndian.Uint64(k[9:]) != want {
-		return nil, errs.E(errs.Corrupt, "read", place, "it is missing: the next key is %x", k)
+		return nil, errs.E(errs.Corrupt, "read", place, "the entry is missing: the next key is %x", k)
 	}
 	v, err := it.ValueAndErr()
 	if err != nil {
@@ -194,7 +194,7 @@ func decodeEntry(g ids.Group, it *pebble.Iterator, want uint64) (*pb.Entry, erro
 		return nil, errs.E(errs.Corrupt, "read", place, "%v", err)
 	}
 	if e.GetIndex() != want || e.GetTerm() == 0 {
-		return nil, errs.E(errs.Corrupt, "read", place, "it says index %d, term %d", e.GetIndex(), e.GetTerm())
+		return nil, errs.E(errs.Corrupt, "read", place, "the stored entry has index %d, term %d", e.GetIndex(), e.GetTerm())
 	}
 	return e, nil
 }

@@ -71,12 +71,12 @@ func decodeMessages(from, to ids.Node, b []byte) ([]groupMessage, error) {
 	for b = b[1:]; len(b) > 0; {
 		g, n := binary.Uvarint(b)
 		if n <= 0 {
-			return nil, bad("group cut off")
+			return nil, bad("truncated group ID")
 		}
 		b = b[n:]
 		size, n := binary.Uvarint(b)
 		if n <= 0 || size > uint64(len(b)-n) {
-			return nil, bad("length cut off or too great")
+			return nil, bad("length is truncated or too large")
 		}
 		if g == 0 {
 			f, err := decodeOwn(b[n : n+int(size)])
@@ -105,9 +105,9 @@ func decodeMessages(from, to ids.Node, b []byte) ([]groupMessage, error) {
 func checkMessage(m *pb.Message, from, to ids.Node) error {
 	switch {
 	case m.GetFrom() != uint64(from):
-		return fmt.Errorf("it says it is from %v", ids.Node(m.GetFrom()))
+		return fmt.Errorf("the message claims to be from %v", ids.Node(m.GetFrom()))
 	case m.GetTo() != uint64(to):
-		return fmt.Errorf("it is for %v", ids.Node(m.GetTo()))
+		return fmt.Errorf("the message is addressed to %v", ids.Node(m.GetTo()))
 	case m.Snapshot != nil || len(m.Responses) > 0 || m.GetVote() != 0:
 		return fmt.Errorf("%v with a snapshot, responses or a vote", m.GetType())
 	case len(m.GetContext()) > 64:
@@ -127,7 +127,7 @@ func checkMessage(m *pb.Message, from, to ids.Node) error {
 	case pb.MsgReadIndexResp:
 		entries = 1
 	default:
-		return fmt.Errorf("%v does not travel", m.GetType())
+		return fmt.Errorf("%v is not allowed between nodes", m.GetType())
 	}
 	if len(m.Entries) != entries {
 		return fmt.Errorf("%v with %d entries", m.GetType(), len(m.Entries))
@@ -148,7 +148,7 @@ func checkEntries(m *pb.Message) error {
 	index, term := m.GetIndex(), m.GetLogTerm()
 	for _, e := range m.Entries {
 		if index++; e.GetIndex() != index || e.GetTerm() < max(term, 1) || e.GetTerm() > m.GetTerm() {
-			return fmt.Errorf("entry %d of term %d where %d of terms %d to %d is due", e.GetIndex(), e.GetTerm(), index, term, m.GetTerm())
+			return fmt.Errorf("entry %d of term %d where entry %d of terms %d to %d was expected", e.GetIndex(), e.GetTerm(), index, term, m.GetTerm())
 		}
 		term = e.GetTerm()
 		if err := checkData(e); err != nil {
@@ -162,7 +162,7 @@ func checkData(e *pb.Entry) error {
 	switch e.GetType() {
 	case pb.EntryNormal:
 		if n := len(e.Data); n != 0 && (n <= entryHeader || e.Data[0] != entryVersion || n > entryHeader+MaxCommand) {
-			return fmt.Errorf("%d bytes that are no command", n)
+			return fmt.Errorf("invalid command of %d bytes", n)
 		}
 		return nil
 	case pb.EntryConfChangeV2:

@@ -24,8 +24,8 @@ type counts struct {
 
 func newCounts() *counts {
 	return &counts{
-		commits: metric.Durations("unum_group_commit_seconds", "Time from a proposal to its being applied on the leader."),
-		syncs:   metric.Durations("unum_group_sync_seconds", "Time to write and sync the groups' log, all groups of a round together."),
+		commits: metric.Durations("unum_group_commit_seconds", "Time from a proposal until the leader applies it."),
+		syncs:   metric.Durations("unum_group_sync_seconds", "Time to write and sync the Raft log, for all groups in one batch."),
 	}
 }
 
@@ -101,7 +101,7 @@ func (h *Host) Collectors() []prometheus.Collector {
 	}
 	return []prometheus.Collector{
 		c.commits, c.syncs,
-		metric.Counters("unum_group_proposals_total", "Proposals made on this node, by outcome: applied, refused (surely not applied), unknown.", "outcome",
+		metric.Counters("unum_group_proposals_total", "Proposals made on this node, by outcome: applied, refused (certainly not applied), unknown.", "outcome",
 			func(yield func(string, float64)) {
 				yield("applied", float64(c.applied.Load()))
 				yield("refused", float64(c.refused.Load()))
@@ -129,10 +129,10 @@ func (h *Host) Collectors() []prometheus.Collector {
 			return int64(st.Commit - min(st.Applied, st.Commit))
 		})),
 		metric.Counter("unum_group_leader_changes_total", "Times a replica here found a new leader.", &c.leaders),
-		metric.Counter("unum_group_messages_dropped_total", "Raft messages not sent, or not taken, for want of room or connection.", &c.dropped),
+		metric.Counter("unum_group_messages_dropped_total", "Raft messages dropped on send or receive because a queue was full or there was no connection.", &c.dropped),
 		metric.Counter("unum_group_snapshots_sent_total", "Snapshots that another node has installed from here.", &c.snapshotsOut),
 		metric.Counter("unum_group_snapshots_installed_total", "Snapshots installed here.", &c.snapshotsIn),
-		metric.Counter("unum_group_snapshot_sent_bytes_total", "Bytes of snapshots sent, broken off ones included.", &c.snapshotSent),
-		metric.Counter("unum_group_snapshot_received_bytes_total", "Bytes of snapshots received, broken off ones included.", &c.snapshotTaken),
+		metric.Counter("unum_group_snapshot_sent_bytes_total", "Bytes of snapshots sent, including interrupted transfers.", &c.snapshotSent),
+		metric.Counter("unum_group_snapshot_received_bytes_total", "Bytes of snapshots received, including interrupted transfers.", &c.snapshotTaken),
 	}
 }

@@ -98,7 +98,7 @@ func eachGroup(db *pebble.DB, f func(ids.Group) error) error {
 // createReplica records that this node holds a replica of g, empty so far.
 func (h *Host) createReplica(g ids.Group) error {
 	if g == 0 || g+1 == 0 {
-		return errs.E(errs.Invalid, "create replica", fmt.Sprintf("group %d", g), "no such group number")
+		return errs.E(errs.Invalid, "create replica", fmt.Sprintf("group %d", g), "invalid group ID")
 	}
 	return dbErr(h.logDB.Set(logKey(g, logReplica), h.replicaRecord(), pebble.Sync), "create replica", fmt.Sprintf("group %d", g))
 }
@@ -224,11 +224,11 @@ func (h *Host) loadLog(g ids.Group) (*groupLog, error) {
 	}
 	switch t, terr := l.Term(applied.index); {
 	case applied.index < l.trunc || applied.index > l.last:
-		return nil, errs.E(errs.Corrupt, "open", place, "it holds %d to %d, but the state is at %d", l.trunc, l.last, applied.index)
+		return nil, errs.E(errs.Corrupt, "open", place, "the log holds entries %d to %d, but the state is at %d", l.trunc, l.last, applied.index)
 	case terr != nil || t != applied.term:
 		return nil, errs.E(errs.Corrupt, "open", place, "entry %d has term %d, but the state says %d", applied.index, t, applied.term)
 	case l.hard.GetCommit() > l.last:
-		return nil, errs.E(errs.Corrupt, "open", place, "it ends at %d, but %d is committed", l.last, l.hard.GetCommit())
+		return nil, errs.E(errs.Corrupt, "open", place, "the log ends at %d, but %d is committed", l.last, l.hard.GetCommit())
 	case l.hard.GetTerm() < term:
 		return nil, errs.E(errs.Corrupt, "open", place, "hard state has term %d, the last entry %d", l.hard.GetTerm(), term)
 	}

@@ -97,7 +97,7 @@ func (w *worker) startSnapshot(g *Group, m *pb.Message) {
 		s.ready = g.awaitApplied(w.ctx, g.confAt)
 		w.launch(s)
 	default:
-		s.report(errs.E(errs.Busy, "send snapshot", s.to.String(), "%d are being sent", snapshotsOut))
+		s.report(errs.E(errs.Busy, "send snapshot", s.to.String(), "%d snapshots are already being sent", snapshotsOut))
 	}
 }
 
@@ -195,7 +195,7 @@ func (s *shipment) answer(c net.Conn) error {
 	}
 	var a snapAnswer
 	if err := wire.Unmarshal(f.Header, &a); err != nil || f.Type != frameAnswer {
-		return errs.E(errs.Corrupt, "send", place, "no answer but a frame of type %d (%v)", f.Type, err)
+		return errs.E(errs.Corrupt, "send", place, "expected an answer, got a frame of type %d (%v)", f.Type, err)
 	}
 	if a.Refused != "" {
 		return errs.E(errs.Unavailable, "send", place, "refused: %s", a.Refused)
@@ -214,7 +214,7 @@ func (h *Host) sendState(g *Group, place string, s *snapWriter, begin func(*pb.S
 	}
 	defer it.Close()
 	if !it.First() || !bytes.Equal(it.Key(), appliedKey(g.id)) {
-		return errors.Join(errs.E(errs.Corrupt, "send", place, "the state has no record"), it.Error())
+		return errors.Join(errs.E(errs.Corrupt, "send", place, "the state has no applied index"), it.Error())
 	}
 	v, err := it.ValueAndErr()
 	if err != nil {
@@ -367,7 +367,7 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 	case h.filling <- struct{}{}:
 		defer func() { <-h.filling }()
 	default:
-		return nil, errs.E(errs.Busy, "receive snapshot", "from "+from.String(), "%d are coming in", snapshotsIn)
+		return nil, errs.E(errs.Busy, "receive snapshot", "from "+from.String(), "%d snapshots are already being received", snapshotsIn)
 	}
 	r := bufio.NewReaderSize(h.metered(c), 64<<10)
 	next := func() (wire.Frame, error) {
@@ -377,9 +377,9 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 		f, err := wire.ReadFrame(r, wire.MaxFrame)
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-			err = bad("it breaks off")
+			err = bad("the stream ended early")
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			err = errs.E(errs.Timeout, "receive snapshot", "from "+from.String(), "nothing came for %v", snapshotStall)
+			err = errs.E(errs.Timeout, "receive snapshot", "from "+from.String(), "no data received for %v", snapshotStall)
 		}
 		return f, err
 	}
@@ -389,7 +389,7 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 	}
 	var begin snapBegin
 	if err := wire.Unmarshal(fr.Header, &begin); err != nil || fr.Type != frameBegin {
-		return nil, bad("frame of type %d instead of a beginning (%v)", fr.Type, err)
+		return nil, bad("frame of type %d instead of a snapshot header (%v)", fr.Type, err)
 	}
 	msg := &pb.Message{}
 	if err := proto.Unmarshal(begin.Msg, msg); err != nil {
@@ -403,7 +403,7 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 		return nil, errs.E(errs.Unavailable, "receive snapshot", "from "+from.String(), "group %d is not open here", begin.Group)
 	}
 	if begin.Bare != h.cfg.Witness { // nobody takes emptiness for state, or state where none is kept
-		return nil, errs.E(errs.Invalid, "receive snapshot", "from "+from.String(), "of group %d: with state: %v, but %v is a witness: %v",
+		return nil, errs.E(errs.Invalid, "receive snapshot", "from "+from.String(), "role mismatch in group %d: snapshot has state: %v; %v is a witness: %v",
 			g.id, !begin.Bare, h.cfg.Self, h.cfg.Witness)
 	}
 	md := msg.Snapshot.Metadata
@@ -423,7 +423,7 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 		if fr.Type == frameEnd {
 			var end snapEnd
 			if err = wire.Unmarshal(fr.Header, &end); err == nil && end != (snapEnd{chunks, keys, crc}) {
-				err = bad("%d chunks with %d keys came, the end says %d with %d", chunks, keys, end.Chunks, end.Keys)
+				err = bad("received %d chunks with %d keys, but the trailer says %d with %d", chunks, keys, end.Chunks, end.Keys)
 			}
 			if err != nil {
 				return f, errors.Join(err, t.abandon())
@@ -457,12 +457,12 @@ func (h *Host) fillSnapshot(from ids.Node, c net.Conn) (*filling, error) {
 func cutKey(b []byte) (k, v, rest []byte, err error) {
 	kl, n := binary.Uvarint(b)
 	if n <= 0 {
-		return nil, nil, nil, errors.New("length cut off")
+		return nil, nil, nil, errors.New("truncated length")
 	}
 	b = b[n:]
 	vl, n := binary.Uvarint(b)
 	if n <= 0 {
-		return nil, nil, nil, errors.New("length cut off")
+		return nil, nil, nil, errors.New("truncated length")
 	}
 	b = b[n:]
 	if kl < 1 || kl > uint64(len(b)) || vl > uint64(len(b))-kl {
@@ -479,7 +479,7 @@ func checkSnap(m *pb.Message, from, to ids.Node) error {
 	switch {
 	case m.GetType() != pb.MsgSnap, m.GetFrom() != uint64(from), m.GetTo() != uint64(to),
 		len(m.Entries) > 0, len(m.Responses) > 0, len(m.GetSnapshot().GetData()) > 0:
-		return errors.New("message is no snapshot's, or for or from another")
+		return errors.New("the message is not a snapshot, or has the wrong sender or recipient")
 	case md.GetIndex() == 0, md.GetTerm() == 0, md.GetTerm() > m.GetTerm():
 		return fmt.Errorf("snapshot at index %d, term %d in term %d", md.GetIndex(), md.GetTerm(), m.GetTerm())
 	case len(md.GetConfState().GetVoters()) == 0:
@@ -573,7 +573,7 @@ func (t *tables) abandon() error {
 // offer tells raft of a complete snapshot, on the worker. What raft makes of it
 // shows in the next Ready.
 func (w *worker) offer(g *Group, f *filling) {
-	g.dropFill("another one has come")
+	g.dropFill("superseded by another snapshot")
 	if g.parked != nil {
 		f.over <- "a snapshot is being installed"
 		return
@@ -600,7 +600,7 @@ func (w *worker) park(g *Group, t turn) error {
 	f := g.fill
 	g.fill = nil
 	if f == nil || f.at.index != md.GetIndex() || f.at.term != md.GetTerm() {
-		return errs.E(errs.IO, "install snapshot of group", fmt.Sprint(g.id), "raft wants index %d, which did not come", md.GetIndex())
+		return errs.E(errs.IO, "install snapshot of group", fmt.Sprint(g.id), "raft wants index %d, which was not received", md.GetIndex())
 	}
 	v, err := f.at.encode()
 	if err != nil {

@@ -41,7 +41,7 @@ func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner
 		EventListener: &pebble.EventListener{
 			// The engine would try its flush or compaction again at once, without end and
 			// on a whole processor, while its log grows.
-			BackgroundError: func(err error) { fatal(dbErr(err, "flush, compact or look after", dir)) },
+			BackgroundError: func(err error) { fatal(dbErr(err, "maintain database", dir)) },
 			DataCorruption: func(i pebble.DataCorruptionInfo) {
 				fatal(errs.E(errs.Corrupt, "read database", i.Path, "%v", i.Details))
 			},

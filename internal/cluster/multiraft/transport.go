@@ -96,7 +96,7 @@ func (h *Host) Receive(from ids.Node, msg []byte) error {
 	}
 	h.count.dropped.Add(uint64(dropped))
 	if dropped > 0 {
-		return errs.E(errs.Busy, "take raft messages", "from "+from.String(), "%d dropped", dropped)
+		return errs.E(errs.Busy, "receive raft messages", "from "+from.String(), "%d dropped", dropped)
 	}
 	return nil
 }

@@ -55,7 +55,7 @@ func (g *Group) notHere(op string) error {
 	if leader != g.h.cfg.Self {
 		return &NotLeaderError{g.id, leader}
 	}
-	return errs.E(errs.Busy, op, fmt.Sprint(g.id), "%v is a witness: it leads only until a node with the state can", leader)
+	return errs.E(errs.Busy, op, fmt.Sprint(g.id), "%v is a witness: it leads only until a full replica can take over", leader)
 }
 
 // replicaRecord is what marks a replica on this node's disk: a version, and for
@@ -74,9 +74,9 @@ func (h *Host) checkReplica(g ids.Group, v []byte) error {
 	case string(v) == string(h.replicaRecord()):
 		return nil
 	case string(v) == string([]byte{replicaVersion, 'w'}):
-		return errs.E(errs.Invalid, "open", place, "this directory is a witness's and has no state")
+		return errs.E(errs.Invalid, "open", place, "this directory belongs to a witness and has no state")
 	case string(v) == string([]byte{replicaVersion}):
-		return errs.E(errs.Invalid, "open", place, "this directory is not a witness's: it has state")
+		return errs.E(errs.Invalid, "open", place, "this directory has state, so a witness cannot use it")
 	}
 	return errs.E(errs.Corrupt, "read", place, "record %x, want version %d", v, replicaVersion)
 }
@@ -136,7 +136,7 @@ func (w *worker) spare(g *Group, applied, to uint64) uint64 {
 	}
 	to = min(to, f)
 	if oldest := l.trunc + (applied-l.trunc)/4; l.bytes >= w.h.cfg.WitnessLogBytes && oldest > to {
-		w.h.log.Warn("witness drops entries that a full replica may lack: it will need another full one",
+		w.h.log.Warn("witness is dropping entries that a full replica may lack; that replica will have to catch up from another full replica",
 			"group", uint64(g.id), "from", l.trunc+1, "to", oldest, "bytes", l.bytes)
 		return oldest
 	}

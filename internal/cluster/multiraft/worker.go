@@ -338,7 +338,7 @@ func (w *worker) differ(g *Group, m *pb.Message) {
 	g.st.Contradicts = ids.Node(m.GetFrom())
 	g.mu.Unlock()
 	if known == 0 {
-		w.h.log.Error("raft message refused: it speaks of other committed entries than are here; disks have lost what they had confirmed",
+		w.h.log.Error("raft message refused: it contradicts locally committed entries; a disk has lost acknowledged writes",
 			"group", uint64(g.id), "type", m.GetType(), "from", ids.Node(m.GetFrom()), "index", m.GetIndex(), "last", g.log.last)
 	}
 }
@@ -353,7 +353,7 @@ func (w *worker) lost(g *Group, m *pb.Message) error {
 	w.ending = true
 	hard := proto.Clone(g.log.hard).(*pb.HardState)
 	hard.Commit = m.Commit
-	why := errs.E(errs.Corrupt, "follow", fmt.Sprintf("log of group %d", g.id), "it ends at %d, but %v leads with entries up to %d that were acknowledged here: the disk has lost what it had confirmed",
+	why := errs.E(errs.Corrupt, "follow", fmt.Sprintf("log of group %d", g.id), "the log ends at %d, but %v leads with entries up to %d that were acknowledged here: the disk has lost acknowledged writes",
 		g.log.last, ids.Node(m.GetFrom()), m.GetCommit())
 	if err := g.log.write(w.next.b, nil, hard); err != nil {
 		return errors.Join(why, err)
@@ -397,10 +397,10 @@ func (w *worker) propose(g *Group, p *proposal) {
 		refuse(g.notHere("propose to group"))
 		return
 	case g.out():
-		refuse(errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "%v has no vote any more: it leads only until another can", w.h.cfg.Self))
+		refuse(errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "%v is no longer a voter: it leads only until another node can take over", w.h.cfg.Self))
 		return
 	case g.behind:
-		refuse(errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "%v's disk does not keep up: it leads only until another can", w.h.cfg.Self))
+		refuse(errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "%v's disk is too slow: it leads only until another node can take over", w.h.cfg.Self))
 		return
 	case b.LeadTransferee != 0:
 		refuse(errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "leadership is moving to %v", ids.Node(b.LeadTransferee)))
@@ -414,7 +414,7 @@ func (w *worker) propose(g *Group, p *proposal) {
 	}
 	if err != nil {
 		if err == raft.ErrProposalDropped {
-			err = errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "too much is waiting for a majority")
+			err = errs.E(errs.Busy, "propose to group", fmt.Sprint(g.id), "too many proposals are waiting for a majority")
 		}
 		refuse(err)
 		return
@@ -481,7 +481,7 @@ func (w *worker) round() error {
 func (w *worker) turn(g *Group) error {
 	w.handOver(g)
 	if !g.rn.HasReady() {
-		g.dropFill("not wanted")
+		g.dropFill("the snapshot is not needed")
 		return nil
 	}
 	t := turn{Ready: g.rn.Ready()}
@@ -505,7 +505,7 @@ func (w *worker) turn(g *Group) error {
 	if !raft.IsEmptySnap(t.Snapshot) {
 		return w.park(g, t)
 	}
-	g.dropFill("not wanted")
+	g.dropFill("the snapshot is not needed")
 	if g.parked != nil {
 		g.parked.turns = append(g.parked.turns, t)
 		return nil

@@ -112,7 +112,7 @@ type Endpoint struct {
 // Calls may be made before Run.
 func New(cfg Config) (*Endpoint, error) {
 	if cfg.Cert.Node() != cfg.Self {
-		return nil, errs.E(errs.Invalid, "start endpoint", cfg.Self.String(), "the certificate is %v's", cfg.Cert.Node())
+		return nil, errs.E(errs.Invalid, "start endpoint", cfg.Self.String(), "the certificate belongs to %v", cfg.Cert.Node())
 	}
 	if cfg.Allowed == nil {
 		cfg.Allowed = func(pki.Peer) bool { return true }
@@ -375,7 +375,7 @@ func castError(method string, to ids.Node, ok, closed bool) error {
 	case closed:
 		return errs.E(errs.Unavailable, method, to.String(), "the connection has ended")
 	default:
-		return errs.E(errs.Busy, method, to.String(), "too many messages wait to be sent")
+		return errs.E(errs.Busy, method, to.String(), "too many messages are waiting to be sent")
 	}
 }
 

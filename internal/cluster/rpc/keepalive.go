@@ -67,7 +67,7 @@ func (e *Endpoint) judge(l *link) {
 		return
 	}
 	if e.ended(l) {
-		l.close(errs.E(errs.Unavailable, "", l.peer.String(), "the certificate it came by, which held until %s, has ended", l.shown.Until.UTC().Format(time.RFC3339)))
+		l.close(errs.E(errs.Unavailable, "", l.peer.String(), "the peer's certificate for this connection expired at %s", l.shown.Until.UTC().Format(time.RFC3339)))
 		return
 	}
 	silent := l.raw.silence()
@@ -79,7 +79,7 @@ func (e *Endpoint) judge(l *link) {
 		}
 	}
 	if silent > limit {
-		l.close(errs.E(errs.Unavailable, "", l.peer.String(), "silent for %v", silent.Round(100*time.Millisecond)))
+		l.close(errs.E(errs.Unavailable, "", l.peer.String(), "unresponsive for %v", silent.Round(100*time.Millisecond)))
 		return
 	}
 	// Ticks come a little early at times: ask then too.

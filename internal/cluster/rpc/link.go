@@ -166,7 +166,7 @@ func (l *link) read(casts *queue) error {
 			err = l.gotCancel(f)
 		case frameCast:
 			if casts == nil {
-				return errs.E(errs.Corrupt, "receive", l.peer.String(), "a cast on another lane")
+				return errs.E(errs.Corrupt, "receive", l.peer.String(), "a cast on the wrong lane")
 			}
 			casts.put(frame{header: f.Header, body: f.Body}, false) // no room: lost, as casts may be
 		default:
@@ -243,7 +243,7 @@ func (l *link) gotCall(f wire.Frame) error {
 	refused := l.permit(h.Method)
 	serving := l.shared(h.Method, refused == nil)
 	if n := serving.Load(); n >= 2*l.lane.inHand() {
-		l.answer(h.ID, frame{}, errs.E(errs.Busy, h.Method, l.e.cfg.Self.String(), "%d calls in hand", n), true)
+		l.answer(h.ID, frame{}, errs.E(errs.Busy, h.Method, l.e.cfg.Self.String(), "%d calls are already in progress", n), true)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(l.ctx, time.Duration(min(max(h.TTL, 1), int64(maxTTL/time.Microsecond)))*time.Microsecond)
@@ -255,7 +255,7 @@ func (l *link) gotCall(f wire.Frame) error {
 	l.mu.Unlock()
 	if twice {
 		cancel()
-		return errs.E(errs.Corrupt, "receive", l.peer.String(), "call %d begun twice", h.ID)
+		return errs.E(errs.Corrupt, "receive", l.peer.String(), "call %d started twice", h.ID)
 	}
 	serving.Add(1)
 	done := func() {

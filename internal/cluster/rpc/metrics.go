@@ -46,7 +46,7 @@ func tally(m *sync.Map, method string, err error) {
 var (
 	descMade   = prometheus.NewDesc("unum_rpc_calls_total", "Calls made to other nodes and to this one, by method and class of the outcome.", []string{"method", "class"}, nil)
 	descServed = prometheus.NewDesc("unum_rpc_served_total", "Calls answered here, by method and class of the outcome.", []string{"method", "class"}, nil)
-	descCast   = prometheus.NewDesc("unum_rpc_casts_total", "Casts to other nodes, by method and class of the outcome; ok may be lost yet, what is not was not begun.", []string{"method", "class"}, nil)
+	descCast   = prometheus.NewDesc("unum_rpc_casts_total", "One-way messages to other nodes, by method and class of the outcome. An ok message may still be lost; any other was not sent.", []string{"method", "class"}, nil)
 )
 
 // calls shows calls by method and class.
@@ -90,7 +90,7 @@ func (e *Endpoint) Collectors() []prometheus.Collector {
 		}),
 		metric.Counter("unum_rpc_sent_bytes_total", "Bytes sent to other nodes, as encrypted.", &e.count.sent),
 		metric.Counter("unum_rpc_received_bytes_total", "Bytes received from other nodes, as encrypted.", &e.count.heard),
-		metric.Counter("unum_rpc_connections_refused_total", "Connections refused here: no or a wrong certificate, no member, too many.", &e.count.refused),
+		metric.Counter("unum_rpc_connections_refused_total", "Connections refused here: missing or invalid certificate, not a member, or too many connections.", &e.count.refused),
 	}
 }
 

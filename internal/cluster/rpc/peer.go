@@ -344,7 +344,7 @@ func (e *Endpoint) Meet(addr string) (ids.Node, error) {
 	if err != nil {
 		return 0, err
 	}
-	l.close(errs.E(errs.Unavailable, "meet", addr, "it was only asked who it is"))
+	l.close(errs.E(errs.Unavailable, "meet", addr, "the connection was only used to identify the peer"))
 	return l.peer, nil
 }
 
@@ -383,7 +383,7 @@ func (e *Endpoint) connect(to ids.Node, addr string, kind laneKind) (*link, *yam
 		err = wire.Unmarshal(f.Header, &h)
 	}
 	if err == nil && (f.Type != frameHello || to != anybody && h.Node != to) {
-		err = errs.E(errs.Corrupt, "connect", whom, "the peer's first word is not a hello")
+		err = errs.E(errs.Corrupt, "connect", whom, "the peer's first message is not a hello")
 	}
 	if err == nil && !stop() {
 		err = context.Cause(ctx)
@@ -422,9 +422,9 @@ func (v *OtherVersion) Older() bool { return v.There != "" }
 
 func (v *OtherVersion) Error() string {
 	if v.Older() {
-		return fmt.Sprintf("it runs an older version of unum: it speaks %s, this machine %s", v.There, v.Here)
+		return fmt.Sprintf("the peer runs an older version of unum: it speaks %s, this machine %s", v.There, v.Here)
 	}
-	return fmt.Sprintf("it runs a newer version of unum: it does not speak %s, as this machine does", v.Here)
+	return fmt.Sprintf("the peer runs a newer version of unum: it does not speak %s, as this machine does", v.Here)
 }
 
 // refuse makes it the failure of op.
@@ -433,7 +433,7 @@ func (v *OtherVersion) refuse(op, subject string) error {
 	if v.Older() {
 		where = "there"
 	}
-	return errs.E(errs.NotSupported, op, subject, "%w", v).WithRemedy("upgrade unum %s (unum version tells which one runs)", where)
+	return errs.E(errs.NotSupported, op, subject, "%w", v).WithRemedy("upgrade unum %s (unum version shows the installed version)", where)
 }
 
 // otherVersion reports whether a connection failed because the peer speaks none of
@@ -455,7 +455,7 @@ func connectError(whom string, kind laneKind, err error) error {
 	case otherVersion(err):
 		return (&OtherVersion{Here: alpn[kind]}).refuse("connect", whom)
 	case alerted(err):
-		return errs.E(errs.Unauthorized, "connect", whom, "it refused this node: %w", err)
+		return errs.E(errs.Unauthorized, "connect", whom, "the peer refused this node: %w", err)
 	default:
 		return errs.E(errs.Unavailable, "connect", whom, "%w", err)
 	}

@@ -129,7 +129,7 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 	}
 	if n := e.linksFrom(p.Node, kind); n >= maxLinksFrom {
 		e.count.refused.Add(1)
-		e.cfg.Log.Warn("connection refused: the peer has too many", "node", p.Node, "lane", alpn[kind], "links", n)
+		e.cfg.Log.Warn("connection refused: the peer has too many connections", "node", p.Node, "lane", alpn[kind], "links", n)
 		return
 	}
 	if err := wire.WriteFrame(conn, frameHello, wire.MustMarshal(hello{Node: e.cfg.Self, Version: version}), nil); err != nil {
@@ -225,11 +225,11 @@ func (e *Endpoint) clientTLS(to ids.Node, addr string, kind laneKind) *tls.Confi
 				if allowed && p.Node != e.cfg.Self {
 					e.cfg.Found(p.Node, addr)
 				}
-				return errs.E(errs.Unavailable, "verify certificate", p.Node.String(), "%v was meant", to)
+				return errs.E(errs.Unavailable, "verify certificate", p.Node.String(), "expected %v at this address", to)
 			case p.Node == e.cfg.Self:
-				return errs.E(errs.Invalid, "verify certificate", p.Node.String(), "this is the address of this node itself")
+				return errs.E(errs.Invalid, "verify certificate", p.Node.String(), "the address is this node's own")
 			case !allowed:
-				return errs.E(errs.Unauthorized, "verify certificate", p.Node.String(), "it is not the member of this name")
+				return errs.E(errs.Unauthorized, "verify certificate", p.Node.String(), "the certificate does not belong to the current member with this node ID")
 			}
 			if slices.Contains(old, cs.NegotiatedProtocol) {
 				return &OtherVersion{Here: alpn[kind], There: cs.NegotiatedProtocol}

@@ -1,74 +1,67 @@
-// Package state is the replicated state machine of the cluster's own record:
-// its name, its members, the tokens by which machines join, its users, keys with
-// values, its jobs, and the audit; and who may change what of it.
+// Package state is the replicated state machine that holds the cluster state: the cluster's name,
+// members, join tokens, users, keys and values, jobs, audit log and access rules.
 //
-// # Words
+// # Terms
 //
-// A member is a machine that was given a node id. A token lets machines join; the
-// record knows the hash of its secret only. Cluster time is the time of day that
-// a command carries: the record itself reads no clock. The revision counts changes.
-// Who asks is the principal of a command, proven at the door of the node that
-// proposes it; what it may do is decided here, by Rights. The audit is the list
-// of administrative acts and of refusals. The history is what changed at each of
-// the last revisions.
+// A member is a machine that was assigned a node ID. A token lets machines join; only the hash of its
+// secret is stored. Cluster time is the time of day carried in a command; the machine reads no clock.
+// The revision counts changes, and the history lists what changed at each recent revision. The
+// proposing node authenticates a command's principal, and Rights decides what it may do. The audit
+// log lists administrative actions and refusals.
 //
 // # Keys
 //
-// All keys begin with the group's prefix; numbers are eight bytes, big endian;
-// values are CBOR structs with integer keys, but for events (appendEvents).
+// All keys begin with the group's prefix. Numbers are eight bytes, big endian. Values are CBOR
+// structs with integer keys, except for events (appendEvents).
 //
 //	'i'                    Info: name and keys
 //	'c'                    Counters
 //	'n' node               Member
 //	't' token              Token
 //	'j' job                Job
-//	'f' revision job       finished jobs in the order in which they finished
-//	'g' job                what starts a job again that is to run where its node is lost
-//	's' job                those of them that wait
-//	'o' node client        what is known of a client of the record
+//	'f' revision job       finished jobs, in order of completion
+//	'g' job                launch specification of a job that restarts if its node is lost
+//	's' job                restartable jobs that are waiting
+//	'o' node client        bookkeeping for a client of the state machine
 //	'r' node client seq    Result of a command, until acknowledged
-//	'k' key                Key: what Put wrote
+//	'k' key                Key: a value written by Put
 //	'q' uid, or 1<<32      usage of a user's keys, or of the settings
 //	'p' uid                User
 //	'w' name               the user's uid
 //	'l' hash               LoginToken
-//	'e' revision           events of one command, which brought the record to that revision
-//	'a' ring slot          Audit; ring 0 has the acts, ring 1 the refusals
+//	'e' revision           events of the command that produced this revision
+//	'a' ring slot          Audit; ring 0 holds actions, ring 1 refusals
 //	'm' number             Volume
-//	'b'                    the owner of each page of process numbers
-//	'x' 0, or node         the table of people; a node's accounts
-//	'u', 'v', 'd', 'h'     clients of before they belonged to nodes, events of before they
-//	                       stood together; cleared
+//	'b'                    the owner of each page of PIDs
+//	'x' 0, or node         the ID mapping table; a node's accounts
+//	'u', 'v', 'd', 'h'     obsolete layouts of clients and events; cleared
 //
 // # Invariants
 //
-//   - Apply depends on the state, the index and the command alone.
-//   - A refused command changes nothing but its client's bookkeeping and the audit.
-//   - Nobody asks for nothing: only the founding Init and Barrier need no principal.
-//   - A client of the record is one node's, and what is kept of it takes up that
-//     node's room only. Who may not do a command is not met as a client.
-//   - Whatever is written of what is watched stands in the history.
-//   - What a machine remembers from command to command saves time and decides
-//     nothing.
-//   - Node ids, job ids and volumes' numbers are given out once.
-//   - A page of process numbers has one owner, until that leaves the cluster.
-//   - A use of a token and the member it makes are one command.
-//   - A job's record never goes back: not to an older incarnation, and not from
-//     an end that was seen. "lost" is a presumption and yields to a seen end.
-//   - A job that is to run again has one incarnation at a time: the loss of one makes
-//     the next, in the same command, and nothing of the one before counts any more.
-//   - Kept are all unfinished jobs and the last MaxFinished finished ones, the
-//     last clients of each node, and so many results of each (StoreClients, Window,
-//     OtherClients, OtherWindow).
+//   - Apply depends only on the state, the index and the command. Anything cached between commands
+//     affects speed only.
+//   - A refused command changes only its client's bookkeeping and the audit log.
+//   - Every command needs a principal, except the founding Init and Barrier.
+//   - A client belongs to one node and counts only against that node's limits. An unauthorized
+//     command does not register a client.
+//   - Every write to watched data appears in the history.
+//   - Node, job and volume IDs are never reused.
+//   - A page of PIDs has one owner until that node leaves the cluster.
+//   - One command both uses a token and adds the member.
+//   - A job never returns to an older incarnation or from an observed exit. The state "lost" is a
+//     presumption, which an observed exit replaces.
+//   - A restartable job has one incarnation at a time. The command that records the loss of one
+//     creates the next, and later reports from the old one have no effect.
+//   - The state retains all unfinished jobs, the last MaxFinished finished jobs, and a bounded number
+//     of clients per node and results per client (StoreClients, Window, OtherClients, OtherWindow).
 //
 // # Locks
 //
-// None: the group calls Apply from one goroutine. A View is as safe as its
-// reader.
+// None: the group calls Apply from one goroutine. A View is as safe for concurrent use as its reader.
 //
 // # Failure
 //
-// A malformed command is refused by its Result. A state that cannot be read or
-// decoded makes Apply panic with an error, for a replica that cannot tell its
-// state must stop; Views return errors of class Corrupt or IO.
+// A malformed command is refused in its Result. Results are stored, so the text of a refusal is part
+// of the replicated format. If the state cannot be read or decoded, Apply panics with an error,
+// because the replica must stop; a View returns an error of class Corrupt or IO.
 package state

@@ -49,7 +49,7 @@ func (f fault) Error() string { return f.err.Error() }
 func (f fault) Unwrap() error { return f.err }
 
 func fail(class errs.Class, key []byte, err error) {
-	panic(fault{&errs.Error{Op: "cluster record", Subject: errsKey(key), Class: class, Err: err}})
+	panic(fault{&errs.Error{Op: "cluster state", Subject: errsKey(key), Class: class, Err: err}})
 }
 
 func errsKey(key []byte) string {

@@ -197,7 +197,7 @@ type Job struct {
 	CPU  int64  `cbor:"18,keyasint,omitempty"` // ns used, once it has ended
 	Text string `cbor:"19,keyasint,omitempty"` // why it ended so, when that needs a sentence
 
-	// Restart says that it runs again where its node is lost (again.go). Apply sets
+	// Restart says that it runs again where its node is lost (restart.go). Apply sets
 	// what follows.
 	Restart bool       `cbor:"20,keyasint,omitempty"`
 	Before  []ids.Node `cbor:"21,keyasint,omitempty"` // while it waits: where an earlier incarnation may not be over
@@ -211,7 +211,7 @@ type Job struct {
 
 	Declined string `cbor:"25,keyasint,omitempty"` // which nodes did not take it, and why
 
-	// Of a job that moves (move.go).
+	// Of a job that moves (migrate.go).
 	Move  uint64 `cbor:"26,keyasint,omitempty"` // that of the offer by which this incarnation came to its node; 0: it began there
 	Moves uint64 `cbor:"27,keyasint,omitempty"` // how many of its incarnations came so; apply sets it
 	Offer *Offer `cbor:"28,keyasint,omitempty"`

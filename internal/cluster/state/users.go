@@ -60,7 +60,7 @@ func (s *store) user(name string) *User {
 		return nil
 	}
 	if key := s.key(tagUser, uid); !s.load(key, &u) {
-		fail(errs.Corrupt, key, errs.E(errs.NotFound, "", "", "user %s has a name only", name))
+		fail(errs.Corrupt, key, errs.E(errs.NotFound, "", "", "user %s is in the name index but has no entry", name))
 	}
 	return &u
 }
@@ -213,7 +213,7 @@ func (v View) User(name string) (u User, err error) {
 	defer caught(&err)
 	p := v.s.user(name)
 	if p == nil {
-		return User{}, errs.E(errs.NotFound, "user", shown(name), "not in the record")
+		return User{}, errs.E(errs.NotFound, "user", shown(name), "not in the cluster state")
 	}
 	return *p, nil
 }
@@ -222,7 +222,7 @@ func (v View) User(name string) (u User, err error) {
 func (v View) Login(id LoginID) (l LoginToken, err error) {
 	defer caught(&err)
 	if !v.s.load(v.s.loginKey(id), &l) {
-		return l, errs.E(errs.NotFound, "login token", "", "not in the record")
+		return l, errs.E(errs.NotFound, "login token", "", "not in the cluster state")
 	}
 	return l, nil
 }

@@ -22,7 +22,7 @@ func NewView(r pebble.Reader, space Space) View {
 func (v View) Info() (info Info, err error) {
 	defer caught(&err)
 	if !v.s.load(v.s.key(tagInfo), &info) {
-		return Info{}, errs.E(errs.NotFound, "read record", "", "the cluster is not founded yet")
+		return Info{}, errs.E(errs.NotFound, "read cluster state", "", "the cluster is not founded yet")
 	}
 	v.s.load(v.s.key(tagCounters), &info.Counters)
 	return info, nil
@@ -47,7 +47,7 @@ func (v View) Member(id ids.Node) (m Member, err error) {
 	defer caught(&err)
 	p := v.s.member(id)
 	if p == nil {
-		return Member{}, errs.E(errs.NotFound, "member", id.String(), "not in the record")
+		return Member{}, errs.E(errs.NotFound, "member", id.String(), "not in the cluster state")
 	}
 	return *p, nil
 }
@@ -69,7 +69,7 @@ func (v View) Jobs() (out []Job, err error) {
 func (v View) Job(id ids.Job) (j Job, err error) {
 	defer caught(&err)
 	if !v.s.load(v.s.key(tagJob, uint64(id)), &j) {
-		return Job{}, errs.E(errs.NotFound, "job", "", "no job %d in the record", id)
+		return Job{}, errs.E(errs.NotFound, "job", "", "no job %d in the cluster state", id)
 	}
 	return j, nil
 }

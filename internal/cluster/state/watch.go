@@ -121,7 +121,7 @@ func appendEvents(b []byte, events []Event) []byte {
 // revision last, until it returns false.
 func decodeEvents(last uint64, b []byte, fn func(Event) bool) error {
 	bad := func() error {
-		return errs.E(errs.Corrupt, "decode", "", "events to revision %d: %d bytes are left", last, len(b))
+		return errs.E(errs.Corrupt, "decode", "", "events to revision %d: %d trailing bytes", last, len(b))
 	}
 	var rev uint64
 	for len(b) > 0 {

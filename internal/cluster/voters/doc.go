@@ -1,32 +1,27 @@
-// Package voters holds the rules by which members become voters of a group:
-// which of them should vote, and what the next single step towards that is. It
-// does no I/O and reads no clock; the daemon's steward and the simulator share
-// it.
+// Package voters decides which members should vote in a Raft group and computes the next step
+// towards that configuration. It does no I/O and reads no clock, so the daemon's reconciler and the
+// simulator share it.
 //
-// # Words
+// # Terms
 //
-// A seat is a vote in a group. A member is spare if it has a replica and no
-// seat. A member is missed when it has been silent for longer than the grace.
+// A seat is a voter slot. A spare is a member with a replica but no seat. A member is missed when it
+// has been unresponsive for longer than the grace period.
 //
 // # Rules
 //
-//   - Seats are 2f+1 (P2): one for one storing member, three for three or four,
-//     five from five on. Two storing members have two seats, or three with a
-//     witness, which sits only there, or where a storing member is missed.
-//   - Who has a seat keeps it, unless it leaves, is put out, or is missed while
-//     another can take the seat.
-//   - A seat is taken by a spare that has caught up and is alive; an old
-//     voter is taken out in the same change (joint consensus), so that there are
-//     never fewer voters than before and never four.
-//   - A leader that is to lose its seat hands over the leadership first.
-//   - The node that leads most groups hands one over to one that leads at least two
-//     fewer: so the leaderships end up spread, and stay where they are then.
+//   - A group has 2f+1 seats: one for one storage node, three for three or four, and five for five
+//     or more. Two storage nodes have two seats, or three with a witness. A witness votes only in
+//     that case, or in place of a missed storage node.
+//   - A voter keeps its seat unless it leaves, is removed, or is missed while a replacement is
+//     available.
+//   - A live spare that has caught up replaces a voter in one change (joint consensus), so there are
+//     never fewer voters than before, and never four.
+//   - A leader transfers leadership before it loses its seat.
+//   - The node that leads the most groups transfers one to a node that leads at least two fewer, so
+//     leaderships converge to a stable, even spread.
 //
 // When the majority is lost, Rescue chooses the replica from which a group continues.
 //
-// Nothing here depends on the order of maps; equal input gives an equal step.
-//
-// # Failure
-//
-// There is none: if nothing can be done, the step says so, and why.
+// Equal input yields an equal step, regardless of map order. Planning cannot fail: if nothing can be
+// done, the step gives the reason.
 package voters

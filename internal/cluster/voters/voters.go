@@ -192,7 +192,7 @@ func (p *plan) reseat() Step {
 	if len(next) == 4 { // bears no more deaths than three: who has the least claim gives way
 		last := next[3]
 		if len(waiting) > 0 && p.voter(last) && p.by[last].Alive {
-			return Step{Why: fmt.Sprint("four voters are left, and ", waiting, " to catch up")}
+			return Step{Why: fmt.Sprint("four voters remain; waiting for ", waiting, " to catch up")}
 		}
 		next = next[:3]
 		add = slices.DeleteFunc(add, func(n ids.Node) bool { return n == last })
@@ -204,7 +204,7 @@ func (p *plan) reseat() Step {
 			}
 		}
 		if len(add) == 0 {
-			return Step{Why: fmt.Sprintf("nobody can take the leadership from %v", p.g.Leader)}
+			return Step{Why: fmt.Sprintf("no voter can take over the leadership from %v", p.g.Leader)}
 		}
 		// The leader stays until one of the new can follow it: in the place of a
 		// witness or a dead voter, so that there is no even number.
@@ -231,7 +231,7 @@ func (p *plan) reseat() Step {
 	switch {
 	case len(s.Add)+len(s.Demote)+len(s.Drop) > 0:
 		if p.alive(next)*2 <= len(next) && p.alive(p.g.Voters)*2 > len(p.g.Voters) {
-			return Step{Why: fmt.Sprint("of ", sorted(next), " too few are alive")}
+			return Step{Why: fmt.Sprint("too few of ", sorted(next), " are alive")}
 		}
 		s.Kind = Reseat
 	case len(waiting) > 0:

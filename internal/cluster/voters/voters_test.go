@@ -92,7 +92,7 @@ func TestNext(t *testing.T) {
 		{"one that was put out", list(1, 2, 3), list(4), "1 2 3", "drop [n4]"},
 		{"a voter that was put out", list(1, 2, 3), nil, "1 2", "add [] demote [] drop [n3]"},
 		{"of five, one that was put out", list(1, 2, 3, 4, 5), nil, "1 2 3 4", "add [] demote [n4] drop [n5]"},
-		{"not at the price of the majority", list(1, 2, 3), nil, "1 2- 3L", "nothing of [n1 n2] too few are alive"},
+		{"not at the price of the majority", list(1, 2, 3), nil, "1 2- 3L", "nothing too few of [n1 n2] are alive"},
 	} {
 		g := Group{Leader: 1, Voters: c.voters, Learners: c.learners}
 		if got := show(Next(g, parse(c.members))); got != c.want {

@@ -1,5 +1,5 @@
-// Package chart draws figures, as SVG or PNG.
+// Package chart draws figures as SVG or PNG.
 //
-// A figure is drawn on a canvas, and has panels beside each other, each in a frame of axes. The
-// same drawing gives the same bytes. Nothing is written before Encode, and only that can fail.
+// A figure is a canvas with panels side by side, each with its own axes. The output is deterministic.
+// Nothing is written before Encode, the only operation that can fail.
 package chart

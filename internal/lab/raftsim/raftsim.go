@@ -243,7 +243,7 @@ func (Fixed) Read(b []byte) (int, error) {
 // Run does one run. It panics when crypto/rand.Reader is not Fixed.
 func Run(cfg Config) Result {
 	if rand.Reader != (Fixed{}) {
-		panic("sim: crypto/rand.Reader is not sim.Fixed: elections would not be reproducible")
+		panic("raftsim: crypto/rand.Reader is not raftsim.Fixed: elections would not be reproducible")
 	}
 	w := &world{
 		cfg: cfg, rng: mrand.New(mrand.NewPCG(cfg.Seed, 0x756e756d)), now: time.Unix(0, 0), hash: sha256.New(),

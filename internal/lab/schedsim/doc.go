@@ -1,33 +1,30 @@
-// Package schedsim is the economy in the laboratory: it runs the policies of package
-// sched, the very code of unum run, on simulated machines and jobs.
+// Package schedsim runs the placement policies of package policy, the code that unum run uses, on
+// simulated machines and jobs.
 //
-// # Words
+// # Terms
 //
-// A scenario is a set of machines and jobs; every policy is given the same ones. A
-// preset is a law by which scenarios are drawn. The slowdown of a job is the time
-// from its arrival to its end, divided by the time that it takes alone on the
-// fastest machine. What is said of a policy is the mean over scenarios of the mean
-// over the jobs of one.
+// A scenario is a set of machines and jobs; every policy gets the same ones. A preset is a
+// distribution of scenarios. A job's slowdown is the time from its arrival to its end, divided by its
+// time alone on the fastest machine. A policy's result is the mean over scenarios of the mean over
+// each scenario's jobs.
 //
-// # The model
+// # Model
 //
-// That of Amir and others (package policy). A machine shares its CPUs
-// equally among its jobs, of which none gets more than one; when their memory is more than there is, all are ten
-// times slower. A job that moves is away for a tenth of a second and as long as
-// its memory takes over the network, and occupies the memory where it goes. So is
-// one that must read data which lie elsewhere, before it begins. Two jobs that talk
-// take longer while they are on different machines. Transfers do not disturb each other.
+// The model is that of Amir et al. (see package policy). A machine shares its CPUs equally among its
+// jobs, at most one CPU each. If their memory exceeds the machine's, all run ten times slower. A
+// migrating job pauses for 0.1 seconds plus the transfer time of its memory, and occupies memory on
+// the destination. A job that needs remote data waits in the same way before it starts. Two
+// communicating jobs run slower while they are on different machines. Transfers do not interfere.
 //
-// No policy knows the CPU seconds of a job that has not ended. Those without moves
-// see all machines at the moment of an arrival, as their authors had it. A machine that
-// moves jobs knows itself and, anew each second, two others drawn at random, as they
-// were at the last full second; it moves one job a second at most. When nothing has
-// changed for three seconds it asks itself every tenth second only. unum knows no
-// more than that on arrival either. Where a scenario says how many machines are known on arrival,
-// that holds for all policies, and what is known is of the last full second.
+// No policy knows the CPU time of an unfinished job. Policies without migration see all machines at
+// each arrival, as their authors assumed. A machine that migrates jobs knows its own state and that
+// of two others, chosen at random each second, as of the last full second. It migrates at most one
+// job per second, and after three seconds without change it checks only every ten seconds. The
+// policy unum has the same limited view on arrival. If a scenario limits how many machines are known
+// on arrival, the limit applies to all policies, and their view dates from the last full second.
 //
 // # Invariants
 //
-// A result depends on scenario and policy alone: no clock, no order of maps, no
-// number of processors. Each job receives exactly its CPU seconds.
+// A result depends only on the scenario and the policy, not on a clock, map order or the number of
+// processors. Each job receives exactly its CPU time.
 package schedsim

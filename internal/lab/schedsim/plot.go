@@ -18,7 +18,7 @@ const figureWidth = 1200 // pixels: three panels beside each other, with their n
 // CanPlot returns an error unless name ends in a format that Plot knows.
 func CanPlot(name string) error {
 	if ext := filepath.Ext(name); ext != ".svg" && ext != ".png" {
-		return errs.E(errs.Invalid, "plot", name, "a name that ends in .svg or .png is expected")
+		return errs.E(errs.Invalid, "plot", name, "the file name must end in .svg or .png")
 	}
 	return nil
 }

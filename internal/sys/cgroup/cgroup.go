@@ -1,4 +1,4 @@
-// Package cgroup finds and prepares groups in the unified hierarchy of control groups (version 2).
+// Package cgroup finds and prepares control groups in the unified hierarchy (cgroup v2).
 package cgroup
 
 import (

@@ -126,7 +126,7 @@ func TestManyLock(t *testing.T) {
 		}
 		refused := 0
 		for range n - 1 {
-			if i := <-ended; strings.Contains(outs[i].String(), "it runs already: process ") {
+			if i := <-ended; strings.Contains(outs[i].String(), "the daemon is already running: process ") {
 				refused++
 			} else {
 				t.Errorf("%q", outs[i].String())
@@ -207,7 +207,7 @@ func TestStart(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	// It ends well, which is no better.
-	if _, _, err = start(t, `exit 0`, time.Minute, nil); !errs.Has(err, errs.Unavailable) || strings.Contains(err.Error(), "last words") {
+	if _, _, err = start(t, `exit 0`, time.Minute, nil); !errs.Has(err, errs.Unavailable) || strings.Contains(err.Error(), "last lines of") {
 		t.Errorf("%v", err)
 	}
 	// It is not healthy in time, also where the question itself hangs: it goes on.

@@ -29,9 +29,9 @@ func (n Notifier) Tell(lines ...string) error {
 	// A name that begins with @ is in the abstract namespace, for net too.
 	c, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: n.addr, Net: "unixgram"})
 	if err != nil {
-		return errs.Wrap(err, "tell the supervisor", n.addr)
+		return errs.Wrap(err, "notify the supervisor", n.addr)
 	}
 	defer c.Close()
 	_, err = c.Write([]byte(strings.Join(lines, "\n")))
-	return errs.Wrap(err, "tell the supervisor", n.addr)
+	return errs.Wrap(err, "notify the supervisor", n.addr)
 }

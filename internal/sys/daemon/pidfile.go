@@ -1,16 +1,12 @@
-// Package daemon starts a program in the background, says whether it runs, and
-// stops it; and tells a supervisor how it is.
+// Package daemon starts, finds and stops a background process, and reports its state to a supervisor.
 //
-// Words: the pid file is locked by the process that runs, for as long as it
-// lives. What is written in it is for people; who holds the lock, the kernel
-// says.
+// The running process holds a lock on the pid file for its lifetime. The file's contents are only
+// informational; the kernel reports who holds the lock.
 //
-// Invariants: a pid that this package returns is that of the process that held
-// the lock when it was asked, never one read from a file that a dead process
-// left. Every wait has an end, and says what it waits for.
+// Invariants: a returned PID is that of the lock holder at the time of the query, never one from a
+// stale file. Every wait is bounded and reports what it is waiting for.
 //
-// On failure: a process that ends before it is healthy is an error with the last
-// lines of its log.
+// If the process exits before it is healthy, the error includes the last lines of its log.
 package daemon
 
 import (
@@ -38,12 +34,12 @@ type PidFile struct {
 // pid): opening and closing the file elsewhere in this process would give it up.
 func Lock(path string) (*PidFile, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return nil, errs.Wrap(err, "make the pid file", path)
+		return nil, errs.Wrap(err, "create the pid file", path)
 	}
 	for {
 		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o644)
 		if err != nil {
-			return nil, errs.Wrap(err, "make the pid file", path)
+			return nil, errs.Wrap(err, "create the pid file", path)
 		}
 		l := unix.Flock_t{Type: unix.F_WRLCK}
 		if err := unix.FcntlFlock(f.Fd(), unix.F_SETLK, &l); err != nil {
@@ -75,11 +71,11 @@ func Lock(path string) (*PidFile, error) {
 }
 
 func busy(pid int) error {
-	who := "a daemon of this machine that cannot be seen from here"
+	who := "a daemon in another PID namespace"
 	if pid > 0 {
 		who = fmt.Sprintf("process %d", pid)
 	}
-	return errs.E(errs.Busy, "start the node", "", "it runs already: %s", who).WithRemedy("unum status, or unum down to stop it")
+	return errs.E(errs.Busy, "start the node", "", "the daemon is already running: %s", who).WithRemedy("unum status, or unum down to stop it")
 }
 
 func same(f *os.File, path string) bool {

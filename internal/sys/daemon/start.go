@@ -76,7 +76,7 @@ func (s Spec) await(ctx context.Context, from int64, ended <-chan error, process
 		select {
 		case err := <-ended:
 			if err == nil {
-				err = errors.New("it stopped by itself")
+				err = errors.New("exit status 0")
 			}
 			return 0, s.endedEarly(err, from)
 		default:
@@ -102,7 +102,7 @@ func (s Spec) await(ctx context.Context, from int64, ended <-chan error, process
 }
 
 func (s Spec) endedEarly(how error, from int64) error {
-	return errs.E(errs.Unavailable, "start the node", "", "it ended before it was healthy (%v)%s", how, tail(s.Log, from))
+	return errs.E(errs.Unavailable, "start the node", "", "the daemon exited before it was healthy (%v)%s", how, tail(s.Log, from))
 }
 
 // askLimit is how long one look waits for the daemon's answer.
@@ -119,7 +119,7 @@ func ask(ctx context.Context, healthy func(context.Context) error) error {
 // OpenLog opens a log to append to and returns its size.
 func OpenLog(path string) (*os.File, int64, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return nil, 0, errs.Wrap(err, "make the log's directory", filepath.Dir(path))
+		return nil, 0, errs.Wrap(err, "create the log directory", filepath.Dir(path))
 	}
 	// Not for everybody: it names files and people.
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o640)
@@ -158,7 +158,7 @@ func tail(path string, from int64) string {
 	if len(lines) == 1 && lines[0] == "" {
 		return ""
 	}
-	return "\nits last words, in " + path + ":\n  " + strings.Join(lines, "\n  ")
+	return "\nlast lines of " + path + ":\n  " + strings.Join(lines, "\n  ")
 }
 
 // waiting tells a person what is waited for: when it changes, and now and then.

@@ -51,7 +51,7 @@ func end(ctx context.Context, path string, how syscall.Signal, wait time.Duratio
 		return 0, errs.E(errs.NotFound, "stop the node", "", "no daemon is running on this machine")
 	}
 	if pid <= 0 {
-		return 0, errs.E(errs.NotSupported, "stop the node", "", "the daemon runs where its processes cannot be seen from here").WithRemedy("unum down there")
+		return 0, errs.E(errs.NotSupported, "stop the node", "", "the daemon runs in another PID namespace").WithRemedy("unum down in that namespace")
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, errs.Timeout.Err())
 	defer cancel()
@@ -81,7 +81,7 @@ func end(ctx context.Context, path string, how syscall.Signal, wait time.Duratio
 				return pid, context.Cause(ctx)
 			}
 			return pid, errs.E(errs.Timeout, "stop the node", "", "process %d has not ended after %v", pid, wait).
-				WithRemedy("wait and say it again, or kill -KILL %d, which costs what is not shipped yet", pid)
+				WithRemedy("wait and run the command again, or kill -KILL %d, which loses unflushed writes", pid)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func UnitObstacle(ctx context.Context, exe string) error {
 	}
 	for _, name := range []string{"root", "ns/mnt", "ns/net", "ns/pid"} {
 		if !sameFile("/proc/self/"+name, "/proc/1/"+name) {
-			return errors.New("this command runs in other namespaces or another root than systemd")
+			return errors.New("this command does not share systemd's namespaces or root directory")
 		}
 	}
 	files, err := systemctl(ctx, systemdLimit, "cat", Service)

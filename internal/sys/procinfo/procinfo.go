@@ -1,5 +1,5 @@
-// Package procinfo reads what the kernel says of a process in /proc. Of one that does not
-// exist it returns zero values. The number of a thread does for that of a process.
+// Package procinfo reads information about a process from /proc. It returns zero values for a
+// process that does not exist. A thread ID is accepted in place of a PID.
 package procinfo
 
 import (

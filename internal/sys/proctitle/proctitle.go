@@ -1,5 +1,5 @@
-// Package proctitle gives a process the name by which ps, top and pgrep know it: that of its first
-// argument. The kernel takes it from the file, and most of ours are started from a
+// Package proctitle sets the name that ps, top and pgrep show to the process's first argument. The
+// kernel takes the name from the executable file, and most Unum processes are started from a file
 // descriptor, whose name is a number.
 package proctitle
 

@@ -89,7 +89,7 @@ func (t *Tracee) interrupt() error {
 			return err
 		}
 	}
-	return fmt.Errorf("thread %d does not stop within %v", t.tid, stopLimit)
+	return fmt.Errorf("thread %d did not stop within %v", t.tid, stopLimit)
 }
 
 // syscallStop is the stop signal at the entry and the exit of a system call.

@@ -1,13 +1,12 @@
-// Package rlimit reads the limit of open files as it was when the process began.
+// Package rlimit reads the open-file limit that the process started with.
 //
-// The Go runtime raises its own soft limit in package syscall's init, and tells
-// nobody what it was before; a command must start with the caller's. Packages
-// are initialized in the order of their import paths, those they import first:
-// this one imports nothing, so that it comes before syscall, and therefore has
-// its own way into the kernel.
+// The Go runtime raises the soft limit in package syscall's init and does not expose the old value,
+// but a command must start with its caller's limit. Packages are initialized in import path order,
+// dependencies first. This package imports nothing so that it precedes syscall, and therefore makes
+// its own system calls.
 //
-// Earlier still, on amd64, it refuses a limit of address space under which the runtime would crash,
-// and notes which of the descriptors 0, 1 and 2 are closed.
+// On amd64 it also runs before the runtime starts, to reject an address space limit under which the
+// runtime would crash and to note which of descriptors 0, 1 and 2 are closed.
 package rlimit
 
 import "unsafe"

@@ -24,5 +24,5 @@ func Parse(s string) (int, error) {
 	if n := unix.SignalNum(name); n != 0 {
 		return int(n), nil
 	}
-	return 0, errs.E(errs.Invalid, "", "", "no signal %q", s)
+	return 0, errs.E(errs.Invalid, "", "", "unknown signal %q", s)
 }

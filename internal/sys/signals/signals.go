@@ -1,6 +1,6 @@
-// Package signals hears the signals that this process is sent, each of them once.
-// The first one ends the context of what the process does; a command that stands in
-// for another one takes them over and passes them on, also those that came before.
+// Package signals receives the process's signals and delivers each one once. The first signal cancels
+// the process's context. A command that acts as a proxy for another can take the signals over and
+// forward them, including those that arrived earlier.
 package signals
 
 import (
