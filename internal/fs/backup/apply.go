@@ -34,7 +34,7 @@ type Target struct {
 	Owners idmap.Way
 
 	root   *os.File
-	mark   *os.File // see mark.go; nil while there is none
+	mark   *os.File // see marker.go; nil while there is none
 	name   string   // of the mark
 	lock   *os.File
 	before []string // marks of earlier receivers that were interrupted
@@ -53,7 +53,7 @@ func Open(dir string, v ids.Volume) (*Target, error) {
 		return nil, errors.Join(err, t.Close())
 	}
 	if v != anywhere && ids.Inode(st.Ino).Shown() != v.Root() {
-		return nil, errors.Join(errs.E(errs.Busy, "open", dir, "the root of the volume is not there any more").WithRemedy("the same command again"), t.Close())
+		return nil, errors.Join(errs.E(errs.Busy, "open", dir, "the volume's root directory no longer exists").WithRemedy("run the command again"), t.Close())
 	}
 	if err := t.look(); err != nil {
 		return nil, errors.Join(err, t.Close())
@@ -170,12 +170,12 @@ func (t *Target) moveUp(from int) error {
 	}
 	for _, n := range names {
 		if slices.Contains(there, n) {
-			return errs.E(errs.Exists, "move to its place", strconv.Quote(n), "something has that name now")
+			return errs.E(errs.Exists, "move into place", strconv.Quote(n), "another file now has that name")
 		}
 	}
 	for _, n := range names {
 		if err := moveDir(from, n, t.fd(), n); err != nil {
-			return errs.Wrap(err, "move to its place", strconv.Quote(n))
+			return errs.Wrap(err, "move into place", strconv.Quote(n))
 		}
 	}
 	return nil
@@ -462,7 +462,7 @@ func (a *applier) set(fd int, f *File) error {
 		return err
 	}
 	if st.Mode&unix.S_IFMT != f.kind() {
-		return errs.E(errs.Busy, "", "", "somebody has put something else in its place")
+		return errs.E(errs.Busy, "", "", "the file was replaced by one of another type")
 	}
 	p := strings.TrimSuffix(at(fd, ""), "/") // leads to the file itself, also to a symbolic link
 	f = f.local(a.owners)
@@ -579,5 +579,5 @@ func (a *applier) step(s *step) error {
 		a.file, a.its = os.NewFile(uintptr(fd), s.File.Path), s.File
 		return a.file.Truncate(int64(s.File.Size))
 	}
-	return errs.E(errs.NotSupported, "", "", "the backup has a step %d, which this unum does not know", s.Act).WithRemedy("a newer unum")
+	return errs.E(errs.NotSupported, "", "", "the backup contains step type %d, which this version of unum does not support", s.Act).WithRemedy("upgrade unum")
 }

@@ -442,7 +442,7 @@ func TestBackupsAgainstSnapshots(t *testing.T) {
 				if r.IntN(3) == 0 {
 					if !w.blocked(s, at, vol.Root()) {
 						steps = []meta.Snapshot{s, at, s}
-					} else if err := Send(t.Context(), io.Discard, w.source(), at, &s); err == nil || !strings.Contains(err.Error(), "another volume stands there") {
+					} else if err := Send(t.Context(), io.Discard, w.source(), at, &s); err == nil || !strings.Contains(err.Error(), "another volume is mounted there") {
 						t.Fatalf("round %d, back over another volume: %v", round, err)
 					}
 				}

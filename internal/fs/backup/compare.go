@@ -27,7 +27,7 @@ func Differ(ctx context.Context, src Source, then, now meta.Snapshot) (path stri
 }
 
 // errFound ends the search for a difference.
-var errFound = errors.New("there is a difference")
+var errFound = errors.New("difference found")
 
 // comparer looks for a difference.
 type comparer struct {

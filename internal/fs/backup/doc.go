@@ -1,43 +1,46 @@
-// Package backup makes a stream of a volume's snapshot, and a volume of the stream.
+// Package backup writes a volume's snapshot as a stream and restores a volume from such a stream.
 //
-// # Words
+// # Terms
 //
-// A whole backup has all that was in a snapshot. Another one has what has changed since an earlier
-// snapshot, its beginning. Then and now are the volume in the two. A step is a change for which
-// tar has no word: a name that is gone, a file that has another one, a piece of a file.
+// A full ("whole") backup contains an entire snapshot. An incremental one contains the changes
+// since an earlier, base snapshot. In identifiers, "then" is the base and "now" is the later
+// snapshot. A step is a change that tar cannot express: a removed name, a renamed file, or part of
+// a file.
 //
-// # The format
+// # Format
 //
-// A backup is a tar archive in the pax format: GNU tar and bsdtar extract a whole one. Holes
-// are written in GNU's sparse format 1.0, rounded to 512 bytes; extended attributes as SCHILY.xattr; ACLs also as
-// SCHILY.acl. A note is a global header with one record, a comment, which every tar skips; in it is CBOR.
-// A directory's entry is repeated where two notes would follow each other.
+// A backup is a pax tar archive, and GNU tar and bsdtar can extract a full one. Holes use GNU
+// sparse format 1.0, rounded to 512 bytes. Extended attributes are stored as SCHILY.xattr, and ACLs
+// also as SCHILY.acl. A note is a global header with a single comment record, which contains CBOR
+// and which every tar skips. A directory entry is repeated wherever two notes would be adjacent.
 //
-//	note: head           the version, which volume, which snapshot, and since which
-//	files and notes      in the order in which they are to be done
-//	note: sum            SHA-256 of all that comes before it
-//	the root once more   some programs want a file behind each note
+//	note: head           version, volume, snapshot and base snapshot
+//	files and notes      in the order in which they are applied
+//	note: sum            SHA-256 of everything before it
+//	the root again       some programs require a file after each note
 //
-// Of what has changed, files that are new, or that have no content in common with what they were, are written whole;
-// of others the pieces that differ.
+// An incremental backup contains whole files if they are new or share no content with their old
+// version, and otherwise the ranges that differ.
 //
-// # The order
+// # Order
 //
-// First come the names that lead elsewhere now, the deepest first, with paths of then: what lives on is put aside under
-// its inode's number. Then comes all that is new or changed, from the root down, with paths of now; what was put aside
-// is taken from there. So renames cost nothing, whichever they are, and neither end has to know more than the
-// path where it is.
+// Names whose target has changed come first, deepest first, with their old paths. Files that
+// survive are set aside under their inode numbers. New and changed files follow from the root down,
+// with their new paths, and files that were set aside are moved back. Renames therefore cost
+// nothing, and each end needs to know only its current path.
 //
 // # Invariants
 //
-//   - The sender reads what has changed, and all names: an inode does not know its own. It keeps in memory the
-//     numbers of changed inodes, and one path of each file with further names still to come.
-//   - A whole backup is received below Unfinished, and moved to its place when its end was read and its sum is
-//     right. One of what has changed is done in place; Unfinished stands in the root meanwhile, and whoever
-//     finds it there puts the volume back as it was in its last snapshot: that is the same thing, backwards.
-//   - Nothing is followed out of the volume: no symbolic link, no "..".
+//   - The sender reads what has changed, and all names, because an inode does not record its own.
+//     It keeps in memory the numbers of changed inodes and one path for each file with links still
+//     to come.
+//   - A full backup is received below Unfinished and moved into place once its end is read and its
+//     checksum matches. An incremental backup is applied in place while Unfinished exists in the
+//     root. A receiver that finds Unfinished rolls the volume back to its last snapshot, by the
+//     same mechanism in reverse.
+//   - No symbolic link or ".." is followed out of the volume.
 //
 // # Failure
 //
-// All errors that are a backup's own fault have class Corrupt, Invalid or NotSupported and say so.
+// Errors caused by the backup itself say so and have class Corrupt, Invalid or NotSupported.
 package backup

@@ -172,7 +172,7 @@ func records(b []byte, f func(name, value string) error) error {
 }
 
 // errBad is the cause when something is not as this package writes it.
-var errBad = errs.E(errs.Corrupt, "", "", "it is damaged")
+var errBad = errs.E(errs.Corrupt, "", "", "the backup is damaged")
 
 // A header's fields.
 type field struct{ from, to int }

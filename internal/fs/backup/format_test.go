@@ -161,8 +161,8 @@ func TestDamage(t *testing.T) {
 	z := gzip.NewWriter(&zipped)
 	z.Write(whole)
 	z.Close()
-	bad("nothing", nil, "nothing came")
-	bad("text", []byte("no such volume\n"), "no backup")
+	bad("nothing", nil, "the input is empty")
+	bad("text", []byte("no such volume\n"), "not a volume backup")
 	bad("compressed", zipped.Bytes(), "zcat")
 
 	// Several in a row are read one after the other; what comes behind them is noticed.

@@ -122,7 +122,7 @@ func (t *Target) locked(name string) (*os.File, error) {
 	if err := unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
 		if err == unix.EWOULDBLOCK {
-			err = errs.E(errs.Busy, "", "", "another backup is being received there").WithRemedy("wait for that")
+			err = errs.E(errs.Busy, "", "", "another backup is being received there").WithRemedy("wait for it to finish")
 		}
 		return nil, err
 	}
@@ -140,7 +140,7 @@ func (t *Target) begin() error {
 		name = fmt.Sprintf("%s-%d", Unfinished, i)
 	}
 	if err := mkdirAt(t.fd(), name, 0o700); err != nil {
-		return errs.Wrap(err, "make", name)
+		return errs.Wrap(err, "create", name)
 	}
 	t.name = name
 	if t.lock, err = t.locked(name); err == nil {

@@ -71,7 +71,7 @@ func volumeOf(fd int) (ids.Volume, error) {
 }
 
 // errOther is the error of what would lead into another volume, or remove one.
-var errOther = errs.E(errs.Busy, "", "", "another volume stands there").WithRemedy("move that elsewhere, or delete it: unum volume list")
+var errOther = errs.E(errs.Busy, "", "", "another volume is mounted there").WithRemedy("move or delete that volume: unum volume list")
 
 // into opens a directory below another one. Symbolic links lead nowhere, and nothing leads into another volume.
 func into(dir int, name string) (int, error) {

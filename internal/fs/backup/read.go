@@ -43,7 +43,7 @@ type item struct {
 
 // damaged says where something is not as it was written.
 func (r *Reader) damaged() error {
-	return errs.E(errs.Corrupt, "", "", "the backup is damaged, at byte %d or before", r.at).WithRemedy("another copy of it, or a new one: unum volume send VOLUME")
+	return errs.E(errs.Corrupt, "", "", "the backup is damaged at or before byte %d", r.at).WithRemedy("use another copy of the backup, or make a new one: unum volume send VOLUME")
 }
 
 // Read reads of the last file's content.
@@ -67,7 +67,7 @@ func (r *Reader) full(b []byte) error {
 
 func (r *Reader) cut(err error) error {
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
-		return errs.E(errs.Corrupt, "", "", "the backup ends too early, after %d bytes", r.at).WithRemedy("the whole of it, or a new one: unum volume send VOLUME")
+		return errs.E(errs.Corrupt, "", "", "the backup ends too early, after %d bytes", r.at).WithRemedy("use a complete copy of the backup, or make a new one: unum volume send VOLUME")
 	}
 	return err
 }
@@ -80,7 +80,7 @@ func (r *Reader) Next() (*Head, error) {
 			return nil, io.EOF
 		}
 		if len(b) == 0 && err == io.EOF {
-			return nil, errs.E(errs.Invalid, "", "", "nothing came").WithRemedy("see what the command before the | said; or: unum volume receive VOLUME < FILE")
+			return nil, errs.E(errs.Invalid, "", "", "the input is empty").WithRemedy("check the errors of the command before the |, or read from a file: unum volume receive VOLUME < FILE")
 		}
 		if err != nil && err != io.EOF {
 			return nil, err
@@ -92,9 +92,9 @@ func (r *Reader) Next() (*Head, error) {
 		}
 		if begin := []byte(magic + "\x00"); !bytes.HasPrefix(b, begin[:min(len(b), len(begin))]) {
 			if r.at > 0 {
-				return nil, errs.E(errs.Invalid, "", "", "behind the backup, from byte %d on, is something that is none", r.at)
+				return nil, errs.E(errs.Invalid, "", "", "unexpected data after the end of the backup, at byte %d", r.at)
 			}
-			return nil, errs.E(errs.Invalid, "", "", "this is no backup of a volume").WithRemedy("a file that unum volume send has written; a compressed one unpacked: zcat FILE | unum volume receive VOLUME")
+			return nil, errs.E(errs.Invalid, "", "", "the input is not a volume backup").WithRemedy("use a file written by unum volume send; if it is compressed: zcat FILE | unum volume receive VOLUME")
 		}
 		break
 	}
@@ -109,7 +109,7 @@ func (r *Reader) Next() (*Head, error) {
 	case h == nil || h.Version < 1:
 		return nil, r.damaged()
 	case h.Version > version:
-		return nil, errs.E(errs.NotSupported, "", "", "the backup has format %d, this unum knows %d", h.Version, version).WithRemedy("a newer unum")
+		return nil, errs.E(errs.NotSupported, "", "", "the backup has format %d, but this version of unum supports format %d", h.Version, version).WithRemedy("upgrade unum")
 	}
 	return h, nil
 }
@@ -177,8 +177,8 @@ func (r *Reader) item() (item, error) {
 					return item{}, r.damaged()
 				}
 				if !bytes.Equal(it.note.Sum, before) {
-					return item{}, errs.E(errs.Corrupt, "", "", "the backup is damaged: its checksum is not that of its content").
-						WithRemedy("another copy of it, or a new one: unum volume send VOLUME")
+					return item{}, errs.E(errs.Corrupt, "", "", "the backup is damaged: its checksum does not match its content").
+						WithRemedy("use another copy of the backup, or make a new one: unum volume send VOLUME")
 				}
 				r.open = false
 				last, err := r.item()

@@ -114,8 +114,8 @@ func (s *sender) possible() error {
 		if err != nil || mark == "" {
 			return err
 		}
-		return errs.E(errs.Invalid, "", "", "the volume is not complete in snapshot %s: it has %s, so it was being received or restored", s.now.Name, mark).
-			WithRemedy("another snapshot; or the same unum volume receive or restore again, and a new one")
+		return errs.E(errs.Invalid, "", "", "the volume is not complete in snapshot %s: it contains %s, so it was being received or restored", s.now.Name, mark).
+			WithRemedy("use another snapshot, or repeat the unum volume receive or restore and take a new snapshot")
 	})
 	if err != nil || s.since == nil {
 		return err
@@ -141,8 +141,8 @@ func (s *sender) inTheWay(now meta.View, dir ids.Inode, name, path string, there
 			return err
 		}
 	}
-	return errs.E(errs.Busy, "", strconv.Quote(join(path, name)), "another volume stands there, and snapshot %s has no place for it", s.now.Name).
-		WithRemedy("move that elsewhere, or delete it: unum volume list")
+	return errs.E(errs.Busy, "", strconv.Quote(join(path, name)), "another volume is mounted there, and snapshot %s does not contain its mount point", s.now.Name).
+		WithRemedy("move or delete that volume: unum volume list")
 }
 
 // all goes over the whole volume.
@@ -335,7 +335,7 @@ func (s *sender) arrive(e *entry, path string) error {
 	if errors.As(err, new(unread)) {
 		failed := &errs.Error{Op: "read", Subject: strconv.Quote(path), Class: errs.ClassOf(err), Err: err}
 		if failed.Class == errs.IO || failed.Class == errs.Corrupt {
-			failed.Remedy = "sudo unum fsck, which names all files whose content is lost; remove or replace them, and send a new snapshot"
+			failed.Remedy = "sudo unum fsck, which lists all files whose content is lost; remove or replace them, and send a new snapshot"
 		}
 		return failed
 	}
@@ -620,7 +620,7 @@ func (c cursor) content(e *meta.Extent, off, end uint64, f func(b []byte) error)
 	}
 	defer done()
 	if uint64(p.From)+uint64(p.Len) > uint64(len(b)) {
-		return unread{errs.E(errs.Corrupt, "", "", "block %x has %d bytes, %d are named", p.Block[:4], len(b), uint64(p.From)+uint64(p.Len))}
+		return unread{errs.E(errs.Corrupt, "", "", "block %x has %d bytes, but the metadata refers to %d", p.Block[:4], len(b), uint64(p.From)+uint64(p.Len))}
 	}
 	return f(b[p.From:][:p.Len])
 }

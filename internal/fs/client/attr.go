@@ -73,7 +73,7 @@ func (c *Client) settle(ctx context.Context, in *inode) {
 	has, err := (*k).Refresh(ctx, in.ino)
 	in.mu.Lock()
 	if err != nil {
-		c.cfg.Log.Warn("the kernel may go by an old size", "inode", uint64(in.ino), "err", err)
+		c.cfg.Log.Warn("the kernel may use a stale file size", "inode", uint64(in.ino), "err", err)
 		return
 	}
 	in.sized, in.judged = c.holds(in, server.Read) && in.attr.Size == has.Size, rightsOf(&has)

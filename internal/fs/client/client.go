@@ -146,7 +146,7 @@ type Config struct {
 	Lost clock.Instant
 
 	// Rests says that the client gives its session up when nothing of the volume is
-	// in use here, until something is (rest.go).
+	// in use here, until something is (idle.go).
 	Rests bool
 }
 
@@ -167,7 +167,7 @@ type Client struct {
 	inherited clock.Instant // when what an earlier process had was taken up, if it was
 	overdue   atomic.Int64  // bytes in inode.late, of all
 	parted    atomic.Int64  // clock.Instant since when a session has been wanted in vain; 0: it is not
-	missed    atomic.Int64  // for how long of that this process ran, in ns; see patience.go
+	missed    atomic.Int64  // for how long of that this process ran, in ns; see timeouts.go
 	resting   atomic.Bool   // there is no session, and none is wanted
 	gone      atomic.Bool   // the volume is
 	resuming  atomic.Bool   // the session is an earlier process's, and may be over
@@ -200,7 +200,7 @@ type Client struct {
 	changed  chan struct{} // closed when sess changes
 	inodes   map[ids.Inode]*inode
 	sweeps   int                        // that have begun
-	asleep   map[ids.Inode]*fusefs.Slot // of which only the kernel knows: see sweep.go
+	asleep   map[ids.Inode]*fusefs.Slot // of which only the kernel knows: see eviction.go
 	dirtySet map[*inode]struct{}
 	atimes   atimes
 	names    []ownOp     // done here, in order, and not shipped

@@ -193,7 +193,7 @@ func (c *Client) readAt(ctx context.Context, in *inode, off uint64, buf []byte) 
 		}
 		if int(p.from)+len(p.dst) > len(b) {
 			done()
-			return 0, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, %d are named", p.name[:4], len(b), int(p.from)+len(p.dst))
+			return 0, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, but the metadata refers to %d", p.name[:4], len(b), int(p.from)+len(p.dst))
 		}
 		b = b[p.from:][:len(p.dst)]
 		if len(b) == len(buf) && len(over) == 0 && fusefs.Lend(ctx, buf, b) {

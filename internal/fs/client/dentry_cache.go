@@ -176,7 +176,7 @@ func (c *Client) changedHere(ctx context.Context, ins []*inode) {
 		in.mu.Unlock()
 		if late {
 			if err := c.empty(in, -1, 0); err != nil {
-				c.cfg.Log.Warn("the kernel may go by old attributes", "inode", uint64(in.ino), "err", err)
+				c.cfg.Log.Warn("the kernel may use stale attributes", "inode", uint64(in.ino), "err", err)
 			}
 		}
 	}
@@ -288,7 +288,7 @@ func (c *Client) expire(ctx context.Context, d *inode) error {
 		d.wait(wctx)
 		cancel()
 		if ctx.Err() != nil {
-			return gaveUp(ctx, "the kernel's names could not be expired")
+			return gaveUp(ctx, "the kernel's directory entries could not be expired")
 		}
 	}
 	from := int64(-1)
@@ -319,7 +319,7 @@ func (c *Client) expire(ctx context.Context, d *inode) error {
 			defer close(done)
 			for name := range names {
 				if err := (*k).ExpireName(d.ino, name); err != nil {
-					c.cfg.Log.Error("the kernel may use an old name", "directory", uint64(d.ino), "err", err)
+					c.cfg.Log.Error("the kernel may use a stale directory entry", "directory", uint64(d.ino), "err", err)
 				}
 			}
 		}()
@@ -333,7 +333,7 @@ func (c *Client) expire(ctx context.Context, d *inode) error {
 		late.Stop()
 		d.mu.Lock()
 		if ctx.Err() != nil {
-			return gaveUp(ctx, "the kernel's names could not be expired")
+			return gaveUp(ctx, "the kernel's directory entries could not be expired")
 		}
 		d.promised.expired(names)
 		d.promised.ended = clock.Now()
@@ -367,7 +367,7 @@ func (c *Client) onMoved(_ context.Context, _ ids.Node, req []byte) (any, error)
 			continue
 		}
 		if err := (*k).Visit(m.Parent, m.Name); err != nil {
-			c.cfg.Log.Debug("a directory that was moved is not found", "inode", uint64(m.Ino), "err", err)
+			c.cfg.Log.Debug("cannot find a moved directory", "inode", uint64(m.Ino), "err", err)
 		}
 	}
 	return server.Empty{}, nil

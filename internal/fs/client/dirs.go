@@ -69,7 +69,7 @@ func (c *Client) ReadDir(ctx context.Context, dir ids.Inode, fh, cookie uint64, 
 			return err
 		}
 		if cookie != 0 && began != 0 && (version == 0 || version != h.slot[handleVersion].Load()) {
-			return errs.E(errs.IO, "list", "", "the daemon was killed, and the directory has changed since: where the listing goes on is not known")
+			return errs.E(errs.IO, "list", "", "cannot resume the listing: the daemon was killed and the directory has changed since")
 		}
 		h.lists(list, version, epoch)
 		h.in.mu.Lock()

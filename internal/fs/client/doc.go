@@ -1,47 +1,44 @@
-// Package client is a node's cache of one volume and its voice towards the
-// volume's leader (AFS called that part Venus). It implements the tree behind
-// the kernel face.
+// Package client is a node's cache of a volume and its connection to the volume's leader. It
+// implements the file system that package fusefs mounts.
 //
-// # Words
+// # Terms
 //
-// The client holds one session with the metadata group; leases on inodes live
-// inside it. A regular file under a write lease is changed here and now: its
-// changes are pending until they are shipped, all pending changes of the node in
-// one log record (P3: what survives of a node is a prefix of what it did).
-// So are names, under write leases on the directory and on what they lead to; in a
-// directory that several nodes change they are sent to the leader at once. A
-// recall makes the client revoke a lease: empty the kernel's caches of the
-// inode, ship, forget. What is pending, and what is shipped of it, are the rules of package
-// journal; when a request may use an inode, and the steps of a revocation, those of package inodestate.
+// The client holds one session with the volume's Raft group, and its leases belong to that session.
+// A regular file under a write lease is changed locally. The changes are pending until a flush
+// ("ship" in identifiers) commits all of the node's pending changes in one log record, so what
+// survives a crash is a prefix of what the node did (P3). Names are also changed locally, under
+// write leases on the directory and the target. In a directory that several nodes change, they go
+// to the leader at once.
+//
+// A recall makes the client revoke a lease: it invalidates the kernel's caches of the inode,
+// flushes, and drops its own copy. Package journal tracks pending changes. Package inodestate
+// decides when a request may use an inode and sequences revocation.
 //
 // # Invariants
 //
-//   - Nothing cached is used unless the session is valid on this node's own
-//     clock at that moment, and no kernel time-out reaches beyond it (P5).
-//   - While an inode is open for writing here, only a write lease will do: pages
-//     in the kernel may be dirtied through a mapping without a word to us.
-//   - A request that waits for a lease waits while the node holds no lease on that
-//     inode, or only to upgrade one: so emptying the kernel's caches never waits
-//     for a request that waits for another node.
-//   - A lease is used from its grant at least once before a recall of it is
-//     answered, or not at all.
+//   - Cached data is used only while the session is valid on this node's clock, and no kernel cache
+//     timeout extends beyond that (P5).
+//   - An inode that is open for writing needs a write lease, because a mapping can dirty pages
+//     without notice.
+//   - A request waits for a lease only while the node holds none on that inode, or to upgrade one.
+//     Invalidating the kernel's caches therefore never waits for a request that waits for another
+//     node.
+//   - A granted lease is used at least once before its recall is answered, or never.
 //
 // # Lock order
 //
-// Client.cut, inode.mu, Client.mu (and the small leaf locks). Nothing is held
-// over a call, a block, or a notification to the kernel. The ship semaphore is
-// taken before all of them.
+// The ship semaphore, Client.cut, inode.mu, Client.mu, then the leaf locks. No mutex is held across
+// an RPC, a block transfer or a kernel notification.
 //
 // # Failure
 //
-// A process that is killed leaves its place to the next one (resume.go), if that comes
-// before the session is over.
+// If the process is killed, its successor resumes the session, provided that it starts before the
+// session ends (resume.go).
 //
-// A session that could not be renewed in time is in doubt, and nothing under it is used
-// until the leader has said that it goes on (doubt.go). If others were given what had been
-// changed here, it is lost, which counts as a crash of
-// this node at its last shipped record: pending changes are set aside, the handles
-// that made them get EIO, the kernel's caches are emptied and the node's guests
-// killed, all before a new session is opened. Who next syncs, links or renames such a
-// file gets EIO once.
+// A session that was not renewed in time is in doubt: nothing cached under it is used until the
+// leader confirms that it continues (session_expiry.go). If the leader has given other nodes files
+// that have pending changes here, the session is lost. That counts as a crash of this node after
+// its last flush. Before a new session opens, pending changes are set aside, the handles that made
+// them get EIO, the kernel's caches are invalidated, and the jobs that run here for other nodes are
+// killed. The next sync, link or rename of such a file gets EIO once.
 package client

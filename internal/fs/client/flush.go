@@ -135,8 +135,8 @@ func (c *Client) refused(op *meta.Op, r *meta.Result) error {
 	if r.Err == 0 || errs.Class(r.Err) == errs.NotFound && len(op.Dirs()) == 0 { // removed before it was shipped
 		return nil
 	}
-	c.cfg.Log.Error("shipped operation refused", "inode", uint64(op.Ino), "kind", op.Kind, "why", r.Why)
-	return errs.E(errs.IO, "ship", "", "operation on inode %d refused: %s", op.Ino, r.Why)
+	c.cfg.Log.Error("flushed operation refused", "inode", uint64(op.Ino), "kind", op.Kind, "why", r.Why)
+	return errs.E(errs.IO, "flush", "", "operation on inode %d refused: %s", op.Ino, r.Why)
 }
 
 // pace learns from a ship how much may be pending. One that was small tells nothing.
@@ -369,7 +369,7 @@ func (c *Client) shipRegularly(ctx context.Context) {
 			// What has no answer by then is set aside: a ship does not end with last.
 			t := time.AfterFunc(lastShip, func() { c.lose(s.epoch, "the daemon ended") })
 			if err := c.Settle(last); err != nil {
-				c.cfg.Log.Warn("not shipped at the end", "err", err)
+				c.cfg.Log.Warn("cannot flush at shutdown", "err", err)
 				c.lose(s.epoch, "the daemon ended: "+err.Error())
 			}
 			t.Stop()
@@ -381,7 +381,7 @@ func (c *Client) shipRegularly(ctx context.Context) {
 		}
 		sctx, cancel := limit(ctx)
 		if err := c.ship(sctx); err != nil && ctx.Err() == nil {
-			c.cfg.Log.Warn("cannot ship", "err", err, "pending_bytes", c.dirty.Load())
+			c.cfg.Log.Warn("cannot flush", "err", err, "pending_bytes", c.dirty.Load())
 		}
 		cancel()
 	}

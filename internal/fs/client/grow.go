@@ -68,7 +68,7 @@ func (c *Client) emptyEnd(ctx context.Context, in *inode) error {
 			in.mu.Lock()
 		case <-ctx.Done():
 			in.mu.Lock()
-			return gaveUp(ctx, "the kernel's pages could not be emptied")
+			return gaveUp(ctx, "the kernel's page cache could not be invalidated")
 		}
 	}
 }

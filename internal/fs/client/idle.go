@@ -42,7 +42,7 @@ func (c *Client) rest() {
 		return
 	}
 	if c.sess.id != 0 {
-		c.cfg.Log.Info("session given up: the volume is not in use", "session", uint64(c.sess.id))
+		c.cfg.Log.Info("session released: the volume is idle", "session", uint64(c.sess.id))
 	}
 	c.expires.Store(0)
 	c.parted.Store(0)

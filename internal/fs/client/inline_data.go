@@ -30,7 +30,7 @@ func (c *Client) fold(ctx context.Context, parcels []*parcel) {
 		}
 		in.foldIn = c.foldAt // should it fail, until as much has come again
 		if err := c.load(ctx, in); err != nil {
-			c.cfg.Log.Debug("not folded", "inode", uint64(in.ino), "err", err)
+			c.cfg.Log.Debug("cannot move inline data to blocks", "inode", uint64(in.ino), "err", err)
 			continue
 		}
 		inside := in.base.Below(pc.Cut).Inside()
@@ -41,7 +41,7 @@ func (c *Client) fold(ctx context.Context, parcels []*parcel) {
 		}
 		name, err := c.cfg.Blocks.Put(ctx, b.Data)
 		if err != nil {
-			c.cfg.Log.Debug("not folded", "inode", uint64(in.ino), "err", err)
+			c.cfg.Log.Debug("cannot move inline data to blocks", "inode", uint64(in.ino), "err", err)
 			in.foldIn = c.foldAt
 			return
 		}

@@ -69,7 +69,7 @@ type inode struct {
 	alone    clock.Instant     // since when nobody else can have changed names here
 	promised promises          // names by which the kernel may go
 
-	// Names that this node has changed by itself: see own.go.
+	// Names that this node has changed by itself: see local_names.go.
 	unshipped int           // operations that concern the inode and are not committed
 	since     uint64        // of these: since the last cut
 	named     int64         // when the latest of them was
@@ -178,7 +178,7 @@ func (in *inode) wait(ctx context.Context) error {
 	case <-news:
 		return nil
 	case <-ctx.Done():
-		return gaveUp(ctx, "another node did not give up its lease in time")
+		return gaveUp(ctx, "another node did not release its lease in time")
 	}
 }
 

@@ -39,7 +39,7 @@ func (c *Client) withdraw(ctx context.Context, in *inode, off int64) error {
 			return nil
 		}
 		if pause(ctx, time.Millisecond/4); ctx.Err() != nil {
-			return gaveUp(ctx, "a program has not got its answer")
+			return gaveUp(ctx, "a reply to a program has not reached the kernel")
 		}
 	}
 }

@@ -38,7 +38,7 @@ func (c *Client) once(ctx context.Context, method string, req, resp any) error {
 	n := ids.Node(c.leader.Load())
 	if n == 0 {
 		if n = c.findLeader(ctx); n == 0 {
-			return errs.E(errs.NoQuorum, method, "", "no node knows who leads the volume")
+			return errs.E(errs.NoQuorum, method, "", "no node knows the volume's leader")
 		}
 		c.leader.Store(uint64(n))
 	}
@@ -222,7 +222,7 @@ func (c *Client) apply(ctx context.Context, first session, ops []meta.Op, t term
 }
 
 // errBusy says that the leader would have to wait for leases, and this node keeps some.
-var errBusy = errs.E(errs.Busy, "", "", "another node uses it")
+var errBusy = errs.E(errs.Busy, "", "", "the file is in use on another node")
 
 // acked returns the sequence number below which all are answered.
 func (c *Client) acked() uint64 {

@@ -229,7 +229,7 @@ func (c *Client) acquire(ctx context.Context, in *inode, n need, start uint64, i
 	case r.Grant.Mode != server.None:
 		return nil, false, nil
 	case n.names:
-		return nil, true, errs.E(errs.Busy, "lease", "", "several nodes change it")
+		return nil, true, errs.E(errs.Busy, "lease", "", "several nodes are changing the inode")
 	case !n.once:
 		return nil, true, nil
 	case n.bare != nil:

@@ -32,7 +32,7 @@ func (c *Client) recount(ctx context.Context, in *inode, left uint32) {
 		in.mu.Unlock()
 	})
 	if _, err := (*k).Refresh(ctx, in.ino); err != nil {
-		c.cfg.Log.Debug("the kernel may have the wrong number of names", "inode", uint64(in.ino), "err", err)
+		c.cfg.Log.Debug("the kernel may have a stale link count", "inode", uint64(in.ino), "err", err)
 	}
 }
 

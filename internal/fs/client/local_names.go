@@ -269,7 +269,7 @@ func (c *Client) getNumbers(ctx context.Context) bool {
 	defer c.numbering.Unlock()
 	r, _, _, err := c.apply(ctx, s, []meta.Op{{Kind: meta.OpReserve, Len: reserveNumbers}}, terms{})
 	if err != nil || r.Results[0].Err != 0 {
-		c.cfg.Log.Warn("no numbers for new inodes", "err", err)
+		c.cfg.Log.Warn("cannot reserve inode numbers", "err", err)
 		return false
 	}
 	c.mu.Lock()
@@ -355,7 +355,7 @@ func (c *Client) createOwn(ctx context.Context, op meta.Op, open bool) (in *inod
 			return true, nil
 		}
 		if p.in != nil {
-			return false, errs.E(errs.Exists, "create", op.Name, "it exists")
+			return false, errs.E(errs.Exists, "create", op.Name, "file exists")
 		}
 		_, err := op.Made(&d.attr)
 		if errs.Has(err, errs.TooLarge) {

@@ -16,7 +16,7 @@ import (
 
 // Locks belong to the session, and are entries of the log. Who has a file's lease for writing and
 // locks it is told all its locks by the leader. From then on it takes and releases them by itself, as it
-// changes names (own.go), until somebody else wants one.
+// changes names (local_names.go), until somebody else wants one.
 
 // GetLock returns the first lock in the way of l, or l as an unlock.
 func (c *Client) GetLock(ctx context.Context, ino ids.Inode, l meta.Lock) (meta.Lock, error) {
@@ -206,7 +206,7 @@ func (c *Client) unlockAll(in *inode, kind meta.LockKind, owner uint64) {
 }
 
 // errNoChange says that a lock is as it was wanted.
-var errNoChange = errors.New("nothing changes")
+var errNoChange = errors.New("no change")
 
 // lockOwn takes, changes or releases a lock if this node deals with the file's locks by itself, and
 // none is in the way that has to be waited for.

@@ -199,7 +199,7 @@ func (c *Client) lookupRemote(ctx context.Context, d *inode, name string) (_ fus
 	}
 	if r.Ino != 0 && r.Ino == d.ino {
 		d.mu.Unlock()
-		return fusefs.Entry{}, false, errs.E(errs.Corrupt, "lookup", "", "directory %d holds itself", d.ino)
+		return fusefs.Entry{}, false, errs.E(errs.Corrupt, "lookup", "", "directory %d contains itself", d.ino)
 	}
 	c.install(d, r.Dir, &r.DirAttr, s)
 	if _, known := d.entries[name]; own() && (known || d.complete) {

@@ -38,7 +38,7 @@ func (b *LostBase) Read(ctx context.Context, e meta.Extent, emit func(part meta.
 	case err != nil:
 		return err
 	case uint64(e.From)+uint64(e.Len) > uint64(len(data)):
-		return errs.E(errs.Corrupt, "read", "", "a block has %d bytes, %d are named", len(data), uint64(e.From)+uint64(e.Len))
+		return errs.E(errs.Corrupt, "read", "", "a block has %d bytes, but the metadata refers to %d", len(data), uint64(e.From)+uint64(e.Len))
 	}
 	return emit(e, data[e.From:][:e.Len])
 }
@@ -51,7 +51,7 @@ func (b *LostBase) readMoved(ctx context.Context, e meta.Extent, emit func(meta.
 		f.Known = false
 		current, ok, err := b.Committed(ctx, &f)
 		if err != nil {
-			return errs.Wrap(err, "read what was not changed", f.Path)
+			return errs.Wrap(err, "read the unchanged parts of", f.Path)
 		}
 		b.current, b.fetched, b.changed = current, true, !ok
 	}

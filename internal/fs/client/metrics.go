@@ -15,7 +15,7 @@ type counts struct {
 }
 
 func newCounts() *counts {
-	return &counts{ships: metric.Durations("unum_venus_ship_seconds", "Time to make durable what is pending, when something is.")}
+	return &counts{ships: metric.Durations("unum_venus_ship_seconds", "Time to flush pending changes to durable storage; empty flushes are not counted.")}
 }
 
 // Collectors returns what the clients count, all volumes together.
@@ -29,7 +29,7 @@ func (t *Tree) Collectors() []prometheus.Collector {
 		}
 	}
 	return []prometheus.Collector{
-		metric.Gauge("unum_venus_dirty_bytes", "Bytes that programs here have written and that are not shipped yet.", sum(func(c *Client) int64 { return c.dirty.Load() })),
+		metric.Gauge("unum_venus_dirty_bytes", "Bytes written on this node and not yet flushed.", sum(func(c *Client) int64 { return c.dirty.Load() })),
 		metric.Gauge("unum_venus_inodes", "Inodes in the cache.", sum(func(c *Client) int64 { return int64(c.Inodes()) })),
 		metric.Gauge("unum_venus_session", "1 if the client has a session with the root volume's leader.", func() float64 {
 			if t.Ready() {
@@ -37,15 +37,15 @@ func (t *Tree) Collectors() []prometheus.Collector {
 			}
 			return 0
 		}),
-		metric.Gauge("unum_venus_volumes", "Volumes with whose leaders there is a session: those in use here.", sum(func(c *Client) int64 {
+		metric.Gauge("unum_venus_volumes", "Volumes in use on this node, each with a session with its leader.", sum(func(c *Client) int64 {
 			if c.Ready() {
 				return 1
 			}
 			return 0
 		})),
 		t.count.ships,
-		metric.Counter("unum_venus_cache_hits_total", "Uses of an inode or a name under a lease that was here.", &t.count.hits),
-		metric.Counter("unum_venus_cache_misses_total", "Uses of an inode or a name for which the leader was asked.", &t.count.misses),
-		metric.Counter("unum_venus_sessions_lost_total", "Sessions lost: what was pending under them is set aside.", &t.count.lost),
+		metric.Counter("unum_venus_cache_hits_total", "Inode and name accesses served under a lease that this node already held.", &t.count.hits),
+		metric.Counter("unum_venus_cache_misses_total", "Inode and name accesses that needed a request to the leader.", &t.count.misses),
+		metric.Counter("unum_venus_sessions_lost_total", "Sessions lost; their pending changes are set aside.", &t.count.lost),
 	}
 }

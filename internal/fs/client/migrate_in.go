@@ -146,7 +146,7 @@ func (e *estate) take(ctx context.Context, c *Client, ino ids.Inode, fh uint64, 
 	g.had = err == nil
 	e.mu.Unlock()
 	if err != nil { // the program has only the number
-		c.cfg.Log.Warn("a job that arrives does not get its lock", "inode", uint64(ino), "err", err)
+		c.cfg.Log.Warn("cannot transfer a lock to a migrating job", "inode", uint64(ino), "err", err)
 	}
 	if errs.Has(err, errs.NotFound) {
 		return syscall.ENOLCK
@@ -179,7 +179,7 @@ func (e *estate) passes() (map[ids.Inode][]meta.Pass, error) {
 	for ino, gs := range e.locks {
 		for _, g := range gs {
 			if !g.had {
-				return nil, errs.E(errs.NotFound, "take locks over", "", "the copy of process %d has not got the lock of its descriptor %d", g.of.PID, g.of.FD)
+				return nil, errs.E(errs.NotFound, "take over locks", "", "the restored copy of process %d did not acquire the lock on its descriptor %d", g.of.PID, g.of.FD)
 			}
 			if g.from.Session != 0 {
 				passes[ino] = append(passes[ino], meta.Pass{From: g.from, Owner: g.owner})

@@ -18,7 +18,7 @@ import (
 )
 
 // A job that moves takes its locks and its removed files along. This is the side of the node that it
-// leaves; inherit.go and reopen.go are the other.
+// leaves; migrate_in.go and reopen.go are the other.
 
 // passesAtOnce is of how many files the locks are asked for, or succeeded, at a time.
 const passesAtOnce = 64
@@ -126,10 +126,10 @@ func (t *Tree) locksOn(ctx context.Context, c *Client, ino ids.Inode, pids map[u
 		}
 		h := c.handle(f.fh)
 		if f.ino != ino || h == nil {
-			return nil, errs.E(errs.Invalid, "list locks", "", "descriptor %d of process %d is not of inode %d", d.FD, d.PID, d.Ino)
+			return nil, errs.E(errs.Invalid, "list locks", "", "descriptor %d of process %d does not refer to inode %d", d.FD, d.PID, d.Ino)
 		}
 		if h.check() != nil { // its copy would go on as if nothing had happened
-			return nil, errs.E(errs.IO, "list locks", "", "process %d has lost locks or changes of the file of its descriptor %d, when this node lost its session", d.PID, d.FD)
+			return nil, errs.E(errs.IO, "list locks", "", "process %d lost locks or changes on descriptor %d when this node lost its session", d.PID, d.FD)
 		}
 		files = append(files, described{d, *f, h.flags})
 	}
@@ -149,7 +149,7 @@ func (t *Tree) locksOn(ctx context.Context, c *Client, ino ids.Inode, pids map[u
 	return out, nil
 }
 
-var errUntied = errors.New("no descriptor of the job holds that lock: a mapping may, or a process outside the job")
+var errUntied = errors.New("no descriptor of the job holds that lock: a mapping or a process outside the job may hold it")
 
 // tie returns the descriptor through which a lock can be taken again; nil if it is not these processes'.
 // through is the handle by which its owner last asked for a range.
@@ -222,7 +222,7 @@ type openFile struct {
 // is none (O_PATH). Closing that ends no lock but this process's own, and it has none.
 func (t *Tree) identify(d handoff.Descriptor) (*openFile, error) {
 	failed := func(err error) error {
-		return errs.E(errs.Unavailable, "list locks", "", "cannot look at descriptor %d of process %d: %w", d.FD, d.PID, err)
+		return errs.E(errs.Unavailable, "list locks", "", "cannot inspect descriptor %d of process %d: %w", d.FD, d.PID, err)
 	}
 	var e errand
 	defer t.errands.begin(&e)()
@@ -248,7 +248,7 @@ func (t *Tree) identify(d handoff.Descriptor) (*openFile, error) {
 	case err != nil:
 		return nil, failed(err)
 	case f == nil:
-		return nil, errs.E(errs.Invalid, "list locks", "", "descriptor %d of process %d is not of a regular file in the tree", d.FD, d.PID)
+		return nil, errs.E(errs.Invalid, "list locks", "", "descriptor %d of process %d does not refer to a regular file in the shared file system", d.FD, d.PID)
 	default:
 		return f, nil
 	}
@@ -270,7 +270,7 @@ func (t *Tree) Pass(ctx context.Context, inos []ids.Inode) error {
 			in.mu.Unlock()
 		}
 		if !open {
-			return errs.E(errs.NotFound, "pass a removed file on", "", "inode %d is no file of a volume that is open on this node", shown)
+			return errs.E(errs.NotFound, "hand over a removed file", "", "inode %d is not a volume file that is open on this node", shown)
 		}
 		if !slices.Contains(cs, c) {
 			cs = append(cs, c)

@@ -78,7 +78,7 @@ func (c *Client) unasked(dir ids.Inode, name string) {
 	}
 	_, err := (*k).InvalidateInode(dir, 0, 0)
 	if err := errors.Join(err, (*k).ExpireName(dir, name)); err != nil {
-		c.cfg.Log.Warn("the kernel may go by what was there before", "directory", uint64(dir), "err", err)
+		c.cfg.Log.Warn("the kernel may use a stale entry for a mount point", "directory", uint64(dir), "err", err)
 	}
 }
 
@@ -125,7 +125,7 @@ func (c *Client) above(ctx context.Context, ino ids.Inode) (ids.Inode, string, e
 	}
 	i := slices.IndexFunc(list, func(d meta.Dirent) bool { return d.Ino == ino })
 	if i < 0 || e.Attr.Nlink == 0 {
-		return 0, "", errs.E(errs.NotFound, "find name", "", "directory %d has none", ino)
+		return 0, "", errs.E(errs.NotFound, "find name", "", "directory %d has no name", ino)
 	}
 	return e.Attr.Parent, list[i].Name, nil
 }
@@ -178,7 +178,7 @@ func (t *Tree) Dir(ctx context.Context, where string) (ids.Inode, error) {
 		}
 		t.Forget(e.Attr.Ino, 1)
 		if e.Attr.Mode&syscall.S_IFMT != syscall.S_IFDIR {
-			return 0, errs.E(errs.NotDir, "find directory", where, "%q is none", name)
+			return 0, errs.E(errs.NotDir, "find directory", where, "%q is not a directory", name)
 		}
 		ino = e.Attr.Ino
 	}

@@ -71,7 +71,7 @@ func (c *Client) create(ctx context.Context, caller fusefs.Caller, op meta.Op, o
 	}
 	_, err = c.mutate(ctx, op, m)
 	if err == nil && a.Ino == 0 {
-		err = errs.E(errs.Corrupt, "create", "", "the answer lacks the attributes of inode %d", in.ino)
+		err = errs.E(errs.Corrupt, "create", "", "the reply lacks the attributes of inode %d", in.ino)
 	}
 	return in, unpin, a, err
 }
@@ -126,7 +126,7 @@ func (c *Client) createOpen(ctx context.Context, caller fusefs.Caller, op meta.O
 			}
 			if !judged(&e.Attr, caller.Uid, flags) {
 				c.Forget(e.Attr.Ino, 1)
-				return fusefs.Entry{}, fusefs.Opened{}, errs.E(errs.Stale, "create", "", "another node made it meanwhile")
+				return fusefs.Entry{}, fusefs.Opened{}, errs.E(errs.Stale, "create", "", "another node created the file concurrently")
 			}
 			in, unpin := c.pin(e.Attr.Ino)
 			defer unpin()
@@ -275,7 +275,7 @@ func (c *Client) Link(ctx context.Context, _ fusefs.Caller, ino, parent ids.Inod
 		in.seen(a)
 		return fusefs.Entry{Attr: *a}, nil
 	}
-	return fusefs.Entry{}, errs.E(errs.Corrupt, "link", "", "the answer lacks the attributes of inode %d", ino)
+	return fusefs.Entry{}, errs.E(errs.Corrupt, "link", "", "the reply lacks the attributes of inode %d", ino)
 }
 
 // cached returns what is cached of the inode that a name leads to, if anything.

@@ -81,7 +81,7 @@ func (c *Client) open(ctx context.Context, who fusefs.Caller, in *inode, flags u
 	in.mu.Unlock()
 	if paged && flags&accMode != syscall.O_WRONLY && c.accessed(in, flags) { // no read of these pages will be seen
 		if err := c.empty(in, -1, 0); err != nil {
-			c.cfg.Log.Warn("the kernel may tell an old access time", "inode", uint64(in.ino), "err", err)
+			c.cfg.Log.Warn("the kernel may report a stale access time", "inode", uint64(in.ino), "err", err)
 		}
 	}
 	return c.newHandle(ctx, who.Pid, in, flags, 0), nil
@@ -197,7 +197,7 @@ func (c *Client) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
 			err = aerr
 		}
 		if err != nil {
-			c.cfg.Log.Warn("the leader was not told of a close", "inode", uint64(in.ino), "err", err)
+			c.cfg.Log.Warn("cannot report a closed file to the leader", "inode", uint64(in.ino), "err", err)
 		}
 		c.cfg.Memory.Free(slot)
 		in.mu.Lock()

@@ -150,7 +150,7 @@ func (c *Client) warm(ctx context.Context, d *inode) {
 	d.looks.warm = true
 	go func() {
 		if err := (*k).Warm(d.ino); err != nil {
-			c.cfg.Log.Debug("a directory is not listed", "inode", uint64(d.ino), "err", err)
+			c.cfg.Log.Debug("cannot prefetch a directory listing", "inode", uint64(d.ino), "err", err)
 		}
 	}()
 }

@@ -143,6 +143,6 @@ func (c *Client) unlist(d *inode) {
 		return
 	}
 	if err := c.empty(d, 0, 0); err != nil {
-		c.cfg.Log.Warn("the kernel may list an old parent", "inode", uint64(d.ino), "err", err)
+		c.cfg.Log.Warn("the kernel may list a stale parent directory", "inode", uint64(d.ino), "err", err)
 	}
 }

@@ -116,7 +116,7 @@ func (c *Client) emptyAll(ctx context.Context, in *inode, patience time.Duration
 		select {
 		case err = <-done:
 		case <-ctx.Done():
-			err = gaveUp(ctx, "the kernel's pages could not be emptied")
+			err = gaveUp(ctx, "the kernel's page cache could not be invalidated")
 		}
 	}
 	in.mu.Lock()
@@ -177,13 +177,13 @@ func (c *Client) giveUp(ctx context.Context, q *server.RecallRequest) (r server.
 	s, losing := c.sess, c.losing
 	c.mu.Unlock()
 	if losing { // the kernel's caches are being emptied
-		return r, errs.E(errs.Unavailable, "recall", "", "a session is being given up here")
+		return r, errs.E(errs.Unavailable, "recall", "", "this node is closing a lost session")
 	}
 	if q.Session != s.id || q.Term != s.term {
 		// Not of this session or term: nothing of it is in use here. A recall of a
 		// later term than we know cannot be: its leader takes over first.
 		if q.Session == s.id && q.Term > s.term {
-			return r, errs.E(errs.Unavailable, "recall", "", "term %d is not known here yet", q.Term)
+			return r, errs.E(errs.Unavailable, "recall", "", "this node has not yet seen term %d", q.Term)
 		}
 		return r, nil
 	}

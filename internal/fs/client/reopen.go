@@ -67,7 +67,7 @@ func (t *Tree) Reopen(ctx context.Context, mount string, ino ids.Inode, write bo
 	defer cancel()
 	subject := fmt.Sprintf("inode %d", ino)
 	if ino = numbered(ino); ino == 0 || ino >= ids.Synthetic {
-		return nil, errs.E(errs.Invalid, "open a removed file", subject, "it is no file of a volume")
+		return nil, errs.E(errs.Invalid, "open a removed file", subject, "not a file in a volume")
 	}
 	f, err := on(t, ctx, ino, func(c *Client) (*os.File, error) {
 		in, unpin := c.pin(ino)
@@ -144,7 +144,7 @@ func (t *Tree) openNameless(mount string, ino ids.Inode, flags int) (*os.File, e
 	e.spent.Store(true) // the kernel asks again, and takes the name for removed
 	if _, err := again(func() (int, error) { return 0, unix.Fstatat(root, e.name, new(unix.Stat_t), unix.AT_SYMLINK_NOFOLLOW) }); err != unix.ENOENT {
 		unix.Close(fd)
-		return nil, errs.E(errs.IO, "", "", "the kernel keeps the name by which it was opened: %v", err)
+		return nil, errs.E(errs.IO, "", "", "the kernel still caches the temporary name used to open the file: %v", err)
 	}
 	return os.NewFile(uintptr(fd), filepath.Join(mount, e.name)), nil
 }

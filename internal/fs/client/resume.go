@@ -493,7 +493,7 @@ func (c *Client) resume(ctx context.Context, s session) {
 		return
 	}
 	if err == nil && r.Term != s.term { // it has not asked what is held here
-		err = errs.E(errs.Stale, "renew", "", "term %d is not known here", r.Term)
+		err = errs.E(errs.Stale, "renew", "", "this node has not seen term %d", r.Term)
 	}
 	if err != nil {
 		c.mu.Unlock()
@@ -508,7 +508,7 @@ func (c *Client) resume(ctx context.Context, s session) {
 	if c.replaying.Load() {
 		go c.replay(s)
 	}
-	c.cfg.Log.Info("session taken up", "session", uint64(s.id), "inodes", c.Inodes(), "pending_bytes", c.dirty.Load())
+	c.cfg.Log.Info("session resumed after daemon restart", "session", uint64(s.id), "inodes", c.Inodes(), "pending_bytes", c.dirty.Load())
 }
 
 // fill learns what an inode is like on which an earlier process had a lease, when the
@@ -560,7 +560,7 @@ func (c *Client) before(ctx context.Context) (again, error) {
 }
 
 func unsureErr() error {
-	return errs.E(errs.IO, "", "", "the daemon was killed meanwhile: it may have been done or not")
+	return errs.E(errs.IO, "", "", "the daemon was killed during the operation, which may or may not have taken effect")
 }
 
 // operations returns op as it is sent again: with as many others before it as the first

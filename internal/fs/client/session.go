@@ -13,7 +13,7 @@ import (
 )
 
 // A client has one session with its volume's leader: it is opened, renewed each second, and opened anew
-// when it is lost. In doubt: doubt.go. Lost: lose.go.
+// when it is lost. In doubt: session_expiry.go. Lost: session_loss.go.
 
 const (
 	// openLimit bounds one attempt to open a session, openAgain is the pause within
@@ -102,7 +102,7 @@ func (c *Client) openSession(ctx context.Context) error {
 		pause(ctx, openAgain)
 	}
 	if clock.Now().Sub(sent) > server.ClientTerm {
-		return errs.E(errs.Timeout, "open session", "", "the answer took longer than the session lasts")
+		return errs.E(errs.Timeout, "open session", "", "the reply took longer than the session timeout")
 	}
 	c.mu.Lock()
 	c.seq, c.doubted = 0, nil
@@ -139,7 +139,7 @@ func (c *Client) reopen(ctx context.Context) {
 			continue
 		}
 		if _, err := c.ensure(ctx, in, need{mode: server.Read, open: true, once: true}, nil); err != nil {
-			c.cfg.Log.Warn("the leader was not told of an open file", "inode", uint64(in.ino), "err", err)
+			c.cfg.Log.Warn("cannot report an open file to the leader", "inode", uint64(in.ino), "err", err)
 		}
 		c.closeInode(in, false, nil)
 	}
@@ -170,7 +170,7 @@ func (c *Client) renew(ctx context.Context, s session) error {
 	}
 	c.mu.Unlock()
 	if doubted {
-		c.cfg.Log.Info("session goes on", "session", uint64(s.id), "after", clock.Now().Sub(clock.Instant(c.parted.Swap(0))).Round(time.Millisecond))
+		c.cfg.Log.Info("session resumed", "session", uint64(s.id), "after", clock.Now().Sub(clock.Instant(c.parted.Swap(0))).Round(time.Millisecond))
 	}
 	return nil
 }
@@ -211,10 +211,10 @@ func (c *Client) valid(ctx context.Context) (session, error) {
 			return s, nil
 		}
 		if c.gone.Load() {
-			return session{}, errs.E(errs.NotFound, "", "", "the volume is gone")
+			return session{}, errs.E(errs.NotFound, "", "", "the volume no longer exists")
 		}
 		if c.hopeless(ctx) {
-			return session{}, errs.E(errs.Timeout, "", "", "no session with the volume's leader for long: too few storing nodes answer")
+			return session{}, errs.E(errs.Timeout, "", "", "no session with the volume's leader for a long time: too few storage nodes respond")
 		}
 		select {
 		case <-changed:
@@ -222,7 +222,7 @@ func (c *Client) valid(ctx context.Context) (session, error) {
 		case <-gone:
 			return session{}, errs.E(errs.Interrupted, "", "", "interrupted")
 		case <-ctx.Done():
-			return session{}, gaveUp(ctx, "no session with the volume's leader: too few storing nodes answer")
+			return session{}, gaveUp(ctx, "no session with the volume's leader: too few storage nodes respond")
 		}
 	}
 }
@@ -241,17 +241,17 @@ func (c *Client) still(ctx context.Context, first session) (session, error) {
 			return s, nil
 		}
 		if c.hopeless(ctx) {
-			return session{}, errs.E(errs.Timeout, "", "", "no session with the volume's leader for long: too few storing nodes answer")
+			return session{}, errs.E(errs.Timeout, "", "", "no session with the volume's leader for a long time: too few storage nodes respond")
 		}
 		select {
 		case <-changed:
 		case <-time.After(50 * time.Millisecond): // expired, and not lost yet
 		case <-ctx.Done():
-			return s, gaveUp(ctx, "no session with the volume's leader: too few storing nodes answer")
+			return s, gaveUp(ctx, "no session with the volume's leader: too few storage nodes respond")
 		}
 	}
 }
 
 func lostErr() error {
-	return errs.E(errs.IO, "", "", "this node was cut off for longer than its session lasts")
+	return errs.E(errs.IO, "", "", "this node was cut off for longer than the session timeout")
 }

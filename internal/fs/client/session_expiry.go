@@ -34,7 +34,7 @@ func (c *Client) doubt() <-chan struct{} {
 	id := c.sess.id
 	c.mu.Unlock()
 	c.parted.CompareAndSwap(0, int64(clock.Now()))
-	c.cfg.Log.Warn("session not renewed in time: programs wait until it is", "session", uint64(id))
+	c.cfg.Log.Warn("session not renewed in time: programs block until it is renewed", "session", uint64(id))
 	go func() {
 		defer close(done)
 		var wg sync.WaitGroup
@@ -80,7 +80,7 @@ func (c *Client) emptyPages(in *inode) {
 	err := c.empty(in, 0, 0)
 	in.mu.Lock()
 	if err != nil {
-		c.cfg.Log.Error("kernel caches not emptied", "inode", uint64(in.ino), "err", err)
+		c.cfg.Log.Error("cannot invalidate kernel caches", "inode", uint64(in.ino), "err", err)
 		in.hold.SetPaged(true)
 	}
 	in.hold.End()

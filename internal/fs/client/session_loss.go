@@ -52,7 +52,7 @@ func (c *Client) lose(epoch uint64, why string) {
 	began := clock.Now()
 	ins, left, undone, harm, cut := c.take()
 	if undone != "" {
-		c.cfg.Log.Error("changes of names are lost", "session", uint64(old.id), "what", undone)
+		c.cfg.Log.Error("directory changes lost", "session", uint64(old.id), "what", undone)
 		why += "; changes of names were lost: " + undone
 	}
 	// Not by the caller, which may be a request that the kernel's pages wait for.
@@ -307,7 +307,7 @@ func (c *Client) setAside(old ids.Session, why string, left []*remains) {
 		return
 	}
 	if c.cfg.SetAside == nil {
-		c.cfg.Log.Error("unshipped changes dropped", "files", len(files))
+		c.cfg.Log.Error("unflushed changes dropped", "files", len(files))
 		return
 	}
 	c.cfg.SetAside(lostfound.Rest{Group: c.cfg.Group, Session: old, Time: now(), Why: why}, files)
@@ -366,12 +366,12 @@ func (c *Client) purge(in *inode) {
 	in.forget()
 	if in.isDir() {
 		if err := c.expire(context.Background(), in); err != nil {
-			c.cfg.Log.Error("kernel names not expired", "inode", uint64(in.ino), "err", err)
+			c.cfg.Log.Error("cannot expire the kernel's directory entries", "inode", uint64(in.ino), "err", err)
 		}
 	}
 	in.mu.Unlock()
 	if err := c.withdraw(context.Background(), in, 0); err != nil {
-		c.cfg.Log.Error("kernel caches not emptied", "inode", uint64(in.ino), "err", err)
+		c.cfg.Log.Error("cannot invalidate kernel caches", "inode", uint64(in.ino), "err", err)
 	}
 	in.mu.Lock()
 	in.hold.Purged()
@@ -394,7 +394,7 @@ func (c *Client) Secure(ctx context.Context, since clock.Instant) error {
 	spoilt := c.spoilt
 	c.mu.Unlock()
 	if err == nil && spoilt != 0 && spoilt >= since {
-		return errs.E(errs.IO, "", "", "the node lost its session with the volume meanwhile; what was not shipped is set aside there (unum lost list)")
+		return errs.E(errs.IO, "", "", "the node lost its session with the volume; its unflushed changes are set aside on that node (unum lost list)")
 	}
 	return err
 }

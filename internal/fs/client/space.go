@@ -33,7 +33,7 @@ func (c *Client) room(ctx context.Context, more int) error {
 		}
 	}
 	if free <= Reserve+need() {
-		return errs.E(errs.NoSpace, "write", "", "a storing node has %d MiB left, %d are kept in reserve", free>>20, Reserve>>20)
+		return errs.E(errs.NoSpace, "write", "", "a storage node has %d MiB free, and %d MiB are reserved", free>>20, Reserve>>20)
 	}
 	if c.dirty.Load() > c.most.Load() {
 		return c.ship(ctx)

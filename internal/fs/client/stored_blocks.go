@@ -32,7 +32,7 @@ func (c *Client) storeAgain(ctx context.Context, s session, ops []meta.Op) (sinc
 			seen[*e.Block] = true
 			data, ok := c.packed[*e.Block]
 			if !ok {
-				return 0, errs.E(errs.Corrupt, "store blocks again", "", "%x was not stored by this ship", e.Block[:8])
+				return 0, errs.E(errs.Corrupt, "store blocks again", "", "%x was not stored by this flush", e.Block[:8])
 			}
 			if _, err := c.store(ctx, s, c.cfg.Blocks.PutAgain, data); err != nil {
 				return 0, errs.Wrap(err, "store blocks again", "")

@@ -20,16 +20,16 @@ func (c *Client) onTakeover(ctx context.Context, from ids.Node, req []byte) (any
 	switch {
 	case c.losing:
 		c.mu.Unlock()
-		return nil, errs.E(errs.Unavailable, "takeover", "", "the session is being given up here")
+		return nil, errs.E(errs.Unavailable, "takeover", "", "this node is closing a lost session")
 	case q.Session != c.sess.id:
 		c.mu.Unlock()
 		return server.TakeoverReply{Unknown: true}, nil
 	case q.Term < c.sess.term:
 		c.mu.Unlock()
-		return nil, errs.E(errs.Stale, "takeover", "", "term %d is known here", c.sess.term)
+		return nil, errs.E(errs.Stale, "takeover", "", "this node has already seen term %d", c.sess.term)
 	case q.Away && c.alive(): // a late question: it was renewed since
 		c.mu.Unlock()
-		return nil, errs.E(errs.Unavailable, "takeover", "", "the session is renewed")
+		return nil, errs.E(errs.Unavailable, "takeover", "", "the session has been renewed")
 	}
 	if q.Away && q.After == 0 {
 		epoch := c.sess.epoch

@@ -28,10 +28,10 @@ type Tree struct {
 	find  func(ctx context.Context, v ids.Volume) error
 	count *counts
 	root  *Client
-	known known // patience.go
+	known known // timeouts.go
 
 	errands errands                   // reopen.go
-	estates atomic.Pointer[[]*estate] // inherit.go; never changed in place, and only under mu
+	estates atomic.Pointer[[]*estate] // migrate_in.go; never changed in place, and only under mu
 
 	kernel Kernel
 	by     atomic.Pointer[map[ids.Volume]*Client] // never changed in place
@@ -159,7 +159,7 @@ func (t *Tree) use(ctx context.Context, v ids.Volume) (*Client, error) {
 		t.mu.Unlock()
 	}
 	if c.gone.Load() {
-		return nil, errs.E(errs.NotFound, "use volume", "", "volume %d is gone", v)
+		return nil, errs.E(errs.NotFound, "use volume", "", "volume %d no longer exists", v)
 	}
 	c.enter()
 	return c, nil
@@ -260,7 +260,7 @@ func (t *Tree) fsync(ctx context.Context, c *Client, f func() error) error {
 		oerr = octx.Err()
 	}
 	if oerr != nil { // it stays pending, and is told to who syncs it
-		t.cfg.Log.Warn("other volumes are not shipped with an fsync", "err", oerr)
+		t.cfg.Log.Warn("cannot flush other volumes during fsync", "err", oerr)
 	}
 	return err
 }

@@ -99,7 +99,7 @@ func (c *Client) emptyPast(in *inode, off uint64, n int, maps bool) {
 	if k != nil && (maps || (*k).StalePages()) {
 		in.done() // a read at the gate may have the page locked, and who closed it waits for us
 		if err := c.empty(in, int64(off), int64(n)); err != nil {
-			c.cfg.Log.Error("kernel pages not emptied after a direct write", "inode", uint64(in.ino), "err", err)
+			c.cfg.Log.Error("cannot invalidate the page cache after a direct write", "inode", uint64(in.ino), "err", err)
 		}
 		in.mu.Lock()
 		in.hold.Readmit() // until it is replied
@@ -133,7 +133,7 @@ func (c *Client) writeBack(ctx context.Context, in *inode, off uint64, data []by
 		})
 		if err != nil {
 			if !c.late(in, off, data) {
-				c.cfg.Log.Error("a mapped change was dropped", "inode", uint64(in.ino), "bytes", len(data), "err", err)
+				c.cfg.Log.Error("a write through a memory mapping was dropped", "inode", uint64(in.ino), "bytes", len(data), "err", err)
 			}
 			return 0, err
 		}

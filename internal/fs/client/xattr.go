@@ -161,7 +161,7 @@ func (in *inode) setXattr(op *meta.Op) {
 }
 
 // errListed says that an inode has an access list, or may have.
-var errListed = errs.E(errs.Exists, "", "", "it has an access list")
+var errListed = errs.E(errs.Exists, "", "", "the file has an ACL")
 
 // plainListOwn changes the mode as a plain access list does, if there is no other to be replaced.
 func (c *Client) plainListOwn(ctx context.Context, op meta.Op, in *inode) (done bool, err error) {

@@ -1,16 +1,16 @@
-// Package du says how much the files below a path take.
+// Package du reports the space used by the files below a path.
 //
-// It reads this node's replicas of the volumes' metadata, so a million files are counted in
-// seconds, and nobody else is asked. Each volume is counted as it is at one moment.
+// It reads only this node's metadata replicas, and counts a million files in seconds. Each volume
+// is counted as of one moment.
 //
 // # Invariants
 //
-//   - Nobody learns of names or sizes that he could not list himself: the rights of each directory
-//     are judged as the kernel judges them.
-//   - A file with several names counts once in a Walk, where it is found first.
+//   - Callers learn no names or sizes that they could not list themselves: directory permissions
+//     are checked as the kernel checks them.
+//   - A file with several links counts once per Walk, where it is first found.
 //
 // # Failure
 //
-// A directory that cannot be read is told with the reason, and the rest is counted. A Walk ends
-// when its context does.
+// An unreadable directory is reported with the reason, and the rest is counted. A Walk ends when
+// its context does.
 package du

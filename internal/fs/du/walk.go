@@ -157,7 +157,7 @@ func (d *reader) dir(ctx context.Context, a *meta.Attr, at string, depth int) (S
 	sum := d.sum(a)
 	problem := d.permits(a, 4|1)
 	if depth > deepest {
-		problem = errs.E(errs.Loop, "", "", "more than %d directories, one in the other", deepest)
+		problem = errs.E(errs.Loop, "", "", "directories are nested more than %d deep", deepest)
 	}
 	if problem == nil {
 		dirs, err := d.files(ctx, a.Ino, at, depth, &sum)

@@ -314,7 +314,7 @@ func Inherit(dir, owner string, log *slog.Logger) (*Keep, error) {
 			if k, err = takeOver(dir, minor, pid, whose); err == nil {
 				log.Info("mount taken over", "dir", dir, "from", pid)
 				if err := errors.Join(setControl(minor, "max_background", maxBackground), setControl(minor, "congestion_threshold", congested)); err != nil {
-					log.Warn("the kernel's lines stay as an earlier version had them", "dir", dir, "err", err)
+					log.Warn("cannot update the kernel's FUSE queue limits: the previous values remain", "dir", dir, "err", err)
 				}
 				setReadAhead(minor, log)
 				break
@@ -323,7 +323,7 @@ func Inherit(dir, owner string, log *slog.Logger) (*Keep, error) {
 		}
 		for _, pid := range left { // none may end the connection later, or read its requests
 			if err := dismiss(pid); err != nil {
-				log.Warn("the guard of an earlier process is not ended", "pid", pid, "err", err)
+				log.Warn("cannot stop the guard of an earlier process", "pid", pid, "err", err)
 			}
 		}
 		if k != nil {
@@ -431,23 +431,23 @@ func takeOver(dir string, minor uint32, pid int, whose uint64) (k *Keep, err err
 	defer unix.Close(p)
 	fd, err := unix.PidfdGetfd(p, guardMemory, 0)
 	if err != nil {
-		return nil, errs.Wrap(err, "take from the guard", "its memory")
+		return nil, errs.Wrap(err, "take over", "the guard's shared memory")
 	}
 	k = &Keep{minor: minor}
 	if k.Memory, err = inheritMemory(fd); err != nil {
 		return nil, err
 	}
 	if k.Memory.head[headOwner].Load() != whose {
-		return nil, errors.Join(errs.E(errs.Stale, "take the mount over", "", "it is of another node, or of another cluster"), k.Memory.Close())
+		return nil, errors.Join(errs.E(errs.Stale, "take over the mount", "", "it belongs to another node or cluster"), k.Memory.Close())
 	}
 	if req, answer := k.Memory.init(); len(answer) == 0 || !sameBut(lines, New(Config{}).greet(req), answer) {
-		return nil, errors.Join(errs.E(errs.NotSupported, "take the mount over", "", "the kernel was promised what this version does not do"), k.Memory.Close())
+		return nil, errors.Join(errs.E(errs.NotSupported, "take over the mount", "", "it uses FUSE features that this version does not support"), k.Memory.Close())
 	}
 	if k.fuse, err = unix.PidfdGetfd(p, guardFuse, 0); err != nil {
-		return nil, errors.Join(errs.Wrap(err, "take from the guard", "the connection"), k.Memory.Close())
+		return nil, errors.Join(errs.Wrap(err, "take over", "the guard's FUSE connection"), k.Memory.Close())
 	}
 	if c := []unix.PollFd{{Fd: int32(k.fuse)}}; ready(c) && c[0].Revents&unix.POLLERR != 0 {
-		return nil, errors.Join(errs.E(errs.Unavailable, "take the mount over", "", "the connection was ended"), unix.Close(k.fuse), k.Memory.Close())
+		return nil, errors.Join(errs.E(errs.Unavailable, "take over the mount", "", "the FUSE connection was closed"), unix.Close(k.fuse), k.Memory.Close())
 	}
 	if k.guard, err = startGuard(dir, minor, 0, k.fuse, k.Memory); err != nil {
 		return nil, errors.Join(err, unix.Close(k.fuse), k.Memory.Close())
@@ -504,7 +504,7 @@ func dismiss(pid int) error {
 		case err != nil:
 			return err
 		case n == 0:
-			return errs.E(errs.Timeout, "end the guard", strconv.Itoa(pid), "it is still there after %v", dyingFor)
+			return errs.E(errs.Timeout, "stop the guard", strconv.Itoa(pid), "it is still running after %v", dyingFor)
 		default:
 			return nil
 		}

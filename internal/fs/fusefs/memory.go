@@ -87,10 +87,10 @@ const (
 func NewMemory() (*Memory, error) {
 	fd, err := unix.MemfdCreate("unum-mount", unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, errs.Wrap(err, "make memory", "")
+		return nil, errs.Wrap(err, "create shared memory", "")
 	}
 	if err := unix.Ftruncate(fd, memorySize); err != nil { // takes none before it is used
-		return nil, errors.Join(errs.Wrap(err, "make memory", ""), unix.Close(fd))
+		return nil, errors.Join(errs.Wrap(err, "create shared memory", ""), unix.Close(fd))
 	}
 	m, err := openMemory(fd)
 	if err != nil {
@@ -107,10 +107,10 @@ func NewMemory() (*Memory, error) {
 func openMemory(fd int) (*Memory, error) {
 	b, err := unix.Mmap(fd, 0, memorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_NORESERVE)
 	if err != nil {
-		return nil, errors.Join(errs.Wrap(err, "map memory", ""), unix.Close(fd))
+		return nil, errors.Join(errs.Wrap(err, "map shared memory", ""), unix.Close(fd))
 	}
 	if err := unix.Madvise(b, unix.MADV_DONTDUMP); err != nil { // a core would have all of it, and what others wrote
-		return nil, errors.Join(errs.Wrap(err, "map memory", ""), unix.Munmap(b), unix.Close(fd))
+		return nil, errors.Join(errs.Wrap(err, "map shared memory", ""), unix.Munmap(b), unix.Close(fd))
 	}
 	return &Memory{fd: fd, b: b, head: (*[pageSize / 8]atomic.Uint64)(unsafe.Pointer(&b[0]))}, nil
 }
@@ -119,7 +119,7 @@ func openMemory(fd int) (*Memory, error) {
 func inheritMemory(fd int) (*Memory, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil || st.Size != memorySize {
-		return nil, errors.Join(errs.E(errs.Corrupt, "take memory up", "", "%d bytes, want %d", st.Size, memorySize), err, unix.Close(fd))
+		return nil, errors.Join(errs.E(errs.Corrupt, "take over shared memory", "", "%d bytes, want %d", st.Size, memorySize), err, unix.Close(fd))
 	}
 	m, err := openMemory(fd)
 	if err != nil {
@@ -147,16 +147,16 @@ func inheritMemory(fd int) (*Memory, error) {
 // check reports whether another process can go on from here, and counts it.
 func (m *Memory) check() error {
 	no := func(class errs.Class, format string, args ...any) error {
-		return errs.E(class, "take memory up", "", format, args...)
+		return errs.E(class, "take over shared memory", "", format, args...)
 	}
 	if f := m.head[headFormat].Load(); f != memoryFormat && f != memoryBefore {
 		return no(errs.NotSupported, "its format is %x, this version has %x", f, uint64(memoryFormat))
 	}
 	if n := m.head[headLacks].Load(); n != 0 {
-		return no(errs.NoSpace, "%d things did not fit into it", n)
+		return no(errs.NoSpace, "%d entries did not fit into it", n)
 	}
 	if n := m.head[headHeirs].Add(1); n > maxHeirs {
-		return no(errs.Corrupt, "%d processes have taken it up, and none has lasted", n-1)
+		return no(errs.Corrupt, "%d processes have taken it over, and each exited soon afterwards", n-1)
 	}
 	if slots, segments := m.head[headSlots].Load(), m.head[headUsed].Load(); slots > maxSlots || segments > maxSegments {
 		return no(errs.Corrupt, "%d slots, %d segments", slots, segments)

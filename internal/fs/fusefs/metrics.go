@@ -32,8 +32,8 @@ func (m *Mount) Traffic() (requests, read, written uint64) {
 // Collectors returns what the mount counts.
 func (m *Mount) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{
-		metric.Counter("unum_fusefs_requests_total", "Requests of the kernel to the tree, but for those that want no answer.", &m.traffic.requests),
-		metric.Counter("unum_fusefs_read_bytes_total", "Bytes of files that the kernel has read: what it had in its caches is not among them.", &m.traffic.read),
-		metric.Counter("unum_fusefs_written_bytes_total", "Bytes of files that the kernel has written.", &m.traffic.written),
+		metric.Counter("unum_fusefs_requests_total", "FUSE requests to the shared file system, excluding those that need no reply.", &m.traffic.requests),
+		metric.Counter("unum_fusefs_read_bytes_total", "File bytes read by the kernel, excluding page cache hits.", &m.traffic.read),
+		metric.Counter("unum_fusefs_written_bytes_total", "File bytes written by the kernel.", &m.traffic.written),
 	}
 }

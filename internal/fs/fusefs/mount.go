@@ -193,7 +193,7 @@ func (m *Mount) Run(ctx context.Context) error {
 	if inherited {
 		g = m.cfg.Keep.guard
 		if err := resend(m.fd); err != nil {
-			return errors.Join(errs.Wrap(err, "take the mount up", m.cfg.Dir), AbortConnection(m.minor))
+			return errors.Join(errs.Wrap(err, "resume serving", m.cfg.Dir), AbortConnection(m.minor))
 		}
 		left := map[uint64]*Slot{}
 		for _, s := range m.memory().Requests() {
@@ -232,15 +232,15 @@ func (m *Mount) Run(ctx context.Context) error {
 		m.workers.Go(func() {
 			defer close(m.tried)
 			if err := m.tryAbsence(); err != nil {
-				m.log.Debug("each look at a name that does not exist is a request", "err", err)
+				m.log.Debug("negative lookups are not cached", "err", err)
 			}
 		})
 	}
 	if set := RequestTimeout(); set != nil {
-		m.log.Warn("the kernel ends the mount when a program waits long for a file lock: set these to 0 and start the node again", "dir", m.cfg.Dir, "sysctl", set)
+		m.log.Warn("the kernel aborts the mount if a program waits long for a file lock: set these sysctls to 0 and restart the node", "dir", m.cfg.Dir, "sysctl", set)
 	}
 	if see := Hidden(m.cfg.Dir); see != "" {
-		m.log.Warn("the directory has files of this machine, which the mount hides", "dir", m.cfg.Dir, "see", see)
+		m.log.Warn("the mount hides local files in its directory", "dir", m.cfg.Dir, "see", see)
 	}
 
 	var err error
@@ -254,7 +254,7 @@ func (m *Mount) Run(ctx context.Context) error {
 			m.unmount()
 			serving = false
 		case <-m.dead:
-			err = errs.E(errs.Unavailable, "serve", m.cfg.Dir, "the mount was taken away (umount, or an abort of its connection)")
+			err = errs.E(errs.Unavailable, "serve", m.cfg.Dir, "the file system was unmounted, or its FUSE connection was aborted")
 			m.detach()
 			serving = false
 		case <-lasts.C:
@@ -267,7 +267,7 @@ func (m *Mount) Run(ctx context.Context) error {
 			_, gerr := g.hold.Write([]byte{guardLeft})
 			told <- gerr
 		case gerr := <-g.over():
-			m.log.Warn("the guard has ended: another is started", "dir", m.cfg.Dir, "err", errors.Join(gerr, g.hold.Close()))
+			m.log.Warn("the guard exited: starting a new one", "dir", m.cfg.Dir, "err", errors.Join(gerr, g.hold.Close()))
 			g, again = nil, time.After(guardAgain)
 		case <-again:
 			var gerr error
@@ -321,9 +321,9 @@ func (m *Mount) Leave() error {
 	told := make(chan error, 1)
 	select {
 	case m.leaving <- told:
-		return errs.Wrap(<-told, "leave the mount", m.cfg.Dir)
+		return errs.Wrap(<-told, "hand over the mount", m.cfg.Dir)
 	case <-m.dead:
-		return errs.E(errs.Unavailable, "leave the mount", m.cfg.Dir, "it has ended")
+		return errs.E(errs.Unavailable, "hand over the mount", m.cfg.Dir, "the mount is no longer served")
 	}
 }
 
@@ -418,13 +418,13 @@ func (m *Mount) attach(mnt int) error {
 		if !below {
 			err := unix.MoveMount(mnt, "", unix.AT_FDCWD, m.cfg.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH|moveMountBeneath)
 			if below = err == nil; !below {
-				m.log.Debug("no mount below the dead one", "dir", m.cfg.Dir, "err", err)
+				m.log.Debug("cannot mount beneath the dead mount", "dir", m.cfg.Dir, "err", err)
 			}
 		}
 		if err := unix.Unmount(m.cfg.Dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 			return m.mountError(err)
 		}
-		m.log.Info("dead mount taken away", "dir", m.cfg.Dir)
+		m.log.Info("dead mount removed", "dir", m.cfg.Dir)
 		if below {
 			return nil
 		}
@@ -539,7 +539,7 @@ func readAheadOf(minor uint32) string {
 
 func setReadAhead(minor uint32, log *slog.Logger) {
 	if err := os.WriteFile(readAheadOf(minor), []byte(strconv.Itoa(readAhead)), 0); err != nil {
-		log.Debug("read-ahead stays as it is", "err", err)
+		log.Debug("cannot set read-ahead", "err", err)
 	}
 }
 
@@ -570,7 +570,7 @@ func (m *Mount) unmount() {
 	select {
 	case <-m.dead:
 	default:
-		m.log.Warn("still in use: cutting off the programs that use it", "dir", m.cfg.Dir)
+		m.log.Warn("mount still in use: disconnecting the programs that use it", "dir", m.cfg.Dir)
 	}
 	if err := m.Abort(); err != nil {
 		m.log.Error("connection not aborted", "dir", m.cfg.Dir, "err", err)
@@ -622,7 +622,7 @@ func (m *Mount) detach() {
 		return // not ours, or ours no more
 	}
 	if err := unix.Unmount(m.cfg.Dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil && err != unix.EINVAL && err != unix.ENOENT {
-		m.log.Warn("not detached", "dir", m.cfg.Dir, "err", err)
+		m.log.Warn("mount not detached", "dir", m.cfg.Dir, "err", err)
 	}
 }
 

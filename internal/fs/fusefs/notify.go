@@ -152,7 +152,7 @@ func (m *Mount) withdrawName(dir ids.Inode, name string) {
 		defer m.workers.Done()
 		for range Slack / (10 * time.Millisecond) {
 			if err := m.ExpireName(dir, name); err != nil {
-				m.log.Error("promise not withdrawn", "directory", uint64(dir), "err", err)
+				m.log.Error("cannot invalidate an expired kernel cache entry", "directory", uint64(dir), "err", err)
 				return
 			}
 			select {
@@ -172,7 +172,7 @@ func (m *Mount) withdrawName(dir ids.Inode, name string) {
 func (m *Mount) withdraw(ino ids.Inode, until clock.Instant) {
 	known, err := m.InvalidateInode(ino, -1, 0)
 	if err != nil {
-		m.log.Error("promise not withdrawn", "inode", ino, "err", err)
+		m.log.Error("cannot invalidate an expired kernel cache entry", "inode", ino, "err", err)
 		return
 	}
 	if known {

@@ -87,7 +87,7 @@ func (m *Mount) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
 		}
 		select { // this answer was dropped too
 		case <-ctx.Done():
-			return has, errs.E(errs.Timeout, "refresh", m.cfg.Dir, "the kernel takes no answer")
+			return has, errs.E(errs.Timeout, "refresh", m.cfg.Dir, "the kernel did not accept the new attributes")
 		case <-time.After(wait):
 		}
 	}

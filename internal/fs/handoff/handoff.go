@@ -1,7 +1,6 @@
-// Package handoff has the words in which the process table and the file tree speak
-// of what a job takes along to another node: its descriptors of files in the
-// tree, and the locks that it holds through them. It holds types only, so that
-// neither of the two has to import the other.
+// Package handoff defines what a migrating job carries to another node: its descriptors of files in
+// the shared file system and the locks held through them. It contains only types, so that the job
+// agent and the file system client need not import each other.
 package handoff
 
 import "github.com/unum-os/unum/internal/base/ids"

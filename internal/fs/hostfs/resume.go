@@ -89,7 +89,7 @@ func inheritView(disks *Tree, memory *fusefs.Memory) (v *view, o outdated, err e
 	for _, b := range log.Entries() {
 		var m memo
 		if len(b) < 4 || wire.Unmarshal(b[4:min(4+int(binary.NativeEndian.Uint32(b)), len(b))], &m) != nil {
-			return nil, o, errs.E(errs.Corrupt, "", "", "its log is damaged")
+			return nil, o, errs.E(errs.Corrupt, "", "", "the saved inode log is damaged")
 		}
 		if m.Person == nil {
 			last[m.Ino], o.names[dirName{max(m.Parent, ids.RootInode), m.Name}] = m, true
@@ -98,7 +98,7 @@ func inheritView(disks *Tree, memory *fusefs.Memory) (v *view, o outdated, err e
 		}
 	}
 	if v == nil {
-		return nil, o, errs.E(errs.Corrupt, "", "", "its log does not say whose it is")
+		return nil, o, errs.E(errs.Corrupt, "", "", "the saved inode log does not name its owner")
 	}
 	const unknown = math.MaxInt32 // of counts: it stays as long as the view
 	for ino, m := range last {

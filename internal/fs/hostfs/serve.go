@@ -81,7 +81,7 @@ func open(fd int) *held { return &held{f: os.NewFile(uintptr(fd), through(fd))} 
 func NewServer(cfg ServerConfig) (*Server, error) {
 	root, err := unix.Open(cfg.Root, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, errs.Wrap(err, "show this node's disk", cfg.Root)
+		return nil, errs.Wrap(err, "export this node's disk", cfg.Root)
 	}
 	s := &Server{cfg: cfg, root: root, guests: map[ids.Node]*guest{}}
 	s.watcher.log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
@@ -249,7 +249,7 @@ func (s *Server) with(g *guest, p place, f func(fd int) error) error {
 }
 
 // errForeign refuses what is to be done in or with a foreign mount.
-var errForeign = fmt.Errorf("it is no part of the disk: %w", unix.EPERM)
+var errForeign = fmt.Errorf("not on an exported file system: %w", unix.EPERM)
 
 // foreign describes the root of what is mounted and does not belong to the disk.
 func foreign(m mount) answer {
@@ -315,17 +315,17 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 	}
 	for _, name := range names {
 		if strings.Contains(name, "/") || name == "." || name == ".." {
-			return nil, nil, errs.E(errs.Invalid, "", "", "%q is no name", name)
+			return nil, nil, errs.E(errs.Invalid, "", "", "%q is not a valid file name", name)
 		}
 	}
 	g := s.guest(from, q.Guest)
 	if n := s.hung.Load(); n >= maxHung && q.Op != opClose {
-		return nil, nil, errs.E(errs.Busy, "", "", "%d questions have no answer: a disk hangs", n)
+		return nil, nil, errs.E(errs.Busy, "", "", "%d requests are unanswered: a disk is unresponsive", n)
 	}
 	if q.Op.content() {
 		if n := g.contents.Add(1); n > 2*contents {
 			g.contents.Add(-1)
-			return nil, nil, errs.E(errs.Busy, "", "", "%d reads and writes are in hand: the disk is slow, or hangs", n-1)
+			return nil, nil, errs.E(errs.Busy, "", "", "%d reads and writes are in progress: the disk is slow or unresponsive", n-1)
 		}
 	}
 	type result struct {

@@ -108,10 +108,10 @@ func (t *Tree) at(ino ids.Inode) (ids.Node, place, error) {
 	defer t.mu.Unlock()
 	in := t.inodes[ino]
 	if in == nil {
-		return 0, place{}, errs.E(errs.Stale, "", "", "it was looked up before the daemon was killed")
+		return 0, place{}, errs.E(errs.Stale, "", "", "the file was looked up before the daemon was killed")
 	}
 	if in.retired {
-		return 0, place{}, errs.E(errs.Stale, "", "", "it was written while it ran")
+		return 0, place{}, errs.E(errs.Stale, "", "", "the file was modified while it was being executed")
 	}
 	p := place{Is: in.is}
 	if len(in.open) > 0 {
@@ -119,7 +119,7 @@ func (t *Tree) at(ino ids.Inode) (ids.Node, place, error) {
 	}
 	for up := in; up != nil; up = up.parent {
 		if p.Path = path.Join(up.name, p.Path); len(p.Path) > unix.PathMax { // moved there and looked up late, two may be in each other
-			return 0, place{}, errs.E(errs.Stale, "", "", "no path leads to it")
+			return 0, place{}, errs.E(errs.Stale, "", "", "no path leads to the file")
 		}
 	}
 	return in.node, p, nil
@@ -202,7 +202,7 @@ func (t *Tree) once(ctx context.Context, c fusefs.Caller) error {
 		return err
 	}
 	if _, again := fusefs.Request(ctx); again {
-		return errs.E(errs.IO, "", "", "the daemon was killed meanwhile: it may have been done or not")
+		return errs.E(errs.IO, "", "", "the daemon was killed during the operation, which may or may not have taken effect")
 	}
 	return nil
 }
@@ -545,7 +545,7 @@ func (t *Tree) use(ctx context.Context, fh uint64, q request, data []byte) (a an
 	stale := h == nil || h.in != nil && h.in.retired
 	t.mu.Unlock()
 	if stale {
-		return a, nil, errs.E(errs.Stale, "", "", "it was opened before the daemon was killed, or was written while it ran")
+		return a, nil, errs.E(errs.Stale, "", "", "the file was opened before the daemon was killed, or was modified while it was being executed")
 	}
 	q.Handle = fh
 	return t.ask(ctx, h.node, q, data)
@@ -622,7 +622,7 @@ func (t *Tree) ReadDir(ctx context.Context, ino ids.Inode, fh, cookie uint64, _ 
 	}
 	t.mu.Unlock()
 	if h == nil {
-		return errs.E(errs.Stale, "", "", "it was opened before the daemon was killed")
+		return errs.E(errs.Stale, "", "", "the file was opened before the daemon was killed")
 	}
 	for {
 		if cookie < now.before || cookie >= now.before+uint64(len(now.names)) {

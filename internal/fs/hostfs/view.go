@@ -21,7 +21,7 @@ import (
 const askAgain = 100 * time.Millisecond
 
 // view is one node's disk as one person finds it there. It is a Tree with one root, which
-// caches (cache.go), keeps files open (files.go), has locks (locks.go) and outlives its daemon (heir.go).
+// caches (cache.go), keeps files open (files.go), has locks (locks.go) and outlives its daemon (resume.go).
 type view struct {
 	*Tree
 	node   ids.Node
@@ -131,7 +131,7 @@ func (v *view) guard(ctx context.Context) error {
 			go v.try(ctx, request{Op: opChanges}, nil)
 		}
 	}
-	return errs.E(errs.Unavailable, "", "", "it has been silent for %v", giveUpAfter)
+	return errs.E(errs.Unavailable, "", "", "the node has been unresponsive for %v", giveUpAfter)
 }
 
 // creator returns as whom something is made. Only root's processes can be somebody else: what they make is that one's.

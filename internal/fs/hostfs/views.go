@@ -65,7 +65,7 @@ func (vs *Views) Run(ctx context.Context) error {
 	for _, e := range left {
 		dir := filepath.Join(vs.dir, e.Name())
 		if err := vs.inherit(dir); err != nil {
-			vs.log.Warn("the files of another node that jobs had here are given up", "dir", dir, "err", err)
+			vs.log.Warn("cannot take over the mount of another node's files", "dir", dir, "err", err)
 			unix.Unmount(dir, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
 			unix.Rmdir(dir)
 		}
@@ -118,13 +118,13 @@ func (vs *Views) Get(ctx context.Context, node ids.Node, p Person) (v *View, rel
 	case <-v.ready:
 		err = v.Sync(ctx)
 	case <-v.Lost():
-		err = errs.E(errs.Unavailable, "", "", "they cannot be mounted: the daemon's log says why")
+		err = errs.E(errs.Unavailable, "", "", "they cannot be mounted: see the daemon's log")
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 	if err != nil {
 		release()
-		return nil, nil, errs.Wrap(err, "reach the files of node", node.String())
+		return nil, nil, errs.Wrap(err, "access the files of node", node.String())
 	}
 	return v, release, nil
 }
@@ -135,7 +135,7 @@ func (vs *Views) use(node ids.Node, p Person) (*View, func(), error) {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	if vs.ctx == nil {
-		return nil, nil, errs.E(errs.Unavailable, "", "", "the daemon starts or stops")
+		return nil, nil, errs.E(errs.Unavailable, "", "", "the daemon is starting or stopping")
 	}
 	v := vs.all[key]
 	if v == nil {
@@ -145,7 +145,7 @@ func (vs *Views) use(node ids.Node, p Person) (*View, func(), error) {
 			}
 		}
 		if len(vs.all) >= maxViews {
-			return nil, nil, errs.E(errs.Busy, "", "", "%d users work here with the files of other nodes, the limit", maxViews)
+			return nil, nil, errs.E(errs.Busy, "", "", "this node has reached its limit of %d per-user mounts of other nodes' files", maxViews)
 		}
 		dir := filepath.Join(vs.dir, strconv.FormatUint(rand.Uint64(), 36))
 		keep, err := fusefs.Inherit(dir, vs.owner, vs.log) // of nothing
@@ -201,7 +201,7 @@ func (vs *Views) retire(key string, v *View) {
 func (vs *Views) serve(ctx context.Context, key string, v *View, mount *fusefs.Mount, cached outdated) {
 	over := func(err error) {
 		if err != nil {
-			vs.log.Warn("the files of a node are given up", "of", v.view.node.String(), "err", err)
+			vs.log.Warn("stopped serving another node's files", "of", v.view.node.String(), "err", err)
 		}
 		vs.mu.Lock()
 		defer vs.mu.Unlock()

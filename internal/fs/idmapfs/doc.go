@@ -1,26 +1,28 @@
-// Package idmapfs translates the numbers of users and groups where files cross a border: between this
-// machine's kernel and the tree, and between the tree and another node's disk.
+// Package idmapfs translates user and group IDs between the local kernel and the shared file
+// system, and between the shared file system and another node's disk.
 //
-// # Words
+// # Terms
 //
-// Outer numbers are those of who asks, inner ones those of the tree that is wrapped. A Ledger is what this
-// node knows of people (package idmap), and keeps the cluster's table true to its accounts. A local number
-// is in doubt from when the machine's files give it a name until the table has that. It is held while the kernel
-// may still have attributes that show somebody else's files under it.
+// Outer IDs are the caller's; inner IDs are those of the wrapped Tree. A Ledger holds this node's
+// view of the ID mapping (package idmap) and keeps the cluster's table in step with the local
+// accounts. A local ID is in doubt from when the account files name it until the table includes it.
+// It is held while the kernel may still cache attributes that show another user's files under it.
 //
 // # Invariants
 //
-//   - Below a Tree there are inner numbers only: in callers, attributes and access lists.
-//   - Before anything is opened, made or changed for a user, the files of accounts are looked at.
-//   - Nothing is done for a number in doubt. Nothing is done for a held one on the kernel's old judgement: the
-//     call waits, and ends with ESTALE, upon which the kernel judges anew.
-//   - What root asks for waits for nothing, unless it names another owner.
+//   - Below a Tree, callers, attributes and ACLs carry only inner IDs.
+//   - The account files are checked before anything is opened, created or changed for a user.
+//   - Nothing is done for an ID in doubt. Nothing is done for a held ID on the strength of an old
+//     kernel permission check: the call waits and returns ESTALE, and the kernel checks again.
+//   - Requests by root never wait, unless they name another owner.
+//
+// # Lock order
+//
+// Ledger.mu and disks.mu are leaves. Ledger.mu is held while reading the account files or the local
+// replica of the cluster state.
 //
 // # Failure
 //
-// A number that stays in doubt, for the record does not answer, is refused with a sentence; for files that is EACCES.
-//
-// # Locks
-//
-// Ledger.mu, which is held while the files of accounts or the record's replica are read, and disks.mu are leaves.
+// An ID that stays in doubt because the cluster state is unavailable is refused with an explanatory
+// error, which file operations report as EACCES.
 package idmapfs

@@ -194,7 +194,7 @@ func (l *Ledger) load() error {
 		r.Accounts[n] = as
 	}
 	if err != nil {
-		return errs.Wrap(err, "read the table of people", "")
+		return errs.Wrap(err, "read the user and group mapping", "")
 	}
 	r.Own = r.Of(l.cfg.Self)
 	s, now := *l.now.Load(), clock.Now()
@@ -269,7 +269,7 @@ func (l *Ledger) Run(ctx context.Context) error {
 		}
 		if err != nil && l.Tried() && ctx.Err() == nil && err.Error() != said {
 			said = err.Error()
-			l.cfg.Log.Warn("the cluster's table lacks accounts of this machine", "err", err)
+			l.cfg.Log.Warn("the cluster's user mapping lacks accounts of this machine", "err", err)
 		}
 		var again <-chan time.Time
 		if !l.Tried() {
@@ -325,7 +325,7 @@ func (l *Ledger) settled(ctx context.Context, look bool, doubtful func(*ledgerSt
 		case <-ctx.Done():
 		case <-late.C:
 		}
-		return nil, errs.E(errs.Unavailable, "", "", "an account is new on node %v, and the cluster's table of people does not have it yet", l.cfg.Self).WithRemedy("unum status")
+		return nil, errs.E(errs.Unavailable, "", "", "an account is new on node %v, and the cluster's user mapping does not include it yet", l.cfg.Self).WithRemedy("unum status")
 	}
 }
 

@@ -10,10 +10,10 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 )
 
-// atOnce is how many bytes are read or written in one call of venus: no more than the kernel asks for.
+// atOnce is how many bytes are read or written in one call of package client: no more than the kernel asks for.
 const atOnce = ids.MaxBlock
 
-// regular refuses what has no content, as the kernel does before it asks venus.
+// regular refuses what has no content, as the kernel does before it asks package client.
 func (t *Tree) regular(ctx context.Context, ino ids.Inode, off int64) error {
 	a, err := t.Stat(ctx, ino)
 	switch kind := a.Mode & syscall.S_IFMT; {
@@ -22,9 +22,9 @@ func (t *Tree) regular(ctx context.Context, ino ids.Inode, off int64) error {
 	case kind == syscall.S_IFDIR:
 		return errs.IsDir.Err()
 	case kind != syscall.S_IFREG:
-		return errs.E(errs.Invalid, "", "", "inode %d is no regular file", ino)
+		return errs.E(errs.Invalid, "", "", "inode %d is not a regular file", ino)
 	case off < 0:
-		return errs.E(errs.Invalid, "", "", "offset %d", off)
+		return errs.E(errs.Invalid, "", "", "invalid offset %d", off)
 	}
 	return nil
 }
@@ -63,7 +63,7 @@ func (t *Tree) Append(ctx context.Context, ino ids.Inode, p []byte) error {
 	if err := t.write(ctx, ino, p, 0, true); err != nil {
 		return err
 	}
-	return t.forget(ino, noPages, 0) // venus has emptied the page with the end
+	return t.forget(ino, noPages, 0) // package client has emptied the page with the end
 }
 
 func (t *Tree) write(ctx context.Context, ino ids.Inode, p []byte, off int64, atEnd bool) error {

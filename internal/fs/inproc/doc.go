@@ -1,24 +1,23 @@
-// Package inproc is the daemon's own way into the tree, past the kernel: a daemon that is
-// killed while it waits for its own mount would never end.
+// Package inproc gives the daemon access to the shared file system without going through the
+// kernel. A daemon that is killed while it waits for its own mount would never exit.
 //
-// # Words
-//
-// Inodes have the numbers that venus gives them; Numbered finds one by what stat shows.
+// Inode numbers are those of package client. Numbered finds an inode by the number that stat shows.
 //
 // # Invariants
 //
-//   - Only Walk and Permits judge rights. All else is done as by root.
-//   - No handle and no lookup is left when a method returns, nor when the daemon is killed in it.
-//   - When a change returns, programs on this node see it. It is pending like theirs:
-//     client.Tree.Secure makes it durable.
-//   - Nothing is done in the name of a request of the kernel, whatever the context comes of.
+//   - Only Walk and Permits check permissions. Everything else acts as root.
+//   - No handle or lookup count remains after a method returns, or if the daemon is killed during
+//     one.
+//   - A change is visible to local programs when it returns. Like their changes, it is pending
+//     until client.Tree.Secure makes it durable.
+//   - Nothing runs on behalf of a kernel request, wherever the context came from.
 //
-// # Locks
+// # Lock order
 //
-// None. To tell the kernel waits for its locks on the directory or the pages concerned, so
-// whoever serves a request of the kernel changes only what that request is not about.
+// The package has no locks. Notifying the kernel waits for the kernel's locks on the affected
+// directory or pages, so a handler of a kernel request must not change what that request concerns.
 //
 // # Failure
 //
-// Errors are those of venus, by their classes. A write that fails may be done in part.
+// Errors and their classes are those of package client. A failed write may be partly applied.
 package inproc

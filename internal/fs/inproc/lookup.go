@@ -33,12 +33,12 @@ func (t *Tree) Walk(ctx context.Context, who Who, where string) (meta.Attr, erro
 
 func (t *Tree) step(ctx context.Context, who Who, dir meta.Attr, name string) (meta.Attr, error) {
 	if dir.Mode&syscall.S_IFMT != syscall.S_IFDIR {
-		return meta.Attr{}, errs.E(errs.NotDir, "", "", "what %q is to be in is no directory", name)
+		return meta.Attr{}, errs.E(errs.NotDir, "", "", "the parent of %q is not a directory", name)
 	}
 	if may, err := t.Permits(ctx, who, dir, 1); err != nil {
 		return meta.Attr{}, err
 	} else if !may {
-		return meta.Attr{}, errs.E(errs.Permission, "", "", "user %d may not search the directory that %q is in", who.UID, name)
+		return meta.Attr{}, errs.E(errs.Permission, "", "", "user %d may not search the parent directory of %q", who.UID, name)
 	}
 	a, err := t.Lookup(ctx, dir.Ino, name)
 	if err == nil && a.Mode&syscall.S_IFMT == syscall.S_IFLNK {
@@ -65,7 +65,7 @@ func checkName(name string) error {
 	case len(name) > meta.MaxName:
 		return errs.E(errs.TooLong, "", "", "a name of %d bytes, limit %d", len(name), meta.MaxName)
 	case name == "" || name == "." || name == ".." || strings.ContainsAny(name, "/\x00"):
-		return errs.E(errs.Invalid, "", "", "%q is no name", name)
+		return errs.E(errs.Invalid, "", "", "%q is not a valid file name", name)
 	}
 	return nil
 }

@@ -1,30 +1,29 @@
-// Package journal holds what a node did to a volume and nobody has confirmed: it says
-// what programs on the node see, and which operations make it true for all others.
+// Package journal holds a node's uncommitted changes to a volume, and derives from them what local
+// programs see and which operations commit them.
 //
-// It is rules only: no I/O, clock, lock or goroutine. Package client has the locks, sends the
-// operations, and decides when.
+// It is pure logic, without I/O, clocks, locks or goroutines. Package client does the locking and
+// decides when to send the operations.
 //
-// # Words
+// # Terms
 //
-// What was done to one file is pending: a cut, content, attributes. It lies over the
-// committed content, whose extents say where the bytes are. A file's share of what is shipped
-// together becomes operations of the volume. Small pieces of content travel inside these, in
-// the log record; larger ones share blocks, which are stored first. To fold is to move content
-// that has come to lie inside the metadata to a block. Each change is also an entry in memory
-// that outlives the process.
+// A file's pending changes (truncation, content, attributes) overlay its committed extents. A share
+// is one file's part of a flush, and becomes operations on the volume. Small pieces of content
+// travel inline in the log record; larger ones share blocks, which are stored first. A fold moves
+// inline data to a block. Each change is also written as an entry to memory that survives the
+// process.
 //
 // # Invariants
 //
-//   - The operations of a share, applied to the committed content, give what programs saw when
-//     it was taken; so does what is pending, laid over it.
-//   - Pending changes that could not be shipped, merged with later ones, are as if nobody had
-//     tried.
-//   - The entries of what is not committed, done again in order, give what was pending.
-//   - Whatever is pending, each log record that is made of it can be proposed: Cost is never
-//     less than what an operation takes there.
+//   - Applying a share's operations to the committed content gives what programs saw when the share
+//     was taken. So does overlaying the pending changes.
+//   - Merging the changes of a failed flush with later ones gives the same result as never having
+//     flushed.
+//   - Replaying the entries of uncommitted changes in order restores the pending state.
+//   - Every log record built from pending changes is small enough to propose: Cost never
+//     underestimates an operation.
 //
 // # Failure
 //
-// What was shipped in vain is packed anew, or merged with what came later. Only an entry of
-// names can fail to be read: another program has written it.
+// After a failed flush, the changes are packed again or merged with later ones. Only an entry for a
+// directory change can fail to decode, which means that another program wrote it.
 package journal

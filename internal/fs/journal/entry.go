@@ -92,7 +92,7 @@ func Decode(entry []byte) (name *meta.Op, c Change, err error) {
 		name = &meta.Op{}
 		n := binary.NativeEndian.Uint64(entry[nameLen*8:])
 		if err := wire.Unmarshal(entry[NameHead:][:n], name); err != nil {
-			return nil, c, errs.Wrap(err, "read the log of changes", "")
+			return nil, c, errs.Wrap(err, "read the journal", "")
 		}
 		name.Ino = ids.Inode(binary.NativeEndian.Uint64(entry[nameInode*8:]))
 		return name, c, nil

@@ -1,32 +1,32 @@
-// Package lostfound keeps what a node had changed in the tree and not shipped when it
-// lost its session: on the node's own disk, listed, and never applied.
+// Package lostfound stores the changes that a node had not flushed when it lost its session. They
+// are kept on the node's own disk and listed, but never applied.
 //
-// # Words
+// # Terms
 //
-// A rest is the unshipped changes of one loss to the files of one owner. A piece
-// is a range of a file with where its bytes are: changed here, or committed
-// before. A rest is held while it is in memory only.
+// A Rest is the unflushed changes to one owner's files from one session loss. A piece is a range of
+// a file, either changed locally or committed earlier, with the location of its bytes. A Rest is
+// held while it exists only in memory.
 //
 // # On disk
 //
-// A rest is a file of frames (package wire), each followed by the CRC-32C of all
-// bytes before it: the head, then of each file what it was, its committed pieces
-// if they were known, and its changed ones in the order in which they were made;
-// at last an end. It has its number for a name, and ends in .part while it is
-// written: what a daemon that was killed leaves so is read as far as it is whole.
+// A Rest is a file of frames (package wire), each followed by the CRC-32C of all preceding bytes.
+// The header comes first. Then, for each file, come its description, its committed pieces if known,
+// and its changed pieces in the order of writing. An end frame comes last. The file is named after
+// its number, with the suffix .part while it is written. A .part file left by a killed daemon is
+// read as far as it is intact.
 //
 // # Invariants
 //
-//   - What Keep was given is on disk when it returns, or held, or was dropped with
-//     an error in the log, and Summary says so.
-//   - Rests never change. They go by Drop only.
+//   - When Keep returns, its input is on disk, held, or dropped with an error in the log. Summary
+//     reports which.
+//   - A Rest is immutable, and only Drop removes it.
 //
-// # Locks
+// # Lock order
 //
-// Store.writing, which is held over the disk, before Store.mu, which is not.
+// Store.writing, then Store.mu. Only Store.writing is held across disk I/O.
 //
 // # Failure
 //
-// A disk that is full, or takes no writes, makes a rest be held; Run tries again.
-// Damage is class Corrupt, after all that is whole before it.
+// If the disk is full or refuses writes, the Rest is held and Run retries. Reading a damaged file
+// yields everything before the damage, then an error of class Corrupt.
 package lostfound

@@ -144,14 +144,14 @@ func (d *decoder) next() (wire.Frame, error) {
 	d.torn = true
 	f, err := wire.ReadFrame(d.in, wire.MaxFrame)
 	if err != nil {
-		return f, damaged("it ends early, or is damaged: %v", err)
+		return f, damaged("the file is truncated or damaged: %v", err)
 	}
 	var b [4]byte
 	if _, err := io.ReadFull(d.raw, b[:]); err != nil {
-		return f, damaged("it ends early: %v", err)
+		return f, damaged("the file is truncated: %v", err)
 	}
 	if want := d.sum.Sum32(); binary.BigEndian.Uint32(b[:]) != want {
-		return f, damaged("a checksum does not hold")
+		return f, damaged("checksum mismatch")
 	}
 	d.torn = false
 	return f, nil
@@ -164,13 +164,13 @@ func (d *decoder) head() (r Rest, err error) {
 		return r, err
 	}
 	if f.Type != frameHead {
-		return r, damaged("it does not begin as it should")
+		return r, damaged("invalid file header")
 	}
 	if err := wire.Unmarshal(f.Header, &r); err != nil {
 		return r, err
 	}
 	if r.Version > format {
-		return r, errs.E(errs.NotSupported, "read", "", "written by a later version of unum: format %d, this one knows %d", r.Version, format)
+		return r, errs.E(errs.NotSupported, "read", "", "written by a later version of unum: format %d, this version supports %d", r.Version, format)
 	}
 	return r, nil
 }
@@ -207,12 +207,12 @@ func (d *decoder) files(v Visitor) error {
 				return err
 			}
 			if changed := f.Type == frameChanged; changed && len(e.Data) != int(e.Len) || e.Off+uint64(e.Len) > meta.MaxFile {
-				return damaged("a piece of %d bytes has %d", e.Len, len(e.Data))
+				return damaged("an extent of %d bytes has %d bytes of data", e.Len, len(e.Data))
 			} else if err := v.Piece(e, changed); err != nil {
 				return err
 			}
 		default:
-			return damaged("a part of kind %d is out of place", f.Type)
+			return damaged("unexpected frame of type %d", f.Type)
 		}
 	}
 }

@@ -77,7 +77,7 @@ func Open(fs disk.FS, dir string, log *slog.Logger) (*Store, error) {
 		s.next = max(s.next, id+1)
 		r, err := s.head(name)
 		if err != nil && part {
-			log.Warn("lost changes whose writing had only begun are removed", "file", name, "err", err)
+			log.Warn("removing a barely started file of lost changes", "file", name, "err", err)
 			if err := fs.Remove(filepath.Join(dir, name)); err != nil {
 				return nil, errs.Wrap(err, "remove", name)
 			}
@@ -131,14 +131,14 @@ func (s *Store) Keep(r Rest, files []File) {
 		if len(s.rests) >= maxRests || tooMuch() {
 			s.dropped += max(k.Bytes, 1)
 			for i := range fs {
-				s.log.Error("lost changes dropped: too many are kept already", "path", fs[i].Path, "inode", uint64(fs[i].Attr.Ino), "bytes", fs[i].bytes())
+				s.log.Error("lost changes dropped: too many are already stored", "path", fs[i].Path, "inode", uint64(fs[i].Attr.Ino), "bytes", fs[i].bytes())
 			}
 			continue
 		}
 		all, held = all+k.Bytes, held+k.Bytes
 		s.next++
 		s.rests[k.ID] = k
-		s.log.Error("unshipped changes set aside", "lost", k.ID, "uid", owner, "files", k.Files, "bytes", k.Bytes)
+		s.log.Error("unflushed changes set aside", "lost", k.ID, "uid", owner, "files", k.Files, "bytes", k.Bytes)
 	}
 	s.mu.Unlock()
 	s.write()
@@ -153,7 +153,7 @@ func (s *Store) Put(r Rest, files []File) (numbers []uint64, err error) {
 		owners[f.Attr.Uid] = append(owners[f.Attr.Uid], f)
 	}
 	if has := s.Summary(); has.Rests+len(owners) > maxRests || has.Bytes+size(files) > maxBytes {
-		return nil, errs.E(errs.NoSpace, "set aside", s.dir, "too much is kept already").WithRemedy("unum lost list, unum lost drop")
+		return nil, errs.E(errs.NoSpace, "set aside", s.dir, "too many lost changes are already stored").WithRemedy("unum lost list, unum lost drop")
 	}
 	var saved []*kept
 	for _, owner := range slices.Sorted(maps.Keys(owners)) {
@@ -218,7 +218,7 @@ func (s *Store) save(k *kept) (err error) {
 		return err
 	}
 	if u, err := s.fs.GetDiskUsage(s.dir); err == nil && u.AvailBytes < keepFree+uint64(k.Bytes) {
-		return errs.E(errs.NoSpace, "write", s.dir, "%d MiB are free, %d are kept for the groups' logs", u.AvailBytes>>20, keepFree>>20)
+		return errs.E(errs.NoSpace, "write", s.dir, "%d MiB are free, and %d MiB are reserved for the Raft logs", u.AvailBytes>>20, keepFree>>20)
 	}
 	whole := s.file(Rest{ID: k.ID})
 	part := whole + suffixPart
@@ -252,7 +252,7 @@ func (s *Store) Run(ctx context.Context) error {
 		case <-t.C:
 		case <-ctx.Done():
 			if n := s.Summary(); n.Held > 0 {
-				s.log.Error("lost changes that were in memory only are gone", "rests", n.Held)
+				s.log.Error("lost changes held only in memory were discarded", "rests", n.Held)
 			}
 			return nil
 		}
@@ -315,7 +315,7 @@ func (s *Store) get(id uint64) (Rest, []File, error) {
 	defer s.mu.Unlock()
 	k := s.rests[id]
 	if k == nil {
-		return Rest{}, nil, errs.E(errs.NotFound, "find lost changes", fmt.Sprint(id), "there are none of that number here").WithRemedy("unum lost list")
+		return Rest{}, nil, errs.E(errs.NotFound, "find lost changes", fmt.Sprint(id), "no such ID on this node").WithRemedy("unum lost list")
 	}
 	return k.Rest, k.files, nil
 }

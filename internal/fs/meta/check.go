@@ -83,13 +83,13 @@ func (v View) check(atOnce int, found func(Flaw), more func(keys int) bool) erro
 	}
 	n := v.s.counters()
 	if n.Inodes != inodes {
-		c.say(0, "is said to have %d files and directories, and has %d", n.Inodes, inodes)
+		c.say(0, "records %d files and directories, but has %d", n.Inodes, inodes)
 	}
 	if n.Bytes != bytes {
-		c.say(0, "is said to have %d bytes of content, and has %d", n.Bytes, bytes)
+		c.say(0, "records %d bytes of content, but has %d", n.Bytes, bytes)
 	}
 	if n.Next <= last {
-		c.say(0, "would give number %d to a new file, and there is a file %d", n.Next, last)
+		c.say(0, "would assign inode number %d next, but inode %d already exists", n.Next, last)
 	}
 	return nil
 }
@@ -127,7 +127,7 @@ func (c *checker) load(atOnce int) {
 			c.inos = append(c.inos, checked{ino: ino, broken: true})
 			return c.next()
 		case n.Attr.Ino != ino:
-			c.say(ino, "calls itself inode %d", n.Attr.Ino)
+			c.say(ino, "records its inode number as %d", n.Attr.Ino)
 			n.Attr.Ino = ino
 		}
 		if s.then == nil || s.then.has(&n) {
@@ -144,7 +144,7 @@ func (c *checker) remember(n inode) {
 	a := &n.Attr
 	c.inos = append(c.inos, checked{ino: a.Ino, parent: a.Parent, size: a.Size, alloc: a.Alloc, mode: a.Mode, nlink: a.Nlink, xattrs: n.Xattrs})
 	if a.Mode&sIFMT == sIFLNK && a.Size != uint64(len(n.Target)) {
-		c.say(a.Ino, "is a symbolic link of %d bytes to a path of %d", a.Size, len(n.Target))
+		c.say(a.Ino, "is a symbolic link of size %d, but its target has %d bytes", a.Size, len(n.Target))
 	}
 }
 
@@ -178,7 +178,7 @@ func (c *checker) entries() {
 			}
 			skip = s.then != nil && !there // what was made since is no part of the snapshot
 			if here && !there && !skip {
-				c.say(in, "does not exist, and has entries, for instance %q", name)
+				c.say(in, "does not exist, but has entries, such as %q", name)
 			}
 		}
 		if skip {
@@ -200,14 +200,14 @@ func (c *checker) entries() {
 		switch n, here := c.of(to); {
 		case !here:
 		case n == nil:
-			c.say(in, "names %q, which does not exist (inode %d)", name, to)
+			c.say(in, "has an entry %q, which does not exist (inode %d)", name, to)
 		default:
 			n.names++
 			if n.mode&sIFMT != mode&sIFMT && !n.broken {
-				c.say(in, "says that %q is of type %#o, and it is %#o", name, mode&sIFMT, n.mode&sIFMT)
+				c.say(in, "records that %q is of type %#o, but its type is %#o", name, mode&sIFMT, n.mode&sIFMT)
 			}
 			if isDir(n.mode) && n.parent != in {
-				c.say(to, "is in directory %d, and says that it is in %d", in, n.parent)
+				c.say(to, "is in directory %d, but records %d as its parent", in, n.parent)
 			}
 		}
 		return c.next()
@@ -221,7 +221,7 @@ func (c *checker) extents() {
 	var end, sum uint64
 	done := func() {
 		if n != nil && sum != n.alloc && !n.broken {
-			c.say(n.ino, "is said to have %d bytes of content, and has %d", n.alloc, sum)
+			c.say(n.ino, "records %d bytes of content, but has %d", n.alloc, sum)
 		}
 		if n != nil {
 			n.alloc |= seen // not to be judged again
@@ -240,20 +240,20 @@ func (c *checker) extents() {
 		}
 		var e Extent
 		if err := wire.Unmarshal(v, &e); err != nil || len(k) != 16 || e.Off != binary.BigEndian.Uint64(k[8:]) {
-			c.say(ino, "has a piece of content that cannot be read")
+			c.say(ino, "has an extent that cannot be read")
 			return
 		}
 		switch r := e.check(); {
 		case r.refused():
-			c.say(ino, "has a piece of content that makes no sense: %s", r.why)
+			c.say(ino, "has an invalid extent: %s", r.why)
 		case e.Hole():
-			c.say(ino, "has a hole at byte %d that is kept as content", e.Off)
+			c.say(ino, "has a hole at byte %d that is stored as an extent", e.Off)
 		case e.Off < end:
-			c.say(ino, "has two contents at byte %d", e.Off)
+			c.say(ino, "has overlapping extents at byte %d", e.Off)
 		case e.End() > n.size:
-			c.say(ino, "has content up to byte %d, and %d bytes", e.End(), n.size)
+			c.say(ino, "has content up to byte %d, but its size is %d", e.End(), n.size)
 		case n.mode&sIFMT != sIFREG:
-			c.say(ino, "has content, and is no regular file")
+			c.say(ino, "has content, but is not a regular file")
 		}
 		end, sum = max(end, e.End()), sum+uint64(e.Len)
 	})
@@ -261,7 +261,7 @@ func (c *checker) extents() {
 	for i := range c.inos {
 		x := &c.inos[i]
 		if x.alloc&seen == 0 && x.alloc != 0 {
-			c.say(x.ino, "is said to have %d bytes of content, and has none", x.alloc)
+			c.say(x.ino, "records %d bytes of content, but has none", x.alloc)
 		}
 		x.alloc &^= seen
 	}
@@ -287,7 +287,7 @@ func (c *checker) xattrs() {
 	})
 	for i := range c.inos {
 		if x := &c.inos[i]; x.xattrs != x.values && !x.broken {
-			c.say(x.ino, "is said to have %d extended attributes, and has %d", x.xattrs, x.values)
+			c.say(x.ino, "records %d extended attributes, but has %d", x.xattrs, x.values)
 		}
 	}
 }
@@ -305,7 +305,7 @@ func (c *checker) each(tag byte, f func(k, v []byte)) {
 // snapshot.
 func (c *checker) left(ino ids.Inode, what string) {
 	if c.s.then == nil && !c.s.has(c.s.key(tagRemains, uint64(ino))) {
-		c.say(ino, "does not exist, and its %s there", what)
+		c.say(ino, "does not exist, but its %s still stored", what)
 	}
 }
 
@@ -315,26 +315,26 @@ func (c *checker) judge(n *checked) {
 	switch dir := isDir(n.mode); {
 	case c.stop || n.broken:
 	case dir && uint64(n.entries) != n.size:
-		c.say(n.ino, "is said to have %d entries, and has %d", n.size, n.entries)
+		c.say(n.ino, "records %d entries, but has %d", n.size, n.entries)
 	case !dir && n.entries > 0:
-		c.say(n.ino, "has %d entries, and is no directory", n.entries)
+		c.say(n.ino, "has %d entries, but is not a directory", n.entries)
 	case n.nlink == 0 && n.names == 0:
 		if !c.kept(n.ino) {
-			c.say(n.ino, "has no name, and no program has it open: it takes room for nothing")
+			c.say(n.ino, "has no name, and no program has it open: its space is wasted")
 		}
 	case n.nlink == 0:
-		c.say(n.ino, "counts as removed, and has %d names", n.names)
+		c.say(n.ino, "is marked as removed, but has %d links", n.names)
 	case dir && n.nlink != 2+n.dirs:
-		c.say(n.ino, "is said to have %d directories in it, and has %d", int64(n.nlink)-2, n.dirs)
+		c.say(n.ino, "records %d subdirectories, but has %d", int64(n.nlink)-2, n.dirs)
 	case root && n.names != 0:
-		c.say(n.ino, "is the volume's root, and has a name in it")
+		c.say(n.ino, "is the volume's root, but a directory entry refers to it")
 	case root:
 	case dir && n.names != 1:
 		c.say(n.ino, "is a directory with %d names", n.names)
 	case dir && !c.below(n.ino):
-		c.say(n.ino, "lies below itself, and is not to be reached")
+		c.say(n.ino, "is its own ancestor and is unreachable")
 	case !dir && n.names != n.nlink:
-		c.say(n.ino, "is said to have %d names, and has %d", n.nlink, n.names)
+		c.say(n.ino, "records %d links, but has %d", n.nlink, n.names)
 	}
 }
 

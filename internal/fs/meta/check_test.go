@@ -77,48 +77,48 @@ func TestCheck(t *testing.T) {
 		do   func() (key, value []byte) // value nil: the key goes
 		want string                     // part of a flaw
 	}{
-		{"links", func() ([]byte, []byte) { return change(file, func(n *inode) { n.Attr.Nlink = 2 }) }, fmt.Sprintf("%d is said to have 2 names, and has 1", file)},
-		{"a directory's size", func() ([]byte, []byte) { return change(dir, func(n *inode) { n.Attr.Size = 7 }) }, fmt.Sprintf("%d is said to have 7 entries, and has 2", dir)},
-		{"a directory's links", func() ([]byte, []byte) { return change(dir, func(n *inode) { n.Attr.Nlink = 5 }) }, fmt.Sprintf("%d is said to have 3 directories in it, and has 1", dir)},
-		{"parent", func() ([]byte, []byte) { return change(sub, func(n *inode) { n.Attr.Parent = 1 }) }, fmt.Sprintf("%d is in directory %d, and says that it is in 1", sub, dir)},
+		{"links", func() ([]byte, []byte) { return change(file, func(n *inode) { n.Attr.Nlink = 2 }) }, fmt.Sprintf("%d records 2 links, but has 1", file)},
+		{"a directory's size", func() ([]byte, []byte) { return change(dir, func(n *inode) { n.Attr.Size = 7 }) }, fmt.Sprintf("%d records 7 entries, but has 2", dir)},
+		{"a directory's links", func() ([]byte, []byte) { return change(dir, func(n *inode) { n.Attr.Nlink = 5 }) }, fmt.Sprintf("%d records 3 subdirectories, but has 1", dir)},
+		{"parent", func() ([]byte, []byte) { return change(sub, func(n *inode) { n.Attr.Parent = 1 }) }, fmt.Sprintf("%d is in directory %d, but records 1 as its parent", sub, dir)},
 		{"a directory without a name", func() ([]byte, []byte) { return s.named(tagEntry, 1, "dir"), nil }, fmt.Sprintf("%d is a directory with 0 names", dir)},
-		{"size", func() ([]byte, []byte) { return change(file, func(n *inode) { n.Attr.Size = 12 }) }, fmt.Sprintf("%d has content up to byte 30, and 12 bytes", file)},
-		{"alloc", func() ([]byte, []byte) { return change(file, func(n *inode) { n.Attr.Alloc = 99 }) }, fmt.Sprintf("%d is said to have 99 bytes of content, and has 23", file)},
-		{"alloc of a file without content", func() ([]byte, []byte) { return change(tmp, func(n *inode) { n.Attr.Alloc = 5 }) }, fmt.Sprintf("%d is said to have 5 bytes of content, and has none", tmp)},
-		{"overlap", func() ([]byte, []byte) { return extent(2, Extent{Off: 2, Len: 1, Data: []byte("x")}) }, fmt.Sprintf("%d has two contents at byte 2", file)},
+		{"size", func() ([]byte, []byte) { return change(file, func(n *inode) { n.Attr.Size = 12 }) }, fmt.Sprintf("%d has content up to byte 30, but its size is 12", file)},
+		{"alloc", func() ([]byte, []byte) { return change(file, func(n *inode) { n.Attr.Alloc = 99 }) }, fmt.Sprintf("%d records 99 bytes of content, but has 23", file)},
+		{"alloc of a file without content", func() ([]byte, []byte) { return change(tmp, func(n *inode) { n.Attr.Alloc = 5 }) }, fmt.Sprintf("%d records 5 bytes of content, but has none", tmp)},
+		{"overlap", func() ([]byte, []byte) { return extent(2, Extent{Off: 2, Len: 1, Data: []byte("x")}) }, fmt.Sprintf("%d has overlapping extents at byte 2", file)},
 		{"a hole", func() ([]byte, []byte) { return extent(5, Extent{Off: 5, Len: 1}) }, fmt.Sprintf("%d has a hole at byte 5", file)},
-		{"an extent that is none", func() ([]byte, []byte) { return s.key(tagExtent, uint64(file), 5), []byte{1} }, fmt.Sprintf("%d has a piece of content that cannot be read", file)},
-		{"an extent that makes no sense", func() ([]byte, []byte) { return extent(5, Extent{Off: 5, Len: 3, Data: []byte("x")}) }, "makes no sense"},
+		{"an extent that is none", func() ([]byte, []byte) { return s.key(tagExtent, uint64(file), 5), []byte{1} }, fmt.Sprintf("%d has an extent that cannot be read", file)},
+		{"an extent that makes no sense", func() ([]byte, []byte) { return extent(5, Extent{Off: 5, Len: 3, Data: []byte("x")}) }, "has an invalid extent"},
 		{"content of nothing", func() ([]byte, []byte) {
 			return s.key(tagExtent, uint64(none), 0), wire.MustMarshal(Extent{Len: 1, Data: []byte("x")})
-		}, "999 does not exist, and its content"},
-		{"attributes of nothing", func() ([]byte, []byte) { return s.named(tagXattr, none, "user.x"), []byte("1") }, "999 does not exist, and its extended attributes"},
-		{"extended attributes", func() ([]byte, []byte) { return s.named(tagXattr, file, "user.a"), nil }, fmt.Sprintf("%d is said to have 1 extended attributes, and has 0", file)},
-		{"an entry without inode", func() ([]byte, []byte) { return s.key(tagInode, uint64(file)), nil }, fmt.Sprintf("%d names \"file\", which does not exist", sub)},
-		{"an inode without entry", func() ([]byte, []byte) { return s.named(tagEntry, sub, "file"), nil }, fmt.Sprintf("%d is said to have 1 names, and has 0", file)},
-		{"an entry of nothing", func() ([]byte, []byte) { return s.named(tagEntry, none, "x"), entry(file, sIFREG) }, "999 does not exist, and has entries"},
-		{"an entry's type", func() ([]byte, []byte) { return s.named(tagEntry, sub, "file"), entry(file, sIFLNK) }, fmt.Sprintf("%d says that \"file\" is of type", sub)},
+		}, "999 does not exist, but its content"},
+		{"attributes of nothing", func() ([]byte, []byte) { return s.named(tagXattr, none, "user.x"), []byte("1") }, "999 does not exist, but its extended attributes"},
+		{"extended attributes", func() ([]byte, []byte) { return s.named(tagXattr, file, "user.a"), nil }, fmt.Sprintf("%d records 1 extended attributes, but has 0", file)},
+		{"an entry without inode", func() ([]byte, []byte) { return s.key(tagInode, uint64(file)), nil }, fmt.Sprintf("%d has an entry \"file\", which does not exist", sub)},
+		{"an inode without entry", func() ([]byte, []byte) { return s.named(tagEntry, sub, "file"), nil }, fmt.Sprintf("%d records 1 links, but has 0", file)},
+		{"an entry of nothing", func() ([]byte, []byte) { return s.named(tagEntry, none, "x"), entry(file, sIFREG) }, "999 does not exist, but has entries"},
+		{"an entry's type", func() ([]byte, []byte) { return s.named(tagEntry, sub, "file"), entry(file, sIFLNK) }, fmt.Sprintf("%d records that \"file\" is of type", sub)},
 		{"an entry that is none", func() ([]byte, []byte) { return s.named(tagEntry, sub, "file"), []byte{1} }, fmt.Sprintf("%d has an entry \"file\" that cannot be read", sub)},
 		{"an orphan", func() ([]byte, []byte) { return s.key(tagKeeper, uint64(tmp), uint64(r.session)), nil }, fmt.Sprintf("%d has no name, and no program has it open", tmp)},
 		{"an orphan of a session that is over", func() ([]byte, []byte) { return s.key(tagSession, uint64(r.session)), nil }, fmt.Sprintf("%d has no name, and no program has it open", tmp)},
-		{"a link's target", func() ([]byte, []byte) { return change(link, func(n *inode) { n.Target = "x" }) }, fmt.Sprintf("%d is a symbolic link of 8 bytes to a path of 1", link)},
+		{"a link's target", func() ([]byte, []byte) { return change(link, func(n *inode) { n.Target = "x" }) }, fmt.Sprintf("%d is a symbolic link of size 8, but its target has 1 bytes", link)},
 		{"an inode that is none", func() ([]byte, []byte) { return s.key(tagInode, uint64(file)), []byte{1} }, fmt.Sprintf("%d has attributes that cannot be read", file)},
-		{"an inode that is another", func() ([]byte, []byte) { return change(file, func(n *inode) { n.Attr.Ino = 77 }) }, fmt.Sprintf("%d calls itself inode 77", file)},
+		{"an inode that is another", func() ([]byte, []byte) { return change(file, func(n *inode) { n.Attr.Ino = 77 }) }, fmt.Sprintf("%d records its inode number as 77", file)},
 		{"number of files", func() ([]byte, []byte) {
 			n := s.counters()
 			n.Inodes++
 			return s.key(tagCounters), wire.MustMarshal(n)
-		}, "0 is said to have 7 files and directories, and has 6"},
+		}, "0 records 7 files and directories, but has 6"},
 		{"bytes", func() ([]byte, []byte) {
 			n := s.counters()
 			n.Bytes = 1
 			return s.key(tagCounters), wire.MustMarshal(n)
-		}, "0 is said to have 1 bytes of content, and has 23"},
+		}, "0 records 1 bytes of content, but has 23"},
 		{"the next number", func() ([]byte, []byte) {
 			n := s.counters()
 			n.Next = 3
 			return s.key(tagCounters), wire.MustMarshal(n)
-		}, "0 would give number 3 to a new file"},
+		}, "0 would assign inode number 3 next"},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			key, value := c.do()
@@ -153,7 +153,7 @@ func TestCheck(t *testing.T) {
 			key, value := change(ino, f)
 			b.Set(key, value, nil)
 		}
-		want := []string{fmt.Sprintf("%d lies below itself, and is not to be reached", sub), fmt.Sprintf("%d lies below itself, and is not to be reached", low)}
+		want := []string{fmt.Sprintf("%d is its own ancestor and is unreachable", sub), fmt.Sprintf("%d is its own ancestor and is unreachable", low)}
 		if got := flaws(t, NewView(b, space), 2); !slices.Equal(got, want) {
 			t.Errorf("%q", got)
 		}
@@ -185,7 +185,7 @@ func TestCheckSnapshot(t *testing.T) {
 	if err := r.db.Set(s.kept(snap.ID, s.key(tagInode, uint64(file))), nil, pebble.NoSync); err != nil {
 		t.Fatal(err)
 	}
-	if got := flaws(t, r.view().At(snap), 10); len(got) != 1 || !strings.Contains(got[0], `1 names "file", which does not exist`) {
+	if got := flaws(t, r.view().At(snap), 10); len(got) != 1 || !strings.Contains(got[0], `1 has an entry "file", which does not exist`) {
 		t.Fatalf("%q", got)
 	}
 }

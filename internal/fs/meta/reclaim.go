@@ -43,7 +43,7 @@ func Tidy(ctx context.Context, db *pebble.DB, space Space, from ids.Inode) (next
 		err = db.Compact(ctx, lo, hi, false)
 	}
 	if err != nil {
-		return from, &errs.Error{Op: "tidy", Subject: "volume state", Class: readClass(err), Err: err}
+		return from, &errs.Error{Op: "compact", Subject: "volume state", Class: readClass(err), Err: err}
 	}
 	return next, nil
 }

@@ -364,7 +364,7 @@ func (l *leadership) grown(by ids.Session, acked uint64) {
 	for inos := range slices.Chunk(kept, meta.MaxOps) {
 		l.begin(func() {
 			if err := l.abandon(by, inos); err != nil && l.ctx.Err() == nil && !errs.Has(err, errs.Stale) {
-				l.s.cfg.Log.Warn("removed files stay until the session ends that made them", "session", uint64(by), "files", len(inos), "err", err)
+				l.s.cfg.Log.Warn("cannot free removed files until the session that created them ends", "session", uint64(by), "files", len(inos), "err", err)
 			}
 		})
 	}
@@ -434,7 +434,7 @@ func (l *leadership) all(ctx context.Context, done []chan struct{}, op string) e
 		select {
 		case <-d:
 		case <-ctx.Done():
-			return errs.E(errs.Timeout, op, "", "another operation on it is not over")
+			return errs.E(errs.Timeout, op, "", "another operation on the inode is still in progress")
 		case <-l.ctx.Done():
 			return context.Cause(l.ctx)
 		}

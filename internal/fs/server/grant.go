@@ -36,7 +36,7 @@ func (l *leadership) shipped(ctx context.Context, by ids.Session, ino ids.Inode)
 		select {
 		case <-freed:
 		case <-ctx.Done():
-			return errs.E(errs.Timeout, "wait for a lease", "", "another node did not give it up in time")
+			return errs.E(errs.Timeout, "wait for a lease", "", "another node did not release it in time")
 		case <-l.ctx.Done():
 			return context.Cause(l.ctx)
 		}
@@ -123,7 +123,7 @@ func (l *leadership) ask(ctx context.Context, s ids.Session, m Mode, inos []ids.
 	}
 	delete(l.waits, ticket)
 	l.answer(l.table.Cancel(clock.Now(), ticket))
-	return lease.Effect{}, errs.E(errs.Timeout, "wait for a lease", "", "another node did not give it up in time")
+	return lease.Effect{}, errs.E(errs.Timeout, "wait for a lease", "", "another node did not release it in time")
 }
 
 // grantIfFree gives a lease if that needs no recall and no wait. The caller

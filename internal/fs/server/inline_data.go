@@ -105,7 +105,7 @@ func (l *leadership) fold() {
 		l.mu.Lock()
 		l.inside.since(f.first)
 		l.mu.Unlock()
-		l.s.cfg.Log.Debug("small files stay in the metadata for now", "err", err)
+		l.s.cfg.Log.Debug("cannot move inline data to blocks yet", "err", err)
 	}
 }
 

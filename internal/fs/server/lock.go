@@ -14,7 +14,7 @@ import (
 )
 
 // Locks are entries of the log. A client that has a file's lease for writing is told all locks of the
-// file when it has asked for one, and then takes and releases locks there by itself (venus,
+// file when it has asked for one, and then takes and releases locks there by itself (package client,
 // lock.go), as it changes names: they are shipped before it gives the lease up. So when
 // somebody else asks for a lock there, that lease is recalled first.
 
@@ -111,7 +111,7 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 				}
 				continue
 			}
-			return LockReply{}, errs.E(errs.Deadlock, "lock", "", "its holder waits for a lock that the caller has")
+			return LockReply{}, errs.E(errs.Deadlock, "lock", "", "the lock's holder is waiting for a lock that the caller holds")
 		}
 		circles = 0
 		err = l.lockChanged(ctx, changed, conflict.Session)

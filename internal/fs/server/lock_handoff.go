@@ -9,7 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-// What a job needs of the leader when it moves to another node: see internal/fs/meta/pass.go.
+// What a job needs of the leader when it moves to another node: see internal/fs/meta/lock_handoff.go.
 
 // ownLocks tells a client its locks on an inode. Nothing is recalled: no other client changes
 // them in its cache.

@@ -36,7 +36,7 @@ func (c *counts) done(ops []meta.Op) {
 }
 
 func newCounts() *counts {
-	return &counts{recalls: metric.Durations("unum_vice_recall_seconds", "Time from a recall to the lease's being given back, by answer.")}
+	return &counts{recalls: metric.Durations("unum_vice_recall_seconds", "Time from a recall until the reply that releases the lease.")}
 }
 
 // Folds returns how often this node, as leader, has looked for content to move to blocks.
@@ -45,20 +45,20 @@ func (s *Servers) Folds() uint64 { return s.count.folds.Load() }
 // Collectors returns what the servers count, all volumes together.
 func (s *Servers) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{
-		metric.Gauge("unum_vice_leading", "Volumes whose groups this node leads, and whose clients it serves.", s.sum(func(*leadership) int { return 1 })),
-		metric.Gauge("unum_vice_sessions", "Sessions open, where this node leads.", s.sum(func(l *leadership) int { return len(l.sessions) })),
-		metric.Gauges("unum_vice_leases", "Leases given, where this node leads, by mode.", "mode", func(yield func(string, float64)) {
+		metric.Gauge("unum_vice_leading", "Volumes that this node leads and serves.", s.sum(func(*leadership) int { return 1 })),
+		metric.Gauge("unum_vice_sessions", "Open sessions on the volumes that this node leads.", s.sum(func(l *leadership) int { return len(l.sessions) })),
+		metric.Gauges("unum_vice_leases", "Leases held on the volumes that this node leads, by mode.", "mode", func(yield func(string, float64)) {
 			yield("read", s.sum(func(l *leadership) int { return l.table.Counts().Read })())
 			yield("write", s.sum(func(l *leadership) int { return l.table.Counts().Write })())
 		}),
-		metric.Gauge("unum_vice_lease_waiters", "Requests that wait for a lease, where this node leads.", s.sum(func(l *leadership) int { return l.table.Counts().Waiting })),
+		metric.Gauge("unum_vice_lease_waiters", "Requests waiting for a lease on the volumes that this node leads.", s.sum(func(l *leadership) int { return l.table.Counts().Waiting })),
 		s.count.recalls,
 		metric.Counter("unum_vice_sessions_ended_total", "Sessions that this node ended as leader: not renewed, or replaced.", &s.count.ended),
-		metric.Counter("unum_vice_folds_total", "Times that this node, as leader, has looked for content to move from the metadata to blocks.", &s.count.folds),
-		metric.Counter("unum_vice_folded_bytes_total", "Content moved from the metadata to blocks, where this node leads.", &s.count.folded),
+		metric.Counter("unum_vice_folds_total", "Passes that this node ran as leader to move inline data to blocks.", &s.count.folds),
+		metric.Counter("unum_vice_folded_bytes_total", "Bytes of inline data that this node, as leader, moved to blocks.", &s.count.folded),
 		metric.Counter("unum_vice_compactions_total", "Compaction passes that this node ran as leader.", &s.count.compactions),
 		metric.Counter("unum_vice_compacted_bytes_total", "Live bytes that this node, as leader, copied out of partly dead blocks.", &s.count.compacted),
-		metric.Counters("unum_vice_operations_total", "Operations on the tree decided here, by kind; refused ones included.", "kind", func(yield func(string, float64)) {
+		metric.Counters("unum_vice_operations_total", "File system operations that this node handled as leader, by kind, including refused ones.", "kind", func(yield func(string, float64)) {
 			for k, word := range opWords {
 				if word != "" {
 					yield(word, float64(s.count.ops[k].Load()))

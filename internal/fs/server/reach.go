@@ -101,7 +101,7 @@ func (l *leadership) tell(ctx context.Context, s ids.Session, gs ...Grant) error
 	select {
 	case l.telling <- struct{}{}:
 	case <-ctx.Done():
-		return errs.E(errs.Timeout, "lease", "", "the other replicas have not heard of it")
+		return errs.E(errs.Timeout, "lease", "", "the lease could not be replicated in time")
 	case <-l.ctx.Done():
 		return context.Cause(l.ctx)
 	}

@@ -76,13 +76,13 @@ func (s *Server) renew(ctx context.Context, from ids.Node, q *RenewRequest) (Ren
 	if ss == nil {
 		select {
 		case <-l.ready:
-			return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d is over", q.Session)
+			return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d has ended", q.Session)
 		default:
 			return RenewReply{}, errs.E(errs.Unavailable, "renew", "", "the new leader is taking over")
 		}
 	}
 	if ss.node != from || ss.ending {
-		return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d is over", q.Session)
+		return RenewReply{}, errs.E(errs.Stale, "renew", "", "session %d has ended", q.Session)
 	}
 	if !ss.greeted || ss.away {
 		if a := l.apartOf(q.Session); a != nil {

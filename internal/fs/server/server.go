@@ -165,7 +165,7 @@ func handle[Q any, R any](p Peers, of func(ids.Group) *Server, method string, f 
 // another node leads, so it asks there.
 func forClient(method string, err error) error {
 	if errs.Has(err, errs.IO) {
-		return errs.E(errs.Unavailable, method, "", "the leader's disk fails: %w", err)
+		return errs.E(errs.Unavailable, method, "", "the leader's disk is failing: %w", err)
 	}
 	return err
 }
@@ -218,7 +218,7 @@ func (s *Server) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			if l != nil { // clients go on with the next leader
-				l.end(errs.E(errs.Unavailable, "serve", "", "this node stops serving group %d", s.cfg.Group))
+				l.end(errs.E(errs.Unavailable, "serve", "", "this node is no longer serving group %d", s.cfg.Group))
 			}
 			return nil
 		case <-s.nudge:
@@ -246,7 +246,7 @@ func (s *Server) enter(ctx context.Context, from ids.Node, c *Caller) (*leadersh
 		return nil, err
 	}
 	if c.Term != l.term {
-		return nil, errs.E(errs.NotLeader, "serve", "", "the client knows term %d, this is term %d", c.Term, l.term)
+		return nil, errs.E(errs.NotLeader, "serve", "", "the client has seen term %d, but this leader's term is %d", c.Term, l.term)
 	}
 	select {
 	case <-l.ready:
@@ -264,7 +264,7 @@ func (s *Server) enter(ctx context.Context, from ids.Node, c *Caller) (*leadersh
 	}
 	ss := l.sessions[c.Session]
 	if ss == nil || ss.node != from || ss.ending {
-		return nil, errs.E(errs.Stale, "serve", "", "session %d of %v is over", c.Session, from)
+		return nil, errs.E(errs.Stale, "serve", "", "session %d of %v has ended", c.Session, from)
 	}
 	if ss.away {
 		return nil, errAway(c.Session)

@@ -48,7 +48,7 @@ func (l *leadership) gone(s ids.Session) error {
 	if l.sessions[s] != nil {
 		return errAway(s)
 	}
-	return errs.E(errs.Stale, "serve", "", "session %d is over", s)
+	return errs.E(errs.Stale, "serve", "", "session %d has ended", s)
 }
 
 func poke(c chan struct{}) {
@@ -170,7 +170,7 @@ func (l *leadership) news(ctx context.Context, a *apart) error {
 	case <-change:
 		return nil
 	case <-ctx.Done():
-		return errs.E(errs.Timeout, "wait for a lease", "", "the session of a node that is silent has not ended yet")
+		return errs.E(errs.Timeout, "wait for a lease", "", "the session of an unresponsive node has not ended yet")
 	case <-l.ctx.Done():
 		return context.Cause(l.ctx)
 	}
@@ -181,7 +181,7 @@ func (l *leadership) alone(ctx context.Context, a *apart, f func() error) error 
 	select {
 	case a.changes <- struct{}{}:
 	case <-ctx.Done():
-		return errs.E(errs.Timeout, "wait for a lease", "", "a node that was silent has not named its leases yet")
+		return errs.E(errs.Timeout, "wait for a lease", "", "a node that was unresponsive has not reported its leases yet")
 	case <-l.ctx.Done():
 		return context.Cause(l.ctx)
 	}
@@ -220,7 +220,7 @@ func (l *leadership) take(ctx context.Context, a *apart, inos []ids.Inode) error
 		case !more:
 			return nil
 		case len(taken) > meta.MaxTaken:
-			return l.endSession(a.ss, "not renewed, and others want much of what it has")
+			return l.endSession(a.ss, "not renewed, and other nodes need many of its leases")
 		}
 		slices.Sort(taken)
 		return l.say(a, taken)
@@ -241,7 +241,7 @@ func (l *leadership) await(a *apart) error {
 		case l.ctx.Err() != nil:
 			return context.Cause(l.ctx)
 		case away && wanted:
-			return l.endSession(a.ss, "not renewed, and somebody wants its locks, or needs it to be over")
+			return l.endSession(a.ss, "not renewed, and another node needs its locks or is waiting for it to end")
 		case !away && left <= 0:
 			err = l.alone(l.ctx, a, func() error { return l.say(a, nil) })
 		case !away:
@@ -310,7 +310,7 @@ func (l *leadership) back(a *apart) error {
 		l.mu.Lock()
 		ss.left = slices.DeleteFunc(kept, func(ino ids.Inode) bool { return slices.Contains(l.table.Openers(ino), ss.id) })
 		l.mu.Unlock()
-		l.s.cfg.Log.Info("session goes on", "session", uint64(ss.id), "node", ss.node.String(), "taken", len(a.taken))
+		l.s.cfg.Log.Info("session resumed", "session", uint64(ss.id), "node", ss.node.String(), "taken", len(a.taken))
 	}
 	if ss.node == l.s.cfg.Self { // what it holds now is to be known as its other leases are
 		l.telling <- struct{}{}
@@ -349,7 +349,7 @@ func (l *leadership) expire() {
 			if !ss.wanted && len(l.table.Outstanding(ss.id)) == 0 {
 				continue
 			}
-			do = func(ss *session) error { return l.endSession(ss, "not renewed, and somebody wants what it has") }
+			do = func(ss *session) error { return l.endSession(ss, "not renewed, and another node needs what it holds") }
 			ss.ending = true
 		} else {
 			ss.away = true
@@ -373,11 +373,11 @@ func (l *leadership) dismiss(ss *session) error {
 		c.Leases, c.Taken = l.reachOf(ss.id).Leases, l.wantedOf(ss.id)
 		l.mu.Unlock()
 		if len(c.Taken) > meta.MaxTaken {
-			return l.endSession(ss, "not renewed, and others want much of what it has")
+			return l.endSession(ss, "not renewed, and other nodes need many of its leases")
 		}
 		if c.Leases.Size() == 0 {
 			if any, err := l.s.cfg.State.keeps(ss.id); err != nil || !any {
-				return l.endSession(ss, "not renewed, and it has nothing")
+				return l.endSession(ss, "not renewed, and it holds nothing")
 			}
 		}
 		if _, err := l.propose(l.ctx, &meta.Command{Away: &c}); err != nil {
@@ -396,7 +396,7 @@ func (l *leadership) dismiss(ss *session) error {
 	l.part(ss, c.Leases, next).isAway(c.Taken)
 	l.answer(l.table.SessionEnded(clock.Now(), ss.id))
 	wakeAll(l.freed)
-	l.s.cfg.Log.Info("session not renewed: others can take what they want of it", "session", uint64(ss.id), "node", ss.node.String())
+	l.s.cfg.Log.Info("session not renewed: other nodes may take over its leases", "session", uint64(ss.id), "node", ss.node.String())
 	return nil
 }
 
@@ -421,7 +421,7 @@ func (s *Server) fence(_ context.Context, _ ids.Node, q *FenceRequest) (Empty, e
 	defer l.mu.Unlock()
 	for id, ss := range l.sessions {
 		if ss.node == q.Node && !l.want(id) {
-			return Empty{}, errs.E(errs.Busy, "fence", "", "%v is not silent", q.Node)
+			return Empty{}, errs.E(errs.Busy, "fence", "", "%v is still responsive", q.Node)
 		}
 	}
 	return Empty{}, nil

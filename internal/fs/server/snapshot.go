@@ -160,7 +160,7 @@ func (l *leadership) clear() {
 			_, err = l.propose(l.ctx, &meta.Command{DropSnapshot: ss[0].Name})
 		}
 		if err != nil && !errs.Has(err, errs.NotFound) {
-			l.s.cfg.Log.Debug("a snapshot is not cleared yet", "err", err)
+			l.s.cfg.Log.Debug("cannot finish deleting a snapshot yet", "err", err)
 			return // until the next minute
 		}
 	}

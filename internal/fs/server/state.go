@@ -142,7 +142,7 @@ func (s State) fits(op *meta.Op) error {
 		}
 	}
 	if n > maxXattrs {
-		return errs.E(errs.NoSpace, "set attribute", op.Name, "inode %d would have %d bytes of them, limit %d", op.Ino, n, maxXattrs)
+		return errs.E(errs.NoSpace, "set attribute", op.Name, "inode %d would have %d bytes of extended attributes, limit %d", op.Ino, n, maxXattrs)
 	}
 	return nil
 }

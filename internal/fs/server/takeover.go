@@ -72,7 +72,7 @@ func (l *leadership) takeSession(ss *session) error {
 		ss.ending = left <= 0
 		l.mu.Unlock()
 		if left <= 0 {
-			return l.endSession(ss, "silent when a new leader took over")
+			return l.endSession(ss, "unresponsive when a new leader took over")
 		}
 		switch answered, why := l.greet(ss, &req, left); {
 		case why != "":
@@ -105,9 +105,9 @@ func (l *leadership) greet(ss *session, req *TakeoverRequest, limit time.Duratio
 	case err != nil:
 		return false, ""
 	case r.Unknown:
-		return true, "its node does not know it"
+		return true, "its node does not recognize it"
 	case !l.reclaim(ss, &r):
-		return true, "it claims leases that another holds"
+		return true, "it claims leases that another session holds"
 	}
 	req.After = r.More
 	return true, ""

@@ -81,7 +81,7 @@ func (t *Tree) read(ctx context.Context, ino ids.Inode, off uint64, buf []byte) 
 				return 0, e.Block, err
 			}
 			if int(e.From)+len(dst) > len(b) {
-				return 0, nil, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, %d are named", e.Block[:4], len(b), int(e.From)+len(dst))
+				return 0, nil, errs.E(errs.Corrupt, "read", "", "block %x has %d bytes, but the metadata refers to %d", e.Block[:4], len(b), int(e.From)+len(dst))
 			}
 			src = b[e.From:]
 		}

@@ -1,31 +1,31 @@
-// Package snapshot shows the snapshots of the volumes as files: .snapshot in the root of each
-// volume has a directory for each of them.
+// Package snapshot presents each volume's snapshots as directories under .snapshot in the volume's
+// root.
 //
-// # Words
+// # Terms
 //
-// A past volume is a snapshot as it is shown, or the list of a volume's snapshots. It has a
-// number of its own, which no volume has; so its inodes have other numbers than
-// the live files. A node gives such a number when the kernel first asks, and never again: what
-// the kernel knows by it stays true.
+// A past volume is one snapshot as presented, or the list of a volume's snapshots. It has a volume
+// number that no real volume uses, so its inode numbers differ from those of live files. A node
+// assigns the number when the kernel first asks and never reuses it, so what the kernel has cached
+// stays valid.
 //
 // # Invariants
 //
-//   - The name .snapshot is in no listing, and gives way to a file that has it: who calls
-//     this package has looked for that before.
-//   - What lies in a snapshot never changes. So the kernel keeps all of it for long, and there
-//     are no leases: this node's replica of the volume's metadata answers.
-//   - The list of snapshots is kept by nobody. What this replica does not have is missing only if
-//     it is still so behind a barrier: another node may just have made it.
-//   - A file is read only as long as its snapshot is there; what is left of one that is being
-//     deleted is not shown.
-//   - The numbers outlive the process, in fusefs.Memory. Handles and places in a listing mean
-//     the same to the next one, for they can be found anew.
+//   - .snapshot appears in no listing, and a real file of that name takes precedence. The caller
+//     checks for one first.
+//   - Snapshots are immutable, so the kernel caches them for a long time and no leases are needed.
+//     The local metadata replica answers.
+//   - The list of snapshots is never cached. A snapshot that the local replica lacks is reported
+//     missing only after a barrier, because another node may just have created it.
+//   - A file is readable only while its snapshot exists. A snapshot that is being deleted is
+//     hidden.
+//   - The numbers survive the process, in fusefs.Memory. Handles and directory offsets stay valid
+//     in the next process, which can derive them again.
+//
+// # Lock order
+//
+// Tree.mu and listing.mu are leaves, except that listing.mu is held while a directory is read.
 //
 // # Failure
 //
-// All that waits ends in bounded time. What a deleted snapshot had is stale: ESTALE.
-//
-// # Locks
-//
-// Tree.mu and listing.mu are leaves, but that listing.mu is held while a directory is read.
+// Every wait is bounded. Files of a deleted snapshot return ESTALE.
 package snapshot

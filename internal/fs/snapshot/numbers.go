@@ -66,7 +66,7 @@ func (n *numbers) of(p place) (ids.Volume, error) {
 		return v, nil
 	}
 	if n.next > last {
-		return 0, errs.E(errs.TooLarge, "", "", "this mount has shown %d snapshots, and can show no more", len(n.places))
+		return 0, errs.E(errs.TooLarge, "", "", "this mount has reached its limit of %d accessed snapshots", len(n.places))
 	}
 	v := n.next
 	n.memory.Take(fusefs.SlotPast, uint64(v), uint64(p.volume), p.id)

@@ -239,7 +239,7 @@ func (c *Client) write(name ids.BlockName, data []byte, packed bool) error {
 // bad copy is forgotten and counted. Class NotFound: there is none.
 func (c *Client) local(name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, error) {
 	if c.cfg.Local == nil {
-		return nil, errs.E(errs.NotFound, "get block", short(name), "this node stores nothing")
+		return nil, errs.E(errs.NotFound, "get block", short(name), "this node is not a storage node")
 	}
 	var to []byte
 	if buf != nil {
@@ -255,7 +255,7 @@ func (c *Client) local(name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, err
 	switch {
 	case err == nil && NameOf(c.cfg.Key, data) != name:
 		c.cfg.Local.Forget(segment.Name(name))
-		err = errs.E(errs.Corrupt, "get block", short(name), "its hash is another")
+		err = errs.E(errs.Corrupt, "get block", short(name), "hash mismatch")
 	case err == nil:
 		return data, nil
 	case errs.Has(err, errs.NotFound):

@@ -363,7 +363,7 @@ func TestPutFindsNewReplicas(t *testing.T) {
 			set(c, c.leaving, 3, true)
 			if writer == 100 { // nobody tells it
 				began := time.Now()
-				if _, err := c.nodes[writer].Put(t.Context(), 0, data(1, 100)); !errs.Has(err, errs.NoQuorum) || !strings.Contains(err.Error(), "takes no blocks any more") {
+				if _, err := c.nodes[writer].Put(t.Context(), 0, data(1, 100)); !errs.Has(err, errs.NoQuorum) || !strings.Contains(err.Error(), "no longer accepts blocks") {
 					t.Fatal(err)
 				}
 				if d := time.Since(began); d < 5*time.Second || d > 10*time.Second {
@@ -407,7 +407,7 @@ func TestLeaverWhileItWrites(t *testing.T) {
 				n := c.nodes[id]
 				n.cfg.Leaving = func() bool { return n.store.Has(segment.Name(name)) }
 			}
-			if _, err := c.nodes[writer].Put(t.Context(), 0, data(1, 100)); !errs.Has(err, errs.NoQuorum) || strings.Contains(err.Error(), "2 of 3 replicas have it") || !strings.Contains(err.Error(), "takes no blocks any more") {
+			if _, err := c.nodes[writer].Put(t.Context(), 0, data(1, 100)); !errs.Has(err, errs.NoQuorum) || strings.Contains(err.Error(), "2 of 3 replicas have it") || !strings.Contains(err.Error(), "no longer accepts blocks") {
 				t.Errorf("%v wrote: %v", writer, err)
 			}
 			if at := c.has(name); !slices.Contains(at, 2) || !slices.Contains(at, 3) { // n1's copy is given up where the two have refused before

@@ -96,7 +96,7 @@ func (c *Client) collects(ctx context.Context) {
 		last = time.Now()
 		began := clock.Now()
 		if err := c.collect(ctx, &took); err != nil && ctx.Err() == nil {
-			c.log.Warn("blocks that nothing names are not given back yet", "err", err)
+			c.log.Warn("cannot collect unreferenced blocks yet", "err", err)
 			c.freed.Add(freed)
 			pause = min(2*pause, c.times.later)
 		} else {
@@ -134,7 +134,7 @@ func (c *Client) collect(ctx context.Context, took *time.Duration) error {
 	freed, err := c.cfg.Local.Clean(ctx)
 	c.count.collected.Add(uint64(bytes))
 	if blocks > 0 {
-		c.log.Info("blocks given back that nothing named", "blocks", blocks, "bytes", bytes, "disk_bytes", freed)
+		c.log.Info("unreferenced blocks collected", "blocks", blocks, "bytes", bytes, "disk_bytes", freed)
 	}
 	return err
 }
@@ -198,7 +198,7 @@ func (c *Client) named(ctx context.Context, took *time.Duration) (func(segment.N
 		return nil, context.Cause(ctx)
 	}
 	if c.installs.Load() != installs || c.cfg.Placement() != place { // names have come of which nobody was told
-		return nil, errs.E(errs.Busy, "collect blocks", "", "the metadata was replaced meanwhile")
+		return nil, errs.E(errs.Busy, "collect blocks", "", "the metadata was replaced during the collection")
 	}
 	c.spared.sizes = map[ids.BlockName]uint32{}
 	for n := range own {

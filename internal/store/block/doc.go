@@ -1,30 +1,39 @@
-// Package block keeps the blocks of a volume on its storing nodes, and gives
-// them to every node.
+// Package block replicates the blocks of all volumes across the storage nodes and serves them to
+// every node.
 //
-// Words. A block is at most ids.MaxBlock bytes that never change; its name is
-// the BLAKE3 hash of them, keyed with the volume's key. A replica is a storing
-// node of the volume. Need is how many replicas must have a block before it
-// counts as durable: more than half of all, so that a majority of the metadata
-// group and the holders of a block always meet. Repair is getting a copy that
-// this node should have and has not: those first of which the fewest are left
-// (danger.go), and more slowly while programs work (pace.go).
+// # Terms
 //
-// Client is a node's side: Put, Get, and on a storing node the handlers
-// "block.put", "block.get" and "block.has", and repair.
+//   - A block is at most ids.MaxBlock immutable bytes. Its name is their BLAKE3 hash, keyed with
+//     one key for all volumes (Config.Key).
+//   - A block's replicas are the storage nodes that package placement assigns to it. The volume's
+//     copy count says how many there are.
+//   - A block is durable when it has as many copies as make a majority of the storage voters
+//     (Config.Votes, Need), capped by the copy count. With two storage voters and a witness, one
+//     copy suffices while the other node is dead.
+//   - Repair fetches copies that this node should have but lacks. It starts with the blocks that
+//     have the fewest copies (repair_priority.go) and slows down while programs use the file system
+//     (repair_throttle.go).
 //
-// Invariants:
-//   - Get returns bytes whose hash is the name, or an error.
-//   - When Put returns nil, Need replicas have synced the block.
-//   - Nothing is stored or sent whose hash is not its name.
-//   - Memory is bounded: the cache by bytes, repair by names, copies still on
-//     their way to slow replicas by bytes.
+// Client provides Put and Get. On a storage node it also runs repair and handles "block.put",
+// "block.get" and "block.has".
 //
-// Lock order: Client.mu, then tasks.mu or cache.mu; repair.mu alone; pace.mu alone. None is held
-// over a call or the disk.
+// # Invariants
 //
-// Failures. A dead replica costs a put nothing once Need others have the block:
-// it learns of the block from the metadata (Ensure, Walk) and fetches it. A peer
-// that is silent costs a get 200 ms; one that sends wrong bytes is passed over
-// and counted. A damaged local copy is forgotten, counted, and replaced from a
-// good one by whoever notices: a get, a peer's get, or repair.
+//   - Get returns bytes that match the name, or an error.
+//   - When Put returns nil, the block is durable: the required number of nodes have synced it.
+//   - No block is stored or sent unless it matches its name.
+//   - Memory is bounded: the cache and the copies in flight to slow replicas by bytes, and repair
+//     by the number of names.
+//
+// # Lock order
+//
+// Client.mu, then tasks.mu or cache.mu. repair.mu and pace.mu are each taken alone. None is held
+// across an RPC or disk I/O.
+//
+// # Failure
+//
+// A dead replica does not delay a put once enough other nodes have the block. It later finds the
+// block in the metadata (Ensure, Walk) and fetches it. An unresponsive peer delays a get by 200 ms.
+// A peer that sends wrong bytes is skipped and counted. A damaged local copy is dropped, counted
+// and replaced from a good one by whichever notices it: a get, a peer's get or repair.
 package block

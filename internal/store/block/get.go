@@ -187,7 +187,7 @@ func (c *Client) ask(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock
 	}
 	why := errors.Join(failures...)
 	if silent {
-		return nil, bad, errs.E(errs.Unavailable, "get block", short(name), "no replica gave it: %w", why)
+		return nil, bad, errs.E(errs.Unavailable, "get block", short(name), "no replica returned it: %w", why)
 	}
 	return nil, bad, errs.E(errs.IO, "get block", short(name), "no replica has a good copy: %w", why)
 }
@@ -246,8 +246,8 @@ func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, bu
 	}
 	if NameOf(c.cfg.Key, data) != name {
 		c.count.badPeer.Add(1)
-		c.log.Warn("a peer sent bytes that are not the block asked for", "peer", n, "block", short(name), "bytes", len(data))
-		return nil, errs.E(errs.Corrupt, "get block from", n.String(), "it sent something else")
+		c.log.Warn("a peer sent data that does not match the requested block", "peer", n, "block", short(name), "bytes", len(data))
+		return nil, errs.E(errs.Corrupt, "get block from", n.String(), "the data does not match the block's hash")
 	}
 	c.count.peerReads.Add(1)
 	return data, nil

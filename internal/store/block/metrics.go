@@ -38,7 +38,7 @@ func (c *Client) Collectors() []prometheus.Collector {
 	n := &c.count
 	return []prometheus.Collector{
 		metric.Gauge("unum_block_missing", "Copies known to be missing on this node.", func() float64 { return float64(c.Missing()) }),
-		metric.Counters("unum_block_reads_total", "Blocks read, by where they were: memory, the own store, a peer.", "source", func(yield func(string, float64)) {
+		metric.Counters("unum_block_reads_total", "Blocks read, by source: memory, the local store or a peer.", "source", func(yield func(string, float64)) {
 			yield("memory", float64(n.cacheHits.Load()))
 			yield("store", float64(n.localReads.Load()))
 			yield("peer", float64(n.peerReads.Load()))
@@ -48,17 +48,17 @@ func (c *Client) Collectors() []prometheus.Collector {
 		metric.Counter("unum_block_degraded_total", "Blocks that reached enough replicas, but not all of them at once.", &n.degraded),
 		metric.Counter("unum_block_repaired_total", "Copies fetched to this node because they were missing or bad.", &n.repaired),
 		metric.Counter("unum_block_repaired_bytes_total", "Bytes of the copies that unum_block_repaired_total counts.", &n.repairedBytes),
-		metric.Gauge("unum_block_restoring_bytes", "Bytes of copies that this node is still to get, about.", func() float64 { return float64(c.Restoring().Bytes) }),
-		metric.Counter("unum_block_collected_bytes_total", "Bytes of blocks that nothing named any more and this node gave back.", &n.collected),
-		metric.Counters("unum_block_bad_total", "Copies that were not what their name says, by where they were: the own store, a peer.", "source", func(yield func(string, float64)) {
+		metric.Gauge("unum_block_restoring_bytes", "Estimated bytes of copies that this node still has to fetch.", func() float64 { return float64(c.Restoring().Bytes) }),
+		metric.Counter("unum_block_collected_bytes_total", "Bytes of unreferenced blocks that this node collected.", &n.collected),
+		metric.Counters("unum_block_bad_total", "Copies that did not match their hash, by source: the local store or a peer.", "source", func(yield func(string, float64)) {
 			yield("store", float64(n.badLocal.Load()))
 			yield("peer", float64(n.badPeer.Load()))
 		}),
 		metric.Counter("unum_block_walks_total", "Times that all block names in the metadata were compared with the store.", &n.walks),
-		metric.Gauge("unum_block_scrub_timestamp_seconds", "When all blocks here had last been read by the scrub, in Unix time; 0: not yet.", func() float64 { return float64(n.scrubbed.Load()) }),
+		metric.Gauge("unum_block_scrub_timestamp_seconds", "Unix time at which the last full scrub of this node finished; 0 if none has.", func() float64 { return float64(n.scrubbed.Load()) }),
 		metric.Counter("unum_block_scrub_read_bytes_total", "Bytes that the scrub has read.", &n.read),
-		metric.Counter("unum_block_scrub_damaged_total", "Places on this node's disk that the scrub has found damaged, also before the daemon's start.", &n.damaged),
-		metric.Counter("unum_block_scrub_mended_total", "Of these, how many are mended, or needed no more.", &c.repair.mended),
+		metric.Counter("unum_block_scrub_damaged_total", "Damaged locations that the scrub found on this node's disk, including before the daemon started.", &n.damaged),
+		metric.Counter("unum_block_scrub_mended_total", "Damaged locations found by the scrub that were repaired or are no longer needed.", &c.repair.mended),
 		metric.Gauge("unum_block_cache_bytes", "Memory for blocks read.", func() float64 {
 			c.cache.mu.Lock()
 			defer c.cache.mu.Unlock()

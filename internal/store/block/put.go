@@ -155,7 +155,7 @@ func (c *Client) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.B
 	keepers := c.cfg.Placement().Of(v, name)
 	for _, n := range keepers {
 		if !c.alive(n) {
-			return name, errs.E(errs.Unavailable, "put block", short(name), "%v is to keep it too, and is not alive", n)
+			return name, errs.E(errs.Unavailable, "put block", short(name), "%v must also store it, but is not alive", n)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.times.call)
@@ -171,7 +171,7 @@ func (c *Client) PutWhole(ctx context.Context, v ids.Volume, data []byte) (ids.B
 		failed = errors.Join(failed, <-results)
 	}
 	if failed == nil && len(keepers) == 0 {
-		failed = errs.E(errs.Unavailable, "put block", short(name), "no node is to keep it")
+		failed = errs.E(errs.Unavailable, "put block", short(name), "the placement assigns it to no node")
 	}
 	return name, failed
 }
@@ -210,7 +210,7 @@ func (c *Client) putTo(ctx context.Context, n ids.Node, name ids.BlockName, data
 	if n == c.cfg.Self && c.cfg.Local != nil {
 		defer c.count.writing.Add(-int64(len(data)))
 		if c.count.writing.Add(int64(len(data))) > maxLate {
-			return errs.E(errs.Busy, "put block", short(name), "the disk of this node is behind with earlier ones")
+			return errs.E(errs.Busy, "put block", short(name), "this node's disk is still writing earlier blocks")
 		}
 		return c.take(func() error { return c.write(name, data, packed) })
 	}

@@ -22,7 +22,7 @@ const (
 	maxWanted = 1 << 16
 	// walkPart is the part of the time that walks may take, as 1 of so many.
 	walkPart = 20
-	// repairers is how many copies are fetched at a time at most; see pace.go.
+	// repairers is how many copies are fetched at a time at most; see repair_throttle.go.
 	repairers = 4
 )
 
@@ -464,7 +464,7 @@ func (c *Client) walk(ctx context.Context) {
 	})
 	admit()
 	if err != nil {
-		c.log.Warn("blocks not walked", "err", err)
+		c.log.Warn("cannot scan the metadata for missing blocks", "err", err)
 		c.repair.mu.Lock()
 		c.repair.walk = true
 		c.repair.mu.Unlock()

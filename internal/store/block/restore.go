@@ -71,7 +71,7 @@ func (c *Client) restores(ctx context.Context) {
 		was := p.over
 		r := p.next(time.Now(), left, c.blockSize, c.count.repairedBytes.Load())
 		if p.over != was {
-			c.log.Info("all copies are here again", "bytes", r.Restored, "took", r.Took)
+			c.log.Info("all missing copies restored", "bytes", r.Restored, "took", r.Took)
 		}
 		c.restore.Store(&r)
 	}

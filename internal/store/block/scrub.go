@@ -55,7 +55,7 @@ func (c *Client) scrubs(ctx context.Context) {
 			err = c.cfg.Local.SetNote(b)
 		}
 		if err != nil {
-			c.log.Warn("where the scrub is, the next process will not know", "err", err)
+			c.log.Warn("cannot save the scrub position", "err", err)
 		}
 	}
 	defer save()
@@ -84,7 +84,7 @@ func (c *Client) scrubs(ctx context.Context) {
 		if i == len(all)-1 {
 			s.Next, s.Ended = 0, s.Read
 			c.count.scrubbed.Store(s.Ended.Unix())
-			c.log.Info("all blocks here were read", "damaged", c.count.damaged.Load(), "mended", c.repair.mended.Load())
+			c.log.Info("scrub finished", "damaged", c.count.damaged.Load(), "mended", c.repair.mended.Load())
 		}
 		save()
 		if err != nil {

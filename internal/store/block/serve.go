@@ -80,7 +80,7 @@ func (c *Client) take(store func() error) error {
 // count a copy that is gone when the block is named.
 func (c *Client) takes() error {
 	if c.cfg.Leaving != nil && c.cfg.Leaving() {
-		return errs.E(errs.Stale, "put block", "", "%v leaves, and others have its place among the storing nodes: it takes no blocks any more", c.cfg.Self)
+		return errs.E(errs.Stale, "put block", "", "%v is leaving and other storage nodes have replaced it: it no longer accepts blocks", c.cfg.Self)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (c *Client) store(m *nameMsg, data []byte, from ids.Node) error {
 		return errs.E(errs.TooLarge, "put block", short(name), "%d bytes, limit %d", len(data), ids.MaxBlock)
 	}
 	if NameOf(c.cfg.Key, data) != name {
-		return errs.E(errs.Corrupt, "put block", short(name), "what %v sent has another hash", from)
+		return errs.E(errs.Corrupt, "put block", short(name), "the data from %v does not match the block's hash", from)
 	}
 	return c.write(name, data, m.Packed)
 }
@@ -147,7 +147,7 @@ func (c *Client) has(ctx context.Context, node ids.Node, v ids.Volume, names []i
 		return nil, err
 	}
 	if len(bits) != (len(names)+7)/8 {
-		return nil, errs.E(errs.Corrupt, "ask for blocks", node.String(), "%d bytes of answer for %d names", len(bits), len(names))
+		return nil, errs.E(errs.Corrupt, "ask for blocks", node.String(), "a reply of %d bytes for %d names", len(bits), len(names))
 	}
 	has := make([]bool, len(names))
 	for i := range has {

@@ -44,7 +44,7 @@ func (c *Client) Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, er
 			got, err := c.cfg.RPC.Call(ctx, n, MethodSizes, struct{}{}, req, nil)
 			cancel()
 			if err == nil && len(got) != 4*len(some) {
-				err = errs.E(errs.Corrupt, "", "", "%d bytes of answer for %d names", len(got), len(some))
+				err = errs.E(errs.Corrupt, "", "", "a reply of %d bytes for %d names", len(got), len(some))
 			}
 			if err != nil {
 				return nil, errs.Wrap(err, "ask for block sizes", n.String())

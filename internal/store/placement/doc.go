@@ -1,43 +1,41 @@
-// Package placement holds the rules by which storing nodes keep blocks: who keeps which,
-// and how that follows from the sizes of the disks. It does no I/O, reads no clock and
-// takes no lock.
+// Package placement decides which storage nodes keep which blocks, according to the sizes of their
+// disks. It does no I/O, reads no clock and takes no lock.
 //
-// # Words
+// # Terms
 //
-// A placement group is all blocks whose names begin with the same 12 bits; names are
-// hashes, so the 4,096 groups are equally large. A node's share is the part of all groups,
-// and so of all blocks, that it keeps. Its weight is what it has in the table: the greater,
-// the larger its share; only the ratios of weights count. A failure domain is a set of nodes
-// that one event can take, a rack for instance.
+//   - A placement group is all blocks whose names share their first 12 bits. Names are hashes, so
+//     the 4,096 groups are equally large.
+//   - A node's share is the fraction of groups, and so of blocks, that it keeps.
+//   - A node's weight determines its share. Only the ratios between weights matter.
+//   - A failure domain is a set of nodes that can fail together, such as a rack.
 //
-// # How it works
+// # Algorithm
 //
-// The table (Table) is stored in the cluster's record: copies wanted, and each node's
-// weight and domain. Every machine works it out to the same Map, by integers only. In each
-// group a node has a rank, by one hash and its weight (hash.go). The best node of each domain
-// comes first, then all others; the first nodes of this order keep the group's blocks, the
-// next ones stand in for those that are dead.
+// The Table, which is stored in the cluster state, holds the copy count and each node's weight and
+// domain. Every machine derives the same Map from it with integer arithmetic. Within a group, nodes
+// are ranked by a hash and their weight (hash.go). The best node of each domain comes first, then
+// all others. The first nodes in this order keep the group's blocks, and the following ones
+// substitute for dead nodes.
 //
-// Shares do not simply follow weights: a node keeps one copy of a block at most, so a large
-// one gets less than its part, and with a small one chance tells. So Plan works out which
-// shares the disks should have and adjusts the weights until they have them (plan.go). It
-// runs in one place and may use floats: what it returns is stored.
+// Shares are not proportional to weights: a node keeps at most one copy of a block, so a large node
+// gets less than its proportion, and a small node's share varies by chance. Plan computes the
+// target shares and adjusts the weights until they are met (plan.go). It may use floating point,
+// because it runs in one place and its result is stored.
 //
 // # Invariants
 //
-//   - A table means the same for ever, on all machines, in whatever order its nodes are:
-//     TestGolden, TestLog2.
-//   - Blocks move only to nodes that are new or get more weight, and from nodes that go or
-//     lose some: TestOnlyWhoGetsMoreGetsBlocks.
-//   - No two copies are in one domain while another has none: TestDomainsAreSpread.
-//   - If there are fewer nodes than copies wanted, all keep all: TestFewNodesKeepAll.
-//   - Planned tables hold nine tenths of what is possible: TestPlanHoldsWhatIsPossible.
-//   - When a node comes or goes, at most 1.3 times its share moves: TestPlanMovesLittle.
-//   - Where there is nothing to gain, a table stays as it is: TestPlanLeavesTheTable.
+//   - A table's meaning never changes, on any machine and for any order of its nodes: TestGolden,
+//     TestLog2.
+//   - Blocks move only to nodes that are new or gain weight, and from nodes that leave or lose
+//     weight: TestOnlyWhoGetsMoreGetsBlocks.
+//   - No domain has two copies while another has none: TestDomainsAreSpread.
+//   - With fewer nodes than copies, every node keeps every block: TestFewNodesKeepAll.
+//   - A planned table reaches 90% of the possible capacity: TestPlanHoldsWhatIsPossible.
+//   - When a node joins or leaves, at most 1.3 times its share moves: TestPlanMovesLittle.
+//   - A table is left unchanged if nothing would be gained: TestPlanLeavesTheTable.
 //
 // # Failure
 //
-// There is none: any table works out to a map in bounded time and memory (FuzzTable). A node
-// that is in it twice counts once, and at least one copy is kept. A table without nodes has
-// no node for any block.
+// Every table yields a map in bounded time and memory (FuzzTable). A duplicate node counts once,
+// and at least one copy is kept. An empty table assigns no node to any block.
 package placement

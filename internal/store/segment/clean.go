@@ -144,7 +144,7 @@ func (s *Store) victims(tried map[uint32]bool) ([]uint32, error) {
 		n++
 	}
 	if n == 0 && len(rest) > 0 && dead > most {
-		return nil, noSpace(s.dir, errs.E(errs.NoSpace, "", "", "%d bytes must be moved to free any, there is room for %d", s.usage[rest[0]].live, max(room, 0)))
+		return nil, noSpace(s.dir, errs.E(errs.NoSpace, "", "", "%d bytes must be moved to free any space, but only %d are available", s.usage[rest[0]].live, max(room, 0)))
 	}
 	if !tight {
 		slices.Sort(rest[:n]) // copies of blocks that are as old lie together, and are likely to die together

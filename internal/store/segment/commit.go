@@ -388,7 +388,7 @@ func full(err error) bool {
 }
 
 func noSpace(dir string, why error) error {
-	return (&errs.Error{Op: "take disk space", Subject: dir, Class: errs.NoSpace, Err: why}).
+	return (&errs.Error{Op: "allocate disk space", Subject: dir, Class: errs.NoSpace, Err: why}).
 		WithRemedy("free space on the file system of %s", dir)
 }
 
@@ -431,7 +431,7 @@ func (s *Store) room(n, reserve int64) (int64, error) {
 		return 0, err
 	}
 	if free-reserve < n {
-		return 0, noSpace(s.dir, errs.E(errs.NoSpace, "", "", "%d bytes free, %d are kept in reserve", free, reserve))
+		return 0, noSpace(s.dir, errs.E(errs.NoSpace, "", "", "%d bytes free, %d are reserved", free, reserve))
 	}
 	return free - s.reserve, nil
 }
@@ -444,7 +444,7 @@ func (s *Store) create(n, reserve int64) error {
 	}
 	num := s.last + 1
 	if num == 0 {
-		return errs.E(errs.NoSpace, "create segment", s.dir, "no numbers left")
+		return errs.E(errs.NoSpace, "create segment", s.dir, "no segment numbers left")
 	}
 	path := s.segmentPath(num)
 	f, err := disk.Create(s.fs, path)

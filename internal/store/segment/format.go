@@ -81,11 +81,11 @@ func decodeSegmentHeader(b []byte) (segmentHeader, error) {
 	}
 	v := binary.LittleEndian.Uint32(b[8:])
 	if v == 0 || v > version {
-		return h, errs.E(errs.NotSupported, "read segment header", "", "format version %d, this program knows %d", v, version)
+		return h, errs.E(errs.NotSupported, "read segment header", "", "format version %d, this program supports %d", v, version)
 	}
 	number, prev := binary.LittleEndian.Uint64(b[32:]), binary.LittleEndian.Uint64(b[40:])
 	if binary.LittleEndian.Uint32(b[12:]) != headerSize || number == 0 || number > 1<<32-1 || prev >= number {
-		return h, errs.E(errs.Corrupt, "read segment header", "", "senseless header of segment %d", number)
+		return h, errs.E(errs.Corrupt, "read segment header", "", "invalid header in segment %d", number)
 	}
 	copy(h.store[:], b[16:])
 	h.version, h.number, h.prev = v, uint32(number), uint32(prev)

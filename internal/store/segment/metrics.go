@@ -13,7 +13,7 @@ func (s *Store) Collectors() []prometheus.Collector {
 		metric.Gauge("unum_segment_blocks", "Blocks in the store.", of(func(t Stats) float64 { return float64(t.Blocks) })),
 		metric.Gauge("unum_segment_used_bytes", "Bytes of all blocks in the store.", of(func(t Stats) float64 { return float64(t.Bytes) })),
 		metric.Gauge("unum_segment_disk_bytes", "Bytes of all segments on disk.", of(func(t Stats) float64 { return float64(t.Disk) })),
-		metric.Gauge("unum_segment_live_bytes", "Bytes of the segments that blocks take; the others come free by cleaning.", of(func(t Stats) float64 { return float64(t.Live) })),
+		metric.Gauge("unum_segment_live_bytes", "Segment bytes used by live blocks; cleaning frees the rest.", of(func(t Stats) float64 { return float64(t.Live) })),
 		metric.CounterFunc("unum_segment_moved_bytes_total", "Bytes copied to clean segments.", of(func(t Stats) float64 { return float64(t.Moved) })),
 		metric.Gauge("unum_segment_free_bytes", "Bytes that may still be stored before the reserve is touched.", func() float64 {
 			n, err := s.Free()
@@ -23,9 +23,9 @@ func (s *Store) Collectors() []prometheus.Collector {
 			return float64(n)
 		}),
 		metric.Gauge("unum_segment_files", "Number of the newest segment.", of(func(t Stats) float64 { return float64(t.Segments) })),
-		metric.Gauge("unum_segment_recovery_seconds", "How long it took at the start to find what is stored.", of(func(t Stats) float64 { return t.Recovery.Seconds() })),
+		metric.Gauge("unum_segment_recovery_seconds", "Time taken to recover the store's index at startup.", of(func(t Stats) float64 { return t.Recovery.Seconds() })),
 		metric.CounterFunc("unum_segment_puts_total", "Blocks written.", of(func(t Stats) float64 { return float64(t.Puts) })),
-		metric.CounterFunc("unum_segment_syncs_total", "Syncs of a segment, each for all blocks that waited.", of(func(t Stats) float64 { return float64(t.Syncs) })),
-		metric.CounterFunc("unum_segment_damaged_total", "Places found damaged.", of(func(t Stats) float64 { return float64(t.Damaged) })),
+		metric.CounterFunc("unum_segment_syncs_total", "Segment syncs; one sync covers all waiting blocks.", of(func(t Stats) float64 { return float64(t.Syncs) })),
+		metric.CounterFunc("unum_segment_damaged_total", "Damaged locations found.", of(func(t Stats) float64 { return float64(t.Damaged) })),
 	}
 }

@@ -180,14 +180,14 @@ func (s *Store) identify(segs []*found) ([]*found, error) {
 				return segs, err
 			}
 			if !blank {
-				return segs, errs.E(errs.Corrupt, "read", s.segmentPath(1), "no header and no index tells which store it is")
+				return segs, errs.E(errs.Corrupt, "read", s.segmentPath(1), "no header or index identifies the store")
 			}
 			if err := s.fs.Remove(s.segmentPath(1)); err != nil {
 				return segs, err
 			}
 			segs = nil
 		case len(segs) > 0:
-			return segs, errs.E(errs.Corrupt, "read", s.dir, "none of %d segments tells which store it is", len(segs))
+			return segs, errs.E(errs.Corrupt, "read", s.dir, "none of %d segments identifies the store", len(segs))
 		}
 		rand.Read(s.id[:])
 	}
@@ -231,7 +231,7 @@ func (s *Store) recoverSealed(f, next *found) error {
 	whole := f.err == nil && !short
 	keep := f.err != nil
 	if short && !exact {
-		s.note(f.num, f.size, errs.E(errs.Corrupt, "read segment", s.segmentPath(f.num), "it was longer once"))
+		s.note(f.num, f.size, errs.E(errs.Corrupt, "read segment", s.segmentPath(f.num), "the segment is truncated"))
 	}
 	if covered < limit {
 		if err := s.use(f); err != nil {
@@ -313,7 +313,7 @@ func (s *Store) recoverTail(f *found) error {
 	f.file = nil
 	s.active = a
 	if short {
-		s.note(f.num, f.size, errs.E(errs.Corrupt, "read segment", s.segmentPath(f.num), "it was longer once"))
+		s.note(f.num, f.size, errs.E(errs.Corrupt, "read segment", s.segmentPath(f.num), "the segment is truncated"))
 		a.damaged = true
 	}
 	if f.err != nil || sc.unreadable || short || f.header.version < version {

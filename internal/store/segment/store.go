@@ -242,7 +242,7 @@ func (s *Store) readBlock(name Name, e entry, buf []byte, verify bool) (data []b
 func (s *Store) readAt(name Name, e entry, buf []byte, verify bool) (data []byte, damaged bool, err error) {
 	h, err := s.files.get(e.segment)
 	if errors.Is(err, syscall.ENOENT) {
-		return nil, true, errs.E(errs.Corrupt, "get block", short(name), "its segment is gone")
+		return nil, true, errs.E(errs.Corrupt, "get block", short(name), "its segment is missing")
 	} else if err != nil {
 		return nil, false, errs.Wrap(err, "get block", short(name))
 	}
@@ -273,7 +273,7 @@ func (s *Store) Forget(name Name) {
 	e, ok := s.index[name]
 	s.mu.RUnlock()
 	if ok {
-		s.bad(name, e, errs.E(errs.Corrupt, "forget block", short(name), "not what its name says"))
+		s.bad(name, e, errs.E(errs.Corrupt, "forget block", short(name), "the data does not match the block's hash"))
 	}
 }
 

@@ -131,7 +131,7 @@ func (s *Store) verifyBlock(p place, buf []byte, is func(Name, []byte) bool) (wh
 func (s *Store) verifyOnce(p place, buf []byte, is func(Name, []byte) bool) (whole, damaged bool, err error) {
 	h, err := s.files.get(p.at.segment)
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, true, errs.E(errs.Corrupt, "verify block", short(p.name), "its segment is gone")
+		return false, true, errs.E(errs.Corrupt, "verify block", short(p.name), "its segment is missing")
 	} else if err != nil {
 		return false, false, errs.Wrap(err, "verify block", short(p.name))
 	}
@@ -152,7 +152,7 @@ func (s *Store) verifyOnce(p place, buf []byte, is func(Name, []byte) bool) (who
 		good = err == nil
 	}
 	if !good || !is(p.name, data) {
-		return false, true, errs.E(errs.Corrupt, "verify block", short(p.name), "the %d bytes on the disk are not what its name says", size)
+		return false, true, errs.E(errs.Corrupt, "verify block", short(p.name), "the %d bytes on disk do not match the block's hash", size)
 	}
 	r, ok := decodeRecord(buf, s.id, p.at.segment, off)
 	return ok && r.name == p.name && r.payload() == p.at.len && r.crc == p.at.crc, false, nil

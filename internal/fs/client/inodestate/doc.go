@@ -1,34 +1,34 @@
-// Package inodestate decides what a node may do with one inode: the client's half of the lease
-// rules, whose other half is the leader's table in package lease.
+// Package inodestate decides what a node may do with one inode. It is the client's half of the
+// lease protocol; package lease is the leader's half.
 //
-// It is rules only. Events come in as calls, and what is to be done comes out as a verdict or a
-// step. It does no I/O, reads no clock and takes no lock: package client does, and wakes those
-// who wait after each event. testdata tells the hard cases as stories.
+// It is pure logic: each event is a call that returns a verdict or a step. It does no I/O, reads no
+// clock and takes no lock. Package client does those, and wakes waiters after each event. The story
+// files in testdata cover the hard cases.
 //
-// # Words
+// # Terms
 //
-// A lease is of an epoch, the number of sessions that the node had lost before, and has the
-// number of its grant. It is blank if an earlier process got it: then nothing is known under it.
-// A request for content is admitted, and uses the lease until its reply has reached the kernel.
-// To revoke is to give a lease up, step by step; meanwhile the gate keeps new requests for
-// content out. To purge is to empty the kernel's caches when the session is lost.
+//   - A lease has a grant number and an epoch, the number of sessions that the node had lost
+//     before. It is blank if an earlier process acquired it, so that nothing is cached under it.
+//   - An admitted content request uses the lease until its reply reaches the kernel.
+//   - Revocation releases a lease in steps, while the gate blocks new content requests.
+//   - A purge invalidates the kernel's caches after the session is lost.
 //
-// The kernel locks a page while it waits for a read or write of it, and to empty that page
-// waits for the lock. Much of what follows is there so that these two never wait for each other.
+// The kernel locks a page while it waits for a read or write of it, and invalidating the page waits
+// for that lock. Many of the rules exist to prevent a deadlock between the two.
 //
 // # Invariants
 //
-//   - Nothing is admitted without a lease of the present epoch, in a session that is sure; but
-//     a page that comes back from a mapping is taken in a session that is in doubt too.
-//   - While the inode is open for writing only a write lease will do: a mapping changes pages
-//     without a word.
-//   - A lease is given up only when the kernel has no pages, no request uses it and nothing is
-//     unshipped.
-//   - A grant that was recalled on its way is never taken.
-//   - The page with the file's end is not read while the file grows.
+//   - A request is admitted only under a lease of the current epoch and a session known to be
+//     valid. Write-back of a mapped page is also accepted while the session is in doubt.
+//   - An inode that is open for writing needs a write lease, because a mapping changes pages
+//     without notice.
+//   - A lease is released only when the kernel has no pages, no request uses it and everything is
+//     flushed.
+//   - A grant that was recalled in transit is never accepted.
+//   - A file's last page is not read while the file grows.
 //
 // # Failure
 //
-// A revocation that fails is ended, and the lease stays. Requests for content fail from the
-// loss of the session until the purge is over.
+// A failed revocation is abandoned and the lease is kept. Content requests fail from the loss of
+// the session until the purge completes.
 package inodestate
