@@ -66,7 +66,7 @@ func (n *Node) noteAt(p ids.Node, addr string) {
 	}
 	n.moves.Store(p, addr)
 	n.ep.Retry(p)
-	n.cfg.Log.Info("member has moved", "member", n.name(p), "addr", addr)
+	n.cfg.Log.Info("member's address changed", "member", n.name(p), "addr", addr)
 }
 
 // wordPlace is the kind of word by which a node says where it is.
@@ -194,7 +194,7 @@ func (n *Node) keepPlace(ctx context.Context) error {
 			continue
 		}
 		if err := n.members.Broadcast(wordPlace, now); err != nil {
-			n.cfg.Log.Warn("this node's place is not told", "err", err)
+			n.cfg.Log.Warn("cannot announce this node's address", "err", err)
 			continue
 		}
 		told, at = now, time.Now()
@@ -206,7 +206,7 @@ func (n *Node) keepPlace(ctx context.Context) error {
 func (n *Node) hearPlace(from ids.Node, b []byte) {
 	var p place
 	if err := wire.Unmarshal(b, &p); err != nil || p.Addr == "" || len(p.Addr) > state.MaxText {
-		n.cfg.Log.Warn("malformed place", "from", from.String(), "err", err)
+		n.cfg.Log.Warn("malformed address announcement", "from", from.String(), "err", err)
 		return
 	}
 	n.places.Store(from, heardPlace{p, time.Now()})
@@ -235,7 +235,7 @@ func (n *Node) serveMoved(_ context.Context, from ids.Node, req, _ []byte) (any,
 		return nil, nil, err
 	}
 	if q.Addr == "" || len(q.Addr) > state.MaxText {
-		return nil, nil, errs.E(errs.Invalid, "note address", from.String(), "%d bytes, want 1 to %d", len(q.Addr), state.MaxText)
+		return nil, nil, errs.E(errs.Invalid, "record the address of", from.String(), "the address has %d bytes, expected 1 to %d", len(q.Addr), state.MaxText)
 	}
 	addr, err := address(q.Addr, "")
 	if err != nil {
@@ -257,7 +257,7 @@ func (n *Node) tellMove(ctx context.Context) {
 		}
 		wg.Go(func() {
 			if _, err := n.ep.Call(ctx, m.ID, methodMoved, movedRequest{n.disk.addr()}, nil, nil); err != nil {
-				n.cfg.Log.Debug("a member does not know yet where this node is", "member", m.ID.String(), "err", err)
+				n.cfg.Log.Debug("cannot send this node's address to a member yet", "member", m.ID.String(), "err", err)
 			}
 		})
 	}
@@ -274,7 +274,7 @@ func (n *Node) noteMove(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, moveLimit)
 	defer cancel()
 	if _, err := n.record.do(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: n.id, Addr: addr, Hostname: n.cfg.Hostname}}); err != nil {
-		n.cfg.Log.Debug("address not told yet", "err", err)
+		n.cfg.Log.Debug("cannot record this node's address yet", "err", err)
 	}
 }
 
@@ -350,10 +350,10 @@ func (n *Node) moveAlong(seen string) string {
 		return now
 	}
 	if err := n.disk.change(&n.cfg, func(d *nodeFile) { d.Addr = now }); err != nil {
-		n.cfg.Log.Warn("this machine's new address is not kept", "addr", now, "err", err)
+		n.cfg.Log.Warn("cannot save this machine's new address", "addr", now, "err", err)
 		return now
 	}
-	n.cfg.Log.Info("this machine has another address", "addr", now, "was", was.Addr)
+	n.cfg.Log.Info("this machine's address changed", "addr", now, "was", was.Addr)
 	n.nudge()
 	return now
 }
@@ -412,9 +412,9 @@ func (n *Node) tryDoors(ctx context.Context) {
 				continue
 			}
 			if p, err := n.meet(ctx, d); err != nil {
-				n.cfg.Log.Debug("nobody is found at an address that was given", "addr", d, "err", err)
+				n.cfg.Log.Debug("no member found at a given address", "addr", d, "err", err)
 			} else {
-				n.cfg.Log.Info("member found at an address that was given", "member", n.name(p), "addr", d)
+				n.cfg.Log.Info("member found at a given address", "member", n.name(p), "addr", d)
 			}
 		}
 	}

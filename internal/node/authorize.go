@@ -21,7 +21,7 @@ var open = map[pki.Role][]string{
 }
 
 // toStrangers lists what a node may ask for of which nothing is known here yet: see
-// strangers.go.
+// unknownpeers.go.
 var toStrangers = []string{methodSelf, methodRenew}
 
 func permit(role pki.Role, what string) bool {
@@ -38,7 +38,7 @@ func (n *Node) permitted(p pki.Peer, what string) error {
 			return nil
 		}
 		n.strangers.meet(p)
-		return errs.E(errs.Unavailable, "", "", "%v is not known here yet", p.Node)
+		return errs.E(errs.Unavailable, "", "", "%v is not known to this node yet", p.Node)
 	}
 	if permit(p.Role, what) {
 		return nil
@@ -55,7 +55,7 @@ func (n *Node) permitted(p pki.Peer, what string) error {
 func (n *Node) believe(ctx context.Context, from ids.Node, who principal.Principal, proof []byte, what string) (stores bool, err error) {
 	m, err := n.record.view().Member(from)
 	if errs.Has(err, errs.NotFound) { // this replica may be behind
-		return false, errs.E(errs.Unavailable, what, from.String(), "it is not known here yet")
+		return false, errs.E(errs.Unavailable, what, from.String(), "the node is not known here yet")
 	}
 	if err != nil {
 		return false, err
@@ -86,9 +86,9 @@ func (n *Node) speaker(c socket.Cred) (principal.Principal, principal.Proof, err
 		if l := n.logins.of(n.localUID(c)); l != nil {
 			return l.cred.Principal(), l.proof, nil
 		}
-		return principal.Principal{}, nil, errs.E(errs.Unauthorized, "speak to the cluster", "", "nobody has logged in as uid %d on this client node", c.UID).
+		return principal.Principal{}, nil, errs.E(errs.Unauthorized, "contact the cluster", "", "nobody has logged in as uid %d on this client node", c.UID).
 			WithRemedy("unum login")
 	}
-	return principal.Principal{}, nil, errs.E(errs.Unauthorized, "speak to the cluster", "", "this node is a witness and has no users").
-		WithRemedy("ask on a node that stores")
+	return principal.Principal{}, nil, errs.E(errs.Unauthorized, "contact the cluster", "", "this node is a witness and has no users").
+		WithRemedy("run the command on a storage node")
 }

@@ -46,7 +46,7 @@ func (a *volumesAPI) source(ctx context.Context, what, name string, snapshots ..
 	for _, s := range snapshots {
 		i := slices.IndexFunc(all, func(x meta.Snapshot) bool { return x.Name == s })
 		if i < 0 {
-			return src, nil, errs.E(errs.NotFound, "", "", "it has no snapshot %s", s).WithRemedy("unum volume snapshots %s", v.Name)
+			return src, nil, errs.E(errs.NotFound, "", "", "the volume has no snapshot %s", s).WithRemedy("unum volume snapshots %s", v.Name)
 		}
 		ss = append(ss, all[i])
 	}

@@ -157,7 +157,7 @@ func (n *Node) bestMove(ctx context.Context) (ids.Job, policy.Decision) {
 		if why == "" {
 			return jobs[i].Job, d
 		}
-		n.cfg.Log.Debug("a job would gain by a move, and stays", "job", uint64(jobs[i].Job), "why", why)
+		n.cfg.Log.Debug("not moving a job that would benefit from it", "job", uint64(jobs[i].Job), "why", why)
 		n.balancer.rules.Leave(time.Since(n.began), jobs[i].Job)
 	}
 	return 0, policy.Decision{}
@@ -177,7 +177,7 @@ func (n *Node) balanceIfDue(ctx context.Context) {
 	}
 	if b.rules.Due(time.Since(n.began), job != 0) {
 		text, err := n.rebalance(ctx, job, d)
-		n.cfg.Log.Debug("the balancer has acted", "outcome", text, "err", err)
+		n.cfg.Log.Debug("balancer run finished", "outcome", text, "err", err)
 	}
 }
 
@@ -191,7 +191,7 @@ func (n *Node) rebalance(ctx context.Context, job ids.Job, d policy.Decision) (s
 		return err
 	}
 	if err := gate(ctx, gateRequest{}); errs.Has(err, errs.Busy) {
-		return fmt.Sprintf("job %d stays for now: %v is getting another job, or has just", job, d.Chosen), nil
+		return fmt.Sprintf("job %d stays for now: %v is receiving another job, or has just received one", job, d.Chosen), nil
 	} else if err != nil {
 		return "", errs.Wrap(err, fmt.Sprintf("cannot move %d", job), d.Chosen.String())
 	}
@@ -204,7 +204,7 @@ func (n *Node) rebalance(ctx context.Context, job ids.Job, d policy.Decision) (s
 		return "", err
 	}
 	n.balancer.rules.Moved(time.Since(n.began))
-	return fmt.Sprintf("job %d moved to %v, where it is cheaper by %.2f: it stood still for %v", job, moved.To, d.Gain(), moved.Freeze.Round(time.Millisecond)), nil
+	return fmt.Sprintf("job %d moved to %v, where it is cheaper by %.2f: it was frozen for %v", job, moved.To, d.Gain(), moved.Freeze.Round(time.Millisecond)), nil
 }
 
 func (n *Node) serveGate(_ context.Context, from ids.Node, req, _ []byte) (any, []byte, error) {
@@ -218,7 +218,7 @@ func (n *Node) serveGate(_ context.Context, from ids.Node, req, _ []byte) (any, 
 	if q.Done {
 		b.gate.Done(time.Since(n.began), from)
 	} else if !b.gate.Enter(time.Since(n.began), from) {
-		return nil, nil, errs.E(errs.Busy, "", "", "another job comes first")
+		return nil, nil, errs.E(errs.Busy, "", "", "another job has priority")
 	}
 	return nil, nil, nil
 }
@@ -230,7 +230,7 @@ func (n *Node) serveBalance(ctx context.Context, _ ids.Node, req, _ []byte) (any
 	}
 	for began := time.Now(); !n.balancer.looking.TryLock(); pause(ctx, againPause) {
 		if time.Since(began) > balanceEvery || ctx.Err() != nil {
-			return balanceReply{"it is moving a job just now"}, nil, nil
+			return balanceReply{"it is moving a job right now"}, nil, nil
 		}
 	}
 	defer n.balancer.looking.Unlock()
@@ -253,7 +253,7 @@ func (a *nodeAPI) Balance(req *api.BalanceRequest, out grpc.ServerStreamingServe
 		return err
 	}
 	if p := n.policy.Load().Known(); !p.Moves() {
-		return errs.E(errs.NotSupported, "balance", "", "the policy %s moves no jobs", p).WithRemedy("sudo unum policy set %s", policy.Unum)
+		return errs.E(errs.NotSupported, "balance", "", "the policy %s does not move jobs", p).WithRemedy("sudo unum policy set %s", policy.Unum)
 	}
 	nodes := n.running()
 	slices.Sort(nodes)

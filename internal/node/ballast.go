@@ -68,10 +68,10 @@ func (b *ballast) give() {
 		err = errors.Join(disk.Truncate(f, b.have), f.Close())
 	}
 	if err != nil {
-		b.log.Error("the reserve for logs is not given up", "path", b.path, "err", err)
+		b.log.Error("cannot release the space reserved for logs", "path", b.path, "err", err)
 		return
 	}
-	b.log.Warn("the disk is full: the reserve for logs is in use", "left_bytes", b.have)
+	b.log.Warn("the disk is full: using the space reserved for logs", "left_bytes", b.have)
 }
 
 // fill makes it whole if much more than that is free.
@@ -83,14 +83,14 @@ func (b *ballast) fill() error {
 	}
 	u, err := b.fs.GetDiskUsage(filepath.Dir(b.path))
 	if err != nil || int64(min(u.AvailBytes, 1<<62)) < 4*b.size {
-		return errs.Wrap(err, "look at the disk of", b.path)
+		return errs.Wrap(err, "check free space for", b.path)
 	}
 	f, err := b.fs.OpenReadWrite(b.path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		if errs.Has(err, errs.NoSpace) {
 			return nil
 		}
-		return errs.Wrap(err, "keep a reserve for logs", b.path)
+		return errs.Wrap(err, "reserve space for logs in", b.path)
 	}
 	defer f.Close() // nothing is written to it
 	err = disk.Allocate(f, 0, b.size)
@@ -99,9 +99,9 @@ func (b *ballast) fill() error {
 		b.have = b.size
 	case errs.Has(err, errs.NotSupported), errs.Has(err, errs.NoSpace): // no file system for it, or others were quicker
 		b.have = 0
-		return errs.Wrap(disk.Truncate(f, 0), "keep a reserve for logs", b.path)
+		return errs.Wrap(disk.Truncate(f, 0), "reserve space for logs in", b.path)
 	default:
-		return errs.Wrap(err, "keep a reserve for logs", b.path)
+		return errs.Wrap(err, "reserve space for logs in", b.path)
 	}
 	return nil
 }
@@ -120,6 +120,6 @@ func (b *ballast) run(ctx context.Context) error {
 // refill fills it again if it can, and says so if that fails.
 func (b *ballast) refill() {
 	if err := b.fill(); err != nil {
-		b.log.Warn("no reserve for logs", "err", err)
+		b.log.Warn("cannot reserve space for logs", "err", err)
 	}
 }

@@ -87,7 +87,7 @@ func (n *Node) settled(ctx context.Context) error {
 			}
 			q := server.CollectRequest{Caller: server.Caller{Group: g.ID()}, After: u.Collections, Urgent: n.blocks.Urgent()}
 			if _, err := n.ep.Call(ctx, leader, server.MethodCollect, q, nil, nil); err != nil {
-				n.cfg.Log.Debug("no collection begins yet", "group", uint64(g.ID()), "err", err)
+				n.cfg.Log.Debug("cannot start garbage collection yet", "group", uint64(g.ID()), "err", err)
 			}
 		}
 		if !waits {
@@ -96,7 +96,7 @@ func (n *Node) settled(ctx context.Context) error {
 		select {
 		case <-time.After(collectAsk):
 		case <-ctx.Done():
-			return errs.E(errs.Timeout, "collect blocks", "", "not every volume has a leader that answers")
+			return errs.E(errs.Timeout, "collect blocks", "", "not every volume has a reachable leader")
 		}
 	}
 }
@@ -127,7 +127,7 @@ func (n *Node) keepLost() ([]ids.BlockName, error) {
 // runLost is n.lost.Run, after the blocks are fetched that an earlier process did not have.
 func (n *Node) runLost(ctx context.Context) error {
 	if _, err := n.keepLost(); err != nil {
-		n.cfg.Log.Warn("lost changes cannot be read", "err", err)
+		n.cfg.Log.Warn("cannot read lost changes", "err", err)
 	}
 	return n.lost.Run(ctx)
 }
@@ -136,7 +136,7 @@ func (n *Node) runLost(ctx context.Context) error {
 func (n *Node) setAside(r lostfound.Rest, files []lostfound.File) {
 	n.lost.Keep(r, files)
 	if _, err := n.keepLost(); err != nil {
-		n.cfg.Log.Warn("lost changes cannot be read", "err", err)
+		n.cfg.Log.Warn("cannot read lost changes", "err", err)
 	}
 }
 
@@ -144,7 +144,7 @@ func (n *Node) setAside(r lostfound.Rest, files []lostfound.File) {
 func (n *Node) putAside(r lostfound.Rest, files []lostfound.File) ([]uint64, error) {
 	rests, err := n.lost.Put(r, files)
 	if _, err := n.keepLost(); err != nil {
-		n.cfg.Log.Warn("lost changes cannot be read", "err", err)
+		n.cfg.Log.Warn("cannot read lost changes", "err", err)
 	}
 	return rests, err
 }

@@ -131,7 +131,7 @@ func (s *steward) arrange(ctx context.Context, members []state.Member) bool {
 		return false
 	}
 	_, err = n.record.do(ctx, state.Command{Who: principal.Principal{Node: n.id}, Put: &state.Put{Key: placementSetting, Value: encodeTable(next)}})
-	n.cfg.Log.Info("who keeps which blocks changes", "nodes", len(next.Nodes), "copies", next.Copies, "err", err)
+	n.cfg.Log.Info("changing the block placement", "nodes", len(next.Nodes), "copies", next.Copies, "err", err)
 	return err == nil
 }
 
@@ -169,10 +169,10 @@ func (n *Node) unplaced(selves map[ids.Node]Self) string {
 	}
 	for _, k := range p.m.Keepers() {
 		if k == n.id {
-			return "until others are to keep its blocks"
+			return "for this node's blocks to be assigned to other nodes"
 		}
 		if s, ok := selves[k]; !ok || s.Placement != p.sum {
-			return "for " + k.String() + " to hear who keeps what"
+			return "for " + k.String() + " to learn the new block placement"
 		}
 	}
 	return ""

@@ -29,12 +29,12 @@ func Found(cfg Config) (err error) {
 	if was, err := cfg.has(fileNode); err != nil {
 		return err
 	} else if was {
-		return errs.E(errs.Exists, "make a cluster", cfg.Dir, "there is a node already")
+		return errs.E(errs.Exists, "create a cluster in", cfg.Dir, "the directory already holds a node")
 	}
 	if kept, err := cfg.has(dirKept); err != nil {
 		return err
 	} else if kept {
-		return errs.E(errs.Exists, "make a cluster", cfg.path(dirKept), "these are the blocks of a node of a cluster that is there still").
+		return errs.E(errs.Exists, "create a cluster in", cfg.path(dirKept), "these blocks belong to a node of an existing cluster").
 			WithRemedy("unum join ADDR TOKEN, or move them away")
 	}
 	addr, err := cfg.address("")
@@ -49,8 +49,8 @@ func Found(cfg Config) (err error) {
 	if left, err := cfg.has(fileNone); err != nil {
 		return err
 	} else if left {
-		return errs.E(errs.Stale, "make a cluster", cfg.Dir, "%w", ErrLeft).
-			WithRemedy("unum join ADDR TOKEN; or, if it is to be a new cluster of its own: rm %s, then unum up", cfg.path(fileNone))
+		return errs.E(errs.Stale, "create a cluster in", cfg.Dir, "%w", ErrLeft).
+			WithRemedy("unum join ADDR TOKEN; or, to create a new cluster on this machine: rm %s, then unum up", cfg.path(fileNone))
 	}
 	var id [16]byte
 	var key [32]byte
@@ -174,7 +174,7 @@ func Join(ctx context.Context, cfg Config, addr, token string) (err error) {
 	q := joinRequest{Secret: tok.Secret, CSR: csr, Hostname: cfg.Hostname, Addr: self, Role: cfg.Role, Labels: cfg.Labels}
 	b, trust, err := rpc.JoinAt(ctx, cfg.Clock, to, tok.Authority, wire.MustMarshal(q))
 	if errs.Has(err, errs.Unauthorized) {
-		return &errs.Error{Op: "join", Subject: addr, Class: errs.Unauthorized, Err: err, Remedy: "unum token on a machine of that cluster, for a new one"}
+		return &errs.Error{Op: "join", Subject: addr, Class: errs.Unauthorized, Err: err, Remedy: "unum token on a machine of that cluster, to get a new token"}
 	}
 	if err != nil {
 		return err
@@ -245,7 +245,7 @@ func (n *Node) finishFounding(ctx context.Context) error {
 	}
 	id, err := hex.DecodeString(n.disk.Cluster)
 	if err != nil || len(id) != 16 {
-		return errs.E(errs.Corrupt, "found", n.cfg.path(fileNode), "cluster id %q", n.disk.Cluster)
+		return errs.E(errs.Corrupt, "create a cluster from", n.cfg.path(fileNode), "invalid cluster ID %q", n.disk.Cluster)
 	}
 	init := state.Init{Name: "unum", CACert: n.holder.Trust().CertPEM(),
 		Hostname: n.cfg.Hostname, Addr: n.disk.addr(), Labels: n.cfg.Labels, Key: sha256.Sum256(pub), Now: n.cfg.Clock.Wall().UnixNano()}
@@ -273,7 +273,7 @@ func (n *Node) serveDoor(ctx context.Context, _ net.Addr, req []byte) ([]byte, e
 	if !errs.Has(err, errs.Unavailable) {
 		return nil, err
 	}
-	err = error(errs.E(errs.Unavailable, "", "", "no node that could sign answers"))
+	err = error(errs.E(errs.Unavailable, "", "", "no node that can sign certificates is reachable"))
 	for _, p := range n.askFirst() {
 		if p == n.id {
 			continue
@@ -308,7 +308,7 @@ func (n *Node) join(ctx context.Context, q *joinRequest) (*joinReply, error) {
 		return nil, err
 	}
 	if q.Addr == "" || plainText(q.Addr) != q.Addr || plainText(q.Hostname) != q.Hostname {
-		return nil, errs.E(errs.Invalid, "join", "", "host name %q, address %q: it needs an address, and both no control characters", q.Hostname, q.Addr)
+		return nil, errs.E(errs.Invalid, "join", "", "host name %q, address %q: an address is required, and neither may contain control characters", q.Hostname, q.Addr)
 	}
 	add := state.AddMember{Token: state.TokenID(pki.SecretID(q.Secret)), Key: sha256.Sum256(pub),
 		Hostname: q.Hostname, Addr: q.Addr, Role: q.Role, Labels: q.Labels, Now: n.cfg.Clock.Wall().UnixNano()}
@@ -336,8 +336,8 @@ func (n *Node) join(ctx context.Context, q *joinRequest) (*joinReply, error) {
 			// Who asks again has lost the answer, or all it had. A member with replicas
 			// has promised to keep their logs: with an empty disk it must not be that
 			// member. A client node keeps none, and is admitted before it has its answer.
-			return nil, errs.E(errs.Exists, "join", q.Hostname, "this machine's key is that of %v, which is a member", r.Node).
-				WithRemedy("remove %s from its data directory there, and join with a new token", dirIdentity)
+			return nil, errs.E(errs.Exists, "join", q.Hostname, "this machine's key belongs to %v, which is already a member", r.Node).
+				WithRemedy("remove %s from that machine's data directory, and join with a new token", dirIdentity)
 		case m.ID == r.Node:
 			reply.Role = m.Role
 		case m.State.Belongs() && m.Role == state.RoleStore:
@@ -372,5 +372,5 @@ func Joined(cfg Config, token string) (bool, error) {
 		return true, nil
 	}
 	return false, errs.E(errs.Exists, "join", cfg.Dir, "there is a node of another cluster already").
-		WithRemedy("if it was alone there, and none of its files is needed: sudo rm -r %s, then join again; else sudo unum up -d, to go on as that node", cfg.Dir)
+		WithRemedy("if it was that cluster's only node and none of its files is needed: sudo rm -r %s, then join again; otherwise sudo unum up -d, to continue as that node", cfg.Dir)
 }

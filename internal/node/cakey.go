@@ -114,10 +114,10 @@ func (n *Node) authority() (*pki.CA, error) {
 	case err == nil:
 		return ca, nil
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, errs.E(errs.Unavailable, "sign", n.id.String(), "this node does not hold the cluster's authority: ask a voter")
+		return nil, errs.E(errs.Unavailable, "sign", n.id.String(), "this node does not hold the certificate authority's key: use a voter")
 	}
-	return nil, errs.E(errs.Unavailable, "sign", n.id.String(), "the authority's key here is damaged: %s", errs.Line(err)).
-		WithRemedy("ask another voter; this one fetches the key again if another has it")
+	return nil, errs.E(errs.Unavailable, "sign", n.id.String(), "this node's copy of the certificate authority's key is damaged: %s", errs.Line(err)).
+		WithRemedy("use another voter; this node fetches the key again if another node has it")
 }
 
 // keep stores the authority's key, if it is that of this cluster.
@@ -147,7 +147,7 @@ func (n *Node) serveEntrust(_ context.Context, _ ids.Node, req, _ []byte) (any, 
 		return nil, nil, err
 	}
 	if n.disk.Role != state.RoleStore {
-		return nil, nil, errs.E(errs.Invalid, "keep the authority's key", n.id.String(), "it is a %s node", n.disk.Role)
+		return nil, nil, errs.E(errs.Invalid, "store the certificate authority's key on", n.id.String(), "it is a %s node", n.disk.Role)
 	}
 	n.entrusted.Store(time.Now().UnixNano()) // it is for a vote that is still to come
 	return nil, nil, n.keep(q.Key)
@@ -155,7 +155,7 @@ func (n *Node) serveEntrust(_ context.Context, _ ids.Node, req, _ []byte) (any, 
 
 func (n *Node) serveAuthority(_ context.Context, from ids.Node, _, _ []byte) (any, []byte, error) {
 	if m := (*n.known.Load())[from]; m.Role != state.RoleStore || !slices.Contains(n.rec.Status().Voters, from) {
-		return nil, nil, errs.E(errs.Unauthorized, "ask for the authority's key", from.String(), "it is no voter that stores")
+		return nil, nil, errs.E(errs.Unauthorized, "request the certificate authority's key", from.String(), "the node is not a voting storage node")
 	}
 	ca, err := n.authority()
 	if err != nil {
@@ -196,7 +196,7 @@ func (n *Node) guard(ctx context.Context, g *guardian) {
 		if !errs.Has(err, errs.Permission) {
 			ferr := n.fetchAuthority(ctx, st.Voters)
 			if ferr == nil {
-				n.cfg.Log.Info("the authority's key is fetched", "because", errs.Line(err))
+				n.cfg.Log.Info("fetched the certificate authority's key", "because", errs.Line(err))
 				n.keyless.Store(nil)
 				return
 			}
@@ -204,7 +204,7 @@ func (n *Node) guard(ctx context.Context, g *guardian) {
 		}
 		if ctx.Err() == nil {
 			n.keyless.Store(&err)
-			n.cfg.Log.Warn("this voter does not hold the authority's key", "err", err)
+			n.cfg.Log.Warn("this voter does not hold the certificate authority's key", "err", err)
 		}
 		return
 	}
@@ -218,7 +218,7 @@ func (n *Node) guard(ctx context.Context, g *guardian) {
 			continue
 		}
 		if err := n.entrust(ctx, v); err != nil {
-			n.cfg.Log.Debug("voter not entrusted yet", "member", v.String(), "err", err)
+			n.cfg.Log.Debug("cannot send the certificate authority's key to a voter yet", "member", v.String(), "err", err)
 			continue
 		}
 		g.given[v] = st.Term
@@ -235,7 +235,7 @@ func (n *Node) dropAuthority(ctx context.Context, g *guardian, voters []ids.Node
 		return
 	}
 	if !n.signer(ctx, voters) {
-		n.cfg.Log.Warn("the authority's key is not removed: no voter says that it has it")
+		n.cfg.Log.Warn("keeping the certificate authority's key: no voter confirms that it has a copy")
 		g.since = time.Now()
 		return
 	}
@@ -244,7 +244,7 @@ func (n *Node) dropAuthority(ctx context.Context, g *guardian, voters []ids.Node
 		err = disk.SyncDir(n.cfg.FS, n.cfg.path(dirIdentity))
 	}
 	if err != nil {
-		n.cfg.Log.Warn("the authority's key is not removed yet", "err", err)
+		n.cfg.Log.Warn("cannot remove the certificate authority's key yet", "err", err)
 	}
 }
 
@@ -271,7 +271,7 @@ func (n *Node) fetchAuthority(ctx context.Context, voters []ids.Node) error {
 			ask = append(ask, p)
 		}
 	}
-	err := error(errs.E(errs.Unavailable, "ask for the authority's key", "", "no other storing node is alive"))
+	err := error(errs.E(errs.Unavailable, "request the certificate authority's key", "", "no other storage node is alive"))
 	for _, v := range ask {
 		if v == n.id || !n.alive(v) || n.witness(v) {
 			continue

@@ -119,7 +119,7 @@ func (n *Node) tight(ctx context.Context, but ids.Node) string {
 		all = append(all, n.roomOf(ctx, v))
 	}
 	if holds, known := n.holds(but); known && n.taken(all) > holds {
-		return fmt.Sprintf("files and snapshots take %s, and the nodes that stay can hold %s", health.Bytes(n.taken(all)), health.Bytes(holds))
+		return fmt.Sprintf("files and snapshots take %s, and the remaining nodes can hold %s", health.Bytes(n.taken(all)), health.Bytes(holds))
 	}
 	return ""
 }
@@ -136,7 +136,7 @@ func (n *Node) roomOf(ctx context.Context, v state.Volume) *api.VolumeRoom {
 		return err
 	})
 	if err != nil { // of a young volume there is no replica yet
-		n.cfg.Log.Debug("what snapshots have is not known", "volume", v.Name, "err", err)
+		n.cfg.Log.Debug("cannot determine the space used by snapshots", "volume", v.Name, "err", err)
 	}
 	return out
 }
@@ -253,11 +253,11 @@ func (n *Node) counted(p string) (string, error) {
 	rest, in := strings.CutPrefix(path.Clean(p)+"/", path.Clean(n.cfg.Mount)+"/")
 	switch {
 	case !in:
-		return "", errs.E(errs.Invalid, "", "", "it is not in the tree, which is at %s: plain du counts it", n.cfg.Mount)
+		return "", errs.E(errs.Invalid, "", "", "the path is not in the shared file system, which is mounted at %s: use plain du", n.cfg.Mount)
 	case strings.HasPrefix(rest, procfs.Name+"/"):
-		return "", errs.E(errs.Invalid, "", "", "it stands for the computer itself, and takes nothing")
+		return "", errs.E(errs.Invalid, "", "", "the path holds the cluster's status files, which use no space")
 	case strings.Contains("/"+rest, "/"+snapshot.Name+"/"):
-		return "", errs.E(errs.Invalid, "", "", "it is in a snapshot: plain du counts it, and unum df says what snapshots take")
+		return "", errs.E(errs.Invalid, "", "", "the path is in a snapshot: use plain du, or unum df for the space that snapshots use")
 	}
 	return rest, nil
 }

@@ -70,7 +70,7 @@ func TestRoom(t *testing.T) {
 	awaitVoters(t, n1, 1, 2)
 	await(t, "n2 counts both, and the other copy", func() bool {
 		return counted(t, ctx, cfg2, &api.UsageRequest{Depth: 1, All: true}, "/unum", "/unum/v/g", "/unum/x", "/tmp") ==
-			"0:f 1 1000 2000; 0:v 2 100 200; 0: 4 1100 2200; 1: 1 100 200; 2: 0 0 0 no such file or directory; 3: 0 0 0 it is not in the tree, which is at "+cfg2.Mount+": plain du counts it"
+			"0:f 1 1000 2000; 0:v 2 100 200; 0: 4 1100 2200; 1: 1 100 200; 2: 0 0 0 no such file or directory; 3: 0 0 0 the path is not in the shared file system, which is mounted at "+cfg2.Mount+": use plain du"
 	})
 
 	room := func() *api.RoomResponse {
@@ -159,7 +159,7 @@ func TestLeaveNeedsRoom(t *testing.T) {
 		}
 		return said, err
 	}
-	if said, err := leave(false); !errs.Has(err, errs.NoSpace) || said != "" || !strings.Contains(err.Error(), "files and snapshots take 1000 B, and the nodes that stay can hold 100 B") {
+	if said, err := leave(false); !errs.Has(err, errs.NoSpace) || said != "" || !strings.Contains(err.Error(), "files and snapshots take 1000 B, and the remaining nodes can hold 100 B") {
 		t.Errorf("it is refused with %q, %v", said, err)
 	}
 	if m := (*n2.known.Load())[1]; m.State != state.Active {
@@ -168,7 +168,7 @@ func TestLeaveNeedsRoom(t *testing.T) {
 	if why := n1.tight(ctx, 2); why != "" {
 		t.Errorf("n2 may not go: %s", why)
 	}
-	if said, err := leave(true); err != io.EOF && !errs.Has(err, errs.Unavailable) || !strings.Contains(said, "this node stops") {
+	if said, err := leave(true); err != io.EOF && !errs.Has(err, errs.Unavailable) || !strings.Contains(said, "this node is stopping") {
 		t.Errorf("by force: %q, %v", said, err)
 	}
 	await(t, "n1 has left", func() bool { _, err := os.Stat(cfg1.path(fileNode)); return os.IsNotExist(err) })

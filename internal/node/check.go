@@ -158,15 +158,15 @@ func (a *volumesAPI) Check(req *api.CheckRequest, s grpc.ServerStreamingServer[a
 		}
 		if err != nil {
 			err = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), State: stateUnknown, Remedy: "unum status",
-				Text: fmt.Sprintf("volume %s could not be checked to its end: %s", v.Name, errs.Line(err))}})
+				Text: fmt.Sprintf("volume %s could not be checked completely: %s", v.Name, errs.Line(err))}})
 		}
 		if err != nil {
 			return err
 		}
 	}
 	for _, p := range c.missed() {
-		if err := c.send(&api.CheckResponse{Fault: &api.Fault{State: stateUnknown, Remedy: "unum nodes; when it is back, unum fsck again",
-			Text: api.Text(fmt.Sprintf("what %s has was not checked: %s", c.name(p), errs.Line(c.silent[p])))}}); err != nil {
+		if err := c.send(&api.CheckResponse{Fault: &api.Fault{State: stateUnknown, Remedy: "unum nodes; run unum fsck again when the node is back",
+			Text: api.Text(fmt.Sprintf("the data on %s was not checked: %s", c.name(p), errs.Line(c.silent[p])))}}); err != nil {
 			return err
 		}
 	}
@@ -277,7 +277,7 @@ func (c *check) metadata(ctx context.Context, v state.Volume, done *api.CheckedV
 	})
 	take(c.n.id, r, err)
 	if sent == nil {
-		sent = c.doing("volume %s: waiting for the other nodes to read theirs", v.Name)
+		sent = c.doing("volume %s: waiting for the other nodes to read their replicas", v.Name)
 	}
 	wg.Wait()
 	if err != nil && !errs.Has(err, errs.Corrupt) {
@@ -285,8 +285,8 @@ func (c *check) metadata(ctx context.Context, v state.Volume, done *api.CheckedV
 	}
 	for p, err := range failed {
 		if sent == nil {
-			sent = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), State: stateLeft, Remedy: "restart unum on " + c.name(p) + ": it says what to do",
-				Text: api.Text(fmt.Sprintf("%s cannot read its copy of the names and files of volume %s: %s", c.name(p), v.Name, errs.Line(err)))}})
+			sent = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), State: stateLeft, Remedy: "restart unum on " + c.name(p) + ": its error message says what to do",
+				Text: api.Text(fmt.Sprintf("%s cannot read its replica of the metadata of volume %s: %s", c.name(p), v.Name, errs.Line(err)))}})
 		}
 	}
 	slices.Sort(asked)
@@ -294,10 +294,10 @@ func (c *check) metadata(ctx context.Context, v state.Volume, done *api.CheckedV
 		nodes := found[f]
 		slices.Sort(nodes)
 		text := c.subject(ctx, v, f.Snapshot, f.Path, f.Flaw.Ino) + " " + f.Flaw.What
-		remedy := "nothing mends this in place, and it is a fault of unum that deserves a report; files that can be read can be copied to a new volume (unum volume create)"
+		remedy := "this cannot be repaired in place and is a bug in unum, so please report it; copy the readable files to a new volume (unum volume create)"
 		if len(nodes) < len(asked) {
-			text += fmt.Sprintf(", as %s has it; other nodes have it right", c.names(nodes))
-			remedy = fmt.Sprintf("sudo unum leave on %s, and join again: it gets a copy of what the others have", c.names(nodes))
+			text += fmt.Sprintf(", according to %s; the replicas on other nodes are correct", c.names(nodes))
+			remedy = fmt.Sprintf("sudo unum leave on %s, then join again: the node receives a copy of the other nodes' data", c.names(nodes))
 		}
 		if sent == nil {
 			sent = c.send(&api.CheckResponse{Fault: &api.Fault{Volume: api.Text(v.Name), Snapshot: api.Text(f.Snapshot), Inode: uint64(f.Flaw.Ino), Path: []byte(c.path(ctx, v, f.Snapshot, f.Path)),

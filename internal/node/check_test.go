@@ -96,7 +96,7 @@ func TestFsck(t *testing.T) {
 	// A copy that its node does not miss.
 	n2.segs.Forget(block)
 	lacks := "left: " + file + ": n2 (host) has no good copy of 1 of its blocks; other nodes have"
-	mended := "mended: " + file + ": n2 (host) had no good copy of 1 of its blocks, and has again"
+	mended := "mended: " + file + ": n2 (host) had no good copy of 1 of its blocks; they have been repaired"
 	is("a missing copy", &api.CheckRequest{}, lacks)
 	is("a missing copy, to be mended", &api.CheckRequest{Repair: true}, mended)
 	is("and afterwards", &api.CheckRequest{})
@@ -129,7 +129,7 @@ func TestFsck(t *testing.T) {
 	// No copy.
 	n1.segs.Forget(block)
 	n2.segs.Forget(block)
-	is("a lost block", &api.CheckRequest{Repair: true}, fmt.Sprintf("left: %s: %d bytes of it are lost, from byte 0 on: no node has a good copy", file, len(content)))
+	is("a lost block", &api.CheckRequest{Repair: true}, fmt.Sprintf("left: %s: %d bytes of it are lost, starting at byte 0: no node has a good copy", file, len(content)))
 	data := []byte(content)
 	if _, err := n1.blocks.Put(ctx, 0, data); err != nil {
 		t.Fatal(err)
@@ -155,7 +155,7 @@ func TestFsck(t *testing.T) {
 		}
 		want := "left: " + file + " is said to have 2 names, and has 1"
 		if i == 0 {
-			want += ", as n2 (host) has it; other nodes have it right"
+			want += ", according to n2 (host); the replicas on other nodes are correct"
 		}
 		is("a wrong number of names", &api.CheckRequest{}, want)
 	}

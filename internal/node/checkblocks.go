@@ -144,7 +144,7 @@ func (c *check) page(ctx context.Context, v state.Volume, page []meta.Use, files
 func (c *check) settle(ctx context.Context, v state.Volume, open []*doubt, files map[fileID]*damagedFile, done *api.CheckedVolume) error {
 	last := time.Now() // when something came
 	for len(open) > 0 {
-		if err := c.doing("volume %s: copies found: %d, blocks asked about again: %d", v.Name, done.Copies, len(open)); err != nil {
+		if err := c.doing("volume %s: copies found: %d, blocks being rechecked: %d", v.Name, done.Copies, len(open)); err != nil {
 			return err
 		}
 		pause(ctx, checkPause)
@@ -406,20 +406,20 @@ func (c *check) tell(ctx context.Context, v state.Volume, files map[fileID]*dama
 			}
 		}
 		if f.bytes > 0 {
-			say(stateLeft, "bring it back from a copy, or from a snapshot (unum volume snapshots), or remove it", "%d bytes of it are lost, from byte %d on: no node has a good copy", f.bytes, f.first)
+			say(stateLeft, "restore the file from a backup or a snapshot (unum volume snapshots), or remove it", "%d bytes of it are lost, starting at byte %d: no node has a good copy", f.bytes, f.first)
 		}
 		if f.unsure > 0 {
-			say(stateUnknown, "start the nodes that do not answer", "%d bytes of it are on no node that answers", f.unsure)
+			say(stateUnknown, "start the nodes that do not answer", "%d bytes of it are not on any reachable node", f.unsure)
 		}
 		for _, p := range slices.Sorted(maps.Keys(f.left)) {
 			remedy := "sudo unum fsck --repair"
 			if c.repair {
-				remedy = "unum status on " + c.name(p) + " says why they are not fetched; its disk may be full"
+				remedy = "unum status on " + c.name(p) + " shows why the blocks are not being fetched; its disk may be full"
 			}
-			say(stateLeft, remedy, "%s has no good copy of %d of its blocks; other nodes have", c.name(p), f.left[p])
+			say(stateLeft, remedy, "%s has no good copy of %d of its blocks; other nodes have good copies", c.name(p), f.left[p])
 		}
 		for _, p := range slices.Sorted(maps.Keys(f.mended)) {
-			say(stateMended, "", "%s had no good copy of %d of its blocks, and has again", c.name(p), f.mended[p])
+			say(stateMended, "", "%s had no good copy of %d of its blocks; they have been repaired", c.name(p), f.mended[p])
 		}
 	}
 	return err

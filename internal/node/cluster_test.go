@@ -96,7 +96,7 @@ func TestComeAndGo(t *testing.T) {
 	await(t, "n1 has left", func() bool { return (*n2.known.Load())[1].State == state.Left })
 	holds(t, n4, v, 1)
 	await(t, "n4 holds the authority's key", func() bool { return holdsAuthority(cfg4) })
-	if len(said) == 0 || !strings.Contains(said[len(said)-1], "stops") {
+	if len(said) == 0 || !strings.Contains(said[len(said)-1], "is stopping") {
 		t.Errorf("it said %q", said)
 	}
 

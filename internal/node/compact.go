@@ -42,7 +42,7 @@ func (n *Node) tidy(ctx context.Context) error {
 				next, err := meta.Tidy(ctx, n.host.State(), g.Space(), from)
 				if err != nil {
 					if ctx.Err() == nil {
-						n.cfg.Log.Warn("the metadata takes more room than it needs", "group", uint64(g.ID()), "err", err)
+						n.cfg.Log.Warn("cannot compact the metadata", "group", uint64(g.ID()), "err", err)
 					}
 					break
 				}

@@ -148,7 +148,7 @@ func (c *Config) lock() (io.Closer, error) {
 	l, err := disk.Lock(c.FS, c.path(fileLock))
 	if errs.Has(err, errs.Busy) {
 		return nil, &errs.Error{Op: "use the data directory", Subject: c.Dir, Class: errs.Busy, Err: err,
-			Remedy: "stop that process, or give this node a directory of its own with --dir"}
+			Remedy: "stop that process, or give this node its own directory with --dir"}
 	}
 	return l, errs.Wrap(err, "use the data directory", c.Dir)
 }
@@ -158,7 +158,7 @@ func (c *Config) lock() (io.Closer, error) {
 // and started has blocks: where they are, all stays as it is. The caller lets go
 // of the directory.
 func (c *Config) prepare() (io.Closer, error) {
-	const op = "make the data directory"
+	const op = "create the data directory"
 	if err := c.FS.MkdirAll(c.Dir, 0o711); err != nil { // programs reach their job's output below
 		return nil, errs.Wrap(err, op, c.Dir)
 	}
@@ -179,23 +179,23 @@ func (c *Config) clear() error {
 	if was, err := c.has(fileNode); err != nil {
 		return err
 	} else if was { // made by another process, just now
-		return errs.E(errs.Exists, "make a node", c.Dir, "there is a node already").WithRemedy("unum up")
+		return errs.E(errs.Exists, "create a node in", c.Dir, "the directory already holds a node").WithRemedy("unum up")
 	}
 	if left, err := c.has(fileLeft); err != nil {
 		return err
 	} else if left { // and was cut off while it forgot
 		if err := c.sweep(); err != nil {
-			return errs.Wrap(err, "forget the node that left", c.Dir)
+			return errs.Wrap(err, "remove the state of the departed node from", c.Dir)
 		}
 	}
 	if was, err := c.has(dirBlocks); err != nil {
 		return err
 	} else if was {
-		return errs.E(errs.Corrupt, "make a node", c.Dir, "there are blocks of a node, but no %s", fileNode).
-			WithRemedy("bring %s back, or, if it is lost: %s", c.path(fileNode), remedyRepair)
+		return errs.E(errs.Corrupt, "create a node in", c.Dir, "the directory holds a node's blocks, but no %s", fileNode).
+			WithRemedy("restore %s or, if it is lost: %s", c.path(fileNode), remedyRepair)
 	}
 	if err := c.FS.MkdirAll(c.path(dirIdentity), 0o700); err != nil {
-		return errs.Wrap(err, "make the data directory", c.Dir)
+		return errs.Wrap(err, "create the data directory", c.Dir)
 	}
 	// An earlier attempt may have made the directory and those above without living
 	// to sync them. Where none of ours can be, there is nothing to sync.
@@ -205,7 +205,7 @@ func (c *Config) clear() error {
 			err = nil
 		}
 		if err != nil {
-			return errs.Wrap(err, "make the data directory", d)
+			return errs.Wrap(err, "create the data directory", d)
 		}
 		if d == filepath.Dir(d) {
 			break
@@ -285,7 +285,7 @@ func address(addr, to string) (string, error) {
 			host, port = addr, strconv.Itoa(DefaultPort)
 		}
 		if n, err := strconv.Atoi(port); host == "" || err != nil || n <= 0 || n > 65535 {
-			return "", errs.E(errs.Invalid, "address", addr, "want host:port")
+			return "", errs.E(errs.Invalid, "address", addr, "expected host:port")
 		}
 		return net.JoinHostPort(host, port), nil
 	}

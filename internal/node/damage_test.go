@@ -388,7 +388,7 @@ func TestRepair(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := Join(ctx, old, hcfg.Addr, first); !errs.Has(err, errs.Exists) || !strings.Contains(err.Error(), "n2, which is a member") {
+	if err := Join(ctx, old, hcfg.Addr, first); !errs.Has(err, errs.Exists) || !strings.Contains(err.Error(), "n2, which is already a member") {
 		t.Fatalf("a wiped node asked for its id again: %v", err)
 	}
 

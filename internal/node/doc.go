@@ -1,14 +1,14 @@
-// Package node puts the parts of a node together: it makes a node (Found, Join),
-// starts its parts in order, and stops them in reverse.
+// Package node assembles a node: it creates one (Found, Join), starts its parts
+// in order, and stops them in reverse order.
 //
-// Words: see docs/reference/glossary.md. The steward is the loop that, where this node leads
-// a group, brings the group's voters into line with the members, has the jobs of
-// dead nodes marked lost, and renews this node's certificate.
+// Terms: see docs/reference/glossary.md. The steward is the reconciliation loop.
+// It renews this node's certificate and, for the groups that this node leads,
+// adjusts the voters to match the members and marks the jobs of dead nodes as lost.
 //
-// Invariants: a data directory holds a node if and only if node.json is in it,
-// which is written last; where there are blocks without it, no node is made. The
-// control socket answers "healthy" only when the tree is mounted and has a
-// session.
+// Invariants: a data directory holds a node if and only if it contains node.json,
+// which is written last. No node is created in a directory that has blocks but no
+// node.json. The control socket reports "healthy" only when the shared file system
+// is mounted and has a session.
 //
-// On failure: the first part that fails ends the others; Run returns its error.
+// On failure: the first part that fails stops the others, and Run returns its error.
 package node

@@ -94,7 +94,7 @@ func (n *Node) spread(ctx context.Context) {
 	for _, p := range n.running() {
 		wg.Go(func() {
 			if _, err := n.ep.Call(ctx, p, methodHeed, nil, nil, nil); err != nil {
-				n.cfg.Log.Debug("a member may not know a setting yet", "member", p.String(), "err", err)
+				n.cfg.Log.Debug("cannot notify a member of a changed setting", "member", p.String(), "err", err)
 			}
 		})
 	}
@@ -104,7 +104,7 @@ func (n *Node) spread(ctx context.Context) {
 // runsJobs refuses what takes a node that stores.
 func (n *Node) runsJobs() error {
 	if n.disk.Role != state.RoleStore {
-		return errs.E(errs.NotSupported, "", "", "this node runs no commands and moves none").WithRemedy("unum nodes, and type it on a storing node")
+		return errs.E(errs.NotSupported, "", "", "this node does not run or move jobs").WithRemedy("run the command on a storage node (unum nodes lists them)")
 	}
 	return nil
 }
@@ -145,15 +145,15 @@ func (a *nodeAPI) Drain(req *api.DrainRequest, out grpc.ServerStreamingServer[ap
 		return errs.Wrap(err, "drain", p.String())
 	}
 	say := func(line string) { out.Send(&api.DrainResponse{Text: api.Text(plainText(line))}) } // a caller that went away ends ctx
-	say(fmt.Sprintf("%v takes no more jobs, until unum undrain %[1]v", p))
+	say(fmt.Sprintf("%v accepts no new jobs until unum undrain %[1]v", p))
 	if !n.alive(p) {
-		return errs.E(errs.Unavailable, "move the jobs of", p.String(), "it does not answer").WithRemedy("the same again when it is back, if it has jobs then")
+		return errs.E(errs.Unavailable, "move the jobs of", p.String(), "it does not answer").WithRemedy("repeat this command when the node is back, if it still has jobs")
 	}
 	ctx, end := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer end(nil)
-	undone := errs.E(errs.Busy, "drain", p.String(), "somebody has undrained it")
+	undone := errs.E(errs.Busy, "drain", p.String(), "the node was undrained in the meantime")
 	wg.Go(func() {
 		for was := false; ctx.Err() == nil; pause(ctx, againPause) {
 			is := n.drained(p)
@@ -184,7 +184,7 @@ func (a *nodeAPI) Drain(req *api.DrainRequest, out grpc.ServerStreamingServer[ap
 	for _, id := range left {
 		last.Left = append(last.Left, uint64(id))
 	}
-	last.Text = fmt.Sprintf("the time is up; still on %v: %s", p, strings.Trim(fmt.Sprint(last.Left), "[]"))
+	last.Text = fmt.Sprintf("timed out; still on %v: %s", p, strings.Trim(fmt.Sprint(last.Left), "[]"))
 	return out.Send(last)
 }
 
@@ -225,7 +225,7 @@ func (n *Node) ShutDown(ctx context.Context, reason string) error {
 	ctx, cancel = context.WithTimeout(ctx, shutdownLimit)
 	defer cancel()
 	_, err := n.home.Drain(ctx, agent.Drain{Node: n.id, Reason: reason, Going: true, Tied: true,
-		Say: func(line string) { n.cfg.Log.Info("moving jobs before the daemon ends", "drain", line) }})
+		Say: func(line string) { n.cfg.Log.Info("moving jobs before the daemon stops", "drain", line) }})
 	return err
 }
 
@@ -243,7 +243,7 @@ func (n *Node) comeBack(ctx context.Context) error {
 		c, cancel := context.WithTimeout(ctx, markLimit)
 		_, err = n.record.do(c, state.Command{Who: principal.Principal{Node: n.id}, Delete: &state.Delete{Key: k.Key, Expect: &k.Mod}})
 		cancel()
-		n.cfg.Log.Info("the drain of the last shutdown ends", "err", err)
+		n.cfg.Log.Info("ending the drain from the last shutdown", "err", err)
 	}
 	return nil
 }

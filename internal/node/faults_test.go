@@ -330,7 +330,7 @@ func TestLeaveIsSaidAgain(t *testing.T) {
 		err := n2.Leave(lctx, func(s string) { said = append(said, s) })
 		return err == nil
 	})
-	if !strings.Contains(fmt.Sprint(said), "has left already") {
+	if !strings.Contains(fmt.Sprint(said), "has already left") {
 		t.Errorf("it said %q", said)
 	}
 	await(t, "nothing is left of it but that it has left", func() bool {

@@ -146,7 +146,7 @@ func (p *parted) since(n ids.Node) time.Duration {
 }
 
 func (n *Node) groupHealth(g *multiraft.Group) health.Group {
-	st, name := g.Status(), "the cluster's record"
+	st, name := g.Status(), "the cluster state"
 	if v, is := g.ID().Volume(); is && v == 0 {
 		name = "the root volume"
 	} else if is {

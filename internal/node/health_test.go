@@ -215,7 +215,7 @@ func TestSurvivorSaysWhatIsMissing(t *testing.T) {
 		return find(cs, health.NoQuorum, "group 1") != nil && find(cs, health.NoQuorum, "group 2") != nil && find(cs, health.MemberDead, "n2") != nil
 	})
 	c := find(n.conditions(), health.NoQuorum, "group 2")
-	if !strings.Contains(c.Text, "1 of its 2 voters are alive; n2 (host) silent for ") || !strings.Contains(c.Remedy, "unum up -d on n2 (host)") {
+	if !strings.Contains(c.Text, "1 of its 2 voters are alive; n2 (host) unresponsive for ") || !strings.Contains(c.Remedy, "unum up -d on n2 (host)") {
 		t.Errorf("%+v", c)
 	}
 	if err := n.healthy(); !errs.Has(err, errs.NoQuorum) || !strings.Contains(err.Error(), "\ntry: unum up -d on n2") {

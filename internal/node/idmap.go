@@ -80,7 +80,7 @@ type jobPeople struct{ *idmapfs.Ledger }
 
 func (p jobPeople) Of(n ids.Node) idmap.Map { return p.Roll().Of(n) }
 
-// treeKernel is the kernel as venus knows it: with tree numbers.
+// treeKernel is the kernel as the file system client knows it: with tree numbers.
 type treeKernel struct {
 	*fusefs.Mount
 	people *idmapfs.Ledger
@@ -148,7 +148,7 @@ func (n *Node) peopleDiffer() map[ids.Node][]string {
 // roll returns the table as the record has it now, with this machine's accounts.
 func (a *usersAPI) roll(ctx context.Context) (*idmapfs.Roll, error) {
 	if a.n.people == nil {
-		return nil, errs.E(errs.NotSupported, "", "", "this node has neither files nor commands").WithRemedy("ask on a node that stores")
+		return nil, errs.E(errs.NotSupported, "", "", "this node has no shared file system and runs no jobs").WithRemedy("run the command on a storage node")
 	}
 	if _, err := a.n.people.Whole(ctx); err != nil {
 		return nil, err
@@ -226,7 +226,7 @@ func (a *usersAPI) give(ctx context.Context, k idmap.Kind, name string, number u
 		}
 		for _, info := range ps.Jobs {
 			if j := &info.Record; j.Has(k, number) {
-				return nil, errs.E(errs.Busy, "", "", "job %d has that number, and has not ended", j.Job).WithRemedy("unum wait %[1]d, or unum kill %[1]d", j.Job)
+				return nil, errs.E(errs.Busy, "", "", "job %d has that number and is still active", j.Job).WithRemedy("unum wait %[1]d, or unum kill %[1]d", j.Job)
 			}
 		}
 	}

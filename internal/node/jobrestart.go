@@ -26,7 +26,7 @@ func (n *Node) again(ctx context.Context) error {
 		changed := n.rung.wait()
 		js, err := n.record.view().Waiting()
 		if err != nil {
-			n.cfg.Log.Error("jobs that are to run again cannot be read", "err", err)
+			n.cfg.Log.Error("cannot read the jobs that need a restart", "err", err)
 		}
 		for i := range js {
 			var err error
@@ -39,7 +39,7 @@ func (n *Node) again(ctx context.Context) error {
 				cancel()
 			}
 			if err != nil && !errs.Has(err, errs.Stale) {
-				n.cfg.Log.Debug("a job does not run again yet", "job", uint64(js[i].ID), "err", err)
+				n.cfg.Log.Debug("cannot restart a job yet", "job", uint64(js[i].ID), "err", err)
 			}
 		}
 		pause(ctx, againPause)
@@ -70,7 +70,7 @@ func (n *Node) sessionless(ctx context.Context, who ids.Node) bool {
 			// It would stay until that node is back.
 			if leader, _ := g.Leader(); leader != 0 {
 				if _, err := n.ep.Call(ctx, leader, server.MethodFence, server.FenceRequest{Caller: server.Caller{Group: g.ID()}, Node: who}, nil, nil); err != nil {
-					n.cfg.Log.Debug("a silent node's session does not end yet", "node", who, "err", err)
+					n.cfg.Log.Debug("cannot end an unresponsive node's session yet", "node", who, "err", err)
 				}
 			}
 			return false

@@ -18,7 +18,7 @@ import (
 )
 
 // errLeft ends a node that has left.
-var errLeft = errors.New("this node leaves the cluster")
+var errLeft = errors.New("this node is leaving the cluster")
 
 // ErrLeft is what Run returns of a node that has left, and why Found makes none in
 // its place: whoever starts nodes again by itself would make a cluster that nobody
@@ -103,7 +103,7 @@ func (d *departing) join(ctx context.Context, leave func(ctx context.Context, sa
 		d.mu.Lock()
 		if a.waiters--; a.waiters > 0 {
 			d.mu.Unlock()
-			return errs.E(errs.Interrupted, "leave the cluster", "", "interrupted; somebody else has it leave all the same")
+			return errs.E(errs.Interrupted, "leave the cluster", "", "interrupted; the node is still leaving at another caller's request")
 		}
 		a.over = true
 		a.cancel()
@@ -143,7 +143,7 @@ func (n *Node) leave(ctx context.Context, say func(string)) error {
 	n.shed(ctx, say)
 	if err := n.setState(ctx, state.Leaving); err != nil {
 		if ctx.Err() != nil { // it may have been done
-			return n.stay(ctx, interrupted("to be heard"))
+			return n.stay(ctx, interrupted("for the cluster to record the request"))
 		}
 		if unheard(err) { // it may be done yet
 			return n.stay(ctx, err)
@@ -156,7 +156,7 @@ func (n *Node) leave(ctx context.Context, say func(string)) error {
 		if was := n.askAtTheDoor(ctx, n.doors()); !errs.Has(was, errs.Stale) {
 			return errors.Join(was, err)
 		}
-		say("it has left already: this node stops")
+		say("this node has already left and is stopping")
 		n.gone.Store(true)
 		n.end(errLeft)
 		return nil
@@ -167,7 +167,7 @@ func (n *Node) leave(ctx context.Context, say func(string)) error {
 		now, err := n.holding(ctx, &due)
 		switch {
 		case err == nil && now == "":
-			say("nothing is left to do: this node stops" + n.outputs())
+			say("nothing is left to do: this node is stopping" + n.outputs())
 			n.goes.Store(true)
 			n.end(errLeft)
 			return nil
@@ -193,7 +193,7 @@ func (n *Node) outputs() string {
 	if dir == "" {
 		return ""
 	}
-	return "; what detached commands have printed here is in " + dir + " from now on, and unum logs finds only the copies of its end"
+	return "; the output of detached jobs that ran here is now in " + dir + ", and unum logs shows only the replicated last part of it"
 }
 
 // stateLimit bounds the telling of the record that this node stays, or has left.
@@ -201,7 +201,7 @@ const stateLimit = 10 * time.Second
 
 // interrupted is why a node stays for which nobody waits any more.
 func interrupted(why string) error {
-	return errs.E(errs.Interrupted, "", "", "interrupted while waiting %s; it stays", why)
+	return errs.E(errs.Interrupted, "", "", "interrupted while waiting %s; the node stays in the cluster", why)
 }
 
 // stay takes back that this node leaves, and returns why.
@@ -209,7 +209,7 @@ func (n *Node) stay(ctx context.Context, why error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stateLimit)
 	defer cancel()
 	if err := n.setState(ctx, state.Active); err != nil {
-		return errs.E(errs.ClassOf(err), "stay in the cluster", n.id.String(), "it may be marked as leaving yet: %w", err)
+		return errs.E(errs.ClassOf(err), "stay in the cluster", n.id.String(), "the node may still be marked as leaving: %w", err)
 	}
 	n.unseated.Store(nil)
 	return errs.Wrap(why, "leave the cluster", n.id.String())
@@ -228,7 +228,7 @@ func (n *Node) Remove(ctx context.Context, p ids.Node, force bool) error {
 		return errs.E(errs.Invalid, "remove node", p.String(), "it is this node").WithRemedy("unum leave")
 	case m.State.Belongs() && n.alive(p) && !force:
 		return errs.E(errs.Busy, "remove node", p.String(), "it is alive").
-			WithRemedy("unum leave, on %s; or --force, and it never comes back", m.Hostname)
+			WithRemedy("unum leave, on %s; or use --force, after which the node can never return", m.Hostname)
 	}
 	for _, g := range n.groups() { // the change that takes its vote away needs the others' majority of all
 		st, live := g.Status(), 0
@@ -245,7 +245,7 @@ func (n *Node) Remove(ctx context.Context, p ids.Node, force bool) error {
 					lost = append(lost, o.ID)
 				}
 			}
-			return errs.E(errs.NoQuorum, "remove node", p.String(), "without it %d of %d voters of group %d are alive: too few to remove it", live, len(st.Voters), g.ID()).
+			return errs.E(errs.NoQuorum, "remove node", p.String(), "without it, %d of %d voters of group %d are alive: too few to remove it", live, len(st.Voters), g.ID()).
 				WithRemedy("start the missing nodes; or, if they are lost permanently and stay off: %s", recoverCommand(lost))
 		}
 	}
@@ -284,7 +284,7 @@ func (n *Node) holding(ctx context.Context, due *map[ids.Group]uint64) (string, 
 		if g.Joint || g.seats(n.id) {
 			*due = nil
 			n.unseated.Store(nil)
-			return fmt.Sprintf("until others have its place in group %d", g.Group), nil
+			return fmt.Sprintf("for another node to replace this one in group %d", g.Group), nil
 		}
 	}
 	if n.disk.Role != state.RoleStore {
@@ -294,7 +294,7 @@ func (n *Node) holding(ctx context.Context, due *map[ids.Group]uint64) (string, 
 	// are now. Its own replica may never hear of them.
 	voters := leaders[ids.RootGroup].Voters
 	n.unseated.Store(&voters)
-	n.manager.Yield("it leaves the cluster")
+	n.manager.Yield("it is leaving the cluster")
 	if jobs := n.manager.Jobs(); len(jobs) > 0 {
 		var list []string
 		for _, j := range jobs {
@@ -357,7 +357,7 @@ func (n *Node) settleSeat(ctx context.Context) {
 	}
 	leaders, _, err := n.configs(ctx)
 	if err != nil {
-		n.cfg.Log.Debug("it is not known whether this node has its place", "err", err)
+		n.cfg.Log.Debug("cannot tell whether this node is still in its groups", "err", err)
 		return
 	}
 	voters := leaders[ids.RootGroup].Voters
@@ -394,9 +394,9 @@ func (n *Node) missing(leaders map[ids.Group]GroupStatus, selves map[ids.Node]Se
 		case lacks > 0:
 			return fmt.Sprintf("for %v to have every file (it lacks %d entries)", v, lacks)
 		case !s.Whole && s.Missing == 0:
-			return fmt.Sprintf("for %v to see which blocks it is to have now", v)
+			return fmt.Sprintf("for %v to learn which blocks it must now store", v)
 		case !s.Whole && s.Free < ids.MaxBlock:
-			return fmt.Sprintf("for %v to have every block (%d are missing), and its disk is full: this ends only when there is room (unum df); Ctrl-C, and this node stays", v, s.Missing)
+			return fmt.Sprintf("for %v to have every block (%d are missing), but its disk is full: free some space there (unum df), or press Ctrl-C to keep this node in the cluster", v, s.Missing)
 		case !s.Whole:
 			return fmt.Sprintf("for %v to have every block (%d are missing)", v, s.Missing)
 		}
@@ -409,7 +409,7 @@ func (n *Node) missing(leaders map[ids.Group]GroupStatus, selves map[ids.Node]Se
 			return ""
 		}
 	}
-	return "until a voter that stays holds the authority's key"
+	return "for a remaining voter to receive the certificate authority's key"
 }
 
 // leftovers is, on a node that leaves, between the end of all that makes work and
@@ -428,14 +428,14 @@ func (n *Node) leftovers(ctx context.Context) error {
 			err = errors.Join(err, n.jobs.out.Run(ctx)) // ctx is over: one attempt
 		}
 		if left := len(n.jobs.out.List()); left > 0 {
-			err = errors.Join(err, errs.E(errs.Unavailable, "tell the record", "", "it has not heard of the end of %d commands", left))
+			err = errors.Join(err, errs.E(errs.Unavailable, "update the cluster state", "", "the exit of %d jobs has not been recorded", left))
 		}
 		if err == nil {
 			return nil
 		}
 		if lctx.Err() != nil {
-			n.stays = errs.E(errs.ClassOf(err), "leave the cluster", n.id.String(), "not all that it holds has reached the others: %w", err).
-				WithRemedy("unum up, and unum leave again")
+			n.stays = errs.E(errs.ClassOf(err), "leave the cluster", n.id.String(), "not all of the node's data has reached the other nodes: %w", err).
+				WithRemedy("unum up, then unum leave again")
 			return nil
 		}
 		pause(lctx, 100*time.Millisecond)
@@ -456,8 +456,8 @@ func (n *Node) farewell(ctx context.Context) error {
 		err = nil // it was heard, and the answer was lost
 	}
 	if err != nil {
-		n.stays = errs.E(errs.ClassOf(err), "leave the cluster", n.id.String(), "the cluster does not know that it has left: %w", err).
-			WithRemedy("unum up, and unum leave again")
+		n.stays = errs.E(errs.ClassOf(err), "leave the cluster", n.id.String(), "the cluster has not recorded that the node left: %w", err).
+			WithRemedy("unum up, then unum leave again")
 		return nil
 	}
 	n.gone.Store(true)
@@ -478,7 +478,7 @@ func (c *Config) forget() error {
 	if err == nil {
 		err = errors.Join(c.FS.RemoveAll(c.path(fileLock)), disk.SyncDir(c.FS, c.Dir))
 	}
-	return errs.Wrap(err, "forget the node", c.Dir)
+	return errs.Wrap(err, "remove the node's state from", c.Dir)
 }
 
 // sweep removes what a node that has left kept, and says at the end that one was

@@ -74,7 +74,7 @@ func TestDamagedAuthority(t *testing.T) {
 		}
 		await(t, how+": health says so", func() bool {
 			c := find(n1.conditions(), health.NoAuthority, "n1")
-			return c != nil && strings.Contains(c.Text, "no other storing node")
+			return c != nil && strings.Contains(c.Text, "no other storage node")
 		})
 		if err := pki.Save(disk.Real, cfg1.path(fileCAKey), whole); err != nil {
 			t.Fatal(err)
@@ -131,7 +131,7 @@ func TestSignerStays(t *testing.T) {
 	lctx, interrupt := context.WithCancel(ctx)
 	waits(lctx)
 	interrupt()
-	if err := <-left; !errs.Has(err, errs.Interrupted) || !strings.Contains(err.Error(), "waiting until a voter that stays holds the authority's key; it stays") {
+	if err := <-left; !errs.Has(err, errs.Interrupted) || !strings.Contains(err.Error(), "waiting for a remaining voter to receive the certificate authority's key; the node stays") {
 		t.Fatalf("interrupted: %v", err)
 	}
 	waits(ctx)
@@ -174,7 +174,7 @@ func TestMissing(t *testing.T) {
 				x.Signs = false
 				s[v] = x
 			}
-		}, "until a voter that stays holds the authority's key"},
+		}, "for a remaining voter to receive the certificate authority's key"},
 	} {
 		selves := map[ids.Node]Self{}
 		for _, v := range []ids.Node{2, 3} {
@@ -217,7 +217,7 @@ func TestLeavingIsOne(t *testing.T) {
 	}
 	first, second := ask(), ask()
 	first.cancel()
-	if err := <-first.err; !errs.Has(err, errs.Interrupted) || !strings.Contains(err.Error(), "all the same") {
+	if err := <-first.err; !errs.Has(err, errs.Interrupted) || !strings.Contains(err.Error(), "still leaving") {
 		t.Fatal(err)
 	}
 	ctx := <-began
@@ -267,7 +267,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 	if err := n2.Leave(ctx, func(string) {}); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; !errs.Has(err, errs.Unavailable) || !strings.Contains(err.Error(), "has not heard of the end of 1 commands") || !strings.Contains(err.Error(), "unum leave again") {
+	if err := <-ended; !errs.Has(err, errs.Unavailable) || !strings.Contains(err.Error(), "the exit of 1 jobs has not been recorded") || !strings.Contains(err.Error(), "unum leave again") {
 		t.Fatalf("it ended with: %v", err)
 	}
 	if _, err := os.Stat(cfg2.path(fileNode)); err != nil {

@@ -145,10 +145,10 @@ func (n *Node) acceptLogin(uid uint32, p principal.Proof, was *login) (*login, e
 	n.logins.changing.Lock()
 	defer n.logins.changing.Unlock()
 	if was != nil && n.logins.of(uid) != was {
-		return nil, errs.E(errs.Stale, "keep login", c.String(), "uid %d speaks by it no more", uid)
+		return nil, errs.E(errs.Stale, "save login", c.String(), "uid %d no longer uses this login", uid)
 	}
 	if err := n.cfg.FS.MkdirAll(n.cfg.path(dirLogins), 0o700); err != nil {
-		return nil, errs.Wrap(err, "keep login", n.cfg.path(dirLogins))
+		return nil, errs.Wrap(err, "save login", n.cfg.path(dirLogins))
 	}
 	if err := pki.Save(n.cfg.FS, n.loginPath(uid), p); err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (n *Node) acceptLogin(uid uint32, p principal.Proof, was *login) (*login, e
 
 // askSigner asks the nodes that store until one answers: some cannot sign.
 func (n *Node) askSigner(ctx context.Context, method string, req any, proof []byte) (principal.Proof, error) {
-	err := error(errs.E(errs.Unavailable, "", "", "no storing node is known"))
+	err := error(errs.E(errs.Unavailable, "", "", "no storage node is known"))
 	for _, p := range n.askFirst() {
 		var r loginReply
 		if _, err = n.ep.Call(ctx, p, method, req, proof, &r); err == nil {
@@ -252,7 +252,7 @@ func (n *Node) renewLogins(ctx context.Context) {
 			err = errors.Join(err, n.endLogin(uid, l))
 		}
 		if err != nil && ctx.Err() == nil && !errs.Has(err, errs.Stale) {
-			n.cfg.Log.Warn("a credential is not renewed", "of", l.cred.String(), "err", errs.Line(err))
+			n.cfg.Log.Warn("cannot renew a credential", "of", l.cred.String(), "err", errs.Line(err))
 		}
 	}
 }

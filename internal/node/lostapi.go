@@ -36,7 +36,7 @@ func mayRead(who socket.Cred, owner uint32) bool {
 func (a *lostAPI) find(ctx context.Context, id uint64) (lostfound.Rest, error) {
 	r, err := a.n.lost.Get(id)
 	if err == nil && !mayRead(api.Peer(ctx), r.Owner) {
-		err = errs.E(errs.Permission, "find lost changes", fmt.Sprint(id), "they are of files of uid %d", a.n.localID(idmap.User, r.Owner)).WithRemedy("ask as that user, or as root")
+		err = errs.E(errs.Permission, "find lost changes", fmt.Sprint(id), "they belong to files owned by uid %d", a.n.localID(idmap.User, r.Owner)).WithRemedy("run the command as that user or as root")
 	}
 	return r, err
 }
@@ -96,7 +96,7 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 			var ok bool
 			var err error
 			if es, ok, err = a.n.venus.Committed(ctx, &f); err != nil {
-				return errs.Wrap(err, "read what was not changed", f.Path)
+				return errs.Wrap(err, "read the unchanged parts of", f.Path)
 			}
 			x.Bare = !ok
 		}

@@ -185,7 +185,7 @@ func (n *Node) byName(name string) (ids.Node, error) {
 	case 0:
 		return 0, errs.E(errs.NotFound, "find node", name, "there is no such node").WithRemedy("unum nodes")
 	}
-	return 0, errs.E(errs.Invalid, "find node", name, "%d nodes have this host name", len(found)).WithRemedy("unum nodes, and name it by its id")
+	return 0, errs.E(errs.Invalid, "find node", name, "%d nodes have this host name", len(found)).WithRemedy("use the node's ID (unum nodes lists them)")
 }
 
 // askFirst lists nodes that may know the groups' leaders: those that store, this

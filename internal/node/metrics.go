@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/node/health"
 )
 
-var descCondition = prometheus.NewDesc("unum_health_condition", "1 if there is a condition of the code, as in unum status.", []string{"code", "severity"}, nil)
+var descCondition = prometheus.NewDesc("unum_health_condition", "1 if a health condition with this code is present, as in unum status.", []string{"code", "severity"}, nil)
 
 // conditionCollector shows for each code whether there is a condition of it.
 type conditionCollector struct {
@@ -39,15 +39,15 @@ func (n *Node) collectors() []prometheus.Collector {
 		conditionCollector{n.conditions},
 		metric.Gauges("unum_build_info", "1, with the program's revision and the Go release it was built with.", "revision", func(yield func(string, float64)) { yield(revision(), 1) }),
 		metric.Gauge("unum_node_start_timestamp_seconds", "When this node started, Unix time.", func() float64 { return float64(n.began.Unix()) }),
-		metric.Gauge("unum_node_certificate_end_timestamp_seconds", "When this node's certificate ends, Unix time.", func() float64 { return float64(n.holder.NotAfter().Unix()) }),
-		// Here, and not in package socket: the light face imports that.
-		metric.Gauge("unum_control_connections", "Connections on the daemon's socket; each command that runs is one.", func() float64 { return float64(n.ctl.Connections()) }),
-		metric.Gauge("unum_node_reserve_bytes", "Bytes kept on the disk for the groups' logs.", func() float64 { have, _ := n.ballast.left(); return float64(have) }),
-		metric.Counters("unum_node_knocks_dropped_total", "What other nodes asked for at this one's door beyond what is borne, by what was dropped: refusals not told to the audit one by one, proposals turned away.", "what", func(yield func(string, float64)) {
+		metric.Gauge("unum_node_certificate_end_timestamp_seconds", "When this node's certificate expires, Unix time.", func() float64 { return float64(n.holder.NotAfter().Unix()) }),
+		// Here, and not in package socket: the front end imports that.
+		metric.Gauge("unum_control_connections", "Connections on the daemon's socket; each running command holds one.", func() float64 { return float64(n.ctl.Connections()) }),
+		metric.Gauge("unum_node_reserve_bytes", "Disk space reserved for the Raft logs, in bytes.", func() float64 { have, _ := n.ballast.left(); return float64(have) }),
+		metric.Counters("unum_node_knocks_dropped_total", "Requests from other nodes that exceeded the rate limit, by what was dropped: refusals not audited individually, or rejected proposals.", "what", func(yield func(string, float64)) {
 			yield("refusal", float64(n.knocks.refusals.Load()))
 			yield("proposal", float64(n.knocks.proposals.Load()))
 		}),
-		metric.Gauge("unum_node_clock_apart_seconds", "The largest difference between this node's clock and another's, of late.", func() float64 {
+		metric.Gauge("unum_node_clock_apart_seconds", "The largest recent difference between this node's clock and another node's.", func() float64 {
 			most := 0.0
 			for _, by := range n.clocks.ahead() {
 				most = max(most, by.Abs().Seconds())

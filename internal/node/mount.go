@@ -73,7 +73,7 @@ func (n *Node) HandOver() error {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return errs.E(errs.Timeout, "hand over", n.cfg.Mount, "what is pending could not be shipped in %v", handOverLimit)
+		return errs.E(errs.Timeout, "hand over", n.cfg.Mount, "pending changes could not be flushed within %v", handOverLimit)
 	}
 }
 

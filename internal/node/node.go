@@ -287,7 +287,7 @@ func (n *Node) openGroups(undo *[]func() error) (err error) {
 	})
 	n.ep.HandleStream(streamSnap, func(ctx context.Context, from ids.Node, c net.Conn) {
 		if err := n.host.ReceiveSnapshot(ctx, from, c); err != nil {
-			n.cfg.Log.Warn("snapshot not taken", "from", from.String(), "err", err)
+			n.cfg.Log.Warn("cannot receive a raft snapshot", "from", from.String(), "err", err)
 		}
 	})
 	n.adopt(n.rec)
@@ -371,7 +371,7 @@ func (n *Node) openStore(undo *[]func() error) (err error) {
 	n.members.OnBroadcast(wordLoad, func(from ids.Node, b []byte) {
 		var l policy.Load
 		if err := wire.Unmarshal(b, &l); err != nil || l.Node != from {
-			n.cfg.Log.Warn("malformed load", "from", from.String())
+			n.cfg.Log.Warn("malformed load report", "from", from.String())
 			return
 		}
 		n.loads.Put(clock.Now(), l)
@@ -397,18 +397,18 @@ func (c *Config) loadIdentity(d nodeFile) (h *pki.Holder, volumeKey [32]byte, er
 		return nil, volumeKey, c.damaged(fileCA, err)
 	}
 	if trust.Cluster() != d.Cluster {
-		return nil, volumeKey, c.foreign(fileCA, "the authority is that of cluster %s, %s says cluster %s", trust.Cluster(), fileNode, d.Cluster)
+		return nil, volumeKey, c.foreign(fileCA, "the certificate authority belongs to cluster %s, but %s names cluster %s", trust.Cluster(), fileNode, d.Cluster)
 	}
 	if h, err = pki.NewHolder(trust, files[fileCert], files[fileKey]); err != nil {
 		return nil, volumeKey, c.damaged(fileCert, fmt.Errorf("with %s and %s: %w", fileKey, fileCA, err))
 	}
 	if h.Node() != d.Node {
-		return nil, volumeKey, c.foreign(fileCert, "the certificate is that of %v, %s says %v", h.Node(), fileNode, d.Node)
+		return nil, volumeKey, c.foreign(fileCert, "the certificate belongs to %v, but %s names %v", h.Node(), fileNode, d.Node)
 	}
 	if pub, err := pki.RequestKey(files[fileCSR]); err != nil {
 		return nil, volumeKey, c.damaged(fileCSR, errs.E(errs.Corrupt, "", "", "%v", err))
 	} else if !h.Holds(pub) {
-		return nil, volumeKey, c.damaged(fileCSR, errs.E(errs.Corrupt, "", "", "it is for another key"))
+		return nil, volumeKey, c.damaged(fileCSR, errs.E(errs.Corrupt, "", "", "the certificate request is for a different key"))
 	}
 	if d.Role == state.RoleStore {
 		if volumeKey, err = decodeKey(files[fileVolume]); err != nil {
@@ -483,7 +483,7 @@ func (n *Node) run(ctx context.Context, stop context.CancelCauseFunc, parts []pa
 				return
 			}
 			if err == nil {
-				err = errs.E(errs.Unavailable, "", "", "it ended by itself")
+				err = errs.E(errs.Unavailable, "", "", "stopped unexpectedly")
 			}
 			if p.name == partGroups {
 				err = n.cfg.damaged(dirGroups, err)
@@ -548,7 +548,7 @@ func (n *Node) seek(ctx context.Context) error {
 	doors.Go(func() { n.tryDoors(ctx) }) // what follows waits for the record, whose voters may be behind them
 	for n.disk.snapshot().Founding && ctx.Err() == nil {
 		if err := n.finishFounding(ctx); err != nil && ctx.Err() == nil {
-			n.cfg.Log.Warn("the cluster's record is not written yet", "err", err)
+			n.cfg.Log.Warn("cannot initialize the cluster state yet", "err", err)
 			pause(ctx, 100*time.Millisecond)
 		}
 	}

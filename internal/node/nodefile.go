@@ -111,18 +111,18 @@ func decodeNodeFile(b []byte) (nodeFile, error) {
 	if d.Sum != "" || d.Version > 2 {
 		blank := bytes.Replace(b, []byte(sumKey+d.Sum), []byte(sumKey+sumBlank), 1)
 		if sum := sumOf(blank); sum != d.Sum {
-			return bad("its checksum is %s, it says %q: it was damaged or changed", sum, d.Sum)
+			return bad("its checksum is %s, but %q is recorded: the file was damaged or modified", sum, d.Sum)
 		}
 	}
 	switch {
 	case d.Version > fileVersion:
-		return d, errs.E(errs.NotSupported, "", "", "written by a later version of unum: format %d, this one knows %d", d.Version, fileVersion).
-			WithRemedy("install the version of unum that was used here last (unum version says which this is), or a later one")
+		return d, errs.E(errs.NotSupported, "", "", "written by a later version of unum: format %d, this version supports %d", d.Version, fileVersion).
+			WithRemedy("install the version of unum that last ran on this node (unum version shows the current one), or a later one")
 	case d.Version == 1:
-		return d, errs.E(errs.NotSupported, "", "", "written by an earlier version of unum: format 1, this one knows 2 to %d", fileVersion).
-			WithRemedy("start it with the version that was used here last, or remove the directory and join again")
+		return d, errs.E(errs.NotSupported, "", "", "written by an earlier version of unum: format 1, this version supports 2 to %d", fileVersion).
+			WithRemedy("start it with the version that last ran on this node, or remove the directory and join again")
 	case d.Version < 1 || d.Node == 0 || d.Cluster == "" || d.Role < state.RoleStore || d.Role > state.RoleWitness:
-		return bad("it names no node")
+		return bad("the file does not identify a node")
 	}
 	return d, nil
 }
@@ -130,7 +130,7 @@ func decodeNodeFile(b []byte) (nodeFile, error) {
 func (c *Config) loadFile() (nodeFile, error) {
 	b, err := pki.Load(c.FS, c.path(fileNode))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nodeFile{}, errs.E(errs.NotFound, "start", c.Dir, "there is no node here").WithRemedy("unum up makes a new cluster, unum join ADDR TOKEN joins one")
+		return nodeFile{}, errs.E(errs.NotFound, "start", c.Dir, "there is no node here").WithRemedy("unum up creates a new cluster; unum join ADDR TOKEN joins one")
 	}
 	if err != nil {
 		return nodeFile{}, errs.Wrap(err, "start", c.Dir)
@@ -162,11 +162,11 @@ func decodeKey(b []byte) (key [32]byte, err error) {
 	switch len(b) {
 	case 40:
 		if want := sumOf(b[:32]); string(b[32:]) != want {
-			return key, errs.E(errs.Corrupt, "", "", "its checksum is %s, it says %q", want, b[32:])
+			return key, errs.E(errs.Corrupt, "", "", "its checksum is %s, but %q is recorded", want, b[32:])
 		}
 	case 32:
 	default:
-		return key, errs.E(errs.Corrupt, "", "", "%d bytes, want 40", len(b))
+		return key, errs.E(errs.Corrupt, "", "", "the file has %d bytes, expected 40", len(b))
 	}
 	copy(key[:], b)
 	return key, nil

@@ -43,7 +43,7 @@ func OpenOffline(dir string) (_ *Offline, err error) {
 	read := func(name string, err error) error { return errs.Wrap(err, "read", c.path(name)) }
 	lock, err := disk.Share(c.path(fileLock))
 	if errs.Has(err, errs.Busy) {
-		return nil, errs.E(errs.Busy, "read", dir, "its node is running").WithRemedy("sudo unum volume send, if the cluster has a majority; else sudo unum down first")
+		return nil, errs.E(errs.Busy, "read", dir, "its node is running").WithRemedy("sudo unum volume send, if the cluster has a majority; otherwise sudo unum down first")
 	} else if err != nil {
 		return nil, read(fileLock, err)
 	}
@@ -159,7 +159,7 @@ type localBlocks struct {
 func (l localBlocks) Borrow(_ context.Context, name ids.BlockName, _ bool) ([]byte, func(), error) {
 	b, err := l.segs.Get(name, nil)
 	if err == nil && block.NameOf(l.key, b) != name {
-		err = errs.E(errs.Corrupt, "read block", "", "its content does not match its name")
+		err = errs.E(errs.Corrupt, "read block", "", "its content does not match its hash")
 	}
 	return b, func() {}, err
 }

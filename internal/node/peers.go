@@ -105,9 +105,9 @@ func (n *Node) follow(ctx context.Context) error {
 	for ctx.Err() == nil {
 		wait := followEvery
 		if err := n.askMembers(ctx); errs.Has(err, errs.Stale) {
-			n.cfg.Log.Warn("the members are not known anew", "err", err)
+			n.cfg.Log.Warn("cannot refresh the member list", "err", err)
 		} else if err != nil {
-			n.cfg.Log.Debug("the members are not known anew", "err", err)
+			n.cfg.Log.Debug("cannot refresh the member list", "err", err)
 			wait = followAgain
 		} else if (*n.known.Load())[n.id].State != state.Active { // soon it is
 			wait = followAgain
@@ -149,7 +149,7 @@ func (n *Node) askMembers(ctx context.Context) error {
 			answers <- a
 		}()
 	}
-	failed := error(errs.E(errs.Unavailable, "ask for the members", "", "no storing node is known"))
+	failed := error(errs.E(errs.Unavailable, "request the member list", "", "no storage node is known"))
 	var best memberList
 	taken := false
 	for range ask {
@@ -176,11 +176,11 @@ func (n *Node) askMembers(ctx context.Context) error {
 // takeList makes what a node said of the members what is known here.
 func (n *Node) takeList(from ids.Node, l *memberList) error {
 	if m, ok := n.believed(from); !ok || !m.State.Belongs() || m.Role != state.RoleStore { // as the list in hand has it by now
-		return errs.E(errs.Unauthorized, "take the list of members", from.String(), "it is no storing member")
+		return errs.E(errs.Unauthorized, "accept the member list from", from.String(), "the sender is not a storage node of this cluster")
 	}
 	if !n.setMembers(*l) {
-		return errs.E(errs.Stale, "take the list of members", from.String(), "it is as of revision %d of the record, this node knows a later one", l.Revision).
-			WithRemedy("if the cluster was brought back from a copy: remove this node, and join again")
+		return errs.E(errs.Stale, "accept the member list from", from.String(), "the list is from revision %d of the cluster state, but this node knows a later revision", l.Revision).
+			WithRemedy("if the cluster was restored from a backup: remove this node, and join again")
 	}
 	n.heard.Store(&l.Alive)
 	return n.notePeers(l)
@@ -244,7 +244,7 @@ func (n *Node) configs(ctx context.Context) (map[ids.Group]GroupStatus, map[ids.
 	}
 	for _, g := range n.groups() {
 		if _, ok := leaders[g.ID()]; !ok {
-			return nil, nil, errors.Join(errs.E(errs.Unavailable, "ask how the groups stand", "", "no leader of group %d answers", g.ID()), failed)
+			return nil, nil, errors.Join(errs.E(errs.Unavailable, "query the status of the groups", "", "no leader of group %d answers", g.ID()), failed)
 		}
 	}
 	return leaders, selves, nil

@@ -32,10 +32,10 @@ const oomScore = -900
 // coarse timers. Threads started later inherit both. Without the right to do so
 // nothing changes.
 func favour(log *slog.Logger) {
-	eachThread(log, "priority not raised", func(tid int) error {
+	eachThread(log, "cannot raise the priority", func(tid int) error {
 		return unix.Setpriority(unix.PRIO_PROCESS, tid, niceness)
 	})
-	eachThread(log, "timers not made coarse", func(tid int) error {
+	eachThread(log, "cannot set the timer slack", func(tid int) error {
 		return os.WriteFile(fmt.Sprintf("/proc/%d/timerslack_ns", tid), []byte(strconv.FormatInt(slack.Nanoseconds(), 10)), 0)
 	})
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.Itoa(oomScore)), 0); err != nil {
@@ -44,7 +44,7 @@ func favour(log *slog.Logger) {
 	// With autogroups (sched(7)) niceness counts within one login session only,
 	// and between these the group's own does.
 	if err := os.WriteFile("/proc/self/autogroup", []byte(strconv.Itoa(niceness)), 0); err != nil {
-		log.Debug("autogroup's priority not raised", "err", err)
+		log.Debug("cannot raise the autogroup's priority", "err", err)
 	}
 }
 

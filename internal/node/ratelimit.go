@@ -115,14 +115,14 @@ func (k *knocks) propose(peer ids.Node, size int, now time.Time) (settle func(de
 	why := ""
 	switch {
 	case p.refusals.left < 1:
-		why = fmt.Sprintf("too much of what it proposed was refused of late, or has no answer yet; %d a second are borne", refusalsPer)
+		why = fmt.Sprintf("too many of the node's recent proposals were refused or are still pending; the limit is %d per second", refusalsPer)
 	case p.proposals.left < cost:
-		why = fmt.Sprintf("it has proposed too much of late; %d a second are borne, of %d bytes each", proposalsPer, proposalBytes)
+		why = fmt.Sprintf("the node has sent too many proposals recently; the limit is %d per second, of %d bytes each", proposalsPer, proposalBytes)
 	}
 	if why != "" {
 		p.drop(now)
 		k.proposals.Add(1)
-		return nil, errs.E(errs.Busy, "propose", peer.String(), "%s", why).WithRemedy("unum audit, on a storing node, to see what is refused")
+		return nil, errs.E(errs.Busy, "propose", peer.String(), "%s", why).WithRemedy("unum audit on a storage node shows what was refused")
 	}
 	p.refusals.left--
 	p.proposals.left -= cost
@@ -176,7 +176,7 @@ func (n *Node) tellUntold(ctx context.Context, now time.Time) {
 	note := &state.Note{About: principal.Of(peer), What: "ask too much", On: peer.String(), Err: uint8(errs.Busy),
 		Why: fmt.Sprintf("%d %s in %v were turned away, or refused without a line of their own", untold, what, now.Sub(since).Round(time.Second))}
 	if _, err := n.record.do(ctx, state.Command{Note: note}); err != nil && ctx.Err() == nil {
-		n.cfg.Log.Warn("not in the audit", "node", peer.String(), "untold", untold, "err", err)
+		n.cfg.Log.Warn("cannot write a summary of refusals to the audit log", "node", peer.String(), "untold", untold, "err", err)
 	}
 }
 
@@ -184,7 +184,7 @@ func (n *Node) tellUntold(ctx context.Context, now time.Time) {
 // returns why.
 func (n *Node) refused(ctx context.Context, about principal.Principal, what string, from ids.Node, why error) error {
 	if !n.knocks.tell(from, time.Now()) {
-		n.cfg.Log.Debug("refused, and not told to the audit one by one: there are too many", "what", what, "from", from.String(), "err", why)
+		n.cfg.Log.Debug("request refused; too many refusals to audit individually", "what", what, "from", from.String(), "err", why)
 		return why
 	}
 	if from == anyStranger {
@@ -195,7 +195,7 @@ func (n *Node) refused(ctx context.Context, about principal.Principal, what stri
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), noteLimit)
 	defer cancel()
 	if _, err := n.record.do(ctx, state.Command{Note: note}); err != nil {
-		n.cfg.Log.Warn("a refusal is not in the audit", "what", what, "from", from.String(), "err", err)
+		n.cfg.Log.Warn("cannot write a refusal to the audit log", "what", what, "from", from.String(), "err", err)
 	}
 	return why
 }

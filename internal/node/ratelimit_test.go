@@ -33,7 +33,7 @@ func TestKnocks(t *testing.T) {
 	if n := tell(3, 1); n != 1 {
 		t.Error("the loud node's neighbour is not heard")
 	}
-	if _, err := k.propose(2, 100, now); !errs.Has(err, errs.Busy) || !strings.Contains(err.Error(), "refused of late") {
+	if _, err := k.propose(2, 100, now); !errs.Has(err, errs.Busy) || !strings.Contains(err.Error(), "recent proposals were refused") {
 		t.Error(err)
 	}
 	now = now.Add(10 * time.Second)
@@ -49,7 +49,7 @@ func TestKnocks(t *testing.T) {
 		}
 		settle(false)
 	}
-	if _, err := k.propose(3, 100, now); !errs.Has(err, errs.Busy) || !strings.Contains(err.Error(), "proposed too much") {
+	if _, err := k.propose(3, 100, now); !errs.Has(err, errs.Busy) || !strings.Contains(err.Error(), "sent too many proposals") {
 		t.Error(err)
 	}
 	now = now.Add(time.Second)

@@ -18,7 +18,7 @@ import (
 )
 
 // Recovery from the loss of the majority (docs/operations/recovery.md), as the coordinating survivor runs
-// it. The other side is in survivor.go. The coordinator keeps no state: it derives each step from
+// it. The other side is in recover_survivor.go. The coordinator keeps no state: it derives each step from
 // the survivors' replicas, so an interrupted recovery can be repeated on any survivor.
 
 const (
@@ -209,10 +209,10 @@ func (n *Node) confirmLost(ctx context.Context, lost []ids.Node, running bool) e
 	switch {
 	case removed != nil:
 		return errs.E(errs.Unauthorized, "", "", "the cluster has continued without this node: %s", errs.Line(removed)).
-			WithRemedy("join as a new node: unum token on a machine of the cluster; here, unum down, mv %s %s.old, then what unum token has printed", n.cfg.Dir, n.cfg.Dir)
+			WithRemedy("join as a new node: unum token on a machine of the cluster; here, unum down, mv %s %s.old, then the command that unum token printed", n.cfg.Dir, n.cfg.Dir)
 	case answers != 0:
 		return errs.E(errs.Busy, "", "", "%s answers: it is not lost", n.name(answers)).
-			WithRemedy("keep it as a member; or, if it is to go permanently, first stop it: sudo unum down there")
+			WithRemedy("keep it as a member; or, to remove it permanently, first stop it: sudo unum down there")
 	}
 	return nil
 }
@@ -344,7 +344,7 @@ func (r *recovery) election(g ids.Group) string {
 // hopeless is the error for a group that these survivors cannot bring back.
 func (r *recovery) hopeless(g ids.Group, v voters.Verdict) error {
 	if v == voters.Gone {
-		return errs.E(errs.NotFound, "", "", "no survivor has a copy of %s", r.groupName(g)).WithRemedy("make a new cluster and restore a backup")
+		return errs.E(errs.NotFound, "", "", "no survivor has a copy of %s", r.groupName(g)).WithRemedy("create a new cluster and restore a backup")
 	}
 	lost := slices.Clone(r.lost)
 	for _, x := range r.replicas(g) {
@@ -353,7 +353,7 @@ func (r *recovery) hopeless(g ids.Group, v voters.Verdict) error {
 		}
 	}
 	return errs.E(errs.Invalid, "", "", "a witness has later changes of %s, but no surviving storage node has the changes before them", r.groupName(g)).
-		WithRemedy("to give those changes up, stop the witness, then: %s", recoverCommand(lost))
+		WithRemedy("to discard those changes, stop the witness, then: %s", recoverCommand(lost))
 }
 
 // await repeats step until it waits for nothing.
@@ -461,7 +461,7 @@ func (r *recovery) remove(ctx context.Context) (waiting string, err error) {
 			update(n.id, state.Active)
 		}
 		update(p, state.Removed)
-		waiting = "the lost nodes are not removed"
+		waiting = "the lost nodes have not been removed"
 	}
 	if err != nil {
 		waiting = "the cluster state does not answer: " + errs.Line(err)

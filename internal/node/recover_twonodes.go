@@ -21,11 +21,11 @@ func (n *Node) mayGoAlone(h *multiraft.Host) error {
 		return nil
 	}
 	refuse := func(format string, a ...any) *errs.Error {
-		return errs.E(errs.Invalid, "go on alone", n.id.String(), format, a...)
+		return errs.E(errs.Invalid, "continue alone as", n.id.String(), format, a...)
 	}
 	switch {
 	case n.disk.Role == state.RoleWitness:
-		return refuse("a witness has no state")
+		return refuse("a witness has no copy of the cluster state")
 	case lost == n.id:
 		return refuse("%v is this node", lost)
 	}
@@ -42,7 +42,7 @@ func (n *Node) mayGoAlone(h *multiraft.Host) error {
 		return nil
 	}
 	if err := n.confirmLost(context.Background(), []ids.Node{lost}, false); err != nil {
-		return errs.Wrap(err, "go on alone", n.id.String())
+		return errs.Wrap(err, "continue alone as", n.id.String())
 	}
 	votes := false
 	for _, g := range h.Groups() {
@@ -53,8 +53,8 @@ func (n *Node) mayGoAlone(h *multiraft.Host) error {
 		all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(voters, outgoing))))
 		if !slices.Contains(voters, n.id) || len(outgoing) > 0 && !slices.Contains(outgoing, n.id) ||
 			slices.ContainsFunc(all, func(p ids.Node) bool { return p != n.id && p != lost }) {
-			return refuse("the voters of group %d are %v, not %v and %v alone", g, all, n.id, lost).
-				WithRemedy("if the majority is lost permanently: sudo unum recover NODE..., naming all lost nodes; else sudo unum up -d, then sudo unum remove %v", lost)
+			return refuse("the voters of group %d are %v, not just %v and %v", g, all, n.id, lost).
+				WithRemedy("if the majority is lost permanently: sudo unum recover NODE..., naming all lost nodes; otherwise sudo unum up -d, then sudo unum remove %v", lost)
 		}
 		votes = votes || slices.Contains(all, lost)
 	}
@@ -75,6 +75,6 @@ func (n *Node) goAlone(ctx context.Context) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		n.cfg.Log.Warn("this node does not go on alone yet", "err", err)
+		n.cfg.Log.Warn("cannot continue alone yet", "err", err)
 	}
 }

@@ -146,9 +146,9 @@ func (n *Node) renewal(p ids.Node, csr []byte) ([]byte, error) {
 	}
 	switch {
 	case m.Key != sha256.Sum256(pub):
-		return nil, errs.E(errs.Unauthorized, "renew certificate", p.String(), "it is no member with this key")
+		return nil, errs.E(errs.Unauthorized, "renew certificate", p.String(), "no member has this ID and key")
 	case m.State == state.Left:
-		return nil, errs.E(errs.Stale, "renew certificate", p.String(), "it has left the cluster").WithRemedy("unum leave, there, to make an end of it")
+		return nil, errs.E(errs.Stale, "renew certificate", p.String(), "it has left the cluster").WithRemedy("run unum leave on that node to finish leaving")
 	case !m.State.Belongs():
 		return nil, errs.E(errs.Unauthorized, "renew certificate", p.String(), "it has been removed from the cluster").
 			WithRemedy("move its data directory away, and join with a new token")

@@ -20,8 +20,8 @@ import (
 // Join with Repair sets aside what was damaged, keeps the blocks, which are known
 // by their content, and joins.
 
-const remedyRepair = "on another node of the cluster `unum token`, then here `unum join --repair ADDR TOKEN`: this machine becomes a new node, and keeps its blocks. " +
-	"If there is no other node, bring the data directory back from a copy"
+const remedyRepair = "run `unum token` on another node of the cluster, then on this one `unum join --repair ADDR TOKEN`: this machine becomes a new node, and keeps its blocks. " +
+	"If there is no other node, restore the data directory from a backup"
 
 // dirAside is where a damaged node is being moved to; when it is there it gets a
 // number.
@@ -36,7 +36,7 @@ func (c *Config) damaged(name string, err error) error {
 	e := &errs.Error{Op: "start", Subject: c.path(name), Class: errs.ClassOf(err), Err: err}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		e.Class, e.Err = errs.Corrupt, errors.New("it is gone, but the node is there")
+		e.Class, e.Err = errs.Corrupt, errors.New("it is missing from the node's data directory")
 	case e.Class == errs.Unauthorized, e.Class == errs.Invalid: // a signature that does not hold
 		e.Class = errs.Corrupt
 	}
@@ -49,7 +49,7 @@ func (c *Config) damaged(name string, err error) error {
 // foreign is the error of a directory whose parts come from different nodes.
 func (c *Config) foreign(name, format string, a ...any) error {
 	return errs.E(errs.Corrupt, "start", c.path(name), format, a...).
-		WithRemedy("this directory is put together from those of two nodes: bring back what belongs here, or %s", remedyRepair)
+		WithRemedy("this directory mixes the files of two nodes: restore this node's own files, or %s", remedyRepair)
 }
 
 // damagedBlocks is the error of a block store that cannot be opened.
@@ -57,9 +57,9 @@ func (c *Config) damagedBlocks(err error) error {
 	e := &errs.Error{Op: "start", Subject: c.path(dirBlocks), Class: errs.ClassOf(err), Err: err}
 	switch e.Class {
 	case errs.Corrupt:
-		e.Remedy = fmt.Sprintf("move %s away: this node then fetches its blocks from the others, if there are others that have them", c.path(dirBlocks))
+		e.Remedy = fmt.Sprintf("move %s away: this node then fetches its blocks from other nodes, if any have them", c.path(dirBlocks))
 	case errs.NotSupported:
-		e.Remedy = "install the version of unum that was used here last, or a later one"
+		e.Remedy = "install the version of unum that last ran on this node, or a later one"
 	}
 	return e
 }
@@ -88,7 +88,7 @@ func (c *Config) openHost(hc multiraft.Config, rec, root multiraft.Machine, befo
 		}
 		var g *multiraft.Group
 		if g, err = h.Open(id, m); errs.Has(err, errs.NotFound) {
-			err = errs.E(errs.Corrupt, "open", fmt.Sprintf("group %d", id), "its replica is gone")
+			err = errs.E(errs.Corrupt, "open", fmt.Sprintf("group %d", id), "its replica is missing")
 		}
 		return g
 	}
@@ -263,8 +263,8 @@ func (c *Config) move(from, to string) error {
 func (c *Config) mayReplace(authority [32]byte) error {
 	if b, err := pki.Load(c.FS, c.path(fileCA)); err == nil {
 		if t, err := pki.ParseTrust(b); err == nil && t.Fingerprint() != authority {
-			return errs.E(errs.Exists, "repair", c.Dir, "it is a node of another cluster than the token's").
-				WithRemedy("make the token on a node of cluster %s", t.Cluster())
+			return errs.E(errs.Exists, "repair", c.Dir, "the node and the token belong to different clusters").
+				WithRemedy("create the token on a node of cluster %s", t.Cluster())
 		}
 	}
 	err := c.findDamage()

@@ -36,7 +36,7 @@ func (n *Node) publish(l policy.Load) {
 	}
 	n.told, n.toldAt = l, now
 	if err := n.members.Broadcast(wordLoad, wire.MustMarshal(l)); err != nil {
-		n.cfg.Log.Debug("load not told", "err", err)
+		n.cfg.Log.Debug("cannot publish this node's load", "err", err)
 	}
 }
 
@@ -57,7 +57,7 @@ func (n *Node) accept(d agent.Demand) error {
 		case free < minMemory:
 			return errs.E(errs.Busy, "start", "", "%v has less than 64 MiB of memory left", n.id)
 		case free < d.Memory:
-			return errs.E(errs.Busy, "start", "", "%v has %d MiB of memory left, %d are asked for", n.id, free>>20, d.Memory>>20)
+			return errs.E(errs.Busy, "start", "", "%v has %d MiB of memory left, but %d MiB are requested", n.id, free>>20, d.Memory>>20)
 		}
 	}
 	return nil
@@ -126,7 +126,7 @@ func (n *Node) place(ctx context.Context, d agent.Demand) (ids.Node, []byte, err
 		}
 		for _, m := range n.current() {
 			if n.drained(m.ID) {
-				why = append(why, fmt.Sprintf("%v: it is drained, until unum undrain %[1]v", m.ID))
+				why = append(why, fmt.Sprintf("%v: it is drained until unum undrain %[1]v", m.ID))
 			}
 		}
 		if len(why) == 0 {

@@ -70,7 +70,7 @@ func (n *Node) keepCompany(ctx context.Context) error {
 		}
 		wg.Go(func() {
 			if _, err := n.ep.Call(ctx, m.ID, methodGoing, nil, nil, nil); err != nil {
-				n.cfg.Log.Debug("a member was not asked whether it needs this node still", "member", n.name(m.ID), "err", err)
+				n.cfg.Log.Debug("cannot ask a member whether it still needs this node", "member", n.name(m.ID), "err", err)
 			}
 		})
 	}

@@ -29,7 +29,7 @@ func (n *Node) replicaOf(v ids.Volume) (*multiraft.Group, error) {
 		return g, nil
 	}
 	if vs := n.volumes.Load(); gone(vs, v) {
-		return nil, errs.E(errs.NotFound, "read volume", "", "volume %d is gone", v)
+		return nil, errs.E(errs.NotFound, "read volume", "", "volume %d no longer exists", v)
 	}
 	return nil, errs.E(errs.Unavailable, "read volume", "", "this node has no replica of volume %d yet", v)
 }
@@ -105,7 +105,7 @@ func (n *Node) snapshotVolume(ctx context.Context, name string) (state.Volume, e
 func validSnapshot(name string) error {
 	if err := meta.CheckName(name); err != nil || !utf8.ValidString(name) || strings.HasPrefix(name, ".") || strings.HasPrefix(name, "-") ||
 		strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsGraphic(r) }) {
-		return errs.E(errs.Invalid, "", "", "a snapshot's name is one that a file can have, of characters that can be seen, and begins with no . or -")
+		return errs.E(errs.Invalid, "", "", "a snapshot name must be a valid file name, contain only visible characters, and not begin with . or -")
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ const maxUnique = meta.MaxSnapshots
 func (a *volumesAPI) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api.SnapshotResponse, error) {
 	n := a.n
 	fail := func(err error) (*api.SnapshotResponse, error) {
-		return nil, errs.Wrap(err, "make snapshot of volume", req.Volume)
+		return nil, errs.Wrap(err, "create a snapshot of volume", req.Volume)
 	}
 	if err := validSnapshot(req.Name); err != nil {
 		return fail(err)
@@ -153,9 +153,9 @@ func (a *volumesAPI) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*a
 	}
 	switch errs.ClassOf(err) {
 	case errs.Exists:
-		err = errs.E(errs.Exists, "", "", "it has a snapshot %s already, or is still deleting one of that name", req.Name).WithRemedy("unum volume snapshots %s, and another name; or unum volume snapshot --delete %s %s", v.Name, v.Name, req.Name)
+		err = errs.E(errs.Exists, "", "", "the volume already has a snapshot %s, or is still deleting one of that name", req.Name).WithRemedy("unum volume snapshots %s, and choose another name; or unum volume snapshot --delete %s %s", v.Name, v.Name, req.Name)
 	case errs.TooLarge:
-		err = errs.E(errs.TooLarge, "", "", "it has %d snapshots already", meta.MaxSnapshots).WithRemedy("unum volume snapshots %s; unum volume snapshot --delete %s SNAPSHOT", v.Name, v.Name)
+		err = errs.E(errs.TooLarge, "", "", "the volume already has %d snapshots", meta.MaxSnapshots).WithRemedy("unum volume snapshots %s; unum volume snapshot --delete %s SNAPSHOT", v.Name, v.Name)
 	}
 	if err != nil {
 		return fail(err)
@@ -240,7 +240,7 @@ func (n *Node) noSnapshots(ctx context.Context, v state.Volume) error {
 	return n.lookAt(v.ID, func(now meta.View) error {
 		ss, err := now.Snapshots()
 		if err == nil && len(ss) > 0 {
-			err = errs.E(errs.NotEmpty, "", "", "it has snapshots, %s the newest", ss[len(ss)-1].Name).WithRemedy("unum volume delete --force %s, and they are lost", v.Name)
+			err = errs.E(errs.NotEmpty, "", "", "the volume has snapshots; the newest is %s", ss[len(ss)-1].Name).WithRemedy("unum volume delete --force %s, which also deletes the snapshots", v.Name)
 		}
 		return err
 	})

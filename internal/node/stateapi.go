@@ -46,7 +46,7 @@ func keyAPI(k *readKey) *api.Key {
 
 func (a *recordAPI) Get(ctx context.Context, req *api.GetRequest) (*api.GetResponse, error) {
 	if req.Key == "" {
-		return nil, errs.E(errs.Invalid, "get", "", "which key?")
+		return nil, errs.E(errs.Invalid, "get", "", "no key was given")
 	}
 	r, err := a.n.ask(ctx, readRequest{Get: req.Key, Stale: req.Stale})
 	if err != nil {
@@ -88,7 +88,7 @@ func (a *recordAPI) Watch(req *api.WatchRequest, s grpc.ServerStreamingServer[ap
 		switch k {
 		case "member", "token", "key", "user", "job", "volume", "people":
 		default:
-			return errs.E(errs.Invalid, "watch", k, "the kinds are member, token, key, user, job, volume, people")
+			return errs.E(errs.Invalid, "watch", k, "unknown kind; the kinds are member, token, key, user, job, volume, people")
 		}
 	}
 	ctx, at := s.Context(), req.After
@@ -179,7 +179,7 @@ func (a *usersAPI) List(ctx context.Context, _ *api.ListUsersRequest) (*api.List
 func (a *usersAPI) Put(ctx context.Context, req *api.PutUserRequest) (*api.PutUserResponse, error) {
 	u := req.User
 	if u == nil {
-		return nil, errs.E(errs.Invalid, "put user", "", "which user?")
+		return nil, errs.E(errs.Invalid, "put user", "", "no user was given")
 	}
 	_, err := a.n.tell(ctx, state.Command{PutUser: &state.User{Name: u.Name, UID: u.Uid, GID: u.Gid, Groups: u.Groups, Admin: u.Admin, Disabled: u.Disabled}})
 	return &api.PutUserResponse{}, err
@@ -187,7 +187,7 @@ func (a *usersAPI) Put(ctx context.Context, req *api.PutUserRequest) (*api.PutUs
 
 func (a *usersAPI) Drop(ctx context.Context, req *api.DropUserRequest) (*api.DropUserResponse, error) {
 	if req.Name == "" {
-		return nil, errs.E(errs.Invalid, "drop user", "", "which user?")
+		return nil, errs.E(errs.Invalid, "drop user", "", "no user was given")
 	}
 	_, err := a.n.tell(ctx, state.Command{DropUser: req.Name})
 	return &api.DropUserResponse{}, err
@@ -206,7 +206,7 @@ func (a *usersAPI) Invite(ctx context.Context, req *api.InviteRequest) (*api.Inv
 		life = InviteLife
 	}
 	if life > maxInviteLife {
-		return nil, errs.E(errs.Invalid, "invite", req.User, "for %v, limit %v", life, maxInviteLife)
+		return nil, errs.E(errs.Invalid, "invite", req.User, "invalid lifetime %v: the limit is %v", life, maxInviteLife)
 	}
 	v := principal.NewInvite()
 	_, err := a.n.tell(ctx, state.Command{AddLogin: &state.LoginToken{ID: v.ID(), User: req.User, Expires: a.n.cfg.Clock.Wall().Add(life).UnixNano()}})
@@ -256,7 +256,7 @@ func (a *nodeAPI) Leave(req *api.LeaveRequest, s grpc.ServerStreamingServer[api.
 	if n := a.n; !req.Force && (*n.known.Load())[n.id].State == state.Active { // else it has begun already
 		if why := n.tight(s.Context(), n.id); why != "" { // it would fill their disks, and never end
 			return errs.E(errs.NoSpace, "leave the cluster", n.id.String(), "%s", why).
-				WithRemedy("add a node first (unum token), or remove files and snapshots (unum df shows what takes most); unum leave --force tries it all the same")
+				WithRemedy("add a node first (unum token), or remove files and snapshots (unum df shows what uses the most space); unum leave --force tries anyway")
 		}
 	}
 	var failed error

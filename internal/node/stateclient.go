@@ -108,7 +108,7 @@ func (r *recordClient) local(ctx context.Context, cmd []byte) (*state.Result, er
 	}
 	out, ok := res.(*state.Result)
 	if !ok {
-		return nil, errs.E(errs.Unknown, "record", "", "unexpected result %T", res)
+		return nil, errs.E(errs.Unknown, "access the cluster state", "", "unexpected result %T", res)
 	}
 	return out, nil
 }
@@ -194,7 +194,7 @@ func unheard(err error) bool {
 
 // unanswered is why the record gave no answer in time, and where to look.
 func unanswered(err error) error {
-	return errs.E(errs.ClassOf(err), "ask the record", "", "it does not answer: %s", errs.Line(err)).WithRemedy("unum status")
+	return errs.E(errs.ClassOf(err), "query the cluster state", "", "no response: %s", errs.Line(err)).WithRemedy("unum status")
 }
 
 // acked returns the oldest command that has no answer yet, seq among them.
@@ -225,11 +225,11 @@ func (r *recordClient) ask(ctx context.Context, try int, cmd []byte, proof princ
 	}
 	others := slices.DeleteFunc(r.others(), func(p ids.Node) bool { return p == r.ep.Self() })
 	if len(others) == 0 {
-		return nil, errs.E(errs.NoQuorum, "record", "", "too few storing nodes answer to elect a leader").WithRemedy("unum status")
+		return nil, errs.E(errs.NoQuorum, "access the cluster state", "", "too few storage nodes answer to elect a leader").WithRemedy("unum status")
 	}
 	_, err := r.ep.Call(ctx, others[try/2%len(others)], methodForward, rawItem(cmd), proof, res)
 	if errs.Has(err, errs.NotLeader) {
-		err = errs.E(errs.NoQuorum, "record", "", "too few storing nodes answer to elect a leader").WithRemedy("unum status")
+		err = errs.E(errs.NoQuorum, "access the cluster state", "", "too few storage nodes answer to elect a leader").WithRemedy("unum status")
 	}
 	return res, err
 }
@@ -342,7 +342,7 @@ func (g *registry) tell(ctx context.Context, rs []agent.JobRecord) error {
 	}
 	for i, no := range res.Jobs {
 		if err := no.Error("", ""); err != nil && !errs.Has(err, errs.Stale) { // stale: it knows better already
-			g.log.Warn("the record refuses a job", "job", rs[i].Job, "state", rs[i].State.String(), "err", err)
+			g.log.Warn("the cluster state rejected a job update", "job", rs[i].Job, "state", rs[i].State.String(), "err", err)
 		} else if g.recorded != nil {
 			g.recorded(rs[i])
 		}

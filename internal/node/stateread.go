@@ -103,7 +103,7 @@ func (n *Node) read(ctx context.Context, q readRequest, proof principal.Proof) (
 	if n.disk.Role == state.RoleStore {
 		return n.readFor(ctx, &q, n.id)
 	}
-	err := error(errs.E(errs.Unavailable, "read the record", "", "no storing node is known"))
+	err := error(errs.E(errs.Unavailable, "read the cluster state", "", "no storage node is known"))
 	for _, p := range n.askFirst() {
 		r := &readReply{}
 		if _, err = n.ep.Call(ctx, p, methodRead, q, proof, r); err == nil {
@@ -171,7 +171,7 @@ func (n *Node) readHere(ctx context.Context, q *readRequest) (_ *readReply, err 
 		if ok {
 			return nil
 		}
-		return errs.E(errs.Permission, "read", what, "%v may not", q.Who)
+		return errs.E(errs.Permission, "read", what, "%v does not have permission", q.Who)
 	}
 	switch {
 	case q.Get != "":
@@ -235,7 +235,7 @@ func (n *Node) readHere(ctx context.Context, q *readRequest) (_ *readReply, err 
 			return nil, err
 		}
 	default:
-		return nil, errs.E(errs.Invalid, "read the record", "", "nothing is asked for")
+		return nil, errs.E(errs.Invalid, "read the cluster state", "", "the request is empty")
 	}
 	return r, nil
 }

@@ -108,7 +108,7 @@ func (a *nodeAPI) Meet(ctx context.Context, req *api.MeetRequest) (*api.MeetResp
 	p, err := a.n.meet(ctx, addr)
 	var e *errs.Error
 	if errs.Has(err, errs.Unavailable) && errors.As(err, &e) {
-		return nil, e.WithRemedy("see that unum runs there, and that its TCP port is open; then the same again")
+		return nil, e.WithRemedy("check that unum is running there and that its TCP port is open, then repeat this command")
 	} else if err != nil {
 		return nil, err
 	}
@@ -124,7 +124,7 @@ func (a *nodeAPI) HandOver(context.Context, *api.HandOverRequest) (*api.HandOver
 
 func (a *nodeAPI) Loads(context.Context, *api.LoadsRequest) (*api.LoadsResponse, error) {
 	if a.n.disk.Role != state.RoleStore {
-		return nil, errs.E(errs.NotSupported, "", "", "this node runs no commands and knows no loads").WithRemedy("unum nodes, and ask a storing node")
+		return nil, errs.E(errs.NotSupported, "", "", "this node runs no jobs and has no load information").WithRemedy("run the command on a storage node (unum nodes lists them)")
 	}
 	r := &api.LoadsResponse{Node: uint64(a.n.id), Limit: a.n.loads.Limit(), Loads: load.ToAPI(a.n.takers(clock.Now())), Policy: string(*a.n.policy.Load())}
 	if nodes := a.n.drains.Load(); nodes != nil {
@@ -316,7 +316,7 @@ func (n *Node) token(ctx context.Context, uses uint32, life time.Duration, role 
 		life = TokenLife
 	}
 	if life > maxTokenLife {
-		return "", errs.E(errs.Invalid, "make token", "", "for %v, limit %v", life, maxTokenLife).WithRemedy("unum token --expires 720h, or any time up to that")
+		return "", errs.E(errs.Invalid, "create token", "", "invalid lifetime %v: the limit is %v", life, maxTokenLife).WithRemedy("unum token --expires 720h, or any shorter time")
 	}
 	if role == 0 {
 		role = state.RoleStore

@@ -62,7 +62,7 @@ func (n *Node) steward(ctx context.Context) error {
 		if err := n.tendVolumes(); errs.Has(err, errs.Corrupt) {
 			return n.cfg.damaged(dirGroups, err)
 		} else if err != nil {
-			n.cfg.Log.Warn("replicas of volumes are not as they should be", "err", err)
+			n.cfg.Log.Warn("cannot reconcile the volume replicas", "err", err)
 		}
 		if s.look(ctx) {
 			pause(ctx, stewardAgain)
@@ -182,7 +182,7 @@ func (s *steward) wonder(ctx context.Context, members []state.Member) {
 	err := n.askAtTheDoor(ctx, doors)
 	s.asked = time.Now()
 	if (errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.Stale)) && n.outcast.Swap(&err) == nil {
-		n.cfg.Log.Error("this node is no member any more", "err", err)
+		n.cfg.Log.Error("this node is no longer a member", "err", err)
 	}
 }
 
@@ -192,7 +192,7 @@ func (s *steward) renew(ctx context.Context) {
 	if time.Since(s.renewed) > renewAgain && n.renewDue() {
 		s.renewed = time.Now()
 		if err := n.renew(ctx); err != nil && ctx.Err() == nil {
-			n.cfg.Log.Warn("the certificate is not renewed yet", "ends", n.holder.NotAfter(), "err", err)
+			n.cfg.Log.Warn("cannot renew the certificate yet", "ends", n.holder.NotAfter(), "err", err)
 		}
 	}
 }
@@ -221,7 +221,7 @@ func (s *steward) bury(ctx context.Context, members []state.Member) {
 			if !m.State.Belongs() { // else this would have been its one time
 				delete(s.buried, m.ID)
 			}
-			n.cfg.Log.Warn("its jobs are not marked lost yet", "member", m.ID.String(), "err", err)
+			n.cfg.Log.Warn("cannot mark a member's jobs as lost yet", "member", m.ID.String(), "err", err)
 		}
 	}
 }
@@ -320,7 +320,7 @@ func (s *steward) even(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, stepLimit)
 	defer cancel()
 	err := mine.TransferLeadership(ctx, to)
-	n.cfg.Log.Info("volume handed over: this node leads more than others", "group", uint64(mine.ID()), "to", to.String(), "err", err)
+	n.cfg.Log.Info("transferring a volume's leadership: this node leads more volumes than others", "group", uint64(mine.ID()), "to", to.String(), "err", err)
 }
 
 // admit makes members of those that joined and have their place in the groups.

@@ -38,7 +38,7 @@ func (a *nodeAPI) Revoke(ctx context.Context, req *api.RevokeRequest) (*api.Revo
 		sum := t.ID()
 		id = hex.EncodeToString(sum[:])
 	} else if len(id) < tokenDigits || strings.Trim(id, "0123456789abcdef") != "" {
-		return nil, errs.E(errs.Invalid, "revoke token", "", "neither a token nor the id of one").WithRemedy("unum token list")
+		return nil, errs.E(errs.Invalid, "revoke token", "", "the argument is neither a token nor a token ID").WithRemedy("unum token list")
 	}
 	r, err := a.n.ask(ctx, readRequest{Tokens: true})
 	if err != nil {
@@ -50,7 +50,7 @@ func (a *nodeAPI) Revoke(ctx context.Context, req *api.RevokeRequest) (*api.Revo
 		return nil, errs.E(errs.NotFound, "revoke token", id[:tokenDigits], "there is no such token").WithRemedy("unum token list")
 	case 1:
 	default:
-		return nil, errs.E(errs.Invalid, "revoke token", id[:tokenDigits], "%d tokens begin so", len(r.Tokens)).WithRemedy("unum token revoke TOKEN, with the token itself")
+		return nil, errs.E(errs.Invalid, "revoke token", id[:tokenDigits], "%d tokens have this ID prefix", len(r.Tokens)).WithRemedy("unum token revoke TOKEN, with the token itself")
 	}
 	_, err = a.n.tell(ctx, state.Command{DropToken: &r.Tokens[0].ID})
 	return &api.RevokeResponse{}, err

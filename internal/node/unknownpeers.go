@@ -190,7 +190,7 @@ func (n *Node) identify(ctx context.Context) {
 	var others sync.WaitGroup
 	others.Go(func() {
 		if err := n.askMembers(ctx); err != nil && ctx.Err() == nil {
-			n.cfg.Log.Debug("others are not heard about strangers", "err", err)
+			n.cfg.Log.Debug("cannot ask other members about unknown nodes", "err", err)
 		}
 	})
 	defer others.Wait()

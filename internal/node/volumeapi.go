@@ -159,14 +159,14 @@ func (n *Node) usage(g *multiraft.Group) (meta.Usage, error) {
 func (n *Node) below(p string) (dir, name string, err error) {
 	rest, ok := strings.CutPrefix(path.Clean(p), path.Clean(n.cfg.Mount)+"/")
 	if !ok {
-		return "", "", errs.E(errs.Invalid, "create volume", p, "it is not in the tree, which is at %s", n.cfg.Mount)
+		return "", "", errs.E(errs.Invalid, "create volume", p, "the path is not in the shared file system, which is mounted at %s", n.cfg.Mount)
 	}
 	if rest == procfs.Name || strings.HasPrefix(rest, procfs.Name+"/") {
-		return "", "", errs.E(errs.Exists, "create volume", p, "%s stands for the computer itself", path.Join(n.cfg.Mount, procfs.Name))
+		return "", "", errs.E(errs.Exists, "create volume", p, "%s is reserved for the cluster's status files", path.Join(n.cfg.Mount, procfs.Name))
 	}
 	dir, name = path.Split(rest)
 	if name == snapshot.Name {
-		return "", "", errs.E(errs.Exists, "create volume", p, "%s stands for the snapshots", snapshot.Name)
+		return "", "", errs.E(errs.Exists, "create volume", p, "%s is reserved for snapshots", snapshot.Name)
 	}
 	return dir, name, meta.CheckName(name)
 }
@@ -180,7 +180,7 @@ func (a *volumesAPI) Create(ctx context.Context, req *api.CreateVolumeRequest) (
 		return nil, errs.Wrap(err, "create volume", req.Name)
 	}
 	if !state.ValidVolumeName(req.Name) { // it is a part of the path, too
-		return fail(errs.E(errs.Invalid, "", "", "a volume's name is letters, digits and _ . -, at most %d, and begins with no . or -", state.MaxVolumeName))
+		return fail(errs.E(errs.Invalid, "", "", "a volume name must consist of letters, digits and _ . -, have at most %d characters, and not begin with . or -", state.MaxVolumeName))
 	}
 	at := string(req.At)
 	if at == "" {
@@ -205,7 +205,7 @@ func (a *volumesAPI) Create(ctx context.Context, req *api.CreateVolumeRequest) (
 	case err == nil:
 		n.venus.Forget(there.Attr.Ino, 1)
 		if !known || there.Attr.Ino != was.ID.Root() {
-			return fail(errs.E(errs.Exists, "", "", "%s exists", at).WithRemedy("unum volume create %s --at PATH, where nothing is yet", req.Name))
+			return fail(errs.E(errs.Exists, "", "", "%s exists", at).WithRemedy("unum volume create %s --at PATH, with a path that does not exist yet", req.Name))
 		}
 	case !errs.Has(err, errs.NotFound):
 		return fail(err)
@@ -219,8 +219,8 @@ func (a *volumesAPI) Create(ctx context.Context, req *api.CreateVolumeRequest) (
 	}
 	v := res.Volume
 	cut := func(err error) (*api.CreateVolumeResponse, error) {
-		return nil, errs.E(errs.ClassOf(err), "create volume", req.Name, "it is not finished: %w", err).
-			WithRemedy("the same again, which goes on where this ended; or unum volume delete %s", req.Name)
+		return nil, errs.E(errs.ClassOf(err), "create volume", req.Name, "the operation did not finish: %w", err).
+			WithRemedy("repeat this command to resume; or unum volume delete %s", req.Name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
@@ -248,7 +248,7 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 		return nil, errs.Wrap(err, "delete volume", req.Name)
 	}
 	if req.Name == state.RootVolume {
-		return fail(errs.E(errs.Invalid, "", "", "all others stand in it"))
+		return fail(errs.E(errs.Invalid, "", "", "the root volume contains all other volumes"))
 	}
 	v, known, err := n.volumeNamed(ctx, req.Name)
 	if err != nil {
@@ -268,7 +268,7 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 	ctx, cancel := context.WithTimeout(ctx, finishLimit)
 	defer cancel()
 	unfinished := func(err error) (*api.DeleteVolumeResponse, error) {
-		return nil, errs.E(errs.ClassOf(err), "delete volume", req.Name, "it is not finished: %w", err).WithRemedy("the same again, which goes on where this ended")
+		return nil, errs.E(errs.ClassOf(err), "delete volume", req.Name, "the operation did not finish: %w", err).WithRemedy("repeat this command to resume")
 	}
 	stays := v.State != state.VolumeDeleting // else it may have been retired before
 	err = n.inUse(ctx, v.ID)
@@ -276,7 +276,7 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 		err = n.venus.Retire(ctx, v.ID, req.Force)
 		stays = errs.Has(err, errs.NotEmpty) // only then it surely takes new files
 		if stays {
-			err = errs.E(errs.NotEmpty, "", "", "%w", err).WithRemedy("unum volume delete --force %s, and what is in it is lost", req.Name)
+			err = errs.E(errs.NotEmpty, "", "", "%w", err).WithRemedy("unum volume delete --force %s, which also deletes its contents", req.Name)
 		}
 		if g := n.host.Group(v.ID.Group()); err != nil && req.Force && (g == nil || g.Status().Leader == 0) {
 			err = nil // nobody can say it to the volume itself, or use it
@@ -289,7 +289,7 @@ func (a *volumesAPI) Delete(ctx context.Context, req *api.DeleteVolumeRequest) (
 		kctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stateLimit)
 		defer cancel()
 		if _, kerr := n.tell(kctx, state.Command{UpdateVolume: &state.UpdateVolume{ID: v.ID, Keep: true}}); kerr != nil {
-			n.cfg.Log.Warn("a volume that stays is still marked as going", "volume", v.Name, "err", kerr)
+			n.cfg.Log.Warn("a volume that was not deleted is still marked for deletion", "volume", v.Name, "err", kerr)
 		}
 		return fail(err)
 	}
@@ -334,5 +334,5 @@ func (n *Node) inUse(ctx context.Context, v ids.Volume) error {
 	if len(where) == 0 {
 		return nil
 	}
-	return errs.E(errs.Busy, "", "", "files or directories of it are open: %s", strings.Join(where, ", ")).WithRemedy("end the programs that use it")
+	return errs.E(errs.Busy, "", "", "files or directories in the volume are open: %s", strings.Join(where, ", ")).WithRemedy("stop the programs that use it")
 }

@@ -74,7 +74,7 @@ func (n *Node) tendVolumes() error {
 	var failed error
 	for i := range vs.List {
 		if v := &vs.List[i]; n.host.Group(v.ID.Group()) == nil {
-			failed = errors.Join(failed, errs.Wrap(n.makeReplica(v), "make replica of volume", v.Name))
+			failed = errors.Join(failed, errs.Wrap(n.makeReplica(v), "create a replica of volume", v.Name))
 		}
 	}
 	for _, g := range n.host.Groups() {
@@ -82,7 +82,7 @@ func (n *Node) tendVolumes() error {
 		if !is || !gone(vs, v) {
 			continue
 		}
-		n.cfg.Log.Info("volume is gone", "volume", uint64(v))
+		n.cfg.Log.Info("volume deleted", "volume", uint64(v))
 		if n.venus != nil {
 			n.venus.Drop(v)
 			n.vice.Drop(g)
@@ -130,7 +130,7 @@ func (n *Node) findVolume(ctx context.Context, v ids.Volume) error {
 		case slices.ContainsFunc(vs.List, func(x state.Volume) bool { return x.ID == v }):
 			return nil
 		case gone(vs, v) || fresh:
-			return errs.E(errs.NotFound, "use volume", "", "volume %d is gone", v)
+			return errs.E(errs.NotFound, "use volume", "", "volume %d no longer exists", v)
 		}
 		if _, err := n.rec.ReadIndex(ctx); err != nil {
 			return err

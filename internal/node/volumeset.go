@@ -113,10 +113,10 @@ func (a *volumesAPI) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.S
 		return nil, errs.Wrap(err, "set volume", req.Name)
 	}
 	if c := req.GetCopies(); c > maxCopies {
-		return fail(errs.E(errs.Invalid, "", "", "%d copies: 1 to %d, or 0 for as many as others have", c, maxCopies))
+		return fail(errs.E(errs.Invalid, "", "", "cannot keep %d copies: use 1 to %d, or 0 for the cluster's default", c, maxCopies))
 	}
 	if q := req.GetQuota(); q > 0 && q < leastQuota {
-		return fail(errs.E(errs.Invalid, "", "", "a quota of %d bytes", q).WithRemedy("a size with its unit, as in 200GiB"))
+		return fail(errs.E(errs.Invalid, "", "", "a quota of %d bytes is too small", q).WithRemedy("give a size with its unit, as in 200GiB"))
 	}
 	v, known, err := n.volumeNamed(ctx, req.Name)
 	if req.Name == state.RootVolume {

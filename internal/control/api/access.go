@@ -34,7 +34,7 @@ var access = map[string]rule{
 	Node_Drain_FullMethodName:    admin("sudo unum drain NODE"),
 	Node_Undrain_FullMethodName:  admin("sudo unum undrain NODE"),
 	Node_Balance_FullMethodName:  admin("sudo unum balance once --dry-run"),
-	Node_Digest_FullMethodName:   admin("ask as root"),
+	Node_Digest_FullMethodName:   admin("run the command as root"),
 
 	Record_Get_FullMethodName:    everyone, // of these and of Users the record judges who may do what
 	Record_Put_FullMethodName:    everyone,

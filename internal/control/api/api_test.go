@@ -319,7 +319,7 @@ func TestOldDaemon(t *testing.T) {
 	await(t, "it answers", func() (ok bool) { var err error; c, err = Dial(ctx, path); return err == nil })
 	defer c.Close()
 	_, err := c.Node.Status(within(t), &StatusRequest{})
-	if !errs.Has(err, errs.Unavailable) || !strings.Contains(err.Error(), "an older version") {
+	if !errs.Has(err, errs.Unavailable) || !strings.Contains(err.Error(), "older than this command") {
 		t.Errorf("%v", err)
 	}
 }
@@ -375,12 +375,12 @@ func TestVersions(t *testing.T) {
 		{"", status, ""},
 		{version(), status, ""},
 		{"1.99", status, ""},
-		{"2.0", status, "this command speaks version 2.0 of the control API, the daemon version " + version()},
-		{"x", status, "this command speaks version x of the control API"},
-		{"", "/unum.v1.Node/Nosuch", "the daemon does not know /unum.v1.Node/Nosuch"},
-		{"1.99", "/unum.v1.Node/Nosuch", "the daemon does not know /unum.v1.Node/Nosuch: it speaks version " + version() + " of the control API, this command version 1.99\ntry: restart"},
-		{"2.0", "/unum.v2.Node/Status", "this command speaks version 2.0"},
-		{"", "/unum.v2.Node/Status", "the daemon does not know /unum.v2.Node/Status"},
+		{"2.0", status, "this command uses version 2.0 of the control API, but the daemon uses version " + version()},
+		{"x", status, "this command uses version x of the control API"},
+		{"", "/unum.v1.Node/Nosuch", "the daemon does not support /unum.v1.Node/Nosuch"},
+		{"1.99", "/unum.v1.Node/Nosuch", "the daemon does not support /unum.v1.Node/Nosuch: it uses version " + version() + " of the control API, but this command uses version 1.99\ntry: restart"},
+		{"2.0", "/unum.v2.Node/Status", "this command uses version 2.0"},
+		{"", "/unum.v2.Node/Status", "the daemon does not support /unum.v2.Node/Status"},
 	} {
 		says, err := call(v.version, v.method)
 		if says != version() {

@@ -133,8 +133,8 @@ func (c *Client) wrap(err error) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.first) == 0 {
-		return errs.E(errs.Unavailable, "", "", "the daemon closed the connection without a word: it is stopping, or of an older version than this command").
-			WithRemedy("restart the daemon with this unum")
+		return errs.E(errs.Unavailable, "", "", "the daemon closed the connection without replying: it is stopping, or is older than this command").
+			WithRemedy("restart the daemon with this version of unum")
 	}
 	if r := socket.Refusal(h.first); r != nil {
 		return r

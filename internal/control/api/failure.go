@@ -90,17 +90,17 @@ func fromStatus(err error) error {
 	c, text := errs.Unknown, st.Message()
 	switch st.Code() {
 	case codes.Canceled:
-		c, text = errs.Interrupted, "the caller gave up"
+		c, text = errs.Interrupted, "the request was canceled"
 	case codes.DeadlineExceeded:
 		c, text = errs.Timeout, "the daemon did not answer in time"
 	case codes.Unavailable:
-		c, text = errs.Unavailable, "the daemon went away ("+text+")"
+		c, text = errs.Unavailable, "the connection to the daemon was lost ("+text+")"
 	case codes.Unimplemented:
 		c = errs.NotSupported
 	case codes.ResourceExhausted:
 		c = errs.TooLarge
 	case codes.Internal:
-		c, text = errs.Corrupt, "the daemon and this command do not understand each other ("+text+")"
+		c, text = errs.Corrupt, "protocol error between the daemon and this command ("+text+")"
 	}
 	return errs.E(c, "", "", "%s", text)
 }

@@ -224,13 +224,13 @@ type kernelCreds struct{}
 func (kernelCreds) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	k, ok := c.(*socket.Known)
 	if !ok {
-		return nil, nil, errors.New("the connection's peer is not known")
+		return nil, nil, errors.New("control API handshake: the connection has no peer credentials")
 	}
 	return c, who{credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, k}, nil
 }
 
 func (kernelCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("not for clients")
+	return nil, nil, errors.New("control API handshake: these credentials are for servers only")
 }
 
 func (kernelCreds) Info() credentials.ProtocolInfo {

@@ -42,8 +42,8 @@ func fits(ctx context.Context) error {
 	}
 	major, _, _ := strings.Cut(v, ".")
 	if n, err := strconv.Atoi(major); err != nil || n != Major {
-		return errs.E(errs.NotSupported, "", "", "this command speaks version %s of the control API, the daemon version %s", v, version()).
-			WithRemedy("use the unum that the daemon was started with, or restart the daemon with this one")
+		return errs.E(errs.NotSupported, "", "", "this command uses version %s of the control API, but the daemon uses version %s", v, version()).
+			WithRemedy("use the version of unum that the daemon was started with, or restart the daemon with this one")
 	}
 	return nil
 }
@@ -51,12 +51,12 @@ func fits(ctx context.Context) error {
 // unknown refuses a method that there is not, or not on this node.
 func unknown(ctx context.Context, method string) error {
 	if _, ok := access[method]; ok {
-		return errs.E(errs.NotSupported, "", "", "this node does not offer %s: it is not for nodes of its role", method).WithRemedy("unum nodes, and ask a storing node")
+		return errs.E(errs.NotSupported, "", "", "this node does not offer %s: it is not available on nodes with this role", method).WithRemedy("run the command on a storage node (unum nodes lists them)")
 	}
-	e := errs.E(errs.NotSupported, "", "", "the daemon does not know %s", clip(method, 128))
+	e := errs.E(errs.NotSupported, "", "", "the daemon does not support %s", clip(method, 128))
 	if v := theirs(ctx); v != "" && v != version() {
-		e = errs.E(errs.NotSupported, "", "", "the daemon does not know %s: it speaks version %s of the control API, this command version %s", clip(method, 128), version(), v).
-			WithRemedy("restart the daemon with this unum")
+		e = errs.E(errs.NotSupported, "", "", "the daemon does not support %s: it uses version %s of the control API, but this command uses version %s", clip(method, 128), version(), v).
+			WithRemedy("restart the daemon with this version of unum")
 	}
 	return e
 }

@@ -35,7 +35,7 @@ func Dial(ctx context.Context, path string) (*Client, error) {
 
 // RemedyStart is what to type where no daemon runs: this process does not know
 // whether the machine is a node.
-const RemedyStart = "unum up -d, if this machine is a node; if not, unum up -d makes a new cluster of it, unum join ADDR TOKEN -d a node of another's"
+const RemedyStart = "unum up -d, if this machine is a node; otherwise unum up -d creates a new cluster, and unum join ADDR TOKEN -d joins an existing one"
 
 // RemedyLeft is what to type in its place on a machine that has left its cluster.
 const RemedyLeft = "unum join ADDR TOKEN: this machine has left its cluster"
@@ -65,7 +65,7 @@ func Connect(ctx context.Context, path string) (*net.UnixConn, error) {
 		case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ECONNREFUSED):
 			why = ErrNoDaemon
 		case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
-			return nil, errs.E(errs.Permission, "", "", "the daemon's socket %s is not open to this user", path)
+			return nil, errs.E(errs.Permission, "", "", "the daemon's socket %s is not accessible to this user", path)
 		}
 		remedy := RemedyStart
 		if HasLeft() {
@@ -158,7 +158,7 @@ func (c *Client) Call(ctx context.Context, verb string, body []byte) ([]byte, er
 		case err == io.EOF:
 			return last, nil
 		case err != nil && ctx.Err() == context.Canceled:
-			return nil, errs.E(errs.Interrupted, "", "", "the caller gave up")
+			return nil, errs.E(errs.Interrupted, "", "", "the request was canceled")
 		case err != nil && ctx.Err() != nil:
 			return nil, errs.E(errs.Timeout, "", "", "the daemon did not answer in time")
 		case err != nil:
@@ -177,5 +177,5 @@ func (c *Client) gone(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return errs.E(errs.Timeout, "", "", "the daemon did not answer in time")
 	}
-	return &errs.Error{Class: errs.Unavailable, Err: errors.New("the daemon went away (" + err.Error() + ")")}
+	return &errs.Error{Class: errs.Unavailable, Err: errors.New("the connection to the daemon was lost (" + err.Error() + ")")}
 }

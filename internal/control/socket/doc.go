@@ -1,36 +1,36 @@
-// Package socket is the daemon's unix socket: it carries requests of local
-// programs to the node's daemon, and the answers back.
+// Package socket implements the daemon's Unix socket, which carries requests from
+// local programs and the daemon's answers.
 //
-// Two protocols live there. HTTP/2, which a connection's first byte tells apart, is
-// handed to whoever serves it: package socket/api, with all that people and
-// programs ask. The rest are frames, for what needs passed descriptors and a fast
-// start: running a command, and the daemon's own program image. This package must
-// stay light: `unum run` imports it.
+// The socket serves two protocols, distinguished by a connection's first byte.
+// HTTP/2 connections go to package control/api, which serves most requests. The
+// frame protocol serves those that need descriptor passing and a fast start:
+// running a command, and fetching the daemon's executable. The front end imports
+// this package for `unum run`, so it must have few dependencies.
 //
-// Words: a verb names what is asked; a request is one verb with its argument
-// bytes; an answer is a sequence of messages, some with open descriptors, ended by
-// success or by one error. The argument and the messages are
-// opaque here.
+// Terms: a request is a verb, which names the operation, and its argument bytes. An
+// answer is a sequence of messages, some with open descriptors, that ends with
+// success or one error. Arguments and messages are opaque to this package.
 //
-// Who asks is what the kernel says (SO_PEERCRED, SO_PEERGROUPS at connect time),
-// never what the request says. The socket is open to every user.
+// The caller's identity comes from the kernel (SO_PEERCRED and SO_PEERGROUPS at
+// connect time), never from the request. Every user may connect.
 //
-// On the wire a frame is
+// The wire format of a frame is
 //
 //	[length u32, big endian, of all that follows][type u8][payload]
 //
-// and descriptors ride on the first byte of the frame they belong to. They go from the
-// daemon to its clients only: the close of one that a user has sent could wait for a
-// file system that he serves, and with it the daemon's end.
+// Descriptors are attached to the first byte of their frame. Only the daemon sends
+// them: closing a descriptor received from a user could block on a file system
+// that the user serves, and so prevent the daemon from exiting.
 //
-// Invariants: a frame above MaxFrame (a client's message: above 64 KiB) or of an unknown
-// type closes the connection before memory is taken for it; so does a second request
-// while one is served. Of either protocol, connections are bounded in all and per user,
-// and one that says nothing is closed.
+// Invariants: a frame above MaxFrame (64 KiB for a client's message) or of an
+// unknown type closes the connection before memory is allocated for it. So does a
+// second request while one is being served. For both protocols, the number of
+// connections is limited in total and per user, and a connection that sends nothing
+// is closed.
 //
 // Lock order: Server.mu and Conn.mu are leaves.
 //
-// On failure: no daemon behind the path is an error of class Unavailable that
-// says what to type; a daemon that goes away in the middle is Unavailable too. A
-// client that goes away cancels the context of its request.
+// On failure: if no daemon listens on the path, the error has class Unavailable and
+// a remedy. Losing the daemon during a request is also Unavailable. When a client
+// disconnects, the context of its request is canceled.
 package socket

@@ -126,7 +126,7 @@ func readFrame(c io.Reader, message uint32) (typ byte, payload []byte, err error
 		}
 	case frameRequest, frameDone, frameError:
 	default:
-		return 0, nil, errs.E(errs.Corrupt, "read", "", "frame type %#x", h[4])
+		return 0, nil, errs.E(errs.Corrupt, "read", "", "unknown frame type %#x", h[4])
 	}
 	// Memory follows what arrives, not what the length promises.
 	const step = 256 << 10

@@ -158,7 +158,7 @@ func Refusal(b []byte) error {
 	}
 	n := int(b[0])<<24 | int(b[1])<<16 | int(b[2])<<8 | int(b[3])
 	if n < 1 || n-1 > len(b)-5 {
-		return errs.E(errs.Unavailable, "", "", "the daemon refuses the connection")
+		return errs.E(errs.Unavailable, "", "", "the daemon refused the connection")
 	}
 	return decodeFailure(b[5 : 4+n])
 }

@@ -22,11 +22,11 @@ func (s *Server) HandleImage() {
 	id := os.Getenv(ImageEnv)
 	s.Handle(verbImage, func(ctx context.Context, c *Conn, req []byte) error {
 		if id == "" || id != string(req) {
-			return errs.E(errs.NotFound, "", "", "the daemon is another build")
+			return errs.E(errs.NotFound, "", "", "the daemon is a different build")
 		}
 		f, err := os.Open("/proc/self/exe")
 		if err != nil {
-			return errs.Wrap(err, "open my own image", "")
+			return errs.Wrap(err, "open the daemon's executable", "")
 		}
 		defer f.Close()
 		return c.Send(nil, f)

@@ -107,7 +107,7 @@ func (s *Server) Run(ctx context.Context) error {
 			err := s.http2(ctx, h)
 			h.Close()
 			if err == nil {
-				err = errors.New("it ended by itself")
+				err = errors.New("the server stopped unexpectedly")
 			}
 			cancel(ended{err}) // nothing if ctx has ended already
 		})
@@ -148,7 +148,7 @@ func listen(path string) (*net.UnixListener, error) {
 	}
 	if c, err := net.DialTimeout("unix", path, otherLimit); err == nil {
 		c.Close()
-		return nil, errs.E(errs.Busy, "listen", path, "another daemon answers there")
+		return nil, errs.E(errs.Busy, "listen", path, "another daemon is listening on this socket")
 	} else if errors.Is(err, syscall.ECONNREFUSED) {
 		os.Remove(path) // left behind by a daemon that was killed
 	}
@@ -256,7 +256,7 @@ func (s *Server) serveFrames(ctx context.Context, c *Conn) {
 		for first := true; ; first = false {
 			typ, b, err := readFrame(nc, maxMessage)
 			if err == nil && typ == frameRequest && c.busy.Swap(true) {
-				err = errs.E(errs.Corrupt, "read", "", "a request before the last one is answered")
+				err = errs.E(errs.Corrupt, "read", "", "a request arrived before the previous one was answered")
 			}
 			if err != nil {
 				if errs.Has(err, errs.Corrupt) {
@@ -295,8 +295,8 @@ func (s *Server) serveFrames(ctx context.Context, c *Conn) {
 func (s *Server) dispatch(ctx context.Context, c *Conn, r request) error {
 	h := s.handlers[r.Verb]
 	if h == nil {
-		return errs.E(errs.NotSupported, "", "", "the daemon does not know %q: this is no storing node, or its version is another", r.Verb).
-			WithRemedy("unum status here, and ask on a node whose ROLE is store")
+		return errs.E(errs.NotSupported, "", "", "the daemon does not support %q: this is not a storage node, or it runs a different version", r.Verb).
+			WithRemedy("unum status, then run the command on a node whose ROLE is store")
 	}
 	return h(ctx, c, r.Body)
 }

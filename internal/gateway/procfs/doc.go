@@ -1,27 +1,26 @@
-// Package procfs shows the computer itself as files, in /unum/@: its nodes, jobs and
-// volumes.
+// Package procfs presents the cluster's nodes, jobs and volumes as files in /unum/@.
 //
-// # Words
+// # Terms
 //
-// The tree below is what is shown at /unum but for that: the volumes. A thing is a
-// directory or file of /unum/@; its inode's number says which, so that what the kernel
-// knew from an earlier process means the same to this one. The disks of the nodes are
-// files of another kind, with numbers of their own: package hostfs.
+// The tree below is the rest of /unum, that is, the volumes. A thing is a directory
+// or file in /unum/@. Its inode number encodes its identity, so numbers that the
+// kernel learned from an earlier daemon process stay valid. The nodes' local disks
+// are served by package hostfs and have their own inode numbers.
 //
 // # Invariants
 //
-//   - The name @ stands in the root directory and is not in its listing: who goes over
-//     the whole tree does not come here.
-//   - A file is what the control API says, as the command line's --json shows it, at the
-//     moment of its opening. Nothing is kept but whose a job is, which does not change.
-//   - Who may read or write a file is who may ask the daemon for the same: the kernel
-//     judges by owner and mode, and whoever answers judges again.
-//   - What is asked for in the volumes passes with one comparison.
+//   - The name @ resolves in the root directory but is not listed there, so a
+//     recursive walk of /unum does not enter it.
+//   - A file contains the control API's answer at the time it was opened, in the
+//     format of the CLI's --json. Only job owners, which never change, are cached.
+//   - A user may read or write a file exactly if they may make the same request to
+//     the daemon. The kernel checks owner and mode, and the handler checks again.
+//   - A request for a file in a volume passes through at the cost of one comparison.
 //
 // # Failure
 //
-// All that waits ends with its context and in bounded time. A node that is down gives
-// EHOSTDOWN at once. A handle that an earlier process has given is stale: ESTALE.
+// Every wait is bounded and ends with its context. A node that is down yields
+// EHOSTDOWN immediately. A handle from an earlier daemon process yields ESTALE.
 //
 // # Locks
 //

@@ -60,7 +60,7 @@ const (
 	jobOutput
 	jobCtl
 	aVolume
-	nodeDisk // of the same id as node; the numbers of this kind are exportfs's
+	nodeDisk // of the same id as node; the numbers of this kind are hostfs's
 )
 
 // Disks is the first inode of the nodes' disks. The root of node n's is Disks + n.

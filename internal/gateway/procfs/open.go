@@ -44,7 +44,7 @@ func (f *files) at(handle uint64) (*open, error) {
 	if o := f.handles[handle]; o != nil {
 		return o, nil
 	}
-	return nil, errs.E(errs.Stale, "", "", "it was opened before the daemon was killed")
+	return nil, errs.E(errs.Stale, "", "", "the file was opened before the daemon was killed")
 }
 
 // Open opens a file, and has it say what it says.

@@ -46,7 +46,9 @@ func snapshots(dir ids.Inode, name string) bool {
 	return name == snapshot.Name && dir < ids.Synthetic && dir == dir.Volume().Root()
 }
 
-func taken() error { return errs.E(errs.Exists, "", "", "%s stands for the computer itself", Name) }
+func taken() error {
+	return errs.E(errs.Exists, "", "", "the name %s is reserved for the cluster's status files", Name)
+}
 
 // Lookup resolves one name.
 func (t *Tree) Lookup(ctx context.Context, c fusefs.Caller, parent ids.Inode, name string) (fusefs.Entry, error) {
@@ -110,7 +112,7 @@ func (t *Tree) crosses(op string, a, b ids.Inode) error {
 	if t.of(a) == t.of(b) {
 		return nil
 	}
-	return errs.E(errs.CrossVolume, op, "", "%s and the snapshots are no part of the volumes", Name)
+	return errs.E(errs.CrossVolume, op, "", "%s and the snapshots are not part of any volume", Name)
 }
 
 // Link makes another name of a file.

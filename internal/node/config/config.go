@@ -1,16 +1,16 @@
-// Package config holds the settings of a node: what they are called, what they
-// are if nobody says otherwise, and where each value came from.
+// Package config defines a node's settings: their names, their defaults, and the
+// source of each value.
 //
-// Words: a setting has one name, the same as flag and in the file. Its source is
-// the default, a line of the file, or the flag; the flag goes over the file, the
-// file over the default.
+// Terms: a setting has the same name as a flag and in the file. Its source is the
+// default, a line of the file, or a flag. A flag overrides the file, and the file
+// overrides the default.
 //
-// Invariants: settings are fixed once a node has started. A name that is no
-// setting is refused with its line and the nearest name that is one; a duration
-// or a size without a unit is refused too.
+// Invariants: settings do not change after the node has started. An unknown name
+// is rejected with its line number and the closest valid name. A duration or size
+// without a unit is also rejected.
 //
-// On failure: every error is of class Invalid (or what reading the file gave)
-// and names the file and the line.
+// On failure: every error has class Invalid, or the class of the error from reading
+// the file, and names the file and the line.
 package config
 
 import (
@@ -79,31 +79,31 @@ type key struct {
 
 func keys() []key {
 	return []key{
-		{"dir", "DIR", "the node's data", kindText,
+		{"dir", "DIR", "the node's data directory", kindText,
 			func(s *Settings) string { return s.Dir },
 			func(s *Settings, v string) error { return setPath(&s.Dir, v) }},
-		{"mount", "DIR", "where the tree appears", kindText,
+		{"mount", "DIR", "mount point of the shared file system", kindText,
 			func(s *Settings) string { return s.Mount },
 			func(s *Settings, v string) error { return setPath(&s.Mount, v) }},
-		{"addr", "HOST:PORT", "where other nodes reach this one; if never given, or auto, it is found out and follows the machine", kindText,
+		{"addr", "HOST:PORT", "address at which other nodes reach this one; if never set, or auto, it is detected and updated when the machine's address changes", kindText,
 			func(s *Settings) string { return s.Addr },
 			func(s *Settings, v string) error { return setAddr(&s.Addr, v, true) }},
-		{"share", "PART", "this node's part, 0 to 1, of a machine that several nodes share; 0: all of it", kindNumber,
+		{"share", "PART", "this node's fraction, 0 to 1, of a machine that several nodes share; 0 means the whole machine", kindNumber,
 			func(s *Settings) string { return strconv.FormatFloat(s.Share, 'g', -1, 64) },
 			func(s *Settings, v string) error { return setShare(&s.Share, v) }},
-		{"log-level", "LEVEL", "what is logged: debug, info, warn or error", kindText,
+		{"log-level", "LEVEL", "log level: debug, info, warn or error", kindText,
 			func(s *Settings) string { return strings.ToLower(s.LogLevel.String()) },
 			func(s *Settings, v string) error { return setLevel(&s.LogLevel, v) }},
-		{"log-format", "FORMAT", "how it is logged: text or json", kindText,
+		{"log-format", "FORMAT", "log format: text or json", kindText,
 			func(s *Settings) string { return s.LogFormat },
 			func(s *Settings, v string) error { return setOneOf(&s.LogFormat, v, "text", "json") }},
-		{"metrics", "HOST:PORT", "where Prometheus finds this node's metrics; none if empty", kindText,
+		{"metrics", "HOST:PORT", "address on which to serve Prometheus metrics; disabled if empty", kindText,
 			func(s *Settings) string { return s.Metrics },
 			func(s *Settings, v string) error { return setAddr(&s.Metrics, v, false) }},
-		{"labels", "KEY=VALUE,...", "what is true of this node: " + strings.Join(labelKeys, ", "), kindList,
+		{"labels", "KEY=VALUE,...", "labels that describe this node: " + strings.Join(labelKeys, ", "), kindList,
 			func(s *Settings) string { return s.Labels.String() },
 			func(s *Settings, v string) (err error) { s.Labels, err = ParseLabels(v); return err }},
-		{"job-output", "SIZE", "how much is kept of what a detached job prints, of stdout and of stderr each; the oldest goes. At most a 32nd of the disk", kindText,
+		{"job-output", "SIZE", "how much of a detached job's stdout and stderr to keep, each; the oldest output is dropped. At most 1/32 of the disk", kindText,
 			func(s *Settings) string { return s.JobOutput.String() },
 			func(s *Settings, v string) error { return s.JobOutput.Set(v) }},
 	}
@@ -151,7 +151,7 @@ func setLevel(p *slog.Level, v string) error {
 
 func setOneOf(p *string, v string, words ...string) error {
 	if !slices.Contains(words, v) {
-		return fmt.Errorf("%q is none of %s", v, strings.Join(words, ", "))
+		return fmt.Errorf("%q is not one of %s", v, strings.Join(words, ", "))
 	}
 	*p = v
 	return nil
@@ -228,5 +228,5 @@ func meant(w string, words []string) string {
 	if n := nearest(w, words); n != "" {
 		return fmt.Sprintf("; did you mean %s?", n)
 	}
-	return "; there are " + strings.Join(words, ", ")
+	return "; valid names are " + strings.Join(words, ", ")
 }

@@ -61,7 +61,7 @@ func readFile(path string) ([]byte, error) {
 		err = pe.Err
 	}
 	if err == nil && len(b) > maxFile {
-		err = errs.E(errs.TooLarge, "", "", "it has more than %v", Size(maxFile))
+		err = errs.E(errs.TooLarge, "", "", "the file is larger than %v", Size(maxFile))
 	}
 	return b, err
 }
@@ -95,8 +95,8 @@ func (l *Loaded) parse(file string, b []byte) error {
 	for _, name := range order {
 		k, ok := known[name]
 		if !ok {
-			return errs.E(errs.Invalid, "", at(lines[name]), "no setting %q%s", name, meant(name, names)).
-				WithRemedy("unum config --example shows all of them")
+			return errs.E(errs.Invalid, "", at(lines[name]), "unknown setting %q%s", name, meant(name, names)).
+				WithRemedy("unum config --example lists all settings")
 		}
 		text, err := k.text(said[name])
 		if err != nil {
@@ -132,13 +132,13 @@ func (k key) text(v any) (string, error) {
 		for _, e := range v {
 			s, ok := e.(string)
 			if !ok || strings.Contains(s, ",") {
-				return "", fmt.Errorf("want a list such as [\"a=b\", \"c=d\"]")
+				return "", fmt.Errorf("expected a list such as [\"a=b\", \"c=d\"]")
 			}
 			parts = append(parts, s)
 		}
 		return strings.Join(parts, ","), nil
 	}
-	return "", fmt.Errorf("want %s", [...]string{"a string, in quotes", "a number, without quotes", "a list of strings in brackets"}[k.kind])
+	return "", fmt.Errorf("expected %s", [...]string{"a string, in quotes", "a number, without quotes", "a list of strings in brackets"}[k.kind])
 }
 
 // where returns the top-level names in their order, each with its line: tables
@@ -166,7 +166,7 @@ func where(b []byte) (lines map[string]int, order []string, err error) {
 		}
 		name, line := string(it.Node().Data), 1+bytes.Count(b[:it.Node().Raw.Offset], []byte{'\n'})
 		if first, ok := lines[name]; ok {
-			return nil, nil, fmt.Errorf("line %d: %s is said in line %d already", line, name, first)
+			return nil, nil, fmt.Errorf("line %d: %s is already set on line %d", line, name, first)
 		}
 		lines[name] = line
 		order = append(order, name)
@@ -178,9 +178,9 @@ func where(b []byte) (lines map[string]int, order []string, err error) {
 // comment.
 func Example() string {
 	var b strings.Builder
-	b.WriteString("# Settings of this node. A flag of the same name goes over what is said here; what\n" +
-		"# is not said has the default, shown here. Read when the node starts.\n" +
-		"# `unum config` prints the values in force and where each came from.\n")
+	b.WriteString("# Settings of this node. A flag of the same name overrides a setting here. Unset\n" +
+		"# settings have the default shown. The file is read when the node starts.\n" +
+		"# `unum config` prints the effective values and where each came from.\n")
 	d := Default()
 	for _, k := range keys() {
 		fmt.Fprintf(&b, "\n# %s\n#%s = %s\n", strings.ToUpper(k.help[:1])+k.help[1:]+".", k.name, k.literal(k.get(&d)))

@@ -33,11 +33,11 @@ func ParseLabels(text string) (Labels, error) {
 		case !ok || k == "" || v == "":
 			return nil, fmt.Errorf("%q is not key=value", part)
 		case !slices.Contains(labelKeys, k):
-			return nil, fmt.Errorf("no label %q%s", k, meant(k, labelKeys))
+			return nil, fmt.Errorf("unknown label %q%s", k, meant(k, labelKeys))
 		case ls[k] != "":
 			return nil, fmt.Errorf("label %s is given twice", k)
 		case len(v) > maxLabel || strings.ContainsFunc(v, func(r rune) bool { return r < ' ' || r == 0x7f }):
-			return nil, fmt.Errorf("label %s: want at most %d bytes of printable text", k, maxLabel)
+			return nil, fmt.Errorf("label %s: expected at most %d bytes of printable text", k, maxLabel)
 		}
 		ls[k] = v
 	}
@@ -70,7 +70,7 @@ func (d Duration) Type() string { return "TIME" }
 func (d *Duration) Set(text string) error {
 	v, err := time.ParseDuration(text)
 	if _, bare := strconv.ParseFloat(text, 64); bare == nil {
-		return fmt.Errorf("%q has no unit; write for instance %ss", text, text)
+		return fmt.Errorf("%q has no unit; write, for example, %ss", text, text)
 	}
 	if err != nil || v < 0 {
 		return fmt.Errorf("%q is not a duration such as 10s or 1h30m", text)
@@ -103,9 +103,9 @@ func (s *Size) Set(text string) error {
 	i := strings.IndexFunc(text, func(r rune) bool { return r != '.' && (r < '0' || r > '9') })
 	if i < 0 {
 		if text == "" {
-			return fmt.Errorf("a size is wanted, such as 64MiB")
+			return fmt.Errorf("expected a size, such as 64MiB")
 		}
-		return fmt.Errorf("%q has no unit; write for instance %sMiB", text, text)
+		return fmt.Errorf("%q has no unit; write, for example, %sMiB", text, text)
 	}
 	n, err := strconv.ParseFloat(text[:i], 64)
 	u := slices.Index(units, strings.TrimSpace(text[i:]))

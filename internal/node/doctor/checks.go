@@ -30,7 +30,7 @@ func (m *Machine) settings(context.Context) Finding {
 	if m.Settings != nil {
 		f.Text, f.Remedy, _ = strings.Cut(m.Settings.Error(), "\ntry: ")
 		if f.Remedy == "" {
-			f.Remedy = "mend the file; unum config --example shows one"
+			f.Remedy = "correct the file; unum config --example prints an example"
 		}
 	}
 	return f
@@ -38,7 +38,7 @@ func (m *Machine) settings(context.Context) Finding {
 
 func (m *Machine) root(context.Context) Finding {
 	return Finding{Code: "root", Severity: Wanted, OK: os.Geteuid() == 0, Text: fmt.Sprintf("you are user %d", os.Geteuid()),
-		Effect: "you can use a node here but not start one, and some checks below see less", Remedy: "sudo unum doctor"}
+		Effect: "you can use a node here but not start one, and some checks below are incomplete", Remedy: "sudo unum doctor"}
 }
 
 func release() string {
@@ -54,7 +54,7 @@ func (m *Machine) kernel(context.Context) Finding {
 }
 
 func (m *Machine) fuse(context.Context) Finding {
-	f := Finding{Code: "fuse", Severity: Needed, Text: "/dev/fuse can be opened", Effect: "the tree cannot be mounted: no node here"}
+	f := Finding{Code: "fuse", Severity: Needed, Text: "/dev/fuse can be opened", Effect: "the shared file system cannot be mounted: this machine cannot run a node"}
 	d, err := os.OpenFile("/dev/fuse", os.O_RDWR|unix.O_CLOEXEC, 0)
 	if err == nil {
 		d.Close()
@@ -64,13 +64,13 @@ func (m *Machine) fuse(context.Context) Finding {
 	f.Text = err.Error()
 	switch {
 	case errors.Is(err, os.ErrPermission) && os.Geteuid() != 0: // a node runs as root
-		f.Severity, f.Effect, f.Remedy = Info, "only root can tell whether the tree can be mounted", "sudo unum doctor"
+		f.Severity, f.Effect, f.Remedy = Info, "only root can tell whether the shared file system can be mounted", "sudo unum doctor"
 	case errors.Is(err, os.ErrPermission):
 		f.Remedy = "in a container, run it with --device /dev/fuse"
 	case errors.Is(err, os.ErrNotExist), errors.Is(err, syscall.ENXIO), errors.Is(err, syscall.ENODEV):
 		f.Fix = [][]string{{"modprobe", "fuse"}}
 	default:
-		f.Remedy = "modprobe fuse, or a kernel with FUSE"
+		f.Remedy = "modprobe fuse, or install a kernel with FUSE"
 	}
 	return f
 }
@@ -79,28 +79,28 @@ func (m *Machine) fuse(context.Context) Finding {
 func (m *Machine) timeout(context.Context) Finding {
 	set := fusefs.RequestTimeout()
 	f := Finding{Code: "fuse-timeout", Severity: Wanted, OK: set == nil, Text: "the kernel lets programs wait for file locks",
-		Effect: "when a program waits so many seconds for a file lock, the kernel takes the tree from all programs, and the node ends",
-		Remedy: "sysctl -w fs.fuse.default_request_timeout=0 fs.fuse.max_request_timeout=0, take them out of /etc/sysctl.d, and start the node again"}
+		Effect: "if a program waits that many seconds for a file lock, the kernel disconnects the shared file system for all programs, and the node stops",
+		Remedy: "sysctl -w fs.fuse.default_request_timeout=0 fs.fuse.max_request_timeout=0, remove these settings from /etc/sysctl.d, and restart the node"}
 	if !f.OK {
-		f.Text = "the kernel bounds requests to mounts like the tree: " + strings.Join(set, ", ")
+		f.Text = "the kernel sets a timeout on FUSE requests: " + strings.Join(set, ", ")
 	}
 	return f
 }
 
 // passthrough is since Linux 6.9, where it was built in.
 func (m *Machine) passthrough(context.Context) Finding {
-	f := Finding{Code: "fuse-passthrough", Severity: Info, Effect: "nothing in this version; a later one can serve open files without the daemon where it is there",
-		Remedy: "a kernel of 6.9 or newer with CONFIG_FUSE_PASSTHROUGH=y"}
+	f := Finding{Code: "fuse-passthrough", Severity: Info, Effect: "none in this version; a later version could use it to serve open files without the daemon",
+		Remedy: "install Linux 6.9 or newer with CONFIG_FUSE_PASSTHROUGH=y"}
 	rel := release()
 	if !atLeast(rel, 6, 9) {
-		f.Text = "Linux " + rel + " has no FUSE passthrough, which came with 6.9"
+		f.Text = "Linux " + rel + " has no FUSE passthrough, which was added in 6.9"
 		return f
 	}
 	switch v := kernelOption("CONFIG_FUSE_PASSTHROUGH", rel); v {
 	case "y":
 		f.OK, f.Text = true, "the kernel has FUSE passthrough"
 	case "":
-		f.Text = "whether this kernel was built with FUSE passthrough is not known: it shows no configuration"
+		f.Text = "cannot tell whether this kernel was built with FUSE passthrough: its configuration is not available"
 	default:
 		f.Text = "this kernel was built without FUSE passthrough"
 	}
@@ -155,15 +155,15 @@ func option(text, name string) string {
 const tryLimit = 10 * time.Second
 
 func (m *Machine) namespaces(ctx context.Context) Finding {
-	f := Finding{Code: "namespaces", Severity: Needed, OK: true, Text: "namespaces can be made", Effect: "commands cannot be started, nor the tree mounted: no node here",
+	f := Finding{Code: "namespaces", Severity: Needed, OK: true, Text: "namespaces can be created", Effect: "commands cannot be started and the shared file system cannot be mounted: this machine cannot run a node",
 		Remedy: "in a container, run it with --privileged"}
 	ctx, cancel := context.WithTimeout(ctx, tryLimit)
 	defer cancel()
 	if err := m.TryJob(ctx); err != nil {
-		f.OK, f.Text = false, fmt.Sprintf("this user may not make namespaces: %v", err)
+		f.OK, f.Text = false, fmt.Sprintf("this user may not create namespaces: %v", err)
 		if os.Geteuid() != 0 { // said already, and no lack of the machine
 			f.Severity, f.Remedy = Info, "sudo unum doctor"
-			f.Effect = "whether root may is not known"
+			f.Effect = "cannot tell whether root can create them"
 		}
 	}
 	return f
@@ -251,15 +251,15 @@ func judge(v1 []string, v2 string, controllers []string) (bool, string) {
 const maxOffset = health.ClockApart
 
 func (m *Machine) clock(context.Context) []Finding {
-	f := Finding{Code: "clock", Severity: Wanted, Effect: "times of files differ between nodes, so make may do too much or too little; more than a day off, certificates are refused",
+	f := Finding{Code: "clock", Severity: Wanted, Effect: "file timestamps differ between nodes, so make may rebuild too much or too little; if the clock is more than a day off, certificates are rejected",
 		Remedy: "timedatectl set-ntp true, or apt-get install chrony"}
 	var tx unix.Timex
 	state, err := unix.Adjtimex(&tx)
 	switch {
 	case err != nil:
-		f.Text = fmt.Sprintf("whether the clock is synchronised is not known: %v", err)
+		f.Text = fmt.Sprintf("cannot tell whether the clock is synchronised: %v", err)
 	case state == unix.TIME_ERROR || tx.Status&unix.STA_UNSYNC != 0:
-		f.Text = "nothing synchronises this machine's clock"
+		f.Text = "this machine's clock is not synchronised"
 	default:
 		f.OK, f.Text = true, fmt.Sprintf("the clock is synchronised, at most %v off", time.Duration(tx.Maxerror)*time.Microsecond)
 	}
@@ -272,7 +272,7 @@ func (m *Machine) clock(context.Context) []Finding {
 
 func (m *Machine) offsets() Finding {
 	f := Finding{Code: "clock-offset", Severity: Wanted, OK: true, Text: fmt.Sprintf("the clocks of %d other nodes agree with this one's", len(m.Clocks)),
-		Effect: "times of files differ between nodes, so make may do too much or too little", Remedy: "synchronise the clocks of these nodes: timedatectl set-ntp true"}
+		Effect: "file timestamps differ between nodes, so make may rebuild too much or too little", Remedy: "synchronise the clocks of these nodes: timedatectl set-ntp true"}
 	var off []string
 	for n, d := range m.Clocks {
 		if d.Abs() > maxOffset {
@@ -287,7 +287,7 @@ func (m *Machine) offsets() Finding {
 }
 
 func (m *Machine) directory(context.Context) Finding {
-	f := Finding{Code: "directory", Severity: Info, Text: m.Dir + " is there", Effect: "nothing: the first start makes it", OK: true}
+	f := Finding{Code: "directory", Severity: Info, Text: m.Dir + " exists", Effect: "none: the first start creates it", OK: true}
 	fi, err := os.Stat(m.Dir)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -296,10 +296,10 @@ func (m *Machine) directory(context.Context) Finding {
 		f.Fix = [][]string{{"mkdir", "-p", "-m", "711", m.Dir}, {"mkdir", "-p", m.LogDir}}
 	case err != nil:
 		f.OK, f.Severity, f.Text, f.Effect = false, Needed, err.Error(), "the node does not start"
-		f.Remedy = "sudo unum doctor, or name another directory: --dir"
+		f.Remedy = "sudo unum doctor, or choose another directory with --dir"
 	case !fi.IsDir():
-		f.OK, f.Severity, f.Text, f.Effect = false, Needed, m.Dir+" is no directory", "the node does not start"
-		f.Remedy = "name another directory: --dir, or dir in the settings"
+		f.OK, f.Severity, f.Text, f.Effect = false, Needed, m.Dir+" is not a directory", "the node does not start"
+		f.Remedy = "choose another directory with --dir, or dir in the settings"
 	}
 	return f
 }
@@ -321,16 +321,16 @@ func (m *Machine) port(ctx context.Context) Finding {
 	}
 	f := Finding{Code: "port", Severity: Needed, OK: true, Effect: "the node does not start"}
 	if _, p, err := net.SplitHostPort(m.DaemonAddr); err == nil && p == strconv.Itoa(port) {
-		f.Text = fmt.Sprintf("TCP port %d is held by this machine's daemon, process %d", port, m.Pid)
+		f.Text = fmt.Sprintf("TCP port %d is held by this machine's daemon, PID %d", port, m.Pid)
 		return f
 	}
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", ":"+strconv.Itoa(port))
 	if err != nil {
-		f.OK, f.Text = false, fmt.Sprintf("TCP port %d cannot be listened on: %v", port, cause(err))
-		f.Remedy = fmt.Sprintf("ss -ltnp 'sport = :%d' says who holds it; or take another: --addr HOST:PORT", port)
+		f.OK, f.Text = false, fmt.Sprintf("cannot listen on TCP port %d: %v", port, cause(err))
+		f.Remedy = fmt.Sprintf("ss -ltnp 'sport = :%d' shows which process uses it; or choose another port with --addr HOST:PORT", port)
 		if m.Pid > 0 && m.DaemonAddr == "" { // most probably it
-			f.Severity, f.Text = Info, fmt.Sprintf("TCP port %d is in use; the daemon, process %d, does not say whether by itself", port, m.Pid)
+			f.Severity, f.Text = Info, fmt.Sprintf("TCP port %d is in use; the daemon, PID %d, does not report whether it is the one using it", port, m.Pid)
 		}
 		return f
 	}
@@ -392,16 +392,16 @@ func (m *Machine) daemon(context.Context) Finding {
 	switch {
 	case m.Pid == 0 && m.Health == nil:
 		f.Severity, f.OK = Info, false
-		f.Text, f.Effect, f.Remedy = "no daemon is running on this machine", "there is no tree here", "unum up -d, if this machine is a node; if not, unum up -d makes a new cluster of it, unum join -d ADDR TOKEN a node of another's"
+		f.Text, f.Effect, f.Remedy = "no daemon is running on this machine", "the shared file system is not available on this machine", "unum up -d, if this machine is a node; otherwise unum up -d creates a new cluster, and unum join -d ADDR TOKEN joins an existing one"
 		if _, err := os.Lstat(filepath.Join(m.Dir, "has-left")); err == nil { // package node says more
-			f.Text, f.Remedy = "this machine has left its cluster", "unum join -d ADDR TOKEN, to join it again or another"
+			f.Text, f.Remedy = "this machine has left its cluster", "unum join -d ADDR TOKEN, to rejoin it or join another cluster"
 		}
 		if socket.HasLeft() {
 			f.Remedy = socket.RemedyLeft
 		}
 	case m.Health != nil:
 		f.Text, f.Remedy, _ = strings.Cut(m.Health.Error(), "\ntry: ")
-		f.Effect = "the tree may not answer"
+		f.Effect = "the shared file system may be unresponsive"
 		if f.Remedy == "" {
 			f.Remedy = "unum status"
 		}
@@ -412,7 +412,7 @@ func (m *Machine) daemon(context.Context) Finding {
 func (m *Machine) people(context.Context) (out []Finding) {
 	for _, text := range m.People {
 		out = append(out, Finding{Code: "people", Severity: Info, Text: text, Remedy: "unum user map",
-			Effect: "files and commands go by names; a running job does not move to a node where its user or her first group has another number"})
+			Effect: "files and commands are mapped by name; a running job cannot move to a node where its user or primary group has a different ID"})
 	}
 	return out
 }

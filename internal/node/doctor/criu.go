@@ -23,7 +23,7 @@ func (m *Machine) criu(ctx context.Context) []Finding {
 	if err != nil {
 		f.Text, f.Remedy, _ = strings.Cut(err.Error(), "\ntry: ")
 		if os.Getenv(criu.Env) != "" { // a private copy would not be looked at
-			f.Remedy = "unset " + criu.Env + ", or name another program by it"
+			f.Remedy = "unset " + criu.Env + ", or set it to another program"
 		} else if _, installs := criu.Remedy(); installs {
 			f.Mend = criu.Install
 		}
@@ -36,7 +36,7 @@ func (m *Machine) criu(ctx context.Context) []Finding {
 	}
 	if criu.ScalableVectors() > 0 {
 		fs = append(fs, Finding{Code: "criu-sve", Severity: Info, Text: "this processor has SVE, whose registers CRIU does not save",
-			Effect: "a move or a checkpoint is refused while a thread computes with them in use", Remedy: "start the kernel with arm64.nosve"})
+			Effect: "a move or a checkpoint is refused while a thread is using them", Remedy: "start the kernel with arm64.nosve"})
 	}
 	return append(fs, criuNotes("/run"))
 }
@@ -60,7 +60,7 @@ func criuProcessor(ctx context.Context) Finding {
 func criuCheck(ctx context.Context, tool criu.Tool) Finding {
 	f := Finding{Code: "criu-check", Severity: Wanted, Effect: withoutCRIU}
 	if os.Geteuid() != 0 {
-		f.Severity, f.Text, f.Effect, f.Remedy = Info, "only root can let CRIU try the kernel", "whether jobs can be moved is not known", "sudo unum doctor"
+		f.Severity, f.Text, f.Effect, f.Remedy = Info, "only root can run CRIU's kernel check", "cannot tell whether jobs can be moved", "sudo unum doctor"
 		return f
 	}
 	ctx, cancel := context.WithTimeout(ctx, tryLimit)
@@ -80,7 +80,7 @@ func criuCheck(ctx context.Context, tool criu.Tool) Finding {
 		why, _, _ = strings.Cut(string(out[i:]), "\n")
 	}
 	f.Text = "criu check fails: " + why
-	f.Remedy = Words(argv) + " says more; it needs a kernel with CONFIG_CHECKPOINT_RESTORE, and in a container --privileged"
+	f.Remedy = Words(argv) + " shows details; CRIU needs a kernel with CONFIG_CHECKPOINT_RESTORE, and in a container --privileged"
 	return f
 }
 
@@ -88,15 +88,15 @@ func criuCheck(ctx context.Context, tool criu.Tool) Finding {
 // it does only on a tmpfs.
 func criuNotes(dir string) Finding {
 	f := Finding{Code: "criu-run", Severity: Info, Effect: "CRIU examines the kernel at each start: each move of a job takes about 100 ms longer",
-		Remedy: "have a tmpfs mounted on " + dir + " when the machine starts; in a container, run it with --tmpfs " + dir}
+		Remedy: "mount a tmpfs on " + dir + " when the machine starts; in a container, run it with --tmpfs " + dir}
 	var fs unix.Statfs_t
 	switch err := unix.Statfs(dir, &fs); {
 	case err != nil:
-		f.Text = fmt.Sprintf("what %s is, is not known: %v", dir, err)
+		f.Text = fmt.Sprintf("cannot determine the file system type of %s: %v", dir, err)
 	case fs.Type == unix.TMPFS_MAGIC:
 		f.OK, f.Text = true, dir+" is a tmpfs"
 	default:
-		f.Text = dir + " is no tmpfs"
+		f.Text = dir + " is not a tmpfs"
 	}
 	return f
 }

@@ -26,9 +26,9 @@ func (m *Machine) device(context.Context) []Finding {
 func judgeDevice(mount string, major, minor uint32) Finding {
 	f := Finding{Code: "device-number", Severity: Wanted, OK: major == 0 && minor == fusefs.TreeDevice,
 		Text: fmt.Sprintf("%s has device number %d:%d", mount, major, minor),
-		Effect: "a job that moves to or from this node sees its files under another device number: tar and tail -F may take them for other files, " +
+		Effect: "a job that moves to or from this node sees its files under another device number: tar and tail -F may mistake them for other files, " +
 			"and jobs with locks or shared mappings, such as SQLite, do not move automatically",
-		Remedy: "end the programs that use an earlier mount, then unum down and unum up -d, or reboot; in a lab this is normal"}
+		Remedy: "stop the programs that use an earlier mount, then unum down and unum up -d, or reboot; in a lab this is normal"}
 	if !f.OK {
 		f.Text += fmt.Sprintf(" instead of the common 0:%d", fusefs.TreeDevice)
 	}

@@ -38,7 +38,7 @@ var (
 // disk looks at the file system of the data directory.
 func (m *Machine) disk(ctx context.Context) []Finding {
 	dir := existing(m.Dir)
-	space := Finding{Code: "disk-space", Severity: Needed, Effect: "writes are refused with ENOSPC", Remedy: "make room, or name a directory on another disk: --dir"}
+	space := Finding{Code: "disk-space", Severity: Needed, Effect: "writes are refused with ENOSPC", Remedy: "free some space, or choose a directory on another disk with --dir"}
 	kind := Finding{Code: "disk-type", Severity: Wanted}
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -48,16 +48,16 @@ func (m *Machine) disk(ctx context.Context) []Finding {
 	free := int64(st.Bavail) * st.Bsize
 	space.OK, space.Text = free >= wantFree, fmt.Sprintf("%.1f GiB are free for %s", float64(free)/(1<<30), m.Dir)
 	if !space.OK && free >= needFree {
-		space.Severity, space.Effect = Wanted, "the disk is soon full; then writes are refused with ENOSPC"
+		space.Severity, space.Effect = Wanted, "the disk will soon be full; writes then fail with ENOSPC"
 	}
 	typ := int64(st.Type)
 	switch {
 	case memory[typ] != "":
 		kind.Text = memory[typ] + " below " + m.Dir
-		kind.Effect, kind.Remedy = "what was acknowledged is lost when this machine loses power", "name a directory on a disk: --dir"
+		kind.Effect, kind.Remedy = "acknowledged writes are lost when this machine loses power", "choose a directory on a disk with --dir"
 	case network[typ] != "":
 		kind.Text = network[typ] + " below " + m.Dir
-		kind.Effect, kind.Remedy = "syncs and locks may not hold what they promise, and the node stands still when its server does", "name a directory on a disk of this machine: --dir"
+		kind.Effect, kind.Remedy = "syncs and locks may be unreliable, and the node hangs when the file server does", "choose a directory on a local disk with --dir"
 	default:
 		name := local[typ]
 		if name == "" {
@@ -70,11 +70,11 @@ func (m *Machine) disk(ctx context.Context) []Finding {
 
 // syncTime measures what a sync of a small append takes.
 func (m *Machine) syncTime(ctx context.Context, dir string) Finding {
-	f := Finding{Code: "disk-sync", Severity: Wanted, Effect: "everything that is made durable waits so long, on all nodes that share a volume with this one",
-		Remedy: "a disk with a write cache that survives power loss, or a faster one: --dir"}
+	f := Finding{Code: "disk-sync", Severity: Wanted, Effect: "every durable write takes this long, on all nodes that share a volume with this one",
+		Remedy: "use --dir to choose a faster disk, or one whose write cache survives power loss"}
 	took, err := measure(ctx, dir)
 	if err != nil {
-		f.Text = fmt.Sprintf("how long a sync takes was not measured: %v", err)
+		f.Text = fmt.Sprintf("sync latency was not measured: %v", err)
 		f.Effect, f.Severity = "", Info
 		if errors.Is(err, os.ErrPermission) {
 			f.Remedy = "sudo unum doctor"

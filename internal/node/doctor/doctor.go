@@ -1,17 +1,17 @@
-// Package doctor says what a machine lacks to be a node, what then does not
-// work, and what to type; and types what is safe.
+// Package doctor checks whether a machine can run a node. It reports what is
+// missing, the effect and the remedy, and can apply the remedies that are safe.
 //
-// Words: a finding is the outcome of one check, good or bad. Its severity says
-// what a bad one costs: needed (no node without it), wanted (something does not
-// work), info (good to know). A fix is a command that changes the machine so
-// that the finding becomes good, and harms nothing if it does not.
+// Terms: a finding is the result of one check, passed or failed. Its severity is
+// the cost of a failure: needed (the node cannot run), wanted (a feature does not
+// work) or info. A fix is a command that changes the machine so that the check
+// passes, and does no harm if it fails to.
 //
-// Invariants: checks change nothing, leave nothing behind but CRIU's own notes
-// in /run, and have an end. A fix is printed before it is run, exactly as it is
-// run; one that is a function says itself what it does.
+// Invariants: checks change nothing, leave nothing behind except CRIU's own cache
+// in /run, and finish in bounded time. A fix is printed before it runs, exactly as
+// it runs; a fix that is a Go function reports its own steps.
 //
-// On failure: what cannot be looked at is a finding that says so, never a good
-// one.
+// On failure: a check that cannot be performed yields a finding that says so,
+// never one that passes.
 package doctor
 
 import (

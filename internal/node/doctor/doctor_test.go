@@ -149,7 +149,7 @@ func TestWhatIsWrong(t *testing.T) {
 	m.Pid, m.DaemonAddr = 77, "10.0.0.1:"+strconv.Itoa(m.Port)
 	m.Clocks = map[string]time.Duration{"n2": 300 * time.Millisecond, "n3": -time.Hour}
 	fs := m.Examine(t.Context())
-	if f := find(t, fs, "port"); !f.OK || !strings.Contains(f.Text, "daemon, process 77") {
+	if f := find(t, fs, "port"); !f.OK || !strings.Contains(f.Text, "daemon, PID 77") {
 		t.Errorf("%+v", f)
 	}
 	if f := find(t, fs, "clock-offset"); f.OK || !strings.Contains(f.Text, "n3 by -1h0m0s") || strings.Contains(f.Text, "n2") {

@@ -22,11 +22,11 @@ var kernelFeatures = []struct {
 	effect       string
 }{
 	{"kernel-names", 6, 6, Wanted, "caches file names of /unum",
-		"every part of every path is a request to the daemon: a repeated stat takes about a hundred times as long as on a local disk, and jobs that use another node's files start slowly"},
+		"every component of every path is a request to the daemon: a repeated stat takes about a hundred times as long as on a local disk, and jobs that use another node's files start slowly"},
 	{"kernel-restart", 6, 9, Wanted, "keeps /unum mounted while the daemon restarts",
 		"a restart, upgrade or crash of the daemon unmounts /unum: jobs that use it must move or are killed, and other programs there get errors"},
 	{"kernel-mappings", 6, 16, Info, "tracks the write-back of mapped pages",
-		"a page that a program wrote through a shared mapping can reach the file late, over what another node has written since"},
+		"a page that a program wrote through a shared mapping can reach the file late, overwriting what another node has written since"},
 }
 
 func (m *Machine) kernelFeatures(context.Context) []Finding {

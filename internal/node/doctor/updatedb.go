@@ -18,19 +18,19 @@ var pruned = regexp.MustCompile(`(?m)^PRUNEFS *= *"([^"\n]*)" *$`)
 func (m *Machine) updatedb(context.Context) Finding { return updatedb(UpdatedbConf) }
 
 func updatedb(conf string) Finding {
-	f := Finding{Code: "updatedb", Severity: Wanted, Effect: "each night every machine reads the names of the whole tree"}
+	f := Finding{Code: "updatedb", Severity: Wanted, Effect: "each night every machine scans the whole shared file system"}
 	b, err := os.ReadFile(conf)
 	switch said := pruned.FindAllSubmatch(b, 2); {
 	case errors.Is(err, os.ErrNotExist):
-		f.OK, f.Text = true, "there is no updatedb"
+		f.OK, f.Text = true, "updatedb is not installed"
 	case err != nil:
 		f.Text, f.Remedy = err.Error(), "sudo unum doctor"
 	case len(said) != 1:
 		f.Text, f.Remedy = conf+" has no line PRUNEFS=\"...\", or several", "add fuse.unum to PRUNEFS there"
 	case slices.Contains(strings.Fields(string(said[0][1])), "fuse.unum"):
-		f.OK, f.Text = true, "updatedb leaves the tree out"
+		f.OK, f.Text = true, "updatedb skips the shared file system"
 	default:
-		f.Text = "updatedb does not leave the tree out: PRUNEFS in " + conf + " lacks fuse.unum"
+		f.Text = "updatedb does not skip the shared file system: PRUNEFS in " + conf + " lacks fuse.unum"
 		f.Fix = [][]string{{"sed", "-i", `s/^\(PRUNEFS *= *"[^"]*\)" *$/\1 fuse.unum"/`, conf}}
 	}
 	return f

@@ -80,17 +80,17 @@ func (m Member) silence() string {
 	case m.Denies:
 		return "refusing this node at " + m.Addr
 	case m.Lives:
-		return "not to be reached at " + m.Addr
+		return "unreachable at " + m.Addr
 	}
-	how := "silent for " + m.Silent.Round(time.Second).String()
+	how := "unresponsive for " + m.Silent.Round(time.Second).String()
 	if m.Never {
-		how = fmt.Sprintf("not heard of in the %v since this node started", m.Silent.Round(time.Second))
+		how = fmt.Sprintf("not seen in the %v since this node started", m.Silent.Round(time.Second))
 	}
 	switch {
 	case m.Addr == "":
 		return how
 	case m.Refuses:
-		return how + " (nobody listens at " + m.Addr + ")"
+		return how + " (nothing is listening at " + m.Addr + ")"
 	}
 	return how + " (no answer from " + m.Addr + ")"
 }
@@ -118,11 +118,11 @@ func (m Member) astray() bool {
 
 // nameOne is what to do when addresses have changed and nodes do not find each other. Pairs
 // that name each other do not find the rest.
-const nameOne = "unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others)"
+const nameOne = "unum up --peer ADDR here if addresses have changed (use the same machine's ADDR on all other nodes)"
 
 // askedWhy is what to do about a member that is there and refuses this node: never to go
 // on without it, for it may have gone on without this one.
-const askedWhy = "wait: this node asks why it is refused, and says so within seconds; if it does not, compare the clocks of the two"
+const askedWhy = "wait: this node is asking why it is refused and will report the reason within seconds; if it does not, compare the two nodes' clocks"
 
 func port(addr string) string { return addr[strings.LastIndex(addr, ":")+1:] }
 
@@ -191,7 +191,7 @@ type Input struct {
 func Decide(in Input) []Condition {
 	d := &decision{in: in, cs: []Condition{}}
 	if in.Removed != nil { // all else follows from it, or does not matter any more
-		d.say(Removed, d.self(), "", "%v is no member any more: %s", d.here(), words(in.Removed))
+		d.say(Removed, d.self(), "", "%v is no longer a member: %s", d.here(), words(in.Removed))
 		d.lost()
 		Sort(d.cs)
 		return d.cs
@@ -252,7 +252,7 @@ func (d *decision) membership() {
 		d.say(NotAdmitted, d.self(), "", "%v is not admitted to the cluster yet", d.here())
 	}
 	if d.member(d.in.Self).Leaving && !d.in.Departing {
-		d.say(Leaving, d.self(), "", "%v is marked as leaving, and nobody has it leave", d.here())
+		d.say(Leaving, d.self(), "", "%v is marked as leaving, but no unum leave is running", d.here())
 	}
 	storing, witness := 0, false
 	for _, m := range d.in.Members {
@@ -264,9 +264,9 @@ func (d *decision) membership() {
 	if storing == 2 && !witness {
 		remedy := ""
 		if slices.ContainsFunc(d.in.Groups, func(g Group) bool { return g.Leader == 0 && len(g.Voters) > 0 }) { // a token is a change, too
-			remedy = "see to no-quorum first: nobody can be added until a majority of the voters is up"
+			remedy = "resolve no-quorum first: no node can be added until a majority of the voters is up"
 		}
-		d.say(TwoNodes, "cluster", remedy, "with two nodes and no third voter, the death of either stops all changes until it is back")
+		d.say(TwoNodes, "cluster", remedy, "with two nodes and no third voter, the failure of either stops all changes until it is back")
 	}
 }
 
@@ -289,7 +289,7 @@ func (d *decision) quorum(g Group) {
 		}
 	}
 	if len(start) == 0 {
-		start = []string{"bring back what the missing ones had on their disks"}
+		start = []string{"restore the data directories of the missing nodes"}
 	}
 	if astray {
 		start = append(start, nameOne)
@@ -300,14 +300,14 @@ func (d *decision) quorum(g Group) {
 	case len(missing) == 0 && g.Leaderless < SilentFor:
 		d.say(NoQuorum, g.subject(), "wait: an election takes a second or two", "%s and are electing one", have)
 	case len(missing) == 0:
-		d.say(NoQuorum, g.subject(), "see that the nodes reach each other both ways, and their logs", "%s and have elected none for %v", have, g.Leaderless.Round(time.Second))
+		d.say(NoQuorum, g.subject(), "check that the nodes can reach each other in both directions, and read their logs", "%s and have elected none for %v", have, g.Leaderless.Round(time.Second))
 	case denied:
 		d.say(NoQuorum, g.subject(), askedWhy, "%s; %s", have, strings.Join(missing, "; "))
 	case len(g.Voters) == 2:
-		d.say(NoQuorum, g.subject(), fmt.Sprintf("%s: of two voters both must be up; if it is lost permanently: %s", strings.Join(start, ", or "), d.recovery(g)),
+		d.say(NoQuorum, g.subject(), fmt.Sprintf("%s: with two voters, both must be up; if it is lost permanently: %s", strings.Join(start, ", or "), d.recovery(g)),
 			"%s; %s", have, missing[0])
 	default:
-		remedy := fmt.Sprintf("%s, or see why the network does not reach them; %d of %d voters must be up", strings.Join(start, ", or "), len(g.Voters)/2+1, len(g.Voters))
+		remedy := fmt.Sprintf("%s, or check the network connection to them; %d of %d voters must be up", strings.Join(start, ", or "), len(g.Voters)/2+1, len(g.Voters))
 		if alive*2 <= len(g.Voters) {
 			remedy += "; if they are lost permanently: " + d.recovery(g)
 		}
@@ -357,7 +357,7 @@ func (d *decision) voters(g Group) {
 			}
 		}
 		if len(why) == 0 {
-			why = append(why, "there is no other storing node")
+			why = append(why, "there is no other storage node")
 		}
 		d.say(FewVoters, g.subject(), "", "%s (%s) has %d of %d voters: %s", g.subject(), g.Name, len(g.Voters), in.Wanted, strings.Join(why, "; "))
 	}
@@ -366,7 +366,7 @@ func (d *decision) voters(g Group) {
 	}
 	for _, v := range g.Unreplaced {
 		if !d.alive(v) {
-			d.say(NoReplacement, g.subject(), "", "%s votes in %s (%s) and is %s; there is no other storing node to take its place", d.member(v).name(), g.subject(), g.Name, d.member(v).silence())
+			d.say(NoReplacement, g.subject(), "", "%s votes in %s (%s) and is %s; there is no other storage node to take its place", d.member(v).name(), g.subject(), g.Name, d.member(v).silence())
 		}
 	}
 }
@@ -393,10 +393,10 @@ func Brief(cs []Condition) []Condition {
 // log is about a group's log, and who follows it.
 func (d *decision) log(g Group) {
 	if g.Contradicts != 0 {
-		d.say(ReplicasDiffer, g.subject(), "", "%s and %v have different entries of %s (%s) committed: one of them lacks what was acknowledged", d.member(g.Contradicts).name(), d.here(), g.subject(), g.Name)
+		d.say(ReplicasDiffer, g.subject(), "", "%s and %v have committed different entries in %s (%s): one of them lacks acknowledged changes", d.member(g.Contradicts).name(), d.here(), g.subject(), g.Name)
 	}
 	if g.LogAim > 0 && g.LogBytes > LogTimes*g.LogAim {
-		d.say(LogLong, g.subject(), "", "the log of %s (%s) has %d MiB here, %d are its aim", g.subject(), g.Name, g.LogBytes>>20, g.LogAim>>20)
+		d.say(LogLong, g.subject(), "", "the log of %s (%s) is %d MiB on this node; the target is %d MiB", g.subject(), g.Name, g.LogBytes>>20, g.LogAim>>20)
 	}
 	if g.Commit > g.Applied && g.Commit-g.Applied > Behind {
 		d.say(ReplicaBehind, g.subject()+" on "+d.self(), "", "%v has yet to apply %s of %s (%s)", d.here(), many(g.Commit-g.Applied, "entry", "entries"), g.subject(), g.Name)
@@ -422,7 +422,7 @@ func (d *decision) files() {
 		d.say(NoSession, d.self(), "", "%v has no session: %s", d.here(), who)
 	}
 	for _, v := range in.Parted {
-		d.say(NoSession, "volume "+v, "", "%v has no session with the leader of volume %s, which is used here", d.here(), v)
+		d.say(NoSession, "volume "+v, "", "%v has no session with the leader of volume %s, which is in use on this node", d.here(), v)
 	}
 	if !in.Mounted {
 		remedy := ""
@@ -432,7 +432,7 @@ func (d *decision) files() {
 		d.say(NotMounted, in.Mount, remedy, "%s is not mounted on %v", in.Mount, d.here())
 	}
 	if in.NoCopy > 0 && in.NoCopyFor >= LostFor {
-		d.say(BlocksLost, d.self(), "", "%s that %v is to keep: no node has a good copy", many(in.NoCopy, "block", "blocks"), d.here())
+		d.say(BlocksLost, d.self(), "", "%s that %v should store: no node has a good copy", many(in.NoCopy, "block", "blocks"), d.here())
 		in.Missing -= in.NoCopy
 	}
 	if in.Missing > 0 && in.MissingFor >= BlocksFor {
@@ -455,12 +455,12 @@ func many[N int | uint64](n N, one, more string) string {
 // lost is about changes that lost sessions left on this node.
 func (d *decision) lost() {
 	in := d.in
-	text := fmt.Sprintf("%v keeps %s of changes that are not in the tree", d.here(), many(in.Lost, "set", "sets"))
+	text := fmt.Sprintf("%v keeps %s of changes that are not in the shared file system", d.here(), many(in.Lost, "set", "sets"))
 	if in.LostHeld > 0 {
-		text += fmt.Sprintf(", %d of them in memory only until its disk has room", in.LostHeld)
+		text += fmt.Sprintf(", %d of them in memory only until its disk has free space", in.LostHeld)
 	}
 	if in.LostGone > 0 {
-		text += fmt.Sprintf("; %d KiB more were dropped since its start, for too many are kept: the daemon's log names the files", (in.LostGone+1023)>>10)
+		text += fmt.Sprintf("; %d KiB more were dropped since it started, because too many are kept: the daemon's log names the files", (in.LostGone+1023)>>10)
 	}
 	if in.Lost > 0 || in.LostGone > 0 {
 		d.say(ChangesLost, d.self(), "", "%s", text)
@@ -484,13 +484,13 @@ func (d *decision) members() {
 			continue
 		}
 		if !d.alive(m.ID) && m.Displaced > m.ID {
-			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; else unum up -d there", m.ID, m.Displaced),
+			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; otherwise unum up -d there", m.ID, m.Displaced),
 				"%s is gone: %s answers at its address", m.name(), d.member(m.Displaced).name())
 			continue
 		}
 		if !d.alive(m.ID) && m.Successor != 0 {
-			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; else unum up -d there", m.ID, m.Successor),
-				"%s is %s; %v came after it at its address", m.name(), m.silence(), d.member(m.Successor).name())
+			d.say(MemberDead, m.ID.String(), fmt.Sprintf("unum remove %v, if its machine has become %v, or its disk will not come back; otherwise unum up -d there", m.ID, m.Successor),
+				"%s is %s; %v later joined at its address", m.name(), m.silence(), d.member(m.Successor).name())
 			continue
 		}
 		if !d.alive(m.ID) && m.Lives {
@@ -503,7 +503,7 @@ func (d *decision) members() {
 		if !d.alive(m.ID) {
 			remedy := "unum up -d on " + m.name()
 			if !m.Refuses {
-				remedy += ", or see why the network does not reach it"
+				remedy += ", or check the network connection to it"
 			}
 			if m.Addr != "" && !m.Refuses {
 				remedy += " (TCP port " + port(m.Addr) + " must be open)"
@@ -515,7 +515,7 @@ func (d *decision) members() {
 			continue
 		}
 		if !m.Witness && m.Disk > 0 && m.Free < min(SpaceLeft, max(m.Disk/20, LeastLeft)) {
-			d.say(DiskLow, m.ID.String(), "", "%s has %d MiB free on the disk of its data, %d in all", m.name(), m.Free>>20, m.Disk>>20)
+			d.say(DiskLow, m.ID.String(), "", "%s has %d MiB free on its data disk, out of %d MiB", m.name(), m.Free>>20, m.Disk>>20)
 		}
 	}
 }
@@ -556,7 +556,7 @@ func (d *decision) reach() {
 		name := d.member(worst).name()
 		switch {
 		case out:
-			d.say(Unreachable, worst.String(), fmt.Sprintf("let %s connect to TCP port %s of the others: its own firewall, or its network, keeps it from that", name, port(first.Addr)),
+			d.say(Unreachable, worst.String(), fmt.Sprintf("allow %s to connect to TCP port %s of the other nodes: its firewall or network blocks the connections", name, port(first.Addr)),
 				"%s cannot reach %s", name, strings.Join(places, ", "))
 		case first.Astray:
 			d.say(Unreachable, worst.String(), fmt.Sprintf("on %s: unum down, then unum up --addr auto", name),
@@ -595,8 +595,8 @@ func (d *decision) clocks() {
 			d.say(ClockDiffers, n.String(), "", "the clock of %s is %s that of %s", d.member(n).name(), ahead(d.in.Clocks[n]), here)
 			continue
 		}
-		d.say(ClockDiffers, fmt.Sprintf("%v, %v", d.in.Self, n), "see which of them is wrong (date, on both), set it, and keep both right with an NTP client, such as chrony",
-			"of the clocks of %s and %s one is wrong: the second is %s the first; too few others answer to tell which", here, d.member(n).name(), ahead(d.in.Clocks[n]))
+		d.say(ClockDiffers, fmt.Sprintf("%v, %v", d.in.Self, n), "check which of them is wrong (run date on both), correct it, and keep both synchronised with an NTP client, such as chrony",
+			"the clock of either %s or %s is wrong: the second is %s the first; too few other nodes answer to tell which", here, d.member(n).name(), ahead(d.in.Clocks[n]))
 	}
 }
 
@@ -622,22 +622,22 @@ func words(err error) string {
 func (d *decision) machine() {
 	in := d.in
 	if in.ReserveWhole > 0 && in.Reserve < in.ReserveWhole {
-		d.say(ReserveUsed, d.self(), "", "of %d MiB kept for the groups' logs on the disk of %v %d are left", in.ReserveWhole>>20, d.here(), in.Reserve>>20)
+		d.say(ReserveUsed, d.self(), "", "of %d MiB reserved for the Raft logs on the disk of %v, %d MiB are left", in.ReserveWhole>>20, d.here(), in.Reserve>>20)
 	}
 	switch left := in.Certificate; {
 	case left <= 0:
-		d.say(CertificateEnds, d.self(), "", "the certificate of %v ended %v ago", d.here(), (-left).Round(time.Minute))
+		d.say(CertificateEnds, d.self(), "", "the certificate of %v expired %v ago", d.here(), (-left).Round(time.Minute))
 	case left < in.Renewed:
-		d.say(CertificateEnds, d.self(), "", "the certificate of %v ends in %v and has not been renewed", d.here(), left.Round(time.Minute))
+		d.say(CertificateEnds, d.self(), "", "the certificate of %v expires in %v and has not been renewed", d.here(), left.Round(time.Minute))
 	}
 	if in.Keyless != nil {
-		d.say(NoAuthority, d.self(), "", "%v votes and cannot sign certificates: %s", d.here(), words(in.Keyless))
+		d.say(NoAuthority, d.self(), "", "%v is a voter but cannot sign certificates: %s", d.here(), words(in.Keyless))
 	}
 	if in.MaxFiles > 0 && in.Files > in.MaxFiles/10*9 {
 		d.say(DescriptorsLow, d.self(), "", "the daemon of %v has %d of %d files open", d.here(), in.Files, in.MaxFiles)
 	}
 	if in.Metrics != nil {
-		d.say(MetricsOff, d.self(), "", "no metrics: %v", in.Metrics)
+		d.say(MetricsOff, d.self(), "", "cannot serve metrics: %v", in.Metrics)
 	}
 }
 
@@ -651,7 +651,7 @@ func (d *decision) people() {
 			all, more = all[:peopleNamed], fmt.Sprintf(", and %d more", len(all)-peopleNamed)
 		}
 		if len(all) > 0 {
-			d.say(PeopleDiffer, m.ID.String(), "", "people differ: on %s %s%s", m.name(), strings.Join(all, ", "), more)
+			d.say(PeopleDiffer, m.ID.String(), "", "user or group IDs differ: on %s %s%s", m.name(), strings.Join(all, ", "), more)
 		}
 	}
 }

@@ -1,16 +1,15 @@
-// Package health says what is wrong with a node or its cluster, in one list.
+// Package health computes the list of current problems of a node and its cluster.
 //
-// A condition is one thing that is not as it should be, now: a code by which
-// programs know it, a severity, a subject (a node, a group, a place), a text for
-// people and a remedy, what to type next. Status, its JSON and the metrics show
-// the same list. Error means that this node does not do what it is there for,
-// warning that something is degraded or soon will be, info that the cluster bears
-// less than it could.
+// A condition is one such problem. It has a code for programs, a severity, a subject
+// (a node, a group or a path), a message and a remedy. unum status, its JSON output
+// and the metrics all show the same list. Error means that this node cannot do its
+// work, warning that something is degraded or soon will be, and info that nothing is
+// wrong but the setup deserves attention.
 //
-// Decide is a function of plain values: it asks nobody, reads no clock and keeps
-// nothing. The node gathers the values (package node, health.go).
+// Decide is a pure function: it contacts no node, reads no clock and keeps no state.
+// Package node gathers its input, in health.go.
 //
-// Invariants. A code has one severity, and stands in the table once, with what it
-// means and what to do about it; docs/reference/health.md explains each. Nothing in the
-// system decides by a condition: they are for people and their programs.
+// Invariants: each code has one severity and appears once in the table, with its
+// meaning and remedy; docs/reference/health.md lists them all. Unum makes no
+// decisions from conditions: they are only for users and their programs.
 package health

@@ -75,28 +75,28 @@ func TestDecide(t *testing.T) {
 		{"all is well", none, nil},
 		{"one node", func(in *Input) { in.shrink(1) }, nil},
 		{"people differ", func(in *Input) { in.People = map[ids.Node][]string{2: {"a", "b", "c", "d", "e"}} }, []string{"people-differ n2;on n2 (b) a, b, c, and 2 more;unum user map"}},
-		{"two nodes", func(in *Input) { in.shrink(2) }, []string{"two-nodes cluster;the death of either;unum token"}},
+		{"two nodes", func(in *Input) { in.shrink(2) }, []string{"two-nodes cluster;the failure of either;unum token"}},
 		{"two nodes and a witness", func(in *Input) { in.Members[2].Stores, in.Members[2].Witness = false, true }, nil},
 		{"one of three is dead", func(in *Input) { in.die(3, 14*time.Second); in.bury() },
-			[]string{"member-dead n3;n3 (c) is silent for 14s;unum up -d on n3 (c)", "no-replacement group 1;n3 (c) votes in group 1;add a storing node", "no-replacement group 2;"}},
+			[]string{"member-dead n3;n3 (c) is unresponsive for 14s;unum up -d on n3 (c)", "no-replacement group 1;n3 (c) votes in group 1;add a storage node", "no-replacement group 2;"}},
 		{"one of three is dead and another could vote", func(in *Input) { in.die(3, time.Minute); in.grow() }, []string{"member-dead n3;"}},
 		{"another is in its place", func(in *Input) { in.die(3, time.Second); in.Members[2].Displaced = 4; in.grow() },
 			[]string{"member-dead n3;n3 (c) is gone: n4 (hostn4) answers at its address;unum remove n3"}},
 		{"another was in its place, and left", func(in *Input) { in.die(3, time.Minute); in.Members[2].Successor = 7; in.grow() },
-			[]string{"member-dead n3;n3 (c) is silent for 1m0s; n7 came after it at its address;unum remove n3, if its machine has become n7"}},
+			[]string{"member-dead n3;n3 (c) is unresponsive for 1m0s; n7 later joined at its address;unum remove n3, if its machine has become n7"}},
 		{"no quorum of two, and the other is another node now", func(in *Input) {
 			in.shrink(2)
 			in.die(2, 5*time.Second)
 			in.Members[1].Successor = 3
 			in.Groups[0].Leader = 0
-		}, []string{"no-quorum group 1;bring back what the missing ones had on their disks: of two voters both must be up;sudo unum recover n2", "member-dead n2;", "two-nodes cluster;"}},
-		{"another has moved to its address", func(in *Input) { in.die(3, time.Second); in.Members[2].Displaced = 2; in.grow() }, []string{"member-dead n3;n3 (c) is silent for 1s;unum up -d on n3 (c)"}},
+		}, []string{"no-quorum group 1;restore the data directories of the missing nodes: with two voters, both must be up;sudo unum recover n2", "member-dead n2;", "two-nodes cluster;"}},
+		{"another has moved to its address", func(in *Input) { in.die(3, time.Second); in.Members[2].Displaced = 2; in.grow() }, []string{"member-dead n3;n3 (c) is unresponsive for 1s;unum up -d on n3 (c)"}},
 		{"nobody listens there", func(in *Input) {
 			in.die(3, time.Second)
 			in.Members[2].Addr, in.Members[2].Refuses = "c:7400", true
 			in.grow()
 		},
-			[]string{"member-dead n3;nobody listens at c:7400;unum up -d on n3 (c)"}},
+			[]string{"member-dead n3;nothing is listening at c:7400;unum up -d on n3 (c)"}},
 		{"there is no answer", func(in *Input) { in.die(3, time.Second); in.Members[2].Addr = "c:7400"; in.grow() },
 			[]string{"member-dead n3;no answer from c:7400;TCP port 7400 must be open"}},
 		{"one runs an older version", func(in *Input) { in.die(3, time.Second); in.Members[2].Release = -1; in.grow() },
@@ -117,14 +117,14 @@ func TestDecide(t *testing.T) {
 		{"one reaches one member only", func(in *Input) {
 			in.grow()
 			in.Misses = []Miss{{From: 4, To: 2, Addr: "b:7400"}, {From: 4, To: 3, Addr: "c:7400"}, {From: 2, To: 4, Addr: "d:7400"}, {From: 3, To: 4, Addr: "d:7400"}}
-		}, []string{"unreachable n4;n4 (hostn4) cannot reach n2 (b) at b:7400, n3 (c) at c:7400;let n4 (hostn4) connect", "unreachable n4;n4 (hostn4) cannot be reached at d:7400 from n2 (b), n3 (c);open TCP port 7400"}},
-		{"never seen", func(in *Input) { in.die(3, 20*time.Second); in.Members[2].Never = true; in.grow() }, []string{"member-dead n3;not heard of in the 20s since this node started;"}},
+		}, []string{"unreachable n4;n4 (hostn4) cannot reach n2 (b) at b:7400, n3 (c) at c:7400;allow n4 (hostn4) to connect", "unreachable n4;n4 (hostn4) cannot be reached at d:7400 from n2 (b), n3 (c);open TCP port 7400"}},
+		{"never seen", func(in *Input) { in.die(3, 20*time.Second); in.Members[2].Never = true; in.grow() }, []string{"member-dead n3;not seen in the 20s since this node started;"}},
 		{"no quorum of three", func(in *Input) {
 			in.die(2, 7*time.Second)
 			in.die(3, 14*time.Second)
 			in.Groups[1].Leader, in.Leader, in.Session = 0, 0, false
 			in.bury()
-		}, []string{"no-quorum group 2;1 of its 3 voters are alive; n2 (b) silent for 7s; n3 (c) silent for 14s;unum up -d on n2 (b), or unum up -d on n3 (c), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others), or see why the network does not reach them; 2 of 3 voters must be up; if they are lost permanently: sudo unum recover n2 n3",
+		}, []string{"no-quorum group 2;1 of its 3 voters are alive; n2 (b) unresponsive for 7s; n3 (c) unresponsive for 14s;unum up -d on n2 (b), or unum up -d on n3 (c), or unum up --peer ADDR here if addresses have changed (use the same machine's ADDR on all other nodes), or check the network connection to them; 2 of 3 voters must be up; if they are lost permanently: sudo unum recover n2 n3",
 			"no-session n1;no leader;", "member-dead n2;", "member-dead n3;", "no-replacement group 1;", "no-replacement group 1;", "no-replacement group 2;", "no-replacement group 2;"}},
 		{"two of four have found each other", func(in *Input) {
 			in.grow()
@@ -133,7 +133,7 @@ func TestDecide(t *testing.T) {
 			in.die(4, time.Minute)
 		}, []string{"no-quorum group 1;2 of its 4 voters are alive;unum up --peer ADDR here", "member-dead n3;;unum up --peer ADDR here", "member-dead n4;;unum up --peer ADDR here"}},
 		{"no quorum of two", func(in *Input) { in.shrink(2); in.die(2, 5*time.Second); in.Groups[0].Leader = 0 },
-			[]string{"no-quorum group 1;1 of its 2 voters are alive; n2 (b) silent for 5s;unum up -d on n2 (b), or unum up --peer ADDR here if addresses have changed (ADDR: one machine, the same for all others): of two voters both must be up", "member-dead n2;", "two-nodes cluster;see to no-quorum first"}},
+			[]string{"no-quorum group 1;1 of its 2 voters are alive; n2 (b) unresponsive for 5s;unum up -d on n2 (b), or unum up --peer ADDR here if addresses have changed (use the same machine's ADDR on all other nodes): with two voters, both must be up", "member-dead n2;", "two-nodes cluster;resolve no-quorum first"}},
 		{"a voter that is no member any more", func(in *Input) {
 			in.shrink(2)
 			in.Groups[0].Voters = []ids.Node{1, 2, 9}
@@ -143,13 +143,13 @@ func TestDecide(t *testing.T) {
 			[]string{"no-quorum group 1;n9;", "no-replacement group 1;n9;", "two-nodes cluster;"}},
 		{"an election", func(in *Input) { in.Groups[1].Leader = 0 }, []string{"no-quorum group 2;electing;wait"}},
 		{"an election without end", func(in *Input) { in.Groups[1].Leader, in.Groups[1].Leaderless = 0, time.Minute },
-			[]string{"no-quorum group 2;elected none for 1m0s;reach each other both ways"}},
-		{"replicas differ", func(in *Input) { in.Groups[1].Contradicts = 2 }, []string{"replicas-differ group 2;n2 (b) and n1 (a) have different entries;copy the data directories"}},
+			[]string{"no-quorum group 2;elected none for 1m0s;reach each other in both directions"}},
+		{"replicas differ", func(in *Input) { in.Groups[1].Contradicts = 2 }, []string{"replicas-differ group 2;n2 (b) and n1 (a) have committed different entries;copy the data directories"}},
 		{"the other one of two refuses this node", func(in *Input) {
 			in.shrink(2)
 			in.die(2, time.Second)
 			in.Members[1].Addr, in.Members[1].Denies, in.Groups[0].Leader = "b:7400", true, 0
-		}, []string{"no-quorum group 1;n2 (b) refusing this node at b:7400;wait: this node asks why", "member-dead n2;n2 (b) is refusing this node;wait", "two-nodes cluster;"}},
+		}, []string{"no-quorum group 1;n2 (b) refusing this node at b:7400;wait: this node is asking why", "member-dead n2;n2 (b) is refusing this node;wait", "two-nodes cluster;"}},
 		{"removed, which explains all else", func(in *Input) {
 			in.shrink(2)
 			in.die(2, time.Minute)
@@ -163,17 +163,17 @@ func TestDecide(t *testing.T) {
 		{"no vote yet", func(in *Input) { in.Groups[1].Voters = []ids.Node{2, 3}; in.Groups[1].Leader = 2 },
 			[]string{"no-vote group 2;", "few-voters group 2;has 2 of 3 voters: n1 (a) has not caught up;"}},
 		{"few voters, dead", func(in *Input) { in.Groups[1].Voters = []ids.Node{1, 2}; in.die(3, 3*time.Second) },
-			[]string{"member-dead n3;", "few-voters group 2;n3 (c) is silent for 3s;"}},
+			[]string{"member-dead n3;", "few-voters group 2;n3 (c) is unresponsive for 3s;"}},
 		{"few voters, joining", func(in *Input) { in.Groups[1].Voters = []ids.Node{1, 2}; in.Members[2].Admitted = false },
 			[]string{"few-voters group 2;n3 (c) is joining;"}},
 		{"few voters, nobody", func(in *Input) { in.Groups[1].Voters = []ids.Node{1, 2}; in.Members[2].Stores = false },
-			[]string{"few-voters group 2;there is no other storing node;", "two-nodes cluster;"}},
+			[]string{"few-voters group 2;there is no other storage node;", "two-nodes cluster;"}},
 		{"a member leaves", func(in *Input) { in.shrink(2); in.Members = three().Members; in.Members[2].Leaving = true }, []string{"two-nodes cluster;"}},
 		{"this node leaves, and has given up its seat", func(in *Input) {
 			in.Members[0].Leaving, in.Departing, in.Wanted = true, true, 2
 			in.Groups[0].Voters, in.Groups[1].Voters = []ids.Node{2, 3}, []ids.Node{2, 3}
 		}, []string{"two-nodes cluster;"}},
-		{"this node leaves, and nobody waits for it", func(in *Input) { in.grow(); in.Members[0].Leaving = true }, []string{"leaving n1;nobody has it leave;unum leave"}},
+		{"this node leaves, and nobody waits for it", func(in *Input) { in.grow(); in.Members[0].Leaving = true }, []string{"leaving n1;no unum leave is running;unum leave"}},
 		{"a client is away", func(in *Input) { in.grow(); in.Members[3].Stores, in.Members[3].Alive = false, false }, nil},
 		{"a witness is dead", func(in *Input) { in.Members[2].Stores, in.Members[2].Witness = false, true; in.die(3, time.Second) }, []string{"member-dead n3;"}},
 		{"as a client sees it", func(in *Input) {
@@ -191,7 +191,7 @@ func TestDecide(t *testing.T) {
 		}, nil},
 		{"many copies missing", func(in *Input) { in.Missing, in.MissesSize, in.MissingFor = 5, 3<<30, time.Minute }, []string{"blocks-missing n1;5 copies of blocks (3 GiB)"}},
 		{"copies missing", func(in *Input) { in.Missing, in.MissingFor = 5, time.Minute }, []string{"blocks-missing n1;lacks 5 copies;"}},
-		{"changes set aside", func(in *Input) { in.Lost = 2 }, []string{"changes-lost n1;n1 (a) keeps 2 sets of changes that are not in the tree;unum lost list"}},
+		{"changes set aside", func(in *Input) { in.Lost = 2 }, []string{"changes-lost n1;n1 (a) keeps 2 sets of changes that are not in the shared file system;unum lost list"}},
 		{"one set of them", func(in *Input) { in.Lost = 1 }, []string{"changes-lost n1;keeps 1 set of changes;"}},
 		{"changes held", func(in *Input) { in.Lost, in.LostHeld = 2, 1 }, []string{"changes-lost n1;1 of them in memory only;"}},
 		{"changes dropped", func(in *Input) { in.LostGone = 5000 }, []string{"changes-lost n1;5 KiB more were dropped;"}},
@@ -200,24 +200,24 @@ func TestDecide(t *testing.T) {
 		{"a small disk is low", func(in *Input) { in.Members[1].Disk, in.Members[1].Free = 1<<30, 100<<20 }, []string{"disk-low n2;;unum volume snapshots"}},
 		{"a disk that is not known", func(in *Input) { in.Members[1].Disk, in.Members[1].Free = 0, 0 }, nil},
 		{"the disk of a dead member", func(in *Input) { in.die(2, 1); in.Members[1].Free = 0; in.grow() }, []string{"member-dead n2;"}},
-		{"the reserve is used", func(in *Input) { in.Reserve = 60 << 20 }, []string{"reserve-used n1;of 64 MiB kept;free space"}},
+		{"the reserve is used", func(in *Input) { in.Reserve = 60 << 20 }, []string{"reserve-used n1;of 64 MiB reserved;free space"}},
 		{"the authority's key is damaged", func(in *Input) { in.Keyless = fmt.Errorf("read key: no PEM\ntry: pray\nnobody has it") },
-			[]string{"no-authority n1;n1 (a) votes and cannot sign certificates: read key: no PEM;nobody has it;identity/ca.key"}},
-		{"the certificate ends", func(in *Input) { in.Certificate = 6 * time.Hour }, []string{"certificate-ends n1;ends in 6h0m0s;"}},
-		{"the certificate has ended", func(in *Input) { in.Certificate = -time.Hour }, []string{"certificate-ends n1;ended 1h0m0s ago;"}},
+			[]string{"no-authority n1;n1 (a) is a voter but cannot sign certificates: read key: no PEM;nobody has it;identity/ca.key"}},
+		{"the certificate ends", func(in *Input) { in.Certificate = 6 * time.Hour }, []string{"certificate-ends n1;expires in 6h0m0s;"}},
+		{"the certificate has ended", func(in *Input) { in.Certificate = -time.Hour }, []string{"certificate-ends n1;expired 1h0m0s ago;"}},
 		{"another's clock is ahead", func(in *Input) { in.Clocks[2] = 90 * time.Second }, []string{"clock-differs n2;clock of n2 (b) is 1m30s ahead of that of n1 (a);"}},
 		{"another's clock is behind", func(in *Input) { in.Clocks[2] = -2 * time.Second }, []string{"clock-differs n2;is 2s behind that of n1 (a);"}},
 		{"one second is not said", func(in *Input) { in.Clocks[2] = -time.Second }, nil},
 		{"this clock", func(in *Input) { in.Clocks[2], in.Clocks[3] = 5*time.Second, 6*time.Second }, []string{"clock-differs n1;clock of n1 (a) is 6s behind those of all 2 others;"}},
 		{"of two nobody knows whose", func(in *Input) { in.shrink(2); in.Clocks[2] = time.Hour },
-			[]string{"clock-differs n1, n2;of the clocks of n1 (a) and n2 (b) one is wrong: the second is 1h0m0s ahead of the first;which of them is wrong", "two-nodes cluster;"}},
+			[]string{"clock-differs n1, n2;the clock of either n1 (a) or n2 (b) is wrong: the second is 1h0m0s ahead of the first;which of them is wrong", "two-nodes cluster;"}},
 		{"of three, of which one is dead, neither", func(in *Input) { in.die(3, 1); in.grow(); in.Clocks[2] = -time.Hour },
 			[]string{"member-dead n3;", "clock-differs n1, n2;the second is 1h0m0s behind the first;"}},
 		{"all three differ", func(in *Input) { in.Clocks[2], in.Clocks[3] = 5*time.Second, -5*time.Second },
 			[]string{"clock-differs n1, n2;5s ahead of the first;", "clock-differs n1, n3;5s behind the first;"}},
 		{"two against two", func(in *Input) { in.grow(); in.Clocks[2], in.Clocks[3], in.Clocks[4] = time.Minute, time.Minute, 0 },
-			[]string{"clock-differs n1, n2;too few others;", "clock-differs n1, n3;"}},
-		{"a long log", func(in *Input) { in.Groups[0].LogBytes = 81 << 20 }, []string{"log-long group 1;has 81 MiB here, 16 are its aim;"}},
+			[]string{"clock-differs n1, n2;too few other nodes;", "clock-differs n1, n3;"}},
+		{"a long log", func(in *Input) { in.Groups[0].LogBytes = 81 << 20 }, []string{"log-long group 1;is 81 MiB on this node; the target is 16 MiB;"}},
 		{"this replica is behind", func(in *Input) { in.Groups[1].Applied -= Behind + 1 }, []string{"replica-behind group 2 on n1;n1 (a) has yet to apply 50001 entries;"}},
 		{"another is behind", func(in *Input) { in.Groups[1].Match[3] = 0 }, []string{"replica-behind group 2 on n3;n3 (c) lacks 1000000 entries;"}},
 		{"another is dead, not behind", func(in *Input) { in.Groups[1].Match[3] = 0; in.die(3, 1); in.grow() }, []string{"member-dead n3;"}},
@@ -334,8 +334,8 @@ func TestBrief(t *testing.T) {
 			got = append(got, c.Text)
 		}
 	}
-	const why = "; there is no other storing node to take its place"
-	if want := []string{"n2 (b) votes in 2 groups and is silent for 1m0s" + why, "n3 (c) votes in 2 groups and is silent for 1h0m0s" + why}; !slices.Equal(got, want) {
+	const why = "; there is no other storage node to take its place"
+	if want := []string{"n2 (b) votes in 2 groups and is unresponsive for 1m0s" + why, "n3 (c) votes in 2 groups and is unresponsive for 1h0m0s" + why}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	if brief := Brief(all); len(brief) != len(all)-2 || !slices.ContainsFunc(brief, other) {
