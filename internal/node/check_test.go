@@ -95,7 +95,7 @@ func TestFsck(t *testing.T) {
 
 	// A copy that its node does not miss.
 	n2.segs.Forget(block)
-	lacks := "left: " + file + ": n2 (host) has no good copy of 1 of its blocks; other nodes have"
+	lacks := "left: " + file + ": n2 (host) has no good copy of 1 of its blocks; other nodes have good copies"
 	mended := "mended: " + file + ": n2 (host) had no good copy of 1 of its blocks; they have been repaired"
 	is("a missing copy", &api.CheckRequest{}, lacks)
 	is("a missing copy, to be mended", &api.CheckRequest{Repair: true}, mended)

@@ -232,10 +232,10 @@ func TestDirectoryIsRefused(t *testing.T) {
 			b = bytes.Replace(b, []byte(fmt.Sprintf(`"version": %d`, fileVersion)), []byte(fmt.Sprintf(`"version": %d`, fileVersion+1)), 1)
 			writeFile(t, d, cfg.path(fileNode), resum(b, n.Sum))
 		}},
-		"databases gone": {errs.Corrupt, dirGroups, []string{"gone", "--repair"}, remove(dirGroups)},
-		"log gone":       {errs.Corrupt, dirGroups, []string{"gone", "--repair"}, remove(dirGroups + "/raftlog")},
-		"state gone":     {errs.Corrupt, dirGroups, []string{"gone", "--repair"}, remove(dirGroups + "/state")},
-		"key gone":       {errs.Corrupt, fileKey, []string{"gone", "--repair"}, remove(fileKey)},
+		"databases gone": {errs.Corrupt, dirGroups, []string{"it is missing", "--repair"}, remove(dirGroups)},
+		"log gone":       {errs.Corrupt, dirGroups, []string{"it is missing", "--repair"}, remove(dirGroups + "/raftlog")},
+		"state gone":     {errs.Corrupt, dirGroups, []string{"it is missing", "--repair"}, remove(dirGroups + "/state")},
+		"key gone":       {errs.Corrupt, fileKey, []string{"it is missing", "--repair"}, remove(fileKey)},
 	}
 	for name, x := range tests {
 		t.Run(name, func(t *testing.T) {
