@@ -335,6 +335,10 @@ func TestRepair(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	host, hcfg := founded(t)
+	for range 2 { // as one of two voters, the damaged node would take the majority with it
+		join(t, ctx, host, state.RoleStore)
+	}
+	awaitVoters(t, host, 1, 2, 3)
 	token := func() string {
 		r, err := host.token(asRoot(ctx, host), 10, 0, 0) // said again after a crash, with another key
 		if err != nil {
@@ -388,13 +392,13 @@ func TestRepair(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := Join(ctx, old, hcfg.Addr, first); !errs.Has(err, errs.Exists) || !strings.Contains(err.Error(), "n2, which is already a member") {
+	if err := Join(ctx, old, hcfg.Addr, first); !errs.Has(err, errs.Exists) || !strings.Contains(err.Error(), "n4, which is already a member") {
 		t.Fatalf("a wiped node asked for its id again: %v", err)
 	}
 
 	crashes := 0
 	step := stride(5)
-	seen := map[ids.Node]bool{1: true, 2: true}
+	seen := map[ids.Node]bool{1: true, 2: true, 3: true, 4: true}
 	for k := int64(1); ; k += step {
 		d := m.Clone()
 		var after *disk.Mem
