@@ -19,7 +19,7 @@ build: bin/unum
 
 bin/unum: FORCE
 	@mkdir -p bin
-	$(GO) build -ldflags '$(LDFLAGS) -X main.release=$(VERSION)' -o cmd/unum/core/unum-core ./cmd/unum-core
+	$(GO) build -ldflags '$(LDFLAGS) -X github.com/unum-os/unum/internal/cli.release=$(VERSION)' -o cmd/unum/core/unum-core ./cmd/unum-core
 	@sha256sum cmd/unum/core/unum-core | cut -c1-64 > cmd/unum/core/unum-core.id
 	$(GO) build -ldflags '$(LDFLAGS) $(ENTRY)' -o bin/unum ./cmd/unum
 

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"os"
+	"strconv"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/sys/signals"
+)
+
+func attachCommand() *cobra.Command {
+	return &cobra.Command{Use: "attach ID", Short: "Stand in for a detached job: print its output, pass signals on, exit with its code", Args: cobra.ExactArgs(1),
+		Long: `Stand in for a detached job: print what it has written and goes on writing, pass INT, TERM,
+HUP, QUIT, USR1 and USR2 on to it, and exit with its code, as unum run would have. Its
+input stays empty. unum logs -f only looks on.`,
+		Example: "  id=$(unum run --detach make)\n  unum attach $id",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx, heard := signals.Take(cmd.Context(), syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2) // they are the job's
+			return exit(runAttach(ctx, socket.Path(), os.Stdout, os.Stderr, heard, args[0]))
+		}}
+}
+
+// runAttach is `unum attach JOB`: for a detached job what `unum run` is for another. It
+// prints what the job has written and goes on writing, passes signals on to it, and
+// returns its exit code.
+func runAttach(ctx context.Context, sock string, out, errOut io.Writer, signals <-chan os.Signal, job string) int {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		for {
+			select {
+			case s := <-signals:
+				if n, ok := s.(syscall.Signal); ok {
+					runKill(ctx, sock, errOut, strconv.Itoa(int(n)), []string{job})
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	if code := printOutput(ctx, sock, out, errOut, "attach", true, job); code != 0 {
+		return code
+	}
+	return await(ctx, sock, errOut, "attach", job)
+}

@@ -1,0 +1,185 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/node/health"
+)
+
+func dfCommand() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "df [VOLUME...]", Short: "Show how much room there is for files, and what takes the rest", Example: "  unum df\n  unum df /unum/src\n  unum df --json",
+		Long: `Show how much room there is for files, and what takes the rest.
+
+Of each node that stores: the size of its disk, what of it is the CONTENT of files (the
+copies that it keeps, with what was removed and is not given back yet), what is OTHER
+(Unum's own logs and the names of files included), and what is FREE. Of a node that is not
+alive nothing is known.
+
+Of each volume, or of those that are named: its FILES and directories, their SIZE, each
+byte counted once, and the QUOTA for it, how many COPIES are kept, what these take ON DISKS
+together (at most, with a <, where the volume is compressed), and what only its SNAPSHOTS have.
+
+The last line says how much more fits, each byte counted once: df /unum says the same.
+Volumes with other copies have other room: df says how much, in them.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+				r, err := c.Volumes.Room(ctx, &api.RoomRequest{})
+				if err != nil {
+					return err
+				}
+				room := view.ToRoomJSON(r)
+				rest := removed(room) // by all volumes
+				for _, name := range args {
+					if !slices.ContainsFunc(room.Volumes, func(v view.VolumeRoomJSON) bool { return v.Name == name }) {
+						return errs.E(errs.NotFound, "df", name, "there is no such volume").WithRemedy("unum volume list")
+					}
+				}
+				room.Volumes = slices.DeleteFunc(room.Volumes, func(v view.VolumeRoomJSON) bool { return len(args) > 0 && !slices.Contains(args, v.Name) })
+				if asJSON {
+					return printJSON(room)
+				}
+				return showRoom(os.Stdout, room, rest)
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	humanFlag(cmd)
+	return cmd
+}
+
+// humanFlag takes -h from the help: people type df -h and du -sh by habit.
+func humanFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolP("human-readable", "h", false, "sizes with units, as without it")
+	cmd.Flags().Bool("help", false, "help for "+cmd.Name())
+}
+
+// onDisks is the column ON DISKS. What compression saves is not known, so it is a bound then.
+func onDisks(bytes uint64, compressed bool) string {
+	if compressed && bytes > 0 {
+		return "<" + health.Bytes(bytes)
+	}
+	return health.Bytes(bytes)
+}
+
+// showRoom prints the tables; rest is what removed has found.
+func showRoom(out io.Writer, r view.RoomJSON, rest uint64) error {
+	w := tabwriter.NewWriter(out, 2, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "NODE\tHOST\tALIVE\tDISK\tCONTENT\tOTHER\tFREE")
+	silent := 0
+	for _, d := range r.Nodes {
+		alive, size, content, other, free := "yes", "-", "-", "-", "-"
+		if !d.Alive {
+			alive = "no"
+			silent++
+		}
+		if d.Size > 0 {
+			size, content, other, free = health.Bytes(d.Size), health.Bytes(d.Content), health.Bytes(d.Other), health.Bytes(d.Free)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.ID, d.Hostname, alive, size, content, other, free)
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	fmt.Fprintln(w, "\nVOLUME\tMOUNT\tFILES\tSIZE\tQUOTA\tCOPIES\tON DISKS\tSNAPSHOTS")
+	for _, v := range r.Volumes {
+		mount, disk, past := seen(v.Mount), onDisks(v.Disk, v.Compressed), health.Bytes(v.Snapshots)
+		if mount == "" {
+			mount = "-"
+		}
+		quota := "-"
+		if v.Quota > 0 {
+			quota = health.Bytes(v.Quota)
+		}
+		if v.More {
+			past = ">" + past
+		}
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%d\t%s\t%s\n", v.Name, mount, v.Files, health.Bytes(v.Bytes), quota, v.Copies, disk, past)
+	}
+	copies := "a copy of each is on one node only"
+	if r.Copies > 1 {
+		copies = fmt.Sprintf("%d nodes keep a copy of each", r.Copies)
+	}
+	away := ""
+	if silent > 0 {
+		away = fmt.Sprintf("; nodes that do not answer: %d", silent)
+	}
+	fmt.Fprintln(w)
+	if rest > 0 {
+		fmt.Fprintf(w, "about %s of all CONTENT is what was removed or overwritten: it is freed in the background, normally within ten minutes\n", health.Bytes(rest))
+	}
+	fmt.Fprintf(w, "room for %s more of files; %s%s\n", health.Bytes(r.Free), copies, away)
+	return w.Flush()
+}
+
+// removedLeast is how many bytes a node may hold beyond what is needed before df explains them: the
+// segments may keep so many dead bytes.
+const removedLeast = 8 << 20
+
+// removed returns how much more the nodes hold than files and snapshots need; 0 if that is little, or not known.
+func removed(r view.RoomJSON) uint64 {
+	var nodes, held, needed uint64
+	for _, d := range r.Nodes {
+		if d.Size > 0 {
+			nodes, held = nodes+1, held+d.Content
+		}
+	}
+	for _, v := range r.Volumes {
+		if v.More {
+			return 0
+		}
+		needed += (v.Bytes + v.Snapshots) * min(uint64(v.Copies), nodes)
+	}
+	if held <= needed+max(needed*3/10, nodes*removedLeast) { // so much may stay permanently
+		return 0
+	}
+	return held - needed
+}
+
+// roomLimit bounds the waiting for what a node that has just joined hears of the others' disks.
+const roomLimit = 5 * time.Second
+
+// sayRoom says what the node that has just joined did to the room for files, if that can be known soon.
+func sayRoom(ctx context.Context, out io.Writer, sock string) {
+	ctx, cancel := context.WithTimeout(ctx, roomLimit)
+	defer cancel()
+	for ctx.Err() == nil {
+		var r *api.RoomResponse
+		if err := withDaemon(ctx, sock, func(c *api.Client) (err error) {
+			r, err = c.Volumes.Room(ctx, &api.RoomRequest{})
+			return err
+		}); err == nil && r.Holds > 0 && r.HoldsWithout > 0 {
+			fmt.Fprintln(out, roomJoined(r))
+			return
+		}
+		select {
+		case <-time.After(100 * time.Millisecond):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// roomJoined is what a node that has just joined did to the room for files.
+func roomJoined(r *api.RoomResponse) string {
+	before, now := r.HoldsWithout-min(r.HoldsWithout, r.Used), r.Holds-min(r.Holds, r.Used)
+	text := fmt.Sprintf("room for more files: %s before, %s now", health.Bytes(before), health.Bytes(now))
+	switch alone := len(r.Disks) <= int(r.Copies); {
+	case alone && now < before:
+		return text + fmt.Sprintf(": each of %d nodes keeps everything, and this one's disk has the least room", len(r.Disks))
+	case alone:
+		return text + fmt.Sprintf(": each of %d nodes keeps everything", len(r.Disks))
+	}
+	return text + ", when its part of them has come here (unum status)"
+}

@@ -1,0 +1,112 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/sys/daemon"
+)
+
+// stopWait is the default of --wait of down: a node ships what is pending for 3 s
+// at most, and each part has its end; beyond this something is stuck.
+const stopWait = time.Minute
+
+// drainWait is the same with --drain, which first moves jobs for up to a minute.
+const drainWait = 2 * time.Minute
+
+// handOverLimit bounds the shipping before a daemon is replaced, which has its own bound.
+const handOverLimit = 10 * time.Second
+
+// handOver asks the daemon that runs, if one does, to make ready for the next one.
+func handOver(ctx context.Context) error {
+	if _, runs, err := daemon.Running(pidPath()); err != nil || !runs {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, handOverLimit)
+	defer cancel()
+	err := withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+		_, err := c.Node.HandOver(ctx, &api.HandOverRequest{})
+		return err
+	})
+	if errs.Has(err, errs.NotSupported) {
+		err = errs.E(errs.NotSupported, "hand over", "", "the daemon that runs cannot leave /unum to the next one: it is older, or the kernel is (before Linux 6.9), or it has no /unum").
+			WithRemedy("unum down --drain, then unum up -d: jobs move or end, and other programs that use /unum get errors")
+	}
+	return err
+}
+
+func downCommand() *cobra.Command {
+	wait, keep, drain := config.Duration(stopWait), false, false
+	cmd := &cobra.Command{
+		Use:   "down",
+		Short: "Stop this machine's daemon and wait until it has ended",
+		Long: `Stop this machine's daemon and wait until it has ended. The node stays a member of
+its cluster, and an enabled unum.service starts it again at the next boot.
+
+No job runs without /unum. Attached jobs, and detached ones that have a directory or
+a file open there, are killed; those with --restart start again. Other detached jobs
+are paused until the node is up again. With --drain the jobs first move to other
+nodes, for a minute at most, and all that remain are killed.
+
+With --keep the daemon is to be replaced, by a new version for instance: what is
+mounted below /unum, or from there, and programs that use it wait for the next one, 30
+seconds at most; attached commands three. That needs Linux 6.9.
+
+Exit code 0 when the daemon has ended, 1 when none was running, 125 when it could
+not be stopped or has not ended in time.`,
+		Example: "  unum down\n  unum down --drain\n  unum down --wait 5m\n  unum down --keep && unum up -d   # programs only notice a pause",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			stop := daemon.Stop
+			if keep {
+				stop = daemon.HandOver
+				if err := handOver(cmd.Context()); err != nil {
+					return err
+				}
+			}
+			if drain {
+				stop = daemon.Drain
+				if !cmd.Flags().Changed("wait") {
+					wait = config.Duration(drainWait)
+				}
+			}
+			jobs := agent.CountJobs(agent.ShimSocket, socket.Path())
+			pid, err := stop(cmd.Context(), pidPath(), time.Duration(wait), os.Stderr)
+			if drain && (err == nil || errs.Has(err, errs.NotFound)) {
+				for _, program := range agent.KillShims(agent.ShimSocket, socket.Path()) {
+					fmt.Printf("unum: killed a job that an earlier daemon had left: process %s\n", program)
+				}
+			}
+			if errs.Has(err, errs.NotFound) {
+				fmt.Fprintln(os.Stderr, "unum: no daemon is running on this machine")
+				return coded(1)
+			}
+			if err != nil {
+				return err
+			}
+			fmt.Printf("unum: process %d has ended\n", pid)
+			if keep {
+				fmt.Printf("unum: programs that use /unum wait %v for the next one: unum up -d\n", fusefs.KeepFor)
+			} else if jobs > 0 && !drain {
+				left := min(jobs, agent.CountJobs(agent.ShimSocket, socket.Path()))
+				fmt.Fprintf(os.Stderr, "unum: jobs that ran here: %d ended, %d left to the next daemon; unum ps --all lists them\n", jobs-left, left)
+			}
+			return nil
+		},
+	}
+	cmd.Flags().BoolVar(&keep, "keep", false, "leave mounts, programs and commands to the next daemon, which is started at once")
+	cmd.Flags().BoolVar(&drain, "drain", false, "move the jobs to other nodes first, and kill those that cannot move")
+	cmd.MarkFlagsMutuallyExclusive("keep", "drain")
+	cmd.Flags().Var(&wait, "wait", "how long to wait until it has ended")
+	return cmd
+}

@@ -1,0 +1,200 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/sys/daemon"
+)
+
+// maxTokenInput bounds what is read as a token, in bytes: 90, and room for
+// spaces and line breaks in it.
+const maxTokenInput = 4096
+
+func joinCommand() *cobra.Command {
+	var client, guest bool
+	cmd := joining(func(s *starting) {
+		if s.guest = guest; client {
+			s.role = state.RoleClient
+		}
+	})
+	cmd.Use = "join ADDR TOKEN"
+	cmd.Short = "Make this machine a node of the cluster of which ADDR is a node"
+	cmd.Long = "Make this machine a node of the cluster of which ADDR is a node, and start it.\nTOKEN may be -, then it is read from standard input.\n" + exitCodes
+	cmd.Example = "  sudo unum join -d alpha:7400 TOKEN\n  sudo unum join -d --no-store alpha:7400 TOKEN\n  sudo unum join -d --client alpha:7400 TOKEN\n  sudo unum token --quiet | ssh beta sudo unum join -d alpha:7400 -"
+	cmd.Flags().BoolVar(&guest, "no-store", false, "as a guest: it has the files and runs commands, keeps no files for others, and may be switched off at any time, as a laptop is")
+	cmd.Flags().BoolVar(&client, "client", false, "as a client node: it uses the cluster, stores nothing, and is trusted with nothing of others")
+	cmd.MarkFlagsMutuallyExclusive("no-store", "client")
+	return cmd
+}
+
+func witnessCommand() *cobra.Command {
+	cmd := joining(func(s *starting) { s.role = state.RoleWitness })
+	cmd.Use = "witness ADDR TOKEN"
+	cmd.Short = "Make this machine the witness of two: a vote, so that any one of the three may die"
+	cmd.Long = `Make this machine a witness in the cluster of which ADDR is a node, and start it.
+A witness votes and keeps the latest of the logs (at most 1 GiB a group), no
+files: where two nodes store, either of them, or the witness, may then die and
+the rest goes on. It needs no FUSE, only a directory of its own and its port.
+Where three or more nodes store it sits idle. Later starts are unum up.
+TOKEN may be -, then it is read from standard input.
+` + exitCodes
+	cmd.Example = "  sudo unum witness -d alpha:7400 TOKEN\n  sudo unum witness -d --dir /srv/unum alpha:7400 TOKEN"
+	return cmd
+}
+
+// joining is a verb that makes this machine a member and starts it.
+func joining(as func(*starting)) *cobra.Command {
+	var s starting
+	var repair bool
+	cmd := &cobra.Command{
+		Args: cobra.ExactArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			super := daemon.NewNotifier()
+			as(&s)
+			c, err := s.load()
+			if err != nil {
+				return err
+			}
+			c.Repair = repair
+			if s.guest {
+				c.Labels = state.AsGuest(c.Labels)
+			}
+			token := args[1]
+			if token == "-" {
+				b, err := input(cmd.Context(), "token", maxTokenInput, true)
+				if err != nil {
+					return err
+				}
+				token = string(b)
+			}
+			if !repair {
+				if err := elsewhere(cmd.Context(), c, token); err != nil {
+					return err
+				}
+			}
+			if s.detach {
+				if err := hold(func() error { return join(cmd.Context(), c, args[0], token) }); err != nil {
+					return err
+				}
+				err := s.background(cmd.Context(), c)
+				if role, _ := node.RoleIn(c); err == nil && role == state.RoleStore && !s.guest {
+					sayRoom(cmd.Context(), os.Stdout, c.Socket)
+				}
+				return err
+			}
+			return hold(func() error {
+				if err := join(cmd.Context(), c, args[0], token); err != nil {
+					return err
+				}
+				return serve(cmd.Context(), c, super, "")
+			})
+		},
+	}
+	nodeFlags(cmd, &s)
+	cmd.Flags().BoolVar(&repair, "repair", false, "set a damaged node that is here aside first; its blocks are kept")
+	return cmd
+}
+
+// elsewhere says what to do first if this machine runs as a node of another cluster than
+// the token's: mostly one of its own, by an up that was one too many.
+func elsewhere(ctx context.Context, c node.Config, token string) error {
+	running, err := runningSettings(ctx)
+	if err != nil || running == nil {
+		return nil // whoever takes the pid file, or joins, says what is wrong
+	}
+	for _, v := range running {
+		if v.Name == "dir" {
+			c.Dir = v.Value
+		}
+	}
+	if _, err := node.Joined(c, token); !errs.Has(err, errs.Exists) {
+		return nil
+	}
+	st, err := getStatus(ctx)
+	if err != nil {
+		return err
+	}
+	no := func(why string, args ...any) *errs.Error { return errs.E(errs.Exists, "join", "", why, args...) }
+	if len(st.Members) > 1 {
+		return no("this machine is a node of another cluster, of %d", len(st.Members)).WithRemedy("sudo unum leave, then join again")
+	}
+	again := "sudo unum down && sudo rm -r " + c.Dir + ", then join again"
+	files, err := os.ReadDir(st.Mount)
+	if mounted := len(st.Members) == 1 && st.Members[0].Self.GetMounted(); err != nil || !mounted || len(files) > 0 {
+		return no("this machine is a cluster of its own already, and all files in %s would be gone", st.Mount).
+			WithRemedy("copy what you need of them elsewhere; then %s", again)
+	}
+	return no("this machine is a cluster of its own already; its tree is empty").WithRemedy("%s; files that are put there until then are gone", again)
+}
+
+const (
+	// joinLimit is how long a machine that wants to join knocks: longer than an
+	// election there, and than a start of the node it asks.
+	joinLimit = 30 * time.Second
+	// joinAgain is how long it waits between two attempts.
+	joinAgain = 300 * time.Millisecond
+	// joinQuiet is how long it does so without a word.
+	joinQuiet = 2 * time.Second
+)
+
+// join is repeated while the other does not answer yet, and says so when
+// that takes long.
+func join(ctx context.Context, c node.Config, addr, token string) error {
+	return knock(ctx, os.Stderr, joinLimit, joinQuiet, addr, func(ctx context.Context) error { return node.Join(ctx, c, addr, token) })
+}
+
+func knock(ctx context.Context, out io.Writer, limit, quiet time.Duration, addr string, try func(ctx context.Context) error) error {
+	lctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	said := make(chan struct{})
+	tell := time.AfterFunc(quiet, func() {
+		defer close(said)
+		fmt.Fprintf(out, "unum: waiting for %s, which does not answer yet (%v at most; Ctrl-C ends it) ...\n", addr, limit)
+	})
+	defer func() {
+		if !tell.Stop() {
+			<-said // nothing is written after it has returned
+		}
+	}()
+	for {
+		err := try(lctx)
+		again := errs.Has(err, errs.Unavailable) || errs.Has(err, errs.NoQuorum) || errs.Has(err, errs.Timeout) // one attempt has a limit of its own
+		if again && lctx.Err() == nil {
+			select {
+			case <-time.After(joinAgain):
+				continue
+			case <-lctx.Done():
+			}
+		}
+		if ctx.Err() == nil && (errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Timeout)) {
+			return silent(err, addr)
+		}
+		return err
+	}
+}
+
+// silent says what to look at when nobody has answered at addr.
+func silent(err error, addr string) error {
+	for e := err; e != nil; e = errors.Unwrap(e) {
+		if has, is := e.(*errs.Error); is && has.Remedy != "" {
+			return err
+		}
+	}
+	port := "port 7400"
+	if _, p, err := net.SplitHostPort(addr); err == nil {
+		port = "port " + p
+	}
+	return (&errs.Error{Class: errs.ClassOf(err), Err: err}).
+		WithRemedy("see that this is the address (unum token there prints it), that %s is open to this machine, and that unum status there says healthy", port)
+}

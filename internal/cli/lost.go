@@ -1,0 +1,283 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+)
+
+func lostCommand() *cobra.Command {
+	root := &cobra.Command{
+		Use:   "lost",
+		Short: "Changes that this node could not write to the tree before it was given up",
+		Long: `When a node is cut off for more than five seconds, other nodes may take over the
+files it was changing. If they do, or if the volume's leader changes meanwhile, the
+node cannot flush its unsynced writes, and its programs get an I/O error on those
+files. Otherwise the node resumes and loses nothing.
+
+The node keeps such writes on its own disk until you drop them. Restore them to
+another directory, compare them with the files in /unum, and then drop them.
+It also keeps what a job wrote after the checkpoint from which it was restored
+here. The job normally writes that again, so you can drop it.
+
+Root sees all of it, others what was written to their own files.`,
+		Example: "  unum lost list\n  unum lost show 3\n  unum lost restore 3 --to /unum/home/ana/found\n  unum lost drop 3",
+	}
+	root.AddCommand(lostList(), lostShow(), lostRestore(), lostDrop())
+	return root
+}
+
+// restJSON is what one loss left, as --json shows it.
+type restJSON struct {
+	ID    uint64    `json:"id"`
+	Time  time.Time `json:"time"`
+	Owner uint32    `json:"owner_uid"`
+	Files int64     `json:"files"`
+	Bytes int64     `json:"bytes"`
+	Why   string    `json:"why"`
+	Part  bool      `json:"incomplete"`
+	Held  bool      `json:"in_memory_only"`
+}
+
+func lostList() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "list", Short: "List what is set aside on this node", Args: cobra.NoArgs, Example: "  unum lost list\n  unum lost list --json",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+				r, err := c.Lost.List(ctx, &api.ListLostRequest{})
+				if err != nil {
+					return err
+				}
+				list := []restJSON{}
+				w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
+				fmt.Fprintln(w, "ID\tTIME\tUID\tFILES\tBYTES\tWHY")
+				for _, x := range r.Rests {
+					list = append(list, restJSON{x.Id, x.Time.AsTime(), x.Owner, x.Files, x.Bytes, x.Why, x.Part, x.Held})
+					why := x.Why
+					if x.Part {
+						why += " (incomplete: the daemon ended while it was written)"
+					}
+					if x.Held {
+						why += " (in memory only: this node's disk is full)"
+					}
+					fmt.Fprintf(w, "%d\t%s\t%d\t%d\t%d\t%s\n", x.Id, x.Time.AsTime().Local().Format(time.DateTime), x.Owner, x.Files, x.Bytes, why)
+				}
+				if asJSON {
+					return printJSON(list)
+				}
+				return w.Flush()
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	return cmd
+}
+
+func restID(s string) (uint64, error) {
+	n, err := strconv.ParseUint(s, 10, 64)
+	if err != nil || n == 0 {
+		return 0, errs.E(errs.Invalid, "", "", "%q: want a number, as unum lost list shows them", s)
+	}
+	return n, nil
+}
+
+// readLost has visitors called with the files and pieces of what was lost.
+func readLost(ctx context.Context, id uint64, content bool, file func(*api.LostFile) error, piece func(*api.ReadLostResponse) error) error {
+	return withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+		parts, err := c.Lost.Read(ctx, &api.ReadLostRequest{Id: id, Content: content})
+		for err == nil {
+			var p *api.ReadLostResponse
+			if p, err = parts.Recv(); err != nil {
+				break
+			}
+			if p.File != nil {
+				err = file(p.File)
+			} else {
+				err = piece(p)
+			}
+		}
+		if err == io.EOF {
+			err = nil
+		}
+		return err
+	})
+}
+
+// lostFileJSON is a file of which changes were lost, as --json shows it.
+type lostFileJSON struct {
+	Path    string      `json:"path"` // in the tree, as last known
+	Inode   uint64      `json:"inode"`
+	Size    uint64      `json:"size"`
+	Mode    string      `json:"mode"`
+	UID     uint32      `json:"uid"`
+	GID     uint32      `json:"gid"`
+	Mtime   time.Time   `json:"mtime"`
+	Changed [][2]uint64 `json:"changed"` // offset and length, in the order of writing
+	Tree    string      `json:"tree"`    // what the tree has now
+}
+
+func lostShow() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "show ID", Short: "Show the files, and what of them was written", Args: cobra.ExactArgs(1), Example: "  unum lost show 3\n  unum lost show --json 3",
+		Long: `Show the files as programs on this node saw them, with the ranges that they had
+written. The last column says what the tree has now:
+
+  unchanged   the file as it was before these changes
+  in part     the earlier ones of these changes and not the later ones
+  committed   all of them: nothing was lost, only nobody could say so
+  changed     something else: the file was changed by others since
+  removed     the file no more
+  ?           the tree cannot be asked now`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			id, err := restID(args[0])
+			if err != nil {
+				return err
+			}
+			list := []*lostFileJSON{}
+			if err := readLost(cmd.Context(), id, false, func(f *api.LostFile) error {
+				list = append(list, &lostFileJSON{Path: string(f.Path), Inode: f.Inode, Size: f.Size, Mode: fmt.Sprintf("%04o", f.Mode&07777), UID: f.Uid, GID: f.Gid,
+					Mtime: f.Mtime.AsTime(), Changed: [][2]uint64{}, Tree: f.Fate})
+				return nil
+			}, func(p *api.ReadLostResponse) error {
+				f := list[len(list)-1]
+				f.Changed = append(f.Changed, [2]uint64{p.Offset, p.Length})
+				return nil
+			}); err != nil {
+				return err
+			}
+			if asJSON {
+				return printJSON(list)
+			}
+			w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
+			fmt.Fprintln(w, "FILE\tSIZE\tMODE\tMODIFIED\tWRITTEN\tIN THE TREE")
+			for _, f := range list {
+				fate := f.Tree
+				if fate == "" {
+					fate = "?"
+				}
+				fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\n", lostName(f.Path, f.Inode), f.Size, f.Mode, f.Mtime.Local().Format(time.DateTime), ranges(f.Changed), fate)
+			}
+			return w.Flush()
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	return cmd
+}
+
+// lostName is a file's name in a line of text.
+func lostName(path string, ino uint64) string {
+	if path == "" {
+		return fmt.Sprintf("inode-%d", ino)
+	}
+	if q := strconv.Quote(path); q != `"`+path+`"` || strings.ContainsAny(path, " \t") {
+		return q
+	}
+	return path
+}
+
+// ranges says which bytes, the first few at most.
+func ranges(rs [][2]uint64) string {
+	const most = 3 // so that a line stays one
+	var out []string
+	for i, r := range rs {
+		if i == most {
+			out = append(out, fmt.Sprintf("%d more", len(rs)-most))
+			break
+		}
+		out = append(out, fmt.Sprintf("%d-%d", r[0], r[0]+r[1]-1))
+	}
+	if len(rs) == 0 {
+		return "-"
+	}
+	return strings.Join(out, ",")
+}
+
+func lostRestore() *cobra.Command {
+	var to string
+	cmd := &cobra.Command{
+		Use: "restore ID", Short: "Write the files, as programs on this node saw them, below a new directory", Args: cobra.ExactArgs(1),
+		Long: `Write the files, as programs on this node saw them, below a new directory: never
+over what is in the tree. Each file has its earlier content too.
+
+If some of that content is gone, because others have changed the file since or no
+node stores it any more, the file is written as NAME.incomplete with zeros in those
+ranges. The command then lists the ranges and exits with 1. Either way the node
+keeps the changes until you drop them.`,
+		Example: "  unum lost restore 3\n  unum lost restore 3 --to /unum/home/ana/found",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			id, err := restID(args[0])
+			if err != nil {
+				return err
+			}
+			if to == "" {
+				if err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+					st, err := c.Node.Status(ctx, &api.StatusRequest{})
+					if err == nil {
+						to = filepath.Join(st.Mount, fmt.Sprintf("lost-%v-%d", ids.Node(st.Node), id))
+					}
+					return err
+				}); err != nil {
+					return err
+				}
+			}
+			return restoreLost(cmd.Context(), id, to)
+		},
+	}
+	cmd.Flags().StringVar(&to, "to", "", "the directory, which is made (default: lost-NODE-ID at the top of the tree)")
+	return cmd
+}
+
+// openMade opens a directory that was just made. Who may write to the one above can put
+// another in its place, or a link, and the caller may be root. And others' files come into
+// it, without the directories that kept them private.
+func openMade(dir string) (*os.Root, error) {
+	d, err := os.OpenFile(dir, unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer d.Close()
+	var st unix.Stat_t
+	if err := unix.Fstat(int(d.Fd()), &st); err != nil {
+		return nil, err
+	}
+	if int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0 {
+		return nil, errs.E(errs.Permission, "open the directory", dir, "somebody has put another in its place")
+	}
+	return os.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", d.Fd()))
+}
+
+func lostDrop() *cobra.Command {
+	return &cobra.Command{
+		Use: "drop ID...", Short: "Remove what is set aside, for good", Args: cobra.MinimumNArgs(1), Example: "  unum lost drop 3",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+				for _, a := range args {
+					id, err := restID(a)
+					if err != nil {
+						return err
+					}
+					if _, err := c.Lost.Drop(ctx, &api.DropLostRequest{Id: id}); err != nil {
+						return err
+					}
+				}
+				return nil
+			})
+		},
+	}
+}

@@ -1,0 +1,143 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/lab"
+	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/sys/proctitle"
+	"github.com/unum-os/unum/internal/sys/signals"
+)
+
+// coded ends the program with a code and nothing said.
+type coded int
+
+func (c coded) Error() string { return fmt.Sprintf("exit code %d", int(c)) }
+
+// exit makes an error of an exit code about which all has been said.
+func exit(n int) error {
+	if n == 0 {
+		return nil
+	}
+	return coded(n)
+}
+
+// Main runs the subcommand that os.Args names and exits. UNUM_EXE must hold the path of
+// the unum program.
+func Main() {
+	proctitle.Set()
+	fusefs.GuardMain(func(dir string) { agent.KillShims(agent.ShimMount, dir) })
+	lab.InitMain()
+	frontend.Program = os.Getenv("UNUM_EXE")
+	ctx := signals.Context(context.Background())
+	root := rootCommand()
+	root.SetArgs(signalFlag(os.Args[1:]))
+	end(ctx, code(ctx, root.ExecuteContext(ctx)))
+}
+
+// end ends the program with a code; or by the signal for which that stands, if it is one
+// by which shells and make give up what they are at and this process has got it.
+func end(ctx context.Context, n int) {
+	if s := syscall.Signal(n - 128); (s == syscall.SIGINT || s == syscall.SIGQUIT) && signals.Heard(ctx, s) {
+		frontend.Raise(s, false)
+	}
+	os.Exit(n)
+}
+
+// rootCommand is the tree of all commands.
+func rootCommand() *cobra.Command {
+	root := &cobra.Command{
+		Use:     "unum",
+		Short:   "Out of many machines, one computer",
+		Version: version(),
+		Long: `Unum turns a set of Linux machines into one computer: one file tree, /unum, and
+one process table.`,
+		Example: `  unum up -d                       # a cluster of one, in the background
+  unum token                       # the line to type on the next machine
+  unum join -d alpha:7400 TOKEN    # make this machine a node
+  cd /unum && unum run make -j8    # run a command where it costs least
+  unum lab up --nodes 3            # try it all on one machine`,
+		SilenceErrors: true,
+		SilenceUsage:  true,
+	}
+	root.AddCommand(upCommand(), joinCommand(), witnessCommand(), downCommand(), leaveCommand(), removeCommand(), recoverCommand(), tokenCommand(), statusCommand(), nodesCommand(),
+		configCommand(), doctorCommand(), versionCommand(), manCommand(), imageCommand(), lab.Command(labHooks()))
+	root.AddCommand(volumeCommand(), fsckCommand(), recordCommand(), userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand(), lostCommand(), dfCommand(), duCommand())
+	root.AddCommand(eachCommand(), psCommand(), killCommand(), waitCommand(), logsCommand(), attachCommand(), topCommand(), whyCommand(), migrateCommand(), checkpointCommand(), restoreCommand(), drainCommand(), undrainCommand(), balanceCommand(), policyCommand(), simCommand())
+	root.AddCommand(lightCommands()...)
+	root.InitDefaultCompletionCmd()
+	offer(root)
+	byPath(root)
+	strict(root)
+	root.SetFlagErrorFunc(misset)
+	root.InitDefaultHelpCmd()
+	help, _, _ := root.Find([]string{"help"}) // of what is no verb there is none
+	help.Args = func(_ *cobra.Command, args []string) error {
+		if c, rest, _ := root.Find(args); c.HasSubCommands() {
+			return known(c, rest)
+		}
+		return nil
+	}
+	return root
+}
+
+// lightCommands stand for the verbs that the light face serves before the core
+// starts, so that help, completion and manual know them.
+func lightCommands() []*cobra.Command {
+	light := func(name, use, short string) *cobra.Command {
+		long, example, _ := strings.Cut(frontend.Usage(name), "\nExamples:\n")
+		_, long, _ = strings.Cut(long, "\n\n")                    // the first line is the usage
+		long = strings.Replace(long, "Flags:\n", "Flags:\n\n", 1) // so that the manual leaves the lines as they are
+		if name == "sh" {
+			example = "  make -j8 SHELL=\"unum sh\"\n  xargs -P8 -I{} unum sh -c '{}' < commands"
+		}
+		return &cobra.Command{Use: use, Short: short, Long: long, Example: strings.TrimRight(example, "\n"), DisableFlagParsing: true,
+			RunE: func(*cobra.Command, []string) error {
+				return fmt.Errorf("%s is served by the unum binary, not by its core", name)
+			}}
+	}
+	return []*cobra.Command{
+		light("run", "run [flags] CMD [ARG...]", "Run a command on the node where it costs least (unum run --help)"),
+		light("sh", "sh [-c STRING]", "A shell whose commands run on the cluster, for make SHELL= and xargs"),
+	}
+}
+
+// code says what is to be said of err and returns the exit code: 128+n after
+// signal n, of which its sender knows.
+func code(ctx context.Context, err error) int {
+	if err == nil {
+		return 0
+	}
+	n := 125
+	var c coded
+	var e *lab.ExitError
+	switch s, hit := signals.Ended(ctx); {
+	case errors.As(err, &e): // it hears signals itself
+		n, err = e.Code, e.Err
+	case errors.Is(err, node.ErrLeft):
+		n = codeLeft
+	case errors.As(err, &c) && (!hit || c != 125):
+		return int(c)
+	case hit:
+		n = 128 + int(s)
+		if errs.Has(err, errs.Interrupted) || errors.As(err, &c) {
+			return n
+		}
+	}
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "unum: %v\n", err)
+	}
+	return n
+}

@@ -1,0 +1,95 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/view"
+)
+
+func toJSON(st *api.StatusResponse) []view.NodeJSON {
+	out := []view.NodeJSON{}
+	for _, m := range st.Members {
+		out = append(out, view.ToNodeJSON(m))
+	}
+	return out
+}
+
+// silence is for how long a node has been dead, in few letters.
+func silence(j *view.NodeJSON) string {
+	if j.Alive {
+		return "-"
+	}
+	ago := time.Duration(j.Silent * float64(time.Second)).Round(time.Second)
+	switch {
+	case !j.Unheard:
+		return ago.String()
+	case ago == 0:
+		return "-" // the node that answers has only just started
+	}
+	return ">" + ago.String()
+}
+
+func table(out io.Writer, st *api.StatusResponse) error {
+	w := tabwriter.NewWriter(out, 2, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "NODE\tHOST\tADDRESS\tROLE\tSTATE\tALIVE\tSILENT\tTREE\tLEADS\tJOBS\tLOAD/CPU\tDISK FREE\tVERSION")
+	for i, j := range toJSON(st) {
+		leads := "-"
+		if len(j.Leads) > 0 {
+			leads = strings.Trim(fmt.Sprint(j.Leads), "[]")
+		}
+		yes := map[bool]string{true: "yes", false: "no"}
+		tree, jobs, load, free := "-", "-", "-", "-"
+		if j.Role == "store" && j.Alive {
+			load = fmt.Sprintf("%.2f", j.Load)
+			if st.Members[i].Self != nil { // it has said so itself
+				tree, jobs, free = yes[j.Mounted], fmt.Sprint(j.Jobs), fmt.Sprintf("%.1f GiB", float64(j.Free)/(1<<30))
+			}
+		}
+		if j.Drained {
+			j.State += ",drained"
+		}
+		role := j.Role
+		if j.Guest {
+			role = "guest"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Hostname, j.Addr, role, j.State, yes[j.Alive], silence(&j), tree, leads, jobs, load, free, cmp.Or(j.Version, "-"))
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if copies := restoring(toJSON(st)); copies != "" {
+		_, err := fmt.Fprintln(out, copies)
+		return err
+	}
+	return nil
+}
+
+func nodesCommand() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "nodes", Short: "List the nodes",
+		Long:    "List the nodes. Those of role store keep the cluster's data; a guest has the files and runs commands, and keeps nothing for others.\nA drained one takes no jobs (unum drain). SILENT is for how long a node that is not alive has not been heard of;\nwith > since before this node started. A client node that is off is no fault: this is\nwhere it is seen. VERSION is that of the program that runs there; older or newer: than\nthis node's, and the two do not speak with each other.",
+		Example: "  unum nodes\n  unum nodes --json", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			st, err := getStatus(cmd.Context())
+			if err != nil {
+				return err
+			}
+			if asJSON {
+				return printJSON(toJSON(st))
+			}
+			return table(os.Stdout, st)
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	return cmd
+}

@@ -1,0 +1,85 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/sched/policy"
+)
+
+func policyCommand() *cobra.Command {
+	root := &cobra.Command{
+		Use:   "policy",
+		Short: "The policy by which commands find their node",
+		Long: `The policy by which unum run finds a node, and which unum why names: the whole
+cluster has one. unum sim compares them on simulated machines.`,
+		Example: "  unum policy show\n  unum policy set e-pvm",
+	}
+	root.AddCommand(policyShow(), policySet())
+	return root
+}
+
+func policyShow() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "show", Short: "Show which policy is in force, and which there are", Args: cobra.NoArgs,
+		Example: "  unum policy show\n  unum policy show --json",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			var force policy.Policy
+			err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+				r, err := c.Record.Get(ctx, &api.GetRequest{Key: policy.Setting})
+				switch {
+				case err == nil:
+					force = policy.Policy(r.Key.Value).Known()
+				case errs.Has(err, errs.NotFound):
+					force = policy.Policies()[0]
+				default:
+					return err
+				}
+				return nil
+			})
+			if asJSON {
+				if err != nil {
+					return err
+				}
+				return printJSON(struct {
+					Policy   policy.Policy   `json:"policy"`
+					Policies []policy.Policy `json:"policies"`
+				}{force, policy.Policies()})
+			}
+			for _, p := range policy.Policies() { // which there are is known without a daemon
+				mark := ""
+				if p == force {
+					mark = "  in force"
+				}
+				fmt.Printf("%s%s\n", p, mark)
+			}
+			return errs.Wrap(err, "find out which is in force", "")
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	return cmd
+}
+
+func policySet() *cobra.Command {
+	return &cobra.Command{
+		Use: "set NAME", Short: "Put a policy in force, for commands from now on", Args: cobra.ExactArgs(1),
+		Long: `Put a policy in force for commands that are typed from now on, on all nodes. That
+takes an administrator. The policies are ` + policyNames() + `.`,
+		Example: "  unum policy set least-loaded\n  unum policy set unum",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !slices.Contains(policy.Policies(), policy.Policy(args[0])) {
+				return unknownPolicy(args[0])
+			}
+			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+				_, err := c.Record.Put(ctx, &api.PutRequest{Key: policy.Setting, Value: []byte(args[0])})
+				return err
+			})
+		},
+	}
+}

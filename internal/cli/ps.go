@@ -1,0 +1,246 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"syscall"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+	"golang.org/x/term"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/view"
+)
+
+func psCommand() *cobra.Command {
+	var asJSON, all, watch, forget bool
+	cmd := &cobra.Command{Use: "ps [--forget ID...]", Short: "List the jobs of all nodes", Example: "  unum ps\n  unum ps --watch\n  unum ps --all --json\n  unum ps --forget 41 42",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if forget {
+				return cobra.MinimumNArgs(1)(cmd, args)
+			}
+			return cobra.NoArgs(cmd, args)
+		},
+		Long: `List the jobs of all nodes, the newest last. What a running job has started stands below
+it. A number behind the state, as in running(2), is the incarnation of a job that was started again
+(unum run --restart). Behind that of a job that did not end well stands its exit code or the
+signal that ended it, as in exited:3 and exited:SIGTERM.
+
+--json prints an array of objects, in the order of their numbers, with id, parent, node, home,
+state, stopped, incarnation, user, name, command, cpu_seconds, rss_bytes, started, ended,
+detached, exit_code and past, which is what became of the incarnation before; parent, name,
+ended, exit_code and past where there are such, stopped where a running job is.
+
+--forget forgets jobs that have ended, and what they have printed (unum logs). By itself that
+goes after 30 days, and sooner where a node has little space left.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if forget {
+				return exit(runForget(cmd.Context(), socket.Path(), os.Stderr, args))
+			}
+			if watch {
+				return exit(watchPS(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, all, term.IsTerminal(1)))
+			}
+			return exit(runPS(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, all))
+		}}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	cmd.Flags().BoolVar(&all, "all", false, "finished ones too")
+	cmd.Flags().BoolVar(&watch, "watch", false, "again every second")
+	cmd.Flags().BoolVar(&forget, "forget", false, "forget these jobs, which have ended, and their output")
+	return cmd
+}
+
+// watchEvery is how often unum ps --watch looks again.
+const watchEvery = time.Second
+
+// watchPS is `unum ps --watch`: runPS again and again, until ctx ends. On a terminal each
+// takes the place of the last.
+func watchPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all, terminal bool) int {
+	t := time.NewTicker(watchEvery)
+	defer t.Stop()
+	for {
+		var page, said bytes.Buffer
+		code := runPS(ctx, sock, &page, &said, asJSON, all)
+		if ctx.Err() != nil {
+			return jobapi.CodeFailed // the caller knows which signal it was
+		}
+		if terminal {
+			io.WriteString(out, "\x1b[H\x1b[2J")
+		}
+		errOut.Write(said.Bytes())
+		if _, err := out.Write(page.Bytes()); err != nil || code != 0 {
+			return max(code, jobapi.CodeFailed)
+		}
+		select {
+		case <-t.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// runPS is `unum ps`: the jobs of the whole cluster, with all also the ended ones. The newest
+// is the last; as JSON they stand in the order of their numbers, each before those it started.
+func runPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all bool) int {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	var jobs []*api.Job
+	var depth []int
+	var last *api.ListJobsResponse
+	err := withDaemon(ctx, sock, func(c *api.Client) (err error) {
+		jobs, depth, last, err = listJobs(ctx, c, &api.ListJobsRequest{All: all, Moves: true})
+		return err
+	})
+	if err != nil {
+		return fail(errOut, "ps", err)
+	}
+	if !asJSON {
+		jobs, depth = jobTree(newestLast(jobs))
+	}
+	names := map[uint32]string{}
+	rows := make([]view.JobJSON, 0, len(jobs))
+	for _, j := range jobs {
+		if rows = append(rows, view.ToJobJSON(j, names)); j.Unsaved != "" && !asJSON {
+			fmt.Fprintf(errOut, "unum: ps: job %d gets no checkpoint: %s\n", j.Id, j.Unsaved)
+		}
+	}
+	for _, n := range last.GetSilent() {
+		fmt.Fprintf(errOut, "unum: ps: node %v does not answer: its running jobs are shown as the record knows them\n", ids.Node(n))
+	}
+	if p := last.GetRecordProblem(); p != "" {
+		fmt.Fprintf(errOut, "unum: ps: the record cannot be read, ended and lost jobs are missing: %s\n", p)
+	}
+	if asJSON {
+		e := json.NewEncoder(out)
+		e.SetIndent("", "  ")
+		if err := e.Encode(rows); err != nil {
+			return fail(errOut, "ps", err)
+		}
+		return 0
+	}
+	tw := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(tw, "ID\tNODE\tHOME\tSTATE\tUSER\tCPU\tRSS\tSTARTED\tMOVABLE\tCOMMAND")
+	for i, w := range rows {
+		if depth[i] > 0 {
+			w.Command = strings.Repeat("  ", depth[i]-1) + `\_ ` + w.Command
+		}
+		if w.Stopped {
+			w.State = "stopped"
+		}
+		if w.Moving != "" {
+			w.State = "moving"
+		}
+		if runs := w.Incarnation - w.Moves; runs > 1 {
+			w.State += fmt.Sprintf("(%d)", runs)
+		}
+		w.State += ending(jobs[i])
+		if w.Node == "" {
+			w.Node = "-"
+		}
+		fmt.Fprintf(tw, "%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", w.ID, w.Node, w.Home, w.State, w.User,
+			cpuTime(w.CPU), shortSize(w.RSS), since(jobs[i].Start.AsTime()), movable(&w), shortCommand(w.Command))
+	}
+	if err := tw.Flush(); err != nil {
+		return fail(errOut, "ps", err)
+	}
+	return 0
+}
+
+func movable(j *view.JobJSON) string {
+	switch {
+	case j.Movable == nil || j.Moving != "":
+		return "-"
+	case *j.Movable:
+		return "yes"
+	}
+	return "no"
+}
+
+// ending is what stands behind the state of a job that did not end well: the signal that
+// ended it, or its exit code.
+func ending(j *api.Job) string {
+	switch name := unix.SignalName(syscall.Signal(j.Signal)); {
+	case name != "":
+		return ":" + name
+	case j.Signal != 0: // of the real-time ones, which have no names
+		return fmt.Sprintf(":signal-%d", j.Signal)
+	case j.Code != 0:
+		return fmt.Sprintf(":%d", j.Code)
+	}
+	return ""
+}
+
+// jobUser returns the name of a job's user, or his number.
+func jobUser(j *api.Job) string { return view.User(map[uint32]string{}, j) }
+
+func shortCommand(s string) string {
+	const most = 60 // leaves room for the other columns on a line of 132
+	r := []rune(s)
+	if len(r) <= most {
+		return s
+	}
+	return string(r[:most-1]) + "…"
+}
+
+func since(t time.Time) string {
+	t = t.Local()
+	if time.Since(t) < 20*time.Hour {
+		return t.Format("15:04:05")
+	}
+	return t.Format("Jan 02 15:04")
+}
+
+func cpuTime(s float64) string {
+	if s < 60 {
+		return fmt.Sprintf("%.2fs", s)
+	}
+	return time.Duration(s * 1e9).Round(time.Second).String()
+}
+
+// shortSize prints a number of bytes in few letters.
+func shortSize(n int64) string {
+	const k = 1024
+	switch {
+	case n == 0:
+		return "-"
+	case n < k*k:
+		return fmt.Sprintf("%dK", n/k)
+	case n < k*k*k:
+		return fmt.Sprintf("%.1fM", float64(n)/(k*k))
+	}
+	return fmt.Sprintf("%.1fG", float64(n)/(k*k*k))
+}
+
+// runForget is `unum ps --forget JOB...`: each job, which must have ended, and what it has
+// printed is forgotten. Its code is 1 when at least one was not.
+func runForget(ctx context.Context, sock string, errOut io.Writer, jobs []string) int {
+	code := 0
+	err := withDaemon(ctx, sock, func(a *api.Client) error {
+		for _, s := range jobs {
+			id, err := parseJob(s)
+			if err == nil {
+				c, cancel := context.WithTimeout(ctx, askTimeout)
+				_, err = a.Jobs.Forget(c, &api.ForgetRequest{Job: uint64(id)})
+				cancel()
+			}
+			if err != nil {
+				fail(errOut, "ps --forget", err)
+				code = 1
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return fail(errOut, "ps --forget", err)
+	}
+	return code
+}

@@ -1,0 +1,210 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/node/config"
+	"github.com/unum-os/unum/internal/sys/daemon"
+)
+
+func recoverCommand() *cobra.Command {
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "recover NODE...",
+		Short: "Continue without a majority that is lost permanently",
+		Long: `Continue the cluster without the named nodes, which were its majority and are lost
+permanently. Run it on one surviving storage node. All survivors must be running, though
+they cannot be healthy; the command starts this one unless systemd manages it. The most
+recent state that any survivor has is kept.
+
+The lost nodes must stay off. The last writes that they acknowledged may be missing, and
+the cluster refuses them from then on. The command asks for confirmation, unless --yes is
+given. If it is interrupted, run it again.
+
+It prints the files whose content no survivor has, one per line. Exit code 0: there are
+none; 4: some files or volumes are lost or damaged, and the rest is back; 8: the cluster is
+back, but not all files could be checked (12: both); 125: the recovery was refused or did not finish.`,
+		Example: "  sudo unum recover n2 n3\n  sudo unum recover --yes beta gamma delta > lost-files",
+		Args:    cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx := cmd.Context()
+			req := &api.RecoverRequest{Lost: strings.FieldsFunc(strings.Join(args, ","), func(r rune) bool { return r == ',' })}
+			if err := startSurvivor(ctx); err != nil {
+				return err
+			}
+			var r *api.RecoverResponse
+			call := func(c *api.Client) (err error) { r, err = c.Node.Recover(ctx, req); return err }
+			if err := withDaemon(ctx, socket.Path(), call); err != nil {
+				return err
+			}
+			lost := strings.Join(r.Lost, ", ")
+			fmt.Fprintf(os.Stderr, "unum: lost: %s\nunum: surviving: %s\n", lost, strings.Join(r.Survivors, ", "))
+			fmt.Fprintln(os.Stderr, "unum: warning: the last writes that the lost nodes acknowledged may be missing, and files that programs have open in /unum will give errors")
+			fmt.Fprintln(os.Stderr, "unum: warning: the lost nodes must stay off; the cluster will refuse them, and this cannot be undone")
+			fmt.Fprintln(os.Stderr, "unum: warning: recently revoked tokens and removed users may be valid again")
+			for _, w := range r.Warnings {
+				fmt.Fprintf(os.Stderr, "unum: warning: %s\n", w)
+			}
+			if !yes {
+				if err := confirmOff(ctx, lost); err != nil {
+					return err
+				}
+			}
+			req.Confirmed = true
+			if err := withDaemon(ctx, socket.Path(), call); err != nil {
+				return err
+			}
+			fmt.Fprintf(os.Stderr, "unum: the cluster continues without %s; checking the files\n", lost)
+			return exit(listLost(ctx, r))
+		},
+	}
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "confirm that the lost nodes stay off, without being asked")
+	return cmd
+}
+
+// startSurvivor starts this machine's node if it is stopped. It cannot become healthy yet.
+func startSurvivor(ctx context.Context) error {
+	if _, runs, err := daemon.Running(pidPath()); err != nil || runs || os.Geteuid() != 0 {
+		return err
+	}
+	if daemon.Configured() && unitObstacle(ctx, node.Config{Socket: socket.Path(), Exe: os.Getenv("UNUM_EXE")}) == nil {
+		return errs.E(errs.Unavailable, "recover", "", "this node is stopped, and its settings are those of %s", daemon.Service).
+			WithRemedy("sudo systemctl start unum, then repeat this command")
+	}
+	l, err := config.Load(config.DefaultFile, &config.Flags{})
+	if err != nil {
+		return err
+	}
+	if is, err := node.Exists(l.Dir); err != nil {
+		return err
+	} else if !is { // unum up would make a new cluster
+		return errs.E(errs.NotFound, "recover", l.Dir, "no daemon is running, and there is no node in this directory").
+			WithRemedy("sudo unum up -d --dir DIR, with the survivor's data directory; it does not become healthy yet. Then repeat this command")
+	}
+	fmt.Fprintln(os.Stderr, "unum: starting this node")
+	up := exec.CommandContext(ctx, os.Getenv("UNUM_EXE"), "up", "-d", "--wait", "1s")
+	if out, err := up.CombinedOutput(); err != nil && up.ProcessState.ExitCode() != 1 {
+		return errs.E(errs.Unavailable, "recover", "", "this node does not start (%v): %s", err, strings.TrimSpace(string(out)))
+	}
+	for end := time.Now().Add(startWait); ; {
+		err := withDaemon(ctx, socket.Path(), func(c *api.Client) error { _, err := dataDir(ctx, c); return err })
+		if !errs.Has(err, errs.Unavailable) || time.Now().After(end) {
+			return err
+		}
+		select {
+		case <-time.After(lookLimit / 10):
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// confirmOff asks whether the lost nodes stay off.
+func confirmOff(ctx context.Context, lost string) error {
+	no := errs.E(errs.Invalid, "recover", "", "not confirmed; nothing was changed")
+	if !term.IsTerminal(int(os.Stdin.Fd())) {
+		return no.WithRemedy("if the lost nodes stay off: sudo unum %s --yes", typed(os.Args[1:]))
+	}
+	fmt.Fprintf(os.Stderr, "Will %s stay off permanently? Type yes to continue: ", lost)
+	answer := make(chan string, 1)
+	go func() { // a signal does not interrupt the read
+		line, _ := bufio.NewReader(os.Stdin).ReadString('\n')
+		answer <- line
+	}()
+	select {
+	case line := <-answer:
+		if !strings.EqualFold(strings.TrimSpace(line), "yes") {
+			return no
+		}
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// listLost prints what the recovered cluster lacks, and returns the exit code of unum fsck for it.
+func listLost(ctx context.Context, r *api.RecoverResponse) (code int) {
+	for _, v := range r.LostVolumes {
+		code |= fsckCodes["left"]
+		fmt.Fprintf(os.Stderr, "unum: volume %s is lost: no survivor has a replica of it\n  try: sudo unum volume delete --force %[1]s, then restore it from a backup\n", v)
+	}
+	type file struct {
+		volume, snapshot string
+		inode            uint64
+	}
+	lost := map[file]bool{}
+	damaged := false
+	err := withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+		s, err := c.Volumes.Check(ctx, &api.CheckRequest{Volumes: r.Volumes, All: true})
+		for err == nil {
+			var m *api.CheckResponse
+			if m, err = s.Recv(); err != nil || m.Fault == nil {
+				continue
+			}
+			f := m.Fault
+			switch id := (file{f.Volume, f.Snapshot, f.Inode}); {
+			case lost[id]:
+			case f.Lost > 0:
+				lost[id] = true
+				code |= fsckCodes["left"]
+				if len(f.Path) == 0 { // the place of its volume is not known
+					fmt.Printf("inode %d of volume %s\n", f.Inode, f.Volume)
+				} else {
+					fmt.Println(pathLine(string(f.Path)))
+				}
+			default:
+				if f.State != "mended" && !f.Harmless {
+					code |= fsckCodes[f.State]
+					damaged = damaged || f.State == "left"
+				}
+				fmt.Fprintf(os.Stderr, "unum: %s\n", pathLine(f.Text))
+			}
+		}
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		code |= fsckCodes["unknown"]
+		fmt.Fprintf(os.Stderr, "unum: %v\n", err)
+	}
+	if len(lost) > 0 {
+		fmt.Fprintf(os.Stderr, "unum: no survivor has all the content of %s, listed above; restore each from a backup or remove it\n", many(uint64(len(lost)), "file", "files"))
+	}
+	if damaged {
+		fmt.Fprintln(os.Stderr, "unum: some metadata is damaged, as reported above\n  try: sudo unum fsck")
+	}
+	switch {
+	case code&fsckCodes["unknown"] != 0:
+		fmt.Fprintln(os.Stderr, "unum: not all files were checked; repeat this command")
+	case code == 0:
+		fmt.Fprintln(os.Stderr, "unum: the survivors have the content of every file")
+	}
+	fmt.Fprintln(os.Stderr, "unum: add machines soon (unum token): files may have only one copy now")
+	return code
+}
+
+// pathLine returns a path as one line that is safe on a terminal: quoted if it has to be.
+func pathLine(path string) string {
+	if q := strconv.Quote(path); q[1:len(q)-1] != path {
+		return q
+	}
+	return path
+}

@@ -1,0 +1,183 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/node"
+	"github.com/unum-os/unum/internal/sys/daemon"
+	"github.com/unum-os/unum/internal/sys/ptrace"
+	"github.com/unum-os/unum/internal/sys/signals"
+)
+
+// readyLimit is how long the supervisor waits for a node to become healthy. The machine's boot
+// waits as long, and must finish although the other nodes are off.
+const readyLimit = 30 * time.Second
+
+// dumpLimit is how long a daemon that hands over waits for a dump to let go of CRIU.
+const dumpLimit = 2 * time.Second
+
+// windDown waits until the daemon is told to end, and does with mount and jobs what the cause
+// calls for. It ends the process if the next daemon takes both over. run is the node's context.
+func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace, drain <-chan os.Signal) {
+	handOver := func(code int) {
+		if err := n.HandOver(); err != nil {
+			log.Warn("the next daemon cannot take over the mount", "err", err)
+			return
+		}
+		log.Info("the mount and the commands are left to the next daemon", "for", fusefs.KeepFor)
+		time.AfterFunc(dumpLimit, func() { os.Exit(code) })
+		ptrace.Pause()
+		os.Exit(code) // all locks go at once, and nothing is taken down
+	}
+	moveJobs := func(reason string) {
+		if err := n.ShutDown(run, reason); err != nil {
+			log.Warn("not all jobs have moved", "err", err)
+		}
+	}
+	select {
+	case <-replace:
+		if supervised() {
+			handOver(codeKept)
+		} else {
+			handOver(0)
+		}
+		return
+	case <-ctx.Done():
+	}
+	cause := daemon.Stopped
+	if sig, _ := signals.Ended(ctx); sig == syscall.SIGTERM || sig == syscall.SIGHUP { // a login session gets both
+		var err error
+		if cause, err = daemon.WhyEnding(run); err != nil {
+			log.Warn("systemd does not say why the daemon ends, so no job moves", "err", err)
+		}
+	}
+	switch {
+	case cause == daemon.ShutDown:
+		moveJobs("that machine was shut down")
+		n.KillJobs("the machine was shut down")
+	case len(drain) > 0:
+		moveJobs("the daemon of that node was stopped")
+		n.KillJobs("the daemon was stopped by unum down --drain, or by the removal of the package")
+	case cause == daemon.Restarted:
+		handOver(0)
+		moveJobs("the daemon of that node was restarted")
+	}
+}
+
+// serve runs the node in the foreground, and tells the supervisor, if there is
+// one. A person reads news, if there is any, when the node is healthy.
+func serve(ctx context.Context, c node.Config, super daemon.Notifier, news string) error {
+	c.JobsGroup = daemon.JobsGroup(ctx)
+	n, err := node.Open(c)
+	if err != nil {
+		return err
+	}
+	tell := func(lines ...string) {
+		if err := super.Tell(lines...); err != nil {
+			c.Log.Warn("the supervisor was not told", "err", err)
+		}
+	}
+	replace, drain := make(chan os.Signal, 1), make(chan os.Signal, 1)
+	signal.Notify(replace, daemon.SignalHandOver)
+	signal.Notify(drain, daemon.SignalDrain)
+	run, end := context.WithCancel(context.WithoutCancel(ctx))
+	defer end()
+	go func() {
+		defer end()
+		windDown(ctx, run, n, c.Log, replace, drain)
+	}()
+	late := time.AfterFunc(readyLimit, func() { tell("READY=1") })
+	defer late.Stop()
+	leaveOut(ctx, c)
+	done := make(chan error, 1)
+	go func() { done <- n.Run(run) }()
+	go func() {
+		if waitHealthy(ctx, c.Socket, func(why string) { tell("STATUS=" + why) }) == nil {
+			late.Stop()
+			tell("READY=1", "STATUS=healthy")
+			if news != "" {
+				fmt.Println(news)
+			}
+			fmt.Println(otherPeople(ctx, c.Socket) + greeting(c))
+		}
+	}()
+	stop := context.AfterFunc(ctx, func() { tell("STOPPING=1") })
+	defer stop()
+	if err = <-done; err != nil {
+		return err
+	}
+	// A supervisor ends a node by SIGTERM, and that is no failure.
+	if cause := context.Cause(ctx); !errors.Is(cause, signals.Signal(syscall.SIGTERM)) {
+		return cause
+	}
+	return nil
+}
+
+// founded is what a person reads when up has made a new cluster. Where there should have
+// been a node, its disk is missing.
+func founded(c node.Config) string {
+	return fmt.Sprintf(`unum: this machine was no node: it is a new cluster of its own now, in %s
+  if it was a node, its disk is not mounted there: sudo unum down, mount it, sudo unum up -d
+  if it is to join another cluster: sudo unum down && sudo rm -r %[1]s, then sudo unum join -d ADDR TOKEN`, c.Dir)
+}
+
+// greeting is what a person reads when a node is healthy.
+func greeting(c node.Config) string {
+	switch role, _ := node.RoleIn(c); role { // a healthy node has one
+	case state.RoleWitness:
+		return "unum: this machine is a witness of its cluster"
+	case state.RoleClient:
+		return "unum: this machine is a client node of its cluster; its users type `unum login`"
+	}
+	hides := ""
+	if see := fusefs.Hidden(c.Mount); see != "" {
+		hides = "; it hides files that this machine has there, which you see by: " + see
+	}
+	return fmt.Sprintf("unum: %s is mounted%s\nto add a machine, type `unum token` here and what it prints there", c.Mount, hides)
+}
+
+// askHealthy returns nil when the daemon behind the socket is healthy.
+func askHealthy(ctx context.Context, sock string) error {
+	err := checkHealthy(ctx, sock)
+	if errors.Is(err, socket.ErrNoDaemon) {
+		return errors.New("the daemon is starting")
+	}
+	return err
+}
+
+// lookLimit bounds one question to a daemon that starts whether it is healthy.
+const lookLimit = 2 * time.Second
+
+// waitHealthy waits until the daemon is healthy, and tells each new reason why it
+// is not.
+func waitHealthy(ctx context.Context, sock string, tell func(why string)) error {
+	last := ""
+	for {
+		cctx, cancel := context.WithTimeout(ctx, lookLimit)
+		err := askHealthy(cctx, sock)
+		cancel()
+		if err == nil {
+			return nil
+		}
+		if why, _, _ := strings.Cut(err.Error(), "\n"); why != last && ctx.Err() == nil {
+			last = why
+			tell(why)
+		}
+		select {
+		case <-time.After(50 * time.Millisecond):
+		case <-ctx.Done():
+			return err
+		}
+	}
+}

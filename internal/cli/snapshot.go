@@ -1,0 +1,101 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/node/health"
+)
+
+// snapshotTime is how a snapshot is named that is given no name: a time as people read it, which
+// a shell needs no quotes for.
+const snapshotTime = "2006-01-02T15:04:05"
+
+func volumeSnapshot() *cobra.Command {
+	var drop bool
+	cmd := &cobra.Command{
+		Use: "snapshot VOLUME [SNAPSHOT]", Short: "Keep a volume as it is now", Args: cobra.RangeArgs(1, 2),
+		Long: `Keep a volume as it is now, under a name or the time, and print where its files are: in
+the hidden directory .snapshot of the volume, for reading, on every node. The tree
+outside of other volumes is the volume root. What programs have done on any node before is in
+it. It takes room for what is changed or removed afterwards, until it is deleted.
+That takes an administrator on a storing node.`,
+		Example: "  unum volume snapshot root\n  unum volume snapshot root before-upgrade\n  cp /unum/.snapshot/before-upgrade/home/ana/thesis.tex .\n" +
+			"  unum volume snapshot --delete root before-upgrade",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if drop {
+				if len(args) < 2 {
+					return errs.E(errs.Invalid, "delete snapshot of volume", args[0], "which one is not said").WithRemedy("unum volume snapshots %s", args[0])
+				}
+				return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+					_, err := c.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: args[0], Name: args[1]})
+					return err
+				})
+			}
+			req := &api.SnapshotRequest{Volume: args[0], Name: time.Now().Format(snapshotTime), Unique: true}
+			if len(args) == 2 {
+				req.Name, req.Unique = args[1], false
+			}
+			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+				s, err := takeSnapshot(ctx, c, req)
+				if err != nil {
+					return err
+				}
+				fmt.Println(seen(string(s.Path)))
+				return nil
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&drop, "delete", false, "delete the snapshot")
+	return cmd
+}
+
+func volumeSnapshots() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "snapshots [VOLUME]", Short: "List the snapshots of a volume, or of all", Args: cobra.MaximumNArgs(1),
+		Long: `List the snapshots of a volume, or of all. FILES and SIZE are what the volume had then;
+a snapshot takes room for what has been changed or removed since.`,
+		Example: "  unum volume snapshots\n  unum volume snapshots root --json",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+				r, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: strings.Join(args, "")})
+				if err != nil {
+					return err
+				}
+				list := []view.SnapshotJSON{}
+				w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
+				fmt.Fprintln(w, "VOLUME\tSNAPSHOT\tTAKEN\tFILES\tSIZE")
+				for _, s := range r.Snapshots {
+					j := view.ToSnapshotJSON(s)
+					list = append(list, j)
+					fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\n", j.Volume, seen(j.Name), j.Taken.Local().Format(time.DateTime), j.Files, health.Bytes(j.Bytes))
+				}
+				if asJSON {
+					return printJSON(list)
+				}
+				return w.Flush()
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	return cmd
+}
+
+// seen returns a name or path for people, quoted if its bytes would do something to a terminal.
+func seen(name string) string {
+	if q := strconv.Quote(name); q[1:len(q)-1] != name {
+		return q
+	}
+	return name
+}

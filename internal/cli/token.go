@@ -1,0 +1,130 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/node"
+)
+
+func tokenCommand() *cobra.Command {
+	var uses uint32
+	var life time.Duration
+	var quiet, client, witness bool
+	cmd := &cobra.Command{
+		Use:     "token",
+		Short:   "Print what to type on a machine that is to join",
+		Long:    "Print what to type on a machine that is to join. With neither --client nor --witness the\nmachine may become anything, also a node that stores and is trusted with everything.",
+		Example: "  unum token\n  unum token --uses 5 --expires 1h\n  unum token --client\n  unum token list\n  unum token revoke 3f9a01c2",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			ctx, cancel := context.WithTimeout(cmd.Context(), recordTimeout)
+			defer cancel()
+			role, verb := api.Role_STORE, "join -d"
+			switch {
+			case client && witness:
+				return errs.E(errs.Invalid, "make token", "", "--client and --witness: one of the two")
+			case client:
+				role, verb = api.Role_CLIENT, "join -d --client"
+			case witness:
+				role, verb = api.Role_WITNESS, "witness -d"
+			}
+			var r *api.TokenResponse
+			err := withDaemon(ctx, socket.Path(), func(c *api.Client) (err error) {
+				r, err = c.Node.Token(ctx, &api.TokenRequest{Uses: uses, Lifetime: durationpb.New(life), Role: role})
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			if quiet {
+				fmt.Println(r.Token)
+			} else {
+				fmt.Printf("sudo unum %s %s %s\n", verb, r.Addr, r.Token)
+			}
+			return nil
+		},
+	}
+	cmd.Flags().Uint32Var(&uses, "uses", 1, "how many machines may join by it")
+	cmd.Flags().DurationVar(&life, "expires", node.TokenLife, "how long it is good")
+	cmd.Flags().BoolVar(&client, "client", false, "for a client node only")
+	cmd.Flags().BoolVar(&witness, "witness", false, "for a witness only")
+	cmd.Flags().BoolVar(&quiet, "quiet", false, "print the token alone")
+	cmd.AddCommand(tokenList(), tokenRevoke())
+	return cmd
+}
+
+// tokenJSON is a join token as unum token list --json prints it.
+type tokenJSON struct {
+	ID      string    `json:"id"`
+	Role    string    `json:"role"`
+	Uses    uint32    `json:"uses_left"`
+	Expires time.Time `json:"expires"`
+}
+
+func tokenList() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "list", Short: "List the tokens by which machines can join", Args: cobra.NoArgs,
+		Long: `List the tokens by which machines can join. The cluster does not know the tokens
+themselves: ID is the beginning of a hash, by which the audit names them too. With one of
+role store a machine may become anything. One without uses left, or whose end has come, is
+good for nothing.`,
+		Example: "  unum token list\n  unum token list --json",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			rows := []tokenJSON{}
+			if err := asks(cmd, func(ctx context.Context, c *api.Client) error {
+				r, err := c.Node.Tokens(ctx, &api.TokensRequest{})
+				for _, t := range r.GetTokens() {
+					rows = append(rows, tokenJSON{t.Id, strings.ToLower(t.Role.String()), t.Uses, t.Expires.AsTime().Local()})
+				}
+				return err
+			}); err != nil {
+				return err
+			}
+			if asJSON {
+				return printJSON(rows)
+			}
+			w := tabwriter.NewWriter(os.Stdout, 2, 8, 2, ' ', 0)
+			fmt.Fprintln(w, "ID\tROLE\tUSES LEFT\tENDS")
+			for _, t := range rows {
+				fmt.Fprintf(w, "%s\t%s\t%d\t%s\n", t.ID, t.Role, t.Uses, t.Expires.Format(time.DateTime))
+			}
+			return w.Flush()
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	return cmd
+}
+
+func tokenRevoke() *cobra.Command {
+	return &cobra.Command{
+		Use: "revoke ID", Short: "Take a token back: nobody joins by it any more", Args: cobra.ExactArgs(1),
+		Long:    "Take a token back: nobody joins by it any more. Who has joined stays. ID is what unum\ntoken list shows, or the token itself; if it is -, that is read from standard input.",
+		Example: "  unum token revoke 3f9a01c2",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			token := args[0]
+			if token == "-" {
+				b, err := input(cmd.Context(), "token", maxTokenInput, true)
+				if err != nil {
+					return err
+				}
+				token = string(b)
+			}
+			return asks(cmd, func(ctx context.Context, c *api.Client) error {
+				_, err := c.Node.Revoke(ctx, &api.RevokeRequest{Token: token})
+				return err
+			})
+		},
+	}
+}

@@ -1,0 +1,98 @@
+package cli
+
+import (
+	"errors"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+// strict has all commands from c on refuse in the same words what they do not
+// know: verbs, and arguments too few or too many.
+func strict(c *cobra.Command) {
+	fits, verbs := c.Args, c.HasSubCommands()
+	takesJob := verbs && strings.HasPrefix(c.Use, c.Name()+" ID") // in the place of a verb
+	c.Args = func(c *cobra.Command, args []string) error {
+		switch {
+		case verbs && !(takesJob && (len(args) == 0 || strings.Trim(args[0], "0123456789") == "")):
+			return known(c, args)
+		case fits == nil || fits(c, args) == nil:
+			return nil
+		}
+		return unfit(c, args)
+	}
+	if verbs && !takesJob {
+		if !c.Runnable() {
+			c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
+		}
+		c.DisableFlagsInUseLine = true
+		c.Flags().SetInterspersed(false) // what follows an unknown verb is the verb's
+	}
+	for _, sub := range c.Commands() {
+		strict(sub)
+	}
+}
+
+// refuse is the error of a command that is typed wrong.
+func refuse(c *cobra.Command, format string, args ...any) *errs.Error {
+	_, verbs, _ := strings.Cut(c.CommandPath(), " ")
+	return errs.E(errs.Invalid, verbs, "", format, args...).WithRemedy("%s --help", c.CommandPath())
+}
+
+// meant has the commands for words that people try as verbs.
+var meant = map[string]string{
+	"snapshot": "unum volume snapshot", "snapshots": "unum volume snapshots", "backup": "unum volume send", "quota": "unum volume set --quota",
+	"move": "unum migrate", "cordon": "unum drain", "uncordon": "unum undrain",
+}
+
+// known refuses a verb that c does not have, and names those that are like it.
+func known(c *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+	if line := meant[args[0]]; strings.HasPrefix(line, c.CommandPath()+" ") {
+		verbs, _, _ := strings.Cut(line, " --")
+		return refuse(c, "unknown verb %q: did you mean %s?", args[0], line).WithRemedy("%s --help", verbs)
+	}
+	c.SuggestionsMinimumDistance = 2 // letters, at most
+	if like := c.SuggestionsFor(args[0]); len(like) > 0 {
+		return refuse(c, "unknown verb %q: did you mean %s?", args[0], strings.Join(like, " or "))
+	}
+	return refuse(c, "unknown verb %q", args[0])
+}
+
+// unfit says what c takes, by its usage line and its first example.
+func unfit(c *cobra.Command, args []string) error {
+	if f := c.Flags().Lookup("compress"); f != nil && f.Changed && len(args) > 1 { // the parser takes "off" for an argument
+		return refuse(c, "want one volume, and no word after --compress: --compress turns it on, --compress=false off")
+	}
+	_, want, takes := strings.Cut(c.Use, " ")
+	if !takes {
+		return refuse(c, "want no argument, got %q", strings.Join(args, " "))
+	}
+	example, _, _ := strings.Cut(strings.TrimSpace(c.Example), "\n")
+	example, _, _ = strings.Cut(example, "  #")
+	return refuse(c, "want %s, as in %s", want, example)
+}
+
+// wanted says what flags of a type take, where the parser's own words are a
+// programmer's.
+var wanted = map[string]string{
+	"float64": "a number",
+	"bool":    "true or false", "duration": "a time with its unit, as in 90s or 2h", "int": "a whole number",
+	"uint32": "a whole number from 0 to 4294967295", "uint64": "a whole number, 0 or more", "uintSlice": "whole numbers, as in 27,100",
+}
+
+// misset says what is wrong with a flag.
+func misset(c *cobra.Command, err error) error {
+	var bad *pflag.InvalidValueError
+	if errors.As(err, &bad) {
+		if want := wanted[bad.GetFlag().Value.Type()]; want != "" {
+			return refuse(c, "--%s %q: want %s", bad.GetFlag().Name, bad.GetValue(), want)
+		}
+	}
+	return refuse(c, "%w", err)
+}
