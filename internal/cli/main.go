@@ -72,11 +72,24 @@ one process table.`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
-	root.AddCommand(upCommand(), joinCommand(), witnessCommand(), downCommand(), leaveCommand(), removeCommand(), recoverCommand(), tokenCommand(), statusCommand(), nodesCommand(),
-		configCommand(), doctorCommand(), versionCommand(), manCommand(), imageCommand(), lab.Command(labHooks()))
-	root.AddCommand(volumeCommand(), fsckCommand(), recordCommand(), userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand(), lostCommand(), dfCommand(), duCommand())
-	root.AddCommand(eachCommand(), psCommand(), killCommand(), waitCommand(), logsCommand(), attachCommand(), topCommand(), whyCommand(), migrateCommand(), checkpointCommand(), restoreCommand(), drainCommand(), undrainCommand(), balanceCommand(), policyCommand(), simCommand())
-	root.AddCommand(lightCommands()...)
+	group := func(id, title string, cmds ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: id, Title: title + ":"})
+		for _, c := range cmds {
+			c.GroupID = id
+		}
+		root.AddCommand(cmds...)
+	}
+	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), downCommand(),
+		leaveCommand(), removeCommand(), recoverCommand(), lab.Command(labHooks()))
+	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
+		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand())...)
+	group("placement", "Place and move jobs", whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
+		balanceCommand(), policyCommand(), simCommand())
+	group("files", "Manage files and volumes", volumeCommand(), dfCommand(), duCommand(), fsckCommand(), lostCommand())
+	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())
+	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), doctorCommand(),
+		configCommand(), recordCommand())
+	root.AddCommand(versionCommand(), manCommand(), imageCommand())
 	root.InitDefaultCompletionCmd()
 	offer(root)
 	byPath(root)
