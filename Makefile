@@ -7,9 +7,10 @@ VERSION := $(shell scripts/version)
 LDFLAGS = -s -w
 # See internal/sys/rlimit. An older make hides its command line's GOARCH from $(shell).
 ENTRY = $(if $(filter amd64,$(or $(GOARCH),$(shell $(GO) env GOARCH))),-E unum_entry)
-# Without it gRPC carries a web page for traces, with templates, and the linker
+# grpcnotrace: without it gRPC carries a web page for traces, with templates, and the linker
 # must keep every method of every type: 4.5 MB.
-TAGS = grpcnotrace
+# embedcore: cmd/unum embeds the core instead of linking it (decision 0008).
+TAGS = grpcnotrace,embedcore
 # Tests and linters get the same flags, so that each package is compiled once.
 export GOFLAGS += -trimpath -tags=$(TAGS)
 
@@ -50,6 +51,7 @@ lint:
 	@test -z "$$(gofmt -l .)" || { echo "gofmt:"; gofmt -l .; exit 1; }
 	scripts/proto --check
 	$(GO) vet ./...
+	$(GO) vet -tags=grpcnotrace ./cmd/unum
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
 	shellcheck $(SCRIPTS)
 

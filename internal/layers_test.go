@@ -70,7 +70,7 @@ func TestDiagram(t *testing.T) {
 
 // TestFrontEndIsLight keeps heavy dependencies out of the program that starts for every command (decision 0008).
 func TestFrontEndIsLight(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", "github.com/unum-os/unum/cmd/unum").Output()
+	out, err := exec.Command("go", "list", "-tags=embedcore", "-deps", "github.com/unum-os/unum/cmd/unum").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -55,7 +55,13 @@ func up(t *testing.T, nodes int, flags ...string) *cluster {
 func upWith(t *testing.T, env []string, nodes int, flags ...string) *cluster {
 	t.Helper()
 	needRoot(t)
-	c := &cluster{t: t, bin: builtBinary(t), name: fmt.Sprintf("t%d-%d", os.Getpid(), time.Now().UnixNano()%1e6)}
+	return upBinary(t, builtBinary(t), env, nodes, flags...)
+}
+
+// upBinary is upWith for the program at bin.
+func upBinary(t *testing.T, bin string, env []string, nodes int, flags ...string) *cluster {
+	t.Helper()
+	c := &cluster{t: t, bin: bin, name: fmt.Sprintf("t%d-%d", os.Getpid(), time.Now().UnixNano()%1e6)}
 	t.Cleanup(func() {
 		if t.Failed() {
 			logs, _ := filepath.Glob("/var/lib/unum-lab/" + c.name + "/logs/*.log")

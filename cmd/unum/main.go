@@ -1,14 +1,9 @@
-// Command unum is the program people type. It is light on purpose: `unum run` and
-// `unum sh` stand in for other commands, thousands of times in a make, and the
-// shim stands under every program; they must start in a millisecond. Everything
-// else, the daemon included, is the core, a program of its own carried inside
-// and started from memory when one of its verbs is asked for.
+// Command unum is the program that users run.
 //
-// Nothing here does better with fewer processors than there are, and to read the limits of
-// its control groups would cost the runtime a tenth of its start.
-//
-//go:debug containermaxprocs=0
-//go:debug updatemaxprocs=0
+// It handles run, sh and the shim itself, and passes every other subcommand to the core
+// (package cli). A plain go build links the core in. With the tag embedcore, which the
+// Makefile sets, the core is a separate program that is embedded and executed from memory,
+// so that run and sh start in about a millisecond (decision 0008).
 package main
 
 import (

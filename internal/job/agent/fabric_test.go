@@ -57,7 +57,7 @@ func TestMain(m *testing.M) {
 	if runtime.GOARCH == "amd64" {
 		entry = "-E unum_entry"
 	}
-	b := exec.Command("go", "build", "-ldflags", entry, "-o", unumBin, "github.com/unum-os/unum/cmd/unum")
+	b := exec.Command("go", "build", "-tags=embedcore", "-ldflags", entry, "-o", unumBin, "github.com/unum-os/unum/cmd/unum")
 	b.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := b.CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "build: %v\n%s", err, out)

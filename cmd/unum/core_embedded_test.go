@@ -1,3 +1,5 @@
+//go:build embedcore
+
 package main
 
 import (
@@ -12,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestWithoutCore: who has built this program by go install is told what to type.
+// TestWithoutCore: a front end that was built without its core says how to get it.
 func TestWithoutCore(t *testing.T) {
 	whole, errOut := files, os.Stderr
 	defer func() { files, os.Stderr = whole, errOut }()
