@@ -14,10 +14,10 @@ import (
 )
 
 func attachCommand() *cobra.Command {
-	return &cobra.Command{Use: "attach ID", Short: "Stand in for a detached job: print its output, pass signals on, exit with its code", Args: cobra.ExactArgs(1),
-		Long: `Stand in for a detached job: print what it has written and goes on writing, pass INT, TERM,
-HUP, QUIT, USR1 and USR2 on to it, and exit with its code, as unum run would have. Its
-input stays empty. unum logs -f only looks on.`,
+	return &cobra.Command{Use: "attach ID", Short: "Follow a detached job as if it ran in the foreground", Args: cobra.ExactArgs(1),
+		Long: `Follow a detached job: print its past and future output, and exit with its exit code, as
+unum run would. The signals INT, TERM, HUP, QUIT, USR1 and USR2 are forwarded to the job.
+Its input stays empty. To watch a job without forwarding signals, use unum logs -f.`,
 		Example: "  id=$(unum run --detach make)\n  unum attach $id",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, heard := signals.Take(cmd.Context(), syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2) // they are the job's

@@ -40,12 +40,12 @@ func volumeSend() *cobra.Command {
 	var snapshot, since string
 	cmd := &cobra.Command{
 		Use: "send VOLUME", Short: "Write a backup of a volume to standard output", Args: cobra.ExactArgs(1),
-		Long: `Write a backup of a volume to standard output: into a file, or to unum volume receive
-on another cluster. It has the volume as it is now, of which a snapshot is made that stays,
-or as it was in the one that --snapshot names. With --since it has only what has changed
-since an earlier snapshot: the next backup takes less time and room so.
+		Long: `Write a backup of a volume to standard output. Redirect it to a file, or pipe it to
+unum volume receive on another cluster. The command takes a new snapshot and keeps it, unless
+--snapshot names an existing one. With --since the backup is incremental: it holds only the
+changes since an earlier snapshot.
 
-A whole backup is a tar archive. Without Unum, either of these extracts it, except for sockets:
+A full backup is a tar archive. Without Unum, either of these extracts it, except for sockets:
 
   tar --xattrs --xattrs-include='*' --acls -xpf FILE
   bsdtar --xattrs --acls -xpf FILE
@@ -56,14 +56,14 @@ administrator on a storage node.`,
 			"  unum volume send src | ssh other sudo unum volume receive src",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if term.IsTerminal(1) {
-				return errs.E(errs.Invalid, "send volume", args[0], "a backup is nothing for a terminal").WithRemedy("unum %s > FILE", typed(os.Args[1:]))
+				return errs.E(errs.Invalid, "send volume", args[0], "standard output is a terminal").WithRemedy("unum %s > FILE", typed(os.Args[1:]))
 			}
 			signal.Ignore(syscall.SIGPIPE) // that nobody reads any more is an error like others
 			return sendVolume(cmd.Context(), args[0], snapshot, since)
 		},
 	}
-	cmd.Flags().StringVar(&snapshot, "snapshot", "", "the snapshot to send (default: one that is made now)")
-	cmd.Flags().StringVar(&since, "since", "", "only what has changed since this snapshot")
+	cmd.Flags().StringVar(&snapshot, "snapshot", "", "the snapshot to send (default: a new one)")
+	cmd.Flags().StringVar(&since, "since", "", "send only the changes since this snapshot")
 	return cmd
 }
 
@@ -96,10 +96,10 @@ func sendVolume(ctx context.Context, name, snapshot, since string) error {
 		if made && err != nil {
 			err = errors.Join(err, dropSnapshot(ctx, c, name, snapshot))
 		} else if made {
-			fmt.Fprintf(os.Stderr, "unum: snapshot %s stays, so that the next backup can be: unum volume send %s --since %s\n", snapshot, name, snapshot)
+			fmt.Fprintf(os.Stderr, "unum: snapshot %s is kept; for an incremental backup, run: unum volume send %s --since %s\n", snapshot, name, snapshot)
 		}
 		if errors.Is(err, syscall.EPIPE) {
-			err = errs.E(errs.Unavailable, "send volume", name, "who was to read the backup has ended: it is not complete")
+			err = errs.E(errs.Unavailable, "send volume", name, "the reader has exited: the backup is not complete")
 		}
 		return err
 	})
@@ -118,7 +118,7 @@ func takeSnapshot(ctx context.Context, c *api.Client, req *api.SnapshotRequest) 
 		for i, n := range r.Without {
 			names[i] = ids.Node(n).String()
 		}
-		fmt.Fprintf(os.Stderr, "unum: no answer from %s: what was done there in the last seconds may be missing in the snapshot\n", strings.Join(names, ", "))
+		fmt.Fprintf(os.Stderr, "unum: no answer from %s: the last few seconds of changes made there may be missing from the snapshot\n", strings.Join(names, ", "))
 	}
 	return r.Snapshot, nil
 }
@@ -203,21 +203,23 @@ func (a *ahead) Read(b []byte) (int, error) {
 func volumeReceive() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: "receive VOLUME", Short: "Make a volume of a backup, or bring it up to date", Args: cobra.ExactArgs(1),
-		Long: `Read a backup that unum volume send has written from standard input. A whole one makes
-the volume, or fills one that is empty. One of what has changed since a snapshot brings the volume
-up to date, which must be as it was in that snapshot: where it has been changed, or an earlier backup was cut off, --force gives that up. In the end
-the volume has the same snapshot. If something is wrong with the backup, or this is cut off, the
-volume is put back as it was. That takes root on a storing node.`,
+		Use: "receive VOLUME", Short: "Create or update a volume from a backup", Args: cobra.ExactArgs(1),
+		Long: `Read a backup written by unum volume send from standard input. A full backup creates the
+volume or fills an empty one. An incremental backup updates a volume, which must still match the
+snapshot that the backup is based on. If the volume has changed since, or an earlier receive was
+interrupted, --force discards those changes.
+
+Afterwards the volume has the backup's snapshot. If the backup is invalid or the command is
+interrupted, the volume is rolled back. The command needs root on a storage node.`,
 		Example: "  sudo unum volume receive src < src.backup\n  sudo unum volume receive src < src.2.backup",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r := receiver{ctx: cmd.Context(), volume: args[0], force: force}
 			err := func() error {
 				if os.Geteuid() != 0 {
-					return errs.E(errs.Permission, "", "", "only root can give files to their owners").WithRemedy("sudo unum %s", typed(os.Args[1:]))
+					return errs.E(errs.Permission, "", "", "only root can restore the owners of files").WithRemedy("sudo unum %s", typed(os.Args[1:]))
 				}
 				if term.IsTerminal(0) {
-					return errs.E(errs.Invalid, "", "", "a backup does not come from a terminal").WithRemedy("unum %s < FILE", typed(os.Args[1:]))
+					return errs.E(errs.Invalid, "", "", "standard input is a terminal").WithRemedy("unum %s < FILE", typed(os.Args[1:]))
 				}
 				r.in = backup.NewReader(readAhead(cmd.Context(), os.Stdin))
 				return askOn(cmd.Context(), func(c *api.Client) error {
@@ -235,7 +237,7 @@ volume is put back as it was. That takes root on a storing node.`,
 			return errs.Wrap(err, "receive volume", args[0])
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also if the volume has been changed since: that is lost")
+	cmd.Flags().BoolVar(&force, "force", false, "discard changes made to the volume since the backup's base snapshot")
 	return cmd
 }
 
@@ -258,9 +260,9 @@ type receiver struct {
 // moreRoom is what to do when the volume takes no more.
 func (r *receiver) moreRoom() string {
 	if r.quota > 0 {
-		return fmt.Sprintf("unum df; unum volume set %s --quota with more than %s, then the same command again", r.volume, config.Size(r.quota))
+		return fmt.Sprintf("unum df; raise the quota with unum volume set %s --quota (now %s), then repeat this command", r.volume, config.Size(r.quota))
 	}
-	return "df /unum; make room, then the same command again"
+	return "df /unum; free some space, then repeat this command"
 }
 
 // all receives one backup after the other.
@@ -295,7 +297,7 @@ func (r *receiver) look() (all []*api.Volume, snapshots []*api.Snapshot, there b
 	}
 	r.id, r.quota = ids.Volume(vs.Volumes[i].Id), vs.Volumes[i].Quota
 	if r.path = string(vs.Volumes[i].Mount); r.path == "" {
-		return nil, nil, false, errs.E(errs.Unavailable, "", "", "where the volume is mounted cannot be found out now").WithRemedy("unum volume list")
+		return nil, nil, false, errs.E(errs.Unavailable, "", "", "the volume's mount point cannot be determined now").WithRemedy("unum volume list")
 	}
 	return vs.Volumes, l.Snapshots, true, nil
 }
@@ -316,23 +318,23 @@ func (r *receiver) one(h *backup.Head) error {
 	}
 	switch same, other := find(h.Snapshot); {
 	case same:
-		fmt.Fprintf(os.Stderr, "unum: volume %s has snapshot %s already: nothing is changed\n", r.volume, h.Snapshot.Name)
-		fmt.Fprintf(os.Stderr, "unum: to have the files back as they were then: unum volume restore %s %s\n", r.volume, h.Snapshot.Name)
+		fmt.Fprintf(os.Stderr, "unum: volume %s already has snapshot %s: nothing is changed\n", r.volume, h.Snapshot.Name)
+		fmt.Fprintf(os.Stderr, "unum: to roll the files back to that snapshot: unum volume restore %s %s\n", r.volume, h.Snapshot.Name)
 		return r.in.Skip()
 	case other:
-		return errs.E(errs.Exists, "", "", "it has another snapshot %s than the one in the backup", h.Snapshot.Name).
+		return errs.E(errs.Exists, "", "", "its snapshot %s differs from the backup's snapshot of that name", h.Snapshot.Name).
 			WithRemedy("unum volume snapshot --delete %s %s, or receive into another volume", r.volume, h.Snapshot.Name)
 	}
 	if h.Since == nil {
 		return r.whole(h, all, !there)
 	}
 	if !there {
-		return errs.E(errs.NotFound, "", "", "there is no such volume, and the backup has only what has changed since snapshot %s", h.Since.Name).
-			WithRemedy("first receive the whole backup, then those after it in their order")
+		return errs.E(errs.NotFound, "", "", "there is no such volume, and the backup holds only the changes since snapshot %s", h.Since.Name).
+			WithRemedy("receive the full backup first, then the incremental ones in order")
 	}
 	if same, _ := find(*h.Since); !same {
-		e := errs.E(errs.NotFound, "", "", "the backup has what has changed since snapshot %s of %s, which this volume does not have", h.Since.Name, time.Unix(0, h.Since.Time).Format(time.DateTime))
-		return e.WithRemedy("unum volume snapshots %s, and the backup that comes after the last of them", r.volume)
+		e := errs.E(errs.NotFound, "", "", "the backup holds the changes since snapshot %s of %s, which this volume does not have", h.Since.Name, time.Unix(0, h.Since.Time).Format(time.DateTime))
+		return e.WithRemedy("unum volume snapshots %s, then receive the backup that follows the last one listed", r.volume)
 	}
 	return r.changes(h, snapshots)
 }
@@ -356,11 +358,11 @@ func (r *receiver) whole(h *backup.Head, all []*api.Volume, make bool) (err erro
 		return slices.ContainsFunc(all, func(v *api.Volume) bool { return string(v.Mount) == filepath.Join(r.path, name) })
 	})
 	if err == nil && !empty {
-		remedy := "receive it into a volume that there is not yet"
+		remedy := "receive it into a new volume"
 		if r.id != 0 { // the root cannot be deleted
 			remedy += ", or first unum volume delete --force " + r.volume
 		}
-		err = errs.E(errs.NotEmpty, "", "", "the backup is a whole one, and the volume has files").WithRemedy("%s", remedy)
+		err = errs.E(errs.NotEmpty, "", "", "this is a full backup, and the volume has files").WithRemedy("%s", remedy)
 		return errors.Join(err, t.Close())
 	}
 	if err == nil {
@@ -426,11 +428,11 @@ func (r *receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 		}
 	}
 	if cut && !r.force { // people may have worked there since
-		return errs.E(errs.Busy, "", "", "an earlier backup was cut off here: the volume has to be put back first as it was in snapshot %s", last).
-			WithRemedy("unum volume receive --force %s: what has been changed here since %s is lost", r.volume, last)
+		return errs.E(errs.Busy, "", "", "an earlier backup was cut off here: the volume must first be rolled back to snapshot %s", last).
+			WithRemedy("unum volume receive --force %s, which discards the changes made here since %s", r.volume, last)
 	}
 	if cut {
-		fmt.Fprintf(os.Stderr, "unum: an earlier backup was cut off here: volume %s is put back as it was in snapshot %s\n", r.volume, last)
+		fmt.Fprintf(os.Stderr, "unum: an earlier backup was cut off here: volume %s is rolled back to snapshot %s\n", r.volume, last)
 		if err := r.back(last); err != nil {
 			return err
 		}
@@ -448,9 +450,9 @@ func (r *receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 	if err == nil {
 		return nil
 	}
-	fmt.Fprintf(os.Stderr, "unum: volume %s is put back as it was in snapshot %s\n", r.volume, h.Since.Name)
+	fmt.Fprintf(os.Stderr, "unum: volume %s is rolled back to snapshot %s\n", r.volume, h.Since.Name)
 	if berr := r.back(h.Since.Name); berr != nil {
-		berr = errs.E(errs.ClassOf(berr), "put back", "", "%w", berr).WithRemedy("the same command again: until then the volume is neither as it was nor as the backup says")
+		berr = errs.E(errs.ClassOf(berr), "roll back", "", "%w", berr).WithRemedy("repeat this command; until then the volume matches neither its earlier state nor the backup")
 		err = errors.Join(err, berr)
 	}
 	return err
@@ -478,7 +480,7 @@ func (r *receiver) unchanged(since string) error {
 		return r.back(since)
 	}
 	return errs.E(errs.Busy, "", "", "the volume has been changed since snapshot %s: %s", since, seen(filepath.Join(r.path, string(d.Path)))).
-		WithRemedy("unum volume receive --force %s: what has been changed here since is lost", r.volume)
+		WithRemedy("unum volume receive --force %s, which discards those changes", r.volume)
 }
 
 // back makes the volume what it was in a snapshot, also when the command is told to end.

@@ -14,11 +14,13 @@ import (
 )
 
 func balanceCommand() *cobra.Command {
-	root := &cobra.Command{Use: "balance", Short: "Whether running jobs move to where they cost less",
-		Long: `Say whether the balancer is on or off; at first it is off. While it is on, each node prices its
-running jobs every two seconds, as unum run prices a new one, and moves one if the gain is worth the
-move. unum why shows the prices. Young and idle jobs stay, and so do those that were started with
---on, have just moved, or may miss their machine.`,
+	root := &cobra.Command{Use: "balance", Short: "Show or set whether running jobs move to cheaper nodes",
+		Long: `Show whether the balancer is on or off. It is off by default.
+
+While it is on, each node prices its running jobs every two seconds, as unum run prices a new
+job, and moves one if the gain outweighs the cost of moving. unum why shows the prices. The
+balancer does not move jobs that are new, idle, recently moved or started with --on, or that may
+depend on their machine.`,
 		Example: "  unum balance\n  sudo unum balance once --dry-run\n  sudo unum balance on",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
@@ -34,12 +36,12 @@ move. unum why shows the prices. Young and idle jobs stay, and so do those that 
 				return nil
 			})
 		}}
-	root.AddCommand(balanceSet(policy.BalanceOn, "Have all nodes move jobs by themselves"), balanceSet("off", "Have them stop that"), balanceOnce())
+	root.AddCommand(balanceSet(policy.BalanceOn, "Turn the balancer on for all nodes"), balanceSet("off", "Turn the balancer off for all nodes"), balanceOnce())
 	return root
 }
 
 func balanceSet(value, short string) *cobra.Command {
-	return &cobra.Command{Use: value, Short: short, Long: short + ". That takes an administrator.", Args: cobra.NoArgs, Example: "  sudo unum balance " + value,
+	return &cobra.Command{Use: value, Short: short, Long: short + ". The command needs an administrator.", Args: cobra.NoArgs, Example: "  sudo unum balance " + value,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Record.Put(ctx, &api.PutRequest{Key: policy.BalanceSetting, Value: []byte(value)})
@@ -50,9 +52,10 @@ func balanceSet(value, short string) *cobra.Command {
 
 func balanceOnce() *cobra.Command {
 	var dry bool
-	cmd := &cobra.Command{Use: "once", Short: "Have each node move one job now, if one gains by that", Args: cobra.NoArgs,
-		Long: `Have each node in turn move the job that gains most by that, if one does, whether the balancer is
-on or off. That takes root. Exit code 1 when a move failed or a node did not answer.`,
+	cmd := &cobra.Command{Use: "once", Short: "Move at most one job from each node now", Args: cobra.NoArgs,
+		Long: `Each node in turn moves the job that gains most from moving, if there is one. This works
+whether the balancer is on or off, and needs root. The exit code is 1 if a move failed or a node
+did not answer.`,
 		Example: "  sudo unum balance once --dry-run\n  sudo unum balance once",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			failed := false
@@ -71,6 +74,6 @@ on or off. That takes root. Exit code 1 when a move failed or a node did not ans
 			}
 			return err
 		}}
-	cmd.Flags().BoolVar(&dry, "dry-run", false, "only say what each would move, if it were the only one")
+	cmd.Flags().BoolVar(&dry, "dry-run", false, "only show what each node would move if no other node moved a job")
 	return cmd
 }

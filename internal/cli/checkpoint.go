@@ -22,22 +22,23 @@ import (
 
 func checkpointCommand() *cobra.Command {
 	var asJSON bool
-	cmd := &cobra.Command{Use: "checkpoint ID [DIR]", Short: "Save a running job, so that it can go on from there later", Args: cobra.RangeArgs(1, 2),
-		Long: `Save a detached job in a directory of /unum: its processes, their memory and open files, and
-what it has printed. It stands still for a moment, and runs on. unum restore has it go on from
-there, on any node. The next checkpoint in the same directory takes the place of this one, and
-writes only what has changed. Without DIR it is /unum/.checkpoints/UID/ID; rm -r removes one.
+	cmd := &cobra.Command{Use: "checkpoint ID [DIR]", Short: "Save a running job so that it can be resumed later", Args: cobra.RangeArgs(1, 2),
+		Long: `Save a detached job to a directory in /unum: its processes, memory, open files and output.
+The job pauses briefly and then continues. unum restore resumes it from the checkpoint on any
+node. The next checkpoint in the same directory replaces this one and writes only what has
+changed. DIR defaults to /unum/.checkpoints/UID/ID. Remove a checkpoint with rm -r.
 
-What can move can be saved; unum why says what cannot. A job that is started with
-unum run --checkpoint-every 10m is saved so often, and goes on by itself when its node dies.
-Its files in /unum are put back then. If another process has read or changed one that it has
-written since, it ends instead: watch it by unum logs, and give it files of its own.`,
+Any job that can migrate can be saved; unum why explains why one cannot. A job started with
+unum run --checkpoint-every 10m is saved at that interval, and resumes automatically if its node
+dies. Its files in /unum are then rolled back. If another process has read or changed a file that
+the job wrote after the checkpoint, the job ends instead. To avoid that, give the job its own
+files and watch it with unum logs.`,
 		Example: "  unum checkpoint 41\n  unum checkpoint 41 /unum/saved/monday\n  unum checkpoint show 41",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runCheckpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], append(args, "")[1]))
 		}}
 	cmd.PersistentFlags().BoolVar(&asJSON, "json", false, "as JSON")
-	cmd.AddCommand(&cobra.Command{Use: "show DIR|ID", Short: "Say what a checkpoint is, and which files its job has changed since", Args: cobra.ExactArgs(1),
+	cmd.AddCommand(&cobra.Command{Use: "show DIR|ID", Short: "Describe a checkpoint and list the files that its job has changed since", Args: cobra.ExactArgs(1),
 		Example: "  unum checkpoint show 41\n  unum checkpoint show /unum/saved/monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runShowCheckpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
@@ -48,17 +49,20 @@ written since, it ends instead: watch it by unum logs, and give it files of its 
 func restoreCommand() *cobra.Command {
 	var asJSON, force bool
 	var on string
-	cmd := &cobra.Command{Use: "restore DIR|ID", Short: "Have a job go on from its checkpoint", Args: cobra.ExactArgs(1),
-		Long: `Have a job that is over go on from a checkpoint, as a new detached job, and print its number.
-Files in /unum that it has changed since are put back; unum lost, on the node where it goes on, has
-their later content. If another process has read or changed one of them since, nothing is done
-without --force. A volume is put back to a snapshot by unum volume restore.`,
+	cmd := &cobra.Command{Use: "restore DIR|ID", Short: "Resume a job from its checkpoint", Args: cobra.ExactArgs(1),
+		Long: `Resume an ended job from a checkpoint as a new detached job, and print the new job's ID.
+
+Files in /unum that the job changed after the checkpoint are rolled back. Their later content is
+kept by unum lost on the node where the job resumes. If another process has read or changed one
+of these files since, the command refuses unless --force is given.
+
+To roll a volume back to a snapshot, use unum volume restore.`,
 		Example: "  unum restore 41\n  unum restore --on n3 /unum/saved/monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runRestore(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], on, force))
 		}}
-	cmd.Flags().StringVar(&on, "on", "", "on this node (default: where it costs least)")
-	cmd.Flags().BoolVar(&force, "force", false, "also if others have seen what the job wrote since, or that is not known")
+	cmd.Flags().StringVar(&on, "on", "", "resume on this node (default: the cheapest)")
+	cmd.Flags().BoolVar(&force, "force", false, "restore even if other processes may have seen what the job wrote after the checkpoint")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }
@@ -111,7 +115,7 @@ func runCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, asJS
 	if err != nil {
 		return failOrRefuse(errOut, "checkpoint", err)
 	}
-	return say(out, errOut, "checkpoint", asJSON, checkpointJSON(c), fmt.Sprintf("checkpoint %d of job %d is in %s: it stood still for %v, and runs on; %s of %s are new",
+	return say(out, errOut, "checkpoint", asJSON, checkpointJSON(c), fmt.Sprintf("checkpoint %d of job %d is in %s: the job was frozen for %v and continues; %s of %s are new",
 		c.Number, id, view.Command([][]byte{c.Dir}), c.Freeze.AsDuration().Round(time.Millisecond), shortSize(c.AddedBytes), shortSize(c.StoredBytes)))
 }
 
@@ -140,7 +144,7 @@ func runShowCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, 
 		line("made", "%s, as number %d", made, c.Number)
 		line("size", "%s for %s of memory; %s were new", shortSize(c.StoredBytes), shortSize(c.MemoryBytes), shortSize(c.AddedBytes))
 	}
-	line("changed", "files that the job has changed since, and that a restore puts back: %d", c.Changed)
+	line("changed", "files that the job has changed since, and that a restore rolls back: %d", c.Changed)
 	for _, path := range c.ChangedPaths {
 		line("", "%s", view.Command([][]byte{path}))
 	}
@@ -150,7 +154,7 @@ func runShowCheckpoint(ctx context.Context, sock string, out, errOut io.Writer, 
 	if c.Gone != "" {
 		line("missing", "%s; a restore needs it", c.Gone)
 	} else if c.Doubt != "" {
-		line("doubt", "%s; a restore takes --force", c.Doubt)
+		line("doubt", "%s; a restore needs --force", c.Doubt)
 	}
 	return say(out, errOut, "checkpoint show", asJSON, checkpointJSON(c), strings.TrimSuffix(b.String(), "\n"))
 }

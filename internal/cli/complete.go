@@ -84,7 +84,7 @@ func ofMigrate(cmd *cobra.Command, args []string, word string) ([]cobra.Completi
 	return nodeNames(cmd, args, word)
 }
 
-// ofRun completes unum run, whose flags the light face reads: nodes after --on and --not-on,
+// ofRun completes unum run, whose flags the front end reads: nodes after --on and --not-on,
 // commands and files elsewhere.
 func ofRun(cmd *cobra.Command, args []string, typed string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	flag := ""

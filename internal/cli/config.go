@@ -42,10 +42,10 @@ func configCommand() *cobra.Command {
 	var asJSON, example bool
 	cmd := &cobra.Command{
 		Use:   "config",
-		Short: "Print the settings in force and where each came from",
-		Long: `Print the settings with which this machine's daemon runs, if it does, and those
-with which it would start now, and where each came from: the default, a line of
-the file, or a flag. Settings are fixed once a node has started.`,
+		Short: "Print the current settings and their sources",
+		Long: `Print the settings of this machine's running daemon, if there is one, and the settings that
+it would start with now. Each has its source: the default, a line of the settings file, or a
+flag. Settings do not change while a node runs.`,
 		Example: "  unum config\n  unum config --json\n  unum config --config ./new.toml    # check a file\n  unum config --example > unum.toml  # all settings, as comments",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -59,7 +59,7 @@ the file, or a flag. Settings are fixed once a node has started.`,
 			}
 			running, err := runningSettings(cmd.Context())
 			if err != nil {
-				fmt.Fprintf(os.Stderr, "unum: what the daemon runs with is not known: %v\n", err)
+				fmt.Fprintf(os.Stderr, "unum: cannot read the running daemon's settings: %v\n", err)
 			}
 			if asJSON {
 				return printJSON(map[string]any{"file": file, "running": running, "next_start": l.Values()})

@@ -20,20 +20,26 @@ import (
 func dfCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "df [VOLUME...]", Short: "Show how much room there is for files, and what takes the rest", Example: "  unum df\n  unum df /unum/src\n  unum df --json",
-		Long: `Show how much room there is for files, and what takes the rest.
+		Use: "df [VOLUME...]", Short: "Show free space and what uses the rest", Example: "  unum df\n  unum df /unum/src\n  unum df --json",
+		Long: `Show the free space for files, and what uses the rest.
 
-Of each node that stores: the size of its disk, what of it is the CONTENT of files (the
-copies that it keeps, with what was removed and is not given back yet), what is OTHER
-(Unum's own logs and the names of files included), and what is FREE. Of a node that is not
-alive nothing is known.
+For each storage node that is alive, it shows the size of the disk and:
 
-Of each volume, or of those that are named: its FILES and directories, their SIZE, each
-byte counted once, and the QUOTA for it, how many COPIES are kept, what these take ON DISKS
-together (at most, with a <, where the volume is compressed), and what only its SNAPSHOTS have.
+  CONTENT     copies of file content, including removed content not yet freed
+  OTHER       everything else, including Unum's logs and metadata
+  FREE        free space
 
-The last line says how much more fits, each byte counted once: df /unum says the same.
-Volumes with other copies have other room: df says how much, in them.`,
+For each volume, or the named ones:
+
+  FILES       the number of files and directories
+  SIZE        their size, without copies
+  QUOTA       the limit on SIZE
+  COPIES      how many copies are kept
+  ON DISKS    the space that all copies use; < marks an upper bound (compression)
+  SNAPSHOTS   content that only snapshots hold
+
+The last line shows how much more fits, without copies, as df /unum does. For a volume with a
+different number of copies, run df inside that volume.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Room(ctx, &api.RoomRequest{})
@@ -62,7 +68,7 @@ Volumes with other copies have other room: df says how much, in them.`,
 
 // humanFlag takes -h from the help: people type df -h and du -sh by habit.
 func humanFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolP("human-readable", "h", false, "sizes with units, as without it")
+	cmd.Flags().BoolP("human-readable", "h", false, "print sizes with units (always on)")
 	cmd.Flags().Bool("help", false, "help for "+cmd.Name())
 }
 
@@ -108,7 +114,7 @@ func showRoom(out io.Writer, r view.RoomJSON, rest uint64) error {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%d\t%s\t%s\n", v.Name, mount, v.Files, health.Bytes(v.Bytes), quota, v.Copies, disk, past)
 	}
-	copies := "a copy of each is on one node only"
+	copies := "each file is stored on one node only"
 	if r.Copies > 1 {
 		copies = fmt.Sprintf("%d nodes keep a copy of each", r.Copies)
 	}
@@ -174,12 +180,12 @@ func sayRoom(ctx context.Context, out io.Writer, sock string) {
 // roomJoined is what a node that has just joined did to the room for files.
 func roomJoined(r *api.RoomResponse) string {
 	before, now := r.HoldsWithout-min(r.HoldsWithout, r.Used), r.Holds-min(r.Holds, r.Used)
-	text := fmt.Sprintf("room for more files: %s before, %s now", health.Bytes(before), health.Bytes(now))
+	text := fmt.Sprintf("free space for files: %s before, %s now", health.Bytes(before), health.Bytes(now))
 	switch alone := len(r.Disks) <= int(r.Copies); {
 	case alone && now < before:
-		return text + fmt.Sprintf(": each of %d nodes keeps everything, and this one's disk has the least room", len(r.Disks))
+		return text + fmt.Sprintf(": each of %d nodes keeps everything, and this node has the least free space", len(r.Disks))
 	case alone:
 		return text + fmt.Sprintf(": each of %d nodes keeps everything", len(r.Disks))
 	}
-	return text + ", when its part of them has come here (unum status)"
+	return text + ", once this node has received its share of the files (unum status)"
 }

@@ -74,9 +74,9 @@ func leaveOut(ctx context.Context, c node.Config) {
 		return
 	}
 	if did, err := doctor.LeaveOut(ctx, doctor.UpdatedbConf); err != nil {
-		c.Log.Warn("updatedb reads the whole tree each night: add fuse.unum to PRUNEFS", "file", doctor.UpdatedbConf, "err", err)
+		c.Log.Warn("updatedb scans the shared file system each night: add fuse.unum to PRUNEFS", "file", doctor.UpdatedbConf, "err", err)
 	} else if did {
-		c.Log.Info("updatedb leaves the tree out: fuse.unum was added to PRUNEFS", "file", doctor.UpdatedbConf)
+		c.Log.Info("updatedb now skips the shared file system: fuse.unum was added to PRUNEFS", "file", doctor.UpdatedbConf)
 	}
 }
 
@@ -85,17 +85,15 @@ func doctorCommand() *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Say what this machine lacks, what then does not work, and what to type",
-		Long: `Say what this machine lacks, what then does not work, and what to type. What is
-needed, no node runs without; what is wanted, something does not work without.
+		Short: "Check this machine and suggest fixes",
+		Long: `Report what this machine lacks, what does not work as a result, and how to fix it. A node
+cannot run without the items marked as needed. Items marked as wanted affect single features.
 
-With --fix, what is safe is done: the FUSE module is loaded, control groups are
-mounted, Debian packages of the lab are installed, a private copy of CRIU is fetched
-from Debian, directories are made, updatedb leaves the tree out. Each step is printed
-before it is taken; then everything is looked at again.
+--fix applies the safe fixes: it loads the FUSE module, mounts cgroups, installs the Debian
+packages that the lab needs, fetches a private copy of CRIU from Debian, creates directories and
+excludes /unum from updatedb. It prints each step first, and checks everything again afterwards.
 
-Exit code 1 if something needed is missing, or the daemon that runs here is not
-healthy; else 0.`,
+The exit code is 1 if a needed item is missing or the running daemon is unhealthy, otherwise 0.`,
 		Example: "  unum doctor\n  unum doctor --json\n  sudo unum doctor --fix",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -121,7 +119,7 @@ healthy; else 0.`,
 	}
 	fileFlag(cmd, &file)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
-	cmd.Flags().BoolVar(&fix, "fix", false, "do what is safe, and say what remains")
+	cmd.Flags().BoolVar(&fix, "fix", false, "apply the safe fixes and report what remains")
 	return cmd
 }
 
@@ -142,6 +140,6 @@ func printFindings(fs []doctor.Finding) {
 		fixable = fixable || f.Fixable()
 	}
 	if fixable {
-		fmt.Println("unum doctor --fix does what is safe of this")
+		fmt.Println("unum doctor --fix applies the safe fixes")
 	}
 }

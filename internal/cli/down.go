@@ -39,7 +39,7 @@ func handOver(ctx context.Context) error {
 		return err
 	})
 	if errs.Has(err, errs.NotSupported) {
-		err = errs.E(errs.NotSupported, "hand over", "", "the daemon that runs cannot leave /unum to the next one: it is older, or the kernel is (before Linux 6.9), or it has no /unum").
+		err = errs.E(errs.NotSupported, "hand over", "", "the running daemon cannot hand /unum over to the next one: it is too old, the kernel is older than Linux 6.9, or /unum is not mounted").
 			WithRemedy("unum down --drain, then unum up -d: jobs move or end, and other programs that use /unum get errors")
 	}
 	return err
@@ -53,17 +53,17 @@ func downCommand() *cobra.Command {
 		Long: `Stop this machine's daemon and wait until it has ended. The node stays a member of
 its cluster, and an enabled unum.service starts it again at the next boot.
 
-No job runs without /unum. Attached jobs, and detached ones that have a directory or
-a file open there, are killed; those with --restart start again. Other detached jobs
-are paused until the node is up again. With --drain the jobs first move to other
-nodes, for a minute at most, and all that remain are killed.
+No job runs without /unum. Attached jobs are killed, and so are detached jobs that have a file or
+directory open in /unum; those started with --restart start again. Other detached jobs are paused
+until the node is up again. With --drain, jobs first get up to a minute to move to other nodes,
+and all that remain are killed.
 
-With --keep the daemon is to be replaced, by a new version for instance: what is
-mounted below /unum, or from there, and programs that use it wait for the next one, 30
-seconds at most; attached commands three. That needs Linux 6.9.
+Use --keep to replace the daemon, for example with a new version. Mounts of and below /unum stay,
+and programs that use them wait up to 30 seconds for the next daemon. Attached jobs wait three
+seconds. --keep needs Linux 6.9.
 
-Exit code 0 when the daemon has ended, 1 when none was running, 125 when it could
-not be stopped or has not ended in time.`,
+Exit code: 0 if the daemon has ended, 1 if none was running, 125 if it could not be stopped or
+did not end in time.`,
 		Example: "  unum down\n  unum down --drain\n  unum down --wait 5m\n  unum down --keep && unum up -d   # programs only notice a pause",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -104,9 +104,9 @@ not be stopped or has not ended in time.`,
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&keep, "keep", false, "leave mounts, programs and commands to the next daemon, which is started at once")
+	cmd.Flags().BoolVar(&keep, "keep", false, "keep mounts and jobs for the next daemon, which you must start immediately")
 	cmd.Flags().BoolVar(&drain, "drain", false, "move the jobs to other nodes first, and kill those that cannot move")
 	cmd.MarkFlagsMutuallyExclusive("keep", "drain")
-	cmd.Flags().Var(&wait, "wait", "how long to wait until it has ended")
+	cmd.Flags().Var(&wait, "wait", "how long to wait for the daemon to end")
 	return cmd
 }

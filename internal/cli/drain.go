@@ -43,24 +43,28 @@ func hearAll[M any](recv func() (M, error), f func(M)) error {
 func drainCommand() *cobra.Command {
 	var timeout config.Duration
 	var kill bool
-	cmd := &cobra.Command{Use: "drain [NODE]", Short: "Move all jobs off a node, and give it no more", Args: cobra.MaximumNArgs(1),
-		Long: `Move all jobs off a node, this one if none is named, and give it no more until unum undrain,
-also after a restart. It keeps its files and its votes, and root may still run commands there
-with --on. That takes root.
+	cmd := &cobra.Command{Use: "drain [NODE]", Short: "Move all jobs off a node and stop placing new ones there", Args: cobra.MaximumNArgs(1),
+		Long: `Move all jobs off a node (by default this one), and place no new jobs there until
+unum undrain, even after a restart. The node keeps its files and its votes, and root can still
+run commands there with --on. The command needs root.
 
-Of a job that cannot move it is said why, and its end is waited for. So it is with one that
-may miss its machine, as it serves at a port or works in a directory outside /unum; unum migrate
-moves that all the same, and so does --kill. What root has started with --on outside /unum is
-moved by unum migrate alone. Nothing shows that a job will later open a file of its machine.
-Detached jobs on other nodes that have this one's files (--root home) are waited for too, and so
-are jobs whose result a move may change (see unum why), even with --kill.
+The command explains why a job stays, and waits for it to end. These jobs stay:
 
-With --kill what is left after --timeout, or without one when all that can move has, gets
-TERM, and KILL ten seconds later. Jobs with --restart, and tasks of unum each, are killed at
-once and begin again elsewhere.
+  - Jobs that cannot migrate.
+  - Jobs that may depend on their machine, because they listen on a port or work in a
+    directory outside /unum. unum migrate and --kill move them anyway.
+  - Jobs that root started with --on outside /unum. Only unum migrate moves them.
+  - Jobs whose result a move may change (see unum why), even with --kill.
 
-Exit code 0 when no job is left, 1 when the time is up and some are, 125 when Unum failed.
-The node stays drained in any case, and after Ctrl-C.`,
+It also waits for detached jobs on other nodes that use this node's files (--root home). Unum
+cannot predict that a job will later open a file that only its machine has.
+
+With --kill, the remaining jobs get TERM, and KILL ten seconds later. This happens after
+--timeout or, without one, when all movable jobs have moved. Jobs started with --restart and
+tasks of unum each are killed immediately and restart elsewhere.
+
+Exit code: 0 if no job is left, 1 if jobs remain at the timeout, 125 if Unum failed.
+The node stays drained in every case, including Ctrl-C.`,
 		Example: "  sudo unum drain n3   # and wait for what cannot move\n  sudo unum drain --timeout 10m --kill   # this node, within ten minutes\n  sudo unum undrain n3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
@@ -77,21 +81,21 @@ The node stays drained in any case, and after Ctrl-C.`,
 				})
 			})
 			if ctx.Err() != nil && marked {
-				fmt.Fprintln(os.Stderr, "unum: interrupted: the node still takes no jobs; unum drain goes on, unum undrain ends that")
+				fmt.Fprintln(os.Stderr, "unum: interrupted: the node still takes no jobs; unum drain continues the drain, unum undrain cancels it")
 			}
 			if err == nil && left {
 				return coded(1)
 			}
 			return err
 		}}
-	cmd.Flags().Var(&timeout, "timeout", "for how long jobs are moved and waited for (default: without end)")
-	cmd.Flags().BoolVar(&kill, "kill", false, "end the jobs that are left")
+	cmd.Flags().Var(&timeout, "timeout", "how long to move jobs and wait for them (default: no limit)")
+	cmd.Flags().BoolVar(&kill, "kill", false, "kill the jobs that remain")
 	return cmd
 }
 
 func undrainCommand() *cobra.Command {
-	return &cobra.Command{Use: "undrain [NODE]", Short: "Have a drained node take jobs again", Args: cobra.MaximumNArgs(1),
-		Long:    "Have a drained node take jobs again, this one if none is named. The jobs that have left it stay\nwhere they are, unless unum balance moves them. That takes root.",
+	return &cobra.Command{Use: "undrain [NODE]", Short: "Let a drained node accept jobs again", Args: cobra.MaximumNArgs(1),
+		Long:    "Let a drained node (by default this one) accept jobs again. Jobs that have left it stay\nwhere they are, unless unum balance moves them. The command needs root.",
 		Example: "  sudo unum undrain n3\n  sudo unum undrain",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {

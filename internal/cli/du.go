@@ -25,17 +25,18 @@ func duCommand() *cobra.Command {
 	req := &api.UsageRequest{}
 	var asJSON, total, sorted bool
 	cmd := &cobra.Command{
-		Use: "du [PATH...]", Short: "Show how much the files below a path take", Example: "  unum du -s /unum/home/*\n  unum du -d 2 --sort /unum | head\n  unum du -a --json src",
-		Long: `Show how much the files below a path take, without looking at each of them: a million
-are counted in seconds. Without a path it is this directory.
+		Use: "du [PATH...]", Short: "Show the space used by the files below a path", Example: "  unum du -s /unum/home/*\n  unum du -d 2 --sort /unum | head\n  unum du -a --json src",
+		Long: `Show the space used by the files below a path (by default the current directory). It does
+not visit each file, so it counts a million files in seconds.
 
-SIZE is what was written of the files, each byte counted once (du rounds each file up
-to half a KiB). ON DISKS is what that takes on all disks together, with its copies: at most,
-with a <, where a volume is compressed. FILES counts directories, too.
-A file with several names counts once. Other volumes that stand below are counted, unless
--x is said. What other nodes have written in the last two seconds may be missing.
+  SIZE       the bytes written, without copies (du rounds each file up to 512 bytes)
+  ON DISKS   the space that all copies use; < marks an upper bound (compression)
+  FILES      the number of files and directories
 
-Exit code 1: something could not be counted. It is said what, and the rest is shown.`,
+A file with several hard links counts once. Volumes mounted below the path are included unless
+-x is given. Writes made on other nodes in the last two seconds may be missing.
+
+The exit code is 1 if something could not be counted. The command names it and shows the rest.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if total {
 				req.Depth = 0
@@ -76,11 +77,11 @@ Exit code 1: something could not be counted. It is said what, and the rest is sh
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&total, "summarize", "s", false, "only the paths themselves, as -d 0")
-	f.Uint32VarP(&req.Depth, "max-depth", "d", math.MaxInt32, "directories so deep below a path only")
-	f.BoolVarP(&req.All, "all", "a", false, "files too, not directories alone")
-	f.BoolVarP(&req.One, "one-file-system", "x", false, "not other volumes that stand below")
-	f.BoolVar(&sorted, "sort", false, "the largest first")
+	f.BoolVarP(&total, "summarize", "s", false, "show only a total for each path, like -d 0")
+	f.Uint32VarP(&req.Depth, "max-depth", "d", math.MaxInt32, "show directories only down to this depth")
+	f.BoolVarP(&req.All, "all", "a", false, "show files as well as directories")
+	f.BoolVarP(&req.One, "one-file-system", "x", false, "skip volumes mounted below the path")
+	f.BoolVar(&sorted, "sort", false, "sort by size, largest first")
 	f.BoolVar(&asJSON, "json", false, "as JSON")
 	humanFlag(cmd)
 	f.Lookup("max-depth").DefValue = "0" // which is not shown
@@ -126,7 +127,7 @@ func count(ctx context.Context, req *api.UsageRequest, paths []string, tell func
 			}
 			for _, e := range part.Entries {
 				if int(e.Asked) >= len(asked) {
-					return errs.E(errs.Corrupt, "du", "", "the daemon answers what was not asked")
+					return errs.E(errs.Corrupt, "du", "", "the daemon sent an unexpected answer")
 				}
 				u := view.UsageJSON{Path: filepath.Join(asked[e.Asked], string(e.Path)), Files: e.Files, Bytes: e.Bytes, Disk: e.DiskBytes, Compressed: e.Compressed, Problem: e.Problem}
 				if e.Problem != "" {

@@ -25,35 +25,34 @@ func eachCommand() *cobra.Command {
 	var mem string
 	cmd := &cobra.Command{
 		Use:   "each [flags] [--] [COMMAND [ARGUMENT...]]",
-		Short: "Run a command for each line of input, over the cluster",
-		Long: `Run a command for each line of input, over the cluster. {} in its arguments stands
-for the line; without a {} the line is its last argument. Without a COMMAND each line is
-one, for a shell. Empty lines at the end are none; LF, CR LF and CR each end a line, and
-a byte-order mark or UTF-16 changes nothing. With --null all is taken as it is.
+		Short: "Run a command for each line of input, across the cluster",
+		Long: `Run a command for each line of input, across the cluster. {} in the arguments is replaced
+by the line; without {} the line becomes the last argument. Without COMMAND, each line is run as
+a shell command. Lines may end with LF, CR LF or CR, and the input may be UTF-16 or have a
+byte-order mark. Trailing empty lines are ignored. With --null the input is taken literally.
 
-Each runs where it costs least, as under unum run, in this directory and with this
-environment; its input is empty. There run as many at once as the nodes have processors
-that others leave free, one on each at least. What a command writes is printed when it has
-ended, in one piece.
+Each command runs on the cheapest node, as with unum run, in the current directory and
+environment, with empty input. Each node runs as many commands at once as it has idle processors,
+and at least one. A command's output is printed in one piece when it ends.
 
-A command whose node dies is run again on another: it may then have run in part, and its
-first output is not printed. With --resume FILE a sweep that was ended goes on where it
-was: what ended with code 0 is not run again.
+If a node dies, its commands run again on another node. They may already have run in part, and
+their first output is discarded. With --resume FILE, an interrupted run continues where it
+stopped: commands that exited with 0 are not run again.
 
-Exit code: 0 if all ended with 0, else that of the first line whose did not (as of unum
-run); 128+n after signal n, which the commands get too, and a second one ends all at
-once; 125 if Unum failed.`,
+Exit code: 0 if all commands exited with 0, otherwise the code of the first line that failed, as
+unum run reports it; 125 if Unum failed; 128+n after signal n. The signal is forwarded to the
+commands, and a second signal ends them all immediately.`,
 		Example: `  seq 500 | unum each -- ./fit --seed {} --out out/{}.csv
   ls *.wav | unum each --ordered --resume done flac -s
   unum each < commands`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if cfg.Jobs < 0 || cfg.Retries < 0 || cfg.Timeout < 0 || !(cfg.Demand.CPUs >= 0) {
-				return errs.E(errs.Invalid, "", "", "--jobs, --retries, --timeout and --cpus are not negative")
+				return errs.E(errs.Invalid, "each", "", "--jobs, --retries, --timeout and --cpus must not be negative")
 			}
 			if mem != "" {
 				var err error
 				if cfg.Demand.Memory, err = frontend.ParseSize(mem); err != nil {
-					return errs.E(errs.Invalid, "", "", "--mem %v", err)
+					return errs.E(errs.Invalid, "each", "", "--mem %v", err)
 				}
 				cfg.Demand.Fits = true
 			}
@@ -89,19 +88,19 @@ once; 125 if Unum failed.`,
 	}
 	f := cmd.Flags()
 	f.SetInterspersed(false)
-	f.BoolVarP(&cfg.Ordered, "ordered", "k", false, "print in the order of the lines")
-	f.BoolVar(&cfg.JSON, "json", false, "print an object for each command, on a line: line, input, node, code, signal, seconds, stdout, stderr, ...")
-	f.IntVarP(&cfg.Jobs, "jobs", "j", 0, "so many at once, wherever it costs least (default: as the nodes have room)")
-	f.IntVar(&cfg.Retries, "retries", 3, "how often a command is run again whose node was lost")
+	f.BoolVarP(&cfg.Ordered, "ordered", "k", false, "print output in the order of the input lines")
+	f.BoolVar(&cfg.JSON, "json", false, "print one JSON object per command and line: line, input, node, code, signal, seconds, stdout, stderr, ...")
+	f.IntVarP(&cfg.Jobs, "jobs", "j", 0, "run this many commands at once, on the cheapest nodes (default: by idle processors)")
+	f.IntVar(&cfg.Retries, "retries", 3, "how many times to retry a command whose node was lost")
 	f.DurationVar(&cfg.Timeout, "timeout", 0, "end each command after this time, as in 90s or 2h (code 124)")
-	f.StringVar(&cfg.Resume, "resume", "", "note in this file what was done, and leave out what it says was done well")
-	f.Float64Var(&cfg.Demand.CPUs, "cpus", 0, "each keeps so many processors busy (default 1)")
-	f.StringVar(&mem, "mem", "", "each only where so much memory is free, as in 512MiB or 4GiB")
-	f.StringSliceVar(&cfg.On, "on", nil, "on these nodes only (n2, or its host name)")
-	f.StringSliceVar(&cfg.NotOn, "not-on", nil, "not on these")
-	f.StringVar(&cfg.Root, "root", "", "whose files the commands see, as of unum run (default: chosen for each node by COMMAND; with --on, here)")
-	f.BoolVarP(&cfg.Null, "null", "0", false, "lines end with a NUL, as find -print0 has them")
-	f.BoolVar(&bar, "progress", false, "show how far it is (default: if stderr is a terminal)")
-	f.BoolVar(&noBar, "no-progress", false, "do not show how far it is")
+	f.StringVar(&cfg.Resume, "resume", "", "record progress in this file, and skip the commands that it lists as successful")
+	f.Float64Var(&cfg.Demand.CPUs, "cpus", 0, "processors that each command keeps busy (default 1)")
+	f.StringVar(&mem, "mem", "", "free memory that each command needs, as in 512MiB or 4GiB")
+	f.StringSliceVar(&cfg.On, "on", nil, "use only these nodes (n2, or a host name)")
+	f.StringSliceVar(&cfg.NotOn, "not-on", nil, "avoid these nodes")
+	f.StringVar(&cfg.Root, "root", "", "the root file system that commands see, as in unum run (default: chosen per node from COMMAND; with --on, here)")
+	f.BoolVarP(&cfg.Null, "null", "0", false, "lines end with NUL, as from find -print0")
+	f.BoolVar(&bar, "progress", false, "show progress (default: if stderr is a terminal)")
+	f.BoolVar(&noBar, "no-progress", false, "do not show progress")
 	return cmd
 }

@@ -46,20 +46,19 @@ func fsckCommand() *cobra.Command {
 	var asJSON bool
 	var req api.CheckRequest
 	cmd := &cobra.Command{
-		Use: "fsck [VOLUME...]", Short: "Check the tree, while it is in use",
-		Long: `Check the tree, or some of its volumes, while it is in use: on each storing node
-whether names and files fit together, and whether each piece of content, that of
-snapshots too, is on all nodes that are to keep it. Says what is wrong, with which file,
-and what to do. What is just being written or copied is not called wrong. It takes an
-administrator. Content lies in blocks, whose copies are counted; that of small files may
-lie with the names, on every storing node.
+		Use: "fsck [VOLUME...]", Short: "Check the shared file system while it is in use",
+		Long: `Check the shared file system, or the named volumes, while it is in use. The command needs
+an administrator. It checks that each storage node's metadata is consistent, and that every block
+of content, including that of snapshots, is on all nodes that should store it. Small files may be
+stored with the metadata, on every storage node, and then have no blocks. Each problem is reported
+with its file and a remedy. Data that is being written or copied is not reported.
 
-Copies are asked for, and not read. --read reads them all, and the names in snapshots,
-which takes as long as the disks need. A copy that is found damaged then is replaced, as
-always when one is read. --repair has the nodes fetch the copies that they lack.
+By default the command only asks whether each copy exists. --read reads every copy and the
+metadata of snapshots, which can take a long time. As with any read, a damaged copy is replaced.
+--repair makes nodes fetch the copies that they lack.
 
-If nothing is wrong it says so, and ends with 0. Otherwise the exit code is the sum of 1 if
-something was mended, 4 if something is left, and 8 if a node did not answer.`,
+The exit code is 0 if nothing is wrong. Otherwise it is the sum of 1 if something was repaired,
+4 if problems remain, and 8 if a node did not answer.`,
 		Example: "  sudo unum fsck\n  sudo unum fsck --repair src\n  sudo unum fsck --read --json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Volumes = args
@@ -126,8 +125,8 @@ something was mended, 4 if something is left, and 8 if a node did not answer.`,
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&req.Read, "read", false, "read every copy of the content, and the names in snapshots")
-	cmd.Flags().BoolVar(&req.Repair, "repair", false, "have nodes fetch the copies that they lack")
+	cmd.Flags().BoolVar(&req.Read, "read", false, "read every copy of the content, and the metadata of snapshots")
+	cmd.Flags().BoolVar(&req.Repair, "repair", false, "make nodes fetch the copies that they lack")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }

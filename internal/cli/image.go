@@ -15,7 +15,7 @@ import (
 func imageCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     frontend.ImageVerb + " FILE PROCESSOR",
-		Short:   "Keep a tar or an OCI image in the tree, and print its directory",
+		Short:   "Store a tar or OCI image in the shared file system and print its directory",
 		Example: "  unum image rootfs.tar amd64",
 		Hidden:  true,
 		Args:    cobra.ExactArgs(2),

@@ -26,7 +26,7 @@ func input(ctx context.Context, what string, most int64, secret bool) ([]byte, e
 		hidden := *shown
 		hidden.Lflag &^= unix.ECHO
 		if err := unix.IoctlSetTermios(fd, unix.TCSETS, &hidden); err != nil {
-			return nil, errs.Wrap(err, "hide what is typed", "terminal")
+			return nil, errs.Wrap(err, "turn off terminal echo", "terminal")
 		}
 		defer fmt.Fprintln(os.Stderr)
 		defer unix.IoctlSetTermios(fd, unix.TCSETS, shown)

@@ -29,11 +29,11 @@ func joinCommand() *cobra.Command {
 		}
 	})
 	cmd.Use = "join ADDR TOKEN"
-	cmd.Short = "Make this machine a node of the cluster of which ADDR is a node"
-	cmd.Long = "Make this machine a node of the cluster of which ADDR is a node, and start it.\nTOKEN may be -, then it is read from standard input.\n" + exitCodes
+	cmd.Short = "Join this machine to an existing cluster"
+	cmd.Long = "Join this machine to a cluster and start its node. ADDR is the address of any node of the\ncluster. If TOKEN is -, it is read from standard input.\n" + exitCodes
 	cmd.Example = "  sudo unum join -d alpha:7400 TOKEN\n  sudo unum join -d --no-store alpha:7400 TOKEN\n  sudo unum join -d --client alpha:7400 TOKEN\n  sudo unum token --quiet | ssh beta sudo unum join -d alpha:7400 -"
-	cmd.Flags().BoolVar(&guest, "no-store", false, "as a guest: it has the files and runs commands, keeps no files for others, and may be switched off at any time, as a laptop is")
-	cmd.Flags().BoolVar(&client, "client", false, "as a client node: it uses the cluster, stores nothing, and is trusted with nothing of others")
+	cmd.Flags().BoolVar(&guest, "no-store", false, "join as a compute-only node, which mounts /unum and runs jobs but stores no files for others; it may be switched off at any time")
+	cmd.Flags().BoolVar(&client, "client", false, "join as a client node, which uses the cluster but stores nothing and is not trusted")
 	cmd.MarkFlagsMutuallyExclusive("no-store", "client")
 	return cmd
 }
@@ -41,13 +41,13 @@ func joinCommand() *cobra.Command {
 func witnessCommand() *cobra.Command {
 	cmd := joining(func(s *starting) { s.role = state.RoleWitness })
 	cmd.Use = "witness ADDR TOKEN"
-	cmd.Short = "Make this machine the witness of two: a vote, so that any one of the three may die"
-	cmd.Long = `Make this machine a witness in the cluster of which ADDR is a node, and start it.
-A witness votes and keeps the latest of the logs (at most 1 GiB a group), no
-files: where two nodes store, either of them, or the witness, may then die and
-the rest goes on. It needs no FUSE, only a directory of its own and its port.
-Where three or more nodes store it sits idle. Later starts are unum up.
-TOKEN may be -, then it is read from standard input.
+	cmd.Short = "Join as a witness, so that a two-node cluster survives one failure"
+	cmd.Long = `Join this machine to a cluster as a witness and start it. ADDR is the address of any node of
+the cluster. If TOKEN is -, it is read from standard input. Later, start the witness with unum up.
+
+A witness votes and stores the recent Raft logs (at most 1 GiB per group), but no files. With two
+storage nodes and a witness, the cluster survives the failure of any one of the three. With three
+or more storage nodes the witness is idle. It needs a data directory and a port, but not FUSE.
 ` + exitCodes
 	cmd.Example = "  sudo unum witness -d alpha:7400 TOKEN\n  sudo unum witness -d --dir /srv/unum alpha:7400 TOKEN"
 	return cmd
@@ -102,7 +102,7 @@ func joining(as func(*starting)) *cobra.Command {
 		},
 	}
 	nodeFlags(cmd, &s)
-	cmd.Flags().BoolVar(&repair, "repair", false, "set a damaged node that is here aside first; its blocks are kept")
+	cmd.Flags().BoolVar(&repair, "repair", false, "first set aside the damaged node on this machine, keeping its blocks")
 	return cmd
 }
 
@@ -127,15 +127,15 @@ func elsewhere(ctx context.Context, c node.Config, token string) error {
 	}
 	no := func(why string, args ...any) *errs.Error { return errs.E(errs.Exists, "join", "", why, args...) }
 	if len(st.Members) > 1 {
-		return no("this machine is a node of another cluster, of %d", len(st.Members)).WithRemedy("sudo unum leave, then join again")
+		return no("this machine is a node of another cluster, which has %d members", len(st.Members)).WithRemedy("sudo unum leave, then join again")
 	}
 	again := "sudo unum down && sudo rm -r " + c.Dir + ", then join again"
 	files, err := os.ReadDir(st.Mount)
 	if mounted := len(st.Members) == 1 && st.Members[0].Self.GetMounted(); err != nil || !mounted || len(files) > 0 {
 		return no("this machine is a cluster of its own already, and all files in %s would be gone", st.Mount).
-			WithRemedy("copy what you need of them elsewhere; then %s", again)
+			WithRemedy("copy the files that you need elsewhere; then %s", again)
 	}
-	return no("this machine is a cluster of its own already; its tree is empty").WithRemedy("%s; files that are put there until then are gone", again)
+	return no("this machine is a cluster of its own already; its shared file system is empty").WithRemedy("%s; files written there in the meantime will be lost", again)
 }
 
 const (
@@ -196,5 +196,5 @@ func silent(err error, addr string) error {
 		port = "port " + p
 	}
 	return (&errs.Error{Class: errs.ClassOf(err), Err: err}).
-		WithRemedy("see that this is the address (unum token there prints it), that %s is open to this machine, and that unum status there says healthy", port)
+		WithRemedy("check that this is the address that unum token prints there, that %s is reachable from this machine, and that unum status there reports healthy", port)
 }

@@ -21,7 +21,7 @@ func killCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runKill(cmd.Context(), socket.Path(), os.Stderr, sig, args))
 		}}
-	cmd.Flags().StringVarP(&sig, "signal", "s", "TERM", "the signal, by name or number; -INT and -2 say it too")
+	cmd.Flags().StringVarP(&sig, "signal", "s", "TERM", "the signal, by name or number; -INT and -2 also work")
 	return cmd
 }
 

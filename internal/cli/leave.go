@@ -22,19 +22,18 @@ func leaveCommand() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "leave",
-		Short: "Take this machine out of its cluster in good order",
-		Long: `Take this machine out of its cluster in good order. Its jobs move to other nodes if
-they can, and it gets no more; when the others have ended (those with --restart are
-killed, and begin again elsewhere), others have its votes, and every block that it has
-is on the others, the daemon ends and the machine is no node any more. Says what is
-waited for. Ctrl-C before the end: the node stays, and it is said whether it does.
+		Short: "Take this machine out of its cluster safely",
+		Long: `Take this machine out of its cluster safely. The node accepts no new jobs and moves those
+that can migrate. Jobs started with --restart are killed and restart elsewhere; the command waits
+for the others to end. Once other nodes have taken over its votes and blocks, the daemon ends and
+the machine is no longer a node. The command shows what it is waiting for. Ctrl-C cancels it, and
+it then reports whether the node stays.
 
-From then on unum up is refused here; unum join makes the machine a node again. What
-detached commands have printed here is on this machine only.
+Afterwards unum up is refused here; use unum join to make the machine a node again. The output
+of detached jobs that ran here remains only on this machine.
 
-It is refused when what is stored does not fit on the nodes that stay.
-
-The last storing node cannot leave: stop it (unum down) and remove its directory.`,
+The command refuses if the stored data does not fit on the remaining nodes. The last storage node
+cannot leave: stop it with unum down and remove its data directory.`,
 		Example: "  sudo unum leave",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -61,7 +60,7 @@ The last storing node cannot leave: stop it (unum down) and remove its directory
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also where what is stored seems not to fit on the nodes that stay")
+	cmd.Flags().BoolVar(&force, "force", false, "leave even if the stored data does not seem to fit on the remaining nodes")
 	return cmd
 }
 
@@ -83,16 +82,16 @@ func gaveUp(ctx context.Context, out io.Writer, limit time.Duration, look func(c
 		st, departing, err := look(lctx)
 		switch {
 		case err == nil && !departing && st == state.Active.String():
-			fmt.Fprintln(out, "unum: interrupted: this node stays in its cluster; unum leave begins anew")
+			fmt.Fprintln(out, "unum: interrupted: this node stays in its cluster; unum leave starts over")
 			return errs.E(errs.Interrupted, "leave", "", "interrupted")
 		case errs.Has(err, errs.Unavailable) && lctx.Err() == nil: // its daemon ends
-			fmt.Fprintln(out, "unum: interrupted too late: this node leaves")
+			fmt.Fprintln(out, "unum: interrupted too late: this node is leaving")
 			return left(ctx)
 		}
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-lctx.Done():
-			fmt.Fprintln(out, "unum: interrupted: this node is marked as leaving still (unum nodes shows it) and takes no commands: another unum leave waits for it, or no majority answers; unum leave goes on with it")
+			fmt.Fprintln(out, "unum: interrupted: this node is still marked as leaving (see unum nodes) and accepts no jobs: another unum leave is waiting for it, or no majority answers; unum leave continues")
 			return errs.E(errs.Interrupted, "leave", "", "interrupted")
 		}
 	}
@@ -124,7 +123,7 @@ func dataDir(ctx context.Context, c *api.Client) (string, error) {
 			return s.Value, nil
 		}
 	}
-	return "", errs.E(errs.NotFound, "leave", "", "the daemon does not say where its data are")
+	return "", errs.E(errs.NotFound, "leave", "", "the daemon did not report its data directory")
 }
 
 // awaitLeft waits until the daemon has ended, and sees whether its directory is a
@@ -140,8 +139,8 @@ func awaitLeft(ctx context.Context, dir string) error {
 			if is, err := node.Exists(dir); err != nil {
 				return err
 			} else if is {
-				return errs.E(errs.Unavailable, "leave", "", "the daemon has ended, but this machine has not left: its log says what could not be told to the others").
-					WithRemedy("unum up, and unum leave again")
+				return errs.E(errs.Unavailable, "leave", "", "the daemon has ended, but this machine has not left: its log shows what it could not tell the other nodes").
+					WithRemedy("unum up, then unum leave again")
 			}
 			fmt.Println("unum: this machine has left its cluster")
 			return nil
@@ -160,12 +159,13 @@ func removeCommand() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "remove NODE",
-		Short: "Put a node out that will not come back",
-		Long: `Put a node out of the cluster that will not come back: its votes go to others, it
-is refused from now on, and what it alone had is lost. Its machine can join again
-with an empty directory, as a new node. For a node that is alive use unum leave,
-there. A majority of the voters must be up; if it is lost, use unum recover.`,
-		Example: "  unum remove n3           # or its host name\n  unum remove --force n3   # though it is alive",
+		Short: "Remove a node that is permanently lost",
+		Long: `Remove a permanently lost node from the cluster. Its votes go to other nodes, the cluster
+refuses it from now on, and data that only it had is lost. The machine can join again as a new
+node, with an empty data directory. If the node is alive, run unum leave on it instead.
+
+A majority of the voters must be up. If the majority is lost, use unum recover.`,
+		Example: "  unum remove n3           # or its host name\n  unum remove --force n3   # even if it is alive",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := context.WithTimeout(cmd.Context(), removeLimit)
@@ -177,12 +177,12 @@ there. A majority of the voters must be up; if it is lost, use unum recover.`,
 				}
 				done, err := c.Node.Remove(ctx, &api.RemoveRequest{Node: r.Nodes[0], Force: force})
 				if err == nil && done.Warning != "" {
-					fmt.Fprintf(os.Stderr, "unum: %s: some files have fewer copies until there is room: add a node, or remove files (unum df)\n", done.Warning)
+					fmt.Fprintf(os.Stderr, "unum: %s: some files have fewer copies until there is free space: add a node, or remove files (unum df)\n", done.Warning)
 				}
 				return err
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also a node that is alive")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it is alive")
 	return cmd
 }

@@ -33,8 +33,8 @@ func TestGaveUp(t *testing.T) {
 	}{
 		"it stays":                          {[]look{{state.Active, false, nil}}, "this node stays", errs.Interrupted.Err()},
 		"not marked yet, and then it stays": {[]look{{state.Active, true, nil}, {state.Leaving, true, nil}, {state.Active, false, nil}}, "this node stays", errs.Interrupted.Err()},
-		"not marked yet, and then marked":   {[]look{{state.Active, true, nil}, {state.Leaving, true, nil}}, "is marked as leaving still", errs.Interrupted.Err()},
-		"the telling was in vain":           {[]look{{state.Leaving, true, nil}, {state.Leaving, false, nil}}, "is marked as leaving still", errs.Interrupted.Err()},
+		"not marked yet, and then marked":   {[]look{{state.Active, true, nil}, {state.Leaving, true, nil}}, "is still marked as leaving", errs.Interrupted.Err()},
+		"the telling was in vain":           {[]look{{state.Leaving, true, nil}, {state.Leaving, false, nil}}, "is still marked as leaving", errs.Interrupted.Err()},
 		"too late":                          {[]look{{state.Active, true, nil}, {0, false, gone}}, "interrupted too late", left},
 	} {
 		t.Run(name, func(t *testing.T) {

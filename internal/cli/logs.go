@@ -22,7 +22,7 @@ func logsCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runLogs(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, follow, args[0]))
 		}}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on until the job ends")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing until the job ends")
 	return cmd
 }
 

@@ -23,7 +23,7 @@ import (
 func lostCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "lost",
-		Short: "Changes that this node could not write to the tree before it was given up",
+		Short: "List, restore and drop changes that this node could not flush",
 		Long: `When a node is cut off for more than five seconds, other nodes may take over the
 files it was changing. If they do, or if the volume's leader changes meanwhile, the
 node cannot flush its unsynced writes, and its programs get an I/O error on those
@@ -34,7 +34,7 @@ another directory, compare them with the files in /unum, and then drop them.
 It also keeps what a job wrote after the checkpoint from which it was restored
 here. The job normally writes that again, so you can drop it.
 
-Root sees all of it, others what was written to their own files.`,
+Root sees all lost changes. Other users see the changes to their own files.`,
 		Example: "  unum lost list\n  unum lost show 3\n  unum lost restore 3 --to /unum/home/ana/found\n  unum lost drop 3",
 	}
 	root.AddCommand(lostList(), lostShow(), lostRestore(), lostDrop())
@@ -56,7 +56,7 @@ type restJSON struct {
 func lostList() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List what is set aside on this node", Args: cobra.NoArgs, Example: "  unum lost list\n  unum lost list --json",
+		Use: "list", Short: "List the lost changes that this node keeps", Args: cobra.NoArgs, Example: "  unum lost list\n  unum lost list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Lost.List(ctx, &api.ListLostRequest{})
@@ -70,7 +70,7 @@ func lostList() *cobra.Command {
 					list = append(list, restJSON{x.Id, x.Time.AsTime(), x.Owner, x.Files, x.Bytes, x.Why, x.Part, x.Held})
 					why := x.Why
 					if x.Part {
-						why += " (incomplete: the daemon ended while it was written)"
+						why += " (incomplete: the daemon ended while saving it)"
 					}
 					if x.Held {
 						why += " (in memory only: this node's disk is full)"
@@ -134,16 +134,16 @@ type lostFileJSON struct {
 func lostShow() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "show ID", Short: "Show the files, and what of them was written", Args: cobra.ExactArgs(1), Example: "  unum lost show 3\n  unum lost show --json 3",
-		Long: `Show the files as programs on this node saw them, with the ranges that they had
-written. The last column says what the tree has now:
+		Use: "show ID", Short: "Show the affected files and the ranges that were written", Args: cobra.ExactArgs(1), Example: "  unum lost show 3\n  unum lost show --json 3",
+		Long: `Show the files as programs on this node saw them, with the ranges that they wrote. The
+last column shows the file's current state in /unum:
 
-  unchanged   the file as it was before these changes
-  in part     the earlier ones of these changes and not the later ones
-  committed   all of them: nothing was lost, only nobody could say so
-  changed     something else: the file was changed by others since
-  removed     the file no more
-  ?           the tree cannot be asked now`,
+  unchanged   it has none of these changes
+  in part     it has the earlier changes but not the later ones
+  committed   it has all the changes; only the acknowledgement was lost
+  changed     others have changed it since
+  removed     it no longer exists
+  ?           the shared file system is unavailable`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := restID(args[0])
 			if err != nil {
@@ -211,9 +211,9 @@ func ranges(rs [][2]uint64) string {
 func lostRestore() *cobra.Command {
 	var to string
 	cmd := &cobra.Command{
-		Use: "restore ID", Short: "Write the files, as programs on this node saw them, below a new directory", Args: cobra.ExactArgs(1),
-		Long: `Write the files, as programs on this node saw them, below a new directory: never
-over what is in the tree. Each file has its earlier content too.
+		Use: "restore ID", Short: "Write the files, as programs on this node saw them, to a new directory", Args: cobra.ExactArgs(1),
+		Long: `Write the files, as programs on this node saw them, to a new directory. Existing files are
+never overwritten. Each restored file includes its earlier content.
 
 If some of that content is gone, because others have changed the file since or no
 node stores it any more, the file is written as NAME.incomplete with zeros in those
@@ -239,7 +239,7 @@ keeps the changes until you drop them.`,
 			return restoreLost(cmd.Context(), id, to)
 		},
 	}
-	cmd.Flags().StringVar(&to, "to", "", "the directory, which is made (default: lost-NODE-ID at the top of the tree)")
+	cmd.Flags().StringVar(&to, "to", "", "the directory to create (default: lost-NODE-ID at the top of /unum)")
 	return cmd
 }
 
@@ -257,14 +257,14 @@ func openMade(dir string) (*os.Root, error) {
 		return nil, err
 	}
 	if int(st.Uid) != os.Geteuid() || st.Mode&0o077 != 0 {
-		return nil, errs.E(errs.Permission, "open the directory", dir, "somebody has put another in its place")
+		return nil, errs.E(errs.Permission, "open the directory", dir, "another process has replaced it")
 	}
 	return os.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", d.Fd()))
 }
 
 func lostDrop() *cobra.Command {
 	return &cobra.Command{
-		Use: "drop ID...", Short: "Remove what is set aside, for good", Args: cobra.MinimumNArgs(1), Example: "  unum lost drop 3",
+		Use: "drop ID...", Short: "Delete lost changes permanently", Args: cobra.MinimumNArgs(1), Example: "  unum lost drop 3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				for _, a := range args {

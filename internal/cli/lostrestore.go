@@ -94,7 +94,7 @@ func (r *lostRestorer) file(x *api.LostFile) (err error) {
 	}
 	if r.below == nil {
 		if err := os.Mkdir(r.dir, 0o700); err != nil {
-			return &errs.Error{Op: "make the directory", Subject: r.dir, Class: errs.ClassOf(err), Err: err, Remedy: "give a new one where you may write: --to DIR"}
+			return &errs.Error{Op: "create the directory", Subject: r.dir, Class: errs.ClassOf(err), Err: err, Remedy: "--to DIR, with a new directory in a place where you can write"}
 		}
 		if r.below, err = openMade(r.dir); err != nil {
 			return err

@@ -62,13 +62,13 @@ func rootCommand() *cobra.Command {
 		Use:     "unum",
 		Short:   "Out of many machines, one computer",
 		Version: version(),
-		Long: `Unum turns a set of Linux machines into one computer: one file tree, /unum, and
-one process table.`,
-		Example: `  unum up -d                       # a cluster of one, in the background
-  unum token                       # the line to type on the next machine
+		Long: `Unum turns a set of Linux machines into one computer, with one shared file system, /unum,
+and one process table.`,
+		Example: `  unum up -d                       # start a one-node cluster in the background
+  unum token                       # print the command to run on the next machine
   unum join -d alpha:7400 TOKEN    # make this machine a node
-  cd /unum && unum run make -j8    # run a command where it costs least
-  unum lab up --nodes 3            # try it all on one machine`,
+  cd /unum && unum run make -j8    # run a command on the cheapest node
+  unum lab up --nodes 3            # try a cluster on one machine`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
@@ -106,7 +106,7 @@ one process table.`,
 	return root
 }
 
-// lightCommands stand for the verbs that the light face serves before the core
+// lightCommands stand for the subcommands that the front end serves before the core
 // starts, so that help, completion and manual know them.
 func lightCommands() []*cobra.Command {
 	light := func(name, use, short string) *cobra.Command {
@@ -118,12 +118,12 @@ func lightCommands() []*cobra.Command {
 		}
 		return &cobra.Command{Use: use, Short: short, Long: long, Example: strings.TrimRight(example, "\n"), DisableFlagParsing: true,
 			RunE: func(*cobra.Command, []string) error {
-				return fmt.Errorf("%s is served by the unum binary, not by its core", name)
+				return fmt.Errorf("%s is implemented by the unum program, not by its core", name)
 			}}
 	}
 	return []*cobra.Command{
-		light("run", "run [flags] CMD [ARG...]", "Run a command on the node where it costs least (unum run --help)"),
-		light("sh", "sh [-c STRING]", "A shell whose commands run on the cluster, for make SHELL= and xargs"),
+		light("run", "run [flags] CMD [ARG...]", "Run a command on the cheapest node"),
+		light("sh", "sh [-c STRING]", "Run shell commands on the cluster, for make SHELL= and xargs"),
 	}
 }
 

@@ -50,7 +50,7 @@ func TestEveryCommandExplainsItself(t *testing.T) {
 			}
 		}
 		if c.DisableFlagParsing {
-			return // the light face's; test asks the binary
+			return // the front end's; test asks the binary
 		}
 		for _, flag := range []string{"--help", "-h"} {
 			if flag == "-h" && (name == "unum df" || name == "unum du") {
@@ -101,19 +101,19 @@ func refused(t *testing.T, line string) string {
 // that are like it.
 func TestUnknown(t *testing.T) {
 	for line, want := range map[string]string{
-		"statsu": "unum: unknown verb \"statsu\": did you mean status?\ntry: unum --help\n", "vers --json": "did you mean version?",
-		"volume ls --json": "unum: volume: unknown verb \"ls\": did you mean list?\ntry: unum volume --help\n",
-		"snapshot src":     "unum: unknown verb \"snapshot\": did you mean unum volume snapshot?\ntry: unum volume snapshot --help\n",
+		"statsu": "unum: unknown subcommand \"statsu\": did you mean status?\ntry: unum --help\n", "vers --json": "did you mean version?",
+		"volume ls --json": "unum: volume: unknown subcommand \"ls\": did you mean list?\ntry: unum volume --help\n",
+		"snapshot src":     "unum: unknown subcommand \"snapshot\": did you mean unum volume snapshot?\ntry: unum volume snapshot --help\n",
 		"quota":            "did you mean unum volume set --quota?\ntry: unum volume set --help\n",
-		"backup":           "did you mean unum volume send?", "volume backup": "did you mean unum volume send?", "lab backup": "unknown verb \"backup\"\n",
-		"help nosuch": "unum: unknown verb \"nosuch\"\ntry: unum --help\n", "help lab nosuch": "unum: lab: unknown verb \"nosuch\"\n",
+		"backup":           "did you mean unum volume send?", "volume backup": "did you mean unum volume send?", "lab backup": "unknown subcommand \"backup\"\n",
+		"help nosuch": "unum: unknown subcommand \"nosuch\"\ntry: unum --help\n", "help lab nosuch": "unum: lab: unknown subcommand \"nosuch\"\n",
 	} {
 		if got := refused(t, line); !strings.Contains(got, want) {
 			t.Errorf("unum %s: %q, want %q", line, got, want)
 		}
 	}
 	walk(rootCommand(), func(c *cobra.Command) {
-		if line := strings.Join(append(path(c), "nosuch"), " "); c.HasSubCommands() && !strings.Contains(refused(t, line), "unknown verb \"nosuch\"") {
+		if line := strings.Join(append(path(c), "nosuch"), " "); c.HasSubCommands() && !strings.Contains(refused(t, line), "unknown subcommand \"nosuch\"") {
 			t.Errorf("unum %s: not said", line)
 		}
 	})
@@ -139,7 +139,7 @@ func TestFlags(t *testing.T) {
 	for line, want := range map[string]string{
 		"token --uses -1":                    "unum: token: --uses \"-1\": want a whole number from 0 to 4294967295\ntry: unum token --help\n",
 		"volume create a --at /nosuch/dir/a": "unum: create volume a: /nosuch: no such file or directory\n",
-		"volume create a --copies 2":         "--copies is a flag of unum volume set: make the volume first, then set it\ntry: unum volume set --help\n",
+		"volume create a --copies 2":         "--copies is a flag of unum volume set: create the volume first, then set it\ntry: unum volume set --help\n",
 		"volume create a --nosuch":           "unknown flag: --nosuch\ntry: unum volume create --help\n",
 		"up --wait 10":                       "has no unit",
 		"lab delay --nosuch":                 "unum: lab delay: unknown flag: --nosuch\ntry: unum lab delay --help\n",

@@ -22,26 +22,26 @@ func migrateCommand() *cobra.Command {
 	var to, method string
 	cmd := &cobra.Command{Use: "migrate ID [NODE]", Short: "Move a running job to another node", Args: cobra.RangeArgs(1, 2),
 		Long: `Move a running job to another node, with all its processes, open files, locks and streams.
-It stands still for a moment, and goes on where it was. If the move fails it goes on at its old node.
-unum ps shows which jobs can move, and unum why says why one cannot.
+The job pauses briefly and then continues. If the move fails, it continues on its old node.
+unum ps shows which jobs can move, and unum why explains why one cannot.
 
 If the move may change the job's result, for example because /unum has another device number on the
 new node, the command moves the job and prints a warning.`,
 		Example: "  unum migrate 41 n3\n  unum migrate 41 --to cheapest\n  unum migrate --json 41 gamma",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 && to != "" {
-				return errs.E(errs.Invalid, "", "", "a node and --to are both given: say one")
+				return errs.E(errs.Invalid, "migrate", "", "give either a node or --to, not both")
 			}
 			if len(args) == 1 && to == "" {
-				return errs.E(errs.Invalid, "", "", "say where it is to go: a node, or --to cheapest").WithRemedy("unum migrate %s --to cheapest", args[0])
+				return errs.E(errs.Invalid, "migrate", "", "no destination: give a node, or --to cheapest").WithRemedy("unum migrate %s --to cheapest", args[0])
 			}
 			if len(args) == 2 {
 				to = args[1]
 			}
 			return exit(runMigrate(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], to, method))
 		}}
-	cmd.Flags().StringVar(&to, "to", "", "the node, or cheapest: the other node where it costs least")
-	cmd.Flags().StringVar(&method, "method", "", "straight: its memory goes while it stands still; lazy: after it runs again (default: by its size)")
+	cmd.Flags().StringVar(&to, "to", "", "the destination node, or cheapest for the cheapest other node")
+	cmd.Flags().StringVar(&method, "method", "", "straight (stop-and-copy) copies memory while the job is paused; lazy (post-copy) copies it after the job resumes (default: chosen by size)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }
@@ -75,7 +75,7 @@ func runMigrate(ctx context.Context, sock string, out, errOut io.Writer, asJSON 
 		return err
 	})
 	if ctx.Err() != nil {
-		fmt.Fprintf(errOut, "unum: migrate: a move that has begun goes on; unum ps shows where job %d is\n", id)
+		fmt.Fprintf(errOut, "unum: migrate: a move that has begun continues; unum ps shows where job %d is\n", id)
 		return jobapi.CodeFailed
 	}
 	if err != nil {
@@ -96,16 +96,16 @@ func warn(errOut io.Writer, job uint64, warnings []string) {
 // describeMove says in a line how a job has moved.
 func describeMove(id ids.Job, m *api.MigrateResponse) string {
 	if m.Method == string(agent.Unmoved) {
-		return fmt.Sprintf("job %d runs on %v already", id, ids.Node(m.To))
+		return fmt.Sprintf("job %d already runs on %v", id, ids.Node(m.To))
 	}
-	line := fmt.Sprintf("job %d moved from %v to %v: it stood still for %v", id, ids.Node(m.From), ids.Node(m.To), m.Freeze.AsDuration().Round(time.Millisecond))
+	line := fmt.Sprintf("job %d moved from %v to %v: it was frozen for %v", id, ids.Node(m.From), ids.Node(m.To), m.Freeze.AsDuration().Round(time.Millisecond))
 	if m.Method == string(agent.Lazy) {
 		line += fmt.Sprintf(", and its memory (%s) had followed after %v", shortSize(m.Bytes), m.Total.AsDuration().Round(10*time.Millisecond))
 	} else {
-		line += fmt.Sprintf(", in which %s went over", shortSize(m.Bytes))
+		line += fmt.Sprintf(", during which %s were transferred", shortSize(m.Bytes))
 	}
 	if m.Needs != 0 {
-		line += fmt.Sprintf("; it has the files of %v, and ends if that goes away", ids.Node(m.Needs))
+		line += fmt.Sprintf("; it uses the files of %v, and ends if that node goes away", ids.Node(m.Needs))
 	}
 	return line
 }

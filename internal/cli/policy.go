@@ -15,9 +15,9 @@ import (
 func policyCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "policy",
-		Short: "The policy by which commands find their node",
-		Long: `The policy by which unum run finds a node, and which unum why names: the whole
-cluster has one. unum sim compares them on simulated machines.`,
+		Short: "Show or set the policy that places jobs on nodes",
+		Long: `The placement policy decides on which node unum run starts a job. One policy applies to
+the whole cluster, and unum why names it. unum sim compares policies on simulated machines.`,
 		Example: "  unum policy show\n  unum policy set e-pvm",
 	}
 	root.AddCommand(policyShow(), policySet())
@@ -27,7 +27,7 @@ cluster has one. unum sim compares them on simulated machines.`,
 func policyShow() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "show", Short: "Show which policy is in force, and which there are", Args: cobra.NoArgs,
+		Use: "show", Short: "List the policies and mark the current one", Args: cobra.NoArgs,
 		Example: "  unum policy show\n  unum policy show --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var force policy.Policy
@@ -59,7 +59,7 @@ func policyShow() *cobra.Command {
 				}
 				fmt.Printf("%s%s\n", p, mark)
 			}
-			return errs.Wrap(err, "find out which is in force", "")
+			return errs.Wrap(err, "read the current policy", "")
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
@@ -68,9 +68,9 @@ func policyShow() *cobra.Command {
 
 func policySet() *cobra.Command {
 	return &cobra.Command{
-		Use: "set NAME", Short: "Put a policy in force, for commands from now on", Args: cobra.ExactArgs(1),
-		Long: `Put a policy in force for commands that are typed from now on, on all nodes. That
-takes an administrator. The policies are ` + policyNames() + `.`,
+		Use: "set NAME", Short: "Set the policy for new jobs", Args: cobra.ExactArgs(1),
+		Long: `Set the placement policy for new jobs on all nodes. The command needs an
+administrator. The policies are ` + policyNames() + `.`,
 		Example: "  unum policy set least-loaded\n  unum policy set unum",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !slices.Contains(policy.Policies(), policy.Policy(args[0])) {

@@ -32,18 +32,17 @@ func psCommand() *cobra.Command {
 			}
 			return cobra.NoArgs(cmd, args)
 		},
-		Long: `List the jobs of all nodes, the newest last. What a running job has started stands below
-it. A number behind the state, as in running(2), is the incarnation of a job that was started again
-(unum run --restart). Behind that of a job that did not end well stands its exit code or the
-signal that ended it, as in exited:3 and exited:SIGTERM.
+		Long: `List the jobs of all nodes, newest last. Jobs started by a running job are listed below it.
+A number after the state, as in running(2), counts the runs of a restarted job (unum run
+--restart). A failed job shows its exit code or signal, as in exited:3 and exited:SIGTERM.
 
---json prints an array of objects, in the order of their numbers, with id, parent, node, home,
-state, stopped, incarnation, user, name, command, cpu_seconds, rss_bytes, started, ended,
-detached, exit_code and past, which is what became of the incarnation before; parent, name,
-ended, exit_code and past where there are such, stopped where a running job is.
+--json prints an array of objects, ordered by ID, with the keys id, parent, node, home, state,
+stopped, incarnation, user, name, command, cpu_seconds, rss_bytes, started, ended, detached,
+exit_code and past (how the previous incarnation ended). The keys parent, name, ended, exit_code,
+past and stopped appear only where they apply.
 
---forget forgets jobs that have ended, and what they have printed (unum logs). By itself that
-goes after 30 days, and sooner where a node has little space left.`,
+--forget deletes ended jobs and their output (unum logs). Otherwise they are deleted after
+30 days, or sooner on a node that is low on space.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if forget {
 				return exit(runForget(cmd.Context(), socket.Path(), os.Stderr, args))
@@ -54,9 +53,9 @@ goes after 30 days, and sooner where a node has little space left.`,
 			return exit(runPS(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, all))
 		}}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
-	cmd.Flags().BoolVar(&all, "all", false, "finished ones too")
-	cmd.Flags().BoolVar(&watch, "watch", false, "again every second")
-	cmd.Flags().BoolVar(&forget, "forget", false, "forget these jobs, which have ended, and their output")
+	cmd.Flags().BoolVar(&all, "all", false, "include ended jobs")
+	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every second")
+	cmd.Flags().BoolVar(&forget, "forget", false, "delete these ended jobs and their output")
 	return cmd
 }
 
@@ -114,10 +113,10 @@ func runPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all 
 		}
 	}
 	for _, n := range last.GetSilent() {
-		fmt.Fprintf(errOut, "unum: ps: node %v does not answer: its running jobs are shown as the record knows them\n", ids.Node(n))
+		fmt.Fprintf(errOut, "unum: ps: node %v does not answer: its running jobs are shown as the cluster state last saw them\n", ids.Node(n))
 	}
 	if p := last.GetRecordProblem(); p != "" {
-		fmt.Fprintf(errOut, "unum: ps: the record cannot be read, ended and lost jobs are missing: %s\n", p)
+		fmt.Fprintf(errOut, "unum: ps: the cluster state cannot be read, so ended and lost jobs are missing: %s\n", p)
 	}
 	if asJSON {
 		e := json.NewEncoder(out)

@@ -38,7 +38,7 @@ func unentitled(uid int, err error) error {
 	if uid == 0 || !errs.Has(err, errs.Permission) || !errors.As(err, &e) || strings.Contains(err.Error(), "\ntry: ") {
 		return err
 	}
-	return (&errs.Error{Class: errs.Permission, Err: err}).WithRemedy("sudo unum %s, on a storing node; or ask an administrator of the cluster", typed(os.Args[1:]))
+	return (&errs.Error{Class: errs.Permission, Err: err}).WithRemedy("sudo unum %s, on a storage node; or ask an administrator of the cluster", typed(os.Args[1:]))
 }
 
 // keyJSON is a key as --json shows it. Value is there if it is text, Base64 if not.
@@ -65,10 +65,10 @@ func toKeyJSON(k *api.Key) keyJSON {
 func recordCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "record",
-		Short: "Read, write and watch keys of the cluster's replicated record",
-		Long: `The cluster's record holds small values under keys, replicated and durable when
-written: settings/NAME, which administrators write and all read, and
-user/UID/..., which are that user's. A value has at most 64 KiB.`,
+		Short: "Read, write and watch keys in the cluster state",
+		Long: `The cluster state holds small values under keys. A write is replicated and durable when it
+returns. Administrators write the keys settings/NAME, and everyone can read them. The keys
+user/UID/... belong to that user. A value is at most 64 KiB.`,
 		Example: "  unum record put user/1000/colour blue\n  unum record get user/1000/colour\n  unum record watch --after 120",
 	}
 	root.AddCommand(recordGet(), recordPut(), recordRemove(), recordList(), recordWatch())
@@ -95,14 +95,14 @@ func recordGet() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON, with revisions")
-	cmd.Flags().BoolVar(&stale, "stale", false, "as this node knows it now, without asking the others")
+	cmd.Flags().BoolVar(&stale, "stale", false, "read this node's copy, which may be stale")
 	return cmd
 }
 
 // expectFlag adds --expect and returns what it was set to, nil if it was not.
 func expectFlag(cmd *cobra.Command) func() *uint64 {
 	var rev uint64
-	cmd.Flags().Uint64Var(&rev, "expect", 0, "only if the key was written last at this revision; 0: only if there is none")
+	cmd.Flags().Uint64Var(&rev, "expect", 0, "only if the key was last written at this revision; 0: only if it does not exist")
 	return func() *uint64 {
 		if cmd.Flags().Changed("expect") {
 			return &rev
@@ -114,8 +114,8 @@ func expectFlag(cmd *cobra.Command) func() *uint64 {
 func recordPut() *cobra.Command {
 	var expect func() *uint64
 	cmd := &cobra.Command{
-		Use: "put KEY VALUE", Short: "Write a key; VALUE may be -, then it is read from standard input", Args: cobra.ExactArgs(2),
-		Long:    "Write a key. VALUE may be -, then it is read from standard input. Prints the revision\nat which it was written.",
+		Use: "put KEY VALUE", Short: "Write a key", Args: cobra.ExactArgs(2),
+		Long:    "Write a key and print the revision of the write. If VALUE is -, it is read from standard input.",
 		Example: "  unum record put user/1000/colour blue\n  unum record put --expect 0 user/1000/lock mine\n  unum record put settings/motd - < motd",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			value := []byte(args[1])
@@ -195,10 +195,10 @@ func recordWatch() *cobra.Command {
 	var kinds []string
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "watch", Short: "Print changes of the record as they happen", Args: cobra.NoArgs,
-		Long: `Print changes of the record as they happen, a line each: revision, kind, what. With
---after it begins with the changes after that revision, so that one who was
-interrupted misses none; the record keeps the last 10,000. Ends by Ctrl-C.`,
+		Use: "watch", Short: "Print changes to the cluster state as they happen", Args: cobra.NoArgs,
+		Long: `Print changes to the cluster state as they happen, one per line: revision, kind and subject.
+With --after it starts after that revision, so an interrupted watch can resume without a gap.
+The cluster keeps the last 10,000 changes. Press Ctrl-C to stop.`,
 		Example: "  unum record watch\n  unum record watch --after 120 --prefix settings/\n  unum record watch --json --kinds member,user",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
@@ -230,9 +230,9 @@ interrupted misses none; the record keeps the last 10,000. Ends by Ctrl-C.`,
 		},
 	}
 	cmd.Flags().Uint64Var(&after, "after", 0, "begin with the changes after this revision (0: from now on)")
-	cmd.Flags().StringVar(&prefix, "prefix", "", "only keys that begin with it")
-	cmd.Flags().StringSliceVar(&kinds, "kinds", nil, "only these: member, token, key, user, job, volume, people")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON, a line each")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "only keys with this prefix")
+	cmd.Flags().StringSliceVar(&kinds, "kinds", nil, "only these kinds: member, token, key, user, job, volume, people")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON, one object per line")
 	return cmd
 }
 
@@ -251,12 +251,12 @@ func auditCommand() *cobra.Command {
 		Door    string    `json:"refused_by,omitempty"`
 	}
 	cmd := &cobra.Command{
-		Use: "audit", Short: "Show who did, or tried, what to the cluster", Args: cobra.NoArgs,
-		Long: `Show administrative acts and refusals: who, what, on what, and what came of it. The
-newest 1000 are shown, or as many as --limit says, the oldest of them first. To go on
-where you stopped, name the last SEQ you have seen: --after shows the next ones after
-it, and --after 0 begins with the oldest. The record keeps the last 10,000 acts and
-the last 10,000 refusals. For administrators.`,
+		Use: "audit", Short: "Show the audit log", Args: cobra.NoArgs,
+		Long: `Show administrative actions and refusals, each with its user, action, subject and result.
+The newest 1000 entries, or as many as --limit gives, are shown oldest first. To continue where
+you stopped, pass the last SEQ that you saw to --after; --after 0 starts with the oldest entry.
+The cluster keeps the last 10,000 actions and the last 10,000 refusals. The command needs an
+administrator.`,
 		Example: "  unum audit\n  unum audit --limit 20\n  unum audit --after 200 --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
@@ -287,8 +287,8 @@ the last 10,000 refusals. For administrators.`,
 			})
 		},
 	}
-	cmd.Flags().Uint64Var(&after, "after", 0, "go on after this entry, 0: begin with the oldest; without it the newest are shown")
-	cmd.Flags().Uint32Var(&limit, "limit", 0, "so many at most (0, or more than 1000: 1000)")
+	cmd.Flags().Uint64Var(&after, "after", 0, "start after this entry; 0: with the oldest (default: show the newest)")
+	cmd.Flags().Uint32Var(&limit, "limit", 0, "the maximum number of entries; 0 or more than 1000 means 1000")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }

@@ -27,7 +27,7 @@ func recoverCommand() *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
 		Use:   "recover NODE...",
-		Short: "Continue without a majority that is lost permanently",
+		Short: "Recover a cluster that has permanently lost its majority",
 		Long: `Continue the cluster without the named nodes, which were its majority and are lost
 permanently. Run it on one surviving storage node. All survivors must be running, though
 they cannot be healthy; the command starts this one unless systemd manages it. The most

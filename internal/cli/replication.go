@@ -45,12 +45,12 @@ func restoring(nodes []view.NodeJSON) string {
 	}
 	switch {
 	case len(who) > 0 && rate == 0:
-		return fmt.Sprintf("restoring copies: %s (%d blocks) are to come to %s, and nothing comes just now", health.Bytes(left), blocks, strings.Join(who, " "))
+		return fmt.Sprintf("restoring copies: %s (%d blocks) remain to be copied to %s; no progress at the moment", health.Bytes(left), blocks, strings.Join(who, " "))
 	case len(who) > 0:
-		return fmt.Sprintf("restoring copies: %s of %s, %s/s, about %s; %d blocks are to come to %s",
+		return fmt.Sprintf("restoring copies: %s of %s, %s/s, about %s; %d blocks remain to be copied to %s",
 			health.Bytes(came), health.Bytes(came+left), health.Bytes(rate), about(wait), blocks, strings.Join(who, " "))
 	case restored > 0 && len(dead) > 0:
-		return fmt.Sprintf("copies restored: %s in %s, %s ago; the nodes that answer have all that they are to keep (%s: no answer)",
+		return fmt.Sprintf("copies restored: %s in %s, %s ago; the nodes that answer have all their blocks (%s: no answer)",
 			health.Bytes(restored), about(took), about(over), strings.Join(dead, " "))
 	case restored > 0:
 		return fmt.Sprintf("all copies are there again: %s were restored in %s, %s ago", health.Bytes(restored), about(took), about(over))

@@ -22,12 +22,12 @@ func TestRestoring(t *testing.T) {
 	}{
 		{"nothing", []view.NodeJSON{node("n1", true, nil), node("n2", false, nil)}, ""},
 		{"a late copy", []view.NodeJSON{node("n1", true, late)}, ""},
-		{"one restores", []view.NodeJSON{node("n1", true, busy), node("n2", true, done)}, "restoring copies: 13 GiB of 40 GiB, 90 MiB/s, about 5 min; 28000 blocks are to come to n1"},
-		{"two do", []view.NodeJSON{node("n1", true, busy), node("n2", true, busy)}, "restoring copies: 26 GiB of 80 GiB, 180 MiB/s, about 5 min; 56000 blocks are to come to n1 n2"},
-		{"one would", []view.NodeJSON{node("n1", true, stuck)}, "restoring copies: 3 MiB (3 blocks) are to come to n1, and nothing comes just now"},
+		{"one restores", []view.NodeJSON{node("n1", true, busy), node("n2", true, done)}, "restoring copies: 13 GiB of 40 GiB, 90 MiB/s, about 5 min; 28000 blocks remain to be copied to n1"},
+		{"two do", []view.NodeJSON{node("n1", true, busy), node("n2", true, busy)}, "restoring copies: 26 GiB of 80 GiB, 180 MiB/s, about 5 min; 56000 blocks remain to be copied to n1 n2"},
+		{"one would", []view.NodeJSON{node("n1", true, stuck)}, "restoring copies: 3 MiB (3 blocks) remain to be copied to n1; no progress at the moment"},
 		{"done", []view.NodeJSON{node("n1", true, done), node("n2", true, nil)}, "all copies are there again: 40 GiB were restored in 5 min, 2 min ago"},
 		{"done without the dead", []view.NodeJSON{node("n1", true, done), node("n2", false, nil)},
-			"copies restored: 40 GiB in 5 min, 2 min ago; the nodes that answer have all that they are to keep (n2: no answer)"},
+			"copies restored: 40 GiB in 5 min, 2 min ago; the nodes that answer have all their blocks (n2: no answer)"},
 		{"done long ago", []view.NodeJSON{node("n1", true, &view.RestoreJSON{Over: 3600, Took: 300, Restored: gib})}, ""},
 	} {
 		if got := restoring(c.nodes); got != c.want {

@@ -35,7 +35,7 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace,
 			log.Warn("the next daemon cannot take over the mount", "err", err)
 			return
 		}
-		log.Info("the mount and the commands are left to the next daemon", "for", fusefs.KeepFor)
+		log.Info("handed the mount and the jobs over to the next daemon", "for", fusefs.KeepFor)
 		time.AfterFunc(dumpLimit, func() { os.Exit(code) })
 		ptrace.Pause()
 		os.Exit(code) // all locks go at once, and nothing is taken down
@@ -59,7 +59,7 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace,
 	if sig, _ := signals.Ended(ctx); sig == syscall.SIGTERM || sig == syscall.SIGHUP { // a login session gets both
 		var err error
 		if cause, err = daemon.WhyEnding(run); err != nil {
-			log.Warn("systemd does not say why the daemon ends, so no job moves", "err", err)
+			log.Warn("cannot learn from systemd why the daemon is stopping; moving no jobs", "err", err)
 		}
 	}
 	switch {
@@ -85,7 +85,7 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	}
 	tell := func(lines ...string) {
 		if err := super.Tell(lines...); err != nil {
-			c.Log.Warn("the supervisor was not told", "err", err)
+			c.Log.Warn("cannot notify the supervisor", "err", err)
 		}
 	}
 	replace, drain := make(chan os.Signal, 1), make(chan os.Signal, 1)
@@ -127,9 +127,9 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 // founded is what a person reads when up has made a new cluster. Where there should have
 // been a node, its disk is missing.
 func founded(c node.Config) string {
-	return fmt.Sprintf(`unum: this machine was no node: it is a new cluster of its own now, in %s
+	return fmt.Sprintf(`unum: this machine was not a node: it is a new cluster of its own now, in %s
   if it was a node, its disk is not mounted there: sudo unum down, mount it, sudo unum up -d
-  if it is to join another cluster: sudo unum down && sudo rm -r %[1]s, then sudo unum join -d ADDR TOKEN`, c.Dir)
+  to join another cluster instead: sudo unum down && sudo rm -r %[1]s, then sudo unum join -d ADDR TOKEN`, c.Dir)
 }
 
 // greeting is what a person reads when a node is healthy.
@@ -142,9 +142,9 @@ func greeting(c node.Config) string {
 	}
 	hides := ""
 	if see := fusefs.Hidden(c.Mount); see != "" {
-		hides = "; it hides files that this machine has there, which you see by: " + see
+		hides = "; it hides local files in that directory; to see them, run: " + see
 	}
-	return fmt.Sprintf("unum: %s is mounted%s\nto add a machine, type `unum token` here and what it prints there", c.Mount, hides)
+	return fmt.Sprintf("unum: %s is mounted%s\nto add a machine, run `unum token` here, then run the printed command on that machine", c.Mount, hides)
 }
 
 // askHealthy returns nil when the daemon behind the socket is healthy.

@@ -38,7 +38,7 @@ func supervised() bool { return daemon.UnitOf(os.Getpid()) != "" }
 // unitObstacle says why the package's unit cannot run this node; nil if it can.
 func unitObstacle(ctx context.Context, c node.Config) error {
 	if c.Socket != socket.DefaultPath {
-		return errors.New("UNUM_SOCKET names another socket than the unit's")
+		return errors.New("UNUM_SOCKET differs from the unit's socket")
 	}
 	for _, name := range []string{"UNUM_CORE", "UNUM_CLOCK_FILE"} {
 		if os.Getenv(name) != "" {
@@ -143,7 +143,7 @@ func (s *starting) takeOneTime() error {
 // runAsService runs up under systemd. With --log-file the log goes there as well as to the journal.
 func (s *starting) runAsService(ctx context.Context, logFile bool) error {
 	if pid, runs, err := daemon.Running(pidPath()); err == nil && runs {
-		fmt.Fprintf(os.Stderr, "unum: the node runs already, outside this unit: process %d\ntry: sudo unum down && sudo unum up -d\n", pid)
+		fmt.Fprintf(os.Stderr, "unum: the node is already running outside this unit: process %d\ntry: sudo unum down && sudo unum up -d\n", pid)
 		return coded(codeTaken)
 	}
 	copied := io.Discard

@@ -38,11 +38,11 @@ type world struct {
 }
 
 func (w *world) flags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&w.preset, "preset", schedsim.Presets()[0].Name, "machines and jobs; unum sim --help tells which there are")
-	cmd.Flags().Uint64Var(&w.seed, "seed", 1, "of the random numbers of a preset")
-	cmd.Flags().IntVar(&w.scenarios, "scenarios", 300, "how many; a trace is cut into so many parts, and left whole if this is not said")
+	cmd.Flags().StringVar(&w.preset, "preset", schedsim.Presets()[0].Name, "the set of machines and jobs; unum sim --help lists them")
+	cmd.Flags().Uint64Var(&w.seed, "seed", 1, "the random seed for a preset")
+	cmd.Flags().IntVar(&w.scenarios, "scenarios", 300, "the number of scenarios; a trace is split into this many parts only if the flag is given")
 	cmd.Flags().StringVar(&w.trace, "trace", "", "take the jobs from `FILE` instead of a preset")
-	cmd.Flags().StringVar(&w.machines, "machines", "", "with --trace: its machines, a `LIST` of COUNTxCPUSxMEMORY with commas between")
+	cmd.Flags().StringVar(&w.machines, "machines", "", "with --trace: the machines, a comma-separated `LIST` of COUNTxCPUSxMEMORY")
 }
 
 // open returns what makes the scenarios.
@@ -62,7 +62,7 @@ func (w *world) open(cmd *cobra.Command) (func(i int) *schedsim.Scenario, error)
 		return func(i int) *schedsim.Scenario { return p.Scenario(w.seed, uint64(i)) }, err
 	}
 	if set("preset") {
-		return nil, refuse(cmd, "--preset and --trace: want one of them")
+		return nil, refuse(cmd, "give either --preset or --trace, not both")
 	}
 	w.preset = ""
 	machines, err := machinesOf(cmd, w.machines)
@@ -95,7 +95,7 @@ func (w *world) title() string {
 // machinesOf reads the value of --machines.
 func machinesOf(cmd *cobra.Command, list string) (out []schedsim.Machine, err error) {
 	if list == "" {
-		return nil, refuse(cmd, "--trace needs --machines: 3x8x16GiB is three, each with 8 CPUs and 16 GiB")
+		return nil, refuse(cmd, "--trace needs --machines: 3x8x16GiB means three machines, each with 8 CPUs and 16 GiB")
 	}
 	all := 0
 	for kind := range strings.SplitSeq(list, ",") {
@@ -146,7 +146,7 @@ func presets() string {
 }
 
 func unknownPolicy(name string) error {
-	return errs.E(errs.Invalid, "", "", "there is no policy %.40q; there are %s", name, policyNames())
+	return errs.E(errs.Invalid, "", "", "there is no policy %.40q; the policies are %s", name, policyNames())
 }
 
 // policyNames returns the names of all policies, for people.
@@ -185,22 +185,22 @@ func simCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "sim",
-		Short: "Compare policies of placement on simulated machines",
-		Long: `Play scenarios, sets of machines and jobs, under policies of placement: the very code
-that unum run uses. No cluster is needed and none is touched. The same seed gives
-the same figures on every machine of one kind.
+		Short: "Compare placement policies on simulated machines",
+		Long: `Simulate scenarios (sets of machines and jobs) under placement policies, with the same code
+that unum run uses. No cluster is needed or affected. The same seed gives the same results on
+all machines of one kind.
 
-The slowdown of a job is the time from its arrival to its end, divided by the time
-that it takes alone on the fastest machine. The mean is over the jobs of a
-scenario and then over scenarios; MEDIAN and 95 % are of scenarios.
-unum sim explain prints the decisions of one.
+A job's slowdown is the time from its arrival to its end, divided by the time that it takes
+alone on the fastest machine. The mean is taken over the jobs of a scenario and then over the
+scenarios. MEDIAN and 95 % are taken over the scenarios. unum sim explain prints the decisions
+of one scenario.
 
 Policies: ` + policyNames() + `;
-all-knowing, which no real one can reach; or all, without that one.
+all-knowing, an ideal that no real policy can reach; or all, for every real policy.
 
-A trace is in the Standard Workload Format, or what unum ps --all --json prints, where
-ended jobs have no memory. Its machines are said by --machines: 3x8x16GiB is three, each
-with 8 CPUs and 16 GiB. docs/reference/performance.md tells more.
+A trace is in the Standard Workload Format, or is the output of unum ps --all --json, which
+lacks the memory use of ended jobs. Give its machines with --machines: 3x8x16GiB means three
+machines, each with 8 CPUs and 16 GiB. See docs/reference/performance.md.
 
 Presets:
 ` + presets(),
@@ -247,8 +247,8 @@ Presets:
 		},
 	}
 	w.flags(cmd)
-	cmd.Flags().StringVar(&policies, "policy", "all", "names with commas between, or all")
-	cmd.Flags().StringVar(&plot, "plot", "", "draw the result into `FILE`, .svg or .png")
+	cmd.Flags().StringVar(&policies, "policy", "all", "comma-separated policy names, or all")
+	cmd.Flags().StringVar(&plot, "plot", "", "plot the result to `FILE`, .svg or .png")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	cmd.AddCommand(simExplainCommand())
 	return cmd
@@ -271,11 +271,10 @@ func simExplainCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "explain",
 		Short: "Print the decisions of one scenario, each with its prices",
-		Long: `Print the decisions of one scenario, each with its prices: where new jobs went, and
-which jobs moved. They are what unum why prints of real ones. The same flags as with
-unum sim give the same scenarios.
+		Long: `Print the decisions of one scenario with their prices: where new jobs were placed, and which
+jobs moved. The format is that of unum why. The same flags as for unum sim give the same scenarios.
 
-Jobs are numbered from 0 as they arrive; those of a trace have their numbers there.`,
+Jobs are numbered from 0 in order of arrival. Jobs from a trace keep their numbers.`,
 		Args:    cobra.NoArgs,
 		Example: "  unum sim explain --scenario 17 --policy e-pvm\n  unum sim explain --job 4\n  unum sim explain --json | jq '.[].decision.chosen'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -284,7 +283,7 @@ Jobs are numbered from 0 as they arrive; those of a trace have their numbers the
 				return err
 			}
 			if len(ps) != 1 || ps[0] == schedsim.Known {
-				return errs.E(errs.Invalid, "explain", pol, "one policy that decides by prices is expected")
+				return errs.E(errs.Invalid, "explain", pol, "want a single policy that decides by prices")
 			}
 			scenarioOf, err := w.open(cmd)
 			if err != nil {
@@ -300,7 +299,7 @@ Jobs are numbered from 0 as they arrive; those of a trace have their numbers the
 			sc := scenarioOf(scenario)
 			one := cmd.Flags().Changed("job")
 			if one && !slices.ContainsFunc(sc.Jobs, func(j schedsim.Job) bool { return j.ID == job }) {
-				return errs.E(errs.NotFound, "explain", fmt.Sprint("job ", job), "scenario %d has none of this number; its first is %d, its last %d", scenario, sc.Jobs[0].ID, sc.Jobs[len(sc.Jobs)-1].ID)
+				return errs.E(errs.NotFound, "explain", fmt.Sprint("job ", job), "scenario %d has no job of this number; its first is %d, its last %d", scenario, sc.Jobs[0].ID, sc.Jobs[len(sc.Jobs)-1].ID)
 			}
 			out := bufio.NewWriter(os.Stdout)
 			decisions, before := 0, "[\n  "
@@ -338,8 +337,8 @@ Jobs are numbered from 0 as they arrive; those of a trace have their numbers the
 	}
 	w.flags(cmd)
 	cmd.Flags().IntVar(&scenario, "scenario", 0, "which, from 0")
-	cmd.Flags().IntVar(&job, "job", 0, "only the decisions about job `N`, and all of them")
-	cmd.Flags().StringVar(&pol, "policy", string(policy.Unum), "a policy")
+	cmd.Flags().IntVar(&job, "job", 0, "show all decisions about job `N`, and no others")
+	cmd.Flags().StringVar(&pol, "policy", string(policy.Unum), "the policy to explain")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "all decisions, as JSON")
 	return cmd
 }

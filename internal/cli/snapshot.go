@@ -24,18 +24,20 @@ const snapshotTime = "2006-01-02T15:04:05"
 func volumeSnapshot() *cobra.Command {
 	var drop bool
 	cmd := &cobra.Command{
-		Use: "snapshot VOLUME [SNAPSHOT]", Short: "Keep a volume as it is now", Args: cobra.RangeArgs(1, 2),
-		Long: `Keep a volume as it is now, under a name or the time, and print where its files are: in
-the hidden directory .snapshot of the volume, for reading, on every node. The tree
-outside of other volumes is the volume root. What programs have done on any node before is in
-it. It takes room for what is changed or removed afterwards, until it is deleted.
-That takes an administrator on a storing node.`,
+		Use: "snapshot VOLUME [SNAPSHOT]", Short: "Take or delete a snapshot of a volume", Args: cobra.RangeArgs(1, 2),
+		Long: `Take a snapshot of a volume and print its path. Its name defaults to the current time. Every
+node can read it in the volume's hidden directory .snapshot. Files outside all other volumes
+belong to the volume named root.
+
+The snapshot includes everything that programs on any node wrote before it. Until it is deleted,
+it uses space for content that is later changed or removed. The command needs an administrator on
+a storage node.`,
 		Example: "  unum volume snapshot root\n  unum volume snapshot root before-upgrade\n  cp /unum/.snapshot/before-upgrade/home/ana/thesis.tex .\n" +
 			"  unum volume snapshot --delete root before-upgrade",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if drop {
 				if len(args) < 2 {
-					return errs.E(errs.Invalid, "delete snapshot of volume", args[0], "which one is not said").WithRemedy("unum volume snapshots %s", args[0])
+					return errs.E(errs.Invalid, "delete snapshot of volume", args[0], "no snapshot was named").WithRemedy("unum volume snapshots %s", args[0])
 				}
 				return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
 					_, err := c.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: args[0], Name: args[1]})
@@ -63,9 +65,9 @@ That takes an administrator on a storing node.`,
 func volumeSnapshots() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "snapshots [VOLUME]", Short: "List the snapshots of a volume, or of all", Args: cobra.MaximumNArgs(1),
-		Long: `List the snapshots of a volume, or of all. FILES and SIZE are what the volume had then;
-a snapshot takes room for what has been changed or removed since.`,
+		Use: "snapshots [VOLUME]", Short: "List the snapshots of one volume or of all volumes", Args: cobra.MaximumNArgs(1),
+		Long: `List the snapshots of one volume or of all volumes. FILES and SIZE describe the volume at
+the time of the snapshot. A snapshot uses space only for content changed or removed since.`,
 		Example: "  unum volume snapshots\n  unum volume snapshots root --json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {

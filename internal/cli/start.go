@@ -59,12 +59,12 @@ func nodeFlags(cmd *cobra.Command, s *starting) {
 	}
 	s.wait = config.Duration(startWait)
 	cmd.Flags().BoolVarP(&s.detach, "detach", "d", false, "run in the background; return when the node is healthy")
-	cmd.Flags().StringVar(&s.log, "log-file", defaultLog, "with -d: where it logs")
-	cmd.Flags().Var(&s.wait, "wait", "with -d: how long to wait until it is healthy")
+	cmd.Flags().StringVar(&s.log, "log-file", defaultLog, "with -d: the log file")
+	cmd.Flags().Var(&s.wait, "wait", "with -d: how long to wait until the node is healthy")
 }
 
 func fileFlag(cmd *cobra.Command, file *string) {
-	cmd.Flags().StringVar(file, "config", config.DefaultFile, "the file with the settings; \"\" for none")
+	cmd.Flags().StringVar(file, "config", config.DefaultFile, "the settings file; \"\" for none")
 	_ = cmd.MarkFlagFilename("config", "toml") // fails only if there is no such flag
 }
 
@@ -75,17 +75,17 @@ func check(role state.Role) error {
 		return nil
 	}
 	if os.Geteuid() != 0 {
-		return errs.E(errs.Permission, "start a node", "", "root is needed, to mount the tree and to run commands as their users").WithRemedy("sudo unum %s", typed(os.Args[1:]))
+		return errs.E(errs.Permission, "start a node", "", "root is needed to mount the shared file system and to run commands as their users").WithRemedy("sudo unum %s", typed(os.Args[1:]))
 	}
 	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
 	if err != nil {
-		return errs.E(errs.NotSupported, "start a node", "/dev/fuse", "%v", err).WithRemedy("modprobe fuse, or a kernel with FUSE")
+		return errs.E(errs.NotSupported, "start a node", "/dev/fuse", "%v", err).WithRemedy("modprobe fuse, or use a kernel with FUSE")
 	}
 	if err := f.Close(); err != nil {
 		return err
 	}
 	if err := tryJob(context.Background()); err != nil {
-		return errs.E(errs.Permission, "start a node", "", "this root may neither mount nor make namespaces: %v", err).
+		return errs.E(errs.Permission, "start a node", "", "this root may neither mount nor create namespaces: %v", err).
 			WithRemedy("in a container, run it with --privileged")
 	}
 	return nil
@@ -125,7 +125,7 @@ func (s *starting) load() (node.Config, error) {
 	}
 	var lost ids.Node
 	if strings.Contains(s.lost, ",") {
-		return node.Config{}, errs.E(errs.Invalid, "go on alone", "", "--without takes the other one of two nodes; the loss of several may lose writes and must be confirmed").
+		return node.Config{}, errs.E(errs.Invalid, "continue without a node", "", "--without is for the other node of a two-node cluster; the loss of several may lose writes and must be confirmed").
 			WithRemedy("sudo unum recover %s", strings.ReplaceAll(s.lost, ",", " "))
 	}
 	if s.lost != "" {
@@ -139,7 +139,7 @@ func (s *starting) load() (node.Config, error) {
 		return c, err
 	}
 	if c.Exe = os.Getenv("UNUM_EXE"); c.Exe == "" {
-		return c, errs.E(errs.Invalid, "start a node", "", "UNUM_EXE is not set: the core is started by the unum binary")
+		return c, errs.E(errs.Invalid, "start a node", "", "UNUM_EXE is not set: the core must be started by the unum program")
 	}
 	role := s.role
 	if is, err := node.RoleIn(c); err == nil { // else whoever reads the directory next says what is wrong
@@ -206,7 +206,7 @@ func (s *starting) background(ctx context.Context, c node.Config) error {
 	}
 	if err != nil {
 		if pid > 0 {
-			fmt.Fprintf(os.Stderr, "unum: process %d goes on in the background\n", pid)
+			fmt.Fprintf(os.Stderr, "unum: process %d continues in the background\n", pid)
 		}
 		return err
 	}
@@ -220,9 +220,9 @@ const codeLeft = 3
 
 // exitCodes is said of up and join.
 const exitCodes = `
-In the foreground it ends with code 0 after SIGTERM, 128+n after another signal,
-and 3 when this machine has left its cluster. With -d: 0 when the node is healthy,
-1 when it runs but is not healthy in time, 125 when it does not run.
+Exit code in the foreground: 0 after SIGTERM, 128+n after another signal n, 3 if this
+machine has left its cluster. With -d: 0 if the node is healthy, 1 if it runs but does
+not become healthy in time, 125 if it does not run.
 
-Where the package is installed and systemd runs, -d starts and enables unum.service,
+If the package is installed and systemd is running, -d starts and enables unum.service,
 which then uses the same settings at every boot.`

@@ -73,7 +73,7 @@ func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "status",
 		Short:   "Show the cluster as this node sees it",
-		Long:    "Show the cluster as this node sees it. Exit code 0 when this node is healthy, 1 when it is not\n(125 with --healthy), 125 when it cannot be asked.",
+		Long:    "Show the cluster as this node sees it.\n\nExit code: 0 if this node is healthy, 1 if it is not (125 with --healthy), 125 if it does not answer.",
 		Example: "  unum status\n  unum status --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -96,7 +96,7 @@ func statusCommand() *cobra.Command {
 				tree := ""
 				for _, m := range st.Members {
 					if m.Id == st.Node && m.Role == "store" {
-						tree = "; the tree is at " + st.Mount
+						tree = "; the shared file system is at " + st.Mount
 					}
 				}
 				fmt.Printf("cluster %s, seen from %v%s\n", st.Cluster, ids.Node(st.Node), tree)
@@ -107,7 +107,7 @@ func statusCommand() *cobra.Command {
 					fmt.Printf("%s %s: %s\n  try: %s\n", c.Severity, c.Code, c.Text, c.Remedy)
 				}
 				if up, voters := rootVoters(st); st.Problem == "" && up < voters && up == voters/2+1 {
-					fmt.Printf("the tree works, with %d of its %d voters: one more death among them stops it\n", up, voters)
+					fmt.Printf("the shared file system works with %d of its %d voters: one more failure among them stops it\n", up, voters)
 				}
 			}
 			if st.Problem != "" {
@@ -117,6 +117,6 @@ func statusCommand() *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
-	cmd.Flags().BoolVar(&healthy, "healthy", false, "print nothing but what is wrong")
+	cmd.Flags().BoolVar(&healthy, "healthy", false, "print only problems")
 	return cmd
 }

@@ -50,7 +50,7 @@ func TestOneMoreDeath(t *testing.T) {
 		{up: 2, voters: 3}: true, {up: 3, voters: 5}: true,
 		{up: 1, voters: 1}: false, {up: 3, voters: 3}: false, {up: 4, voters: 5}: false, {up: 1, voters: 3}: false, {up: 2, voters: 3, problem: "not mounted"}: false,
 	} {
-		if out, said, _ := answered(t, v, "status"); strings.Contains(out, "one more death") != want {
+		if out, said, _ := answered(t, v, "status"); strings.Contains(out, "one more failure") != want {
 			t.Errorf("%+v:\n%s%s", v, out, said)
 		}
 	}

@@ -23,8 +23,8 @@ func tokenCommand() *cobra.Command {
 	var quiet, client, witness bool
 	cmd := &cobra.Command{
 		Use:     "token",
-		Short:   "Print what to type on a machine that is to join",
-		Long:    "Print what to type on a machine that is to join. With neither --client nor --witness the\nmachine may become anything, also a node that stores and is trusted with everything.",
+		Short:   "Print the command that joins another machine to the cluster",
+		Long:    "Print the command that joins another machine to the cluster. Without --client or --witness,\nthe token allows any role, including that of a fully trusted storage node.",
 		Example: "  unum token\n  unum token --uses 5 --expires 1h\n  unum token --client\n  unum token list\n  unum token revoke 3f9a01c2",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -33,7 +33,7 @@ func tokenCommand() *cobra.Command {
 			role, verb := api.Role_STORE, "join -d"
 			switch {
 			case client && witness:
-				return errs.E(errs.Invalid, "make token", "", "--client and --witness: one of the two")
+				return errs.E(errs.Invalid, "create token", "", "give either --client or --witness, not both")
 			case client:
 				role, verb = api.Role_CLIENT, "join -d --client"
 			case witness:
@@ -55,11 +55,11 @@ func tokenCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().Uint32Var(&uses, "uses", 1, "how many machines may join by it")
-	cmd.Flags().DurationVar(&life, "expires", node.TokenLife, "how long it is good")
+	cmd.Flags().Uint32Var(&uses, "uses", 1, "how many machines may join with the token")
+	cmd.Flags().DurationVar(&life, "expires", node.TokenLife, "how long the token is valid")
 	cmd.Flags().BoolVar(&client, "client", false, "for a client node only")
 	cmd.Flags().BoolVar(&witness, "witness", false, "for a witness only")
-	cmd.Flags().BoolVar(&quiet, "quiet", false, "print the token alone")
+	cmd.Flags().BoolVar(&quiet, "quiet", false, "print only the token")
 	cmd.AddCommand(tokenList(), tokenRevoke())
 	return cmd
 }
@@ -75,11 +75,10 @@ type tokenJSON struct {
 func tokenList() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the tokens by which machines can join", Args: cobra.NoArgs,
-		Long: `List the tokens by which machines can join. The cluster does not know the tokens
-themselves: ID is the beginning of a hash, by which the audit names them too. With one of
-role store a machine may become anything. One without uses left, or whose end has come, is
-good for nothing.`,
+		Use: "list", Short: "List the join tokens", Args: cobra.NoArgs,
+		Long: `List the join tokens. The cluster stores only their hashes: ID is the start of the hash, and
+also appears in the audit log. A token of role store allows any role. A token that has expired or
+has no uses left is invalid.`,
 		Example: "  unum token list\n  unum token list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			rows := []tokenJSON{}
@@ -109,8 +108,8 @@ good for nothing.`,
 
 func tokenRevoke() *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke ID", Short: "Take a token back: nobody joins by it any more", Args: cobra.ExactArgs(1),
-		Long:    "Take a token back: nobody joins by it any more. Who has joined stays. ID is what unum\ntoken list shows, or the token itself; if it is -, that is read from standard input.",
+		Use: "revoke ID", Short: "Revoke a join token", Args: cobra.ExactArgs(1),
+		Long:    "Revoke a join token. Machines that have already joined stay. ID is the ID from unum token list,\nor the token itself. If it is -, it is read from standard input.",
 		Example: "  unum token revoke 3f9a01c2",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			token := args[0]

@@ -30,11 +30,12 @@ const (
 )
 
 func topCommand() *cobra.Command {
-	return &cobra.Command{Use: "top", Short: "Watch the nodes with their prices, the jobs, and what the tree is used for", Args: cobra.NoArgs,
-		Long: `Watch the nodes with their prices, the jobs, and what the tree is used for; q ends it,
-arrows and page keys move the list of jobs. PRICE is what one more job of unknown demand costs on a node:
-a command goes where it is least. TREE is what the node's kernel asks for, not what it has cached.
-Where the output is no terminal it is printed once.`,
+	return &cobra.Command{Use: "top", Short: "Watch nodes, prices, jobs and file system activity", Args: cobra.NoArgs,
+		Long: `Watch nodes, prices, jobs and file system activity. Press q to quit, and the arrow and page
+keys to scroll the jobs. If the output is not a terminal, it is printed once.
+
+PRICE is the cost of one more job of unknown demand on a node; a job goes to the cheapest node.
+TREE is the node's traffic to the shared file system, without what its kernel has cached.`,
 		Example: "  unum top\n  unum top | grep n2",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := api.Dial(cmd.Context(), socket.Path())

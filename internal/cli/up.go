@@ -17,18 +17,18 @@ import (
 
 // without is said of up.
 const without = `
-Of two nodes without a witness each has everything, but one alone must not
-write: it cannot know that the other does not. If the other is lost for good,
---without says so: this node goes on alone, nothing is lost, and the other is
-refused from then on. Bring it back as a new one: empty its directory, unum join.
+In a two-node cluster without a witness, both nodes have all the data, but neither
+can write without the other. If one is permanently lost, start the other with
+--without NODE. It continues alone, loses no data and refuses the lost node from
+then on. To bring that machine back, empty its data directory and run unum join.
 If a larger cluster has lost its majority, use unum recover.
 `
 
 // peer is said of up.
 const peer = `
-Machines find each other when some have new addresses. When all have, --peer says
-where one machine of the cluster is now; also while this node runs. Name the same
-one on all others: pairs that name each other do not find the rest.
+Nodes find each other again when some of their addresses change. If all addresses
+have changed, give one node's new address with --peer; this also works while this
+node runs. Name the same node on all the others, or they may form separate groups.
 `
 
 // meetLimit bounds the question to a running daemon whether it finds a node.
@@ -41,7 +41,7 @@ func meet(ctx context.Context, addr string) error {
 	return withDaemon(ctx, socket.Path(), func(c *api.Client) error {
 		r, err := c.Node.Meet(ctx, &api.MeetRequest{Addr: addr})
 		if err == nil {
-			fmt.Printf("unum: %v (%s) is at %s; unum status says how the cluster is\n", ids.Node(r.Node), r.Hostname, addr)
+			fmt.Printf("unum: %v (%s) is at %s; unum status shows the state of the cluster\n", ids.Node(r.Node), r.Hostname, addr)
 		}
 		return err
 	})
@@ -103,9 +103,9 @@ func isNode(c node.Config) (bool, error) {
 	case is || err != nil:
 		return is, err
 	case c.Peer != "":
-		return false, errs.E(errs.NotFound, "look for the others", c.Dir, "there is no node here").WithRemedy("give its directory by --dir; unum join ADDR TOKEN joins a cluster")
+		return false, errs.E(errs.NotFound, "contact the peer", c.Dir, "there is no node here").WithRemedy("give its directory with --dir; unum join ADDR TOKEN joins a cluster")
 	case c.Without != 0:
-		return false, errs.E(errs.NotFound, "go on alone", c.Dir, "there is no node here").WithRemedy("give its directory by --dir; where there is none, unum up without --without makes a new cluster, unum join ADDR TOKEN joins one")
+		return false, errs.E(errs.NotFound, "continue without a node", c.Dir, "there is no node here").WithRemedy("give its directory with --dir; if there is none, omit --without to create a new cluster, or join one with unum join ADDR TOKEN")
 	}
 	return false, nil
 }
@@ -114,8 +114,8 @@ func upCommand() *cobra.Command {
 	var s starting
 	cmd := &cobra.Command{
 		Use:     "up",
-		Short:   "Start this machine as a node; the first time, as a cluster of one",
-		Long:    "Start this machine as a node; the first time, as a cluster of one.\n" + without + peer + exitCodes,
+		Short:   "Start this machine's node, or create a one-node cluster",
+		Long:    "Start this machine's node. If the machine is not a node, create a one-node cluster.\n" + without + peer + exitCodes,
 		Example: "  unum up\n  unum up -d\n  unum up --without n2\n  unum up --peer 192.168.1.20\n  unum up --dir /srv/unum --labels place=attic,failure-domain=rack1",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -126,7 +126,7 @@ func upCommand() *cobra.Command {
 		},
 	}
 	nodeFlags(cmd, &s)
-	cmd.Flags().StringVar(&s.lost, "without", "", "the other one of two nodes, which is lost for good")
-	cmd.Flags().StringVar(&s.peer, "peer", "", "HOST or HOST:PORT of one machine of the cluster, the same on all others, if they do not find each other")
+	cmd.Flags().StringVar(&s.lost, "without", "", "continue without this permanently lost node of a two-node cluster")
+	cmd.Flags().StringVar(&s.peer, "peer", "", "HOST or HOST:PORT of one node, if the nodes cannot find each other; use the same on all")
 	return cmd
 }

@@ -55,13 +55,13 @@ func known(c *cobra.Command, args []string) error {
 	}
 	if line := meant[args[0]]; strings.HasPrefix(line, c.CommandPath()+" ") {
 		verbs, _, _ := strings.Cut(line, " --")
-		return refuse(c, "unknown verb %q: did you mean %s?", args[0], line).WithRemedy("%s --help", verbs)
+		return refuse(c, "unknown subcommand %q: did you mean %s?", args[0], line).WithRemedy("%s --help", verbs)
 	}
 	c.SuggestionsMinimumDistance = 2 // letters, at most
 	if like := c.SuggestionsFor(args[0]); len(like) > 0 {
-		return refuse(c, "unknown verb %q: did you mean %s?", args[0], strings.Join(like, " or "))
+		return refuse(c, "unknown subcommand %q: did you mean %s?", args[0], strings.Join(like, " or "))
 	}
-	return refuse(c, "unknown verb %q", args[0])
+	return refuse(c, "unknown subcommand %q", args[0])
 }
 
 // unfit says what c takes, by its usage line and its first example.

@@ -32,10 +32,10 @@ func toUserJSON(u *api.User) userJSON {
 func userCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "user",
-		Short: "The users whom the cluster knows on all nodes",
-		Long: `On nodes that store, local users need not be added: the node vouches for them, by
-their names (unum user map). Client nodes are not believed about their users: there
-a user of the cluster logs in (unum login) by a token that unum user invite prints.`,
+		Short: "Manage the cluster's users",
+		Long: `Local users of storage nodes need not be added: the node vouches for them by name (see
+unum user map). Client nodes are not trusted. There, a cluster user runs unum login with a token
+from unum user invite.`,
 		Example: "  unum user add ana --uid 1000\n  unum user invite ana\n  unum user list",
 	}
 	root.AddCommand(userList(), userAdd(), userSet(), userRemove(), userInvite(), userMap())
@@ -74,18 +74,18 @@ func userList() *cobra.Command {
 // userFlags are what can be said of a user.
 func userFlags(cmd *cobra.Command, u *api.User, groups *[]uint) {
 	f := cmd.Flags()
-	f.Uint32Var(&u.Uid, "uid", 0, "the number in the tree (unum user map --all); never 0")
-	f.Uint32Var(&u.Gid, "gid", 0, "the group (default: as the uid)")
-	f.UintSliceVar(groups, "groups", nil, "further groups")
-	f.BoolVar(&u.Admin, "admin", false, "may administer the cluster")
-	f.BoolVar(&u.Disabled, "disabled", false, "may nothing, at once and everywhere")
+	f.Uint32Var(&u.Uid, "uid", 0, "the cluster UID (see unum user map --all); must not be 0")
+	f.Uint32Var(&u.Gid, "gid", 0, "the primary group (default: the same as the UID)")
+	f.UintSliceVar(groups, "groups", nil, "supplementary groups")
+	f.BoolVar(&u.Admin, "admin", false, "allow the user to administer the cluster")
+	f.BoolVar(&u.Disabled, "disabled", false, "deny the user all access, immediately and on all nodes")
 }
 
 func gids(list []uint) ([]uint32, error) {
 	var out []uint32
 	for _, g := range list {
 		if g > 1<<32-2 {
-			return nil, errs.E(errs.Invalid, "", "", "group %d: there is no such number", g)
+			return nil, errs.E(errs.Invalid, "", "", "group ID %d is out of range", g)
 		}
 		out = append(out, uint32(g))
 	}
@@ -96,10 +96,10 @@ func userAdd() *cobra.Command {
 	var u api.User
 	var groups []uint
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Make a user", Args: cobra.ExactArgs(1), Example: "  unum user add ana --uid 1000 --groups 27,100\n  unum user add ops --uid 900 --admin",
+		Use: "add NAME", Short: "Add a user", Args: cobra.ExactArgs(1), Example: "  unum user add ana --uid 1000 --groups 27,100\n  unum user add ops --uid 900 --admin",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if u.Uid == 0 {
-				return errs.E(errs.Invalid, "add user", args[0], "--uid is needed, and is not 0")
+				return errs.E(errs.Invalid, "add user", args[0], "--uid is needed, and must not be 0")
 			}
 			if !cmd.Flags().Changed("gid") {
 				u.Gid = u.Uid
@@ -112,7 +112,7 @@ func userAdd() *cobra.Command {
 				if old, err := findUser(ctx, c, u.Name); err != nil {
 					return err
 				} else if old != nil {
-					return errs.E(errs.Exists, "add user", u.Name, "there is such a user, with uid %d", old.Uid).WithRemedy("unum user set %s", u.Name)
+					return errs.E(errs.Exists, "add user", u.Name, "the user already exists, with uid %d", old.Uid).WithRemedy("unum user set %s", u.Name)
 				}
 				_, err := c.Users.Put(ctx, &api.PutUserRequest{User: &u})
 				return err
@@ -140,7 +140,7 @@ func userSet() *cobra.Command {
 	var u api.User
 	var groups []uint
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change a user; what is not given stays", Args: cobra.ExactArgs(1), Example: "  unum user set ana --disabled\n  unum user set ana --disabled=false --admin",
+		Use: "set NAME", Short: "Change the given attributes of a user", Args: cobra.ExactArgs(1), Example: "  unum user set ana --disabled\n  unum user set ana --disabled=false --admin",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				old, err := findUser(ctx, c, args[0])
@@ -179,7 +179,7 @@ func userSet() *cobra.Command {
 
 func userRemove() *cobra.Command {
 	return &cobra.Command{
-		Use: "rm NAME", Short: "Remove a user; the files and keys of the uid stay", Args: cobra.ExactArgs(1), Example: "  unum user rm ana",
+		Use: "rm NAME", Short: "Remove a user but keep their files and keys", Args: cobra.ExactArgs(1), Example: "  unum user rm ana",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Users.Drop(ctx, &api.DropUserRequest{Name: args[0]})
@@ -192,17 +192,16 @@ func userRemove() *cobra.Command {
 func userInvite() *cobra.Command {
 	var life time.Duration
 	cmd := &cobra.Command{
-		Use: "invite NAME", Short: "Print a token by which a user logs in once from a client node", Args: cobra.ExactArgs(1),
-		Long: `Print a token by which a user of the cluster (unum user add) logs in once from a
-client node. On a storing node root and administrators may invite anybody, a user
-himself. The invited gets the token by a way that others cannot read, and types on
-the client node
+		Use: "invite NAME", Short: "Print a single-use token for logging in from a client node", Args: cobra.ExactArgs(1),
+		Long: `Print a single-use token with which a cluster user (unum user add) logs in from a client
+node. On a storage node, root and administrators can invite anyone, and users can invite
+themselves. Send the token privately. On the client node, the user runs
 
   unum login
 
-and then the token, which is read from the terminal or standard input. From then on
-what his local user does there is done as the user of the cluster; unum whoami says
-as whom. A client node is made by unum token --client here and unum join --client there.`,
+and enters the token, at the terminal or on standard input. That local account then acts as the
+cluster user, which unum whoami shows. To set up a client node, run unum token --client here
+and unum join --client there.`,
 		Example: "  unum user invite ana\n  unum user invite --expires 10m ana | ssh laptop unum login",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
@@ -214,17 +213,17 @@ as whom. A client node is made by unum token --client here and unum join --clien
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&life, "expires", node.InviteLife, "how long it is good")
+	cmd.Flags().DurationVar(&life, "expires", node.InviteLife, "how long the token is valid")
 	return cmd
 }
 
 func loginCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "login", Short: "Log in to the cluster from this client node", Args: cobra.NoArgs,
-		Long: `Log in to the cluster from this client node. The token that unum user invite prints
-on a storing node is read from standard input, never from the command line, where
-others could read it. What this user does here is then done as the user of the
-cluster; the daemon keeps the credential and renews it for 30 days.`,
+		Long: `Log in to the cluster from this client node, with a token that unum user invite printed on a
+storage node. The token is read from standard input, because other users can read command lines.
+Your local account then acts as the cluster user. The daemon keeps the credential and renews it
+for 30 days.`,
 		Example: "  unum login\n  unum login < token",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			text, err := input(cmd.Context(), "login token", maxTokenInput, true)
@@ -244,7 +243,7 @@ cluster; the daemon keeps the credential and renews it for 30 days.`,
 
 func logoutCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "logout", Short: "Forget this user's login on this client node", Args: cobra.NoArgs, Example: "  unum logout",
+		Use: "logout", Short: "Log out of the cluster on this client node", Args: cobra.NoArgs, Example: "  unum logout",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				_, err := c.Users.Logout(ctx, &api.LogoutRequest{})
@@ -257,7 +256,7 @@ func logoutCommand() *cobra.Command {
 func whoamiCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "whoami", Short: "Say as whom the cluster knows you here", Args: cobra.NoArgs, Example: "  unum whoami\n  unum whoami --json",
+		Use: "whoami", Short: "Show your identity in the cluster", Args: cobra.NoArgs, Example: "  unum whoami\n  unum whoami --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Users.Whoami(ctx, &api.WhoamiRequest{})

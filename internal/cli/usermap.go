@@ -31,14 +31,14 @@ func userMap() *cobra.Command {
 	var asJSON, group, all bool
 	cmd := &cobra.Command{
 		Use:   "map [NAME NUMBER]",
-		Short: "Show which number is whose in the tree and on each node, or give one to somebody",
-		Long: `A user, and a group, is a name. The cluster keeps by itself a table between the numbers
-that each machine has for them and those that are stored in the tree. Without
-arguments it is shown, as far as numbers differ.
+		Short: "Show or change how user and group IDs are mapped between nodes",
+		Long: `Unum identifies users and groups by name. It automatically maps each machine's local IDs to
+the cluster IDs that the shared file system stores. Without arguments, the command shows the
+names whose IDs differ.
 
-With NAME and NUMBER, an administrator gives a number of the tree to that user: all
-that is stored under it is hers from then on, on every node and in snapshots, beside
-what she has. Who had the number gets a new one, and keeps nothing of that.`,
+With NAME and NUMBER, an administrator assigns that cluster ID to the user. The user then also
+owns everything stored under that ID, on every node and in snapshots. The previous owner of the
+ID gets a new one and loses those files.`,
 		Example: "  unum user map\n  sudo unum user map bob 1001\n  sudo unum user map --group lab 1005",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -52,7 +52,7 @@ what she has. Who had the number gets a new one, and keeps nothing of that.`,
 			}
 			number, err := strconv.ParseUint(args[1], 10, 32)
 			if err != nil {
-				return errs.E(errs.Invalid, "", "", "%q is no number of a user or group", args[1]).WithRemedy("unum user map NAME NUMBER")
+				return errs.E(errs.Invalid, "user map", "", "%q is not a user or group ID", args[1]).WithRemedy("unum user map NAME NUMBER")
 			}
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Users.Map(ctx, &api.MapUserRequest{Name: api.Text(args[0]), Number: uint32(number), Group: group})
@@ -63,8 +63,8 @@ what she has. Who had the number gets a new one, and keeps nothing of that.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&group, "group", false, "NAME is a group's; without it, show only groups")
-	cmd.Flags().BoolVar(&all, "all", false, "show those too who have one number everywhere")
+	cmd.Flags().BoolVar(&group, "group", false, "NAME is a group; without NAME, show only groups")
+	cmd.Flags().BoolVar(&all, "all", false, "also show names that have the same ID everywhere")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }
@@ -111,7 +111,7 @@ func showPeople(ctx context.Context, c *api.Client, all, groups, asJSON bool) er
 	case asJSON:
 		return printJSON(list)
 	case len(list) == 0:
-		fmt.Println("each has one number on all nodes; unum user map --all shows them")
+		fmt.Println("every name has the same ID on all nodes; unum user map --all shows them")
 		return nil
 	}
 	return w.Flush()
@@ -137,7 +137,7 @@ func otherPeople(ctx context.Context, sock string) (lines string) {
 			return err
 		}
 		for _, text := range peopleDiffer(st, func(s string) bool { return s == ids.Node(st.Node).String() }) {
-			lines += fmt.Sprintf("unum: %s; files and commands go by names (unum user map)\n", text)
+			lines += fmt.Sprintf("unum: %s; files and jobs are mapped by name (unum user map)\n", text)
 		}
 		return nil
 	})

@@ -43,7 +43,7 @@ func versionCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:     "version",
-		Short:   "Print the version of this program and of what it keeps and speaks",
+		Short:   "Print the versions of this program, its data format and its protocols",
 		Example: "  unum version\n  unum version --json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -66,7 +66,7 @@ func manCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "man DIR",
 		Short:   "Write the manual pages into a directory",
-		Long:    "Write the manual pages into a directory, which must exist. With SOURCE_DATE_EPOCH in\nthe environment they bear that date.",
+		Long:    "Write the manual pages into an existing directory. If SOURCE_DATE_EPOCH is set, the pages\ncarry that date.",
 		Example: "  unum man /usr/local/share/man/man1",
 		Hidden:  true,
 		Args:    cobra.ExactArgs(1),
@@ -75,7 +75,7 @@ func manCommand() *cobra.Command {
 			if e := os.Getenv("SOURCE_DATE_EPOCH"); e != "" {
 				n, err := strconv.ParseInt(e, 10, 64)
 				if err != nil {
-					return errs.E(errs.Invalid, "write the manual", "SOURCE_DATE_EPOCH", "%q is no number of seconds", e)
+					return errs.E(errs.Invalid, "write the manual", "SOURCE_DATE_EPOCH", "%q is not a number of seconds", e)
 				}
 				date = time.Unix(n, 0)
 			}

@@ -29,13 +29,13 @@ const volumeTimeout = time.Minute
 func volumeCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "volume",
-		Short: "The volumes of which the tree is made",
-		Long: `A volume is a part of the tree with a leader of its own: what is done in one does not
-wait for another. The root volume is always there; further ones stand in the tree
-where they were made, like mounted file systems. Files are moved between them by
-copying (mv does that), and hard links do not lead from one to the other. A snapshot
-keeps a volume as it was at a moment. Where a command takes a VOLUME, that is its name
-or the path of its root.`,
+		Short: "Manage volumes, snapshots and backups",
+		Long: `A volume is a part of the shared file system with its own leader, so work in one volume does
+not wait for another. The root volume always exists. Other volumes appear where they were created,
+like mounted file systems: mv copies files between volumes, and hard links cannot cross them.
+A snapshot preserves a volume at one point in time.
+
+VOLUME is a volume's name or the path of its root directory.`,
 		Example: "  unum volume create src\n  unum volume list\n  unum volume snapshot src\n  unum volume delete src",
 	}
 	root.AddCommand(volumeList(), volumeCreate(), volumeDelete(), volumeSet(), volumeSnapshot(), volumeSnapshots(), volumeRestore(), volumeSend(), volumeReceive(), volumeExport())
@@ -46,12 +46,13 @@ func volumeList() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the volumes", Args: cobra.NoArgs, Example: "  unum volume list\n  unum volume list --json",
-		Long: `List the volumes. STATE is mounted; or making or deleting, where unum volume create or
-delete was cut off: the same command again brings it to its end. BEARS is how many
-machines may be lost for good at once, and no file with them: all copies but one; but no more
-than one, or two from five storing machines on, for most of those that have the names must be left.
-While storing machines are dead it also says how many more may be lost now, at least:
-a dead one counts until it is back or removed.`,
+		Long: `List the volumes. STATE is normally mounted. It is making or deleting if unum volume create
+or delete was interrupted; repeat that command to finish it.
+
+BEARS is how many machines can be permanently lost at once without losing a file. It is one less
+than the number of copies, but at most one (two with five or more storage nodes), because a
+majority of the metadata replicas must survive. While storage nodes are dead, BEARS also shows
+how many more can safely be lost now. A dead node counts until it returns or is removed.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
@@ -141,12 +142,11 @@ func volumeCreate() *cobra.Command {
 	var at string
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "create NAME", Short: "Make a volume and mount it", Args: cobra.ExactArgs(1),
-		Long: `Make a volume and mount it: at the path that --at says, where nothing may be yet, or
-under its name in the root of the tree. Its root belongs to who makes it. That takes
-an administrator on a storing node, and a second or two. Cut off, it can be said
-again and goes on; so can unum volume delete, which then removes what there is.
-Its copies, quota and compression are for unum volume set.`,
+		Use: "create NAME", Short: "Create a volume and mount it", Args: cobra.ExactArgs(1),
+		Long: `Create a volume and mount it at the path given by --at, which must not exist, or else under
+its name at the top of /unum. You own its root directory. The command needs an administrator on a
+storage node and takes a second or two. If it is interrupted, repeat it to finish, or run
+unum volume delete to clean up. Set copies, quota and compression with unum volume set.`,
 		Example: "  unum volume create src\n  unum volume create ana --at /unum/home/ana",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if at != "" { // as the caller sees it, who may have come by a symbolic link
@@ -176,10 +176,10 @@ Its copies, quota and compression are for unum volume set.`,
 			})
 		},
 	}
-	cmd.Flags().StringVar(&at, "at", "", "the path where it is to stand (default: NAME in the root of the tree)")
+	cmd.Flags().StringVar(&at, "at", "", "the mount path (default: NAME at the top of /unum)")
 	cmd.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		if unknown := (*pflag.NotExistError)(nil); errors.As(err, &unknown) && volumeSet().Flags().Lookup(unknown.GetSpecifiedName()) != nil {
-			return refuse(c, "--%s is a flag of unum volume set: make the volume first, then set it", unknown.GetSpecifiedName()).WithRemedy("unum volume set --help")
+			return refuse(c, "--%s is a flag of unum volume set: create the volume first, then set it", unknown.GetSpecifiedName()).WithRemedy("unum volume set --help")
 		}
 		return misset(c, err)
 	})
@@ -192,20 +192,20 @@ func volumeSet() *cobra.Command {
 	var quota string
 	var compress, asJSON bool
 	cmd := &cobra.Command{
-		Use: "set VOLUME", Short: "Change how a volume is kept", Args: cobra.ExactArgs(1),
-		Long: `Change how a volume is kept. What is not named stays as it is.
+		Use: "set VOLUME", Short: "Change a volume's copies, quota or compression", Args: cobra.ExactArgs(1),
+		Long: `Change a volume's copies, quota or compression. Settings that are not given stay unchanged.
 
-Of so many copies of a file all but one may be lost. More copies than before are made
-in the background, and files are as safe as that only when unum status says no more
-that blocks are missing. With one copy the death of any machine costs files,
-and every large one: they are spread over all machines.
+A file survives the loss of all but one of its copies. Additional copies are made in the
+background, and are complete when unum status no longer reports missing blocks. With one copy,
+losing any machine loses files, including every large file, because blocks are spread over all
+machines.
 
-The quota is how much the files may take, without copies and snapshots. It is for new
-content: what is in a file can be written over. Who writes on several machines at the
-same time may exceed it by what they write in two seconds.
+The quota limits the size of the files, without copies and snapshots. It applies to new content;
+existing content can still be overwritten. Concurrent writers on several machines can exceed it
+by what they write in two seconds.
 
-Compressed is what is written from then on, on the disks only, and where it saves an
-eighth at least. Text and programs take half the room or less, and are written more slowly.`,
+Compression applies to content written from then on, on disk only, and only where it saves at
+least an eighth. Text and programs use half the space or less, but are written more slowly.`,
 		Example: "  unum volume set scratch --copies 1 --quota 200GiB\n  unum volume set root --copies 3\n  unum volume set scratch --quota none",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &api.SetVolumeRequest{Name: args[0]}
@@ -225,7 +225,7 @@ eighth at least. Text and programs take half the room or less, and are written m
 				}
 			}
 			if req.Copies == nil && req.Quota == nil && req.Compress == nil {
-				return errs.E(errs.Invalid, "set volume", args[0], "nothing is to be changed").WithRemedy("unum volume set --help")
+				return errs.E(errs.Invalid, "set volume", args[0], "no setting was given").WithRemedy("unum volume set --help")
 			}
 			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Set(ctx, req)
@@ -240,10 +240,10 @@ eighth at least. Text and programs take half the room or less, and are written m
 			})
 		},
 	}
-	cmd.Flags().Uint32Var(&copies, "copies", 0, "how many machines keep each file, 1 to 5; 0: as many as for other volumes")
-	cmd.Flags().BoolVar(&compress, "compress", false, "compress what is written from now on; --compress=false: no more")
-	cmd.Flags().StringVar(&quota, "quota", "", "how much its files may take, as in 50GiB; or none")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "the volume as JSON")
+	cmd.Flags().Uint32Var(&copies, "copies", 0, "how many machines store each file, 1 to 5; 0: the default")
+	cmd.Flags().BoolVar(&compress, "compress", false, "compress new content; --compress=false turns it off")
+	cmd.Flags().StringVar(&quota, "quota", "", "the maximum size of the files, as in 50GiB; or none")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the volume as JSON")
 	return cmd
 }
 
@@ -253,7 +253,7 @@ func sayUnmet(req *api.SetVolumeRequest, v *api.Volume) {
 		fmt.Fprintf(os.Stderr, "unum: the files of volume %s take %s more than the quota: they stay, but new content is refused until enough is removed\n", v.Name, health.Bytes(v.Bytes-quota))
 	}
 	if req.GetCopies() > v.Copies { // the daemon counts no more than there are nodes for
-		fmt.Fprintf(os.Stderr, "unum: volume %s keeps %d of %d copies, one on each storing node: the rest is made when more nodes store\n", v.Name, v.Copies, req.GetCopies())
+		fmt.Fprintf(os.Stderr, "unum: volume %s keeps %d of %d copies, one on each storage node: the rest are made when more storage nodes join\n", v.Name, v.Copies, req.GetCopies())
 	}
 }
 
@@ -261,9 +261,9 @@ func volumeDelete() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use: "delete VOLUME", Short: "Delete a volume", Args: cobra.ExactArgs(1),
-		Long: `Delete a volume, with its mount entry. One with files in it, or with snapshots, is
-refused, unless --force is said: they are lost then. One of which programs have files open, or in which
-another volume stands, is refused in any case.`,
+		Long: `Delete a volume and its mount point. A volume that has files or snapshots is deleted only
+with --force, which destroys them. A volume that has open files or contains another volume cannot
+be deleted.`,
 		Example: "  unum volume delete src\n  unum volume delete --force src",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
@@ -272,6 +272,6 @@ another volume stands, is refused in any case.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "also with files in it, or snapshots, which are lost")
+	cmd.Flags().BoolVar(&force, "force", false, "delete the volume even if it has files or snapshots")
 	return cmd
 }

@@ -30,7 +30,7 @@ func (pair) Set(_ context.Context, req *api.SetVolumeRequest) (*api.SetVolumeRes
 func TestVolumeSet(t *testing.T) {
 	const (
 		quota  = "unum: the files of volume src take 2 MiB more than the quota: they stay, but new content is refused until enough is removed\n"
-		copies = "unum: volume src keeps 2 of 3 copies, one on each storing node: the rest is made when more nodes store\n"
+		copies = "unum: volume src keeps 2 of 3 copies, one on each storage node: the rest are made when more storage nodes join\n"
 	)
 	for flags, want := range map[string]string{
 		"--quota 1MiB": quota, "--copies 3": copies, "--quota 1MiB --copies 3 --json": quota + copies,

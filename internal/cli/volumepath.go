@@ -63,5 +63,5 @@ func volumeAt(cmd *cobra.Command, path string) (string, error) {
 	case 1:
 		return names[0], nil
 	}
-	return "", errs.E(errs.Invalid, "", seen(path), "it may mean %s", strings.Join(names, " or ")).WithRemedy("the name of one") // of which some are half made
+	return "", errs.E(errs.Invalid, "", seen(path), "it may mean %s", strings.Join(names, " or ")).WithRemedy("give the name of one of these volumes") // of which some are half made
 }

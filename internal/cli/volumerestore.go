@@ -17,15 +17,15 @@ import (
 
 func volumeRestore() *cobra.Command {
 	return &cobra.Command{
-		Use: "restore VOLUME SNAPSHOT", Short: "Put a volume back as it was in a snapshot", Args: cobra.ExactArgs(2),
-		Long: `Put a volume back as it was in a snapshot. Nothing is lost: first a snapshot is made of
-the volume as it is, which stays, and to which the same command leads back. Only what differs
-is written, file by file: nobody should work in the volume meanwhile. Volumes that stand in this
-one stay as they are. Cut off, it can be said again. That takes root on a storing node.`,
+		Use: "restore VOLUME SNAPSHOT", Short: "Roll a volume back to a snapshot", Args: cobra.ExactArgs(2),
+		Long: `Roll a volume back to a snapshot. The command first takes a snapshot of the current state and
+keeps it, so you can undo the rollback by restoring that one. It rewrites the files that differ,
+one by one, so nobody should use the volume meanwhile. Volumes mounted inside it are not changed.
+If the command is interrupted, repeat it. It needs root on a storage node.`,
 		Example: "  sudo unum volume restore src 2026-12-21T18:50:00",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if os.Geteuid() != 0 {
-				return errs.E(errs.Permission, "restore volume", args[0], "only root can give files to their owners").WithRemedy("sudo unum %s", typed(os.Args[1:]))
+				return errs.E(errs.Permission, "restore volume", args[0], "only root can restore the owners of files").WithRemedy("sudo unum %s", typed(os.Args[1:]))
 			}
 			return errs.Wrap(askOn(cmd.Context(), func(c *api.Client) error {
 				r := receiver{ctx: cmd.Context(), c: c, volume: args[0]}
@@ -57,7 +57,7 @@ func (r *receiver) restore(to string) error {
 	begun := false
 	err = r.backFrom(r.ctx, before.Name, to, func(cut bool) {
 		begun = true
-		how := "as it was until now, and stays"
+		how := "as it was before this restore, and is kept"
 		if cut {
 			how = "as it was left half done: files can be copied from it, but it cannot be restored"
 		}
@@ -69,7 +69,7 @@ func (r *receiver) restore(to string) error {
 	case errs.Has(err, errs.NoSpace):
 		return errs.E(errs.NoSpace, "", "", "it is half done: %w", err).WithRemedy("%s", r.moreRoom())
 	case err != nil:
-		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("the same command again")
+		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("repeat this command")
 	}
 	root, err := os.Open(r.path)
 	if err != nil {

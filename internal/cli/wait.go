@@ -15,9 +15,9 @@ import (
 )
 
 func waitCommand() *cobra.Command {
-	return &cobra.Command{Use: "wait ID...", Short: "Wait for jobs and exit with the last one's code", Example: "  id=$(unum run --detach make); unum wait $id\n  unum wait $a $b", Args: cobra.MinimumNArgs(1),
-		Long: `Wait until all these jobs have ended, and exit with the code of the last that is named, as
-a shell's wait does: what unum run would have exited with.`,
+	return &cobra.Command{Use: "wait ID...", Short: "Wait for jobs to end", Example: "  id=$(unum run --detach make); unum wait $id\n  unum wait $a $b", Args: cobra.MinimumNArgs(1),
+		Long: `Wait until all the named jobs have ended. Like a shell's wait, the command exits with the exit
+code of the last job named, as unum run would report it.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runWait(cmd.Context(), socket.Path(), os.Stderr, args))
 		}}

@@ -13,7 +13,7 @@ import (
 
 func whyCommand() *cobra.Command {
 	var asJSON bool
-	cmd := &cobra.Command{Use: "why ID", Short: "Explain, in prices, why a job runs where it runs", Example: "  unum why 41\n  unum why --json 41", Args: cobra.ExactArgs(1),
+	cmd := &cobra.Command{Use: "why ID", Short: "Explain why a job runs on its node", Example: "  unum why 41\n  unum why --json 41", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runWhy(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
 		}}

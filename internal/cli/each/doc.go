@@ -1,17 +1,19 @@
-// Package each is `unum each`: one command for each line of input, over the cluster.
+// Package each implements unum each, which runs one command per line of input across the cluster.
 //
-// Words: a sweep, a worker and a task are those of package agent/sweep; a task is out
-// while a worker has it; a result is a task that has ended, with what it wrote.
+// A task is one such command, and a worker runs tasks on one node (package job/taskrunner).
+// A task is out while a worker has it. A result is an ended task with its output. The code
+// calls the whole job array a sweep.
 //
-// The nodes' loads come from the daemon twice a second; each task goes where package
-// sched says by the cluster's policy, among the nodes that have room. A node has room for as many
-// tasks as it has processors that others leave free, for one at least, and for more where
-// tasks are so short that it would wait for the next.
+// The daemon reports the nodes' loads twice a second. The cluster's policy (package
+// sched/policy) places each task on a node with spare capacity. A node takes one task per
+// idle processor, at least one, and more if tasks are so short that it would wait for the next.
 //
-// Invariants: what a task wrote is printed whole, once, and not mixed with another's;
-// a task whose worker is lost is run again, a few times at most, and what it had written
-// is forgotten; a result is in the resume file only when it was printed.
+// Invariants:
+//   - A task's output is printed whole, once, and never interleaved with another's.
+//   - A task whose worker is lost is retried a bounded number of times, and its earlier
+//     output is discarded.
+//   - A result enters the resume file only after it has been printed.
 //
-// On failure: a daemon that goes away, and no other in time, ends the sweep with code 125,
-// its commands with it; the resume file has what was done.
+// If the daemon goes away and no other replaces it in time, the job array and its commands
+// end with code 125. The resume file lists the completed tasks.
 package each

@@ -513,9 +513,9 @@ func (s *run) idle() error {
 	}
 	switch {
 	case now.Sub(w.hope) > idleLimit && len(loads) == 0:
-		return errs.E(errs.Unavailable, "", "", "none of the nodes that may run the commands is there").WithRemedy("unum nodes")
+		return errs.E(errs.Unavailable, "", "", "none of the nodes that may run the commands is available").WithRemedy("unum nodes")
 	case now.Sub(w.hope) > idleLimit:
-		return errs.E(errs.Busy, "", "", "none of the nodes that may run the commands has so much memory").WithRemedy("unum nodes, and less --mem")
+		return errs.E(errs.Busy, "", "", "none of the nodes that may run the commands has enough memory").WithRemedy("unum nodes, and a smaller --mem")
 	case now.Sub(w.since) > idleLimit && !w.said:
 		w.said = true
 		s.clear()

@@ -102,8 +102,8 @@ func TestNoNode(t *testing.T) {
 		memory      uint64
 		fails, says string
 	}{
-		{2, 0, "is there", ""},
-		{1, 5 << 30, "so much memory", ""},
+		{2, 0, "is available", ""},
+		{1, 5 << 30, "enough memory", ""},
 		{1, 3 << 30, "", "unum: each: waiting: no node"},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -27,7 +27,7 @@ func lines(r io.Reader, null bool) iter.Seq2[[]byte, error] {
 		empty := 0
 		for line, err := range split(&newlines{r: textfile.NewReader(r)}, '\n') {
 			if errs.Has(err, errs.Invalid) {
-				err = errs.E(errs.Invalid, "", "", "there is a NUL in it").WithRemedy("--null, if lines end with it, as those of find -print0; else save the list as UTF-8")
+				err = errs.E(errs.Invalid, "", "", "it contains a NUL byte").WithRemedy("--null, if lines end with NUL as from find -print0; otherwise save the list as UTF-8")
 			}
 			if err != nil {
 				yield(nil, err)

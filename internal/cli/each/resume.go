@@ -43,7 +43,7 @@ func openBook(path string, argv []string) (*book, error) {
 func (b *book) open(argv []string) error {
 	if err := unix.Flock(int(b.f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		if err == unix.EWOULDBLOCK {
-			return errs.E(errs.Busy, "", "", "another sweep is writing it")
+			return errs.E(errs.Busy, "", "", "another unum each is writing it")
 		}
 		return err
 	}
@@ -59,10 +59,10 @@ func (b *book) open(argv []string) error {
 	}
 	var was heading
 	if err != nil || json.Unmarshal(first, &was) != nil || !bytes.HasPrefix(first, []byte(`{"unum_each":`)) {
-		return errs.E(errs.Invalid, "", "", "it is no file of unum each").WithRemedy("name another; a new one is made")
+		return errs.E(errs.Invalid, "", "", "it is not a resume file of unum each").WithRemedy("name another file; a new one is created")
 	}
 	if !slices.EqualFunc(h.Command, was.Command, bytes.Equal) {
-		return errs.E(errs.Invalid, "", "", "it belongs to another command: %q", was.Command).WithRemedy("name another file; a new one is made")
+		return errs.E(errs.Invalid, "", "", "it belongs to another command: %q", was.Command).WithRemedy("name another file; a new one is created")
 	}
 	for {
 		line, err := in.ReadBytes('\n')
@@ -118,7 +118,7 @@ func (b *book) write(v any) error {
 	if err == nil {
 		_, err = b.f.Write(append(line, '\n'))
 	}
-	return errs.Wrap(err, "note results", b.f.Name())
+	return errs.Wrap(err, "record results", b.f.Name())
 }
 
 // sync makes the book safe from a loss of power, and before it what was printed: what it
@@ -127,11 +127,11 @@ func (b *book) sync(printed ...io.Writer) error {
 	for _, w := range printed {
 		if f, ok := w.(interface{ Sync() error }); ok {
 			if err := f.Sync(); err != nil && !errors.Is(err, unix.EINVAL) { // a terminal or a pipe
-				return errs.Wrap(err, "keep what was printed", "")
+				return errs.Wrap(err, "store command output", "")
 			}
 		}
 	}
-	return errs.Wrap(b.f.Sync(), "note results", b.f.Name())
+	return errs.Wrap(b.f.Sync(), "record results", b.f.Name())
 }
 
 func (b *book) close() { b.f.Close() }

@@ -59,7 +59,7 @@ func (s *run) hire(ctx context.Context, n ids.Node) (*worker, error) {
 				err = errors.New(text)
 			}
 			if err == nil {
-				err = errors.New("it ended before its time")
+				err = errors.New("it ended unexpectedly")
 			}
 		}
 		select {

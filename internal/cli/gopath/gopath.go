@@ -1,10 +1,10 @@
 // Package gopath keeps the program from looking into its caller's home directory before
-// main. Package withstack (github.com/cockroachdb/errors), which comes with the store's,
-// looks for Go's sources there in its init; a home in /unum takes 20 s to answer while too
-// few nodes are up, and just then people ask for unum status.
+// main. Package withstack (github.com/cockroachdb/errors), which Pebble imports,
+// looks for Go's sources there in its init. Without a quorum, a home directory in /unum takes
+// 20 s to answer, which would delay unum status when it is needed most.
 //
-// Packages are initialized in the order of their import paths, those they import first:
-// this one imports go/build alone and comes right behind it; withstack waits for net/http.
+// Packages are initialized in import path order, each after its imports. This one imports
+// only go/build, so it runs before withstack, which also waits for net/http.
 package gopath
 
 import "go/build"
