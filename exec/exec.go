@@ -167,7 +167,7 @@ func (c *Cmd) userPipe(fd int, set bool) (*os.File, error) {
 	case set || c.theirs[fd] != nil:
 		return nil, fmt.Errorf("exec: %s already set", [3]string{"Stdin", "Stdout", "Stderr"}[fd])
 	case c.started:
-		return nil, errors.New("exec: a pipe is made before the command starts")
+		return nil, errors.New("exec: pipe requested after the command started")
 	}
 	return c.pipe(fd)
 }

@@ -113,7 +113,7 @@ func readMeta(dir string) (jobMeta, error) {
 func (m *Manager) adoptAll(ctx context.Context) {
 	es, err := os.ReadDir(m.jobsDir())
 	if err != nil {
-		m.cfg.Log.Warn("jobs of an earlier life cannot be listed", "err", err)
+		m.cfg.Log.Warn("cannot list the previous daemon's jobs", "err", err)
 		return
 	}
 	var ended []JobRecord
@@ -163,7 +163,7 @@ func (m *Manager) adoptAll(ctx context.Context) {
 			if fd >= 0 {
 				unix.Close(fd)
 			}
-			m.cfg.Log.Warn("job of an earlier life cannot be taken over", "job", mt.Record.Job, "err", err)
+			m.cfg.Log.Warn("cannot adopt a job of the previous daemon", "job", mt.Record.Job, "err", err)
 			continue
 		}
 		go func() {
@@ -202,7 +202,7 @@ func (m *Manager) adoptAll(ctx context.Context) {
 // the streams. Its home finds it here as soon as it asks.
 func (m *Manager) takeBack(ctx context.Context, c *socket.Conn, req []byte) error {
 	if !c.Peer.Root() {
-		return errs.E(errs.Permission, "", "", "jobs come back from their shims only")
+		return errs.E(errs.Permission, "", "", "only a job's shim may reattach the job")
 	}
 	var b shim.Back
 	var mt jobMeta
@@ -318,7 +318,7 @@ func (m *Manager) orphans(ctx context.Context, began int64) {
 			m.reportUnrecorded(rs, began)
 			return
 		}
-		m.cfg.Log.Debug("jobs of an earlier life cannot be asked for", "err", err)
+		m.cfg.Log.Debug("cannot query the previous daemon's jobs", "err", err)
 		select {
 		case <-t.C:
 		case <-ctx.Done():
@@ -359,7 +359,7 @@ func awaitPidfd(ctx context.Context, fd int) bool {
 // have run without the mount.
 func (j *job) settle(mt jobMeta, stranded bool) {
 	dir := j.m.jobDir(mt.Record.Job)
-	e := &ending{State: Lost, Text: fmt.Sprintf("node %v went down while it ran", j.m.cfg.Self)}
+	e := &ending{State: Lost, Text: fmt.Sprintf("node %v went down while the job ran", j.m.cfg.Self)}
 	if mt.Boot == clock.BootID() {
 		e = &ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed on node %v", j.m.cfg.Self)}
 	}
@@ -392,7 +392,7 @@ func (j *job) settle(mt jobMeta, stranded bool) {
 		j.lastCopy()
 	}
 	if err := j.cg.remove(); err != nil {
-		j.m.cfg.Log.Warn("control group cannot be removed", "job", j.l.Job, "err", err)
+		j.m.cfg.Log.Warn("cannot remove cgroup", "job", j.l.Job, "err", err)
 	}
 	j.mu.Lock()
 	if closed(j.over) { // it has moved

@@ -58,7 +58,7 @@ const (
 // Busy: it is not its time yet, or no node can take it.
 func (h *Home) Give(ctx context.Context, r JobRecord) error {
 	if left := r.due().Sub(h.cfg.Clock.Wall()); left > 0 && left <= restMost { // else a clock is wrong
-		return errs.E(errs.Busy, "", "", "the incarnations before have ended too soon: the next begins in %v", left)
+		return errs.E(errs.Busy, "", "", "earlier incarnations ended too quickly; the next one starts in %v", left)
 	}
 	l, err := r.launch()
 	if err != nil {
@@ -99,10 +99,10 @@ func (r *JobRecord) due() time.Time {
 func (r *JobRecord) launch() (launch, error) {
 	var l launch
 	if err := wire.Unmarshal(r.Again, &l); err != nil {
-		return l, errs.Wrap(err, "start again", fmt.Sprintf("job %d", r.Job))
+		return l, errs.Wrap(err, "restart", fmt.Sprintf("job %d", r.Job))
 	}
 	if l.Restart == nil || len(l.Program.Argv) == 0 {
-		return l, errs.E(errs.Corrupt, "start again", fmt.Sprintf("job %d", r.Job), "the record does not say what it is")
+		return l, errs.E(errs.Corrupt, "restart", fmt.Sprintf("job %d", r.Job), "the job's stored launch specification is invalid")
 	}
 	l.Incarnation, l.Receipt, l.Pinned = r.Incarnation, r.Receipt, false
 	if l.From != nil {
@@ -116,7 +116,7 @@ func (r *JobRecord) launch() (launch, error) {
 func (m *Manager) Again(r JobRecord) error {
 	if old, _, _ := m.find(r.Job); old != nil {
 		if old.record().Incarnation < r.Incarnation { // it is called again, and finds it gone
-			old.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "it was given up for lost"})
+			old.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "the job was declared lost"})
 		}
 		return nil
 	}
@@ -146,7 +146,7 @@ func (m *Manager) Again(r JobRecord) error {
 			}
 		}
 		late := time.AfterFunc(sessionLimit, func() {
-			j.kill(&ending{State: Killed, Text: fmt.Sprintf("node %v had no session with the tree for %v", m.cfg.Self, sessionLimit)})
+			j.kill(&ending{State: Killed, Text: fmt.Sprintf("node %v had no session with the shared file system for %v", m.cfg.Self, sessionLimit)})
 		})
 		defer late.Stop()
 		if !j.wait(base, func(context.Context) bool { return m.cfg.Session() > clock.Now() }) {
@@ -211,7 +211,7 @@ func (m *Manager) handleOver(ctx context.Context, from ids.Node, req, data []byt
 		return nil, nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", m.cfg.Self)
 	}
 	if j != nil && j.record().Incarnation <= r.Incarnation {
-		j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("node %v had been given up for lost", m.cfg.Self)})
+		j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("node %v was declared lost", m.cfg.Self)})
 		select {
 		case <-j.dead:
 		case <-j.over: // never started
@@ -277,14 +277,14 @@ func (j *job) hold(ctx context.Context, done <-chan struct{}) {
 			if mine = mine && clock.Now() < last; !mine { // else it is the same session
 				err := j.begin(ctx)
 				if mine = err == nil; errs.Has(err, errs.Stale) {
-					j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "it was given up for lost"})
+					j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "the job was declared lost"})
 					return
 				}
 			}
 			if mine {
 				last = until
 				if err := writeLease(j.m.jobDir(j.l.Job), until); err != nil {
-					j.m.cfg.Log.Warn("the lease of a job cannot be prolonged", "job", j.l.Job, "err", err)
+					j.m.cfg.Log.Warn("cannot renew job lease", "job", j.l.Job, "err", err)
 				}
 			}
 		}

@@ -84,8 +84,8 @@ func (a *jobsAPI) Why(ctx context.Context, req *api.WhyRequest) (*api.WhyRespons
 
 func (a *jobsAPI) Migrate(ctx context.Context, req *api.MigrateRequest) (*api.MigrateResponse, error) {
 	w := Wish{Job: ids.Job(req.Job), UID: a.user(ctx, req.Job), Method: Method(req.Method)}
-	if w.Reason = fmt.Sprintf("user %d asked for that", w.UID); w.UID == 0 {
-		w.Reason = "root asked for that"
+	if w.Reason = fmt.Sprintf("requested by user %d", w.UID); w.UID == 0 {
+		w.Reason = "requested by root"
 	}
 	if w.Method != "" && w.Method != Straight && w.Method != Lazy {
 		return nil, errs.E(errs.Invalid, "", "", "method %q: want %s or %s", req.Method[:min(len(req.Method), 32)], Straight, Lazy)

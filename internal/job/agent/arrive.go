@@ -79,7 +79,7 @@ func (a *arrival) hear() (m toNew, body []byte, err error) {
 	a.t.SetReadDeadline(time.Now().Add(limit))
 	f, err := wire.ReadFrame(a.t.Conn, maxMessage)
 	if err != nil {
-		return m, nil, errs.E(errs.Unavailable, "", "", "node %v has given the move up, or is silent", a.from)
+		return m, nil, errs.E(errs.Unavailable, "", "", "node %v abandoned the move or is unresponsive", a.from)
 	}
 	err = wire.Unmarshal(f.Header, &m)
 	return m, f.Body, err
@@ -89,7 +89,7 @@ func (a *arrival) hear() (m toNew, body []byte, err error) {
 func (a *arrival) admit(ctx context.Context) (base context.Context, err error) {
 	m, p, r := a.m, a.p, &a.p.Record
 	if r.Node != m.cfg.Self || len(r.Argv) == 0 {
-		return nil, errs.E(errs.Invalid, "", "", "what is proposed is no job for node %v", m.cfg.Self)
+		return nil, errs.E(errs.Invalid, "", "", "the proposed job is not valid for node %v", m.cfg.Self)
 	}
 	if a.fit, err = m.suits(ctx, p, true); err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func (a *arrival) admit(ctx context.Context) (base context.Context, err error) {
 	}
 	r.Scratch = m.newScratch(r.Job)
 	a.j = m.newJob(p.launch(), r.Home)
-	a.j.rec, a.j.arriving, a.j.moving = *r, true, fmt.Sprintf("it is coming from %v", a.from)
+	a.j.rec, a.j.arriving, a.j.moving = *r, true, fmt.Sprintf("it is moving here from %v", a.from)
 	base, a.leave, err = m.enter(a.j)
 	return base, err
 }
@@ -113,7 +113,7 @@ func (a *arrival) prepare(ctx context.Context) (err error) {
 	if a.j.l.Detach {
 		a.dir = a.m.jobDir(a.j.l.Job)
 		if dir, err = a.j.makeDir(a.dir); err != nil {
-			return errs.Wrap(err, "keep its output", "")
+			return errs.Wrap(err, "store the job's output", "")
 		}
 		defer dir.Close()
 	}
@@ -145,7 +145,7 @@ func (a *arrival) receive(context.Context) error {
 	}
 	a.m.reach(StepReceived)
 	if len(a.pack.Holds.PIDs) == 0 {
-		return errs.E(errs.Invalid, "", "", "it has no processes")
+		return errs.E(errs.Invalid, "", "", "the job has no processes")
 	}
 	if a.dir != "" {
 		return keepOnly(a.dir, a.pack.Output)
@@ -204,21 +204,21 @@ func (a *arrival) take(ctx context.Context) error {
 	if said, _, err := a.hear(); err != nil {
 		return err
 	} else if !said.Yours {
-		return errs.E(errs.Invalid, "", "", "node %v says things out of their order", a.from)
+		return errs.E(errs.Invalid, "", "", "node %v sent migration messages out of order", a.from)
 	}
 	m.reach(StepYours)
 	r := j.record()
 	var lease clock.Instant
 	if r.Restart {
 		if lease = m.cfg.Session(); lease <= clock.Now() {
-			return errs.E(errs.Unavailable, "", "", "node %v has no session with the tree", m.cfg.Self)
+			return errs.E(errs.Unavailable, "", "", "node %v has no session with the shared file system", m.cfg.Self)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	a.asked, r.Offer = true, &Offer{a.from, r.Move} // if it does not begin here after all
 	if err := m.cfg.Registry.Commit(ctx, r); err != nil {
-		return errs.Wrap(err, "tell the record", "")
+		return errs.Wrap(err, "update the cluster state", "")
 	}
 	j.mu.Lock()
 	j.lease = lease
@@ -256,14 +256,14 @@ func (a *arrival) complete(ctx context.Context) error {
 	if a.pages == nil {
 		return nil
 	}
-	j.setMoving(fmt.Sprintf("its memory is still coming from %v", a.from))
+	j.setMoving(fmt.Sprintf("its memory is still being transferred from %v", a.from))
 	err := a.pages.Wait(ctx)
 	if err == nil {
 		err = a.whole()
 	}
 	if err != nil {
-		j.kill(a.m.killed(fmt.Sprintf("it had just moved there, and a part of its memory has not come from node %v", a.from)))
-		a.m.cfg.Log.Warn("the memory of a job that has moved here does not come", "job", j.l.Job, "err", err)
+		j.kill(a.m.killed(fmt.Sprintf("it had just moved there, and part of its memory never arrived from node %v", a.from)))
+		a.m.cfg.Log.Warn("cannot fetch the memory of a migrated job", "job", j.l.Job, "err", err)
 		<-j.dead
 	}
 	return err
@@ -272,7 +272,7 @@ func (a *arrival) complete(ctx context.Context) error {
 // fail leaves nothing of a job that has not begun to run here, and says so.
 func (a *arrival) fail(ctx context.Context, why error) {
 	j, m := a.j, a.m
-	m.cfg.Log.Info("a job has not moved here", "job", j.l.Job, "from", a.from, "err", why)
+	m.cfg.Log.Info("incoming migration failed", "job", j.l.Job, "from", a.from, "err", why)
 	if j.link != nil {
 		j.kill(nil)
 		j.reap()
@@ -283,13 +283,13 @@ func (a *arrival) fail(ctx context.Context, why error) {
 	a.close()
 	r := j.record()
 	if err := r.Scratch.Remove(); err != nil {
-		m.cfg.Log.Warn("temporary files of a job that has not moved here cannot be removed", "job", r.Job, "err", err)
+		m.cfg.Log.Warn("cannot remove temporary files after a failed migration", "job", r.Job, "err", err)
 	}
 	if a.dir != "" {
 		os.RemoveAll(a.dir)
 	}
 	r.State, r.End = Lost, m.cfg.Clock.Wall().UnixNano()
-	r.Text = fmt.Sprintf("it was lost while it moved from node %v to %v: %s", a.from, m.cfg.Self, errs.Line(why))
+	r.Text = fmt.Sprintf("the job was lost while it moved from node %v to %v: %s", a.from, m.cfg.Self, errs.Line(why))
 	if a.spent {
 		m.remember(r)
 	}

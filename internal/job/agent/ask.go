@@ -179,7 +179,7 @@ func (h *Home) kill(ctx context.Context, rec JobRecord, signal int, uid uint32) 
 		return errs.E(errs.NotFound, "", "", "job %d has ended (%v)", id, rec.State)
 	}
 	if rec.State == Waiting && signal != 0 && !slices.Contains(lethal, syscall.Signal(signal)) {
-		return errs.E(errs.Busy, "", "", "job %d waits to run again: until it does it can be ended, as by TERM, and no other signal reaches it", id)
+		return errs.E(errs.Busy, "", "", "job %d is waiting to restart; until then it accepts only signals that terminate it, such as TERM", id)
 	}
 	if rec.State == Waiting && rec.Node == 0 {
 		switch {
@@ -188,7 +188,7 @@ func (h *Home) kill(ctx context.Context, rec JobRecord, signal int, uid uint32) 
 		case signal == 0:
 			return nil
 		}
-		rec.State, rec.End, rec.Text = Killed, h.cfg.Clock.Wall().UnixNano(), "it was killed while it waited to run again"
+		rec.State, rec.End, rec.Text = Killed, h.cfg.Clock.Wall().UnixNano(), "the job was killed while waiting to restart"
 		return h.cfg.Registry.Commit(ctx, rec)
 	}
 	_, err := h.cfg.RPC.Call(ctx, rec.Node, methodKill, killReq{id, signal, uid}, nil, nil)
@@ -317,7 +317,7 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 	for {
 		switch {
 		case rec.State == Waiting:
-			err = errs.E(errs.Unavailable, "", "", "job %d waits to run again: %s", id, rec.Past)
+			err = errs.E(errs.Unavailable, "", "", "job %d is waiting to restart: %s", id, rec.Past)
 		case rec.Node == 0:
 			err = errs.E(errs.Unavailable, "", "", "%s", rec.Text)
 		default:
@@ -345,7 +345,7 @@ func (h *Home) output(ctx context.Context, id ids.Job, uid uint32, follow bool, 
 			if err = h.fromCopy(ctx, rec, uid, has, out, err); err == nil || errs.Has(err, errs.Permission) {
 				return err
 			}
-			return errs.E(errs.IO, "", "", "job %d is over (%v), and the rest of its output cannot be had: %w", id, rec.State, err)
+			return errs.E(errs.IO, "", "", "job %d has ended (%v), and the rest of its output is unavailable: %w", id, rec.State, err)
 		}
 		var more bool
 		if rec, more = h.next(ctx, &rec, away); !more {
@@ -367,14 +367,14 @@ func (h *Home) anew(ctx context.Context, rec *JobRecord, has *seen) string {
 		return now.Text
 	}
 	if r == nil || r.Number == 0 {
-		return fmt.Sprintf("job %d was started again, on node %s, and what it wrote before is not here: %s", rec.Job, h.nodeName(rec.Node), rec.Past)
+		return fmt.Sprintf("job %d was restarted on node %s, and its earlier output is not shown here: %s", rec.Job, h.nodeName(rec.Node), rec.Past)
 	}
 	text := fmt.Sprintf("%s, and job %d %s", rec.Past, rec.Job, r)
 	if was.incarnation != 0 && was.incarnation == has.incarnation-1 {
 		has.at = [2]int64{min(was.at[0], r.Output[0]), min(was.at[1], r.Output[1])}
 	}
 	if has.at != was.at {
-		text += "; some of its output comes again"
+		text += "; some of its output is repeated"
 	}
 	return text
 }
@@ -413,7 +413,7 @@ func (h *Home) logs(ctx context.Context, rec *JobRecord, req logsReq, has *seen,
 	cancel()
 	if err != nil {
 		return (&errs.Error{Subject: fmt.Sprintf("output of job %d is on node %s", id, h.nodeName(rec.Node)), Class: errs.ClassOf(err), Err: err}).
-			WithRemedy("unum nodes; if it has left the cluster, look on that machine: jobs/%d in its data directory", id)
+			WithRemedy("unum nodes; if the node has left the cluster, look in jobs/%d in that machine's data directory", id)
 	}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
@@ -428,7 +428,7 @@ func (h *Home) logs(ctx context.Context, rec *JobRecord, req logsReq, has *seen,
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil:
-			return errs.E(errs.Unavailable, "", "", "node %s went silent", h.nodeName(rec.Node))
+			return errs.E(errs.Unavailable, "", "", "node %s became unresponsive", h.nodeName(rec.Node))
 		}
 		switch f.Type {
 		case logOut, logErr:
@@ -439,9 +439,9 @@ func (h *Home) logs(ctx context.Context, rec *JobRecord, req logsReq, has *seen,
 		case logGone:
 			var m missing
 			if err := wire.Unmarshal(f.Header, &m); err != nil || m.Stream < 0 || m.Stream >= len(has.at) {
-				return errs.E(errs.Corrupt, "", "", "node %s says nonsense of the output", h.nodeName(rec.Node))
+				return errs.E(errs.Corrupt, "", "", "node %s sent an invalid output message", h.nodeName(rec.Node))
 			}
-			where, fate := "the beginning", "is not kept any more"
+			where, fate := "the beginning", "is no longer kept"
 			if has.at[m.Stream] > 0 {
 				where = "a part"
 			}
@@ -474,7 +474,7 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 	if rec.Past != "" && !asJSON {
 		again = fmt.Sprintf("job %d is in incarnation %d: %s.\n", id, rec.Incarnation, rec.Past)
 		if rec.Moves > 0 {
-			again += fmt.Sprintf("Each move begins an incarnation too; unum ps counts only the starts, of which there were %d.\n", uint64(rec.Incarnation)-uint64(rec.Moves))
+			again += fmt.Sprintf("Each move also begins an incarnation; unum ps counts only starts, of which there were %d.\n", uint64(rec.Incarnation)-uint64(rec.Moves))
 		}
 	}
 	if rec.State == Running && !asJSON {
@@ -482,7 +482,7 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 		if err == nil && now.Obstacle != "" {
 			again += fmt.Sprintf("cannot move %d: %s.\n", id, now.Obstacle)
 		} else if now.Tied != "" {
-			again += fmt.Sprintf("job %d can move, but may miss its machine, and so stays unless it is told: %s.\n", id, now.Tied)
+			again += fmt.Sprintf("job %d can move, but may depend on its machine, so it moves only on request: %s.\n", id, now.Tied)
 		}
 		again += h.explainRisks(ctx, &now)
 	}
@@ -497,7 +497,7 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 		again += rec.Differs + ".\n"
 	}
 	if rec.Declined != "" && !asJSON {
-		again += "asked before, and did not take it: " + rec.Declined + ".\n"
+		again += "nodes that were asked first and declined: " + rec.Declined + ".\n"
 	}
 	switch {
 	case len(rec.Receipt) > 0:
@@ -511,7 +511,7 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 	case rec.State == Waiting && asJSON:
 		return fmt.Sprintf("{\"job\": %d, \"reason\": \"waits to run again\"}\n", id), nil
 	case rec.State == Waiting:
-		return again + "it waits for a node that can take it.\n", nil
+		return again + "the job is waiting for a node that can take it.\n", nil
 	case rec.Declined != "" && asJSON:
 		return fmt.Sprintf("{\"job\": %d, \"chosen\": %q, \"reason\": \"no node seemed to have what it needs\"}\n", id, rec.Node), nil
 	case rec.Declined != "":

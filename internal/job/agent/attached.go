@@ -297,7 +297,7 @@ func (j *job) obey(msg toNode) {
 		j.streams(func(s *ringbuf.Set) { s.Rings[0].End(msg.Fin.Length) })
 	case msg.Done:
 		if !closed(j.over) {
-			j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "its caller went away"})
+			j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "the job's caller disconnected"})
 		}
 		j.mu.Lock()
 		if !closed(j.done) {

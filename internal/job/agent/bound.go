@@ -22,7 +22,7 @@ func bound(p *jobapi.Program, caller socket.Cred) error {
 	own := limits(caller.PID)
 	pr, err := unix.Getpriority(unix.PRIO_PROCESS, caller.PID)
 	if len(own) == 0 || err != nil || owner(caller.PID) != int64(caller.UID) { // the number may be another's by now
-		return errs.E(errs.Permission, "", "", "the resource limits of process %d, which asks for the command, cannot be read: it must not end before it is answered", caller.PID)
+		return errs.E(errs.Permission, "", "", "cannot read the resource limits of the calling process %d: it must keep running until the daemon answers", caller.PID)
 	}
 	p.Nice = max(p.Nice, 20-pr) // the system call's way of saying it
 	for _, l := range p.Rlimits {

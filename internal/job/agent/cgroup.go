@@ -220,7 +220,7 @@ const freezeLimit = 5 * time.Second
 func (g *cgroup) freeze() error {
 	path := g.file("cgroup.freeze")
 	if path == "" {
-		return errors.New("this machine has no control groups of version 2")
+		return errors.New("this machine does not have cgroup v2")
 	}
 	if err := os.WriteFile(path, []byte("1"), 0); err != nil {
 		return err

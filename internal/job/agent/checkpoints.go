@@ -38,7 +38,7 @@ func shown(c saved, path string) Checkpoint {
 
 // Save makes a checkpoint of a job in the directory at path, which is made if it is not there; "" is the usual one.
 func (h *Home) Save(ctx context.Context, who inproc.Who, id ids.Job, path string) (c Checkpoint, err error) {
-	defer func() { err = errs.Wrap(err, fmt.Sprintf("no checkpoint of job %d", id), "") }()
+	defer func() { err = errs.Wrap(err, fmt.Sprintf("cannot checkpoint job %d", id), "") }()
 	s := h.cfg.Shelf
 	if s == nil {
 		return c, errNoShelf
@@ -71,7 +71,7 @@ func (h *Home) Save(ctx context.Context, who inproc.Who, id ids.Job, path string
 	var resp saveResp
 	err = h.at(ctx, id, func(rec *JobRecord) error {
 		if rec.State != Running {
-			return errs.E(errs.NotFound, "", "", "it is %v", rec.State)
+			return errs.E(errs.NotFound, "", "", "the job is %v", rec.State)
 		}
 		_, err := h.cfg.RPC.Call(ctx, rec.Node, methodSave, req, nil, &resp)
 		return err
@@ -112,7 +112,7 @@ func (h *Home) find(ctx context.Context, who inproc.Who, n *Named, want uint32) 
 		return c, 0, err
 	}
 	if c, err = s.open(ctx, dir); err == nil && who.UID != 0 && who.UID != c.UID && !slices.Contains(who.Also, c.UID) {
-		err = errs.E(errs.Permission, "", "", "it is the checkpoint of another user's job")
+		err = errs.E(errs.Permission, "", "", "the checkpoint belongs to another user's job")
 	}
 	return c, dir, errs.Wrap(err, "", n.Path)
 }
@@ -144,7 +144,7 @@ func (s *Shelf) pathOf(ctx context.Context, who inproc.Who, id ids.Job) (string,
 		}
 	}
 	return "", errs.E(errs.NotFound, "", "", "job %d has no checkpoint in %s", id, filepath.Dir(s.usualPath(who.UID, id))).
-		WithRemedy("name the directory, if it was made in another")
+		WithRemedy("specify the directory, if the checkpoint is stored elsewhere")
 }
 
 // Show says what a checkpoint is, and what has happened since.
@@ -198,7 +198,7 @@ func (h *Home) Restore(ctx context.Context, who inproc.Who, n Named, on string, 
 	}
 	h.restoredAt(l)
 	if l.Job, err = h.cfg.Registry.NewID(ctx); err != nil {
-		return JobInfo{}, nil, errs.Wrap(err, "no job number", "")
+		return JobInfo{}, nil, errs.Wrap(err, "allocate a job ID", "")
 	}
 	if ev := r.place(ctx); ev.Ended {
 		return JobInfo{}, nil, errs.E(errs.Busy, "", n.Path, "%s", ev.Text)
@@ -213,14 +213,14 @@ func (h *Home) restorable(ctx context.Context, c saved, force bool) error {
 		return errRuns(&rec)
 	}
 	if c.portrait == nil {
-		return errs.E(errs.NotFound, "", "", "job %d had only begun, and made no checkpoint: run its command again", c.Job)
+		return errs.E(errs.NotFound, "", "", "job %d had only just started and has no checkpoint: run its command again", c.Job)
 	}
 	since, err := h.cfg.Shelf.since(ctx, c)
 	switch {
 	case err != nil:
 		return err
 	case since.Gone != "":
-		return errs.E(errs.NotFound, "", "", "%s", since.Gone).WithRemedy("give it that name again")
+		return errs.E(errs.NotFound, "", "", "%s", since.Gone).WithRemedy("restore the file under that name")
 	case since.Doubt != "" && !force:
 		return errs.E(errs.Busy, "", "", "%s%s", since.Doubt, forceHint)
 	}
@@ -248,25 +248,25 @@ func (h *Home) saves(r *JobRecord) (text string) {
 		text += fmt.Sprintf("checkpoint %d of job %d was made %v ago.\n", r.Saves, r.Job, ago(r.Saved))
 	}
 	if r.Every > 0 && r.State == Killed && r.Text != "" {
-		text += fmt.Sprintf("job %d is over: %s.\n", r.Job, r.Text)
+		text += fmt.Sprintf("job %d has ended: %s.\n", r.Job, r.Text)
 	}
 	if r.Unsaved != "" {
-		text += fmt.Sprintf("job %d gets no checkpoint: %s.\n", r.Job, r.Unsaved)
+		text += fmt.Sprintf("job %d cannot be checkpointed: %s.\n", r.Job, r.Unsaved)
 	}
 	return text
 }
 
 // String goes on from "job 41".
 func (r *Resumed) String() string {
-	text := fmt.Sprintf("went on from its checkpoint %d on node %v", r.Number, r.Node)
+	text := fmt.Sprintf("resumed from its checkpoint %d on node %v", r.Number, r.Node)
 	if r.Number == 0 {
-		text = fmt.Sprintf("had no checkpoint yet, and began anew on node %v", r.Node)
+		text = fmt.Sprintf("had no checkpoint yet, and restarted on node %v", r.Node)
 	}
 	switch r.Files {
 	case 0:
 		return text
 	case 1:
-		return text + "; one file was put back (unum lost list there has its later content)"
+		return text + "; one file was rolled back (unum lost list on that node has its later content)"
 	}
-	return fmt.Sprintf("%s; %d files were put back (unum lost list there has their later content)", text, r.Files)
+	return fmt.Sprintf("%s; %d files were rolled back (unum lost list on that node has their later content)", text, r.Files)
 }

@@ -156,7 +156,7 @@ func (m *Manager) sendCopies(ctx context.Context) {
 				continue
 			}
 			if err := m.sendCopy(ctx, n, r, r.State.Finished()); err != nil {
-				m.cfg.Log.Debug("output of a job cannot be copied", "job", r.Job, "to", n, "err", err)
+				m.cfg.Log.Debug("cannot copy job output", "job", r.Job, "to", n, "err", err)
 				break
 			}
 		}
@@ -262,7 +262,7 @@ func (m *Manager) handleCopy(ctx context.Context, from ids.Node, req, data []byt
 		return nil, nil, err
 	}
 	if int(r.Stream) >= len(logs.Streams) || len(data) > 0 && r.From < r.Has[r.Stream] {
-		return nil, nil, errs.E(errs.Invalid, "", "", "stream %d from byte %d", r.Stream, r.From)
+		return nil, nil, errs.E(errs.Invalid, "", "", "invalid output range: stream %d from byte %d", r.Stream, r.From)
 	}
 	if m.cfg.Output.Short(m.cfg.Dir) {
 		return nil, nil, errs.E(errs.Busy, "", "", "the disk of node %v is short of space", m.cfg.Self)
@@ -385,7 +385,7 @@ func (m *Manager) pruneCopies(ctx context.Context) {
 	}
 	for _, id := range drop {
 		if err := m.removeCopy(id); err != nil {
-			m.cfg.Log.Warn("the copy of a job's output cannot be removed", "job", id, "err", err)
+			m.cfg.Log.Warn("cannot remove the copy of a job's output", "job", id, "err", err)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []
 		return nil, nil, err
 	}
 	if r.To == m.cfg.Self {
-		return migrateResp{Moved: Moved{From: r.To, To: r.To, Incarnation: j.record().Incarnation, Method: Unmoved, Why: "it runs there"}}, nil, nil
+		return migrateResp{Moved: Moved{From: r.To, To: r.To, Incarnation: j.record().Incarnation, Method: Unmoved, Why: "it already runs there"}}, nil, nil
 	}
 	done, err := j.claim(fmt.Sprintf("it is moving to %v", r.To))
 	if err != nil {
@@ -60,10 +60,10 @@ func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []
 	d.result.Total = time.Since(began)
 	if err != nil {
 		m.count.stays.Add(1)
-		m.cfg.Log.Info("a job did not move", "job", r.Job, "to", r.To, "err", err)
+		m.cfg.Log.Info("outgoing migration failed", "job", r.Job, "to", r.To, "err", err)
 		there := errors.As(err, new(elsewhere))
 		if class := errs.ClassOf(err); !d.left && class != errs.NotSupported && class != errs.NotFound {
-			err = errs.E(errs.Busy, "", "", "%s; it goes on at %v", errs.Line(err), m.cfg.Self)
+			err = errs.E(errs.Busy, "", "", "%s; the job continues on %v", errs.Line(err), m.cfg.Self)
 		}
 		if there {
 			return migrateResp{Refused: refuse(err)}, nil, nil
@@ -71,7 +71,7 @@ func (m *Manager) handleMigrate(ctx context.Context, from ids.Node, req, data []
 		return nil, nil, err
 	}
 	m.count.moves.Observe(d.result.Freeze.Seconds())
-	m.cfg.Log.Info("a job has moved", "job", r.Job, "to", r.To, "method", d.result.Method, "freeze", d.result.Freeze, "total", d.result.Total)
+	m.cfg.Log.Info("job migrated", "job", r.Job, "to", r.To, "method", d.result.Method, "freeze", d.result.Freeze, "total", d.result.Total)
 	return migrateResp{Moved: d.result}, nil, nil
 }
 
@@ -142,10 +142,10 @@ func (d *departure) expect(ctx context.Context, limit <-chan time.Time, is func(
 		}
 		m = <-d.heard
 	case <-limit:
-		return m, elsewhere{errs.E(errs.Timeout, "", "", "node %v does not get on with it", d.req.To)}
+		return m, elsewhere{errs.E(errs.Timeout, "", "", "node %v is making no progress", d.req.To)}
 	}
 	if !is(&m) {
-		return m, errs.E(errs.Invalid, "", "", "node %v says things out of their order", d.req.To)
+		return m, errs.E(errs.Invalid, "", "", "node %v sent migration messages out of order", d.req.To)
 	}
 	return m, nil
 }
@@ -165,7 +165,7 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 	}
 	r := &p.Record
 	if d.req.Drains && r.Root != nil && r.Root.Node == d.j.m.cfg.Self {
-		return nil, errs.E(errs.NotSupported, "", "", "it has this node's files, wherever it runs")
+		return nil, errs.E(errs.NotSupported, "", "", "it uses this node's files wherever it runs")
 	}
 	// One that has become another user, as by sudo, would leave that one's rights to all that its owner types within it.
 	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && r.Root == nil && !r.Restart && who.UID == r.person().Here.UID {
@@ -185,15 +185,15 @@ func choose(asked Method, m memory, free int64, can bool) (Method, string) {
 	case lazy && !m.readable:
 		return Straight, "it has protected pages, which this kernel lets only CRIU read"
 	case asked == "" && m.forked() && m.Own <= free:
-		return Straight, fmt.Sprintf("its processes share memory by fork, and would need %d MiB more after a lazy move", m.Copies>>20)
+		return Straight, fmt.Sprintf("its processes share memory through fork, and would need %d MiB more after a post-copy move", m.Copies>>20)
 	case lazy && !can:
-		return Straight, "the kernel there cannot let memory follow"
+		return Straight, "the destination's kernel does not support post-copy"
 	case asked != "":
-		return asked, "that was asked for"
+		return asked, "this method was requested"
 	case lazy:
-		return Lazy, fmt.Sprintf("it would stand still for %d MiB; from %d on they follow", m.sum>>20, lazyFrom>>20)
+		return Lazy, fmt.Sprintf("stop-and-copy would freeze it while %d MiB are copied; post-copy is used from %d MiB", m.sum>>20, lazyFrom>>20)
 	}
-	return Straight, fmt.Sprintf("it has less than %d MiB", lazyFrom>>20)
+	return Straight, fmt.Sprintf("it has less than %d MiB of memory", lazyFrom>>20)
 }
 
 // handOver returns when the job runs at the new node.
@@ -223,7 +223,7 @@ func (d *departure) handOver(ctx context.Context, p *proposal) error {
 	}
 	d.offered = true
 	if err := j.offer(ctx, Offer{d.req.To, d.move}); err != nil {
-		return errs.Wrap(err, "tell the record", "")
+		return errs.Wrap(err, "update the cluster state", "")
 	}
 	m.reach(StepOffered)
 
@@ -291,7 +291,7 @@ func (d *departure) finish(ctx context.Context, r *JobRecord) error {
 	}
 	j.bury(d.holds.PIDs)
 	if err != nil && d.layout != nil {
-		return errs.E(errs.IO, "", "", "it ran on node %v, and is lost there if its memory had not all come: %s", r.Node, err.Error())
+		return errs.E(errs.IO, "", "", "the job resumed on node %v, and is lost unless all of its memory had arrived: %s", r.Node, err.Error())
 	}
 	return nil
 }
@@ -309,7 +309,7 @@ func (d *departure) fail(base, ctx context.Context, why error) error {
 		}
 		return why
 	}
-	j.m.cfg.Log.Warn("the record is asked whose a job is", "job", j.l.Job, "why", why)
+	j.m.cfg.Log.Warn("checking the cluster state for the owner of a migrating job", "job", j.l.Job, "why", why)
 	select {
 	case <-ctx.Done():
 	case <-time.After(silence): // for the new node's last word
@@ -318,7 +318,7 @@ func (d *departure) fail(base, ctx context.Context, why error) error {
 	now, err := j.resolve(base, d.door, d.move, refusal != nil && !refusal.Spent)
 	switch d.left = err != nil || now != nil; {
 	case err != nil:
-		return errs.E(errs.Unavailable, "", "", "%s; where it goes on is not decided yet", why.Error())
+		return errs.E(errs.Unavailable, "", "", "%s; it is not yet decided where the job continues", why.Error())
 	case now == nil:
 		return why
 	}
@@ -326,7 +326,7 @@ func (d *departure) fail(base, ctx context.Context, why error) error {
 	ask, cancel := context.WithTimeout(base, askTimeout)
 	defer cancel()
 	if _, silent := j.m.cfg.RPC.Call(ask, d.req.To, methodKill, killReq{Job: j.l.Job}, nil, nil); silent != nil || now.State != Running || d.layout != nil {
-		return errs.E(errs.IO, "", "", "it has left node %v, and may be lost: %s", j.m.cfg.Self, why.Error()).WithRemedy("unum wait %d", j.l.Job)
+		return errs.E(errs.IO, "", "", "the job has left node %v, and may be lost: %s", j.m.cfg.Self, why.Error()).WithRemedy("unum wait %d", j.l.Job)
 	}
 	d.result.Incarnation, d.result.Bytes = now.Incarnation, d.out.bytes
 	return nil
@@ -352,7 +352,7 @@ func (m *Manager) servePages(ctx context.Context, from ids.Node, conn net.Conn) 
 	j.mu.Unlock()
 	if serves {
 		if err := d.layout.Serve(conn, d.holds.Here); err != nil {
-			m.cfg.Log.Debug("the memory of a job is not sent to its end", "job", r.Job, "err", err)
+			m.cfg.Log.Debug("post-copy memory transfer ended early", "job", r.Job, "err", err)
 		}
 	}
 }

@@ -98,7 +98,7 @@ func (j *job) getReady(ctx, alive context.Context, r *revival) *ending {
 		}
 	}
 	if err := j.announce(ctx); err != nil {
-		e := &ending{State: Killed, Text: "it cannot be seen to that the command runs again: " + err.Error()}
+		e := &ending{State: Killed, Text: "cannot register the command for restart: " + err.Error()}
 		if first { // else another node may do better
 			e.Code = jobapi.CodeFailed
 		}
@@ -114,7 +114,7 @@ func (j *job) announce(ctx context.Context) error {
 	var lease clock.Instant
 	for clock.Now() >= lease { // the record may have taken its time, and the session be another
 		if lease = j.m.cfg.Session(); lease <= clock.Now() {
-			return errs.E(errs.Unavailable, "", "", "node %v has no session with the tree", j.m.cfg.Self)
+			return errs.E(errs.Unavailable, "", "", "node %v has no session with the shared file system", j.m.cfg.Self)
 		}
 		if err := j.begin(ctx); err != nil {
 			return err
@@ -142,7 +142,7 @@ func (j *job) attendDetached(ctx context.Context, done chan struct{}) {
 			os.RemoveAll(dir)
 		default:
 			if err := writeMeta(dir, j); err != nil {
-				j.m.cfg.Log.Warn("the end of a job cannot be noted in its directory", "job", j.l.Job, "err", err)
+				j.m.cfg.Log.Warn("cannot write a job's exit status to its directory", "job", j.l.Job, "err", err)
 			}
 		}
 	}()
@@ -185,7 +185,7 @@ func (j *job) makeDir(path string) (dir *os.File, err error) {
 // note leaves in the job's directory what the next daemon must know.
 func (j *job) note(dir string) {
 	if err := writeMeta(dir, j); err != nil {
-		j.m.cfg.Log.Warn("a restart of the daemon will not find this job again", "job", j.l.Job, "err", err)
+		j.m.cfg.Log.Warn("cannot save job metadata; a restarted daemon will not find this job", "job", j.l.Job, "err", err)
 	}
 }
 

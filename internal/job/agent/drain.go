@@ -70,7 +70,7 @@ func (r *JobRecord) administers() bool {
 
 // ErrDrained is the refusal of a node that is drained.
 func ErrDrained(n ids.Node) error {
-	return errs.E(errs.Busy, "", "", "node %v is drained, and takes no jobs until root types unum undrain %v", n, n)
+	return errs.E(errs.Busy, "", "", "node %v is drained, and takes no jobs until root runs unum undrain %v", n, n)
 }
 
 // shut returns why this node does not start a command because it is drained, or nil. Root may
@@ -80,7 +80,7 @@ func (m *Manager) shut(l *launch) error {
 		return nil
 	}
 	if l.Blind {
-		return errs.E(errs.Busy, "", "", "%s; no other has what the command needs (%s)", errs.Line(ErrDrained(m.cfg.Self)), l.Declined)
+		return errs.E(errs.Busy, "", "", "%s; no other node has what the command needs (%s)", errs.Line(ErrDrained(m.cfg.Self)), l.Declined)
 	}
 	return ErrDrained(m.cfg.Self)
 }
@@ -146,7 +146,7 @@ func (h *Home) Drain(ctx context.Context, wish Drain) (left []ids.Job, err error
 				d.begin(ctx)
 			}
 		} else if d.Going || time.Since(heard) > drainSilence {
-			return nil, errs.Wrap(err, "ask for the jobs of node "+h.nodeName(d.Node), "")
+			return nil, errs.Wrap(err, "list the jobs of node "+h.nodeName(d.Node), "")
 		}
 		select {
 		case o := <-d.done:
@@ -195,11 +195,11 @@ func (d *draining) look(ctx context.Context) error {
 			d.stay(e, fmt.Sprintf("it runs on %v with the files of %v, and would end without them", r.Node, d.Node))
 		case known:
 		case r.IsWorker():
-			d.stay(e, "it is a worker of unum each, which gets no more tasks")
+			d.stay(e, "it is a worker of unum each, and receives no more tasks")
 		case r.administers():
-			d.stay(e, "root has started it for this machine; unum migrate moves it all the same")
+			d.stay(e, "root started it for this machine; unum migrate can still move it")
 		case d.Going && d.bound(e):
-			d.stay(e, "it was typed on this node, and ends with it wherever it runs")
+			d.stay(e, "it was submitted on this node, and ends with this node wherever it runs")
 		}
 	}
 	d.looked = true
@@ -211,7 +211,7 @@ func (d *draining) look(ctx context.Context) error {
 			d.lost = e.doubt
 			d.Say(errs.Line(e.doubt))
 		default:
-			d.Say(fmt.Sprintf("%s is not there any more", e))
+			d.Say(fmt.Sprintf("%s is no longer on the node", e))
 		}
 		return gone
 	})
@@ -276,9 +276,9 @@ func (d *draining) note(o outcome) {
 	e.next = time.Now().Add(min(drainFirst<<min(e.tries, 16), drainMost))
 	if o.err == nil {
 		e.moved = true
-		line := fmt.Sprintf("%s moved to %s: it stood still for %v", e, d.h.nodeName(o.moved.To), o.moved.Freeze.Round(time.Millisecond))
+		line := fmt.Sprintf("%s moved to %s: it was frozen for %v", e, d.h.nodeName(o.moved.To), o.moved.Freeze.Round(time.Millisecond))
 		if d.bound(e) {
-			line += fmt.Sprintf("; it was typed on %v, and still ends if that goes down", d.Node)
+			line += fmt.Sprintf("; it was submitted on %v, and still ends if that node goes down", d.Node)
 		}
 		for _, w := range o.moved.Warnings {
 			line += "; warning: " + w
@@ -315,7 +315,7 @@ func (d *draining) end(ctx context.Context) {
 		case e.rec.Restart && d.moves > 0:
 			continue // Yield is for all of them
 		case e.rec.Restart:
-			err, line = d.Yield(ctx), fmt.Sprintf("%s is killed, and begins again on another node", e)
+			err, line = d.Yield(ctx), fmt.Sprintf("%s is killed, and restarts on another node", e)
 		default:
 			c, cancel := context.WithTimeout(ctx, askTimeout)
 			err = d.h.kill(c, e.rec, int(signal), 0) // at this node only: one that has just moved is left in peace

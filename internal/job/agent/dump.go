@@ -287,9 +287,9 @@ func nameless(holds *inspect.Survey) (keys []string, err error) {
 	}
 	switch {
 	case len(keys) > shim.MaxGiven:
-		return nil, errs.E(errs.NotSupported, "", "", "it has %d files open that were removed, limit %d", len(keys), shim.MaxGiven)
+		return nil, errs.E(errs.NotSupported, "", "", "it has %d deleted files open; the limit is %d", len(keys), shim.MaxGiven)
 	case size > tmpfiles.Most:
-		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d MiB in files outside the tree that were removed", tmpfiles.Most>>20)
+		return nil, errs.E(errs.NotSupported, "", "", "it has more than %d MiB in deleted files outside the shared file system", tmpfiles.Most>>20)
 	}
 	for _, f := range holds.Relinked() { // CRIU would take them for removed
 		keys = append(keys, criu.FileKey(f.Mount, f.Ino))

@@ -114,7 +114,7 @@ func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ri
 	} else if err := r.chooseRoot(); err != nil {
 		ev = failed(err)
 	} else if id, err := h.cfg.Registry.NewID(ctx); err != nil {
-		ev = failed(errs.Wrap(err, "no job number", ""))
+		ev = failed(errs.Wrap(err, "allocate a job ID", ""))
 	} else {
 		r.l.Job = id
 		ev = r.place(ctx)
@@ -241,7 +241,7 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 			r.l.Declined = strings.TrimPrefix(r.l.Declined+"; "+more, "; ")
 		}
 	}
-	return failed(fmt.Errorf("%d nodes were asked, none took the command; the last, %w", len(d.Not), last))
+	return failed(fmt.Errorf("none of the %d nodes asked took the command; the last was %w", len(d.Not), last))
 }
 
 // maxDeclined bounds what is noted of nodes that did not take a command, in bytes: a few
@@ -258,7 +258,7 @@ var (
 	// errBroken says that the way to a node that may have the command broke.
 	errBroken = errors.New("the connection broke")
 	// errTorn says that a stream ended before its end.
-	errTorn = errors.New("a part of the output was lost on the way")
+	errTorn = errors.New("part of the output was lost in transit")
 )
 
 // goOn is the pause before a way that broke is opened again: its node, or the daemon
@@ -364,19 +364,19 @@ func (r *run) remark(m *toHome) string {
 	differs := m.Differs
 	switch {
 	case m.Borrows != 0 && r.ask.Detach:
-		return fmt.Sprintf("it runs on node %s with the files of %s, and ends if that goes away; --root here or a root in /unum would not", r.h.nodeName(r.node), r.h.nodeName(m.Borrows))
+		return fmt.Sprintf("the job runs on node %s with the files of %s, and ends if that node goes down; --root here or a root in /unum avoids this", r.h.nodeName(r.node), r.h.nodeName(m.Borrows))
 	case m.Borrows != 0, r.l.Root != nil && r.l.Like == nil:
 		return ""
 	case r.l.Like != nil && r.l.Like.Dir != "": // it is the same directory
 		return differs
 	}
 	if p := &r.l.Program; r.l.Every > 0 && !p.InTree() && len(p.Cwd) > 1 {
-		return fmt.Sprintf("it works in %s, which is not below /unum: what it writes there is in no checkpoint, and it goes wrong if it needs that afterwards", p.Cwd)
+		return fmt.Sprintf("the job works in %s, which is outside /unum: checkpoints omit what it writes there, so it may fail after a restore if it needs those files", p.Cwd)
 	}
 	if p := &r.l.Program; r.ask.On != "" || r.node == r.h.cfg.Self || p.InTree() || len(p.Cwd) < 2 {
 		return differs
 	}
-	cwd := fmt.Sprintf("it runs on node %s, in the %s of that node: only what is below /unum is the same on all", r.h.nodeName(r.node), r.l.Program.Cwd)
+	cwd := fmt.Sprintf("the job runs on node %s, in that node's own %s: only files under /unum are the same on all nodes", r.h.nodeName(r.node), r.l.Program.Cwd)
 	if differs != "" {
 		cwd += "; " + differs
 	}
@@ -386,10 +386,10 @@ func (r *run) remark(m *toHome) string {
 // lost is the end of a command of which nobody knows more, and why.
 func (r *run) lost(why error) jobapi.Event {
 	name := r.h.nodeName(r.node)
-	text := fmt.Sprintf("node %s went silent: whether the command ended there is unknown; if it still runs, it is killed within %d s", name, int(leaseTerm.Seconds()))
+	text := fmt.Sprintf("node %s became unresponsive: whether the command ended there is unknown; if it still runs, it is killed within %d s", name, int(leaseTerm.Seconds()))
 	switch {
 	case r.ask.Detach:
-		text = fmt.Sprintf("node %s went silent: it is unknown whether the command was started; see unum ps", name)
+		text = fmt.Sprintf("node %s became unresponsive: it is unknown whether the command was started; see unum ps", name)
 	case why == errTorn:
 		text = fmt.Sprintf("%v from node %s", errTorn, name)
 	}
@@ -535,7 +535,7 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 			}
 		case <-ctx.Done():
 			c.t.send(toNode{Done: true})
-			return failed(errs.E(errs.Interrupted, "", "", "the caller went away")), nil
+			return failed(errs.E(errs.Interrupted, "", "", "the caller disconnected")), nil
 		}
 	}
 }
@@ -654,27 +654,27 @@ func check(a *jobapi.Ask) error {
 		what     string
 		n, limit int
 	}{
-		{"arguments and variables", len(p.Argv) + len(p.Env), maxWords}, {"nodes not to run on", len(a.NotOn), maxNamed}, {"labels", len(a.Labels), maxNamed},
+		{"arguments and variables", len(p.Argv) + len(p.Env), maxWords}, {"excluded nodes", len(a.NotOn), maxNamed}, {"labels", len(a.Labels), maxNamed},
 		{"resource limits", len(p.Rlimits), maxLimits}, {"ignored signals", len(p.Ignored), maxSignals},
-		{"bytes of a name", len(a.Name), maxName}, {"bytes of a root", len(a.Root), maxName}, {"bytes of a working directory", len(p.Cwd), maxName},
+		{"bytes in its name", len(a.Name), maxName}, {"bytes in its root path", len(a.Root), maxName}, {"bytes in its working directory path", len(p.Cwd), maxName},
 	} {
 		if x.n > x.limit {
-			return errs.E(errs.TooLarge, "", "", "the command has %d %s, limit %d", x.n, x.what, x.limit)
+			return errs.E(errs.TooLarge, "", "", "the command has %d %s; the limit is %d", x.n, x.what, x.limit)
 		}
 	}
 	switch {
 	case len(p.Argv) == 0:
 		return errs.E(errs.Invalid, "", "", "no command")
 	case !a.Detach && p.NeedsTTY() && (p.Stdio[0] != jobapi.TTY || p.Stdio[1] != jobapi.TTY):
-		return errs.E(errs.Invalid, "", "", "a terminal is for input and output")
+		return errs.E(errs.Invalid, "", "", "a terminal must be used for both input and output")
 	case a.Detach && a.Again != nil:
-		return errs.E(errs.Invalid, "", "", "a detached command needs nobody to go on")
+		return errs.E(errs.Invalid, "", "", "a detached command cannot depend on its caller")
 	case a.Every != 0 && a.Every < int64(minEvery):
-		return errs.E(errs.Invalid, "", "", "--checkpoint-every takes %v or more", minEvery)
+		return errs.E(errs.Invalid, "", "", "--checkpoint-every must be at least %v", minEvery)
 	case a.Every != 0 && !a.Restart:
-		return errs.E(errs.Invalid, "", "", "checkpoints at intervals are for commands that are to run again")
+		return errs.E(errs.Invalid, "", "", "periodic checkpoints require --restart")
 	case a.Restart && (!a.Detach || a.On != "" && a.Every == 0):
-		return errs.E(errs.Invalid, "", "", "--restart is for detached commands that may run on more than one node: with --detach, without --on")
+		return errs.E(errs.Invalid, "", "", "--restart is for detached commands that may run on more than one node: use it with --detach and without --on")
 	}
 	return nil
 }

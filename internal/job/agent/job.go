@@ -259,7 +259,7 @@ func (j *job) await() *ending {
 		}
 	case e == nil:
 		// The shim ended without a word: its lease was over, or someone killed it.
-		e = &ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed on node %v: its home was silent for %v", j.m.cfg.Self, leaseTerm)}
+		e = &ending{State: Killed, Signal: int(unix.SIGKILL), Text: fmt.Sprintf("the job was killed on node %v: its home node was unresponsive for %v", j.m.cfg.Self, leaseTerm)}
 		if j.rec.Detached {
 			e.Text = fmt.Sprintf("the job was killed on node %v", j.m.cfg.Self)
 		}
@@ -274,7 +274,7 @@ func (j *job) await() *ending {
 // blameMemory adds to the end of a job that the kernel has killed one of its processes to free memory.
 func (j *job) blameMemory(e *ending) {
 	e.Starved = true
-	text := fmt.Sprintf("a process of the job was killed on node %v for want of memory", j.m.cfg.Self)
+	text := fmt.Sprintf("a process of the job was killed on node %v: out of memory", j.m.cfg.Self)
 	switch {
 	case e.State != Exited:
 		e.Text = ""
@@ -312,7 +312,7 @@ func (j *job) safe(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
-	return errs.Wrap(j.m.cfg.Secure(ctx, j.from), "make safe what it has written", "")
+	return errs.Wrap(j.m.cfg.Secure(ctx, j.from), "flush the job's writes", "")
 }
 
 // unsafe is what becomes of the end e of a command of which secure failed. One that is to
@@ -357,11 +357,11 @@ func (j *job) reap() {
 	select {
 	case err := <-gone:
 		if err != nil && !errors.Is(err, os.ErrProcessDone) {
-			j.m.cfg.Log.Warn("shim cannot be waited for", "job", j.l.Job, "err", err)
+			j.m.cfg.Log.Warn("cannot wait for shim", "job", j.l.Job, "err", err)
 		}
 	case <-j.m.late:
 		stuck = true
-		j.m.cfg.Log.Error("a job does not die, and is left behind: a process of it sits in the kernel, or is traced", "job", j.l.Job, "shim", j.proc.Pid)
+		j.m.cfg.Log.Error("cannot kill job, leaving it behind: a process is blocked in the kernel or is being traced", "job", j.l.Job, "shim", j.proc.Pid)
 	}
 	j.reaped = true
 	if !closed(j.dead) {
@@ -377,7 +377,7 @@ func (j *job) reap() {
 		j.nums.Close()
 		j.mu.Unlock()
 		if err := j.cg.remove(); err != nil {
-			j.m.cfg.Log.Warn("control group cannot be removed", "job", j.l.Job, "err", err)
+			j.m.cfg.Log.Warn("cannot remove cgroup", "job", j.l.Job, "err", err)
 		}
 	}
 	j.link.Close()
@@ -418,7 +418,7 @@ func (j *job) expire(limit time.Duration) {
 		return
 	}
 	if j.why == nil {
-		j.why = &ending{State: Killed, Code: codeTimeout, Text: fmt.Sprintf("the time limit of %v is over", limit)}
+		j.why = &ending{State: Killed, Code: codeTimeout, Text: fmt.Sprintf("the time limit of %v was exceeded", limit)}
 	}
 	j.mu.Unlock()
 	j.signal(int(unix.SIGTERM))
@@ -450,7 +450,7 @@ func (j *job) tell(m shim.ToShim) error {
 	switch {
 	case m.Deadline == 0 && !j.exists:
 		if len(j.early) == maxEarly {
-			return errs.E(errs.Busy, "", "", "job %d has not begun, and %d signals wait for it", j.l.Job, maxEarly)
+			return errs.E(errs.Busy, "", "", "job %d has not started, and already has %d signals queued", j.l.Job, maxEarly)
 		}
 		j.early = append(j.early, m)
 		return nil

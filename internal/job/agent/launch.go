@@ -62,7 +62,7 @@ func (j *job) start(dir *os.File, logs ...ids.Inode) *ending {
 		// A daemon that is killed from here on leaves a job that the next one finds;
 		// a shim that has no spec yet ends with its link.
 		if err := errors.Join(writeMeta(j.m.jobDir(j.l.Job), j), j.follow(logs, &inspect.Survey{})); err != nil {
-			j.kill(&ending{State: Killed, Text: fmt.Sprintf("node %v cannot note the job for its next daemon: %v", j.m.cfg.Self, err)})
+			j.kill(&ending{State: Killed, Text: fmt.Sprintf("node %v cannot save the job's metadata for a daemon restart: %v", j.m.cfg.Self, err)})
 		}
 	}
 	var from shim.FromShim
@@ -157,7 +157,7 @@ func (m *Manager) fits(l launch, home ids.Node) *ending {
 	m.looks[l.Job] = true
 	m.mu.Unlock()
 	if looks { // in a file system that does not answer
-		return &ending{Code: jobapi.CodeFailed, Text: fmt.Sprintf("node %v still looks whether it has what the command needs", m.cfg.Self)}
+		return &ending{Code: jobapi.CodeFailed, Text: fmt.Sprintf("node %v is still checking whether it has what the command needs", m.cfg.Self)}
 	}
 	v, err := m.vessel()
 	defer func() {
@@ -182,7 +182,7 @@ func (m *Manager) fits(l launch, home ids.Node) *ending {
 	}
 	switch {
 	case said != nil:
-		return &ending{Code: jobapi.CodeFailed, Text: fmt.Sprintf("node %v cannot see whether it has what the command needs: %v", m.cfg.Self, said)}
+		return &ending{Code: jobapi.CodeFailed, Text: fmt.Sprintf("node %v cannot check whether it has what the command needs: %v", m.cfg.Self, said)}
 	case from.Failed != nil:
 		text, code := m.newJob(l, home).sentence(from.Failed)
 		return &ending{Code: code, Text: text, Lacks: from.Failed.Lacks()}
@@ -197,7 +197,7 @@ func (j *job) differs(size int64) string {
 	if j.rec.Root != nil || size == 0 || p.Size == 0 || size == p.Size {
 		return ""
 	}
-	return fmt.Sprintf("%q on node %v is another file than on node %v: %d bytes, not %d", p.Argv[0][:min(len(p.Argv[0]), maxName)], j.m.cfg.Self, j.home, size, p.Size)
+	return fmt.Sprintf("%q on node %v differs from the file on node %v: %d bytes, not %d", p.Argv[0][:min(len(p.Argv[0]), maxName)], j.m.cfg.Self, j.home, size, p.Size)
 }
 
 // connect opens the link to renewals, now that the spec has gone over it.
@@ -264,7 +264,7 @@ func (j *job) sentence(f *shim.Failed) (string, int) {
 	case shim.StepChdir:
 		text := fmt.Sprintf("cannot enter the working directory %s on node %v: %s", j.l.Program.Cwd, j.m.cfg.Self, Errno(en))
 		if j.l.Pinned && !j.l.Blind && j.l.Root == nil && j.l.Restart == nil && j.home != j.m.cfg.Self && !jobapi.IsOwn(string(j.l.Program.Cwd)) {
-			text += "\ntry: --root home, which gives it this machine's files; or cd /"
+			text += "\ntry: --root home, to use this machine's files; or cd /"
 		}
 		return text, jobapi.CodeFailed
 	case shim.StepExec:
@@ -281,11 +281,11 @@ func (j *job) sentence(f *shim.Failed) (string, int) {
 		}
 		return name + ": " + Errno(en), jobapi.CodeNotExecutable
 	case shim.StepRoot:
-		return fmt.Sprintf("cannot give the command its root on node %v: %s", j.m.cfg.Self, f.Text), jobapi.CodeFailed
+		return fmt.Sprintf("cannot set up the command's root on node %v: %s", j.m.cfg.Self, f.Text), jobapi.CodeFailed
 	case shim.StepIdentity:
 		return fmt.Sprintf("cannot become user %d on node %v: %s", j.l.As.Here.UID, j.m.cfg.Self, Errno(en)), jobapi.CodeFailed
 	case shim.StepTerminal:
-		return fmt.Sprintf("cannot give the command its terminal on node %v: %s", j.m.cfg.Self, Errno(en)), jobapi.CodeFailed
+		return fmt.Sprintf("cannot set up the command's terminal on node %v: %s", j.m.cfg.Self, Errno(en)), jobapi.CodeFailed
 	}
 	return fmt.Sprintf("cannot prepare the command on node %v: %s", j.m.cfg.Self, f.Text), jobapi.CodeFailed
 }

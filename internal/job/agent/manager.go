@@ -194,7 +194,7 @@ func (m *Manager) Run(until context.Context) error {
 	if m.cfg.Cgroup != "" {
 		cg, err := openCgroups(m.cfg.CgroupParent, m.cfg.Cgroup)
 		if err != nil {
-			m.cfg.Log.Warn("some control groups cannot be used", "err", err)
+			m.cfg.Log.Warn("some cgroups are unusable", "err", err)
 		}
 		m.cg = cg
 		defer cg.close()
@@ -281,7 +281,7 @@ func (m *Manager) Evict(why string) {
 		case <-j.dead:
 		case <-j.over: // never started
 		case <-t.C:
-			m.cfg.Log.Error("a guest does not die", "job", j.rec.Job, "why", why)
+			m.cfg.Log.Error("cannot kill an evicted job", "job", j.rec.Job, "why", why)
 			return
 		}
 	}
@@ -364,9 +364,9 @@ func (m *Manager) enter(j *job) (ctx context.Context, leave func(), err error) {
 	case m.base == nil:
 		return nil, nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", m.cfg.Self)
 	case uid != 0 && m.users[uid] >= maxUserJobs:
-		return nil, nil, errs.E(errs.Busy, "", "", "user %d runs %d jobs on node %v, the limit of one user", uid, m.users[uid], m.cfg.Self)
+		return nil, nil, errs.E(errs.Busy, "", "", "user %d runs %d jobs on node %v, which is the per-user limit", uid, m.users[uid], m.cfg.Self)
 	case uid != 0 && len(m.jobs) >= maxJobs-rootJobs:
-		return nil, nil, errs.E(errs.Busy, "", "", "node %v runs %d jobs, its limit: the rest is root's", m.cfg.Self, len(m.jobs))
+		return nil, nil, errs.E(errs.Busy, "", "", "node %v runs %d jobs, its limit: the remaining slots are reserved for root", m.cfg.Self, len(m.jobs))
 	}
 	leave, err = m.admitLocked(j)
 	return m.base, leave, err
@@ -439,7 +439,7 @@ func (m *Manager) remember(r JobRecord) {
 	m.mu.Unlock()
 	if gone {
 		if err := os.RemoveAll(m.jobDir(old)); err != nil {
-			m.cfg.Log.Warn("output of an ended job cannot be removed", "job", old, "err", err)
+			m.cfg.Log.Warn("cannot remove the output of a finished job", "job", old, "err", err)
 		}
 	}
 }
@@ -462,7 +462,7 @@ func (m *Manager) tidy() {
 			continue
 		}
 		if err := os.RemoveAll(dir); err != nil {
-			m.cfg.Log.Warn("output of an ended job cannot be removed", "job", r.Job, "err", err)
+			m.cfg.Log.Warn("cannot remove the output of a finished job", "job", r.Job, "err", err)
 		}
 	}
 }
@@ -499,11 +499,11 @@ func (m *Manager) attached(from ids.Node, id ids.Job, inc ids.Incarnation) (*job
 	case known && j == nil && rec.Home == from && rec.Incarnation >= inc:
 		why := rec.Text
 		if why == "" {
-			why = fmt.Sprintf("its home was silent for %v", leaseTerm)
+			why = fmt.Sprintf("its home node was unresponsive for %v", leaseTerm)
 		}
-		return nil, errs.E(errs.NotFound, "", "", "job %d is over (%v) and its streams are gone: %s", id, rec.State, why)
+		return nil, errs.E(errs.NotFound, "", "", "job %d has ended (%v) and its streams are closed: %s", id, rec.State, why)
 	}
-	return nil, errs.E(errs.Unavailable, "", "", "node %v does not have job %d any more", m.cfg.Self, id)
+	return nil, errs.E(errs.Unavailable, "", "", "node %v no longer has job %d", m.cfg.Self, id)
 }
 
 // serveIO carries an input or output stream of a job.

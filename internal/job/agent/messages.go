@@ -141,10 +141,10 @@ type ending struct {
 func (e *ending) cause(node string) string {
 	sig, peak := syscall.Signal(e.Signal), (e.Peak+1<<20-1)>>20
 	if e.Starved {
-		return fmt.Sprintf("Killed on node %s for want of memory, with %d MiB", node, peak)
+		return fmt.Sprintf("Killed on node %s: out of memory, using %d MiB", node, peak)
 	}
 	words := sig.String()
-	return fmt.Sprintf("%s%s (%s) on node %s, with %d MiB of memory at most", strings.ToUpper(words[:1]), words[1:], cmp.Or(unix.SignalName(sig), "real-time"), node, peak)
+	return fmt.Sprintf("%s%s (%s) on node %s, peak memory %d MiB", strings.ToUpper(words[:1]), words[1:], cmp.Or(unix.SignalName(sig), "real-time"), node, peak)
 }
 
 // whereabouts says where a job is that has moved.

@@ -18,8 +18,8 @@ type counts struct {
 
 func newCounts() *counts {
 	return &counts{starts: metric.Durations("unum_proc_start_seconds", "Time to start a command on this node, from the manager's decision to the program's exec."),
-		moves: metric.Durations("unum_proc_move_freeze_seconds", "Time for which a job stood still that has moved away from this node."),
-		saves: metric.Durations("unum_proc_checkpoint_freeze_seconds", "Time for which a job stood still for a checkpoint.")}
+		moves: metric.Durations("unum_proc_move_freeze_seconds", "Time that a job was frozen while it migrated away from this node."),
+		saves: metric.Durations("unum_proc_checkpoint_freeze_seconds", "Time that a job was frozen for a checkpoint.")}
 }
 
 // ended counts the end of a job that had started.
@@ -35,7 +35,7 @@ func (c *counts) ended(s State) {
 func (m *Manager) Collectors() []prometheus.Collector {
 	c := m.count
 	return []prometheus.Collector{
-		metric.Gauge("unum_proc_jobs", "Jobs running here, those being started included.", func() float64 {
+		metric.Gauge("unum_proc_jobs", "Jobs running on this node, including those being started.", func() float64 {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			return float64(len(m.jobs))
@@ -43,7 +43,7 @@ func (m *Manager) Collectors() []prometheus.Collector {
 		c.starts, // its count is the number of jobs started
 		c.moves,
 		c.saves,
-		metric.Counter("unum_proc_moves_failed_total", "Moves away from this node that were refused or went wrong.", &c.stays),
+		metric.Counter("unum_proc_moves_failed_total", "Migrations away from this node that were refused or failed.", &c.stays),
 		metric.Counters("unum_proc_ended_total", "Jobs ended here, by state: exited, killed (by Unum), failed (not started).", "state", func(yield func(string, float64)) {
 			yield("exited", float64(c.exited.Load()))
 			yield("killed", float64(c.killed.Load()))

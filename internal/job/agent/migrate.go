@@ -40,7 +40,7 @@ func (h *Home) Migrate(ctx context.Context, w Wish) (Moved, error) {
 	var moved Moved
 	err := h.at(ctx, w.Job, func(rec *JobRecord) (err error) {
 		if rec.State != Running {
-			return errs.E(errs.NotFound, "", "", "it is %v", rec.State)
+			return errs.E(errs.NotFound, "", "", "the job is %v", rec.State)
 		}
 		if w.To != 0 {
 			if moved, err = h.migrate(ctx, rec.Node, w); errors.As(err, new(elsewhere)) {
@@ -81,7 +81,7 @@ func (h *Home) cheapest(ctx context.Context, w Wish) (Moved, error) {
 	if len(declined) == 0 {
 		return Moved{}, errs.E(errs.Busy, "", "", "there is no other node that could take it").WithRemedy("unum nodes")
 	}
-	return Moved{}, errs.E(errs.Busy, "", "", "no other node takes it (%s)", strings.Join(declined, "; "))
+	return Moved{}, errs.E(errs.Busy, "", "", "no other node accepted it (%s)", strings.Join(declined, "; "))
 }
 
 func (h *Home) migrate(ctx context.Context, from ids.Node, w Wish) (Moved, error) {
@@ -89,7 +89,7 @@ func (h *Home) migrate(ctx context.Context, from ids.Node, w Wish) (Moved, error
 	req := migrateReq{Job: w.Job, To: w.To, UID: w.UID, Method: w.Method, Receipt: w.Receipt, Reason: w.Reason, Unasked: w.Unasked, Drains: w.Drains}
 	_, err := h.cfg.RPC.Call(ctx, from, methodMigrate, req, nil, &resp)
 	if errs.Has(err, errs.Unavailable) {
-		return Moved{}, errs.E(errs.Unavailable, "", "", "whether it has left node %s is not known (%s)", h.nodeName(from), errs.Line(err)).WithRemedy("unum ps")
+		return Moved{}, errs.E(errs.Unavailable, "", "", "it is unknown whether the job has left node %s (%s)", h.nodeName(from), errs.Line(err)).WithRemedy("unum ps")
 	}
 	if err != nil {
 		return Moved{}, err
@@ -121,7 +121,7 @@ func (h *Home) at(ctx context.Context, id ids.Job, f func(*JobRecord) error) err
 }
 
 // errGone says that an attached job has moved, and run.node is where to.
-var errGone = errors.New("it has moved")
+var errGone = errors.New("the job has moved")
 
 // follows has a command be looked for where it has moved, if that is news.
 func (r *run) follows(to *whereabouts) bool {

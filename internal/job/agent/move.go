@@ -183,7 +183,7 @@ func (t *talk) sendWith(m any, body []byte) error {
 // criuTime bounds CRIU's work on a job with so much memory.
 func criuTime(ctx context.Context, memory int64) (context.Context, context.CancelFunc) {
 	limit := criuLimit + time.Duration(memory/criuRate)*time.Second
-	return context.WithTimeoutCause(ctx, limit, errs.E(errs.Timeout, "", "", "CRIU has not done it in %v", limit))
+	return context.WithTimeoutCause(ctx, limit, errs.E(errs.Timeout, "", "", "CRIU did not finish within %v", limit))
 }
 
 // Step is a point of a move, at the old node or the new, at which a test can have something happen.

@@ -56,17 +56,17 @@ const (
 // processes have the numbers that the record would grant.
 func (n *numbers) open(path string) (err error) {
 	if n.file, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
-		return errs.Wrap(err, "open the file of process numbers", path)
+		return errs.Wrap(err, "open the PID allocation file", path)
 	}
 	why := ""
 	if n.below = highestPage(); n.below < 2 {
-		why = "kernel.pid_max is too low; sysctl kernel.pid_max=4194304 and a restart of the node mend it"
+		why = "kernel.pid_max is too low; run sysctl kernel.pid_max=4194304 and restart the node"
 	} else if _, err := os.Stat("/proc/sys/kernel/ns_last_pid"); err != nil {
 		why = "the kernel was built without CONFIG_CHECKPOINT_RESTORE"
 	}
 	if why != "" {
 		n.grant = nil
-		n.log.Warn("processes of different jobs here may have the same number", "why", why)
+		n.log.Warn("processes of different jobs on this node may have the same PID", "why", why)
 	}
 	return nil
 }
@@ -183,11 +183,11 @@ func (n *numbers) moreLocked(ctx context.Context, pages int) {
 		if err == nil {
 			n.pages = own
 		} else if ctx.Err() == nil {
-			n.log.Warn("the record grants no process numbers: jobs here may have those of others", "err", err)
+			n.log.Warn("cannot reserve PIDs in the cluster state; jobs on this node may reuse the PIDs of other jobs", "err", err)
 		}
 		if err == nil && len(own) < pages {
 			n.scarce = time.Now()
-			n.log.Warn("the cluster has no process numbers left: jobs here may have those of others", "pages", len(own), "wanted", pages)
+			n.log.Warn("the cluster has no free PIDs; jobs on this node may reuse the PIDs of other jobs", "pages", len(own), "wanted", pages)
 		}
 		n.heard = nil
 		close(heard)

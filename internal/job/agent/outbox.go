@@ -89,7 +89,7 @@ func (o *Outbox) Run(ctx context.Context) error {
 		var again <-chan time.Time
 		if err != nil && ctx.Err() == nil {
 			if wait == outboxFirst {
-				o.log.Warn("the record was not told about jobs, trying again", "err", err)
+				o.log.Warn("cannot report jobs to the cluster state, retrying", "err", err)
 			}
 			again = time.After(wait)
 			wait = min(2*wait, outboxMost)
@@ -107,7 +107,7 @@ func (o *Outbox) Run(ctx context.Context) error {
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), outboxLast)
 			defer cancel()
 			if err := o.flush(last); err != nil {
-				o.log.Warn("the record was not told about the last jobs", "err", err)
+				o.log.Warn("cannot send the final job reports to the cluster state", "err", err)
 			}
 			return nil
 		}

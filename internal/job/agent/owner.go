@@ -34,7 +34,7 @@ type waiting struct {
 // resolveAgain is the pause before the record is asked again whose a job is.
 const resolveAgain = 100 * time.Millisecond
 
-var errWorker = errs.E(errs.NotSupported, "", "", "it is a worker of unum each, which gives each node its own tasks")
+var errWorker = errs.E(errs.NotSupported, "", "", "it is a worker of unum each, which assigns tasks to each node separately")
 
 // errMoved says that a job is another node's by now.
 func errMoved(r *JobRecord) error {
@@ -49,7 +49,7 @@ func (m *Manager) running(id ids.Job, uid uint32) (*job, error) {
 	}
 	switch {
 	case !known && m.arrives(id):
-		return nil, errs.E(errs.Stale, "", "", "job %d is on its way to node %v", id, m.cfg.Self)
+		return nil, errs.E(errs.Stale, "", "", "job %d is moving to node %v", id, m.cfg.Self)
 	case !known:
 		return nil, errs.E(errs.NotFound, "", "", "no job %d on node %v", id, m.cfg.Self)
 	case r.Node != m.cfg.Self:
@@ -74,7 +74,7 @@ func (j *job) claim(what string) (done func(), err error) {
 	case j.moving != "":
 		return nil, errs.E(errs.Busy, "", "", "%s", j.moving)
 	case j.rec.State != Running || j.proc == nil:
-		return nil, errs.E(errs.Busy, "", "", "it does not run just now")
+		return nil, errs.E(errs.Busy, "", "", "the job is not currently running")
 	}
 	j.moving = what
 	j.m.wg.Add(1)
@@ -91,7 +91,7 @@ func (m *Manager) lingering() (context.Context, context.CancelFunc) {
 	go func() {
 		select {
 		case <-m.late:
-			cancel(errs.E(errs.Unavailable, "", "", "the daemon of node %v is stopped", m.cfg.Self))
+			cancel(errs.E(errs.Unavailable, "", "", "the daemon of node %v is stopping", m.cfg.Self))
 		case <-ctx.Done():
 		}
 	}()
@@ -126,7 +126,7 @@ func (j *job) knock() (*shim.Door, inspect.Job, error) {
 	j.mu.Lock()
 	p := j.proc
 	j.mu.Unlock()
-	ended := errs.E(errs.NotFound, "", "", "it has ended")
+	ended := errs.E(errs.NotFound, "", "", "the job has ended")
 	if p == nil {
 		return nil, inspect.Job{}, ended
 	}
@@ -156,7 +156,7 @@ func (j *job) offer(ctx context.Context, o Offer) error {
 	defer cancel()
 	r := j.record()
 	if r.State != Running {
-		return errs.E(errs.NotFound, "", "", "it has ended")
+		return errs.E(errs.NotFound, "", "", "the job has ended")
 	}
 	r.Offer = &o
 	return j.m.cfg.Registry.Commit(ctx, r)
@@ -175,7 +175,7 @@ func (j *job) yield() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.why != nil || closed(j.dead) {
-		return errs.E(errs.NotFound, "", "", "it is ending")
+		return errs.E(errs.NotFound, "", "", "the job is exiting")
 	}
 	j.waiting.doubt = true
 	return nil
@@ -202,7 +202,7 @@ func (j *job) stay(door *shim.Door) {
 		return
 	}
 	if _, err := door.Do(shim.Order{Stay: &shim.Stay{Note: j.shimNote()}}); err != nil && !errs.Has(err, errs.NotFound) {
-		j.m.cfg.Log.Warn("a job that did not move does not go on yet", "job", j.l.Job, "err", err)
+		j.m.cfg.Log.Warn("cannot yet resume a job after a failed migration", "job", j.l.Job, "err", err)
 	}
 	j.settled(w, nil)
 }
@@ -230,7 +230,7 @@ func (j *job) settled(w *waiting, to *JobRecord) {
 			err = j.deliver(m)
 		}
 		if err != nil && !errs.Has(err, errs.NotFound) {
-			j.m.cfg.Log.Warn("a signal that came while a job moved does not reach it", "job", j.l.Job, "signal", m.Signal, "err", err)
+			j.m.cfg.Log.Warn("cannot deliver a signal that arrived during migration", "job", j.l.Job, "signal", m.Signal, "err", err)
 		}
 		j.mu.Lock()
 		if w.tells = w.tells[1:]; errs.Has(err, errs.Unavailable) {
@@ -273,7 +273,7 @@ func (j *job) bury(pids []int) {
 	case <-time.After(evictTimeout):
 	}
 	if err := j.record().Scratch.Remove(); err != nil {
-		j.m.cfg.Log.Warn("temporary files of a job that has moved cannot be removed", "job", j.l.Job, "err", err)
+		j.m.cfg.Log.Warn("cannot remove the temporary files of a migrated job", "job", j.l.Job, "err", err)
 	}
 }
 
@@ -293,7 +293,7 @@ func (j *job) resolve(ctx context.Context, door *shim.Door, move uint64, unspent
 		later := now.Incarnation > mine.Incarnation
 		switch {
 		case errs.Has(err, errs.NotFound), later && now.Moves == mine.Moves: // it has ended long ago, or runs again from its beginning
-			j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "it was given up for lost"})
+			j.kill(&ending{State: Killed, Signal: int(unix.SIGKILL), Text: "the job was declared lost"})
 			<-j.dead
 			j.stay(door)
 			mine.State = Lost
@@ -355,7 +355,7 @@ func (j *job) inquire(ctx context.Context) {
 		return
 	}
 	j.mu.Lock()
-	j.moving, j.waiting = "its node's daemon died while it moved", &waiting{doubt: true, said: true, settled: make(chan struct{})}
+	j.moving, j.waiting = "its node's daemon died during the move", &waiting{doubt: true, said: true, settled: make(chan struct{})}
 	j.mu.Unlock()
 	defer j.setMoving("")
 	if now, _ := j.resolve(ctx, door, 1, false); now != nil {
@@ -373,7 +373,7 @@ func (j *job) pass(m shim.ToShim) error {
 	}
 	defer j.mu.Unlock()
 	if len(w.tells) == maxEarly {
-		return errs.E(errs.Busy, "", "", "job %d is moving, and %d signals wait for it", j.l.Job, maxEarly)
+		return errs.E(errs.Busy, "", "", "job %d is moving, and already has %d signals queued", j.l.Job, maxEarly)
 	}
 	w.tells = append(w.tells, m)
 	return nil
@@ -448,12 +448,12 @@ func (j *job) leaveScratch() string {
 	r := j.record()
 	kept, err := r.Scratch.Leave(int(r.person().Here.UID))
 	if err != nil {
-		j.m.cfg.Log.Warn("temporary files of a job cannot all be put into the machine's", "job", r.Job, "err", err)
+		j.m.cfg.Log.Warn("cannot move all of a job's temporary files to the machine's directories", "job", r.Job, "err", err)
 	}
 	if len(kept) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("files that it has left are in %s on node %v: others there have their names", strings.Join(kept, " and "), j.m.cfg.Self)
+	return fmt.Sprintf("the job's remaining temporary files are in %s on node %v, because other files there have the same names", strings.Join(kept, " and "), j.m.cfg.Self)
 }
 
 // obstacle says why the job cannot move, whatever the other node is; "" if nothing shows. The survey

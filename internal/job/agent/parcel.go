@@ -102,7 +102,7 @@ func (p *piece) put(im *criu.Images, dir string, b []byte) error {
 		path = filepath.Join(dir, p.Name)
 	}
 	if !filepath.IsLocal(p.Name) || filepath.Base(p.Name) != p.Name || p.Output && (dir == "" || !logs.IsPiece(p.Name)) {
-		return errs.E(errs.Invalid, "", "", "%q is no file of a job", p.Name)
+		return errs.E(errs.Invalid, "", "", "%q is not a valid job file name", p.Name)
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err == nil {
@@ -110,9 +110,9 @@ func (p *piece) put(im *criu.Images, dir string, b []byte) error {
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil && !p.Output {
-		return errs.E(errs.NoSpace, "", "", "there is no memory for its images: %s", Errno(errs.Errno(err)))
+		return errs.E(errs.NoSpace, "", "", "not enough memory for the job's images: %s", Errno(errs.Errno(err)))
 	}
-	return errs.Wrap(err, "keep its output", "")
+	return errs.Wrap(err, "store the job's output", "")
 }
 
 // pieceWriter puts what is written to it, from the piece on.

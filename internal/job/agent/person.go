@@ -85,7 +85,7 @@ func (p *Person) taken(m idmap.Map) string {
 	names := append([]string{p.Name}, p.Groups...)
 	for i, tree := range numbersOf(p.Tree) {
 		if now := m.Name(tree.Kind, tree.Number); i < len(names) && now != names[i] && now != "" && names[i] != "" {
-			return fmt.Sprintf("the number %d, which was %s's in the tree, is %s's now", tree.Number, names[i], now)
+			return fmt.Sprintf("the cluster ID %d, which belonged to %s, now belongs to %s", tree.Number, names[i], now)
 		}
 	}
 	return ""
@@ -150,10 +150,10 @@ func (p *Person) changed(m idmap.Map) string {
 			continue
 		}
 		if now := m.Name(k, m.ToTree.Of(k, here)); now != "" {
-			return fmt.Sprintf("the number %d, which it had as %s, is %s's now", here, called(m, tree), now)
+			return fmt.Sprintf("the local ID %d, which the job used as %s, now belongs to %s", here, called(m, tree), now)
 		}
 		if k == idmap.User { // a group that has become nobody's gives no rights
-			return fmt.Sprintf("%s has another number than %d now", called(m, tree), here)
+			return fmt.Sprintf("%s no longer has the local ID %d", called(m, tree), here)
 		}
 	}
 	return ""
@@ -193,7 +193,7 @@ func (m *Manager) Disown(own idmap.Map) {
 		if p.Seen == 0 && why == "" { // nobody knew then whose number that was at its home
 			here, began := p.Here.UID, orAlike(m.cfg.People).Of(r.Home).ToTree.Of(idmap.User, p.Home.UID)
 			if !own.Is(idmap.User, here, began) && own.Name(idmap.User, own.ToTree.Of(idmap.User, here)) != own.Name(idmap.User, began) {
-				why = fmt.Sprintf("its number %d is not that of %s, who began it", here, called(own, number{idmap.User, began}))
+				why = fmt.Sprintf("the job's UID %d does not belong to %s, who started it", here, called(own, number{idmap.User, began}))
 			}
 		}
 		if root := r.Root; why == "" && root != nil && root.Node != 0 && root.Tree.UID != 0 {
@@ -262,12 +262,12 @@ func (m *Manager) samePeople(ctx context.Context, p *proposal) (map[uint32]uint3
 		}
 		switch here, now := own.ToLocal.Of(k, w.Tree), own.Name(k, w.Tree); {
 		case k == idmap.Group && w.Name != "" && now != w.Name: // a checkpoint may be older than the table; it goes with its user's number
-			return nil, errs.E(errs.NotSupported, "", "", "its processes are in the group %s, whose number %d in the tree is %s's now", w.Name, w.Tree, now)
+			return nil, errs.E(errs.NotSupported, "", "", "its processes are in the group %s, whose cluster GID %d now belongs to %s", w.Name, w.Tree, now)
 		case here == w.Local.Number:
 		case w.Further && now == w.Name:
 			groups[w.Local.Number] = here
 		default:
-			return nil, errs.E(errs.NotSupported, "", "", "its processes have the number %d for %s, which has %d there", w.Local.Number, called(own, number{k, w.Tree}), here)
+			return nil, errs.E(errs.NotSupported, "", "", "its processes use the ID %d for %s, which has the ID %d on the destination", w.Local.Number, called(own, number{k, w.Tree}), here)
 		}
 	}
 	return groups, nil

@@ -49,7 +49,7 @@ type fit struct {
 // suits returns that, or why the job cannot go on here. With prudent it must find room too.
 func (m *Manager) suits(ctx context.Context, p *proposal, prudent bool) (f fit, err error) {
 	if p.Mount != m.cfg.Mount {
-		return f, errs.E(errs.NotSupported, "", "", "the tree is mounted at %s there, not at %s", m.cfg.Mount, p.Mount)
+		return f, errs.E(errs.NotSupported, "", "", "the shared file system is mounted at %s on the destination, not at %s", m.cfg.Mount, p.Mount)
 	}
 	f.terminal = inspect.TerminalNumber(p.Holds.Terminal)
 	if err := otherProcessor(&p.Record); err != nil {
@@ -104,7 +104,7 @@ func (m *Manager) sweepScratch() {
 	m.mu.Unlock()
 	for _, o := range found {
 		if err := o.Remove(); err != nil {
-			m.cfg.Log.Warn("temporary files of a job that is gone cannot be removed", "dir", string(o), "err", err)
+			m.cfg.Log.Warn("cannot remove the temporary files of a job that no longer exists", "dir", string(o), "err", err)
 		}
 	}
 }
@@ -133,7 +133,7 @@ func (s *restore) open(dir *os.File) (err error) {
 	var files []*os.File
 	if dir != nil {
 		if err := writeMeta(s.m.jobDir(j.l.Job), j); err != nil {
-			return errs.Wrap(err, "keep its output", "")
+			return errs.Wrap(err, "store the job's output", "")
 		}
 		files = append(files, dir)
 	}
@@ -162,7 +162,7 @@ func (s *restore) make(ctx context.Context, fetch func(context.Context) error) e
 	}
 	if len(p.Locks) > 0 {
 		if m.cfg.Tree == nil {
-			return errs.E(errs.NotSupported, "", "", "there is no tree")
+			return errs.E(errs.NotSupported, "", "", "the shared file system is not available")
 		}
 		pids, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", s.job.Shim))
 		s.drop, s.forget = m.cfg.Tree.Inherit(p.Locks, func(thread uint32) bool {
@@ -318,13 +318,13 @@ func (s *restore) resume(ctx context.Context) error {
 		return err
 	}
 	if err := s.restoreWaits(); err != nil { // CRIU has rewound the calls: at worst they take longer
-		m.cfg.Log.Warn("the timeouts of a restored job start again", "job", j.l.Job, "err", err)
+		m.cfg.Log.Warn("the timeouts of a restored job restart from the beginning", "job", j.l.Job, "err", err)
 	}
 	m.reach(StepComplete)
 	s.spent = true
 	if s.drop != nil {
 		if err := s.drop(ctx); err != nil {
-			return errs.Wrap(err, "take over its locks", "")
+			return errs.Wrap(err, "take over the job's locks", "")
 		}
 	}
 	now := clock.Now()
@@ -349,7 +349,7 @@ func (s *restore) resume(ctx context.Context) error {
 	var from shim.FromShim
 	j.link.SetReadDeadline(time.Now().Add(startTimeout))
 	if err := shim.Read(j.link, &from); err != nil || from.Started == 0 {
-		return errs.E(errs.IO, "", "", "its shim does not take it")
+		return errs.E(errs.IO, "", "", "the shim did not accept the job")
 	}
 	j.link.SetReadDeadline(time.Time{})
 	if err := s.worker.Until(ctx, criu.End); err != nil && err != criu.ErrDied { // to die is to let them go, too

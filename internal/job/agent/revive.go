@@ -47,7 +47,7 @@ func (m *Manager) source(ctx context.Context, l *launch) (c saved, err error) {
 			c, err = s.open(ctx, dir)
 		}
 		if err == nil && c.Job != l.Job {
-			err = errs.E(errs.NotFound, "", "", "it is another job's")
+			err = errs.E(errs.NotFound, "", "", "the checkpoint belongs to another job")
 		}
 	}
 	if l.From != nil && (l.Incarnation == 1 || errs.Has(err, errs.NotFound)) {
@@ -199,7 +199,7 @@ func (r *revival) start(ctx context.Context, dir *os.File) *ending {
 	j.kill(nil)
 	j.reap()
 	if err := j.record().Scratch.Remove(); err != nil {
-		r.m.cfg.Log.Warn("temporary files of a job that was not restored cannot be removed", "job", j.l.Job, "err", err)
+		r.m.cfg.Log.Warn("cannot remove temporary files after a failed restore", "job", j.l.Job, "err", err)
 	}
 	return e
 }
@@ -218,7 +218,7 @@ func (r *revival) putBack(ctx context.Context) error {
 	has, err := c.HasLog(ctx)
 	switch {
 	case has:
-		back, err = s.Undo.PutBack(ctx, c.Log, fmt.Sprintf("job %d had written this after its checkpoint, and was put back", c.Job), force)
+		back, err = s.Undo.PutBack(ctx, c.Log, fmt.Sprintf("job %d wrote this after its checkpoint, and was rolled back", c.Job), force)
 	case err == nil && force == nil:
 		err = errNoLog
 	}
@@ -273,7 +273,7 @@ func (m *Manager) isOver(ctx context.Context, id ids.Job) error {
 		case err == nil, gone:
 			return nil
 		case ctx.Err() != nil:
-			return errs.E(errs.Timeout, "", "", "node %v, which had job %d, does not answer and may still write", r.Node, id)
+			return errs.E(errs.Timeout, "", "", "node %v, which ran job %d, does not answer and may still be writing", r.Node, id)
 		}
 		time.Sleep(overAgain)
 	}
@@ -290,7 +290,7 @@ func hasEnded(ctx context.Context, ep RPC, r *JobRecord) bool {
 }
 
 func errRuns(r *JobRecord) error {
-	return errs.E(errs.Busy, "", "", "job %d, whose checkpoint it is, is still %v", r.Job, r.State).WithRemedy("unum kill %d", r.Job)
+	return errs.E(errs.Busy, "", "", "job %d, which this checkpoint belongs to, is still %v", r.Job, r.State).WithRemedy("unum kill %d", r.Job)
 }
 
 // findFiles sees that the paths of what the job holds in the tree lead to the same files, or to those that were made
@@ -306,7 +306,7 @@ func (r *revival) findFiles(ctx context.Context, anew map[ids.Inode]ids.Inode, f
 		path, was := string(f.Path), inproc.Numbered(f.Ino)
 		a, err := s.walk(ctx, inproc.Who{}, path, 0)
 		if err != nil {
-			return errs.Wrap(err, "it needs a file", "")
+			return errs.Wrap(err, "find a file that the job needs", "")
 		}
 		switch other := a.Ino != was && a.Ino != anew[was]; {
 		case other && !force:
@@ -320,7 +320,7 @@ func (r *revival) findFiles(ctx context.Context, anew map[ids.Inode]ids.Inode, f
 				want |= mayWrite
 			}
 			if a, err = s.walk(ctx, inproc.Who{UID: l.UID, GID: l.GID, Groups: l.Groups}, path, want); err != nil {
-				return errs.Wrap(err, "it needs a file", "")
+				return errs.Wrap(err, "find a file that the job needs", "")
 			}
 		}
 		now[was], f.Ino = a.Ino, uint64(a.Ino.Shown())
@@ -347,28 +347,28 @@ func (r *revival) failed(err error) *ending {
 	case why != nil:
 		return why
 	case j.l.Incarnation == 1 && j.l.From == nil:
-		e.Text = fmt.Sprintf("it cannot have checkpoints on node %v: %s", r.m.cfg.Self, e.Text)
+		e.Text = fmt.Sprintf("the job cannot be checkpointed on node %v: %s", r.m.cfg.Self, e.Text)
 	case j.l.Incarnation == 1 && errors.As(err, &doubt):
 		e.Text += forceHint
 	case j.l.Incarnation == 1:
 		e.Text = fmt.Sprintf("node %v: %s", r.m.cfg.Self, e.Text)
 	case errors.As(err, &doubt) && r.from.Number > 0:
-		e.Text = fmt.Sprintf("%s, and it does not go on from its checkpoint by itself: %s; unum restore --force %d%s", past, doubt, j.l.Job, forceDoes)
+		e.Text = fmt.Sprintf("%s, and the job does not resume from its checkpoint automatically: %s; unum restore --force %d%s", past, doubt, j.l.Job, forceDoes)
 	case errors.As(err, &doubt):
-		e.Text = fmt.Sprintf("%s before its first checkpoint, and it does not begin anew by itself: %s", past, doubt)
+		e.Text = fmt.Sprintf("%s before its first checkpoint, and the job does not restart automatically: %s", past, doubt)
 	case passing(err), r.m.stopping():
-		e.Code, e.Text = 0, fmt.Sprintf("node %v could not restore it: %s", r.m.cfg.Self, e.Text)
+		e.Code, e.Text = 0, fmt.Sprintf("node %v could not restore the job: %s", r.m.cfg.Self, e.Text)
 	default:
-		e.Text = fmt.Sprintf("%s, and it cannot go on from its checkpoint: %s", past, e.Text)
+		e.Text = fmt.Sprintf("%s, and the job cannot resume from its checkpoint: %s", past, e.Text)
 	}
 	if resumed != nil && resumed.Files > 0 {
-		e.Text += fmt.Sprintf(". Its files were put back before: unum lost list on node %v has their later content", r.m.cfg.Self)
+		e.Text += fmt.Sprintf(". Its files were already rolled back: unum lost list on node %v has their later content", r.m.cfg.Self)
 	}
 	return e
 }
 
 const (
-	forceDoes = " puts its files back all the same, over what others have written there"
+	forceDoes = " rolls its files back anyway, overwriting what others have written to them"
 	forceHint = "; --force" + forceDoes
 )
 

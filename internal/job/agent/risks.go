@@ -101,7 +101,7 @@ func (m *Manager) mayRecover(l *launch, p *portrait) error {
 		return nil
 	}
 	// The class is none of those that passing accepts: the job ends, and its checkpoint stays.
-	return errs.E(errs.Busy, "", "", "%s; unum restore %d resumes it all the same", strings.Join(warnings, "; "), l.Job)
+	return errs.E(errs.Busy, "", "", "%s; unum restore %d resumes it anyway", strings.Join(warnings, "; "), l.Job)
 }
 
 // recoversElsewhere returns the error of mayRecover if another node can recover the job safely. If none

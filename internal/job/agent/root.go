@@ -49,7 +49,7 @@ func (r *run) chooseRoot() error {
 	within := h.cfg.Here.rootOf(l.Parent, l.UID) // those are the files that its caller sees
 	switch {
 	case a.Like != nil && len(a.Like.Files) > jobapi.MaxStamps:
-		return errs.E(errs.TooLarge, "", "", "the command names %d files that it needs, limit %d", len(a.Like.Files), jobapi.MaxStamps)
+		return errs.E(errs.TooLarge, "", "", "the command needs %d files; the limit is %d", len(a.Like.Files), jobapi.MaxStamps)
 	case a.Root == jobapi.RootHere, a.Root == "" && a.Like == nil && (within == nil || a.On != "" || a.Restart && within.Dir == ""):
 	case within != nil && (a.Root == "" || a.Root == jobapi.RootHome):
 		l.Root = within
@@ -58,7 +58,7 @@ func (r *run) chooseRoot() error {
 	case a.Root == jobapi.RootHome:
 		l.Root = home
 	case a.Root != filepath.Clean(a.Root) || !strings.HasPrefix(a.Root+"/", jobapi.Tree):
-		return errs.E(errs.Invalid, "", "", "a root is here, home, or a directory in /unum")
+		return errs.E(errs.Invalid, "", "", "the root must be here, home, or a directory in /unum")
 	default:
 		l.Root = &Root{Dir: a.Root, Fixed: a.Fixed}
 		if a.Fixed { // see package image
@@ -71,9 +71,9 @@ func (r *run) chooseRoot() error {
 	switch {
 	case l.Root == nil:
 	case a.Every > 0:
-		return errs.E(errs.Invalid, "", "", "a job with checkpoints has the files of its node: --checkpoint-every does not go with --root")
+		return errs.E(errs.Invalid, "", "", "--checkpoint-every cannot be combined with --root: a job with checkpoints uses the files of its node")
 	case a.Restart && l.Root.Node != 0:
-		return errs.E(errs.Invalid, "", "", "a job with --restart is to outlive any machine, and one with --root home ends with its home").WithRemedy("--root with a directory in /unum, or an archive")
+		return errs.E(errs.Invalid, "", "", "a job with --restart must survive the loss of any machine, but one with --root home ends with its home node").WithRemedy("--root with a directory in /unum, or an archive")
 	}
 	return nil
 }
@@ -161,7 +161,7 @@ func (j *job) giveRoot(spec *shim.Spec, root *Root, unlike string) (err error) {
 		spec.Root, whose = root.inTree(), "those in "+root.Dir
 	case root.Node == m.cfg.Self:
 	case !m.lendsRoots():
-		return errs.E(errs.NotSupported, "", "", "a command gets the files of another node only where the tree is mounted at /unum")
+		return errs.E(errs.NotSupported, "", "", "a command can use the files of another node only if the shared file system is mounted at /unum")
 	default:
 		ps := orAlike(m.cfg.People)
 		way := ps.Map().From(ps.Of(root.Node))
@@ -177,7 +177,7 @@ func (j *job) giveRoot(spec *shim.Spec, root *Root, unlike string) (err error) {
 	if j.rec.Root = root; whose == "" {
 		return nil
 	}
-	j.rec.Differs = fmt.Sprintf("the files of job %d are %s, but for /%s, which are node %v's", j.l.Job, whose, strings.Join(jobapi.Own, ", /"), j.m.cfg.Self)
+	j.rec.Differs = fmt.Sprintf("the files of job %d are %s, except for /%s, which are node %v's", j.l.Job, whose, strings.Join(jobapi.Own, ", /"), j.m.cfg.Self)
 	if unlike != "" {
 		j.rec.Differs += fmt.Sprintf(": %q is not the same on both", unlike[:min(len(unlike), maxName)])
 	}
@@ -204,7 +204,7 @@ func (j *job) liveWith(view *hostfs.View, release func(), n ids.Node) {
 	defer release()
 	select {
 	case <-view.Lost():
-		j.kill(j.m.killed(fmt.Sprintf("it had the files of node %v, which has gone silent", n)))
+		j.kill(j.m.killed(fmt.Sprintf("it used the files of node %v, which became unresponsive", n)))
 	case <-j.left:
 	}
 }
@@ -214,7 +214,7 @@ func (j *job) borrowAgain() {
 	r := j.record()
 	view, release := j.m.cfg.Views.Again(r.View)
 	if view == nil {
-		j.kill(j.m.killed(fmt.Sprintf("it had the files of node %v, and they went with the daemon", r.Root.Node)))
+		j.kill(j.m.killed(fmt.Sprintf("it used the files of node %v, and lost them when the daemon ended", r.Root.Node)))
 		return
 	}
 	j.mu.Lock()
@@ -278,9 +278,9 @@ func (d *dump) rootGoes(root *Root) error {
 	switch {
 	case root == nil:
 	case root.Dir != "": // CRIU would be root among a user's libraries and settings
-		return errs.E(errs.NotSupported, "", "", "it has %s for its root", root.Dir)
+		return errs.E(errs.NotSupported, "", "", "it uses %s as its root", root.Dir)
 	case d.lasting:
-		return errs.E(errs.NotSupported, "", "", "it has the files of node %v, and would not go on without that", root.Node).WithRemedy("unum run --root here")
+		return errs.E(errs.NotSupported, "", "", "it uses the files of node %v, and cannot continue without that node", root.Node).WithRemedy("unum run --root here")
 	}
 	return nil
 }

@@ -94,7 +94,7 @@ func (j *job) saveOften() {
 		j.rec.Unsaved = why
 		j.mu.Unlock()
 		if news {
-			j.m.cfg.Log.Warn("a job gets no checkpoint", "job", j.l.Job, "err", err)
+			j.m.cfg.Log.Warn("cannot checkpoint job", "job", j.l.Job, "err", err)
 		}
 	}
 }
@@ -115,13 +115,13 @@ func (j *job) beginSave(wait context.Context) (ctx context.Context, done func(),
 	case j.m.cfg.Shelf == nil:
 		err = errNoShelf
 	case !j.rec.Detached:
-		err = errs.E(errs.NotSupported, "", "", "it is not detached: its input and output would not be there again").WithRemedy("unum run --detach")
+		err = errs.E(errs.NotSupported, "", "", "it is not detached, so its input and output could not be restored").WithRemedy("unum run --detach")
 	case j.m.base == nil:
 		err = errs.E(errs.Stale, "", "", "node %v is not ready for jobs", j.m.cfg.Self)
 	case j.moving != "":
 		err = errs.E(errs.Stale, "", "", "%s", j.moving)
 	case j.rec.State != Running || j.rec.Node != j.m.cfg.Self || j.program == 0 && j.adopted == nil:
-		err = errs.E(errs.Stale, "", "", "it does not run just now")
+		err = errs.E(errs.Stale, "", "", "the job is not currently running")
 	}
 	if err != nil {
 		<-j.saves
@@ -145,7 +145,7 @@ func (j *job) alive(ctx context.Context) (context.Context, context.CancelFunc) {
 		case <-j.dead:
 		case <-ctx.Done():
 		}
-		cancel(errs.E(errs.NotFound, "", "", "it has ended"))
+		cancel(errs.E(errs.NotFound, "", "", "the job has ended"))
 	}()
 	return ctx, func() { cancel(nil) }
 }
@@ -245,7 +245,7 @@ func (s *saving) begin(ctx context.Context, dirs []ids.Inode) (logs []ids.Inode,
 		s.writers, logs = append(s.writers, w), append(logs, w.Log)
 		staying = slices.DeleteFunc(staying, w.Replaces)
 		if len(staying) >= maxSaved {
-			return nil, errs.E(errs.TooLarge, "", "", "it has %d checkpoints, the limit: name the directory of one again, or remove one", len(staying))
+			return nil, errs.E(errs.TooLarge, "", "", "the job has reached the limit of %d checkpoints: reuse the directory of one, or remove one", len(staying))
 		}
 		if err := s.shelf.Undo.Relate(ctx, w.Log, staying); err != nil {
 			return nil, err
@@ -419,7 +419,7 @@ func (j *job) dropUsual() {
 		}
 		return m.cfg.Registry.Commit(ctx, r) // until then it might be to run again
 	}); err != nil {
-		m.cfg.Log.Warn("the checkpoint of a job that has ended stays", "job", r.Job, "err", err)
+		m.cfg.Log.Warn("cannot remove the checkpoint of a finished job", "job", r.Job, "err", err)
 	}
 }
 
@@ -432,6 +432,6 @@ func (j *job) dropSource() {
 		}
 		return nil
 	}); err != nil {
-		j.m.cfg.Log.Warn("the checkpoint from which a job was restored stays", "job", j.l.Job, "err", err)
+		j.m.cfg.Log.Warn("cannot remove the checkpoint from which a job was restored", "job", j.l.Job, "err", err)
 	}
 }

@@ -59,7 +59,7 @@ func (m *Manager) handleKill(ctx context.Context, from ids.Node, req, data []byt
 		return nil, nil, err
 	}
 	if r.Signal < 0 || r.Signal > 64 {
-		return nil, nil, errs.E(errs.Invalid, "", "", "signal %d", r.Signal)
+		return nil, nil, errs.E(errs.Invalid, "", "", "invalid signal %d", r.Signal)
 	}
 	if r.Signal == 0 {
 		return nil, nil, nil
@@ -184,7 +184,7 @@ func (m *Manager) logs(ctx context.Context, conn net.Conn, r logsReq) error {
 	mt, err := readMeta(dir)
 	if err != nil {
 		if j, ended, known := m.find(r.Job); j == nil && ended.Detached {
-			return errs.E(errs.NotFound, "", "", "the output of job %d is not kept any more", r.Job)
+			return errs.E(errs.NotFound, "", "", "the output of job %d is no longer kept", r.Job)
 		} else if known || j != nil {
 			return errs.E(errs.NotFound, "", "", "job %d was not detached: its output went to its caller", r.Job)
 		}
@@ -234,7 +234,7 @@ func (m *Manager) logs(ctx context.Context, conn net.Conn, r logsReq) error {
 			return nil
 		}
 		if !known || ctx.Err() != nil { // the job goes on, and the next daemon takes it over
-			return errs.E(errs.Unavailable, "", "", "the daemon of node %v ends, or has just begun", m.cfg.Self)
+			return errs.E(errs.Unavailable, "", "", "the daemon of node %v is stopping or has just started", m.cfg.Self)
 		}
 		select {
 		case <-t.C:

@@ -34,7 +34,7 @@ const shelfName = ".checkpoints"
 // heirsName is the directory in that one which says who has gone on for whom: see pagestore.Claim.
 const heirsName = "heirs"
 
-var errNoShelf = errs.E(errs.NotSupported, "", "", "this node has no tree")
+var errNoShelf = errs.E(errs.NotSupported, "", "", "this node has no shared file system")
 
 // Rights, as inproc.Tree.Permits takes them.
 const (
@@ -70,7 +70,7 @@ func (s *Shelf) down(ctx context.Context, create bool, way []level) (above, dir 
 			}
 		}
 		if path += "/" + l.name; err == nil && (!isDir(&a) || a.Uid != l.uid) {
-			err = errs.E(errs.Permission, "", "", "it is in the way: it is no directory of user %d", l.uid)
+			err = errs.E(errs.Permission, "", "", "the path exists and is not a directory of user %d", l.uid)
 		}
 		if err != nil {
 			return 0, 0, errs.Wrap(err, "", path)
@@ -125,7 +125,7 @@ func (s *Shelf) drop(uid uint32, id ids.Job, ready func(context.Context, *pagest
 }
 
 // errNeeded says to drop that a checkpoint stays.
-var errNeeded = errors.New("it is needed")
+var errNeeded = errors.New("the checkpoint is still needed")
 
 // hold notes in a new log which files of the tree a job holds.
 func (s *Shelf) hold(ctx context.Context, log ids.Inode, holds *inspect.Survey) error {
@@ -144,7 +144,7 @@ func isDir(a *meta.Attr) bool { return a.Mode&syscall.S_IFMT == syscall.S_IFDIR 
 func (s *Shelf) walk(ctx context.Context, who inproc.Who, path string, want uint32) (meta.Attr, error) {
 	below, ok := strings.CutPrefix(filepath.Clean(path)+"/", s.Mount+"/")
 	if !ok {
-		return meta.Attr{}, errs.E(errs.Invalid, "", path, "a checkpoint lies below %s, where all nodes find it", s.Mount)
+		return meta.Attr{}, errs.E(errs.Invalid, "", path, "a checkpoint must be under %s, where all nodes can read it", s.Mount)
 	}
 	a, err := s.Files.Walk(ctx, who, strings.TrimSuffix(below, "/"))
 	if err == nil {
@@ -165,7 +165,7 @@ func (s *Shelf) walk(ctx context.Context, who inproc.Who, path string, want uint
 func (s *Shelf) dir(ctx context.Context, who inproc.Who, path string, want uint32) (ids.Inode, error) {
 	a, err := s.walk(ctx, who, path, 0)
 	if err == nil && !isDir(&a) {
-		return 0, errs.E(errs.NotDir, "", path, "a checkpoint is a directory")
+		return 0, errs.E(errs.NotDir, "", path, "a checkpoint must be a directory")
 	}
 	if err == nil {
 		a, err = s.walk(ctx, who, path, want|maySearch)
@@ -198,14 +198,14 @@ func (s *Shelf) open(ctx context.Context, dir ids.Inode) (c saved, err error) {
 	}
 	c.portrait = &portrait{}
 	if err := wire.Unmarshal(c.State, c.portrait); err != nil || len(c.Pack.Holds.PIDs) == 0 || len(c.Was.Record.Argv) == 0 {
-		return c, errs.E(errs.Corrupt, "", "", "the checkpoint is damaged: it does not say what the job is")
+		return c, errs.E(errs.Corrupt, "", "", "the checkpoint is damaged: its job description is invalid")
 	}
 	c.Was.Holds = c.Pack.Holds
 	return c, nil
 }
 
 // errNoLog is the doubt of a checkpoint that has lost its log.
-const errNoLog = rollback.Doubt("it is a copy, or its log was removed: what the job has changed since is not known")
+const errNoLog = rollback.Doubt("the checkpoint is a copy, or its log was removed: what the job has changed since is not known")
 
 // since says what has happened to the job's files after a checkpoint.
 func (s *Shelf) since(ctx context.Context, c saved) (rollback.Since, error) {

@@ -10,7 +10,7 @@ import (
 // checkTerminals refuses pseudo-terminals whose queues the job's shim cannot save.
 func (d *dump) checkTerminals(holds *inspect.Survey) error {
 	if len(holds.Ptys) > 0 && !d.door.Drains {
-		return errs.E(errs.NotSupported, "", "", "it has a pseudo-terminal of its own, and was started by an older Unum")
+		return errs.E(errs.NotSupported, "", "", "it has a pseudo-terminal of its own, and was started by an older version of Unum")
 	}
 	return nil
 }

@@ -39,7 +39,7 @@ func (m *Manager) Used() (running []JobInfo, ended []time.Duration) {
 func (m *Manager) Hindrance(ctx context.Context, id ids.Job, to ids.Node) string {
 	j, _, _ := m.find(id)
 	if j == nil {
-		return "it does not run here"
+		return "the job is not running on this node"
 	}
 	why, holds := j.obstacle(false)
 	if why = cmp.Or(why, holds.Tied); why != "" {

@@ -71,7 +71,7 @@ func (m *Manager) refill() {
 	for len(m.ready) < startAhead {
 		v, err := m.spawn()
 		if err != nil { // jobs try for themselves, and say why they fail
-			m.cfg.Log.Warn("shim cannot be started", "err", err)
+			m.cfg.Log.Warn("cannot start shim", "err", err)
 			return
 		}
 		m.wait(v)
@@ -182,7 +182,7 @@ func (m *Manager) spawn() (*vessel, error) {
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", p.Pid), []byte("0"), 0)
 	cg, err := m.cg.make(groupName(p.Pid), p.Pid)
 	if err != nil {
-		m.cfg.Log.Warn("control group cannot be used", "err", err)
+		m.cfg.Log.Warn("cannot use cgroup", "err", err)
 	}
 	return &vessel{p, link, cg, set, nums}, nil
 }

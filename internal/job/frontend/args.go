@@ -12,35 +12,37 @@ import (
 
 const runUsage = `Usage: unum run [flags] [--] COMMAND [ARGUMENT...]
 
-Run a command on the cluster as if it had been typed here: same input, output,
-terminal, directory, environment, user, limits, signals and exit code. The node
-is chosen by price, as the cluster's policy says (unum policy show); unum why JOB
-explains the choice.
+Run a command on the cluster as if it ran locally, with the same input, output,
+terminal, directory, environment, user, limits, signals and exit code. Unum picks
+the node with the lowest price under the cluster's policy (unum policy show).
+unum why JOB explains the choice.
 
 Flags:
-      --on NODE        run on this node (n2, or its host name)
-      --root WHICH     whose files it sees: here (that node's), home (this machine's), a
-                       directory in /unum, or a tar or OCI image file; also UNUM_ROOT
-      --not-on NODE    not on this one; may be repeated, or a list with commas
-      --label KEY=VALUE  on a node with this label (unum up --labels); may be repeated.
-                       processor=arm64 or amd64: for another than this node's
-      --cpus N         it keeps so many processors busy: prices are for that
-      --mem SIZE       only where so much memory is free, as in 512MiB or 4GiB
-  -d, --detach         print the job's number and return; see unum logs, wait, kill
-      --restart        with --detach: run it again, from its beginning, where its node dies
-      --checkpoint-every TIME  detach it and save it so often, as in 10m; where its node
-                       dies it goes on from the last time, unless another process has read
-                       what it wrote since (unum checkpoint --help)
-      --name NAME      a name shown in unum ps --json
-      --timeout TIME   end the command after this time, as in 90s or 2h (code 124)
-  -e, --env KEY=VALUE  set a variable of its environment, also over an image's; may be repeated
-      --tty, --no-tty  give the command a terminal, or none, whatever the caller has
-  -h, --help           this text
+      --on NODE        run on this node (an ID such as n2, or a host name)
+      --root WHICH     files that the command sees: here (the executing node's), home (this
+                       machine's), a directory in /unum, or a tar or OCI image file;
+                       can also be set with UNUM_ROOT
+      --not-on NODE    exclude this node; repeatable, or a comma-separated list
+      --label KEY=VALUE  run on a node with this label (unum up --labels); repeatable.
+                       processor=arm64 or processor=amd64 selects the architecture
+      --cpus N         number of CPUs that the command keeps busy, used for pricing
+      --mem SIZE       run only on a node with this much free memory, such as 512MiB or 4GiB
+  -d, --detach         print the job ID and return; see unum logs, wait and kill
+      --restart        with --detach: restart the command from the beginning if its node fails
+      --checkpoint-every TIME  detach, and checkpoint at this interval, such as 10m. If its
+                       node fails, the job resumes from the last checkpoint, unless another
+                       process has read what it wrote since (unum checkpoint --help)
+      --name NAME      name to show in unum ps --json
+      --timeout TIME   end the command after this time, such as 90s or 2h (exit code 124)
+  -e, --env KEY=VALUE  set an environment variable, overriding an image's; repeatable
+      --tty, --no-tty  force or disable a terminal, whether or not the caller has one
+  -h, --help           show this help
 
-Without --root it sees its node's files where its program, libraries and directory are
-the same there, else this machine's; with --on or --restart always its node's. /tmp is
-its node's anyway. What it leaves running in the background ends with it. There
-is no queue: unum each runs many, as many at once as there is room.
+Without --root, the command sees the executing node's files if its program, libraries
+and working directory are the same there, and this machine's files otherwise. With --on
+or --restart, the default is always the executing node's files. /tmp always belongs to
+the executing node. Background processes end when the command ends. There is no queue:
+use unum each to run many commands, as many at a time as the cluster has capacity for.
 
 Exit code: the command's own; 128+n if signal n killed it; 125 if Unum failed,
 126 if the command cannot be executed, 127 if it was not found.
@@ -60,12 +62,12 @@ commands through a shell spread them over the nodes:
   make -j8 SHELL="unum sh"
   parallel 'unum sh -c {}' < commands
 
-A make that is started by another runs where that one does, so that both count to the
-same -j; the commands that it starts are spread. Each finds this machine's programs where its
-node has others; UNUM_ROOT=home says so for what those start in turn, too.
+A recursive make runs on the same node as its parent, so that both share one -j limit;
+the commands that it starts are spread. A command uses this machine's programs if those
+of its node differ. Set UNUM_ROOT=home to extend this to the programs that it starts.
 
-A Makefile that wants bash, pipefail or .ONESHELL needs a SHELL of one word, which make
-knows for a shell. A link to unum that is called bash, or sh, is such a one:
+A Makefile that uses bash, pipefail or .ONESHELL needs a one-word SHELL that make
+recognizes as a shell. Use a link to unum that is named bash or sh:
 
   ln -s "$(command -v unum)" /unum/home/bash
   make -j8 SHELL=/unum/home/bash
@@ -116,7 +118,7 @@ func parse(args []string) (o options, help bool, err error) {
 			v, err := value()
 			d, bad := time.ParseDuration(v)
 			if err == nil && (bad != nil || d <= 0) {
-				err = fmt.Errorf("%s %q: want a time as in 90s or 2h", flag, v)
+				err = fmt.Errorf("%s %q: want a duration such as 90s or 2h", flag, v)
 			}
 			return int64(d), err
 		}
@@ -209,7 +211,7 @@ func ParseSize(s string) (uint64, error) {
 	}
 	f, err := strconv.ParseFloat(num, 64)
 	if f *= float64(uint64(1) << shift); err != nil || !(f >= 1 && f < 1<<62) {
-		return 0, fmt.Errorf("%q: want a size as in 512MiB or 4GiB", s)
+		return 0, fmt.Errorf("%q: want a size such as 512MiB or 4GiB", s)
 	}
 	return uint64(f), nil
 }

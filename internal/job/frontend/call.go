@@ -140,7 +140,7 @@ func (k *Call) again() error {
 		k.c = c
 		if k.closed {
 			c.Close()
-			return errs.E(errs.Interrupted, "", "", "the command was given up")
+			return errs.E(errs.Interrupted, "", "", "the command was canceled")
 		}
 		late := k.late
 		k.late = nil
@@ -149,7 +149,7 @@ func (k *Call) again() error {
 		}
 		return nil
 	}
-	return errs.E(errs.Unavailable, "", "", "the daemon went away and did not come back within %v: the command is killed", Patience)
+	return errs.E(errs.Unavailable, "", "", "the daemon went away and did not come back within %v, so the command is killed", Patience)
 }
 
 // Tell sends a message to the command, if need be when a daemon is there again.

@@ -105,7 +105,7 @@ func execute(o *options) int {
 		return fail(err)
 	}
 	for _, path := range leftBehind(o.command[1:]) {
-		fmt.Fprintf(os.Stderr, "unum: run: the command will not find %s: only descriptors 0, 1 and 2 go along. Put <(...) inside, as in unum run bash -c '...', or use a file in /unum\n", path)
+		fmt.Fprintf(os.Stderr, "unum: run: the command will not find %s: only descriptors 0, 1 and 2 are forwarded. Put <(...) inside the command, as in unum run bash -c '...', or use a file in /unum\n", path)
 	}
 	p.Env = environment(a.SetEnv)
 	p.Size = size(p)
@@ -174,7 +174,7 @@ func Surroundings(p *jobapi.Program) error {
 		p.Cwd = buf[:n-1] // without its NUL
 	default:
 		return errs.E(errs.NotFound, "working directory", "", "its file system was unmounted, as unum down does with /unum").
-			WithRemedy(`cd "$PWD", when it is mounted again (/unum: by unum up), or go elsewhere`)
+			WithRemedy(`cd "$PWD" after it is mounted again (unum up mounts /unum), or change to another directory`)
 	}
 	if p.Umask, err = umask(); err != nil {
 		return err

@@ -72,8 +72,8 @@ func (k *peeker) Read(p []byte) (int, error) {
 }
 
 var (
-	errPlain  = errors.New("the input is simply read")
-	errUnread = errors.New("the command has not read what it was given")
+	errPlain  = errors.New("the input does not support peeking")
+	errUnread = errors.New("the command has not read its pending input")
 	errTurn   = errors.New("it is not this reader's turn")
 )
 
@@ -170,7 +170,7 @@ func (k *peeker) takeUsed() {
 	k.seen, k.taken = k.seen[len(want):], k.taken+uint64(len(want))
 	if !bytes.Equal(got[:n], want) {
 		k.seen, k.owed, k.plain = nil, got[:n], true
-		fmt.Fprintf(os.Stderr, "unum: run: another reader of the command's input has got up to %d bytes that the command got too\n", len(want))
+		fmt.Fprintf(os.Stderr, "unum: run: another reader of the command's input received up to %d bytes that the command also received\n", len(want))
 	}
 	if k.plain = k.plain || used == ringbuf.Uncounted; len(want) > 0 && len(k.seen) == 0 {
 		k.endTurn()

@@ -33,7 +33,7 @@ func resolveRoot(ctx context.Context, a *jobapi.Ask) error {
 	what, want := "--root "+a.Root, "want here, home, a directory in /unum or an archive"
 	if a.Root == "" && (a.On == "" || isWorker(a)) { // who names a node means its files, whatever his shell has
 		a.Root = a.Program.Getenv(RootEnv)
-		what, want = RootEnv+"="+a.Root, want+", by its whole path"
+		what, want = RootEnv+"="+a.Root, want+", as an absolute path"
 	}
 	if a.Root == "" || a.Root == jobapi.RootHere || a.Root == jobapi.RootHome {
 		return nil
@@ -54,9 +54,9 @@ func resolveRoot(ctx context.Context, a *jobapi.Ask) error {
 	case err != nil:
 		return errs.Wrap(err, "", what)
 	case st.IsDir() && exists(path+"/oci-layout"):
-		return errs.E(errs.Invalid, "", what, "an OCI image has to be one file").WithRemedy("tar -cf image.tar -C %s .", path)
+		return errs.E(errs.Invalid, "", what, "an OCI image must be a single file").WithRemedy("tar -cf image.tar -C %s .", path)
 	case st.IsDir() && !strings.HasPrefix(path+"/", jobapi.Tree):
-		return errs.E(errs.Invalid, "", what, "a directory has to be in /unum, where all nodes find it").WithRemedy("cp -a %s /unum/", path)
+		return errs.E(errs.Invalid, "", what, "a directory has to be in /unum, where all nodes can read it").WithRemedy("cp -a %s /unum/", path)
 	case st.IsDir():
 		a.Root = path
 		return nil

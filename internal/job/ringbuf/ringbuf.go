@@ -38,9 +38,9 @@ const (
 
 var (
 	// ErrGone says that nobody takes more of the stream.
-	ErrGone = errors.New("nobody reads the stream any more")
+	ErrGone = errors.New("the stream no longer has a reader")
 	// ErrBroken says that the offsets in the memory cannot be.
-	ErrBroken = errs.E(errs.Corrupt, "", "", "the memory of a command's streams is damaged")
+	ErrBroken = errs.E(errs.Corrupt, "", "", "the shared memory of the command's streams is damaged")
 )
 
 // head is the part of a ring that both sides write.
@@ -165,7 +165,7 @@ func Open(files []*os.File) (*Set, error) {
 func (s *Set) Move(files []*os.File) error {
 	if len(files) != Files {
 		Close(files)
-		return errs.E(errs.NotSupported, "", "", "the daemon is another version: %d descriptors are a command's streams, not %d", len(files), Files).
+		return errs.E(errs.NotSupported, "", "", "the daemon is another version: it sent %d descriptors for the command's streams, not %d", len(files), Files).
 			WithRemedy("unum down, then unum up")
 	}
 	defer files[0].Close()

@@ -128,7 +128,7 @@ func NewDoor() ([]*os.File, error) {
 }
 
 // ErrNoDoor says that a shim is of a release that moved nothing.
-var ErrNoDoor = errs.E(errs.NotSupported, "", "", "it was started by an older Unum")
+var ErrNoDoor = errs.E(errs.NotSupported, "", "", "the job was started by an older version of Unum")
 
 func isDoor(fd int) bool {
 	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
@@ -176,7 +176,7 @@ func Knock(shim *os.Process, mine *net.UnixConn, theirs *os.File) (*Door, error)
 	return d, nil
 }
 
-var errEnded = errs.E(errs.NotFound, "", "", "it has ended")
+var errEnded = errs.E(errs.NotFound, "", "", "the job has ended")
 
 // unheard says what it means for the job that its shim was not heard.
 func unheard(err error) error {
@@ -184,7 +184,7 @@ func unheard(err error) error {
 	case err == ErrNoDoor:
 		return err
 	case errors.Is(err, os.ErrDeadlineExceeded): // somebody may have frozen its control group
-		return errs.E(errs.Timeout, "", "", "its shim has not answered for %v", answerLimit)
+		return errs.E(errs.Timeout, "", "", "the job's shim has not answered for %v", answerLimit)
 	}
 	return errEnded
 }

@@ -32,7 +32,7 @@ func Main() {
 	proctitle.Set()
 	unix.CloseRange(linkFD, ^uint(0), unix.CLOSE_RANGE_CLOEXEC)
 	if os.Getpid() != 1 {
-		os.Stderr.WriteString("unum: this is started by the daemon, not by hand\n")
+		os.Stderr.WriteString("unum: this internal command is started by the daemon; do not run it directly\n")
 		os.Exit(125)
 	}
 	link := os.NewFile(linkFD, "link")
@@ -485,7 +485,7 @@ func (s *shim) offer() (*os.File, error) {
 	}
 	if err != io.EOF {
 		files[0].Close()
-		return nil, errors.Join(errors.New("the daemon does not take the job"), err)
+		return nil, errors.Join(errors.New("the daemon did not accept the job"), err)
 	}
 	return files[0], nil
 }

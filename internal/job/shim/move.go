@@ -62,8 +62,8 @@ func (s *shim) visit(conn *os.File, do func(*Order, []*os.File, *Answer) error) 
 }
 
 var (
-	errEnding = errors.New("it is ending")
-	errOrder  = errors.New("its shim is told to do things out of their order")
+	errEnding = errors.New("the job is exiting")
+	errOrder  = errors.New("the job's shim received requests out of order")
 )
 
 // leave does a step where the job leaves. Only its goroutine changes s.leaving.
@@ -139,7 +139,7 @@ func (s *shim) yield(l *leaving) error {
 		}
 	}()
 	if s.ending || !s.procs.traced(s.program) {
-		return errors.New("CRIU has let go of it too soon")
+		return errors.New("CRIU released the job too early")
 	}
 	return nil
 }

@@ -126,7 +126,7 @@ func list(path string) (dir *os.File, names []string, err error) {
 		names = append(names, more...)
 	}
 	if len(names) > maxTop {
-		err = fmt.Errorf("it has more than %d names at its top, the limit", maxTop)
+		err = fmt.Errorf("the root has more than %d top-level entries, which is the limit", maxTop)
 	}
 	if err != io.EOF {
 		dir.Close()

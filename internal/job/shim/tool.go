@@ -112,7 +112,7 @@ func ToolMain(args []string) {
 	runtime.LockOSThread()
 	end := slices.Index(args, "--")
 	if os.Getppid() != 1 || end < 1 || end == len(args)-1 {
-		os.Stderr.WriteString("unum: this is started by the daemon, not by hand\n")
+		os.Stderr.WriteString("unum: this internal command is started by the daemon; do not run it directly\n")
 		os.Exit(125)
 	}
 	err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(mountsFD, unix.CLONE_NEWNS), unix.Close(mountsFD))

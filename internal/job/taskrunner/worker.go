@@ -76,10 +76,10 @@ func Work() int {
 		err = wire.Unmarshal(f.Header, &w.conf)
 	}
 	if err != nil || w.conf.Version == 0 {
-		return failed("this is started by unum each, not by hand")
+		return failed("this internal command is started by unum each; do not run it directly")
 	}
 	if w.conf.Version != Version {
-		return failed("the unum of this node is of another version than that which began the sweep")
+		return failed("this node runs another version of unum than the node that started unum each")
 	}
 	if w.null, err = os.Open(os.DevNull); err != nil {
 		return failed(err.Error())

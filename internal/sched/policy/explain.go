@@ -196,7 +196,7 @@ func unlisted(d Decision) string {
 	}
 	why := fmt.Sprintf("%s did not know their load", name(d.Inputs.Home))
 	if d.Policy == Unum && d.Inputs.Nodes > Few && priced >= sample(d.Inputs.Nodes) {
-		why = fmt.Sprintf("of more than %d only some are looked at, drawn by the seed", Few)
+		why = fmt.Sprintf("above %d nodes only a sample is considered, drawn by the seed", Few)
 	}
 	return fmt.Sprintf("Not listed: %d of %d nodes; %s.", more, d.Inputs.Nodes, why)
 }
@@ -223,7 +223,7 @@ func reasons(d Decision) []string {
 		case d.Inputs.At:
 			why = "the job is there"
 		case d.Inputs.Home:
-			why = "it is home"
+			why = "it is the home node"
 		}
 		out = append(out, fmt.Sprintf("%s and the runner-up %s cost about the same; %s was taken because %s.",
 			name(d.Chosen), name(d.RunnerUp), name(d.Chosen), why))

@@ -29,7 +29,7 @@ func Replay(receipt []byte) (Decision, error) {
 	}
 	now := Decide(was.Inputs)
 	if !same(was, now) {
-		return now, errs.E(errs.Corrupt, "replay receipt", "", "it says %v before %v, its inputs give %v before %v",
+		return now, errs.E(errs.Corrupt, "replay receipt", "", "the receipt ranks %v before %v, but its inputs give %v before %v",
 			was.Chosen, was.RunnerUp, now.Chosen, now.RunnerUp)
 	}
 	return now, nil

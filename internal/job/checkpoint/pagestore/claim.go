@@ -37,7 +37,7 @@ func Claim(ctx context.Context, tree Tree, dir ids.Inode, job, heir ids.Job, ove
 		seen[job] = true
 		n, err := strconv.ParseUint(string(first), 10, 64)
 		if job = ids.Job(n); err != nil || seen[job] {
-			return errs.E(errs.Corrupt, "", "", "the note of who has gone on for job %s is damaged", name)
+			return errs.E(errs.Corrupt, "", "", "the record of which job succeeded job %s is damaged", name)
 		}
 	}
 	return nil

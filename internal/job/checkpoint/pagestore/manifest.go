@@ -110,10 +110,10 @@ func (m *Manifest) encode() []byte {
 func decode(b []byte) (*Manifest, error) {
 	b, ok := bytes.CutPrefix(b, []byte(magic))
 	if !ok || len(b) == 0 {
-		return nil, damaged("its manifest is none")
+		return nil, damaged("its manifest is invalid")
 	}
 	if b[0] != format {
-		return nil, errs.E(errs.NotSupported, "", "", "the checkpoint has format %d, and this Unum reads %d", b[0], format)
+		return nil, errs.E(errs.NotSupported, "", "", "the checkpoint has format %d, but this version of Unum reads format %d", b[0], format)
 	}
 	m := &Manifest{}
 	if err := wire.Unmarshal(b[1:], m); err != nil {

@@ -73,13 +73,13 @@ func Open(ctx context.Context, tree Tree, dir ids.Inode) (*Checkpoint, error) {
 func open(ctx context.Context, tree Tree, dir ids.Inode, a meta.Attr) (*Checkpoint, error) {
 	seal, err := tree.GetXattr(ctx, a.Ino, sealName)
 	if errs.Has(err, errs.NoData) {
-		return nil, damaged("its manifest has no seal; a copy keeps that only if root makes it with cp -a")
+		return nil, damaged("its manifest has no seal; only cp -a run by root preserves the seal in a copy")
 	}
 	if err != nil {
 		return nil, err
 	}
 	if a.Mode&syscall.S_IFMT != syscall.S_IFREG || a.Size > maxManifest {
-		return nil, damaged("its manifest is none")
+		return nil, damaged("its manifest is invalid")
 	}
 	b := make([]byte, a.Size)
 	if _, err := tree.ReadAt(ctx, a.Ino, b, 0); err != nil {

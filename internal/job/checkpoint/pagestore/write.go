@@ -60,7 +60,7 @@ func Begin(ctx context.Context, tree Tree, dir ids.Inode, job ids.Job) (*Writer,
 			names = slices.DeleteFunc(names, func(name string) bool { return name == manifestName })
 		}
 		if i := slices.IndexFunc(names, func(name string) bool { return !owns(job, name) }); i >= 0 {
-			err = errs.E(errs.NotEmpty, "", "", "the directory is not empty: it has %q", names[i])
+			err = errs.E(errs.NotEmpty, "", "", "the directory is not empty: it contains %q", names[i])
 		}
 	}
 	if err != nil {
@@ -237,7 +237,7 @@ func (w *Writer) commit(ctx context.Context, m *Manifest, secure func(context.Co
 	m.Job, m.Log, m.LogName = w.job, w.Log, kindLog+w.tag
 	b := m.encode()
 	if _, err := decode(b); err != nil || len(b) > maxManifest {
-		return errs.E(errs.TooLarge, "", "", "the job holds more than a checkpoint can tell")
+		return errs.E(errs.TooLarge, "", "", "the job's state is too large for a checkpoint manifest")
 	}
 	seal := blake3.Sum256(b)
 	draft, err := w.create(ctx, kindDraft)
@@ -256,7 +256,7 @@ func (w *Writer) commit(ctx context.Context, m *Manifest, secure func(context.Co
 	var stale []string
 	if w.old != nil {
 		if a, err := w.tree.Lookup(ctx, w.dir, manifestName); err != nil || a.Ino != w.old.ino {
-			return errs.E(errs.Busy, "", "", "the checkpoint before it has just been replaced or removed")
+			return errs.E(errs.Busy, "", "", "the previous checkpoint has just been replaced or removed")
 		}
 		stale = w.old.names()
 	}

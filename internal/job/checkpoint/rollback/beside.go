@@ -20,7 +20,7 @@ const (
 )
 
 var (
-	errWanted = errs.E(errs.IO, "", "", "the log of a checkpoint took too long, while others waited for the file")
+	errWanted = errs.E(errs.IO, "", "", "writing the checkpoint's log took too long while others waited for the file")
 	errLost   = errs.E(errs.IO, "", "", "the node has lost its session with the volume")
 )
 

@@ -205,7 +205,7 @@ type Since struct {
 func (t *Tree) Look(ctx context.Context, log ids.Inode) (Since, error) {
 	p, err := t.compare(ctx, log)
 	if err != nil {
-		return Since{}, errs.Wrap(err, "look what the job has changed", "")
+		return Since{}, errs.Wrap(err, "list the job's changes", "")
 	}
 	changed := p.changed()
 	s := Since{Files: len(changed), Doubt: p.doubt, Gone: p.gone}

@@ -78,28 +78,28 @@ func damaged(f string, a ...any) error { return errs.E(errs.Corrupt, "", "", f, 
 func decode(r io.Reader) (e entry, size int, err error) {
 	var head [entryHead]byte
 	if _, err := io.ReadFull(r, head[:]); err == io.ErrUnexpectedEOF {
-		return e, 0, damaged("it ends early")
+		return e, 0, damaged("the log is truncated")
 	} else if err != nil {
 		return e, 0, err
 	}
 	n := binary.BigEndian.Uint32(head[:])
 	if n > maxEntry-entryHead {
-		return e, 0, damaged("an entry of %d bytes", n)
+		return e, 0, damaged("invalid entry size of %d bytes", n)
 	}
 	body := make([]byte, n)
 	if _, err := io.ReadFull(r, body); err == io.ErrUnexpectedEOF || err == io.EOF {
-		return e, 0, damaged("it ends early")
+		return e, 0, damaged("the log is truncated")
 	} else if err != nil {
 		return e, 0, err
 	}
 	if crc32.Update(crc32.Checksum(head[8:], castagnoli), castagnoli, body) != binary.BigEndian.Uint32(head[4:]) {
-		return e, 0, damaged("a checksum does not hold")
+		return e, 0, damaged("checksum mismatch")
 	}
 	if head[8] > format {
-		return e, 0, errs.E(errs.NotSupported, "", "", "written by a later version of unum: format %d, this one knows %d", head[8], format)
+		return e, 0, errs.E(errs.NotSupported, "", "", "written by a later version of unum: format %d, but this version reads format %d", head[8], format)
 	}
 	if err := wire.Unmarshal(body, &e); err != nil || !e.sound() {
-		return e, 0, damaged("an entry of kind %d makes no sense", e.Kind)
+		return e, 0, damaged("invalid entry of kind %d", e.Kind)
 	}
 	return e, entryHead + len(body), nil
 }

@@ -93,16 +93,16 @@ func (t *Tree) Follow(id ids.Job, shim int, logs, writes []ids.Inode) error {
 	defer t.following.Unlock()
 	began, err := beginning(shim)
 	if err != nil {
-		return errs.Wrap(err, "follow job", "")
+		return errs.Wrap(err, "track the changes of a job", "")
 	}
 	j, err := newJob(followed{id, shim, began, slices.Clone(logs), slices.Clone(writes)}, t.find(id))
 	if err != nil {
-		return errs.Wrap(err, "follow job", "")
+		return errs.Wrap(err, "track the changes of a job", "")
 	}
 	jobs := append(t.others(id), j)
 	if err := t.save(jobs); err != nil {
 		j.space.close()
-		return errs.Wrap(err, "follow job", t.cfg.File)
+		return errs.Wrap(err, "track a job's changes in", t.cfg.File)
 	}
 	t.replace(id, jobs)
 	for _, h := range t.venus.Handles(0) { // the threads that have opened them may end
@@ -123,7 +123,7 @@ func (t *Tree) Unfollow(id ids.Job) {
 	jobs := t.others(id)
 	t.replace(id, jobs)
 	if err := t.save(jobs); err != nil {
-		t.cfg.Log.Warn("the next daemon may follow a job in vain", "job", uint64(id), "err", err)
+		t.cfg.Log.Warn("cannot update the list of tracked jobs; the next daemon may track a job needlessly", "job", uint64(id), "err", err)
 	}
 }
 
@@ -195,7 +195,7 @@ func (t *Tree) load() (jobs []*job, err error) {
 		return nil, err
 	}
 	if all.Version > followedFormat {
-		return nil, errs.E(errs.NotSupported, "", "", "written by a later version of unum: format %d, this one knows %d", all.Version, followedFormat)
+		return nil, errs.E(errs.NotSupported, "", "", "written by a later version of unum: format %d, but this version reads format %d", all.Version, followedFormat)
 	}
 	for _, f := range all.Jobs {
 		if began, err := beginning(f.Shim); err != nil || began != f.Began {

@@ -101,7 +101,7 @@ func (p *plan) mayForce(who inproc.Who) error {
 	check := func(a meta.Attr, want uint32, name string) error {
 		may, err := p.direct.Permits(p.ctx, who, a, want)
 		if err == nil && !may {
-			err = errs.E(errs.Permission, "", name, "user %d may not change it any more", who.UID)
+			err = errs.E(errs.Permission, "", name, "user %d may no longer change this file", who.UID)
 		}
 		return err
 	}
@@ -116,7 +116,7 @@ func (p *plan) mayForce(who inproc.Who) error {
 			return err
 		}
 		if a.Uid != x.Attr.Uid || a.Gid != x.Attr.Gid || a.Mode != x.Attr.Mode || string(xattrs[meta.AccessList]) != string(x.Xattrs[meta.AccessList]) {
-			return errs.E(errs.Permission, "", name, "it has another owner or mode by now, which user %d may not set back", who.UID)
+			return errs.E(errs.Permission, "", name, "the file now has another owner or mode, which user %d may not restore", who.UID)
 		}
 		if err := check(a, write, name); err != nil && (len(x.pieces) > 0 || a.Mtime != x.Attr.Mtime) {
 			return err

@@ -39,7 +39,7 @@ func (t *Tree) name(ctx context.Context, j *job, at []place, mean func(*noting) 
 		outcome = kindVoid
 	}
 	if nerr := note(func(n *noting) error { return n.named(at, outcome, &made, since) }); nerr != nil {
-		t.cfg.Log.Warn("the outcome of a job's change is not noted", "job", uint64(j.Job), "err", nerr) // both are allowed for
+		t.cfg.Log.Warn("cannot log the outcome of a job's change", "job", uint64(j.Job), "err", nerr) // both are allowed for
 	}
 	return err
 }
@@ -122,7 +122,7 @@ func (t *Tree) Create(ctx context.Context, who fusefs.Caller, dir ids.Inode, nam
 		return e, err
 	})
 	if errs.Has(err, errs.Exists) && only != flags { // the kernel looks again, and opens it
-		err = errs.E(errs.Stale, "create", "", "another node made it meanwhile")
+		err = errs.E(errs.Stale, "create", "", "another node created the file concurrently")
 	}
 	if err != nil {
 		return e, o, err
@@ -244,7 +244,7 @@ func (n *noting) rename(p, to place, flags uint32) error {
 		return err
 	}
 	if v := p.Dir.Volume(); a.Ino.Volume() != v || old.Ino != 0 && old.Ino.Volume() != v {
-		return errs.E(errs.NotSupported, "", "", "a volume is moved")
+		return errs.E(errs.NotSupported, "", "", "a volume was moved")
 	}
 	if err := n.change(a.Ino, span{}); err != nil {
 		return err

@@ -116,7 +116,7 @@ func (t *Tree) note(n *noting, f func(*noting) error) error {
 		return err
 	}
 	if len(t.untold(markOf(n.job.logs), nil)) > 0 {
-		t.cfg.Log.Warn("a job's change is not noted", "job", uint64(n.job.Job), "inode", uint64(n.about), "err", err)
+		t.cfg.Log.Warn("cannot log a job's change", "job", uint64(n.job.Job), "inode", uint64(n.about), "err", err)
 	}
 	return t.tell(n.ctx, n.job.Logs, t.unnoted(n.about, n.name, err))
 }
@@ -295,7 +295,7 @@ func (n *noting) save(ino ids.Inode, s span) error {
 		var all uint64
 		for run, _ := l.lacks(ino, s); run != (span{}); run, _ = l.lacks(ino, span{run.to, s.to}) {
 			if all += run.to - run.from; all > maxSaved {
-				return errs.E(errs.TooLarge, "", "", "more than %d MiB go at once", maxSaved>>20)
+				return errs.E(errs.TooLarge, "", "", "more than %d MiB were discarded at once", maxSaved>>20)
 			}
 			runs[run] = append(runs[run], l)
 		}

@@ -60,7 +60,7 @@ func (t *Tree) PutBack(ctx context.Context, log ids.Inode, why string, force *in
 	since := clock.Now()
 	p, err := t.compare(ctx, log)
 	if err != nil {
-		return Back{}, errs.Wrap(err, "put files back", "")
+		return Back{}, errs.Wrap(err, "roll back files", "")
 	}
 	switch {
 	case p.gone != "":
@@ -75,9 +75,9 @@ func (t *Tree) PutBack(ctx context.Context, log ids.Inode, why string, force *in
 	}
 	b := Back{Files: len(p.changed()), Anew: p.anew}
 	if err := p.putBack(why, since); errs.Has(err, errs.NotFound) { // of a file, not of the log
-		return Back{}, errs.E(errs.Busy, "put files back", "", "another process changes them: %v", err)
+		return Back{}, errs.E(errs.Busy, "roll back files", "", "another process is changing them: %v", err)
 	} else if err != nil {
-		return Back{}, errs.Wrap(err, "put files back", "")
+		return Back{}, errs.Wrap(err, "roll back files", "")
 	}
 	if p.begun.Node == t.cfg.Self {
 		b.Lost = p.begun.Lost
@@ -86,7 +86,7 @@ func (t *Tree) PutBack(ctx context.Context, log ids.Inode, why string, force *in
 	if err == nil && late != "" && force == nil {
 		return b, Doubt(late + ", while the job's files were put back")
 	}
-	return b, errs.Wrap(err, "put files back", "")
+	return b, errs.Wrap(err, "roll back files", "")
 }
 
 func (p *plan) putBack(why string, since clock.Instant) error {

@@ -96,7 +96,7 @@ func (t *Tree) read(ctx context.Context, log ids.Inode) (*history, error) {
 		return nil, err
 	}
 	if a.Ino == 0 {
-		return nil, errs.E(errs.NotFound, "", "", "the checkpoint's log is gone")
+		return nil, errs.E(errs.NotFound, "", "", "the checkpoint's log is missing")
 	}
 	h := newHistory(log)
 	r := bufio.NewReaderSize(io.NewSectionReader(file{ctx, t, log}, 0, int64(a.Size)), int(min(a.Size, maxEntry)))

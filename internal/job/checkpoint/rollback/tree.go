@@ -54,7 +54,7 @@ func New(cfg Config) *Tree {
 	t := &Tree{Tree: cfg.Venus, cfg: cfg, venus: cfg.Venus, direct: cfg.Direct, step: func() error { return nil }}
 	jobs, err := t.load()
 	if err != nil {
-		cfg.Log.Warn("which jobs were followed is not known", "file", cfg.File, "err", err)
+		cfg.Log.Warn("cannot read the list of tracked jobs", "file", cfg.File, "err", err)
 	}
 	t.jobs.Store(&jobs)
 	return t

@@ -44,7 +44,7 @@ func (im *Images) NameTerminal(pid, fd int, path string) error {
 			return im.write(e.name, head, files...)
 		}
 	}
-	return errors.Join(e.err, errs.E(errs.Corrupt, "read image", e.name, "it lacks %s", path))
+	return errors.Join(e.err, errs.E(errs.Corrupt, "read image", e.name, "the image lacks %s", path))
 }
 
 // fileID returns the ID in the images of the file that a descriptor refers to.
@@ -59,5 +59,5 @@ func (im *Images) fileID(pid, fd int) (uint32, error) {
 			}
 		}
 	}
-	return 0, errors.Join(e.err, errs.E(errs.Corrupt, "read image", e.name, "it lacks descriptor %d", fd))
+	return 0, errors.Join(e.err, errs.E(errs.Corrupt, "read image", e.name, "the image lacks descriptor %d", fd))
 }

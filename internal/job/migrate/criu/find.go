@@ -116,11 +116,11 @@ func version(argv []string, file os.FileInfo, limit time.Duration) (string, erro
 	m := versionLine.FindSubmatch(out)
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return "", fmt.Errorf("CRIU at %s does not say its version within %v", path, limit)
+		return "", fmt.Errorf("CRIU at %s did not report its version within %v", path, limit)
 	case err != nil:
 		return "", fmt.Errorf("CRIU at %s does not run: %w", path, err)
 	case m == nil:
-		return "", fmt.Errorf("CRIU at %s does not say its version", path)
+		return "", fmt.Errorf("CRIU at %s does not report its version", path)
 	}
 	answers.Store(path, answer{file, string(m[1])})
 	return string(m[1]), nil

@@ -100,7 +100,7 @@ func (im *Images) open(name string) (e *entries, head []byte) {
 // take returns the next bytes; nil if there are not as many.
 func (e *entries) take(n uint32) (b []byte) {
 	if e.err == nil && uint64(n) > uint64(len(e.rest)) {
-		e.err = errs.E(errs.Corrupt, "read image", e.name, "it ends too soon")
+		e.err = errs.E(errs.Corrupt, "read image", e.name, "the image is truncated")
 	}
 	if e.err == nil {
 		b, e.rest = e.rest[:n:n], e.rest[n:]

@@ -203,7 +203,7 @@ func (c *completion) add(m *member, pages io.Writer, r Run) error {
 			continue
 		}
 		if c.room -= int64(pageSize); c.room < 0 {
-			return errs.E(errs.NoSpace, "", "", "the node has too little free memory for a copy of the job's")
+			return errs.E(errs.NoSpace, "", "", "the node has too little free memory for a copy of the job's memory")
 		}
 		m.add(r.Addr+at, pageSize, pagePresent)
 		if _, err := pages.Write(own[at:][:pageSize]); err != nil {
@@ -220,7 +220,7 @@ func (im *Images) linkAncestors() error {
 		dir := ""
 		for a, n := m, 0; err == nil && a.inherits(); a, n = a.parent, n+1 {
 			if a.parent == nil || n == maxGenerations {
-				return errs.E(errs.Corrupt, "read image", pageMapName(m.pid), "it inherits pages that no ancestor has")
+				return errs.E(errs.Corrupt, "read image", pageMapName(m.pid), "the process inherits pages that no ancestor has")
 			}
 			dir += "parent/"
 			link := func(from, to string) error {

@@ -32,7 +32,7 @@ const (
 func Install(ctx context.Context, out io.Writer) error { return install(ctx, Private, out) }
 
 func install(ctx context.Context, dir string, out io.Writer) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, installTime, errs.E(errs.Timeout, "install", "CRIU", "not done after %v", installTime))
+	ctx, cancel := context.WithTimeoutCause(ctx, installTime, errs.E(errs.Timeout, "install", "CRIU", "not finished after %v", installTime))
 	defer cancel()
 	var complaints bytes.Buffer
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", installScript, "install.sh", dir)

@@ -44,7 +44,7 @@ func (im *Images) tree() (head []byte, ps []*pstree.PstreeEntry, err error) {
 		ps = append(ps, p)
 	}
 	if e.err == nil && len(ps) == 0 {
-		e.err = errs.E(errs.Corrupt, "read image", treeImage, "it has no processes")
+		e.err = errs.E(errs.Corrupt, "read image", treeImage, "the image has no processes")
 	}
 	return head, ps, e.err
 }
@@ -141,7 +141,7 @@ func derive[E any, M interface {
 	e, head := im.open(fmt.Sprintf(format, from))
 	m := M(new(E))
 	if !e.next(m) {
-		return errors.Join(e.err, errs.E(errs.Corrupt, "read image", e.name, "it has no entry"))
+		return errors.Join(e.err, errs.E(errs.Corrupt, "read image", e.name, "the image has no entry"))
 	}
 	edit(m)
 	return im.write(fmt.Sprintf(format, to), head, append([]proto.Message{m}, more...)...)

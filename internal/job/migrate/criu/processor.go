@@ -76,7 +76,7 @@ func lacksFeature(detail error) error {
 }
 
 func otherRegisters(detail error) error {
-	return errs.E(errs.NotSupported, "", "", "its processor is another model, with registers or pages of another size: no job moves between the two in either direction (%w)", detail)
+	return errs.E(errs.NotSupported, "", "", "its processor is another model, with registers or pages of a different size: no job can move between the two in either direction (%w)", detail)
 }
 
 // Class describes what must be equal on two nodes for a job to move between them.

@@ -187,13 +187,13 @@ func (w *Worker) Until(ctx context.Context, stage Stage) error {
 		case !resp.GetSuccess():
 			why := w.images.complaint()
 			if strings.HasPrefix(why, seizeLate) {
-				return errs.E(errs.Busy, "", "", "a process does not stand still within %d s: it sleeps in the kernel, or is frozen", seizeLimit)
+				return errs.E(errs.Busy, "", "", "a process did not freeze within %d s: it is blocked in the kernel, or already frozen", seizeLimit)
 			}
-			return errs.E(errs.Busy, "", "", "CRIU says: %s", why)
+			return errs.E(errs.Busy, "", "", "CRIU reports: %s", why)
 		case resp.GetType() != rpc.CriuReqType_NOTIFY && stage == End:
 			return nil
 		case resp.GetType() != rpc.CriuReqType_NOTIFY:
-			return errs.E(errs.NotSupported, "", "", "this CRIU does not wait at %s", stage)
+			return errs.E(errs.NotSupported, "", "", "this version of CRIU does not pause at stage %s", stage)
 		}
 		w.waits = true
 		if Stage(resp.GetNotify().GetScript()) == stage {
@@ -229,7 +229,7 @@ func (w *Worker) receive(buf []byte) (n int, err error) {
 // complaint returns the first thing that a worker has failed at.
 func (im *Images) complaint() string {
 	b, _ := os.ReadFile(im.Path(logFile))
-	return firstError(string(b), "it has failed")
+	return firstError(string(b), "CRIU failed")
 }
 
 // seizeLate begins CRIU's complaint when seizeLimit is over.

@@ -126,11 +126,11 @@ func (c *Sums) Alike(s *Survey, root string, still bool) error {
 		if shared {
 			path = filepath.Join(root, path)
 		} else if f.Write {
-			return cannot("it writes %s, which is its machine's own", f.Path)
+			return cannot("it writes to %s, which is local to its machine", f.Path)
 		}
 		at, st, err := pin(path, unix.RESOLVE_NO_SYMLINKS)
 		if err != nil {
-			return cannot("it needs %s, which is not there", f.Path)
+			return cannot("it needs %s, which is missing on the destination", f.Path)
 		}
 		f.version = versionOf(st)
 		same := uint32(st.Mode) == f.Mode && (shared || st.Uid == f.UID && st.Gid == f.GID) || string(f.Path) == "/"
@@ -146,7 +146,7 @@ func (c *Sums) Alike(s *Survey, root string, still bool) error {
 		}
 		unix.Close(at)
 		if !same {
-			return cannot("it needs %s, which is another file there", f.Path)
+			return cannot("it needs %s, which is a different file on the destination", f.Path)
 		}
 	}
 	return nil

@@ -167,7 +167,7 @@ func (s *surveyor) listing(p *process, fd int, f *File, has string) error {
 			return nil
 		}
 	}
-	return cannot("%s, a directory that it has partly read and that has another order on another node", has)
+	return cannot("%s, a directory that it has partly read and whose order differs on another node", has)
 }
 
 // borrow returns a duplicate of a process's descriptor. The caller closes it.

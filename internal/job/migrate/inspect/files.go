@@ -106,7 +106,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	kind, what, _ := strings.Cut(path, ":")
 	switch what = strings.Trim(what, "[]"); {
 	case kind == "anon_inode" && what == "inotify" && s.images == 0:
-		return s.inotify(p, fd, has("an inotify"))
+		return s.inotify(p, fd, has("an inotify instance"))
 	case kind == "anon_inode" && what == "pidfd" && s.images == 0:
 		return s.pidfd(p, fd, has("a pidfd"))
 	case kind == "pipe", kind == "socket" && s.images != 0, kind == "anon_inode" && slices.Contains(plainInodes, what):
@@ -145,7 +145,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	case s.images != 0 && (f.Device == s.images || path == "/" && !s.mounts[f.Mount]): // CRIU's log, and its /proc
 		return nil
 	case hasPrefix(path, "/proc/", "/sys/") && slices.Contains(byOpener, filepath.Base(path)):
-		return cannot("%s, which would show it what only root may see", has(path))
+		return cannot("%s, which would expose data that only root may read", has(path))
 	case format == unix.S_IFCHR && (slices.Contains(plainDevices, path) || hasPrefix(path, "/dev/pts/")), hasPrefix(path+"/", "/proc/", "/sys/"):
 		f.Place, f.Nameless = Kernel, false
 		s.terminals.add(p, fd, path, has(path))
@@ -163,16 +163,16 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 	case format == unix.S_IFIFO:
 		return cannot("%s, a named pipe: its other end would stay here", has(path))
 	case f.Write && (!s.shares || f.Mapped || jobapi.IsOwn(path)):
-		return cannot("%s for writing, and that file is this machine's own", has(path))
+		return cannot("%s for writing, and that file is local to this machine", has(path))
 	case s.shares && !jobapi.IsOwn(path) && fd >= 0 && locks(p, fd):
-		return cannot("%s and locked, and that file is this machine's own", has(path))
+		return cannot("%s and locked, and that file is local to this machine", has(path))
 	default:
 		f.Place = Machine
 		if f.Write {
-			s.Tied = has(path) + " for writing, and that file is this machine's own"
+			s.Tied = has(path) + " for writing, and that file is local to this machine"
 		}
 		if link == "cwd" && path != "/" {
-			s.Tied = has(path) + ", which is this machine's own"
+			s.Tied = has(path) + ", which is local to this machine"
 		}
 	}
 	if s.images == 0 && (f.Place == Copied || f.Place == Machine) {

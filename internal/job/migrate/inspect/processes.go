@@ -74,7 +74,7 @@ func Take(j Job, still bool) (*Survey, error) {
 	}
 	ps := roots(j)
 	if len(ps) == 0 {
-		return nil, errs.E(errs.NotFound, "", "", "it is ending")
+		return nil, errs.E(errs.NotFound, "", "", "the job is exiting")
 	}
 	s := &surveyor{still: still, images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
 	if err := s.surroundings(j, ps[0]); err != nil {
@@ -135,7 +135,7 @@ func (s *surveyor) surroundings(j Job, program *process) error {
 	s.Groups = strings.Fields(string(groups))
 	b, err := os.ReadFile(program.path("mountinfo"))
 	if err != nil {
-		return errs.E(errs.NotFound, "", "", "it is ending")
+		return errs.E(errs.NotFound, "", "", "the job is exiting")
 	}
 	s.mounts = map[uint64]bool{}
 	for line := range strings.Lines(string(b)) {
@@ -153,7 +153,7 @@ func (s *surveyor) process(p *process) error {
 		}
 	}
 	if root, err := os.Readlink(p.path("root")); err == nil && root != "/" {
-		return cannot("a process has %s for its root (%v)", root, p)
+		return cannot("a process has %s as its root (%v)", root, p)
 	}
 	s.Memory += int64(p.status.Number("RssAnon", 0)+p.status.Number("RssShmem", 0)+p.status.Number("VmSwap", 0)) << 10
 	if err := s.sharedMappings(p); err != nil {

@@ -64,7 +64,7 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 		case tmpfiles.Has(name.Name) && !strings.Contains(name.Name, "/../"):
 			ss.paths = append(ss.paths, []byte(name.Name))
 		default:
-			return cannot("it serves at %s, where others on this machine look for it %s", name.Name, who)
+			return cannot("it listens on %s, where others on this machine look for it %s", name.Name, who)
 		}
 		return nil
 	}
@@ -80,13 +80,13 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 	case other.IsValid() && !other.Addr().IsLoopback():
 		return cannot("it is connected to %v %s", other, who)
 	case !self.Addr().IsLoopback() && !self.Addr().IsUnspecified():
-		return cannot("it has the address %v, which is this machine's %s", self, who)
+		return cannot("it uses the address %v, which belongs to this machine %s", self, who)
 	case other.IsValid() && err == nil && info.State == tcpEstablished:
 		ss.ends = append(ss.ends, end{self, other, who})
 	case other.IsValid() && err == nil: // one side has closed it
 		ss.ends = append(ss.ends, end{self: self, peer: other})
 	case !other.IsValid() && self.Port() != 0:
-		ss.tied = fmt.Sprintf("it serves at port %d %s, and its clients would not find it", self.Port(), who)
+		ss.tied = fmt.Sprintf("it listens on port %d %s, and its clients would not find it", self.Port(), who)
 	}
 	return nil
 }

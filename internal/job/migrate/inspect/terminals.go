@@ -106,12 +106,12 @@ func (ts *terminals) judge(s *Survey) error {
 	ts.masters = slices.CompactFunc(ts.masters, func(a, b jobapi.Pty) bool { return a.Number == b.Number })
 	for i, m := range ts.masters {
 		if m.Number > maxPty {
-			return cannot("it has made /dev/pts/%d (pid %d), and CRIU's limit is %d", m.Number, m.PID, maxPty)
+			return cannot("it has created /dev/pts/%d (pid %d), and CRIU's limit is %d", m.Number, m.PID, maxPty)
 		}
 		// Each process restores its descriptors in order, and processes do so concurrently.
 		for _, lower := range ts.masters[:i] {
 			if m.Number-lower.Number >= ptyReach && (lower.PID != m.PID || lower.FD > m.FD) {
-				return cannot("it has made /dev/pts/%d (pid %d) and /dev/pts/%d (pid %d), and CRIU cannot restore numbers that far apart in that order",
+				return cannot("it has created /dev/pts/%d (pid %d) and /dev/pts/%d (pid %d), and CRIU cannot restore numbers that far apart in that order",
 					lower.Number, lower.PID, m.Number, m.PID)
 			}
 		}

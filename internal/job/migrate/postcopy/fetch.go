@@ -120,7 +120,7 @@ func (f *Fetcher) meet(l *net.UnixListener) error {
 			fds, _ = unix.ParseUnixRights(&ms[0])
 		}
 		if len(fds) != 1 {
-			return errs.E(errs.Corrupt, "", "", "CRIU gives no userfaultfd of process %d", pid)
+			return errs.E(errs.Corrupt, "", "", "CRIU sent no userfaultfd for process %d", pid)
 		}
 		if err := f.adopt(int(pid), fds[0]); err != nil {
 			return err
@@ -145,7 +145,7 @@ func (f *Fetcher) adopt(pid, fd int) error {
 		}
 	}
 	unix.Close(fd)
-	return errs.E(errs.Corrupt, "", "", "CRIU restores a process %d that was not dumped", pid)
+	return errs.E(errs.Corrupt, "", "", "CRIU restored process %d, which was not dumped", pid)
 }
 
 // want has a chunk asked for. f.mu is held.
@@ -202,7 +202,7 @@ func (f *Fetcher) ask() error {
 
 func (f *Fetcher) receive() error {
 	buf := make([]byte, chunkSize)
-	late := time.AfterFunc(chunkLimit, func() { f.end(errs.E(errs.Timeout, "", "", "no page has come for %v", chunkLimit)) })
+	late := time.AfterFunc(chunkLimit, func() { f.end(errs.E(errs.Timeout, "", "", "no page has arrived for %v", chunkLimit)) })
 	for {
 		late.Stop()
 		select {
@@ -227,7 +227,7 @@ func (f *Fetcher) receive() error {
 func (f *Fetcher) Guard(ctx context.Context) (context.Context, func() bool) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(f.ctx, func() {
-		cancel(errs.E(errs.Busy, "", "", "its memory does not come: %s", context.Cause(f.ctx).Error()))
+		cancel(errs.E(errs.Busy, "", "", "cannot fetch the job's memory: %s", context.Cause(f.ctx).Error()))
 	})
 	return ctx, stop
 }
@@ -238,7 +238,7 @@ func (f *Fetcher) awaitAll() {
 	if len(f.unmet) == 0 {
 		return
 	}
-	late := time.AfterFunc(chunkLimit, func() { f.end(errs.E(errs.Timeout, "", "", "CRIU has not given all userfaultfds in %v", chunkLimit)) })
+	late := time.AfterFunc(chunkLimit, func() { f.end(errs.E(errs.Timeout, "", "", "CRIU did not send all userfaultfds within %v", chunkLimit)) })
 	defer late.Stop()
 	for len(f.unmet) > 0 && f.ctx.Err() == nil {
 		f.landed.Wait()

@@ -32,7 +32,7 @@ func (l *Layout) Serve(conn io.ReadWriter, here map[int]int) error {
 			return err
 		}
 		if int(n) >= l.chunks() {
-			return errs.E(errs.Invalid, "", "", "chunk %d of %d is asked for", n, l.chunks())
+			return errs.E(errs.Invalid, "", "", "invalid request for chunk %d of %d", n, l.chunks())
 		}
 		at, size := l.chunk(int(n))
 		for _, p := range l.procs {

@@ -118,7 +118,7 @@ func (f *Fetcher) hear(s *space) error {
 		case err == unix.EINTR:
 			continue
 		case err != nil:
-			return errs.Wrap(err, "hear of page faults", "")
+			return errs.Wrap(err, "read page fault events", "")
 		}
 		if e.kind != eventFault {
 			early = earlyScan{}
@@ -202,7 +202,7 @@ func (f *Fetcher) land(i int, b []byte) error {
 	at, size := f.layout.chunk(i)
 	for k := 0; k < len(f.spaces); k++ {
 		if err := f.fill(f.spaces[k], at, b); err != nil {
-			return errs.Wrap(err, "put memory into a process", "")
+			return errs.Wrap(err, "copy pages into a process", "")
 		}
 	}
 	for _, s := range f.spaces {

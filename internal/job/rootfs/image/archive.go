@@ -35,7 +35,7 @@ var others = []struct{ magic, is, remedy string }{
 	{"LZIP", "compressed by lzip", "lzip -d"},
 	{"\x1f\x9d", "compressed by compress", "uncompress"},
 	{"PK\x03\x04", "a zip archive", "unzip"},
-	{"hsqs", "a squashfs", "unsquashfs"},
+	{"hsqs", "a squashfs image", "unsquashfs"},
 }
 
 // A stream is bytes that end with a context, and at maxBytes.
@@ -68,9 +68,9 @@ func (s *stream) Read(p []byte) (int, error) {
 	return n, damaged(err)
 }
 
-func tooLarge() error { return refuse(errs.TooLarge, "it holds more than %d GiB", maxBytes>>30) }
+func tooLarge() error { return refuse(errs.TooLarge, "the archive holds more than %d GiB", maxBytes>>30) }
 
-func cutShort() error { return refuse(errs.Corrupt, "it ends too early: a part of it is missing") }
+func cutShort() error { return refuse(errs.Corrupt, "the archive ends too early: part of it is missing") }
 
 // damaged gives words and a class to the error of a decoder.
 func damaged(err error) error {
@@ -82,9 +82,9 @@ func damaged(err error) error {
 	case errors.Is(err, io.ErrUnexpectedEOF):
 		return cutShort()
 	case errors.Is(err, zstd.ErrWindowSizeExceeded), errors.Is(err, zstd.ErrDecoderSizeExceeded):
-		return refuse(errs.TooLarge, "it needs more than %d MiB to be decompressed", maxWindow>>20).WithRemedy("zstd -d --long=31")
+		return refuse(errs.TooLarge, "the archive needs more than %d MiB to decompress", maxWindow>>20).WithRemedy("zstd -d --long=31")
 	}
-	return refuse(errs.Corrupt, "it is damaged: %w", err)
+	return refuse(errs.Corrupt, "the archive is damaged: %w", err)
 }
 
 // decompressed returns the tar that is in s. The caller closes it.
@@ -113,7 +113,7 @@ func decompressed(ctx context.Context, s *io.SectionReader) (*stream, error) {
 	default:
 		for _, o := range others {
 			if strings.HasPrefix(head, o.magic) {
-				return nil, refuse(errs.NotSupported, "it is %s; tar is read plain, or compressed by gzip, zstd or bzip2", o.is).WithRemedy("%s first", o.remedy)
+				return nil, refuse(errs.NotSupported, "the file is %s; a tar archive must be uncompressed, or compressed by gzip, zstd or bzip2", o.is).WithRemedy("%s first", o.remedy)
 			}
 		}
 		out.r, out.compressed = in, false
@@ -141,7 +141,7 @@ func entries(s *stream, vouched bool, do func(name string, h *tar.Header, conten
 			_, err := io.Copy(io.Discard, s)
 			return err
 		case first && (err == tar.ErrHeader || err == io.ErrUnexpectedEOF && s.at < 512):
-			return refuse(errs.Invalid, "it is not a tar archive")
+			return refuse(errs.Invalid, "the file is not a tar archive")
 		case err != nil && err != tar.ErrInsecurePath:
 			return damaged(err)
 		case h.Typeflag == tar.TypeXGlobalHeader, h.Typeflag == 'V': // a comment, a label
@@ -173,7 +173,7 @@ func unpack(ctx context.Context, content *io.SectionReader, root, spool, process
 		return nil, err
 	}
 	if dir := c.layoutBelow(); dir != "" {
-		return nil, refuse(errs.Invalid, "it has an OCI image in its directory %.200q, not at its top", dir).WithRemedy("tar -cf image.tar -C DIRECTORY .")
+		return nil, refuse(errs.Invalid, "the archive has an OCI image in its directory %.200q, not at its top level", dir).WithRemedy("tar -cf image.tar -C DIRECTORY .")
 	}
 	layers := []layer{{content: content}}
 	if c.isImage() {

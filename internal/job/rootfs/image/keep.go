@@ -43,7 +43,7 @@ const (
 	envSuffix  = ".env"
 )
 
-var errChanged = errs.E(errs.Busy, "", "", "it changes while it is read").WithRemedy("again when it is written")
+var errChanged = errs.E(errs.Busy, "", "", "the archive changed while it was being read").WithRemedy("the same command after the archive is completely written")
 
 // Keep makes sure that the content of the archive file is unpacked in a directory of store, and returns that
 // directory; of an image, the files for a processor. Store exists and is the caller's. A file that was seen before and has not changed is not read.
@@ -207,7 +207,7 @@ func stampOf(f *os.File) (stamp, error) {
 		return stamp{}, err
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFREG {
-		return stamp{}, refuse(errs.Invalid, "it is not a regular file")
+		return stamp{}, refuse(errs.Invalid, "not a regular file")
 	}
 	return stamp{st.Dev, st.Ino, st.Size, st.Mtim, st.Ctim}, nil
 }

@@ -126,7 +126,7 @@ func survey(ctx context.Context, content *io.SectionReader) (*catalogue, error) 
 		return nil
 	})
 	if err == nil && empty {
-		err = refuse(errs.Invalid, "it is empty")
+		err = refuse(errs.Invalid, "the archive is empty")
 	}
 	return c, err
 }
@@ -211,7 +211,7 @@ func hashOf(digest string) (hash.Hash, error) {
 		h = sha512.New()
 	}
 	if h == nil || len(sum) != 2*h.Size() || strings.Trim(sum, "0123456789abcdef") != "" {
-		return nil, refuse(errs.Corrupt, "%.200q is not a digest of sha256 or sha512", digest)
+		return nil, refuse(errs.Corrupt, "%.200q is not a digest in sha256 or sha512 form", digest)
 	}
 	return h, nil
 }
@@ -225,7 +225,7 @@ func verify(r io.Reader, name, digest string) error {
 		return err
 	}
 	if sum := hex.EncodeToString(h.Sum(nil)); !strings.HasSuffix(digest, ":"+sum) {
-		return refuse(errs.Corrupt, "%.200q has a wrong digest: the image says %.19s, and it is %.12s", name, digest, sum)
+		return refuse(errs.Corrupt, "%.200q has a wrong digest: the image says %.19s, but the content has %.12s", name, digest, sum)
 	}
 	return nil
 }
@@ -311,7 +311,7 @@ func (c *catalogue) choose(ctx context.Context, processor string) (_ *image, err
 		return nil, err
 	}
 	if len(ch.ours) > 1 {
-		return nil, refuse(errs.Invalid, "it holds %d images for linux/%s", len(ch.ours), processor).WithRemedy("an archive of one of them")
+		return nil, refuse(errs.Invalid, "the archive holds %d images for linux/%s", len(ch.ours), processor).WithRemedy("an archive that holds only one of them")
 	}
 	for _, read := range ch.ours {
 		return read()
@@ -321,9 +321,9 @@ func (c *catalogue) choose(ctx context.Context, processor string) (_ *image, err
 	}
 	if len(ch.others) > 0 {
 		names := slices.Sorted(maps.Keys(ch.others))
-		return nil, refuse(errs.NotSupported, "the image is for %.200q, and the command for linux/%s", strings.Join(names, ", "), processor)
+		return nil, refuse(errs.NotSupported, "the image is for %.200q, but the command is for linux/%s", strings.Join(names, ", "), processor)
 	}
-	return nil, refuse(errs.Invalid, "it lists no image")
+	return nil, refuse(errs.Invalid, "the archive lists no image")
 }
 
 func (c *catalogue) searchLayout(ctx context.Context, ch *choice) error {
@@ -345,7 +345,7 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []descript
 			continue
 		}
 		if c.visits++; c.visits > maxManifests {
-			return refuse(errs.TooLarge, "it has more than %d manifests", maxManifests)
+			return refuse(errs.TooLarge, "the archive has more than %d manifests", maxManifests)
 		}
 		if c.lacks(ch, d) {
 			continue
@@ -371,7 +371,7 @@ func (c *catalogue) searchIndex(ctx context.Context, ch *choice, list []descript
 			return err
 		}
 		if n := len(conf.RootFS.DiffIDs); n > len(m.Layers) {
-			return refuse(errs.Corrupt, "the image has %d layers and digests for %d", len(m.Layers), n)
+			return refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(m.Layers), n)
 		}
 		if ch.suits(conf.platform) && !c.lacks(ch, m.Layers...) {
 			ch.offer(m.Config.Digest, cmp.Or(d.Platform.Variant, conf.Variant), conf.Config.Env, func() ([]layer, error) { return c.blobLayers(ctx, m.Layers) })
@@ -406,7 +406,7 @@ func (c *catalogue) blobLayers(ctx context.Context, list []descriptor) (layers [
 // searchSaved reads the form that docker save had before it took OCI's, and podman has.
 func (c *catalogue) searchSaved(ctx context.Context, ch *choice) error {
 	if len(c.saved) > maxManifests {
-		return refuse(errs.TooLarge, "it has more than %d manifests", maxManifests)
+		return refuse(errs.TooLarge, "the archive has more than %d manifests", maxManifests)
 	}
 	for _, s := range c.saved {
 		f, err := c.file(s.Config)
@@ -428,7 +428,7 @@ func (c *catalogue) searchSaved(ctx context.Context, ch *choice) error {
 			return err
 		}
 		if len(conf.RootFS.DiffIDs) != len(s.Layers) {
-			return refuse(errs.Corrupt, "the image has %d layers and digests for %d", len(s.Layers), len(conf.RootFS.DiffIDs))
+			return refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(s.Layers), len(conf.RootFS.DiffIDs))
 		}
 		if ch.suits(conf.platform) {
 			ch.offer(s.Config, conf.Variant, conf.Config.Env, func() ([]layer, error) { return c.savedLayers(ctx, s.Layers, conf.RootFS.DiffIDs) })

@@ -187,7 +187,7 @@ func (t *tree) enter(dir *node, name string, n *node) error {
 	t.names++
 	t.nameBytes += len(name) + len(n.link)
 	if t.names > maxNames || t.nameBytes > maxNameBytes {
-		return refuse(errs.TooLarge, "there are more than %d names, or more than %d MiB of them", maxNames, maxNameBytes>>20)
+		return refuse(errs.TooLarge, "the archive has more than %d names, or more than %d MiB of names", maxNames, maxNameBytes>>20)
 	}
 	if old := dir.children[name]; old != nil {
 		if err := t.remove(old); err != nil {
@@ -288,7 +288,7 @@ func (t *tree) put(p string, h *tar.Header, content io.Reader) error {
 	a := attrs{mode: uint32(h.Mode & 0o1777), uid: -1, gid: -1, mtime: h.ModTime}
 	if t.owns {
 		if min(h.Uid, h.Gid) < 0 || int64(max(h.Uid, h.Gid)) >= math.MaxUint32 {
-			return refuse(errs.Invalid, "there is no such owner as %d:%d", h.Uid, h.Gid)
+			return refuse(errs.Invalid, "invalid owner %d:%d", h.Uid, h.Gid)
 		}
 		a.uid, a.gid = h.Uid, h.Gid
 	}
@@ -320,7 +320,7 @@ func (t *tree) put(p string, h *tar.Header, content io.Reader) error {
 		t.bytes += h.Size
 		create = func(fd int) error { return t.write(fd, name, h.Size, content) }
 	default:
-		return refuse(errs.NotSupported, "an entry of type %q is not known", h.Typeflag)
+		return refuse(errs.NotSupported, "unknown entry type %q", h.Typeflag)
 	}
 	if err := t.enter(dir, name, n); err != nil {
 		return err
@@ -371,7 +371,7 @@ func (t *tree) link(dir *node, name, target string) error {
 		return err
 	}
 	if from == nil || from.children[base] == nil || from.children[base].children != nil {
-		return refuse(errs.Invalid, "it is a hard link to %.200q, which is not a file of the archive", target)
+		return refuse(errs.Invalid, "the entry is a hard link to %.200q, which is not a file of the archive", target)
 	}
 	old := from.children[base]
 	if old == dir.children[name] { // tar was given the file twice
@@ -382,7 +382,7 @@ func (t *tree) link(dir *node, name, target string) error {
 		return err
 	}
 	if from.children[base] != old {
-		return refuse(errs.Invalid, "it is a hard link to %.200q, which it replaces", target)
+		return refuse(errs.Invalid, "the entry is a hard link to %.200q, which it replaces", target)
 	}
 	return t.at(dir, func(fd int) error { return unix.Linkat(t.fd, old.path(), fd, name, 0) })
 }
