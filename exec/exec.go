@@ -1,19 +1,20 @@
-// Package exec runs commands on a Unum cluster, with the shape of os/exec: a program
-// that imports it in the place of os/exec runs its commands where they cost least.
+// Package exec runs commands on a Unum cluster. Its API follows os/exec, so a program
+// that imports it instead runs each command on the node where it costs least.
 //
 //	out, err := exec.Command("./fit", "--seed", "7").Output()
 //
-// A command has this process's working directory, environment, user, groups, umask,
-// limits and niceness, as under `unum run`. Its program and every file outside /unum
-// are those of the node that runs it; LookPath therefore does not exist, and Path is
-// looked for there.
+// As with `unum run`, a command inherits this process's working directory, environment,
+// user, groups, umask, resource limits and niceness. /unum is the same on every node.
+// [Cmd.Root] selects the other files that the command sees: the executing node's, this
+// machine's, or those of a directory or an image. The program is looked up in that root
+// when the command starts, so this package has no LookPath.
 //
-// What can go wrong besides what os/exec knows is the cluster: then the error is an
-// *Error that wraps ErrFailed, and it is unknown whether the command has done its work.
-// A command whose node dies says so within five seconds.
+// Besides the failures of os/exec, the cluster itself can fail. The error is then an
+// *[Error] that wraps [ErrFailed], and the command may or may not have done its work.
+// The failure of a command's node is reported within five seconds.
 //
-// This machine must be a node that stores; its daemon is asked by the socket that
-// UNUM_SOCKET names, /run/unum/unum.sock without it.
+// This machine must be a storage or compute-only node. The package reaches its daemon
+// through the socket named by UNUM_SOCKET, by default /run/unum/unum.sock.
 package exec
 
 import (
@@ -37,51 +38,59 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
-// Error is what Start and Wait return for a command that was not started, or of which
-// nobody knows how it ended. It is that of os/exec.
+// Error is returned by Start and Wait if a command was not started or its outcome is
+// unknown. It is the same type as in os/exec.
 type Error = osexec.Error
 
 var (
-	// ErrNotFound says that the node which was to run the command has no such program.
+	// ErrNotFound means that the program was not found on the executing node.
 	ErrNotFound = osexec.ErrNotFound
-	// ErrWaitDelay is returned by Wait when the command ended well, and its output was
-	// not at an end WaitDelay later.
+	// ErrWaitDelay is returned by Wait if the command succeeded, but its output was still
+	// open when WaitDelay expired.
 	ErrWaitDelay = osexec.ErrWaitDelay
-	// ErrFailed says that Unum failed, not the command: no node took it, its node fell
-	// silent, or what it wrote may be lost.
+	// ErrFailed means that Unum failed, not the command: no node accepted the command, its
+	// node became unresponsive, or its writes may be lost.
 	ErrFailed = errors.New("unum failed")
 )
 
-// Cmd is a command that is being prepared or run. It cannot be used again after Run,
-// Output or CombinedOutput. The fields that os/exec has mean what they mean there.
+// Cmd is a command that is being prepared or run. It cannot be reused after Run, Output
+// or CombinedOutput. Fields shared with os/exec have the same meaning.
 type Cmd struct {
-	Path string   // looked for in PATH, of Env, on the node that runs it
-	Args []string // Args[0] is the name of the command
-	Env  []string // nil: this process's
-	Dir  string   // "": this process's
+	Path string   // program to run, looked up in the PATH of Env within the command's root
+	Args []string // arguments, including the command name as Args[0]
+	Env  []string // environment; nil means this process's
+	Dir  string   // working directory; empty means this process's
 
-	Stdin  io.Reader // nil: /dev/null; what the command leaves of it may have been read, but nothing after its end
-	Stdout io.Writer // nil: /dev/null
-	Stderr io.Writer // as Stdout
+	// Stdin is the standard input; nil means /dev/null. It may be read further than the
+	// command consumes it, but not after the command has ended.
+	Stdin  io.Reader
+	Stdout io.Writer // standard output; nil means /dev/null
+	Stderr io.Writer // standard error; nil means /dev/null
 
-	// On names the node that is to run it, as `unum nodes` does; "": the one where it
-	// costs least, but for those in NotOn.
-	On    string
+	// On names the node that runs the command, as listed by `unum nodes`. If it is empty,
+	// Unum chooses the cheapest node.
+	On string
+	// NotOn lists nodes that Unum must not choose.
 	NotOn []string
-	// Root says whose files it sees, as `unum run --root` does; "": that is chosen.
-	// An image's variables replace those in Env that are the same as this process's.
+	// Root selects the files that the command sees, like `unum run --root`: "here" (the
+	// executing node's), "home" (this machine's), a directory in /unum, or a tar or OCI
+	// image file. If it is empty, Unum chooses as `unum run` does. An image's environment
+	// overrides the variables in Env that have the same value as in this process.
 	Root string
-	// Name is shown by unum ps.
+	// Name is the job's name in `unum ps --json`.
 	Name string
-	// Timeout ends the command by SIGTERM, two seconds later by SIGKILL; its exit code is
-	// then 124. 0 is none.
+	// Timeout limits the command's run time; zero means no limit. When it expires, the
+	// command receives SIGTERM, and SIGKILL two seconds later. The exit code is then 124.
 	Timeout time.Duration
 
-	Cancel    func() error  // called when the context ends; nil: Process.Kill
-	WaitDelay time.Duration // bounds the time from then, or from its end, until Wait returns
+	// Cancel is called when the context is done; nil means Process.Kill.
+	Cancel func() error
+	// WaitDelay limits how long Wait blocks after the context is done or the command has
+	// exited; zero means no limit.
+	WaitDelay time.Duration
 
-	Process      *Process      // once started
-	ProcessState *ProcessState // once Wait has returned
+	Process      *Process      // set by Start
+	ProcessState *ProcessState // set by Wait
 
 	ctx     context.Context
 	started bool
@@ -93,12 +102,13 @@ type Cmd struct {
 	killErr error
 }
 
-// Command returns a command that runs name with the arguments.
+// Command returns a Cmd that runs the named program with the given arguments.
 func Command(name string, arg ...string) *Cmd {
 	return &Cmd{Path: name, Args: append([]string{name}, arg...)}
 }
 
-// CommandContext is Command; the end of ctx calls Cancel.
+// CommandContext is like [Command], but calls Cmd.Cancel if ctx is done before the
+// command exits.
 func CommandContext(ctx context.Context, name string, arg ...string) *Cmd {
 	if ctx == nil {
 		panic("nil Context")
@@ -108,18 +118,18 @@ func CommandContext(ctx context.Context, name string, arg ...string) *Cmd {
 	return c
 }
 
-// String returns the command for people.
+// String returns a human-readable description of the command.
 func (c *Cmd) String() string {
 	return strings.Join(append([]string{c.Path}, c.Args[min(1, len(c.Args)):]...), " ")
 }
 
-// Environ returns the environment the command is given: of a variable that is set
-// twice the last value, and PWD as Dir has it.
+// Environ returns the environment that the command will receive. If a variable is set
+// twice, the last value wins. As in os/exec, PWD follows Dir if Env is nil.
 func (c *Cmd) Environ() []string {
 	return (&osexec.Cmd{Env: c.Env, Dir: c.Dir}).Environ()
 }
 
-// Run starts the command and waits for its end.
+// Run starts the command and waits for it to finish.
 func (c *Cmd) Run() error {
 	if err := c.Start(); err != nil {
 		return err
@@ -127,7 +137,7 @@ func (c *Cmd) Run() error {
 	return c.Wait()
 }
 
-// Output runs the command and returns what it writes to stdout.
+// Output runs the command and returns its standard output.
 func (c *Cmd) Output() ([]byte, error) {
 	if c.Stdout != nil || c.theirs[1] != nil {
 		return nil, errors.New("exec: Stdout already set")
@@ -146,8 +156,8 @@ func (c *Cmd) Output() ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// CombinedOutput runs the command and returns what it writes to stdout and stderr, in
-// the order in which it does.
+// CombinedOutput runs the command and returns its standard output and standard error,
+// interleaved in the order in which they were written.
 func (c *Cmd) CombinedOutput() ([]byte, error) {
 	if c.Stdout != nil || c.theirs[1] != nil {
 		return nil, errors.New("exec: Stdout already set")
@@ -186,18 +196,19 @@ func (c *Cmd) pipe(fd int) (ours *os.File, err error) {
 	return ours, nil
 }
 
-// StdinPipe returns a pipe to the command's stdin. Wait closes it; who has the command
-// read to its end closes it before.
+// StdinPipe returns a pipe to the command's standard input. Wait closes the pipe. If the
+// command reads until end of file, the caller must close it first.
 func (c *Cmd) StdinPipe() (io.WriteCloser, error) { return c.userPipe(0, c.Stdin != nil) }
 
-// StdoutPipe returns a pipe from the command's stdout. Wait closes it: read all of it
-// before.
+// StdoutPipe returns a pipe from the command's standard output. Wait closes the pipe, so
+// finish reading before calling Wait.
 func (c *Cmd) StdoutPipe() (io.ReadCloser, error) { return c.userPipe(1, c.Stdout != nil) }
 
-// StderrPipe is StdoutPipe for stderr.
+// StderrPipe is like [Cmd.StdoutPipe], but for standard error.
 func (c *Cmd) StderrPipe() (io.ReadCloser, error) { return c.userPipe(2, c.Stderr != nil) }
 
-// Start starts the command; when it returns nil the program runs on its node.
+// Start starts the command without waiting for it to finish. If Start returns nil, the
+// program has started on its node.
 func (c *Cmd) Start() (err error) {
 	if c.started {
 		return errors.New("exec: already started")
@@ -444,7 +455,8 @@ func (c *Cmd) watch() {
 	}
 }
 
-// Wait waits for the end of a command that Start has started, and of its output.
+// Wait waits for a started command to exit and for its output to be copied. It returns
+// an *[ExitError] if the command fails, and an *[Error] that wraps [ErrFailed] if Unum fails.
 func (c *Cmd) Wait() error {
 	if c.Process == nil {
 		return errors.New("exec: not started")
@@ -509,10 +521,10 @@ func (c *Cmd) closeAll() {
 	}
 }
 
-// Process is a command that was started.
+// Process is a started command.
 type Process struct {
-	Job  uint64 // its number, as in unum ps
-	Node string // that runs it
+	Job  uint64 // job ID, as shown by `unum ps`
+	Node string // ID of the node on which the command started
 
 	call *frontend.Call
 	done chan struct{} // closed when it has ended
@@ -572,10 +584,10 @@ func (p *Process) Signal(sig os.Signal) error {
 	}
 }
 
-// Kill ends the command at once.
+// Kill sends SIGKILL to the command's process group.
 func (p *Process) Kill() error { return p.Signal(syscall.SIGKILL) }
 
-// ProcessState is how a command ended.
+// ProcessState describes how a command ended.
 type ProcessState struct {
 	job    uint64
 	node   string
@@ -583,19 +595,19 @@ type ProcessState struct {
 	signal syscall.Signal
 }
 
-// Job returns the number the command had in unum ps.
+// Job returns the command's job ID, as shown by `unum ps`.
 func (s *ProcessState) Job() uint64 { return s.job }
 
-// Node returns the node that ran it.
+// Node returns the ID of the node on which the command started.
 func (s *ProcessState) Node() string { return s.node }
 
-// Exited reports whether the command ended by itself, not by a signal.
+// Exited reports whether the command exited, rather than being killed by a signal.
 func (s *ProcessState) Exited() bool { return s.signal == 0 }
 
-// Success reports whether it ended with code 0.
+// Success reports whether the command exited with code 0.
 func (s *ProcessState) Success() bool { return s.code == 0 }
 
-// ExitCode returns its code, -1 if a signal ended it.
+// ExitCode returns the command's exit code, or -1 if a signal killed it.
 func (s *ProcessState) ExitCode() int {
 	if s.signal != 0 {
 		return -1
@@ -603,10 +615,10 @@ func (s *ProcessState) ExitCode() int {
 	return s.code
 }
 
-// Signal returns the signal that ended it, 0 if none did.
+// Signal returns the signal that killed the command, or 0 if there was none.
 func (s *ProcessState) Signal() syscall.Signal { return s.signal }
 
-// String returns the state for people.
+// String returns a human-readable description of the state.
 func (s *ProcessState) String() string {
 	if s.signal != 0 {
 		return "signal: " + s.signal.String()
@@ -614,10 +626,11 @@ func (s *ProcessState) String() string {
 	return fmt.Sprintf("exit status %d", s.code)
 }
 
-// ExitError is what Wait returns for a command that failed.
+// ExitError is returned by Wait if the command exits with a nonzero code or is killed by
+// a signal.
 type ExitError struct {
 	*ProcessState
-	Stderr []byte // what it said, if Output was called and Stderr was nil
+	Stderr []byte // standard error, if Output was called and Cmd.Stderr was nil
 }
 
 func (e *ExitError) Error() string { return e.ProcessState.String() }

@@ -45,7 +45,7 @@ type jobMeta struct {
 	Past int64 `cbor:"10,keyasint,omitempty"`
 	// Size is that of an attached job's program file at home.
 	Size int64 `cbor:"11,keyasint,omitempty"`
-	// Whole says in a copy (copies.go) where the output ends for good: a loss of power may cut the copy short.
+	// Whole says in a copy (logcopies.go) where the output ends for good: a loss of power may cut the copy short.
 	Whole *[2]int64 `cbor:"40,keyasint,omitempty"`
 }
 

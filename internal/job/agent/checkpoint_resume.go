@@ -18,7 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
 )
 
-// A job goes on from a checkpoint when its node was lost (again.go), or as a new job when somebody asks:
+// A job goes on from a checkpoint when its node was lost (restart.go), or as a new job when somebody asks:
 //
 //	read and check all of it ─► [the record says that it runs here] ─► put its files back ─► new log ─► restore
 //

@@ -75,7 +75,7 @@ type job struct {
 
 	signalled bool // somebody has told it to end
 
-	// While it moves (owner.go).
+	// While it moves (migrate_ownership.go).
 	moving    string // how far that has come, in words; "": it does not
 	arriving  bool   // it does not run here yet
 	departure *departure

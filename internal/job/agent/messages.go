@@ -275,7 +275,7 @@ type logsReq struct {
 	Follow bool     `cbor:"3,keyasint,omitempty"`
 	From   [2]int64 `cbor:"4,keyasint,omitempty"` // offsets in stdout and stderr
 
-	Copy bool `cbor:"40,keyasint,omitempty"` // of another node's job (copies.go)
+	Copy bool `cbor:"40,keyasint,omitempty"` // of another node's job (logcopies.go)
 }
 
 // Frame types of a logs stream: output of descriptor 1, of 2, the end, a refusal, or a

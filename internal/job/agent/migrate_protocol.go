@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/job/shim"
 )
 
-// A job moves by what its old node (depart.go) and its new one (arrive.go) say to each other on
+// A job moves by what its old node (migrate_source.go) and its new one (migrate_destination.go) say to each other on
 // one stream, and to the record (internal/cluster/state/move.go). docs/internals/migration.md draws it.
 //
 //	old: Proposal   pieces … [the job stands still] pieces … Packed        Yours

@@ -93,7 +93,7 @@ type JobRecord struct {
 	Text        string          `cbor:"17,keyasint,omitempty"` // why it ended so, when that needs a sentence
 	Parent      ids.Job         `cbor:"18,keyasint,omitempty"` // the job that started it, by its environment; the record does not keep it
 
-	// Restart says that it runs again where its node is lost: see again.go. The record
+	// Restart says that it runs again where its node is lost: see restart.go. The record
 	// says the rest, but for Again, which it is told with the first incarnation.
 	Restart bool       `cbor:"19,keyasint,omitempty"`
 	Past    string     `cbor:"20,keyasint,omitempty"` // what became of the incarnation before
@@ -119,7 +119,7 @@ type JobRecord struct {
 	Root      *Root        `cbor:"38,keyasint,omitempty"` // nil: the files of whichever node has it
 	View      string       `cbor:"39,keyasint,omitempty"` // where those of another node are mounted for it
 
-	// Of a job that has checkpoints (save.go), which only its node knows too.
+	// Of a job that has checkpoints (checkpoint_save.go), which only its node knows too.
 	Every   int64    `cbor:"33,keyasint,omitempty"` // nanoseconds from one to the next; 0: only when it is asked
 	Saves   uint64   `cbor:"37,keyasint,omitempty"` // the number of the last
 	Saved   int64    `cbor:"34,keyasint,omitempty"` // and its time, in Unix nanoseconds

@@ -73,7 +73,7 @@ recognizes as a shell. Use a link to unum that is named bash or sh:
   make -j8 SHELL=/unum/home/bash
 `
 
-// Usage is the help of the light face's verbs, run and sh.
+// Usage is the help of the front end's subcommands, run and sh.
 func Usage(verb string) string {
 	if verb == "sh" {
 		return shUsage

@@ -1,23 +1,20 @@
-// Package frontend is the command line's side of `unum run` and `unum sh`: it stands
-// where the command would have stood, and gives it this place on another node.
+// Package frontend implements the caller's side of `unum run` and `unum sh`: a local process that
+// stands in for a command running on another node.
 //
-// Words: the stream kinds are those of package jobapi; the terminal is the
-// caller's; raw mode is when its line discipline is switched off here because
-// the job's terminal on the other node does that work.
+// Package jobapi defines the stream kinds. In raw mode, the line discipline of the caller's terminal
+// is off, because the job's remote terminal does that work. The front end keeps the command's streams
+// (package ringbuf), so that they survive a crash of the daemon.
 //
-// It keeps the command's streams (package ringbuf), so that a daemon may die and the next
-// one go on with them.
+// Invariants:
+//   - The terminal's settings are restored on every exit except SIGKILL.
+//   - The exit code is the command's, 128+n for signal n, or 125 to 127 with a message on stderr.
+//   - All output is written before the exit.
+//   - If the command is stopped, or ended by INT or QUIT, this process raises the same signal. If the
+//     command has the terminal, the rest of this process group receives it too.
 //
-// Invariants: the terminal's settings are put back on every way out but SIGKILL;
-// the exit code is the command's, 128+n for signal n, or 125 to 127 with a
-// sentence on stderr; every byte of output is written before the exit. Where the command
-// is stopped, or ended by INT or QUIT, this process is too, by the same signal, and if the
-// command has the terminal, the rest of our process group.
+// Failures: if there is no daemon, or none for longer than the command's lease, the exit code is 125
+// with a message. Output that cannot be written breaks the command's pipe, as it would locally.
 //
-// On failure: no daemon, or none for longer than a command's lease, is code 125 and a
-// sentence; output that cannot be written breaks the command's pipe, as it would have
-// here.
-//
-// This package and what it imports are what the light binary starts with; they
-// must stay cheap to initialize.
+// The front end binary initializes this package and its imports at every start, so they must stay
+// cheap to initialize.
 package frontend

@@ -1,10 +1,9 @@
-// Package jobapi is what the command line, the home daemon and the shim say to
-// each other about one command. Everything here is data; it must stay cheap to
-// import, because the light binary does.
+// Package jobapi defines the messages that the front end, the home node's daemon and the shim
+// exchange about one command. It holds only data, and must stay cheap to import because the
+// front end binary imports it.
 //
-// Words: a stream kind says what one of the descriptors 0, 1, 2 is; an ask is
-// what the command line wants run; an event is what it hears back; a spec is
-// what the shim starts.
+// A stream kind describes one of the descriptors 0, 1 and 2. An Ask is the front end's request
+// to run a command, and an Event is a reply to it. A spec describes what the shim starts.
 package jobapi
 
 import (

@@ -1,17 +1,18 @@
-// Package logs keeps what a detached job prints, in its directory: all of it while it is
-// little, and else its end.
+// Package logs stores the output of a detached job in the job's directory: all of it while it is
+// small, otherwise the most recent part.
 //
-// Words: a stream is what the program writes to one descriptor; its bytes are numbered from
-// its beginning. A piece is a file with some of them: `out` has those from 0 on, `out.N` those
-// from N on. A job of which little is kept has `out` alone.
+// A stream is what the program writes to one descriptor, with offsets counted from its start. A piece
+// is a file with part of a stream: `out` starts at offset 0 and `out.N` at offset N. A job with little
+// stored output has only `out`.
 //
-// Invariants: of a stream no more than Bound.Most is kept. While less than Bound.Spare is free
-// on the disk it gives space back, and takes none, but for its last few lines. The oldest
-// piece goes first, and pieces end with a line unless that is very long. Numbers do not change
-// by that: who has read up to N goes on at N.
+// Invariants:
+//   - At most Bound.Most bytes of a stream are kept.
+//   - While the disk has less than Bound.Spare free, a stream releases space and uses no more, except
+//     for its last few lines.
+//   - The oldest piece is removed first. Pieces end at a line boundary unless the line is very long.
+//   - Offsets never change: a reader that stopped at N resumes at N.
 //
-// Who prints a lot is held back, as by a slow reader (rate).
+// A program that prints a lot is throttled, as by a slow reader (rate).
 //
-// On failure: what the disk does not take is left out, as what has gone is. The program hears
-// nothing of it.
+// Failures: output that cannot be written is skipped, like removed output. The program sees no error.
 package logs

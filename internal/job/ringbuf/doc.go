@@ -1,23 +1,20 @@
-// Package ringbuf keeps the streams of a command in memory that outlives the daemon.
+// Package ringbuf buffers a command's streams in shared memory that outlives the daemon.
 //
-// Words: a ring holds the part of one stream that is on its way through one node;
-// its keeper is the process that reads and writes the real file there, pipe or
-// terminal: the shim where the command runs, the command line where it was typed;
-// the daemon carries the bytes between the rings of two nodes. An offset counts
-// the bytes of the stream since its beginning, and is the same in both rings. How much of its
-// input a program has read goes the other way (use.go).
+// A ring holds the part of one stream that is in transit through one node. Its keeper is the process
+// that reads and writes the real file, pipe or terminal: the shim on the executing node, the front end
+// on the home node. The daemons copy bytes between the rings of the two nodes. An offset counts bytes
+// from the start of the stream and is the same in both rings. The amount of input that the program has
+// read travels in the opposite direction (consumed.go).
 //
 // Invariants:
-//   - A byte is counted by the one who has put it in, after it is there, and its
-//     room is given up when the next ring has it, or the file. Whoever dies in
-//     between therefore has neither lost nor doubled anything: the next daemon goes
-//     on from the offsets that it finds.
-//   - On each side one goroutine at a time waits at a ring.
-//   - A keeper is not trusted: whatever it writes into the memory, a daemon reads
-//     and writes within the ring, and fails with ErrBroken if the offsets are none. The
-//     memory is always of the daemon's own making, and no descriptor comes from a keeper:
-//     one could be made so that its close never ends.
+//   - A writer counts a byte only after storing it, and its space is released only after the next ring
+//     or the file has it. A crash in between therefore neither loses nor duplicates data: the next
+//     daemon resumes from the offsets that it finds.
+//   - On each side, only one goroutine at a time waits on a ring.
+//   - A keeper is not trusted. Whatever it writes to the memory, the daemon stays within the ring, and
+//     fails with ErrBroken if the offsets are invalid. The daemon always creates the memory itself and
+//     accepts no descriptor from a keeper, because closing such a descriptor could block forever.
 //
-// On failure: a keeper's memory outlives the daemon, and who reads and writes the files
-// goes on meanwhile. The next daemon makes a Set of its own, into which the keeper moves.
+// Failures: if the daemon dies, the keeper retains the memory and continues to read and write its
+// files. The next daemon creates a new Set, and the keeper moves into it.
 package ringbuf

@@ -1,44 +1,38 @@
-// Package shim is process 1 of every job: it starts the program, reaps what the
-// program leaves behind, passes signals on, and reports how it ended, once.
+// Package shim is process 1 of every job. It starts the program, reaps orphans, forwards signals and
+// reports the exit status.
 //
-// Words: the manager is the node manager of package agent, which starts the shim
-// in a new PID namespace; the program is the command the user typed; the link is
-// the socket between manager and shim (descriptor 3).
+// The manager (package agent) starts the shim in a new PID namespace. The link is the socket between
+// them, descriptor 3. The program is the user's command.
 //
-// The program is the shim's child, never process 1 itself, in a process group of its
-// own; signals for the job go to that group. The shim is to it what a shell is: the
-// session is the shim's, which gives it the terminal, and takes that when the program is
-// stopped, and tells the manager of an attached job. The program starts with
-// descriptors 0, 1, 2 and no other, an empty signal mask, and every signal at its
-// default except those named as ignored: hangup and interrupt, where the caller had
-// them ignored (the others the command line's own runtime cannot tell).
+// The program is the shim's child and has its own process group, which receives the job's signals. The
+// shim acts as its shell: it owns the session, gives the program the terminal, takes it back when the
+// program stops, and reports the stop of an attached job to the manager. The program starts with only
+// descriptors 0, 1 and 2, an empty signal mask and default signal actions. The exceptions are HUP and
+// INT, which stay ignored if the caller ignored them; the front end's runtime cannot detect others.
+// When the program exits, all other processes in the namespace are killed.
 //
-// When the program ends everything else in the namespace is killed: nothing that a
-// command leaves in the background outlives it. A detached job is the way to keep
-// something running.
+// The shim is the keeper (package ringbuf) of an attached job's streams, so it stays until the manager
+// confirms that the home node has all output. It then accepts another job, because starting a shim
+// costs more than a short command. The next job finds nothing of the previous one: the old processes
+// are dead, and it gets its own mount and IPC namespaces, waiting thread, streams and session keys.
+// The shim of a detached job writes the output to the job's directory (package logs) and exits with
+// the job.
 //
-// The shim is the keeper (package ringbuf) of an attached job's streams: it reads and
-// writes the program's pipes or terminal. It therefore stays until the manager says
-// that the job's home has all of them, and then takes another job: to start a shim costs
-// more than a short command. What a detached job prints the shim writes to the job's
-// directory (package logs), and ends with the job. The next job of a shim finds nothing of the one before: its processes
-// are dead, and it gets a mount and an IPC namespace of its own, with the thread that
-// waits for it, and new streams and session keys.
+// A job's PIDs are unique among the live processes of all jobs in the cluster (Numbers).
 //
-// The program and what it starts have process numbers that no other live process of the
-// cluster's jobs has (Numbers).
+// During a migration, CRIU runs as the shim's child, and the daemon directs both through the shim's
+// control socket (control.go).
 //
-// A job can leave for another node, and a shim can get one from there: CRIU then runs as its child,
-// and a daemon leads both through the shim's door (door.go).
+// Invariants:
+//   - A stop is reported only after all earlier terminal output is in its ring, and not at all if the
+//     program has been continued since.
+//   - Exited is sent once to each manager, after the program was reaped.
+//   - An attached job never outlives its lease, whatever happens to the daemon. The shim watches the
+//     boot-time clock itself, so the lease also expires while the machine is suspended.
+//   - A detached job has a lease if it can restart elsewhere. Any daemon can renew it through a file
+//     in the job's directory.
 //
-// Invariants: a stop is told after all that the terminal showed before is in its ring,
-// and not if the program was continued since; Exited is sent once to each manager, after
-// the program was reaped; an attached job never outlives its lease, whatever became of
-// the daemon, since the shim itself watches the time (on the boot-time clock, so that a
-// machine that slept wakes to find it over). A detached job has one if it is to run again
-// elsewhere; any daemon can put its end off, by a file in the job's directory.
-//
-// On failure: what prevents the start is reported with the step and the errno; a
-// manager that goes away leaves the job running: an attached one is offered to the next
-// daemon until its lease ends, the end of a detached one is found in its exit file.
+// Failures: a failed start is reported with the step and the errno. If the manager goes away, the job
+// keeps running. An attached job is offered to the next daemon until its lease expires. The exit status
+// of a detached job is left in its exit file.
 package shim

@@ -1,18 +1,17 @@
-// Package taskrunner is the part of `unum each` that stands on the executing nodes: one job
-// there, the worker, starts the commands of all input lines that come to its node. What
-// a job costs, its shim, namespaces and record, is so paid once for a node.
+// Package taskrunner is the part of `unum each` that runs on the executing nodes. One job per node,
+// the worker, starts all commands assigned to that node, so the cost of a job (shim, namespaces and
+// an entry in the cluster state) is paid once per node.
 //
-// Words: a sweep is what one unum each runs; a task is its command for one line, by
-// number; done says how it ended.
+// A job array is what one `unum each` runs. A task is its numbered command for one input line, and a
+// done message reports how the task ended. A node that lacks what a task needs declines it without
+// starting it, and another node runs it.
 //
-// A node that does not have what a command needs says so and does not begin it; another does.
+// Invariants: a worker never leaves a task's process group behind. It sends done only after all of the
+// task's output and, if the receiver is on another node, after the task's writes to the shared file
+// system are flushed (package agent, Settle).
 //
-// Invariants: a worker never leaves a task's process group behind; all that a task has
-// written is sent before its done; and its done is sent only when what it wrote to the
-// tree is safe, where another node hears it (package agent, Settle).
-//
-// It is part of the light binary, which stands under every command anyway: the caller
-// need not know where it is on that node.
+// The worker is part of the front end binary, which already runs under every job, so the caller need
+// not know its path on the executing node.
 package taskrunner
 
 import "time"

@@ -1,31 +1,26 @@
-// Package load measures how busy this node is and keeps what is known of the
-// others: the inputs of placement.
+// Package load measures this node's load and tracks that of the other nodes, as input for placement.
 //
-// # Words
+// # Terms
 //
-// A Meter takes samples of this node: a policy.Load. A Table keeps the latest
-// sample of every node with its age. A placement is pending from when this home
-// decides it until a sample can have seen it.
+// A Meter takes samples (policy.Load) of this node. A Table keeps each node's latest sample and its
+// age. A placement is pending from this node's decision until a sample can reflect it.
 //
 // # Invariants
 //
-// A sample is a few small reads from /proc and costs well under a millisecond.
-// Where a control group limits CPU or memory, its limits and use count instead
-// of the machine's. A node that shares its machine with others (Config.Share,
-// as in a lab) reports its share of the machine, and as use only that of the
-// processes it sees in its own PID namespace, so that nodes on one machine do
-// not look alike.
+// A sample takes a few small reads from /proc and well under a millisecond. If a cgroup limits CPU or
+// memory, its limits and usage replace the machine's. A node that shares its machine (Config.Share, as
+// in a lab) reports its share as capacity, and only the processes in its own PID namespace as usage,
+// so that nodes on one machine report different loads.
 //
-// A running thread counts when two samples in a row have seen it, or when the
-// CPUs are nearly all in use: on an idle machine one count is chance.
+// A running thread counts only if two consecutive samples saw it, or if the CPUs are nearly all busy,
+// because a single count on an idle machine is noise.
 //
 // # Lock order
 //
-// Table has one mutex, held over nothing. A Meter is used by one goroutine.
+// Table has one mutex, which is a leaf. Only one goroutine uses a Meter.
 //
-// # Failure
+// # Failures
 //
-// A source that cannot be read leaves its fields zero, which means unknown; it is
-// logged once. A node that sends nothing is stale after policy.StaleAfter and
-// gone from the table after Forget.
+// An unreadable source is logged once and leaves its fields zero, which means unknown. A node that
+// sends no samples becomes stale after policy.StaleAfter and leaves the table after Forget.
 package load

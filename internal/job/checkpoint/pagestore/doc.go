@@ -1,20 +1,21 @@
-// Package pagestore keeps the images of a job in a directory of the tree, so that the next ones cost
-// only the pages that are new.
+// Package pagestore stores a job's CRIU images in a directory of the shared file system, so that
+// each later checkpoint writes only new pages.
 //
-// Words: a page is 4 KiB of an image; a pack is a file of pages, with their sums behind them; the manifest
-// says of which pages each image is made; its seal is its sum, in an extended attribute; the log is the
-// file in which package rollback notes what the job changes afterwards.
+// A page is 4 KiB of an image. A pack is a file of pages followed by their checksums. The manifest
+// lists the pages of each image, and its seal is its checksum, kept in an extended attribute.
+// Package rollback records the job's later changes in the log.
 //
-//	manifest           "UNUMCKPT", a version in one byte, Manifest in CBOR
+//	manifest           "UNUMCKPT", a one-byte version, Manifest in CBOR
 //	pages-JOB-RANDOM   a pack
 //	undo-JOB-RANDOM    the log
 //
 // Invariants:
-//   - A directory has one whole checkpoint, or none. The next one takes its place by one rename, when all that
-//     it names is durable. Packs never change.
-//   - Root restores what is in the images, and they may hold what their user must not read. So all files are
-//     root's alone, only root can set a seal, and each page is checked against sums that lead back to it.
-//   - Of the packs that a new checkpoint takes over at least half was in use.
+//   - A directory holds one complete checkpoint or none. The next replaces it with a single
+//     rename, after everything that it refers to is durable. Packs never change.
+//   - Root restores the images, and they may contain data that their user must not read. So only
+//     root can access the files or set a seal, and every page is verified by a chain of checksums
+//     that ends in the seal.
+//   - A new checkpoint reuses a pack only if at least half of it was in use.
 //
-// On failure: damage is class Corrupt. What a writer that died has left is removed by that job's next one.
+// Failures: damage has class Corrupt. The job's next writer removes what a crashed writer left.
 package pagestore

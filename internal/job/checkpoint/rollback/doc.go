@@ -1,34 +1,38 @@
-// Package rollback notes what a job changes in the tree after a checkpoint, and puts it back if nobody else has
-// seen it. It is the tree in front of venus on every node.
+// Package rollback logs the changes that a job makes to the shared file system after a checkpoint,
+// and undoes them if no other process has seen them. It wraps fs/client on every node.
 //
-// # Words
+// # Terms
 //
-// A job is followed while it has logs. A log is a file of the tree, known by its inode: entries that say what was
-// there before the job changed it (entry.go). The mark of an inode is an extended attribute with the logs that
-// know of a change to it. A doubt is an extended attribute of a log: one sentence that says why it must not be put
-// back. To tell a log is to give it one. A stranger is any process but the job's and the daemon's. The stage is a
-// directory in a volume's root, where inodes wait while names are put back.
+// A job is tracked (Follow) while it has logs. A log is a file in the shared file system, identified
+// by its inode, whose entries hold the state before each change (entry.go). An inode's mark is an
+// extended attribute that lists the logs with a change to it. A conflict (Doubt) is an extended
+// attribute of a log that says why it must not be rolled back. An outside process is any process
+// except the job's and the daemon's. The stage is a directory in a volume's root that holds inodes
+// while names are restored.
 //
 // # Invariants
 //
-//   - Entries and mark come before the change. In one volume what survives of a node is a prefix of what it did;
-//     a log in another volume is synced first.
-//   - The earliest entry about a thing counts. So what was noted may be forgotten at any time, and threads of a job
-//     that note the same do not wait for each other.
-//   - No stranger gets the answer to an open, a read or a change of a marked inode before its logs are told, durably.
-//     A log that leaves a mark is told, or gone.
-//   - What strangers did to names is not noted: it is found by comparing the log with the tree (compare.go).
-//   - PutBack changes nothing before the later content is on this node's disk, and removes no stranger's name.
+//   - Entries and the mark are written before the change. Within one volume, a prefix of a node's
+//     operations survives a crash; a log in another volume is synced first.
+//   - The earliest entry about an object counts. The cache of what was logged may therefore be
+//     dropped at any time, and threads that log the same change do not wait for each other.
+//   - An outside open, read or change of a marked inode returns only after a conflict is durable
+//     on its logs. A log leaves a mark only when it has a conflict or no longer exists.
+//   - Outside changes to names are not logged. They are found by comparing the log with the file
+//     system (compare.go).
+//   - PutBack changes nothing until the later content is on this node's disk, and never removes a
+//     name that an outside process created.
 //
-// # Locks
+// # Lock order
 //
-// Tree.following, which is held over the node's disk, before all others. These are leaves, and none is held over
-// a call of venus that waits.
+// Tree.following comes first and is held during local disk I/O. All other locks are leaves, and none
+// is held during a blocking call to fs/client.
 //
-// # Failure
+// # Failures
 //
-// What cannot be noted is a doubt, and the job goes on; its operation fails only if not even that can be written, or
-// the session is lost meanwhile. A stranger's fails if a log cannot be told. A page that comes back from a mapping
-// never fails. A recall is held up for pagesWait at most: then the job's change goes on, and the doubt follows it.
-// A PutBack that is cut off is done again, on any node.
+// A change that cannot be logged becomes a conflict, and the job continues. Its operation fails only
+// if the conflict cannot be written either, or if the session is lost meanwhile. An outside operation
+// fails if a conflict cannot be written. Write-back of a mapped page never fails. A lease recall waits
+// for at most pagesWait; then the job's change proceeds and the conflict is written afterwards. An
+// interrupted PutBack is repeated, on any node.
 package rollback

@@ -106,7 +106,7 @@ func (t *Tree) Write(ctx context.Context, ino ids.Inode, fh, off uint64, data []
 func (t *Tree) writeBack(ctx context.Context, ino ids.Inode, fh uint64, s span, data []byte, w fusefs.WriteInfo) (int, error) {
 	jobs := t.mappers(ino)
 	for _, j := range jobs {
-		_ = t.before(ctx, j, ino, s, true) // the session is lost: venus sets them aside
+		_ = t.before(ctx, j, ino, s, true) // the session is lost: fs/client sets them aside
 	}
 	n, err := t.venus.Write(ctx, ino, fh, s.from, data, w)
 	if err != nil || len(jobs) > 0 || t.unmarked(ino, nil) {

@@ -273,7 +273,7 @@ func TestMarksAreHidden(t *testing.T) {
 	w.same(fmt.Sprint(shown, all), "[user.a] [trusted.unum.undo user.a]")
 }
 
-// A file without extended attributes costs a stranger no message and no memory more than it does in venus.
+// A file without extended attributes costs a stranger no message and no memory more than it does in fs/client.
 func TestOthersPayNothing(t *testing.T) {
 	w := newWorld(t)
 	ino, stranger := w.a.put("/f", "old"), w.b.process()

@@ -33,9 +33,9 @@ type Config struct {
 	Log      *slog.Logger
 }
 
-// Tree is venus's, with the changes of followed jobs noted.
+// Tree is that of fs/client, with the changes of followed jobs noted.
 type Tree struct {
-	fusefs.Tree // venus: what is not named here passes through
+	fusefs.Tree // fs/client: what is not named here passes through
 	cfg         Config
 	venus       *client.Tree
 	direct      *inproc.Tree

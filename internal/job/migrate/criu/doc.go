@@ -1,13 +1,12 @@
-// Package criu drives CRIU, the program that writes a tree of processes to files and makes
-// it again from them.
+// Package criu drives CRIU, the program that saves a process tree to files and recreates it from them.
 //
-// Words: images are those files, in a directory; to dump is to write them, to restore to make
-// the processes; a worker is one CRIU that takes one request on a socket; a stage is a point of
-// its work at which it waits until it is told to go on.
+// Those files are the images. A dump writes them, and a restore recreates the processes. A worker is
+// one CRIU process that serves one request on a socket. A stage is a point at which a worker waits
+// until it is told to continue.
 //
-// Invariants: from Frozen until its worker ends no dumped process runs, and none that is
-// restored runs before its worker is let go at Complete.
+// Invariants: no dumped process runs between Frozen and the end of its worker. No restored process
+// runs before its worker is released at Complete.
 //
-// On failure: when a worker's socket is closed, or the worker dies, dumped processes go on as
-// they were. Restored ones are killed, but at Complete: there they begin to run.
+// Failures: if a worker dies or its socket is closed, dumped processes resume unchanged. Restored
+// processes are killed, except at Complete, where they start to run.
 package criu

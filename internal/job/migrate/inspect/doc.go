@@ -1,16 +1,16 @@
-// Package inspect finds out what the processes of a job hold, whether that can go along to another
-// node, and whether they hold the same when they are there. It looks at them through /proc, and
-// asks no file system that may not answer, but to compare the contents of a machine's own files.
+// Package inspect finds the resources that a job's processes hold, decides whether they can migrate,
+// and verifies that the restored processes hold the same ones. It reads /proc, and accesses a file
+// system that might hang only to compare the contents of machine-local files.
 //
-// It also notes the attributes of threads and mappings that CRIU drops, and gives them back after a
-// restore (Reinstate). Some of them only the process itself can read (Probe).
-// docs/guide/migration.md has the table of what is carried, refused and lost.
+// It also records the attributes of threads and mappings that CRIU drops, and reapplies them after a
+// restore (Reinstate). Only the process itself can read some of them (Probe).
+// docs/guide/migration.md lists what is carried, refused and lost.
 //
-// Words: a survey is what was found; a file's place says how it comes to the other node.
+// A survey is the result of an inspection. A file's place says how it reaches the other node.
 //
-// Invariants: a survey of processes that stand still is complete. One of running processes may
-// lack what came and went meanwhile, and is good for refusing early.
+// Invariants: a survey of frozen processes is complete. A survey of running processes may miss
+// short-lived resources, and serves only to refuse early.
 //
-// On failure: what cannot go along is an error of class NotSupported, whose text goes on from
-// "cannot move 41: ".
+// Failures: a resource that cannot migrate yields an error of class NotSupported, whose text is
+// written to follow "cannot move 41: ".
 package inspect

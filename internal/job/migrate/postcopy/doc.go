@@ -1,23 +1,22 @@
-// Package postcopy brings the memory of a job that has moved, while it runs at its new node.
+// Package postcopy transfers the memory of a migrated job while the job already runs on its new node.
 //
-// Words: the layout lays all memory that is still at the old node end to end, and cuts it into
-// chunks; a space is the memory of one process at the new node, with its userfaultfd; a span is a
-// piece of a space that is to hold a piece of the layout. The new node asks for each chunk once:
-// at once for one that a process waits for, and for the others in their order.
+// The layout concatenates all memory that is still on the old node and divides it into chunks. A space
+// is the memory of one process on the new node, with its userfaultfd. A span maps part of a space to
+// part of the layout. The new node requests each chunk once: immediately if a process waits for it,
+// otherwise in order.
 //
 // Invariants:
-//   - A process never sees a page that has not come. The kernel would give it zeros when the
-//     last descriptor of its userfaultfd is closed, so a second process keeps one (Keeper), and
-//     whichever of the two outlives the other kills the job before it closes its own.
-//   - A chunk is put into all spaces, and what a process does to its memory (fork, mremap,
-//     munmap, madvise) is noted in its spans, one at a time. While a change is not noted the kernel
-//     takes no page.
+//   - A process never sees a page that has not arrived. The kernel would supply zeros once the last
+//     descriptor of its userfaultfd is closed, so a second process holds one (Keeper). Whichever
+//     holder outlives the other kills the job before closing its descriptor.
+//   - Copying a chunk into all spaces and recording a memory event (fork, mremap, munmap, madvise)
+//     in the spans happen one at a time. The kernel accepts no page while an event is unrecorded.
 //
-// What the kernel does not tell, and so is wrong if it happens while memory is still to come:
-//   - A change of MADV_WIPEONFORK within moments after a fork: the mark is read just after the fork is reported.
-//   - The order of two threads' changes at the same addresses. It is made out where an mremap goes
-//     to the place of a span, and the next news of that place is of that span; else it is taken
-//     to be the order in which they are heard.
+// The kernel does not report the following, so they can go wrong while the transfer is incomplete:
+//   - A change of MADV_WIPEONFORK right after a fork. The flag is read just after the fork is reported.
+//   - The order of two threads' changes to the same addresses. It is inferred when an mremap targets
+//     the address of a span and the next event for that address concerns that span. Otherwise the
+//     order of the events is assumed.
 //
-// On failure: Fetcher.Wait says why, and the processes wait for their pages until they are killed.
+// Failures: Fetcher.Wait returns the cause, and the processes wait for their pages until they are killed.
 package postcopy

@@ -238,7 +238,9 @@ func (f *Fetcher) awaitAll() {
 	if len(f.unmet) == 0 {
 		return
 	}
-	late := time.AfterFunc(chunkLimit, func() { f.end(errs.E(errs.Timeout, "", "", "CRIU did not send all userfaultfds within %v", chunkLimit)) })
+	late := time.AfterFunc(chunkLimit, func() {
+		f.end(errs.E(errs.Timeout, "", "", "CRIU did not send all userfaultfds within %v", chunkLimit))
+	})
 	defer late.Stop()
 	for len(f.unmet) > 0 && f.ctx.Err() == nil {
 		f.landed.Wait()

@@ -1,11 +1,11 @@
-// Package deps finds out which files a command needs before it is started: where it was typed, to
-// describe them, and where it is to run, to see whether they are there and the same.
+// Package deps finds the files that a command needs before it starts. The home node describes them,
+// and the executing node checks that it has the same ones.
 //
-// Words: a likeness names the programs of a command, their interpreters and libraries with size and
-// time, and its working directory. What is in the tree, or is each machine's own (jobapi.Own), is
-// in none. What a program starts or loads later is not seen.
+// A likeness lists a command's programs, their interpreters and libraries, each with size and
+// modification time, and its working directory. It omits the shared file system and the directories
+// that are always local (jobapi.Own). Files that a program starts or loads later are not detected.
 //
-// Invariants: all is looked at with the rights of the thread that calls, and nothing is opened but
-// regular files. A package manager keeps the times of files, so those of one package are alike
-// everywhere; a copy is mostly not, which costs speed and never the result.
+// Invariants: all files are examined with the calling thread's permissions, and only regular files are
+// opened. Package managers preserve modification times, so the files of one package match on all
+// nodes. A copy usually does not match, which costs speed but never changes the result.
 package deps

@@ -68,9 +68,13 @@ func (s *stream) Read(p []byte) (int, error) {
 	return n, damaged(err)
 }
 
-func tooLarge() error { return refuse(errs.TooLarge, "the archive holds more than %d GiB", maxBytes>>30) }
+func tooLarge() error {
+	return refuse(errs.TooLarge, "the archive holds more than %d GiB", maxBytes>>30)
+}
 
-func cutShort() error { return refuse(errs.Corrupt, "the archive ends too early: part of it is missing") }
+func cutShort() error {
+	return refuse(errs.Corrupt, "the archive ends too early: part of it is missing")
+}
 
 // damaged gives words and a class to the error of a decoder.
 func damaged(err error) error {

@@ -1,42 +1,45 @@
-// Package image keeps the content of an archive as a directory that can be a command's root.
+// Package image unpacks an archive into a directory that can serve as a command's root.
 //
-// # Words
+// # Terms
 //
-// An archive is a tar file, plain or compressed by gzip, zstd or bzip2. It holds a root file system, or an
-// image: an OCI image layout, or what docker save writes. An image has layers, which are archives
-// themselves and are laid on each other. A whiteout is an entry that takes away what lower layers have
-// put there. The store is a directory of the user's, in which lie:
+// An archive is a tar file, uncompressed or compressed by gzip, zstd or bzip2. It holds either a root
+// file system or an image: an OCI image layout or the output of docker save. An image consists of
+// layers, which are archives applied in order. A whiteout is an entry that removes files of lower
+// layers. The store is a directory owned by the user:
 //
-//	DIGEST               a root file system; DIGEST is the SHA-256 of the archive's file
-//	DIGEST-PROCESSOR     an image, which may hold other files for another processor
-//	DIGEST-PROCESSOR.env that image's environment; each variable ends with a NUL
-//	.seen-STAMP          a symbolic link to one of those: what a file was found to be
-//	.lock-DIGEST         locked by who unpacks
-//	.work-DIGEST-RANDOM  where that is done
+//	DIGEST               a root file system; DIGEST is the SHA-256 of the archive file
+//	DIGEST-PROCESSOR     an image, whose files may differ by architecture
+//	DIGEST-PROCESSOR.env that image's environment, as NUL-terminated variables
+//	.seen-STAMP          a symbolic link from a known archive file to its directory
+//	.lock-DIGEST         locked by the process that unpacks
+//	.work-DIGEST-RANDOM  that process's work directory
 //
-// A stamp is a hash of a file's device, inode, size, mtime and ctime, and of the kernel's boot id, without which a
-// device number means nothing. Like make and git it misses a write through a mapping that was dirty before.
+// A stamp is a hash of a file's device, inode, size, mtime and ctime, and of the kernel's boot ID,
+// because device numbers are valid for one boot only. Like make and git, it misses a write through a
+// mapping that was already dirty.
 //
-// # What is kept
+// # What is preserved
 //
-// Directories, files, holes, both kinds of links, named pipes, modes and times of modification; owners if root
-// unpacks. Set-id bits, devices and extended attributes, so capabilities too, are left out. The root itself is the user's,
-// with mode 755. If it has /etc, then hosts and resolv.conf are there, and are no symbolic links.
+// Directories, files, holes, hard and symbolic links, named pipes, modes and modification times are
+// preserved, and so are owners if root unpacks. Set-ID bits, devices and extended attributes, including
+// capabilities, are dropped. The root directory belongs to the user and has mode 755. If it has /etc,
+// then hosts and resolv.conf exist there and are not symbolic links.
 //
 // # Invariants
 //
-//   - A directory gets its name by one rename, after all of it is durable, and is not changed afterwards.
-//   - Who clears away a work directory renames it first. So one whose lock was lost with a node's session cannot
-//     be given a name when half of it is gone.
+//   - A directory gets its final name by a single rename, after all of it is durable, and never
+//     changes afterwards.
+//   - A work directory is renamed before it is removed. A process that lost its lock with its node's
+//     session therefore cannot publish a half-removed directory.
 //   - Symbolic links are resolved in memory, as they will be inside the root. The kernel follows none.
-//   - Nothing of an image is decoded before its digest was found right, but for the list that it begins with.
+//   - Except for its top-level index, no part of an image is decoded before its digest is verified.
 //
 // # Lock order
 //
-// Only one lock is waited for, with no other held.
+// A process waits for only one lock, and holds no other meanwhile.
 //
-// # Failure
+// # Failures
 //
-// What is an archive's own fault has class Invalid, Corrupt, NotSupported or TooLarge, and leaves nothing in the store. What a
-// killed process has left is removed by the next that reads an archive.
+// A faulty archive yields class Invalid, Corrupt, NotSupported or TooLarge, and leaves nothing in the
+// store. The next process that reads an archive removes what a killed process left.
 package image
