@@ -100,7 +100,7 @@ func TestJobsKeepTheirPersonInAnUpgrade(t *testing.T) {
 			t.Fatalf("it is killed too soon: %s", j.why.Text)
 		}
 		u.tell(t, 2, bob)
-		if m.Disown(u.Map()); j.why == nil || !strings.Contains(j.why.Text, "not that of user bob") {
+		if m.Disown(u.Map()); j.why == nil || !strings.Contains(j.why.Text, "does not belong to user bob") {
 			t.Errorf("it goes on as ana: %+v", j.why)
 		}
 		if uid := runsAs(m, left); uid != 1002 {

@@ -382,7 +382,7 @@ func TestFollowedOverRestart(t *testing.T) {
 	if err := r.mgrs[1].NodeDead(r.ctx(), 7); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; !errs.Has(err, errs.IO) || !strings.Contains(err.Error(), "is over (lost)") {
+	if err := <-ended; !errs.Has(err, errs.IO) || !strings.Contains(err.Error(), "has ended (lost)") {
 		t.Error(err)
 	}
 }

@@ -25,8 +25,8 @@ func TestAnotherProgram(t *testing.T) {
 		}
 	}
 	for _, v := range []struct{ how, here, says string }{
-		{"tool", "other", `"tool" on node n2 is another file than on node n1: 17 bytes, not 19.` + "\n"},
-		{"./tool", "other", `"./tool" on node n2 is another file than on node n1: 17 bytes, not 19.` + "\n"},
+		{"tool", "other", `"tool" on node n2 differs from the file on node n1: 17 bytes, not 19.` + "\n"},
+		{"./tool", "other", `"./tool" on node n2 differs from the file on node n1: 17 bytes, not 19.` + "\n"},
 		{"tool", "tool", ""},
 		{"--on=n1 tool", "other", ""}, // at home there is one file
 	} {

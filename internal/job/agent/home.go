@@ -668,7 +668,7 @@ func check(a *jobapi.Ask) error {
 	case !a.Detach && p.NeedsTTY() && (p.Stdio[0] != jobapi.TTY || p.Stdio[1] != jobapi.TTY):
 		return errs.E(errs.Invalid, "", "", "a terminal must be used for both input and output")
 	case a.Detach && a.Again != nil:
-		return errs.E(errs.Invalid, "", "", "a detached command cannot depend on its caller")
+		return errs.E(errs.Invalid, "", "", "a detached command cannot be reattached")
 	case a.Every != 0 && a.Every < int64(minEvery):
 		return errs.E(errs.Invalid, "", "", "--checkpoint-every must be at least %v", minEvery)
 	case a.Every != 0 && !a.Restart:

@@ -48,7 +48,7 @@ func TestCut(t *testing.T) {
 	if told > 5*time.Second || c.ProcessState.ExitCode() != 125 {
 		t.Errorf("told after %v: %v", told, c.ProcessState)
 	}
-	if !strings.Contains(stderr.String(), "node n2 (host2) went silent: whether the command ended there is unknown; if it still runs, it is killed within 3 s") {
+	if !strings.Contains(stderr.String(), "node n2 (host2) became unresponsive: whether the command ended there is unknown; if it still runs, it is killed within 3 s") {
 		t.Errorf("stderr %q", stderr.String())
 	}
 	select {
@@ -334,7 +334,7 @@ func TestBrokenInput(t *testing.T) {
 func TestBrokenOutput(t *testing.T) {
 	r := newRig(t)
 	r.home.cfg.RPC = &torn{r.f.get(1)}
-	if got := r.run(nil, "run", "echo", "x"); got.code != 125 || got.out != "" || !strings.Contains(got.err, "a part of the output was lost on the way from node n2 (host2)") {
+	if got := r.run(nil, "run", "echo", "x"); got.code != 125 || got.out != "" || !strings.Contains(got.err, "part of the output was lost in transit from node n2 (host2)") {
 		t.Errorf("%+v", got)
 	}
 }

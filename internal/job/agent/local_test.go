@@ -198,8 +198,8 @@ func TestWantOfMemoryIsTold(t *testing.T) {
 	if swaps, _ := os.ReadFile("/proc/swaps"); os.WriteFile(limit, fmt.Append(nil, 100<<20), 0) != nil || strings.Count(string(swaps), "\n") > 1 {
 		t.Skip("needs a memory controller, and no swap")
 	}
-	for _, k := range [][2]string{{"exec tail /dev/zero", "Killed on node n2 for want of memory, with "},
-		{"tail /dev/zero; true", "a process of the job was killed on node n2 for want of memory"}, {"kill -KILL $$", "Killed (SIGKILL) on node"}} {
+	for _, k := range [][2]string{{"exec tail /dev/zero", "Killed on node n2: out of memory, using "},
+		{"tail /dev/zero; true", "a process of the job was killed on node n2: out of memory"}, {"kill -KILL $$", "Killed (SIGKILL) on node"}} {
 		c, _, s := r.terminal("run", "sh", "-c", k[0])
 		c.Wait()
 		until(t, k[1], s.has(k[1]))

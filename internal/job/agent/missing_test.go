@@ -42,7 +42,7 @@ func TestLacking(t *testing.T) {
 		if j := r.wait(id); j.Node != 1 || j.ExitCode() != 0 {
 			t.Errorf("%v: %+v", restart, j)
 		}
-		if why, err := r.home.Why(r.ctx(), id, false); err != nil || !strings.Contains(why, "did not take it: n2 (host2): "+tool+": No such file") {
+		if why, err := r.home.Why(r.ctx(), id, false); err != nil || !strings.Contains(why, "were asked first and declined: n2 (host2): "+tool+": No such file") {
 			t.Errorf("%v: %q, %v", restart, why, err)
 		}
 	}
@@ -136,7 +136,7 @@ func TestLookingWaitsOnce(t *testing.T) {
 	}()
 	<-asked
 	began := time.Now()
-	if _, _, err := r.mgrs[2].handleFits(r.ctx(), 1, req, nil); !errs.Has(err, errs.Busy) || !strings.Contains(err.Error(), "still looks") || time.Since(began) > time.Second {
+	if _, _, err := r.mgrs[2].handleFits(r.ctx(), 1, req, nil); !errs.Has(err, errs.Busy) || !strings.Contains(err.Error(), "is still checking") || time.Since(began) > time.Second {
 		t.Errorf("after %v: %v", time.Since(began), err)
 	}
 	answer()

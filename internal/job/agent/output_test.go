@@ -102,7 +102,7 @@ func TestTidy(t *testing.T) {
 	m.cfg.Output.Spare = 1 << 62
 	m.tidy()
 	kept(true, false)
-	if err := r.home.Logs(r.ctx(), large, 0, false, nil); !errs.Has(err, errs.NotFound) || !strings.Contains(err.Error(), "not kept any more") {
+	if err := r.home.Logs(r.ctx(), large, 0, false, nil); !errs.Has(err, errs.NotFound) || !strings.Contains(err.Error(), "no longer kept") {
 		t.Error(err)
 	}
 	m.cfg.Output.Spare = 0

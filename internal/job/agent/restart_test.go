@@ -98,7 +98,7 @@ func TestRestart(t *testing.T) {
 		})
 		return err == nil && out.String() == "on n1\n"
 	})
-	if !strings.Contains(notes.String(), "started again, on node n1") {
+	if !strings.Contains(notes.String(), "restarted on node n1") {
 		t.Errorf("%q", notes.String())
 	}
 	if why, err := r.home.Why(context.Background(), id, false); err != nil || !strings.Contains(why, "incarnation 2: node n2 died") {

@@ -45,7 +45,7 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"/etc"}, 126, "unum: /etc: Is a directory on node n1 (host1)\n"},
 		{[]string{"/etc/passwd"}, 126, "unum: /etc/passwd: Permission denied on node n1 (host1)\n"},
 		{[]string{"/etc/passwd/x"}, 126, "unum: /etc/passwd/x: Not a directory on node n1 (host1)\n"},
-		{[]string{"--timeout", "100ms", "sleep", "60"}, 124, "unum: run: the time limit of 100ms is over\n"},
+		{[]string{"--timeout", "100ms", "sleep", "60"}, 124, "unum: run: the time limit of 100ms was exceeded\n"},
 	} {
 		got := r.run(nil, append([]string{"run"}, c.args...)...)
 		if got.code != c.code || got.err != c.err {

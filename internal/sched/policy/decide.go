@@ -209,20 +209,20 @@ func refuse(in *Inputs, l *Load) string {
 	case in.Demand.Processor != "" && in.Demand.Processor != l.Runs():
 		return OtherProcessor(l.Runs(), in.Demand.Processor)
 	case slices.Contains(in.NotOn, l.Node):
-		return "excluded by --not-on"
+		return "it was left out by --not-on"
 	case slices.Contains(in.Exclude, l.Node):
 		return "it has refused this job"
 	case l.Stale() && l.Node != in.Home && l.Node != in.At: // home knows itself
-		return fmt.Sprintf("its load sample is %.1f s old", l.Age.Seconds())
+		return fmt.Sprintf("its load is %.1f s old", l.Age.Seconds())
 	case l.CPUs < 0.01:
 		return "it reports no CPU"
 	case in.Demand.Fits && l.MemTotal > 0 && in.Demand.Memory > l.MemTotal-min(l.MemUsed, l.MemTotal):
 		// What is only promised is priced: the job that it was for may have ended.
-		return fmt.Sprintf("%s of memory requested, %s free", size(in.Demand.Memory), size(l.MemTotal-min(l.MemUsed, l.MemTotal)))
+		return fmt.Sprintf("%s of memory asked, %s free", size(in.Demand.Memory), size(l.MemTotal-min(l.MemUsed, l.MemTotal)))
 	}
 	for _, need := range in.Demand.Counts {
 		if has := count(l, need.Name); has.Used > has.Total || need.Used > has.Total-has.Used {
-			return fmt.Sprintf("%d of %s requested, %d free", need.Used, need.Name, has.Total-min(has.Used, has.Total))
+			return fmt.Sprintf("%d of %s asked, %d free", need.Used, need.Name, has.Total-min(has.Used, has.Total))
 		}
 	}
 	return ""

@@ -29,6 +29,7 @@
 //   - Ties go to the job's current node, then to the home node, then by a hash of seed and node, so that
 //     home nodes with the same view spread their jobs.
 //   - Choose, Move and Balancer decide as Decide does. Balancer also decides when a real node acts.
+//   - Receipts store the texts of refusals and Replay compares them, so those texts must not change.
 //
 // # Failures
 //

@@ -295,7 +295,7 @@ func (n *noting) save(ino ids.Inode, s span) error {
 		var all uint64
 		for run, _ := l.lacks(ino, s); run != (span{}); run, _ = l.lacks(ino, span{run.to, s.to}) {
 			if all += run.to - run.from; all > maxSaved {
-				return errs.E(errs.TooLarge, "", "", "more than %d MiB were discarded at once", maxSaved>>20)
+				return errs.E(errs.TooLarge, "", "", "more than %d MiB were overwritten or removed at once", maxSaved>>20)
 			}
 			runs[run] = append(runs[run], l)
 		}

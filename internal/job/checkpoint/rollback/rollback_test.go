@@ -211,7 +211,7 @@ func TestWhatCannotBeNoted(t *testing.T) {
 		t.Errorf("an append has taken %d bytes of the log", a.Size)
 	}
 	w.ok(job.Unlink(w.ctx, job.Caller, ids.RootInode, "large"))
-	w.same(w.b.look(log).Doubt, "what the job has changed at /unum/large could not be noted: more than 256 MiB go at once")
+	w.same(w.b.look(log).Doubt, "what the job has changed at /unum/large could not be noted: more than 256 MiB were overwritten or removed at once")
 
 	log = job.follow("/")
 	w.free.Store(client.Reserve)

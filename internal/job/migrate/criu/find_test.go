@@ -33,7 +33,7 @@ func TestFindSaysWhyNot(t *testing.T) {
 		"echo Version: 3.17.1":    "CRIU 3.17.1 is too old, 4.2 is needed",
 		"echo Version: 4.1.1":     "CRIU 4.1.1 is too old, 4.2 is needed",
 		"echo Version: 4":         "CRIU 4 is too old, 4.2 is needed",
-		"echo hello":              "CRIU at PATH does not say its version",
+		"echo hello":              "CRIU at PATH does not report its version",
 		"echo Version: 5; exit 1": "CRIU at PATH does not run: exit status 1",
 	} {
 		path := filepath.Join(t.TempDir(), "criu")

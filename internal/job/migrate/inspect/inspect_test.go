@@ -171,15 +171,15 @@ func TestRefused(t *testing.T) {
 	defer local.Close()
 	tty := terminal(t)
 	for words, want := range map[string]string{
-		"write=@/a":                       "it has @/a open (pid #, fd 100) for writing, and that file is this machine's own",
+		"write=@/a":                       "it has @/a open (pid #, fd 100) for writing, and that file is local to this machine",
 		"read=@/a name=@/device":          "it has @/device open (pid #, fd 101)",
 		"both=@/fifo":                     "it has @/fifo open (pid #, fd 100), a named pipe: its other end would stay here",
 		"cd=@/d remove=@/d":               "it works in @/d (pid #), which was removed",
-		"root=@/tmp":                      "a process has @/tmp for its root (pid #, exe)",
+		"root=@/tmp":                      "a process has @/tmp as its root (pid #, exe)",
 		"both=" + tty:                     "it has " + tty + " open (pid #, fd 100), a terminal that is not the job's",
 		"namespace":                       "it has uts:[",
 		"sandbox":                         "a process is in a container or sandbox: it has a uts namespace of its own (pid ",
-		"serve-unix=@/s":                  "it serves at @/s, where others on this machine look for it (pid #, fd 100)",
+		"serve-unix=@/s":                  "it listens on @/s, where others on this machine look for it (pid #, fd 100)",
 		"dial-unix=@/outside":             "it is connected to @/outside, a program outside the job (pid #, fd 100)",
 		"dial-tcp=" + tcp.Addr().String(): "it is connected to " + tcp.Addr().String() + ", which is not in the job (pid #, fd 100)",
 	} {
@@ -218,7 +218,7 @@ func TestSurvey(t *testing.T) {
 	if _, err := Take(j, false); !errs.Has(err, errs.NotFound) {
 		t.Errorf("without its program: %v", err)
 	}
-	for words, want := range map[string]string{"child cd=@/d": "it works in " + dir + "/d", "child serve-tcp=127.0.0.1:0": "it serves at port"} {
+	for words, want := range map[string]string{"child cd=@/d": "it works in " + dir + "/d", "child serve-tcp=127.0.0.1:0": "it listens on port"} {
 		s, err := Take(start(t, dir, words), false)
 		if must(t, err); !strings.HasPrefix(s.Tied, want) || len(s.PIDs) != 2 || len(s.Here) != 2 {
 			t.Errorf("%s: %q, %v", words, s.Tied, s.Here)
@@ -236,7 +236,7 @@ func TestAlike(t *testing.T) {
 		t.Error("without a sum it is to pass while the job runs, and only then")
 	}
 	must(t, here.Add(s))
-	const differs, lacks = "which is another file there", "which is not there"
+	const differs, lacks = "which is a different file on the destination", "which is missing on the destination"
 	for i, c := range []struct {
 		change func() error
 		want   string

@@ -234,8 +234,8 @@ func TestRefused(t *testing.T) {
 		class errs.Class
 		says  string
 	}{
-		{"no bytes", nil, errs.Invalid, "it is empty"},
-		{"no entries", tarOf(), errs.Invalid, "it is empty"},
+		{"no bytes", nil, errs.Invalid, "the archive is empty"},
+		{"no entries", tarOf(), errs.Invalid, "the archive is empty"},
 		{"short text", []byte("hello\n"), errs.Invalid, "not a tar archive"},
 		{"long text", gzipped(bytes.Repeat([]byte("hello\n"), 999)), errs.Invalid, "not a tar archive"},
 		{"xz", []byte("\xfd7zXZ\x00\x00\x04"), errs.NotSupported, "compressed by xz"},
