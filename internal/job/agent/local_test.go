@@ -182,7 +182,7 @@ func TestSignalIsTold(t *testing.T) {
 	r := newRig(t)
 	c, _, s := r.terminal("run", "sh", "-c", "kill -SEGV $$")
 	c.Wait()
-	until(t, "the crash is told", s.has("Segmentation fault (SIGSEGV) on node n2 (host2), with "))
+	until(t, "the crash is told", s.has("Segmentation fault (SIGSEGV) on node n2 (host2), peak memory "))
 	if got := r.run(nil, "run", "sh", "-c", "kill -SEGV $$"); got.code != 139 || got.err != "" {
 		t.Errorf("%+v", got)
 	}
