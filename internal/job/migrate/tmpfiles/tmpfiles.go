@@ -1,17 +1,17 @@
-// Package tmpfiles takes along what a job has in /tmp and /dev/shm when it moves.
+// Package tmpfiles copies a job's files in /tmp and /dev/shm when the job moves.
 //
-// Words: an area is one of the two; a job's own area is a directory that stands in its place, for
-// that job alone; a bundle is a tar archive of what goes along.
+// An area is one of these two directories. A job's own area is a private directory that is mounted
+// in its place. A bundle is a tar archive of the copied files.
 //
-// Nothing says whose a file in a machine's area is, and a program need not have open what it will
-// use. So all goes along that may be the job's: what it holds, and what has changed there
-// since it began and its user could have changed. It is copied, and stays where it was. At the new node it is put into
-// areas of the job's own, where it takes no name from anybody; from there it goes along whole.
+// Linux does not record who wrote a file, and a program need not have open what it will use. So a
+// bundle has every file that may be the job's: those that it has open, and those that changed since
+// it started and that its user could have changed. The originals stay. The target unpacks the
+// bundle into the job's own areas, which later moves copy whole.
 //
-// Invariants: no link is followed, and no other file system entered. An own area lies in a
-// directory that is root's alone.
+// Invariants: the package follows no link and enters no other file system. Only root can enter the
+// parent directory of an own area.
 //
-// On failure: who cannot pack or unpack does not move.
+// If packing or unpacking fails, the job does not move.
 package tmpfiles
 
 import (
