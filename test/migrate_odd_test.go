@@ -32,7 +32,7 @@ func (c moves) stays(job string, says ...string) {
 func sleeperStays(c moves) {
 	job := c.begin("asleep", "RUN /unum/bin/asleep")
 	until(c.t, "it sleeps", moveMends, func() bool { _, code := c.sh("n2", "pgrep -r D -x asleep"); return code == 0 })
-	c.stays(job, "does not stand still", "it goes on at n2")
+	c.stays(job, "did not freeze", "the job continues on n2")
 	c.must("n1", "touch /unum/asleep/wake")
 	c.await("asleep/awake")
 	c.move(job, "n3")
@@ -49,9 +49,9 @@ func frozenStays(c moves) {
 	job := c.begin("frozen", "RUN /unum/bin/counter ready 1")
 	tried := false
 	for _, v := range []struct{ find, line, file, freeze, thaw, frozen, refusal string }{
-		{"-t cgroup -O freezer", ":freezer:", "freezer.state", "FROZEN", "THAWED", "grep -x FROZEN freezer.state", "does not stand still"},
+		{"-t cgroup -O freezer", ":freezer:", "freezer.state", "FROZEN", "THAWED", "grep -x FROZEN freezer.state", "did not freeze"},
 		// Version 2 lets a tracer stop a frozen process, but CRIU cannot run its code there.
-		{"-t cgroup2", "^0::", "cgroup.freeze", "1", "0", "grep -x 'frozen 1' cgroup.events", "CRIU has not done it"},
+		{"-t cgroup2", "^0::", "cgroup.freeze", "1", "0", "grep -x 'frozen 1' cgroup.events", "CRIU did not finish"},
 	} {
 		mount, code := c.sh("n2", "findmnt -n -o TARGET "+v.find)
 		if code != 0 {
@@ -67,7 +67,7 @@ func frozenStays(c moves) {
 				c.must("n2", in+"echo "+v.freeze+" > "+v.file)
 				defer c.must("n2", in+"echo "+v.thaw+" > "+v.file)
 				until(c.t, "it is frozen", moveMends, func() bool { _, code := c.sh("n2", in+v.frozen); return code == 0 })
-				c.stays(job, f[1], "it goes on at n2")
+				c.stays(job, f[1], "the job continues on n2")
 			}()
 		}
 		c.must("n2", "pgrep -x counter > "+group+"/cgroup.procs && rmdir "+group+"/own")

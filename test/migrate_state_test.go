@@ -182,7 +182,7 @@ func copiesAreNamed(c moves) {
 	c.must("n2", "echo one > /tmp/log; echo '"+untilStop+"' > /tmp/script")
 	const says = "take the copy for a replaced file"
 	tail := c.begin("tail", "RUN sh -c 'tail -F /tmp/log > seen & until [ -s seen ]; do sleep 0.1; done; "+untilStop+"'")
-	c.refuses("UNUM why "+tail, 0, "may miss its machine")
+	c.refuses("UNUM why "+tail, 0, "may depend on its machine")
 	c.refuses("UNUM migrate "+tail+" n1 2>&1", 0, says)
 	c.kill(tail)
 	script := c.begin("script", "RUN bash /tmp/script")

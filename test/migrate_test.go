@@ -433,8 +433,8 @@ func movesAreRefused(c moves) {
 		{"exec 9>>/run/mine", `it has /run/mine open \(pid \d+, fd 9\) for writing`, true},
 		{"exec 9<>/dev/tcp/127.0.0.1/7401", `it is connected to 127.0.0.1:7401, which is not in the job`, true},
 		{"unshare -m sh -c \"touch own; exec sleep 999\" & until [ -e own ]; do sleep 0.1; done", `a mnt namespace of its own`, true},
-		{"exec 9</run/mine", `node n3: it needs /run/mine, which is not there`, false},
-		{"exec 9</run/differs", `node n3: it needs /run/differs, which is another file there`, false},
+		{"exec 9</run/mine", `node n3: it needs /run/mine, which is missing on the destination`, false},
+		{"exec 9</run/differs", `node n3: it needs /run/differs, which is a different file on the destination`, false},
 	} {
 		dir := fmt.Sprint("refused", i)
 		job := c.begin(dir, "RUN bash -c '"+r.script+"; touch ready; until [ -e stop ]; do sleep 0.1; done; exit 7'")
@@ -467,7 +467,7 @@ func movesAreRefused(c moves) {
 	}
 	m := c.move(job, "", "--to cheapest")
 	priced := regexp.MustCompile(`(?m)^` + m.To + ` +\d\.\d+ .* chosen$`)
-	if why := c.must("n1", "UNUM why "+job); !strings.Contains(why, "it came from node n2: root asked for that") || !priced.MatchString(why) {
+	if why := c.must("n1", "UNUM why "+job); !strings.Contains(why, "it came from node n2: requested by root") || !priced.MatchString(why) {
 		c.t.Errorf("why: %s", why)
 	}
 	// Of two moves against each other one at least is done, and the job is where the last has put it.

@@ -140,7 +140,7 @@ func outlive(t *testing.T, c *cluster, node string) (late []string, away time.Du
 			how := fmt.Sprintf("%s, typed on %s: %d bytes of %d, the same: %v; code %s of %d; %s", kind.typed, kind.at, len(out), len(want), bytes.Equal(out, want), code, i, said)
 			switch {
 			case bytes.Equal(out, want) && len(said) == 0 && code == fmt.Sprint(i):
-			case code == "125" && bytes.HasPrefix(want, out) && (bytes.Contains(said, []byte("silent")) || bytes.Contains(said, []byte("did not come back")) || bytes.Contains(said, []byte("cannot be had"))):
+			case code == "125" && bytes.HasPrefix(want, out) && (bytes.Contains(said, []byte("unresponsive")) || bytes.Contains(said, []byte("did not come back")) || bytes.Contains(said, []byte("output is unavailable"))):
 				late = append(late, how)
 			default:
 				t.Error(how)

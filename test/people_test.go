@@ -98,12 +98,12 @@ func TestPeople(t *testing.T) {
 }
 
 func peopleAreSaid(c folk) {
-	c.comes("n1", "unum status", "people differ: on n2 (n2) user ida is 1006 (on n1: 1005), user 1003 is max (on n1: eve)")
-	c.reads("n2", "unum doctor || true", "people: people differ: on n2")
+	c.comes("n1", "unum status", "user or group IDs differ: on n2 (n2) user ida is 1006 (on n1: 1005), user 1003 is max (on n1: eve)")
+	c.reads("n2", "unum doctor || true", "people: user or group IDs differ: on n2")
 	c.reads("bob@n2", "unum user map", "user ana 1001 1002 n1=1001 n2=1002")
 	until(c.t, "join says it", time.Minute, func() bool {
 		log, _ := os.ReadFile("/var/lib/unum-lab/" + c.name + "/logs/n2.log")
-		return strings.Contains(string(log), "unum: people differ: on n2")
+		return strings.Contains(string(log), "unum: user or group IDs differ: on n2")
 	})
 	// An administrator of the record is a person too.
 	c.does("n1", "unum user add ana --uid 1001 --admin")
@@ -208,7 +208,7 @@ func peopleChange(c folk) {
 
 	// Her number is given anew while the kernel has her files under it, and used at once.
 	c.fails("n2", "cat ida/f; useradd -u 1006 zoe; setpriv --reuid zoe --regid zoe --clear-groups cat ida/f", denied)
-	c.fails("ida@n1", "unum wait "+job, "the number 1006, which it had as user ida, is zoe's now")
+	c.fails("ida@n1", "unum wait "+job, "the local ID 1006, which the job used as user ida, now belongs to zoe")
 	c.gets("ida@n1", "unum run --on n2 cat ida/f", "of ida")
 	c.does("n2", "useradd -u 1007 kim; mkdir kim; chown kim kim")
 	c.gets("n1", "useradd -u 1008 kim; setpriv --reuid kim --regid kim --clear-groups sh -c 'echo > hers'; stat -c %U hers", "kim")
@@ -218,11 +218,11 @@ func peopleChange(c folk) {
 	// So with the number that a job has among the files of its home.
 	job = c.does("kim@n1", "unum run --detach --on n2 --root home sleep 1000")
 	c.does("n1", "userdel -f kim; useradd -u 1008 lea")
-	c.fails("kim@n2", "unum wait "+job, "on node n1 the number 1008, which it had as user kim, is lea's now")
+	c.fails("kim@n2", "unum wait "+job, "on node n1 the local ID 1008, which the job used as user kim, now belongs to lea")
 	job = c.does("bob@n1", "unum run --detach --on n2 --root home sleep 1000")
 	c.fails("n1", "unum user map --group lab 2002", "job "+job+" has that number")
 	c.does("n1", "groupdel ops; groupadd -g 2002 staff")
-	c.fails("bob@n2", "unum wait "+job, "on node n1 the number 2002, which it had as group ops, is staff's now")
+	c.fails("bob@n2", "unum wait "+job, "on node n1 the local ID 2002, which the job used as group ops, now belongs to staff")
 
 	// What is stored under 1003 is max's after all.
 	job = c.does("eve@n1", "unum run --detach sh -c 'echo printed'")
@@ -269,14 +269,14 @@ func peopleMove(m moves) {
 	job := c.does("ana@n1", `cd people; /run/for-all run --detach --on n2 sh -c 'echo mine > /tmp/hers; chgrp lab /tmp/hers; exec < /tmp/hers; echo > ready
 		until [ -e stop ]; do echo $(id -Gn; stat -c %G /tmp/hers) on $(cat /proc/sys/kernel/hostname) > groups; sleep 0.1; done; cat > last; id -un'`)
 	m.await("people/ready")
-	c.fails("ana@n1", "/run/for-all migrate "+job+" n1", "the number 41002 for user ana, which has 41001 there")
+	c.fails("ana@n1", "/run/for-all migrate "+job+" n1", "the ID 41002 for user ana, which has the ID 41001 on the destination")
 	c.does("ana@n1", "/run/for-all migrate "+job+" n3")
 	c.comes("n3", "cat people/groups", "ana lab lab on n3")
 	c.does("ana@n2", "/run/for-all checkpoint "+job)
 	m.kill(job)
 	c.gets("n2", "stat -c %U:%G .checkpoints/41001/"+job, "ana:ana")
 	c.fails("bob@n2", "/run/for-all restore /unum/.checkpoints/41001/"+job, denied)
-	c.fails("ana@n1", "/run/for-all restore --on n1 "+job, "which has 41001 there")
+	c.fails("ana@n1", "/run/for-all restore --on n1 "+job, "which has the ID 41001 on the destination")
 	job = c.does("ana@n1", "/run/for-all restore --on n2 "+job)
 	c.comes("n2", "cat people/groups", "ana lab lab on n2")
 	if got := m.end("people", job); !strings.HasSuffix(got, "ana\ncode 0\n") {

@@ -106,14 +106,14 @@ func TestBadRoots(t *testing.T) {
 	onMachine(t, `ln -s /usr/bin "$1/bin"; mkdir "$2/bin"; cp /bin/sh "$2/bin"`, linked, bare)
 	dir := filepath.Join(t.TempDir(), "lab")
 	for want, flags := range map[string][]string{
-		"no such file":           {"--root", "n1=" + root + "/none"},
-		"not a directory":        {"--root", "n1=" + root + "/bin/sh"},
-		"it is no root":          {"--root", "n1=" + linked},
-		"does not run":           {"--root", "n1=" + bare},
-		"will have no such node": {"--root", "n2=" + root},
-		"a node and a directory": {"--root", "n1="},
-		"has a root already":     {"--root", "n1=" + root, "--root", "n1=" + bare},
-		"lie one in the other":   {"--root", "n1=" + root, "--dir", root + "/home/lab"},
+		"no such file":                 {"--root", "n1=" + root + "/none"},
+		"not a directory":              {"--root", "n1=" + root + "/bin/sh"},
+		"not a root file system":       {"--root", "n1=" + linked},
+		"does not run":                 {"--root", "n1=" + bare},
+		"will have no such node":       {"--root", "n2=" + root},
+		"a node and a directory":       {"--root", "n1="},
+		"has a root already":           {"--root", "n1=" + root, "--root", "n1=" + bare},
+		"overlaps the lab's directory": {"--root", "n1=" + root, "--dir", root + "/home/lab"},
 	} {
 		args := append([]string{"lab", "up", "--name", c.name, "--nodes", "1", "--dir", dir}, flags...)
 		if _, e, code := c.unum(time.Minute, args...); code != 125 || !strings.Contains(e, want) {

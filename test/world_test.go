@@ -196,13 +196,13 @@ func movesWithFiles(c world) {
 	c.says("j=$(unum run --on n1 --detach "+counts+"); "+untilThere("count")+"; for to in n2 n3 n1 n2; do unum migrate $j $to > /dev/null || exit; "+goesOn+
 		"done; unum why $j | grep -c 'those of node n1'; touch stop; unum wait $j; unum logs $j; rm stop count", "1\nTrue #!/usr/bin/env python3\n")
 	c.fails("j=$($away --detach flock lock sh -c 'touch has3; sleep 1000'); "+untilThere("has3")+"; unum migrate $j n3; code=$?; unum kill $j; exit $code", 1, "locked")
-	c.says("j=$(unum run --on n1 --detach sleep 1000); unum migrate $j n2 | grep -c 'has the files of n1'; unum drain n1 --timeout 1ms | grep -c 'runs on n2 with the files of n1'; "+
+	c.says("j=$(unum run --on n1 --detach sleep 1000); unum migrate $j n2 | grep -c 'uses the files of n1'; unum drain n1 --timeout 1ms | grep -c 'runs on n2 with the files of n1'; "+
 		"unum drain n1 --kill > /dev/null; unum undrain n1 > /dev/null; unum wait $j; echo $?", "1\n1\n143\n")
 	// One that has become root would lend root's rights at n1 to all that its owner types within it.
 	c.fails("cp /usr/bin/setpriv bin/sudo; chmod 4755 bin/sudo; j=$("+asZora+"unum run --on n1 --detach sudo --reuid 0 sh -c 'touch is-root; exec sleep 1000'); "+untilThere("is-root")+
 		"; rm bin/sudo; unum migrate $j n2; code=$?; unum kill $j; exit $code", 1, "it needs")
 	c.says(`j=$($away --detach python3 -c 'import socket; s = socket.create_server(("", 0)); open("serves", "w"); s.accept()'); `+untilThere("serves")+
-		"; unum why $j | grep -c 'may miss its machine'; unum kill $j", "1\n")
+		"; unum why $j | grep -c 'may depend on its machine'; unum kill $j", "1\n")
 }
 
 func daemonsRestart(c world) {
@@ -228,7 +228,7 @@ func homeDies(c world) {
 	ended, _ := c.at("j=$(unum run --on n1 --detach echo was on n1); unum wait $j && echo $j")
 	c.lab("kill", "n1")
 	began := time.Now()
-	if out, code := c.sh("n2", "unum wait "+borrows); code != 125 || !strings.Contains(out, "it had the files of node n1, which has gone silent") || time.Since(began) > time.Minute {
+	if out, code := c.sh("n2", "unum wait "+borrows); code != 125 || !strings.Contains(out, "it used the files of node n1, which became unresponsive") || time.Since(began) > time.Minute {
 		c.t.Errorf("after %v: code %d: %s", time.Since(began), code, out)
 	}
 	if got := c.must("n2", "unum logs "+ended); got != "was on n1\n" {
