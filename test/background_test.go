@@ -80,20 +80,20 @@ func TestBackground(t *testing.T) {
 	}
 	// doctor knows whose port it is.
 	c.must("n1", `printf 'addr = "`+s.address+`"\ndir = "`+s.dir()+`"\n' > `+file)
-	if r := c.run("n1", s.line("doctor --config "+file)); r.code != 0 || !strings.Contains(r.out, "TCP port 8300 is held by this machine's daemon, process "+strconv.Itoa(pid)) ||
+	if r := c.run("n1", s.line("doctor --config "+file)); r.code != 0 || !strings.Contains(r.out, "TCP port 8300 is held by this machine's daemon, PID "+strconv.Itoa(pid)) ||
 		!strings.Contains(r.out, "is healthy") {
 		t.Errorf("doctor: %v", r)
 	}
 
 	for _, verb := range []string{"up", "up -d", "join 127.0.0.1:1 TOKEN"} {
 		r := c.run("n1", s.start(verb))
-		sentence(t, "twice: "+verb, r, 125, "it runs already: process "+strconv.Itoa(pid), "try: unum status")
+		sentence(t, "twice: "+verb, r, 125, "the daemon is already running: process "+strconv.Itoa(pid), "try: unum status")
 	}
 
 	// Who wanted to join, and typed up first, is told all that it takes.
 	join := s.start("join 127.0.0.1:1 " + strings.TrimSpace(c.must("n1", "UNUM token --quiet")))
 	undo := "sudo unum down && sudo rm -r " + s.dir() + ", then join again"
-	sentence(t, "join after up", c.run("n1", join), 125, "a cluster of its own already; its tree is empty", "try: "+undo)
+	sentence(t, "join after up", c.run("n1", join), 125, "a cluster of its own already; its shared file system is empty", "try: "+undo)
 	c.must("n1", "touch "+s.run()+"/tree/file")
 	sentence(t, "join after up, with a file", c.run("n1", join), 125, "all files in "+s.run()+"/tree would be gone", undo)
 
@@ -128,8 +128,8 @@ func TestBackground(t *testing.T) {
 	// It cannot start: another has its port. The log's last words say so.
 	taken := *s
 	taken.address = strings.Replace(s.address, ":8300", ":7400", 1)
-	if r := c.run("n1", taken.start("up")+" -d --log-file "+s.dir()+".log"); r.code != 125 || !strings.Contains(r.err, "it ended before it was healthy (exit status 125)") ||
-		!strings.Contains(r.err, "its last words, in "+s.dir()+".log:") || !strings.Contains(r.err, "address already in use") {
+	if r := c.run("n1", taken.start("up")+" -d --log-file "+s.dir()+".log"); r.code != 125 || !strings.Contains(r.err, "the daemon exited before it was healthy (exit status 125)") ||
+		!strings.Contains(r.err, "last lines of "+s.dir()+".log:") || !strings.Contains(r.err, "address already in use") {
 		t.Errorf("a port that is taken: %v", r)
 	}
 	// It is not healthy in time: it goes on.

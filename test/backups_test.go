@@ -38,7 +38,7 @@ func TestBackups(t *testing.T) {
 
 	sh("n1", "UNUM volume create v && cd /unum/v && mkdir -p a/b && seq 100000 > a/b/f && ln a/b/f same && chown 7:8 same && mkfifo a/p && truncate -s 1T a/holes && UNUM volume snapshot v one")
 	backupsWithOtherTools(t, c, dir)
-	refused("UNUM volume snapshot v one", "make snapshot of volume v: it has a snapshot one already")
+	refused("UNUM volume snapshot v one", "create a snapshot of volume v: the volume already has a snapshot one")
 	sh("n2", "UNUM volume send v --snapshot one > DIR/1 && UNUM volume receive w < DIR/1")
 	same("n1", "one")
 	sh("n2", "cd /unum/v && mv a c && mkdir a && mv c/b a && rm same && printf x | dd of=a/b/f bs=1 seek=5 conv=notrunc 2>/dev/null && head -c 3M /dev/urandom > new && UNUM volume snapshot v two && UNUM volume send v --snapshot two --since one > DIR/2")
@@ -74,7 +74,7 @@ func TestBackups(t *testing.T) {
 
 	sh("n2", "cd /unum/v && rm -r c && UNUM volume snapshot v three && UNUM volume send v --snapshot three --since two > DIR/3")
 	sh("n1", "UNUM volume create inner --at /unum/w/c/inner && echo precious > /unum/w/c/inner/file")
-	refused("UNUM volume receive w < DIR/3", "another volume stands there")
+	refused("UNUM volume receive w < DIR/3", "another volume is mounted there")
 	if got := sh("n2", "cat /unum/w/c/inner/file && rm /unum/w/c/inner/file"); got != "precious\n" {
 		t.Errorf("the other volume has %q", got)
 	}
@@ -103,9 +103,9 @@ func TestBackups(t *testing.T) {
 	// the place of a file, and a snapshot of work that was cut off.
 	sh("n1", "mkdir /unum/d && mv /unum/u /unum/d/u && echo two > /unum/f")
 	snapshots := sh("n1", "ls /unum/.snapshot")
-	refused("UNUM volume restore root one", `"d/u": another volume stands there`)
+	refused("UNUM volume restore root one", `"d/u": another volume is mounted there`)
 	sh("n1", "mv /unum/f /unum/d/f && mv /unum/d/u /unum/f")
-	refused("UNUM volume restore root one", `"f": another volume stands there`)
+	refused("UNUM volume restore root one", `"f": another volume is mounted there`)
 	if got := sh("n2", "cat /unum/d/f && ls /unum/.snapshot"); got != "two\n"+snapshots {
 		t.Errorf("refused, and there is %q", got)
 	}

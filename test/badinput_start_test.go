@@ -206,7 +206,7 @@ func TestInterruptLeave(t *testing.T) {
 	if strings.Contains(c.must("n1", "UNUM ps --json"), `"node": "n2"`) {
 		leaver, stays = stays, leaver
 	}
-	if said := c.must(leaver, "UNUM leave 2>&1"); !strings.Contains(said, "/jobs from now on") {
+	if said := c.must(leaver, "UNUM leave 2>&1"); !strings.Contains(said, "/jobs, and unum logs shows only") {
 		t.Errorf("it said %s", said)
 	}
 	until(t, "what was to run again does", 30*time.Second, func() bool {

@@ -48,10 +48,10 @@ func (c moves) tenGoOn() {
 	c.refuses("UNUM wait "+watched, 125, "/unum/watched/log was read on node n3")
 	c.refuses("UNUM wait "+bereft, 125, "its checkpoint has been removed")
 	for dir, job := range jobs {
-		c.wentOn(job, "went on from its checkpoint")
+		c.wentOn(job, "resumed from its checkpoint")
 		c.balances(dir, job)
 	}
-	c.wentOn(young, "began anew")
+	c.wentOn(young, "had no checkpoint yet, and restarted")
 	c.balances("young", young)
 	// The other nodes of a lab have other device numbers, so only its user may resume this one.
 	c.refuses("UNUM wait "+locked, 125, "another device number")

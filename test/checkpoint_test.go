@@ -44,7 +44,7 @@ func (c moves) goesOn(name string, number int) {
 // kill ends a job, and removes the temporary files that it is said to have left: an earlier one may have had their names.
 func (c moves) kill(job string) {
 	said := c.must("n1", fmt.Sprintf("UNUM kill -KILL %s; UNUM wait %[1]s 2>&1; test $? = 137", job))
-	if left := regexp.MustCompile(`it has left are in (.*) on node (n\d)`).FindStringSubmatch(said); left != nil {
+	if left := regexp.MustCompile(`remaining temporary files are in (.*) on node (n\d)`).FindStringSubmatch(said); left != nil {
 		c.must(left[2], "rm -r "+strings.NewReplacer(" and ", " ", "/files", "").Replace(left[1]))
 	}
 }
@@ -111,7 +111,7 @@ func restoresOnLaterNode(c moves) {
 	c.must("n1", "UNUM volume create saved")
 	job := c.begin("later", "RUN"+books)
 	c.refuses("UNUM checkpoint "+job+" /unum/bin", 1, "not empty")
-	c.refuses("UNUM checkpoint "+job+" /var/tmp/saved", 125, "below /unum")
+	c.refuses("UNUM checkpoint "+job+" /var/tmp/saved", 125, "must be under /unum")
 	c.refuses("UNUM checkpoint "+job+" /unum/no/such", 1, "No such file")
 	c.checkpoint(job + " /unum/saved/one")
 	c.refuses("UNUM restore /unum/saved/one", 1, "unum kill "+job)
@@ -184,7 +184,7 @@ func damageIsRefused(c moves) {
 		c.must("n1", "rm -rf /unum/broken && cp -a /unum/whole /unum/broken && cd /unum/broken && "+damage)
 		c.refuses("UNUM restore --force /unum/broken", 1, says)
 	}
-	c.refuses("rm -r /unum/broken && cp -a /unum/whole /unum/broken && UNUM restore /unum/broken", 1, "it is a copy")
+	c.refuses("rm -r /unum/broken && cp -a /unum/whole /unum/broken && UNUM restore /unum/broken", 1, "the checkpoint is a copy")
 	if after := c.must("n1", "ls -lR --full-time /unum/damage"); after != before {
 		c.t.Errorf("refusals have changed files:\n%s\n%s", before, after)
 	}

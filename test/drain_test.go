@@ -87,7 +87,7 @@ func TestDrainAndBalance(t *testing.T) {
 		return strings.Count(s, " moved to ") == 3 && strings.Contains(s, "job "+fixed+" (sh) stays: it has /dev/fuse open") && strings.Contains(s, "worker of unum each")
 	})
 	c.must("n1", "touch /unum/d/go")
-	until(t, "the worker ends, though its sweep goes on", slow, func() bool { return strings.Contains(said.String(), "(unum-each) is not there any more") })
+	until(t, "the worker ends, though its sweep goes on", slow, func() bool { return strings.Contains(said.String(), "(unum-each) is no longer on the node") })
 	want("n3", "UNUM drain n2 --timeout 100ms", 1, "still on n2: "+fixed+"\n")
 	want("n1", user+"run --on n2 true", 125, "unum undrain n2")
 	want("n1", "echo 1 | UNUM each --on n2 true", 125, "unum undrain n2")

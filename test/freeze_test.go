@@ -49,7 +49,7 @@ func sleepersSleepOn(c moves) {
 		_, code := c.sh("n2", `pgrep -r D -x asleep && [ $(for p in $(pgrep -x perl); do cat /proc/$p/wchan; echo; done | grep -c 'sleep\|sem\|poll') = 3 ]`)
 		return code == 0
 	})
-	c.stays(job, "does not stand still")
+	c.stays(job, "a process did not freeze")
 	c.must("n1", "touch /unum/sleepers/wake")
 	c.await("sleepers/awake")
 	said, release := c.holdMove("n3", "restored", "lazy", job, "n3")

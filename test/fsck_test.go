@@ -63,6 +63,6 @@ func TestFsck(t *testing.T) {
 	c.lab("kill", "n3")
 	until(t, "fsck says that n3 does not answer", time.Minute, func() bool {
 		out, code := c.sh("n1", "UNUM fsck root")
-		return code == 8 && strings.Contains(out, "what n3 has was not checked: it does not answer") && !strings.Contains(out, "nothing is wrong")
+		return code == 8 && strings.Contains(out, "the data on n3 was not checked: it does not answer") && !strings.Contains(out, "nothing is wrong")
 	})
 }

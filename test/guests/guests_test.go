@@ -87,7 +87,7 @@ func (w *world) install(t *testing.T) {
 // failedStart: a daemon that cannot start leaves the unit as it was, and systemd reads odd flags as typed.
 func (w *world) failedStart(t *testing.T) {
 	const dir = `'/srv/a b%n$HOME"'`
-	w.alpha.expect(t, "unum up -d --wait 4m --dir "+dir+" --addr 10.77.0.11:22", 125, "it ended before it was healthy", "address already in use")
+	w.alpha.expect(t, "unum up -d --wait 4m --dir "+dir+" --addr 10.77.0.11:22", 125, "the daemon exited before it was healthy", "address already in use")
 	w.alpha.must(t, "test -f "+dir+"/node.json; test ! -e /etc/systemd/system/unum.service.d/10-unum-up.conf")
 	w.alpha.expect(t, "systemctl is-enabled unum", 1, "disabled")
 	w.alpha.expect(t, "systemctl is-active unum", 3)
@@ -100,7 +100,7 @@ func (w *world) start(t *testing.T) {
 	if out := w.alpha.must(t, "unum up -d --wait 4m", "unum.service runs the node", "/unum is mounted"); strings.Contains(out, "no daemon") {
 		t.Errorf("a normal start prints:\n%s", out)
 	}
-	w.alpha.expect(t, "unum up -d", 125, "it runs already")
+	w.alpha.expect(t, "unum up -d", 125, "the daemon is already running")
 	token := w.alpha.must(t, "unum token --quiet")
 	w.beta.must(t, "unum join -d --wait 4m --labels place=attic alpha:7400 "+token, "unum.service runs the node")
 	w.beta.expect(t, "grep -rlF "+token+" /etc/systemd /run/unum /var/log/unum /proc/$(cat /run/unum/unum.pid)/cmdline", 1)
@@ -170,7 +170,7 @@ func (w *world) memory(t *testing.T) {
 	daemon := w.beta.must(t, "cat /run/unum/unum.pid")
 	other := w.alpha.detach(t, "--on beta", "until test -e /tmp/fed; do sleep 2; done; cat /proc/self/oom_score_adj")
 	hog := w.alpha.detach(t, "--on beta", "exec tail /dev/zero")
-	w.alpha.expect(t, "unum wait "+hog, 137, "for want of memory")
+	w.alpha.expect(t, "unum wait "+hog, 137, ": out of memory")
 	w.beta.must(t, "touch /tmp/fed; test $(cat /run/unum/unum.pid) = "+daemon+"; cat /proc/"+daemon+"/oom_score_adj", "-900")
 	if score := w.alpha.must(t, "unum wait "+other+"; unum logs "+other); score != "0" {
 		t.Errorf("a job's OOM score adjustment is %s", score)
@@ -237,7 +237,7 @@ func (w *world) crash(t *testing.T) {
 // oneTimeFlag: --without reaches the daemon once, and its refusal leaves the unit as it was.
 func (w *world) oneTimeFlag(t *testing.T) {
 	w.beta.must(t, "unum down")
-	w.beta.expect(t, "unum up -d --wait 4m --without n9", 125, "it ended before it was healthy", "n9")
+	w.beta.expect(t, "unum up -d --wait 4m --without n9", 125, "the daemon exited before it was healthy", "n9")
 	w.beta.must(t, "test ! -e /run/unum/start.json; systemctl is-enabled unum; systemctl cat unum", "place=attic")
 }
 
@@ -290,7 +290,7 @@ func (w *world) container(t *testing.T) {
 		trap "/opt/unum down" EXIT
 		cat /sys/fs/cgroup/cgroup.type
 		/opt/unum wait $(/opt/unum run --detach tail /dev/zero) || echo code $?'`,
-		"systemd does not run here", "\ndomain\n", "for want of memory", "code 137")
+		"systemd does not run here", "\ndomain\n", ": out of memory", "code 137")
 }
 
 // lab: a lab's node has controllers too, also after its next boot.
