@@ -411,6 +411,37 @@ func propose(ctx context.Context, nodes []*node, cmd string) (uint64, bool, erro
 	}
 }
 
+// applyOnce has cmd, which must be new, applied exactly once and returns its number.
+// Unlike propose it waits for a slow commit. If the leader steps down meanwhile, a
+// read barrier under the next one tells whether the command has survived.
+func applyOnce(ctx context.Context, nodes []*node, cmd string) (uint64, error) {
+	for i := 0; ; i++ {
+		g := nodes[i%len(nodes)].h.Group(tg)
+		v, _, err := g.Propose(ctx, []byte(cmd))
+		switch {
+		case err == nil:
+			return v.(uint64), nil
+		case ctx.Err() != nil:
+			return 0, err
+		case errs.Has(err, errs.Timeout):
+			if _, err := g.ReadIndex(ctx); err != nil {
+				return 0, err
+			}
+			number, ok, err := g.Get([]byte("c"), []byte(cmd))
+			if err != nil {
+				return 0, err
+			}
+			if ok {
+				return binary.BigEndian.Uint64(number), nil
+			}
+		case errs.Has(err, errs.NotLeader), errs.Has(err, errs.Busy), errs.Has(err, errs.Unavailable):
+			time.Sleep(testPause)
+		default:
+			return 0, err
+		}
+	}
+}
+
 // same waits until all nodes have applied the same and have equal states.
 func same(t testing.TB, nodes []*node) {
 	t.Helper()

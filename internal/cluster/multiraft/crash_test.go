@@ -171,8 +171,8 @@ func recovered(t *testing.T, fs *vfs.MemFS, acked []string) {
 			}
 		}
 		before := count(t, g)
-		if v, ok, err := propose(ctx, []*node{nd}, fmt.Sprint("again", before)); err != nil || !ok || v != before+1 {
-			t.Fatal(v, ok, err)
+		if v, err := applyOnce(ctx, []*node{nd}, fmt.Sprint("again", before)); err != nil || v != before+1 {
+			t.Fatal(v, err)
 		}
 		fs = nd.crash()
 	}
@@ -356,8 +356,8 @@ func TestCrashDuringInstall(t *testing.T) {
 	g := first.h.Group(tg)
 	val := strings.Repeat("z", 2000)
 	for i := range 200 {
-		if _, ok, err := propose(ctx, []*node{first}, fmt.Sprint(val, i)); err != nil || !ok {
-			t.Fatal(ok, err)
+		if _, err := applyOnce(ctx, []*node{first}, fmt.Sprint(val, i)); err != nil {
+			t.Fatal(err)
 		}
 	}
 	interrupted := 0
@@ -504,8 +504,8 @@ func TestDamageIsRefused(t *testing.T) {
 		fs := vfs.NewCrashableMem()
 		nd := start(t, newNetwork(), 1, fs, func(h *Host) { bootstrap(t, h, 1) })
 		for i := range 10 {
-			if _, ok, err := propose(testCtx(t), []*node{nd}, fmt.Sprint("c", i)); err != nil || !ok {
-				t.Fatal(ok, err)
+			if _, err := applyOnce(testCtx(t), []*node{nd}, fmt.Sprint("c", i)); err != nil {
+				t.Fatal(err)
 			}
 		}
 		if err := nd.stop(); err != nil {
@@ -608,8 +608,8 @@ func TestSurvivorOfTwoLosesPower(t *testing.T) {
 		n.remove(goes.id)
 		goes.stop()
 		alone := start(t, n, stays.id, fs, func(h *Host) { open(t, h) })
-		if _, ok, err := propose(ctx, []*node{alone}, "alone"); err != nil || !ok {
-			t.Fatal(ok, err)
+		if _, err := applyOnce(ctx, []*node{alone}, "alone"); err != nil {
+			t.Fatal(err)
 		}
 		alone.stop()
 	}
@@ -625,8 +625,8 @@ func TestLogThatLostIsDamage(t *testing.T) {
 		f := nodes[lead.id%3]
 		ctx := testCtx(t)
 		put := func(cmd string) {
-			if _, ok, err := propose(ctx, nodes, cmd); err != nil || !ok {
-				t.Fatal(ok, err)
+			if _, err := applyOnce(ctx, nodes, cmd); err != nil {
+				t.Fatal(err)
 			}
 		}
 		put("kept")
@@ -681,8 +681,8 @@ func TestLogThatLostIsDamage(t *testing.T) {
 			t.Fatalf("opened again: %v", err)
 		}
 		has(t, lead.h.Group(tg), "lost 19")
-		if _, ok, err := propose(ctx, []*node{lead}, "the others go on"); err != nil || !ok {
-			t.Fatal(ok, err)
+		if _, err := applyOnce(ctx, []*node{lead, nodes[(lead.id+1)%3]}, "the others go on"); err != nil {
+			t.Fatal(err)
 		}
 		return
 	}

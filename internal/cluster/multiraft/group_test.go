@@ -21,9 +21,9 @@ func TestSingleVoter(t *testing.T) {
 	nd := start(t, n, 1, fs, func(h *Host) { bootstrap(t, h, 1) })
 	ctx := testCtx(t)
 	for i := 1; i <= 20; i++ {
-		v, ok, err := propose(ctx, []*node{nd}, fmt.Sprint("c", i))
-		if err != nil || !ok || v != uint64(i) {
-			t.Fatalf("command %d: %v %v %v", i, v, ok, err)
+		v, err := applyOnce(ctx, []*node{nd}, fmt.Sprint("c", i))
+		if err != nil || v != uint64(i) {
+			t.Fatalf("command %d: %v %v", i, v, err)
 		}
 	}
 	g := nd.h.Group(tg)
@@ -62,15 +62,15 @@ func TestThreeVoters(t *testing.T) {
 	n := newNetwork()
 	nodes := three(t, n)
 	ctx := testCtx(t)
-	lead := leader(t, nodes)
+	leader(t, nodes)
 	var wg sync.WaitGroup
 	for k := range 8 {
 		wg.Add(1)
 		go func() {
 			defer wg.Done()
 			for i := range 25 {
-				if _, ok, err := propose(ctx, nodes, fmt.Sprint(k, "-", i)); err != nil || !ok {
-					t.Errorf("%v %v", ok, err)
+				if _, err := applyOnce(ctx, nodes, fmt.Sprint(k, "-", i)); err != nil {
+					t.Error(err)
 				}
 			}
 		}()
@@ -80,14 +80,20 @@ func TestThreeVoters(t *testing.T) {
 	if c := count(t, nodes[0].h.Group(tg)); c != 200 {
 		t.Fatalf("%d commands applied", c)
 	}
-	follower := nodes[lead.id%3]
+	follower := nodes[leader(t, nodes).id%3]
 	_, _, err := follower.h.Group(tg).Propose(ctx, []byte("x"))
 	var nl *NotLeaderError
 	if !errors.As(err, &nl) || !errs.Has(err, errs.NotLeader) || nl.Group != tg {
 		t.Fatalf("proposal at a follower: %v", err)
 	}
-	if err := leader(t, nodes).h.Group(tg).TransferLeadership(ctx, follower.id); err != nil {
-		t.Fatal(err)
+	for { // one attempt is given up after two election timeouts
+		err := leader(t, nodes).h.Group(tg).TransferLeadership(ctx, follower.id)
+		if err == nil {
+			break
+		}
+		if ctx.Err() != nil || !errs.Has(err, errs.Unavailable) && !errs.Has(err, errs.Timeout) && !errs.Has(err, errs.NotLeader) {
+			t.Fatal(err)
+		}
 	}
 	if l, _ := follower.h.Group(tg).Leader(); l != follower.id {
 		t.Fatalf("leader is %v after the transfer to %v", l, follower.id)
@@ -99,8 +105,8 @@ func TestLeaderDies(t *testing.T) {
 	nodes := three(t, n)
 	ctx := testCtx(t)
 	lead := leader(t, nodes)
-	if _, ok, err := propose(ctx, nodes, "before"); err != nil || !ok {
-		t.Fatal(ok, err)
+	if _, err := applyOnce(ctx, nodes, "before"); err != nil {
+		t.Fatal(err)
 	}
 	fs := lead.crash()
 	var rest []*node
@@ -140,8 +146,8 @@ func TestCutLeader(t *testing.T) {
 	if err := <-proposed; err == nil || !errs.Has(err, errs.Timeout) && !errs.Has(err, errs.NotLeader) {
 		t.Fatalf("proposal at a cut-off leader: %v", err)
 	}
-	if _, ok, err := propose(ctx, []*node{nodes[lead.id%3], nodes[(lead.id+1)%3]}, "won"); err != nil || !ok {
-		t.Fatal(ok, err)
+	if _, err := applyOnce(ctx, []*node{nodes[lead.id%3], nodes[(lead.id+1)%3]}, "won"); err != nil {
+		t.Fatal(err)
 	}
 	n.isolate(lead.id, false)
 	same(t, nodes)
@@ -214,8 +220,8 @@ func TestGrow(t *testing.T) {
 	ctx := testCtx(t)
 	val := strings.Repeat("v", 1000)
 	for i := range 300 { // far more than the log keeps
-		if _, ok, err := propose(ctx, []*node{first}, fmt.Sprint(val, i)); err != nil || !ok {
-			t.Fatal(ok, err)
+		if _, err := applyOnce(ctx, []*node{first}, fmt.Sprint(val, i)); err != nil {
+			t.Fatal(err)
 		}
 	}
 	g := first.h.Group(tg)
@@ -321,8 +327,8 @@ func TestGrow(t *testing.T) {
 	if err := g.Reseat(ctx, nil, []ids.Node{4}, []ids.Node{lead.id}); !errs.Has(err, errs.Invalid) {
 		t.Fatalf("all seats taken away: %v", err)
 	}
-	if _, ok, err := propose(ctx, []*node{lead}, "with the fourth"); err != nil || !ok {
-		t.Fatal(ok, err)
+	if _, err := applyOnce(ctx, []*node{lead, fourth}, "with the fourth"); err != nil {
+		t.Fatal(err)
 	}
 	same(t, append(others, fourth))
 }
@@ -336,15 +342,15 @@ func TestTruncationAndReturn(t *testing.T) {
 	lead := leader(t, nodes)
 	away := nodes[lead.id%3]
 	rest := []*node{lead, nodes[(lead.id+1)%3]}
-	if _, ok, err := propose(ctx, nodes, "early"); err != nil || !ok {
-		t.Fatal(ok, err)
+	if _, err := applyOnce(ctx, nodes, "early"); err != nil {
+		t.Fatal(err)
 	}
 	same(t, nodes)
 	fs := away.crash()
 	val := strings.Repeat("w", 4000)
 	for i := range 400 { // 1.6 MB; the log keeps 256 KiB even for laggards
-		if _, ok, err := propose(ctx, rest, fmt.Sprint(val, i)); err != nil || !ok {
-			t.Fatal(ok, err)
+		if _, err := applyOnce(ctx, rest, fmt.Sprint(val, i)); err != nil {
+			t.Fatal(err)
 		}
 	}
 	trunc := make(chan uint64, 1)
@@ -363,8 +369,8 @@ func TestTruncationAndReturn(t *testing.T) {
 		fs := nd.crash()
 		all[i] = start(t, n, nd.id, fs, func(h *Host) { open(t, h) })
 	}
-	if _, ok, err := propose(ctx, all, "late"); err != nil || !ok {
-		t.Fatal(ok, err)
+	if _, err := applyOnce(ctx, all, "late"); err != nil {
+		t.Fatal(err)
 	}
 	same(t, all)
 	has(t, all[0].h.Group(tg), "early")

@@ -40,8 +40,8 @@ func framed(t testing.TB, ms ...*pb.Message) []byte {
 func TestGarbageIsRefused(t *testing.T) {
 	n := newNetwork()
 	nd := start(t, n, 1, vfs.NewCrashableMem(), func(h *Host) { bootstrap(t, h, 1) })
-	if _, ok, err := propose(testCtx(t), []*node{nd}, "x"); err != nil || !ok {
-		t.Fatal(ok, err)
+	if _, err := applyOnce(testCtx(t), []*node{nd}, "x"); err != nil {
+		t.Fatal(err)
 	}
 	good := framed(t, message(pb.MsgHeartbeat, nil))
 	conf := pb.EntryConfChange
@@ -79,8 +79,8 @@ func TestGarbageIsRefused(t *testing.T) {
 		message(pb.MsgAppResp, func(m *pb.Message) { m.Index = new(uint64(1000)) }))); err != nil {
 		t.Fatal(err)
 	}
-	if _, ok, err := propose(testCtx(t), []*node{nd}, "y"); err != nil || !ok {
-		t.Fatal("the host did not survive:", ok, err)
+	if _, err := applyOnce(testCtx(t), []*node{nd}, "y"); err != nil {
+		t.Fatal("the host did not survive:", err)
 	}
 }
 

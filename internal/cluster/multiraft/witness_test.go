@@ -296,7 +296,7 @@ func TestWitnessHandsOver(t *testing.T) {
 		}
 	})
 	lead(t, nodes[:2], nodes[0])
-	put(t, nodes[:1], "both", 5, 10)
+	put(t, nodes[:2], "both", 5, 10)
 	n.isolate(2, true)
 	put(t, nodes[:1], "tail", 300, 3000) // much more than a full node's log keeps
 	led.Store(false)
@@ -320,7 +320,7 @@ func TestWitnessHandsOver(t *testing.T) {
 func TestWitnessTruncates(t *testing.T) {
 	n, nodes := withWitness(t, nil)
 	lead(t, nodes[:2], nodes[0])
-	put(t, nodes[:1], "a", 10, 1000)
+	put(t, nodes[:2], "a", 10, 1000)
 	same(t, nodes[:2])
 	n.isolate(2, true)
 	behind := nodes[1].h.Group(tg).Status()
@@ -339,11 +339,11 @@ func TestWitnessTruncates(t *testing.T) {
 		if ctx.Err() != nil {
 			t.Fatalf("the witness begins at %d, all are beyond %d", logStart(nodes[2]), top)
 		}
-		put(t, nodes[:1], "c", 1, 3000+i)
+		put(t, nodes[:2], "c", 1, 3000+i)
 	}
 	// Meanwhile both have whatever is gone.
 	for range 50 {
-		put(t, nodes[:1], "d", 1, 3000)
+		put(t, nodes[:2], "d", 1, 3000)
 		s := logStart(nodes[2])
 		for _, nd := range nodes[:2] {
 			g := nd.h.Group(tg)
@@ -359,7 +359,7 @@ func TestWitnessTruncates(t *testing.T) {
 func TestWitnessWaits(t *testing.T) {
 	n, nodes := withWitness(t, func(c *Config) { c.WitnessLogBytes = 2 << 20 })
 	lead(t, nodes[:2], nodes[0])
-	put(t, nodes[:1], "a", 10, 1000)
+	put(t, nodes[:2], "a", 10, 1000)
 	n.isolate(2, true)
 	put(t, nodes[:1], "b", 100, 60_000)
 	if s := logStart(nodes[2]); s < 20 {
