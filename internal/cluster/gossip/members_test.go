@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 )
@@ -106,7 +107,7 @@ func (c *cluster) start(id ids.Node, join ...ids.Node) *machine {
 	listen := c.at[id]
 	c.mu.Unlock()
 	if listen == "" {
-		listen = "127.0.0.1:0"
+		listen = testenv.Address(c.t) // it may be started there again
 	}
 	quiet := slog.New(slog.DiscardHandler)
 	e, err := rpc.New(rpc.Config{Self: id, Cert: h, ListenAddr: listen, Log: quiet, Resolve: func(n ids.Node) []string {

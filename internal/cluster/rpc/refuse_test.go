@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 )
 
@@ -150,12 +151,7 @@ func TestJoin(t *testing.T) {
 	if _, _, err := Join(ctx, n.at[2], n.ca.Trust().Fingerprint(), []byte("please")); !errs.Has(err, errs.Unavailable) {
 		t.Fatalf("no handler: %v (%v)", err, errs.ClassOf(err))
 	}
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	lis.Close()
-	if _, _, err := Join(ctx, lis.Addr().String(), fp, nil); !errs.Has(err, errs.Unavailable) {
+	if _, _, err := Join(ctx, testenv.Address(t), fp, nil); !errs.Has(err, errs.Unavailable) {
 		t.Fatalf("nobody there: %v (%v)", err, errs.ClassOf(err))
 	}
 }

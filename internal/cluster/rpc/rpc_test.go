@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // net of endpoints over loopback with real TLS.
@@ -288,10 +289,17 @@ func TestCancelAndDeadline(t *testing.T) {
 	if err := <-ended; err != context.Canceled {
 		t.Fatalf("handler: %v", err)
 	}
-	if _, err := a.Call(within(t, 100*time.Millisecond), 2, "wait", nil, nil, nil); !errs.Has(err, errs.Timeout) {
-		t.Fatalf("deadline: %v", err)
-	}
-	<-began
+	until(t, time.Minute, "a call with a deadline reaches the handler", func() bool {
+		if _, err := a.Call(within(t, 100*time.Millisecond), 2, "wait", nil, nil, nil); !errs.Has(err, errs.Timeout) {
+			t.Fatalf("deadline: %v", err)
+		}
+		select {
+		case <-began:
+			return true
+		case <-time.After(10 * time.Second): // the deadline passed before the call was sent
+			return false
+		}
+	})
 	<-ended
 }
 
@@ -461,6 +469,7 @@ func TestDeadPeer(t *testing.T) {
 
 func TestRestart(t *testing.T) {
 	n := newLAN(t)
+	n.at[2] = testenv.Address(t)
 	a := n.start(1, nil, nil)
 	b := n.start(2, nil, echo)
 	ctx := within(t, 20*time.Second)
