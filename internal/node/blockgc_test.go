@@ -35,6 +35,7 @@ func TestLeadersChangeInCollection(t *testing.T) {
 	}
 	put(t, ctx, n1, 0, "f", strings.Repeat("0123456789", 30_000))
 	holds(t, n3, 0, 1)
+	blockOf(t, n3, 0, "f") // the content may come in a later entry than the name
 	view := meta.NewView(n3.host.State(), n3.root.Space())
 	f, err := view.Lookup(ids.RootInode, "f")
 	if err != nil {
@@ -83,9 +84,7 @@ func TestLeadersChangeInCollection(t *testing.T) {
 		case <-time.After(collectAsk * 3 / 2): // it has begun, or has looked again
 			l := leader()
 			propose(l, meta.Command{Collect: n}) // for another node: a leader lets one begin after some seconds only
-			if err := l.root.TransferLeadership(ctx, l.id%3+1); err != nil {
-				t.Fatal(err)
-			}
+			await(t, "the leadership moves", func() bool { return leader().root.TransferLeadership(ctx, l.id%3+1) == nil })
 			n++
 		}
 	}

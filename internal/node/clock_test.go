@@ -149,14 +149,16 @@ func TestJumpPastTheCertificate(t *testing.T) {
 			return err == nil
 		})
 	}
+	ends := n2.holder.NotAfter() // read first: the renewal may follow the jump at once
 	set(far)
-	if n2.holder.NotAfter().After(c2.Wall()) {
+	if ends.After(c2.Wall()) {
 		t.Fatal("the end is not passed")
 	}
 	await(t, "both renew while they run", func() bool { return holds(n1) && holds(n2) })
 	again("forward")
+	begins := n2.holder.NotBefore()
 	set(0)
-	if !n2.holder.NotBefore().After(c2.Wall()) {
+	if !begins.After(c2.Wall()) {
 		t.Fatal("it holds already")
 	}
 	again("back") // who asked less than a minute ago asks when it starts

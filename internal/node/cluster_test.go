@@ -70,6 +70,7 @@ func TestComeAndGo(t *testing.T) {
 	n1, cfg1 := founded(t)
 	n2, cfg2, _ := join(t, ctx, n1, state.RoleStore)
 	n3, cfg3, stop3 := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3) // or n4 may catch up first and get the third seat
 	n4, cfg4, _ := join(t, ctx, n1, state.RoleStore)
 	for _, n := range []*Node{n1, n2, n3, n4} {
 		settled(t, n, 4)
@@ -163,15 +164,11 @@ func TestDeadVoterIsReplaced(t *testing.T) {
 	defer cancel()
 	n1, _ := founded(t)
 	n1.grace = time.Second
-	join(t, ctx, n1, state.RoleStore)
+	join(t, ctx, n1, state.RoleStore, func(n *Node) { n.grace = time.Second }) // either of the two may lead
 	_, cfg3, stop3 := join(t, ctx, n1, state.RoleStore)
 	awaitVoters(t, n1, 1, 2, 3)
 	_, cfg4, _ := join(t, ctx, n1, state.RoleStore)
 	settled(t, n1, 4)
-	lead, _ := n1.rec.Leader()
-	if lead == 3 {
-		t.Fatal("n1 does not lead")
-	}
 	stop3()
 	awaitVoters(t, n1, 1, 2, 4)
 	if !holdsAuthority(cfg4) {

@@ -107,12 +107,12 @@ func TestSignerStays(t *testing.T) {
 	awaitVoters(t, n1, 1, 2)
 	settled(t, n2, 2)
 	await(t, "n2 holds the key", func() bool { return holdsAuthority(cfg2) })
-	if err := os.Remove(cfg2.path(fileCAKey)); err != nil { // and it can put no other there
-		t.Fatal(err)
-	}
-	if err := os.MkdirAll(cfg2.path(fileCAKey, "x"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	await(t, "a directory takes the key's place", func() bool { // so that n2 can put no other there
+		if err := os.RemoveAll(cfg2.path(fileCAKey)); err != nil {
+			t.Fatal(err)
+		}
+		return os.MkdirAll(cfg2.path(fileCAKey, "x"), 0o700) == nil // n2 may have fetched it again meanwhile
+	})
 	left := make(chan error, 1)
 	waits := func(lctx context.Context) {
 		t.Helper()
@@ -637,9 +637,11 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 	if n2.root.IsLeader() {
 		first, next = n2, n1
 	}
-	if err := first.root.TransferLeadership(ctx, next.id); err != nil {
-		t.Fatal(err)
-	}
+	await(t, "the leadership moves", func() bool {
+		_ = first.root.TransferLeadership(ctx, next.id) // tried until it works
+		l, _ := first.root.Leader()
+		return l == next.id
+	})
 	var r server.WhereReply
 	if _, err := n3.ep.Call(ctx, 3, server.MethodWhere, server.Caller{Group: ids.RootGroup}, nil, &r); err != nil || r.Leader == first.id {
 		t.Errorf("it believes that %v leads still (%v)", r.Leader, err)
