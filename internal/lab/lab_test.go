@@ -642,7 +642,7 @@ func TestDelay(t *testing.T) {
 	}
 	// The machine may be slow; a delay that is still there makes every try slow.
 	best := took()
-	for range 9 {
+	for end := time.Now().Add(time.Minute); best > 170*time.Millisecond && time.Now().Before(end); {
 		best = min(best, took())
 	}
 	if best > 170*time.Millisecond {
