@@ -239,7 +239,7 @@ func TestVerbs(t *testing.T) {
 	if n := len(j.kills); n != 4 {
 		t.Errorf("%d jobs of 4 were to be killed", n)
 	}
-	check("kill what", runKill(ctx, path, &errOut, "NOSUCH", []string{"5"}), 125, "", "unum: kill: no signal \"NOSUCH\"\n")
+	check("kill what", runKill(ctx, path, &errOut, "NOSUCH", []string{"5"}), 125, "", "unum: kill: unknown signal \"NOSUCH\"\n")
 	check("wait 1", runWait(ctx, path, &errOut, []string{"1"}), 4, "", "")
 	check("wait 2", runWait(ctx, path, &errOut, []string{"2"}), 143, "", "")
 	check("wait 3", runWait(ctx, path, &errOut, []string{"3"}), 125, "", "unum: wait: job 3 is lost: node n2 died\n")

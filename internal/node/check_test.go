@@ -153,7 +153,7 @@ func TestFsck(t *testing.T) {
 		if err := db.Set(key, wire.MustMarshal(rec), pebble.NoSync); err != nil {
 			t.Fatal(err)
 		}
-		want := "left: " + file + " is said to have 2 names, and has 1"
+		want := "left: " + file + " records 2 links, but has 1"
 		if i == 0 {
 			want += ", according to n2 (host); the replicas on other nodes are correct"
 		}
