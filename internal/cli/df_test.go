@@ -16,7 +16,7 @@ func TestRoomJoined(t *testing.T) {
 	for want, r := range map[string]*api.RoomResponse{
 		"531 MiB before, 531 MiB now: each of 2 nodes keeps everything":                                         {Used: 100 * mib, HoldsWithout: 631 * mib, Holds: 631 * mib, Copies: 2, Disks: make([]*api.Disk, 2)},
 		"531 MiB before, 200 MiB now: each of 3 nodes keeps everything, and this node has the least free space": {Used: 100 * mib, HoldsWithout: 631 * mib, Holds: 300 * mib, Copies: 3, Disks: make([]*api.Disk, 3)},
-		"0 B before, 211 MiB now, once this node has received its share of the files (unum status)":                            {Used: 700 * mib, HoldsWithout: 631 * mib, Holds: 911 * mib, Copies: 3, Disks: make([]*api.Disk, 4)},
+		"0 B before, 211 MiB now, once this node has received its share of the files (unum status)":             {Used: 700 * mib, HoldsWithout: 631 * mib, Holds: 911 * mib, Copies: 3, Disks: make([]*api.Disk, 4)},
 	} {
 		if got := roomJoined(r); got != "free space for files: "+want {
 			t.Errorf("%s, want %s", got, want)
