@@ -190,7 +190,7 @@ func copiesAreNamed(c moves) {
 		c.t.Errorf("a shell's script ties it: %s", why)
 	}
 	c.kill(script)
-	large := c.begin("large", "RUN sh -c 'truncate -s 2G /tmp/large; "+untilStop+"; rm /tmp/large'")
+	large := c.begin("large", "RUN sh -c 'head -c 1025M /dev/zero > /tmp/large; "+untilStop+"; rm /tmp/large'")
 	c.refuses("UNUM why "+large, 0, "cannot move "+large+": more than 1024 MiB in /tmp")
 	c.end("large", large)
 }
