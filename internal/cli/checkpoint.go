@@ -28,11 +28,13 @@ The job pauses briefly and then continues. unum restore resumes it from the chec
 node. The next checkpoint in the same directory replaces this one and writes only what has
 changed. DIR defaults to /unum/.checkpoints/UID/ID. Remove a checkpoint with rm -r.
 
-Any job that can migrate can be saved; unum why explains why one cannot. A job started with
-unum run --checkpoint-every 10m is saved at that interval, and resumes automatically if its node
-dies. Its files in /unum are then rolled back. If another process has read or changed a file that
-the job wrote after the checkpoint, the job ends instead. To avoid that, give the job its own
-files and watch it with unum logs.`,
+A job can be saved if it can migrate and does not use another node's files (--root home).
+unum why explains why a job cannot migrate.
+
+A job started with unum run --checkpoint-every 10m is saved at that interval, and resumes
+automatically if its node dies. Its files in /unum are then rolled back. If another process has
+read or changed a file that the job wrote after the checkpoint, the job ends instead. To avoid
+that, give the job its own files and watch it with unum logs.`,
 		Example: "  unum checkpoint 41\n  unum checkpoint 41 /unum/saved/monday\n  unum checkpoint show 41",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runCheckpoint(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0], append(args, "")[1]))
@@ -52,9 +54,9 @@ func restoreCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "restore DIR|ID", Short: "Resume a job from its checkpoint", Args: cobra.ExactArgs(1),
 		Long: `Resume an ended job from a checkpoint as a new detached job, and print the new job's ID.
 
-Files in /unum that the job changed after the checkpoint are rolled back. Their later content is
-kept by unum lost on the node where the job resumes. If another process has read or changed one
-of these files since, the command refuses unless --force is given.
+Files in /unum that the job changed after the checkpoint are rolled back. The node where the
+job resumes keeps the replaced content (see unum lost). If another process has read or changed
+one of these files since, the command refuses unless --force is given.
 
 To roll a volume back to a snapshot, use unum volume restore.`,
 		Example: "  unum restore 41\n  unum restore --on n3 /unum/saved/monday",

@@ -32,14 +32,14 @@ For each storage node that is alive, it shows the size of the disk and:
 For each volume, or the named ones:
 
   FILES       the number of files and directories
-  SIZE        their size, without copies
+  SIZE        their logical size, before replication
   QUOTA       the limit on SIZE
   COPIES      how many copies are kept
   ON DISKS    the space that all copies use; < marks an upper bound (compression)
   SNAPSHOTS   content that only snapshots hold
 
-The last line shows how much more fits, without copies, as df /unum does. For a volume with a
-different number of copies, run df inside that volume.`,
+The last line shows how much more data fits, before replication, as df /unum does. For a volume
+with a different number of copies, run df inside that volume.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Room(ctx, &api.RoomRequest{})

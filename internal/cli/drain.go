@@ -51,13 +51,13 @@ run commands there with --on. The command needs root.
 The command explains why a job stays, and waits for it to end. These jobs stay:
 
   - Jobs that cannot migrate.
-  - Jobs that may depend on their machine, because they listen on a port or work in a
-    directory outside /unum. unum migrate and --kill move them anyway.
-  - Jobs that root started with --on outside /unum. Only unum migrate moves them.
+  - Jobs that may depend on their machine, because they listen on a port, write a local file or
+    have a local working directory other than /. unum migrate and --kill move them anyway.
+  - Jobs that root started with --on from a directory outside /unum. Only unum migrate moves them.
   - Jobs whose result a move may change (see unum why), even with --kill.
 
-It also waits for detached jobs on other nodes that use this node's files (--root home). Unum
-cannot predict that a job will later open a file that only its machine has.
+The command also waits for detached jobs on other nodes that use this node's files (--root home).
+Unum cannot predict that a job will later open a file that only its machine has.
 
 With --kill, the remaining jobs get TERM, and KILL ten seconds later. This happens after
 --timeout or, without one, when all movable jobs have moved. Jobs started with --restart and
@@ -65,7 +65,7 @@ tasks of unum each are killed immediately and restart elsewhere.
 
 Exit code: 0 if no job is left, 1 if jobs remain at the timeout, 125 if Unum failed.
 The node stays drained in every case, including Ctrl-C.`,
-		Example: "  sudo unum drain n3   # and wait for what cannot move\n  sudo unum drain --timeout 10m --kill   # this node, within ten minutes\n  sudo unum undrain n3",
+		Example: "  sudo unum drain n3   # waits for jobs that cannot move\n  sudo unum drain --timeout 10m --kill   # this node, within ten minutes\n  sudo unum undrain n3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			own, _ := strconv.ParseUint(os.Getenv("UNUM_JOB"), 10, 64) // 0: it is in none
@@ -88,7 +88,7 @@ The node stays drained in every case, including Ctrl-C.`,
 			}
 			return err
 		}}
-	cmd.Flags().Var(&timeout, "timeout", "how long to move jobs and wait for them (default: no limit)")
+	cmd.Flags().Var(&timeout, "timeout", "how long to move jobs and wait for them; 0 means no limit")
 	cmd.Flags().BoolVar(&kill, "kill", false, "kill the jobs that remain")
 	return cmd
 }

@@ -29,7 +29,7 @@ func duCommand() *cobra.Command {
 		Long: `Show the space used by the files below a path (by default the current directory). It does
 not visit each file, so it counts a million files in seconds.
 
-  SIZE       the bytes written, without copies (du rounds each file up to 512 bytes)
+  SIZE       the bytes written, before replication (du rounds each file up to 512 bytes)
   ON DISKS   the space that all copies use; < marks an upper bound (compression)
   FILES      the number of files and directories
 

@@ -25,7 +25,7 @@ func volumeExport() *cobra.Command {
 	var list bool
 	cmd := &cobra.Command{
 		Use: "export [NAME]", Short: "Write a backup of a volume from a stopped node's data directory", Args: cobra.MaximumNArgs(1),
-		Long: `Write a whole backup of a volume to standard output, as unum volume send does, but from
+		Long: `Write a full backup of a volume to standard output, as unum volume send does, but from
 the data directory of a stopped storage node. It needs no cluster and changes nothing in
 the directory. The backup has the latest state that this node knew, or the snapshot that
 --snapshot names. Each volume has its own backup; --list prints their names.

@@ -102,7 +102,7 @@ func joining(as func(*starting)) *cobra.Command {
 		},
 	}
 	nodeFlags(cmd, &s)
-	cmd.Flags().BoolVar(&repair, "repair", false, "first set aside the damaged node on this machine, keeping its blocks")
+	cmd.Flags().BoolVar(&repair, "repair", false, "replace this machine's damaged node: quarantine its state, keep its blocks, and join as a new node")
 	return cmd
 }
 

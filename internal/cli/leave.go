@@ -26,8 +26,8 @@ func leaveCommand() *cobra.Command {
 		Long: `Take this machine out of its cluster safely. The node accepts no new jobs and moves those
 that can migrate. Jobs started with --restart are killed and restart elsewhere; the command waits
 for the others to end. Once other nodes have taken over its votes and blocks, the daemon ends and
-the machine is no longer a node. The command shows what it is waiting for. Ctrl-C cancels it, and
-it then reports whether the node stays.
+the machine is no longer a node. The command shows what it is waiting for. If you cancel it with
+Ctrl-C, it reports whether the node stays in the cluster.
 
 Afterwards unum up is refused here; use unum join to make the machine a node again. The output
 of detached jobs that ran here remains only on this machine.

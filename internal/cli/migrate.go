@@ -22,7 +22,8 @@ func migrateCommand() *cobra.Command {
 	var to, method string
 	cmd := &cobra.Command{Use: "migrate ID [NODE]", Short: "Move a running job to another node", Args: cobra.RangeArgs(1, 2),
 		Long: `Move a running job to another node, with all its processes, open files, locks and streams.
-The job pauses briefly and then continues. If the move fails, it continues on its old node.
+The job pauses briefly and then continues. If the move fails, it normally continues on its old
+node, but a node failure during the move can lose the job.
 unum ps shows which jobs can move, and unum why explains why one cannot.
 
 If the move may change the job's result, for example because /unum has another device number on the

@@ -42,7 +42,7 @@ exit_code and past (how the previous incarnation ended). The keys parent, name, 
 past and stopped appear only where they apply.
 
 --forget deletes ended jobs and their output (unum logs). Otherwise they are deleted after
-30 days, or sooner on a node that is low on space.`,
+30 days, or sooner if their node is low on space or 1,000 later detached jobs have ended there.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if forget {
 				return exit(runForget(cmd.Context(), socket.Path(), os.Stderr, args))

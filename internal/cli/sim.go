@@ -336,7 +336,7 @@ Jobs are numbered from 0 in order of arrival. Jobs from a trace keep their numbe
 		},
 	}
 	w.flags(cmd)
-	cmd.Flags().IntVar(&scenario, "scenario", 0, "which, from 0")
+	cmd.Flags().IntVar(&scenario, "scenario", 0, "the scenario to explain, numbered from 0")
 	cmd.Flags().IntVar(&job, "job", 0, "show all decisions about job `N`, and no others")
 	cmd.Flags().StringVar(&pol, "policy", string(policy.Unum), "the policy to explain")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "all decisions, as JSON")

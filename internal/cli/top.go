@@ -35,7 +35,8 @@ func topCommand() *cobra.Command {
 keys to scroll the jobs. If the output is not a terminal, it is printed once.
 
 PRICE is the cost of one more job of unknown demand on a node; a job goes to the cheapest node.
-TREE is the node's traffic to the shared file system, without what its kernel has cached.`,
+TREE is the node's requests per second to the shared file system; READ and WRITTEN are its
+throughput there. They exclude requests that the kernel answers from its cache.`,
 		Example: "  unum top\n  unum top | grep n2",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := api.Dial(cmd.Context(), socket.Path())

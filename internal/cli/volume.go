@@ -200,7 +200,7 @@ background, and are complete when unum status no longer reports missing blocks. 
 losing any machine loses files, including every large file, because blocks are spread over all
 machines.
 
-The quota limits the size of the files, without copies and snapshots. It applies to new content;
+The quota limits the size of the files, excluding replicas and snapshots. It applies to new content;
 existing content can still be overwritten. Concurrent writers on several machines can exceed it
 by what they write in two seconds.
 

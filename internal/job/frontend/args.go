@@ -63,8 +63,9 @@ commands through a shell spread them over the nodes:
   parallel 'unum sh -c {}' < commands
 
 A recursive make runs on the same node as its parent, so that both share one -j limit;
-the commands that it starts are spread. A command uses this machine's programs if those
-of its node differ. Set UNUM_ROOT=home to extend this to the programs that it starts.
+its recipes are still distributed. A command uses this machine's files if the programs that
+it names differ on the executing node. Unum does not compare the programs that those start
+in turn; set UNUM_ROOT=home to use this machine's files in every case.
 
 A Makefile that uses bash, pipefail or .ONESHELL needs a one-word SHELL that make
 recognizes as a shell. Use a link to unum that is named bash or sh:

@@ -85,7 +85,7 @@ func keys() []key {
 		{"mount", "DIR", "mount point of the shared file system", kindText,
 			func(s *Settings) string { return s.Mount },
 			func(s *Settings, v string) error { return setPath(&s.Mount, v) }},
-		{"addr", "HOST:PORT", "address at which other nodes reach this one; if never set, or auto, it is detected and updated when the machine's address changes", kindText,
+		{"addr", "HOST:PORT", "address at which other nodes reach this one; if it is auto or was never set, the node detects the machine's address and follows its changes", kindText,
 			func(s *Settings) string { return s.Addr },
 			func(s *Settings, v string) error { return setAddr(&s.Addr, v, true) }},
 		{"share", "PART", "this node's fraction, 0 to 1, of a machine that several nodes share; 0 means the whole machine", kindNumber,
@@ -103,7 +103,7 @@ func keys() []key {
 		{"labels", "KEY=VALUE,...", "labels that describe this node: " + strings.Join(labelKeys, ", "), kindList,
 			func(s *Settings) string { return s.Labels.String() },
 			func(s *Settings, v string) (err error) { s.Labels, err = ParseLabels(v); return err }},
-		{"job-output", "SIZE", "how much of a detached job's stdout and stderr to keep, each; the oldest output is dropped. At most 1/32 of the disk", kindText,
+		{"job-output", "SIZE", "how much of each output stream of a detached job to keep, at most 1/32 of the disk; the oldest output is dropped", kindText,
 			func(s *Settings) string { return s.JobOutput.String() },
 			func(s *Settings, v string) error { return s.JobOutput.Set(v) }},
 	}
