@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
@@ -198,9 +200,13 @@ func movesWithFiles(c world) {
 	c.fails("j=$($away --detach flock lock sh -c 'touch has3; sleep 1000'); "+untilThere("has3")+"; unum migrate $j n3; code=$?; unum kill $j; exit $code", 1, "locked")
 	c.says("j=$(unum run --on n1 --detach sleep 1000); unum migrate $j n2 | grep -c 'uses the files of n1'; unum drain n1 --timeout 1ms | grep -c 'runs on n2 with the files of n1'; "+
 		"unum drain n1 --kill > /dev/null; unum undrain n1 > /dev/null; unum wait $j; echo $?", "1\n1\n143\n")
+	refusal := "it needs"
+	if has, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); has == 0 {
+		refusal = "a process runs as user 0" // this refusal comes first; TestMayBorrow covers the other
+	}
 	// One that has become root would lend root's rights at n1 to all that its owner types within it.
 	c.fails("cp /usr/bin/setpriv bin/sudo; chmod 4755 bin/sudo; j=$("+asZora+"unum run --on n1 --detach sudo --reuid 0 sh -c 'touch is-root; exec sleep 1000'); "+untilThere("is-root")+
-		"; rm bin/sudo; unum migrate $j n2; code=$?; unum kill $j; exit $code", 1, "it needs")
+		"; rm bin/sudo; unum migrate $j n2; code=$?; unum kill $j; exit $code", 1, refusal)
 	c.says(`j=$($away --detach python3 -c 'import socket; s = socket.create_server(("", 0)); open("serves", "w"); s.accept()'); `+untilThere("serves")+
 		"; unum why $j | grep -c 'may depend on its machine'; unum kill $j", "1\n")
 }

@@ -167,8 +167,7 @@ func (d *departure) propose(ctx context.Context) (*proposal, error) {
 	if d.req.Drains && r.Root != nil && r.Root.Node == d.j.m.cfg.Self {
 		return nil, errs.E(errs.NotSupported, "", "", "it uses this node's files wherever it runs")
 	}
-	// One that has become another user, as by sudo, would leave that one's rights to all that its owner types within it.
-	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && r.Root == nil && !r.Restart && who.UID == r.person().Here.UID {
+	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && r.mayBorrow(who) {
 		p.Lends = &Root{Node: d.j.m.cfg.Self, As: who, Tree: orAlike(d.j.m.cfg.People).Map().ToTree.IDs(who)}
 	}
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt

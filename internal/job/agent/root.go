@@ -253,6 +253,12 @@ func (r *JobRecord) lender() ids.Node {
 	return r.Root.Node
 }
 
+// mayBorrow reports whether a job whose program runs as who may keep using this node's files after a move.
+// A program that has become another user, as by sudo, would pass that user's rights to all that its owner runs within it.
+func (r *JobRecord) mayBorrow(who idmap.IDs) bool {
+	return r.Root == nil && !r.Restart && who.UID == r.person().Here.UID
+}
+
 // Borrowers returns the jobs on other nodes that end without a node because they have its files: not those that
 // were typed there and are attached, which do anyway. Nodes that do not answer are left out.
 func (h *Home) Borrowers(ctx context.Context, of ids.Node) (jobs []JobInfo) {
