@@ -453,7 +453,7 @@ func (j *job) leaveScratch() string {
 	if len(kept) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("the job's remaining temporary files are in %s on node %v, because other files there have the same names", strings.Join(kept, " and "), j.m.cfg.Self)
+	return fmt.Sprintf("the job's remaining temporary files are in %s on node %v, because other files there have the same names or they include copies of other users' files", strings.Join(kept, " and "), j.m.cfg.Self)
 }
 
 // obstacle says why the job cannot move, whatever the other node is; "" if nothing shows. The survey

@@ -192,7 +192,7 @@ func (p *packer) entry(name, path string) error {
 		}
 	}
 	if p.size += cost(h); p.size > Most {
-		return errs.E(errs.NotSupported, "", "", "more than %d MiB in %s may be its own, %s among them", Most>>20, p.area, path)
+		return errs.E(errs.NotSupported, "", "", "more than %d MiB in %s may belong to the job, including %s", Most>>20, p.area, path)
 	}
 	if p.tar == nil {
 		return nil
@@ -237,6 +237,7 @@ func (o Own) Unpack(r io.Reader, held []string, group func(uint32) uint32) error
 		if h.Typeflag == tar.TypeDir {
 			dirs = append(dirs, h)
 		}
+		records[h.Name] = nil
 		if of := h.PAXRecords[recordOf]; of != "" && len(of) < entryCost {
 			records[h.Name] = map[string]string{recordOf: of, recordSame: h.PAXRecords[recordSame]}
 		}
@@ -267,7 +268,7 @@ func plain(path string) bool {
 func (o Own) path(name string) (string, error) {
 	a := area(name)
 	if a == "" || filepath.Clean(name) != name {
-		return "", errs.E(errs.Corrupt, "", "", "%q is no temporary file", name)
+		return "", errs.E(errs.Corrupt, "", "", "%q is not a temporary file", name)
 	}
 	dir, err := o.make(a)
 	if err == nil {
@@ -275,7 +276,7 @@ func (o Own) path(name string) (string, error) {
 	}
 	path := filepath.Join(dir, name[len(a):])
 	if err == nil && !plain(filepath.Dir(path)) {
-		err = errs.E(errs.Corrupt, "", "", "%q is in no directory", name)
+		err = errs.E(errs.Corrupt, "", "", "the parent directory of %q is missing or is a link", name)
 	}
 	return path, err
 }
@@ -310,7 +311,7 @@ func (o Own) place(h *tar.Header, data io.Reader) error {
 			err = errors.Join(err, f.Close())
 		}
 	default:
-		err = errs.E(errs.Corrupt, "", "", "%q is of an unknown kind", h.Name)
+		err = errs.E(errs.Corrupt, "", "", "%q has an unknown file type", h.Name)
 	}
 	if err == nil {
 		err = writeXattrs(path, h)

@@ -45,7 +45,7 @@ func (p *packer) search(name string, visible bool) error {
 	}
 	p.searched[name] = true
 	return p.each(name, func(dir *unix.Statx_t, name string, st *unix.Statx_t) error {
-		if strings.HasPrefix(name, Prefix) {
+		if strings.HasPrefix(name, Prefix) && !strings.Contains(name, "/") {
 			return nil
 		}
 		if p.examined++; p.examined > maxSearched {
@@ -53,7 +53,7 @@ func (p *packer) search(name string, visible bool) error {
 		}
 		visible := visible && p.may(dir, unix.R_OK)
 		switch format := st.Mode & unix.S_IFMT; {
-		case format == unix.S_IFDIR && p.owns(st) && p.placed(st):
+		case format == unix.S_IFDIR && p.owns(st) && p.placed(dir, st):
 			return p.add(name, true)
 		case format == unix.S_IFDIR && p.may(st, unix.X_OK):
 			return p.search(name, visible)
@@ -68,7 +68,7 @@ func (p *packer) search(name string, visible bool) error {
 		switch {
 		case readable && (writable || renamable):
 			return p.add(name, false)
-		case writable: // the user can read a checkpoint
+		case writable: // Unum does not copy on a user's behalf what that user cannot read
 			return errs.E(errs.NotSupported, "", "", "it may have written to %s, another user's file that is not copied because the job's user cannot list or read it", filepath.Join(p.area, name))
 		}
 		return nil
@@ -80,9 +80,12 @@ func (c Choice) recent(at unix.StatxTimestamp) bool {
 }
 
 // placed reports whether a directory was made or may have been renamed since the job began. A change
-// of its entries alone sets both of its times.
-func (c Choice) placed(st *unix.Statx_t) bool {
-	return c.recent(st.Ctime) && (st.Mask&unix.STATX_BTIME == 0 || c.recent(st.Btime) || st.Ctime != st.Mtime)
+// of its entries sets both of its times, which hides an earlier rename; the only trace is then the
+// parent's change time. That is weak evidence, so it counts only for the user's own directories, even
+// if the user is root.
+func (c Choice) placed(parent, st *unix.Statx_t) bool {
+	return c.recent(st.Ctime) && (st.Mask&unix.STATX_BTIME == 0 || c.recent(st.Btime) || st.Ctime != st.Mtime ||
+		st.Uid == c.UID && c.recent(parent.Ctime))
 }
 
 // owns reports whether the job has an owner's rights to a file. Root can give its files to anybody.

@@ -51,3 +51,33 @@ func TestUserTakesWhatItMayHaveChanged(t *testing.T) {
 		t.Errorf("a file that the user can only write: %v", err)
 	}
 }
+
+func TestRenamedDirectoryIsTakenWhole(t *testing.T) {
+	for _, uid := range []int{0, user} {
+		tmp, outside := machine(t)
+		for _, name := range []string{"in/", "in/data", "still/", "still/logs/", "still/logs/old"} {
+			write(t, tmp+"/"+name, uid, 0o700)
+		}
+		since := after(t, outside)
+		must(t, os.Rename(tmp+"/in", tmp+"/work"))
+		write(t, tmp+"/work/log", uid, 0o600)
+		write(t, tmp+"/still/logs/new", uid, 0o600)
+		carry(t, Choice{UID: uint32(uid), Since: since}, first)
+		if got, want := names(t, first.dir(tmp)), "still still/logs still/logs/new work work/data work/log"; got != want {
+			t.Errorf("user %d: got %s, want %s", uid, got, want)
+		}
+	}
+}
+
+func TestJobWorksInKeptDirectory(t *testing.T) {
+	tmp, outside := machine(t)
+	const files = Prefix + "9/files"
+	write(t, tmp+"/"+Prefix+"9/", user, 0o1700)
+	write(t, tmp+"/"+files+"/", 0, 0o1777)
+	since := after(t, outside)
+	write(t, tmp+"/"+files+"/closed", user, 0o600)
+	carry(t, Choice{UID: user, Since: since, Held: []string{tmp + "/" + files}}, first)
+	if got := names(t, first.dir(tmp)+"/"+files); got != "closed" {
+		t.Errorf("got %q", got)
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 )
 
 // What a job leaves at its end must not be taken for something else. A copy that it has never used
@@ -27,6 +28,7 @@ const (
 type origin struct {
 	Of   string // as recordOf
 	Same string // the stamp that it has here for as long as it is unchanged; "": it was changed before
+	Ino  uint64 // of the copy, to recognize it after a rename; 0: an older release unpacked it
 }
 
 // origins are those of an own area, by the job's paths.
@@ -48,11 +50,16 @@ func unused(st *unix.Statx_t) string {
 
 // stampAt returns a stamp of a path, which is not followed if it is a link; "-" if there is nothing.
 func stampAt(path string, kind func(*unix.Statx_t) string) string {
-	var st unix.Statx_t
-	if unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS, &st) != nil {
+	st, err := lstat(path)
+	if err != nil {
 		return "-"
 	}
-	return kind(&st)
+	return kind(st)
+}
+
+func lstat(path string) (*unix.Statx_t, error) {
+	var st unix.Statx_t
+	return &st, unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, unix.STATX_BASIC_STATS, &st)
 }
 
 func (o Own) originsFile(area string) string { return filepath.Join(area, string(o), "origins") }
@@ -71,7 +78,7 @@ func (known origins) records(path string, st *unix.Statx_t, own bool) map[string
 	switch was, is := known[path]; {
 	case !own:
 		return map[string]string{recordOf: stamp(st), recordSame: "1"}
-	case !is:
+	case !is || was.Of == "":
 		return nil
 	case was.Same == unused(st):
 		return map[string]string{recordOf: was.Of, recordSame: "1"}
@@ -85,11 +92,18 @@ func (o Own) remember(records map[string]map[string]string) (err error) {
 	for _, a := range Areas {
 		known := origins{}
 		for path, r := range records {
-			if area(path) == a && r[recordSame] != "" {
-				known[path] = origin{r[recordOf], stampAt(filepath.Join(o.dir(a), path[len(a):]), unused)}
-			} else if area(path) == a {
-				known[path] = origin{Of: r[recordOf]}
+			if area(path) != a {
+				continue
 			}
+			st, serr := lstat(filepath.Join(o.dir(a), path[len(a):]))
+			if serr != nil {
+				return errs.Wrap(serr, "examine the copy of", path)
+			}
+			from := origin{Of: r[recordOf], Ino: st.Ino}
+			if r[recordSame] != "" {
+				from.Same = unused(st)
+			}
+			known[path] = from
 		}
 		if len(known) == 0 {
 			continue

@@ -108,39 +108,3 @@ func (o Own) Remove() (err error) {
 	}
 	return err
 }
-
-// Leave puts what a job that has ended has made or changed in its areas into the machine's, as if it
-// had always run here: a file also in the place of that from which it was copied, if nobody has
-// changed that. What else finds its name taken stays in a directory that is then the user's; those
-// are returned. Copies that it has not used go: they are where they came from.
-func (o Own) Leave(uid int) (kept []string, err error) {
-	for _, a := range Areas {
-		if !o.has(a) {
-			continue
-		}
-		dir, outer := o.dir(a), filepath.Join(a, string(o))
-		es, rerr := os.ReadDir(dir)
-		err = errors.Join(err, rerr)
-		known := o.origins(a)
-		os.Remove(o.originsFile(a))
-		es = slices.DeleteFunc(es, func(e os.DirEntry) bool {
-			return known.unchanged(a, dir, e.Name()) && os.RemoveAll(filepath.Join(dir, e.Name())) == nil
-		})
-		for _, e := range es {
-			to, how := filepath.Join(a, e.Name()), uint(unix.RENAME_NOREPLACE)
-			if e.Type().IsRegular() && known[to].Of == stampAt(to, stamp) {
-				how = 0
-			}
-			from := filepath.Join(dir, e.Name())
-			if unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, how) == unix.EEXIST {
-				unix.Rmdir(from) // if it is an empty directory, as each Java program leaves one, nothing is lost
-			}
-		}
-		if os.Remove(dir) == nil {
-			err = errors.Join(err, os.Remove(outer))
-			continue
-		}
-		kept, err = append(kept, dir), errors.Join(err, os.Chmod(outer, 0o700|os.ModeSticky), os.Chown(outer, uid, -1)) // by which root's is no own area any more either
-	}
-	return kept, err
-}

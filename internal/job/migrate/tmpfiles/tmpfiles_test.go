@@ -151,7 +151,7 @@ func TestChoice(t *testing.T) {
 	}
 	must(t, unix.Mknod(tmp+"/new/socket", unix.S_IFSOCK|0o600, 0))
 	carry(t, Choice{UID: user, Since: since, Temp: tmp + "/temp/", Held: []string{tmp, tmp + "/far/held", tmp + "/cwd"}}, first)
-	if got, want := names(t, first.dir(tmp)), "cwd cwd/new far far/held new new/others temp temp/new written"; got != want {
+	if got, want := names(t, first.dir(tmp)), "cwd cwd/new cwd/old cwd/others far far/held new new/others temp temp/new temp/old written"; got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	if got := first.Mounts(); len(got) != 1 {

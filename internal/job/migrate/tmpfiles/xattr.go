@@ -34,7 +34,7 @@ func readXattrs(f *os.File, h *tar.Header) error {
 	}
 	for name := range strings.SplitSeq(string(buf[:n]), "\x00") {
 		if strings.HasPrefix(name, "system.posix_acl_") {
-			return errs.E(errs.NotSupported, "", "", "%s may be its own and has an ACL, which cannot be copied", h.Name)
+			return errs.E(errs.NotSupported, "", "", "%s may belong to the job and has an ACL, which cannot be copied", h.Name)
 		}
 		if !strings.HasPrefix(name, userXattr) {
 			continue
