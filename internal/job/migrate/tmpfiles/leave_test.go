@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // read reads a copy and skips the test if the file system does not record that.
@@ -14,7 +16,7 @@ func read(t *testing.T, path string) {
 	was := stampAt(path, unused)
 	_, err := os.ReadFile(path)
 	if must(t, err); stampAt(path, unused) == was {
-		t.Skip("the file system does not record access times")
+		testenv.Missing(t, "the file system does not record access times")
 	}
 }
 
