@@ -27,6 +27,8 @@
 //	'a' ino name           value of an extended attribute
 //	's' session            open session (CBOR)
 //	'd' session seq        Results of a command, until acknowledged (CBOR)
+//	'b' session            inode numbers and fence for atomic commands (CBOR)
+//	't' node               the Number of the node's last numbered atomic command (CBOR)
 //	'o' ino session        keeper of an orphan
 //	'p' session ino        the same, indexed by session
 //	'l' ino                []Lock, sorted (CBOR)

@@ -107,7 +107,7 @@ func DecodeCommand(b []byte) (*Command, error) {
 		return nil, errs.E(errs.TooLarge, "command", "", "%d operations and %d folds, limits %d and %d", len(c.Ops), len(c.Fold), MaxOps, MaxFolds)
 	}
 	kinds := 0
-	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
+	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0 || c.Atomic, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
 		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil} {
 		if is {
 			kinds++
@@ -128,6 +128,9 @@ func DecodeCommand(b []byte) (*Command, error) {
 		return nil, errs.E(errs.Invalid, "command", "", "sequence number %d, acknowledged %d", c.Seq, c.Acked)
 	case c.Snapshot != nil && (c.Snapshot.Time > maxTime || c.Snapshot.Time < -maxTime):
 		return nil, errs.E(errs.Invalid, "command", "", "time %d", c.Snapshot.Time)
+	}
+	if err := c.checkAtomic(); err != nil {
+		return nil, err
 	}
 	for i := range c.Fold {
 		switch e := &c.Fold[i].Extent; {
@@ -257,7 +260,11 @@ func (t *txn) batch(c *Command) *Results {
 		s.Acked = acked
 		t.save(t.Key(tagSession, uint64(c.Session)), s)
 	}
-	t.save(key, t.run(c, &res))
+	run := t.run
+	if c.Atomic {
+		run = t.runAtomic
+	}
+	t.save(key, run(c, &res))
 	return &res
 }
 
@@ -354,6 +361,7 @@ func (t *txn) end(id ids.Session) *Results {
 	lo := t.Key(tagDone, uint64(id))
 	t.clear(lo, kv.After(lo))
 	t.delete(t.Key(tagAway, uint64(id)))
+	t.delete(t.Key(tagAtomic, uint64(id)))
 	t.delete(t.Key(tagSession, uint64(id)))
 	if len(t.gone) > 0 {
 		res.Ops = []Result{{Gone: t.gone}}
@@ -482,6 +490,7 @@ type txn struct {
 	session  ids.Session
 	own      session             // its record
 	numbered bool                // whose numbers have changed
+	atomic   *atomicState        // nil unless the command is atomic
 	rules    uint8               // of the command: see Rules
 	nodes    map[ids.Inode]*node // never ranged over
 	order    []*node             // nodes in the order in which they became dirty

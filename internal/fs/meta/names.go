@@ -157,6 +157,8 @@ func (t *txn) takesMore(ino ids.Inode) refusal {
 	switch c := t.counts(); {
 	case c.Retired:
 		return no(errs.NotFound, "the volume is being deleted")
+	case ino != 0 && t.atomic != nil:
+		return t.atomic.use(ino)
 	case ino != 0:
 		return t.use(ino)
 	case c.Next.Volume() != t.volume:
@@ -176,6 +178,10 @@ func (t *txn) reserve(op *Op) (ids.Inode, refusal) {
 		return 0, no(errs.NoSpace, "the volume has given all its inode numbers out")
 	}
 	c.Next = end
+	if op.Flags&ReserveAtomic != 0 && t.rules >= atomicRules {
+		t.reserveAtomic(numbers{first, end})
+		return first, done
+	}
 	t.own.Numbers, t.numbered = append(t.own.Numbers, numbers{first, end}), true
 	return first, done
 }

@@ -31,6 +31,8 @@ const (
 	tagRemains  = 'g'
 	tagDomain   = 'n'
 	tagRetained = 'h'
+	tagAtomic   = 'b'
+	tagCommit   = 't'
 )
 
 // clearOneByOne is how many keys are deleted singly before a range tombstone is

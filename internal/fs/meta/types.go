@@ -305,6 +305,14 @@ type Command struct {
 	Relocate *Relocate `cbor:"18,keyasint,omitempty"`
 	// Domain changes who serves a lock domain, or releases its locks.
 	Domain *DomainChange `cbor:"19,keyasint,omitempty"`
+	// Atomic applies Ops, which may be empty, only if all Guards hold and no operation is refused.
+	// Otherwise the results have Aborted and no Ops.
+	Atomic bool    `cbor:"20,keyasint,omitempty"`
+	Guards []Guard `cbor:"21,keyasint,omitempty"`
+	// Number, unless 0, is stored for the session's node if the atomic command is applied.
+	Number uint64 `cbor:"22,keyasint,omitempty"`
+	// Fence aborts the session's atomic commands that have a lower Seq and arrive after this one.
+	Fence bool `cbor:"23,keyasint,omitempty"`
 }
 
 // Fold says that the block of Extent has the bytes that the file has there, in its Version. There are
@@ -344,7 +352,7 @@ const MaxReserved = 1 << 16
 // Rules are today's: whatever makes an operation do something else than before adds
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
-// the first release; 2 add lock domains.
+// the first release; 2 add lock domains and atomic commands.
 const Rules = 2
 
 // Reach says where the leases of one session can be, that of the leader's own
@@ -380,4 +388,8 @@ type Results struct {
 	More bool `cbor:"6,keyasint,omitempty"`
 	// Domain is the record that a DomainChange has left.
 	Domain *Domain `cbor:"7,keyasint,omitempty"`
+	// Aborted says why an atomic command changed nothing. Unlike Err, it is final: a retry gets the same answer.
+	Aborted *Result `cbor:"8,keyasint,omitempty"`
+	// Number is the node's stored Command.Number after an atomic command was applied.
+	Number uint64 `cbor:"9,keyasint,omitempty"`
 }
