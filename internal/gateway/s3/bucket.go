@@ -47,7 +47,7 @@ func (c *call) createBucket(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := p.readXML(&request); err != nil {
+	if err := c.readXML(p, &request); err != nil {
 		return err
 	}
 	if len(request.Others) > 0 {

@@ -52,7 +52,7 @@ func (c *call) completeUpload(ctx context.Context) error {
 		return err
 	}
 	var request completeRequest
-	if err := p.readXML(&request); err != nil {
+	if err := c.readXML(p, &request); err != nil {
 		return err
 	}
 	etag, err := request.etag()

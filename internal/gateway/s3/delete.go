@@ -65,7 +65,7 @@ func (c *call) deleteObjects(ctx context.Context) error {
 		return err
 	}
 	var request deleteRequest
-	if err := p.readXML(&request); err != nil {
+	if err := c.readXML(p, &request); err != nil {
 		return err
 	}
 	if n := len(request.Object); n == 0 || n > maxDeletes {

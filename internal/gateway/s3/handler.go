@@ -16,11 +16,12 @@ import (
 
 // Handler serves the endpoint's shares that have S3 enabled. It must get request paths uncleaned.
 func Handler(e share.Endpoint) http.Handler {
+	budget := &xmlBudget{users: map[uint32]int64{}}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		t := httpfs.Begin(w, r)
 		defer t.End()
 		httpfs.Inert(w.Header())
-		c := &call{endpoint: e, w: t, r: t.Request}
+		c := &call{endpoint: e, w: t, r: t.Request, budget: budget}
 		if err := c.serve(t.Request.Context()); err != nil {
 			c.fail(err)
 		}
@@ -33,6 +34,8 @@ type call struct {
 	w        *httpfs.Transfer
 	r        *http.Request
 	started  bool // the status and the start of an XML body have been sent
+	budget   *xmlBudget
+	reserved int64 // of the budget, until the operation ends
 
 	signature *sigv4.Signature
 	user      share.Identity
@@ -73,6 +76,7 @@ func (c *call) serve(ctx context.Context) error {
 			return err
 		}
 	}
+	defer func() { c.budget.release(c.user.Who.UID, c.reserved) }()
 	return op.serve(c, ctx)
 }
 

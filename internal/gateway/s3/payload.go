@@ -117,7 +117,14 @@ type element struct {
 }
 
 // readXML decodes the verified body. An empty body leaves request as it is.
-func (p payload) readXML(request any) error {
+func (c *call) readXML(p payload, request any) error {
+	if p.Size <= maxXML { // readAll refuses a longer body unread
+		n := xmlMemory(p.Size)
+		if err := c.budget.reserve(c.user.Who.UID, n); err != nil {
+			return err
+		}
+		c.reserved += n
+	}
 	data, err := p.readAll(maxXML)
 	if err != nil || len(data) == 0 {
 		return err
