@@ -157,11 +157,11 @@ func (s *testServer) elapse(n int) {
 	}
 }
 
-// tally returns the number of records and opens that the server holds.
+// tally returns 0 if the server holds no records and no opens.
 func (s *testServer) tally() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.records + len(s.opens)
+	return s.records + len(s.recordsAt) + len(s.opens)
 }
 
 // raw is XDR that is already encoded, or fixed-length data.
@@ -240,7 +240,11 @@ func (c *testClient) connect(s *testServer, host byte) {
 }
 
 func (s *testServer) mount(minor uint32, name string) *testClient {
-	c := s.dial(minor, name, 1)
+	return s.mountFrom(minor, name, 1)
+}
+
+func (s *testServer) mountFrom(minor uint32, name string, host byte) *testClient {
+	c := s.dial(minor, name, host)
 	c.introduce()
 	c.reclaimComplete()
 	c.root = c.handle(encode(opPutRootFH), encode(opLookup, "s"))

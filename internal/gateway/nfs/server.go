@@ -55,6 +55,7 @@ type server struct {
 	opened      map[uint64]<-chan struct{}    // Export.Removed of each share that has had an open
 	releasing   map[clientName]bool           // expired clients whose locks the volume may still hold
 	records     int                           // the sum of client.records
+	recordsAt   map[netip.Addr]int            // the same for each address that has created clients
 }
 
 // Serve serves the NFS shares of ep on l, which it closes. It starts with a grace period for reclaims.
@@ -83,6 +84,7 @@ func newServer(ep share.Endpoint) *server {
 		sessions:    map[sessionID]*session{},
 		opens:       map[sharefs.ID]map[*open]bool{},
 		opened:      map[uint64]<-chan struct{}{},
+		recordsAt:   map[netip.Addr]int{},
 	}
 	s.rpc = oncrpc.Server{Program: program, Version: version, Handle: s.handle, Knows: s.knows, Log: ep.Log}
 	return s
@@ -160,7 +162,7 @@ func (s *server) tick() (dead []*open, graceEnded bool) {
 			s.ep.Log.Info("releasing the locks of a silent NFS client", "client", cl.principal.addr, "locks", cl.ranges)
 			s.releasing[cl.name] = true
 			fallthrough
-		case cl.lapsed() && !cl.confirmed, cl.idle > courtesyTicks:
+		case cl.lapsed() && (!cl.confirmed || cl.records > 0 && s.crowded(cl.principal.addr)), cl.idle > courtesyTicks:
 			dead = append(dead, s.dropClient(cl)...)
 		case cl.name.minor == 0:
 			s.ageOwners(cl)

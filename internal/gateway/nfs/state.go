@@ -3,14 +3,15 @@ package nfs
 import (
 	"bytes"
 	"math"
+	"net/netip"
 	"sync"
 
 	"github.com/unum-os/unum/internal/gateway/nfs/xdr"
 )
 
 const (
-	maxClientRecords = 1 << 17 // owners, stateids and locked ranges of one client: twice a high limit of open files
-	maxRecords       = 1 << 20 // the same of all clients; each takes some hundred bytes
+	maxAddressRecords = 1 << 17 // owners, stateids and locked ranges of the clients at one address: twice a high limit of open files
+	maxRecords        = 1 << 20 // the same of all clients; each takes some hundred bytes
 )
 
 // stateID is stateid4.
@@ -97,14 +98,24 @@ func (s *server) charge(cl *client, n int) {
 	if !cl.dropped {
 		cl.records += n
 		s.records += n
+		addr := cl.principal.addr
+		if s.recordsAt[addr] += n; s.recordsAt[addr] == 0 {
+			delete(s.recordsAt, addr)
+		}
 	}
+}
+
+// crowded reports whether half of a limit on records is used. Lapsed clients then lose theirs, before they hinder
+// others. The caller holds mu.
+func (s *server) crowded(addr netip.Addr) bool {
+	return s.recordsAt[addr] >= maxAddressRecords/2 || s.records >= maxRecords/2
 }
 
 // mayGrow reports whether a client may get another record. The caller holds mu.
 func (c *compound) mayGrow(cl *client) status {
 	if cl.dropped {
 		return c.byVersion(errExpired, errBadSession)
-	} else if cl.records >= maxClientRecords || c.records >= maxRecords {
+	} else if c.recordsAt[cl.principal.addr] >= maxAddressRecords || c.records >= maxRecords {
 		c.complain("an NFS client has reached the limit of open files and locks", "client", cl.principal.addr)
 		return c.byVersion(errResource, errNoSpc)
 	}

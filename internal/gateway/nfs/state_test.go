@@ -231,11 +231,28 @@ func TestLimits(t *testing.T) {
 		}
 		s.mu.Lock()
 		clients := len(s.clients)
-		s.charge(s.clients[c.id], maxClientRecords)
+		s.charge(s.clients[c.id], maxAddressRecords)
 		s.mu.Unlock()
 		equal(t, "clients", clients, maxAddressClients)
 		f.write(ok, 0, unstable, "the client with state was kept")
 		c.open([]status{errResource, errNoSpc}[c.minor], "another", "f", accessRead, 0, existing)
+	})
+}
+
+func TestClientsOfAnAddressShareItsLimit(t *testing.T) {
+	inVersions(t, func(t *testing.T, _ *rig, s *testServer, c *testClient) {
+		c.create("f")
+		s.mu.Lock()
+		s.charge(s.clients[c.id], maxAddressRecords)
+		s.mu.Unlock()
+		same := s.mount(c.minor, "same address")
+		same.open([]status{errResource, errNoSpc}[c.minor], "o", "f", accessRead, 0, existing)
+		other := s.mountFrom(c.minor, "other address", 2).create("g")
+
+		// All leases lapse, but only the client that hinders another loses its state.
+		s.elapse(expiryTicks + 1)
+		same.open(ok, "o", "f", accessRead, 0, existing)
+		other.write(ok, 0, unstable, "x")
 	})
 }
 
@@ -344,7 +361,7 @@ func TestUnlockingAtTheLimit(t *testing.T) {
 		f := c.create("f")
 		f.lock(ok, lockWrite, 0, 10)
 		s.mu.Lock()
-		s.charge(s.clients[c.id], maxClientRecords)
+		s.charge(s.clients[c.id], maxAddressRecords)
 		s.mu.Unlock()
 		split := encode(opLockU, lockWrite, f.lockSeq+1, f.lockID, uint64(5), uint64(1))
 		f.change([]status{errResource, errNoSpc}[c.minor], split)
