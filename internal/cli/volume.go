@@ -67,7 +67,7 @@ many more can safely be lost now. A dead node counts until it returns or is remo
 				list := []view.VolumeJSON{}
 				yes := map[bool]string{true: "yes", false: "no"}
 				w := table.New(os.Stdout)
-				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tSIZE\tQUOTA\tCOPIES\tCOMPRESSED\tBEARS")
+				fmt.Fprintln(w, "VOLUME\tNAME\tSTATE\tMOUNT\tGROUP\tLEADER\tFILES\tSIZE\tQUOTA\tCOPIES\tCOMPRESSED\tSEMANTICS\tOFFLINE\tBEARS")
 				for _, v := range r.Volumes {
 					j := view.ToVolumeJSON(v)
 					list = append(list, j)
@@ -82,7 +82,7 @@ many more can safely be lost now. A dead node counts until it returns or is remo
 					if j.Quota > 0 {
 						quota = units.Bytes(j.Quota)
 					}
-					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%d\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, j.Copies, yes[j.Compressed], losses(int(j.Copies), storing, dead))
+					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%d\t%s\t%s\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, j.Copies, yes[j.Compressed], j.Semantics, yes[j.Offline], losses(int(j.Copies), storing, dead))
 				}
 				if asJSON {
 					return printJSON(list)
@@ -189,10 +189,11 @@ Set copies, quota and compression with unum volume set.`,
 func volumeSet() *cobra.Command {
 	var copies uint32
 	quota := optionalSize{zero: "none"}
+	offline, session := optionalChoice{off: "no", on: "yes"}, optionalChoice{off: "unix", on: "session"}
 	var compress, asJSON bool
 	cmd := &cobra.Command{
-		Use: "set VOLUME", Short: "Change a volume's copies, quota or compression", Args: cobra.ExactArgs(1),
-		Long: `Change a volume's copies, quota or compression. Settings that are not given stay unchanged.
+		Use: "set VOLUME", Short: "Change a volume's settings", Args: cobra.ExactArgs(1),
+		Long: `Change a volume's settings. Settings that are not given stay unchanged.
 
 A file survives the loss of all but one of its copies. Additional copies are made in the
 background, and are complete when unum status no longer reports missing blocks. With one copy,
@@ -204,8 +205,12 @@ existing content can still be overwritten. Concurrent writers on several machine
 what they write in two seconds.
 
 Compression applies only to new content, and only where it saves at least an eighth of the
-disk space. Text and programs use half the space or less, but are written more slowly.`,
-		Example: "  unum volume set scratch --copies 1 --quota 200GiB\n  unum volume set root --copies 3\n  unum volume set scratch --quota none",
+disk space. Text and programs use half the space or less, but are written more slowly.
+
+With session semantics, a file is fetched whole when it is opened, and its new version is published
+when it is closed. With --offline yes, clients can keep working in the volume without a network. A
+volume cannot have both.`,
+		Example: "  unum volume set scratch --copies 1 --quota 200GiB\n  unum volume set root --copies 3\n  unum volume set scratch --quota none\n  unum volume set home --offline yes\n  unum volume set software --semantics session",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &api.SetVolumeRequest{Name: args[0]}
 			if cmd.Flags().Changed("copies") {
@@ -214,8 +219,8 @@ disk space. Text and programs use half the space or less, but are written more s
 			if cmd.Flags().Changed("compress") {
 				req.Compress = &compress
 			}
-			req.Quota = quota.bytes
-			if req.Copies == nil && req.Quota == nil && req.Compress == nil {
+			req.Quota, req.Offline, req.Session = quota.bytes, offline.value, session.value
+			if req.Copies == nil && req.Quota == nil && req.Compress == nil && req.Offline == nil && req.Session == nil {
 				return errs.E(errs.Invalid, "set volume", args[0], "no setting was given").WithRemedy("unum volume set --help")
 			}
 			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
@@ -234,8 +239,27 @@ disk space. Text and programs use half the space or less, but are written more s
 	cmd.Flags().Uint32Var(&copies, "copies", 0, "how many machines store each file, 1 to 5; 0: the default")
 	cmd.Flags().BoolVar(&compress, "compress", false, "compress new content; --compress=false turns it off")
 	cmd.Flags().Var(&quota, "quota", "the maximum total size of the files, as in 50GiB, or none")
+	cmd.Flags().Var(&offline, "offline", "whether clients may work in the volume without a network")
+	cmd.Flags().Var(&session, "semantics", "when others see a write: at once (unix), or at close (session)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the volume as JSON")
 	return cmd
+}
+
+// optionalChoice is a flag that takes one of two words.
+type optionalChoice struct {
+	off, on string
+	value   *bool // nil: the flag was not given
+}
+
+func (c *optionalChoice) String() string { return "" }
+func (c *optionalChoice) Type() string   { return c.off + "|" + c.on }
+
+func (c *optionalChoice) Set(word string) error {
+	if word != c.off && word != c.on {
+		return errs.E(errs.Invalid, "", "", "use %s or %s", c.off, c.on)
+	}
+	c.value = new(word == c.on)
+	return nil
 }
 
 // sayUnmet says what follows from a setting that the volume does not meet.

@@ -9,9 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/catalog"
 )
 
@@ -204,6 +206,15 @@ func TestSetVolume(t *testing.T) {
 	if err := n.fs.volumes.Update(ctx, v, func(s *catalog.VolumeSettings) { s.Copies = 2 }); err != nil {
 		t.Error(err)
 	}
+	for _, step := range []struct {
+		offline, session *bool
+		refused          bool
+	}{{new(true), new(true), true}, {nil, new(true), false}, {new(true), nil, true}, {new(true), new(false), false}, {nil, new(true), true}} {
+		req := &api.SetVolumeRequest{Name: "v", Offline: step.offline, Session: step.session}
+		if _, err := n.fs.volumes.Set(ctx, req); errs.Has(err, errs.Invalid) != step.refused {
+			t.Errorf("set %v: %v", req, err)
+		}
+	}
 	if err := n.catalog.Refresh(); err != nil {
 		t.Fatal(err)
 	}
@@ -215,7 +226,7 @@ func TestSetVolume(t *testing.T) {
 	for i := range ids.Volume(5) {
 		want[v+i] = catalog.VolumeSettings{ID: v + i, Quota: uint64(i + 1)}
 	}
-	want[v] = catalog.VolumeSettings{ID: v, Quota: 1, Copies: 2}
+	want[v] = catalog.VolumeSettings{ID: v, Quota: 1, Copies: 2, Offline: true}
 	if !maps.Equal(got, want) {
 		t.Errorf("%v is set, want %v", got, want)
 	}

@@ -8246,6 +8246,8 @@ type Volume struct {
 	Copies        uint32                 `protobuf:"varint,11,opt,name=copies,proto3" json:"copies,omitempty"`         // how many nodes keep each of its blocks
 	Quota         uint64                 `protobuf:"varint,12,opt,name=quota,proto3" json:"quota,omitempty"`           // bytes that its files may take; 0: there is none
 	Compressed    bool                   `protobuf:"varint,13,opt,name=compressed,proto3" json:"compressed,omitempty"` // what is written to it now
+	Offline       bool                   `protobuf:"varint,14,opt,name=offline,proto3" json:"offline,omitempty"`       // clients may work in it while disconnected
+	Session       bool                   `protobuf:"varint,15,opt,name=session,proto3" json:"session,omitempty"`       // it has session semantics
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8367,6 +8369,20 @@ func (x *Volume) GetQuota() uint64 {
 func (x *Volume) GetCompressed() bool {
 	if x != nil {
 		return x.Compressed
+	}
+	return false
+}
+
+func (x *Volume) GetOffline() bool {
+	if x != nil {
+		return x.Offline
+	}
+	return false
+}
+
+func (x *Volume) GetSession() bool {
+	if x != nil {
+		return x.Session
 	}
 	return false
 }
@@ -8510,6 +8526,8 @@ type SetVolumeRequest struct {
 	Copies        *uint32                `protobuf:"varint,2,opt,name=copies,proto3,oneof" json:"copies,omitempty"`     // 0: as many as those of other volumes
 	Quota         *uint64                `protobuf:"varint,3,opt,name=quota,proto3,oneof" json:"quota,omitempty"`       // 0: none
 	Compress      *bool                  `protobuf:"varint,4,opt,name=compress,proto3,oneof" json:"compress,omitempty"` // what is written from now on
+	Offline       *bool                  `protobuf:"varint,5,opt,name=offline,proto3,oneof" json:"offline,omitempty"`   // clients may work in it while disconnected
+	Session       *bool                  `protobuf:"varint,6,opt,name=session,proto3,oneof" json:"session,omitempty"`   // session semantics instead of Unix semantics; excludes offline
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8568,6 +8586,20 @@ func (x *SetVolumeRequest) GetQuota() uint64 {
 func (x *SetVolumeRequest) GetCompress() bool {
 	if x != nil && x.Compress != nil {
 		return *x.Compress
+	}
+	return false
+}
+
+func (x *SetVolumeRequest) GetOffline() bool {
+	if x != nil && x.Offline != nil {
+		return *x.Offline
+	}
+	return false
+}
+
+func (x *SetVolumeRequest) GetSession() bool {
+	if x != nil && x.Session != nil {
+		return *x.Session
 	}
 	return false
 }
@@ -12120,7 +12152,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05since\x18\x03 \x01(\tR\x05since\"?\n" +
 	"\x0fCompareResponse\x12\x18\n" +
 	"\adiffers\x18\x01 \x01(\bR\adiffers\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path\"\xcc\x02\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\"\x80\x03\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -12137,21 +12169,29 @@ const file_unum_proto_rawDesc = "" +
 	"\x05quota\x18\f \x01(\x04R\x05quota\x12\x1e\n" +
 	"\n" +
 	"compressed\x18\r \x01(\bR\n" +
-	"compressed\"\x14\n" +
+	"compressed\x12\x18\n" +
+	"\aoffline\x18\x0e \x01(\bR\aoffline\x12\x18\n" +
+	"\asession\x18\x0f \x01(\bR\asession\"\x14\n" +
 	"\x12ListVolumesRequest\"@\n" +
 	"\x13ListVolumesResponse\x12)\n" +
 	"\avolumes\x18\x01 \x03(\v2\x0f.unum.v1.VolumeR\avolumes\"9\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02at\x18\x02 \x01(\fR\x02at\"\xa1\x01\n" +
+	"\x02at\x18\x02 \x01(\fR\x02at\"\xf7\x01\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06copies\x18\x02 \x01(\rH\x00R\x06copies\x88\x01\x01\x12\x19\n" +
 	"\x05quota\x18\x03 \x01(\x04H\x01R\x05quota\x88\x01\x01\x12\x1f\n" +
-	"\bcompress\x18\x04 \x01(\bH\x02R\bcompress\x88\x01\x01B\t\n" +
+	"\bcompress\x18\x04 \x01(\bH\x02R\bcompress\x88\x01\x01\x12\x1d\n" +
+	"\aoffline\x18\x05 \x01(\bH\x03R\aoffline\x88\x01\x01\x12\x1d\n" +
+	"\asession\x18\x06 \x01(\bH\x04R\asession\x88\x01\x01B\t\n" +
 	"\a_copiesB\b\n" +
 	"\x06_quotaB\v\n" +
-	"\t_compress\"<\n" +
+	"\t_compressB\n" +
+	"\n" +
+	"\b_offlineB\n" +
+	"\n" +
+	"\b_session\"<\n" +
 	"\x11SetVolumeResponse\x12'\n" +
 	"\x06volume\x18\x01 \x01(\v2\x0f.unum.v1.VolumeR\x06volume\"?\n" +
 	"\x14CreateVolumeResponse\x12'\n" +

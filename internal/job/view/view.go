@@ -134,7 +134,9 @@ type VolumeJSON struct {
 	Copies  uint32     `json:"copies"`          // how many nodes keep each block
 	Quota   uint64     `json:"quota,omitempty"` // bytes that the files may take
 
-	Compressed bool `json:"compressed,omitempty"`
+	Compressed bool   `json:"compressed,omitempty"`
+	Offline    bool   `json:"offline,omitempty"` // clients may work in it while disconnected
+	Semantics  string `json:"semantics"`         // unix or session
 }
 
 // SnapshotJSON is a snapshot as `unum volume snapshots --json` shows it.
@@ -154,7 +156,11 @@ func ToSnapshotJSON(s *api.Snapshot) SnapshotJSON {
 
 // ToVolumeJSON returns it.
 func ToVolumeJSON(v *api.Volume) VolumeJSON {
-	j := VolumeJSON{ID: v.Id, Name: v.Name, State: v.State, Mount: string(v.Mount), Group: v.Group, Files: v.Files, Bytes: v.Bytes, Maker: v.Maker, Copies: v.Copies, Quota: v.Quota, Compressed: v.Compressed}
+	j := VolumeJSON{ID: v.Id, Name: v.Name, State: v.State, Mount: string(v.Mount), Group: v.Group, Files: v.Files, Bytes: v.Bytes, Maker: v.Maker, Copies: v.Copies, Quota: v.Quota, Compressed: v.Compressed,
+		Offline: v.Offline, Semantics: "unix"}
+	if v.Session {
+		j.Semantics = "session"
+	}
 	if v.Leader != 0 {
 		j.Leader = ids.Node(v.Leader).String()
 	}

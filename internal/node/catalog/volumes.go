@@ -72,6 +72,10 @@ type VolumeSettings struct {
 	Copies     int        `cbor:"2,keyasint,omitempty" json:"copies,omitempty"`
 	Quota      uint64     `cbor:"3,keyasint,omitempty" json:"quota,omitempty"` // bytes that its files may take
 	Compressed bool       `cbor:"4,keyasint,omitempty" json:"compressed,omitempty"`
+	// Offline lets clients work in the volume while they are disconnected.
+	Offline bool `cbor:"5,keyasint,omitempty" json:"offline,omitempty"`
+	// Session selects session semantics: files are fetched at open and published at close. It excludes Offline.
+	Session bool `cbor:"6,keyasint,omitempty" json:"session,omitempty"`
 }
 
 // ReadSettings reads VolumesKey and returns its modification revision. Invalid values are ignored.
@@ -86,6 +90,9 @@ func ReadSettings(get func(key string) (state.Key, error)) (list []VolumeSetting
 	for i := range list {
 		if list[i].Copies < 1 || list[i].Copies > MaxCopies {
 			list[i].Copies = 0
+		}
+		if list[i].Offline && list[i].Session {
+			list[i].Offline, list[i].Session = false, false
 		}
 	}
 	return list, k.Mod, err

@@ -156,6 +156,7 @@ func (sv *Service) Describe(ctx context.Context, v state.Volume) *api.Volume {
 	out := &api.Volume{Id: uint32(v.ID), Name: api.Text(v.Name), State: v.State.String(), Group: uint64(v.ID.Group())}
 	set := sv.cfg.Catalog.Settings(v.ID)
 	out.Copies, out.Quota, out.Compressed = uint32(sv.cfg.Layout.Copies(v.ID)), set.Quota, set.Compressed
+	out.Offline, out.Session = set.Offline, set.Session
 	if v.ID != 0 {
 		out.Created, out.Maker = timestamppb.New(time.Unix(0, v.Created)), api.Text(v.Maker.String())
 	}

@@ -34,6 +34,10 @@ func (sv *Service) Update(ctx context.Context, v ids.Volume, change func(*catalo
 		if change(&list[i]); list[i] == was {
 			return nil
 		}
+		if list[i].Offline && list[i].Session {
+			return errs.E(errs.Invalid, "", "", "a volume with session semantics cannot allow offline work").
+				WithRemedy("add --semantics unix or --offline no")
+		}
 		if list[i] == (catalog.VolumeSettings{ID: v}) {
 			list = slices.Delete(list, i, i+1)
 		}
@@ -80,6 +84,12 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 		}
 		if req.Compress != nil {
 			s.Compressed = *req.Compress
+		}
+		if req.Offline != nil {
+			s.Offline = *req.Offline
+		}
+		if req.Session != nil {
+			s.Session = *req.Session
 		}
 	}); err != nil {
 		return fail(err)
