@@ -46,5 +46,6 @@ func runAttach(ctx context.Context, sock string, out, errOut io.Writer, signals 
 	if code := printOutput(ctx, sock, out, errOut, "attach", true, job); code != 0 {
 		return code
 	}
-	return await(ctx, sock, errOut, "attach", job)
+	code, _ := await(ctx, sock, errOut, "attach", job)
+	return code
 }

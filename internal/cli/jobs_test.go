@@ -27,6 +27,7 @@ import (
 // jobs is a daemon that has these answers.
 type jobs struct {
 	api.UnimplementedJobsServer
+	queue api.QueueServer // nil: the node has none
 	list  []*api.ListJobsResponse
 	kills chan *api.KillRequest
 	ends  map[uint64]*api.Job
@@ -65,6 +66,9 @@ func (j *jobs) Wait(ctx context.Context, req *api.WaitRequest) (*api.WaitRespons
 		j.waits <- struct{}{}
 		<-ctx.Done()
 		return nil, ctx.Err()
+	}
+	if j.ends[req.Job] == nil {
+		return nil, errs.E(errs.NotFound, "", "", "no job %d", req.Job)
 	}
 	return &api.WaitResponse{Job: j.ends[req.Job]}, nil
 }
@@ -110,6 +114,9 @@ func serveJobsAt(t *testing.T, path string, j *jobs) (stop func()) {
 	calls := api.NewServer(0)
 	s.HandleHTTP2(calls.Serve)
 	api.RegisterJobsServer(calls, j)
+	if j.queue != nil {
+		api.RegisterQueueServer(calls, j.queue)
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
@@ -254,6 +261,36 @@ func TestVerbs(t *testing.T) {
 	check("why", runWhy(ctx, path, &out, &errOut, false, "1"), 0, "because\n", "")
 	code := runPS(ctx, "/nonexistent/s", &out, &errOut, false, false)
 	check("no daemon", code, 125, "", "unum: ps: no daemon is running on this machine (socket /nonexistent/s)\ntry: "+socket.RemedyStart+"\n")
+}
+
+type unreadableQueue struct{ api.UnimplementedQueueServer }
+
+func (unreadableQueue) List(*api.ListQueueRequest, grpc.ServerStreamingServer[api.ListQueueResponse]) error {
+	return errs.E(errs.IO, "", "", "bad disk")
+}
+
+func TestWaitReportsEarlierJob(t *testing.T) {
+	failed := &api.Job{State: api.Job_EXITED, Code: 4}
+	ends := map[uint64]*api.Job{1: {State: api.Job_EXITED}, 7: failed, 20: failed}
+	for name, c := range map[string]struct {
+		queue api.QueueServer
+		job   string
+		code  int
+		says  string
+	}{
+		"unknown":          {&queueDaemon{}, "9", 125, "no job 9"},
+		"malformed":        {&queueDaemon{}, "x", 125, "want a number"},
+		"submitted":        {&queueDaemon{}, "20", 4, "job 20 failed"},
+		"unreadable queue": {unreadableQueue{}, "20", 125, "bad disk"},
+		"not submitted":    {&queueDaemon{}, "7", 0, ""},
+		"no queue":         {nil, "7", 0, ""},
+	} {
+		var errOut bytes.Buffer
+		code := runWait(t.Context(), serveJobs(t, &jobs{queue: c.queue, ends: ends}), &errOut, []string{c.job, "1"})
+		if code != c.code || !strings.Contains(errOut.String(), c.says) {
+			t.Errorf("%s: code %d, want %d: %s", name, code, c.code, &errOut)
+		}
+	}
 }
 
 // TestWaitOutlivesDaemon: a detached job does, and who waits for it.
