@@ -19,6 +19,8 @@ const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; 
 // connKey finds a request's net.Conn in its context.
 type connKey struct{}
 
+func connOf(r *http.Request) net.Conn { return r.Context().Value(connKey{}).(net.Conn) }
+
 func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	t := httpfs.Begin(w, r)
 	defer t.End()
@@ -53,7 +55,7 @@ func (s *Server) ownHost(r *http.Request) bool {
 	if r.TLS == nil {
 		return false
 	}
-	cert, err := s.cfg.TLS.GetCertificate(&tls.ClientHelloInfo{Conn: r.Context().Value(connKey{}).(net.Conn)})
+	cert, err := s.cfg.TLS.GetCertificate(&tls.ClientHelloInfo{Conn: connOf(r)})
 	return err == nil && (strings.EqualFold(host, s.cfg.Hostname(s.cfg.Self)) || cert.Leaf.VerifyHostname(host) == nil)
 }
 

@@ -53,6 +53,7 @@ func (s *Server) serveSession(w http.ResponseWriter, r *http.Request, ses *sessi
 		return
 	}
 	defer s.leave(ses)
+	s.conns.assign(connOf(r), ses.cred.UID)
 	query, err := url.ParseQuery(r.URL.RawQuery) // URL.Query would drop a malformed path, and leave the root
 	if err != nil {
 		writeError(w, http.StatusBadRequest, errs.Wrap(err, "read the address", ""))

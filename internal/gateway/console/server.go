@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/net/netutil"
-
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -22,8 +20,6 @@ import (
 )
 
 const (
-	// maxConnections bounds the open connections. A browser uses six.
-	maxConnections = 512
 	// maxHeader bounds a request's header in bytes. It leaves room for the longest path, percent-encoded.
 	maxHeader = 32 << 10
 	// headerLimit is how long a client may take for the TLS handshake or a request's header.
@@ -77,6 +73,7 @@ type Config struct {
 type Server struct {
 	cfg     Config
 	routes  *http.ServeMux
+	conns   connections
 	running sync.WaitGroup // the listener's goroutines, and the requests of sessions
 
 	mu       sync.Mutex
@@ -134,7 +131,6 @@ func (s *Server) listenLocked() error {
 	}
 	_, port, _ := net.SplitHostPort(bound.String())
 	scheme := "http"
-	l = netutil.LimitListener(l, maxConnections)
 	if !bound.IP.IsLoopback() {
 		scheme, l = "https", tls.NewListener(l, s.cfg.TLS)
 	}
@@ -142,6 +138,7 @@ func (s *Server) listenLocked() error {
 	server := &http.Server{
 		Handler: http.HandlerFunc(s.serveHTTP), ReadHeaderTimeout: headerLimit, IdleTimeout: keepAlive, MaxHeaderBytes: maxHeader,
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
+		ConnState:   s.conns.track,
 		ErrorLog:    slog.NewLogLogger(s.cfg.Log.Handler(), slog.LevelDebug), // anyone can cause a failed handshake
 	}
 	s.listener = &listener{Listener: l, http: server, url: scheme + "://" + net.JoinHostPort(host, port), stop: stop}
