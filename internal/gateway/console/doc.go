@@ -10,12 +10,14 @@
 //   - The console grants no rights of its own. The pages hide buttons only as a courtesy.
 //   - Tokens appear in no log, and the server keeps only their hashes. There are no cookies.
 //   - A request with a foreign Host or Origin is refused before its token is examined.
+//   - An anonymous connection never displaces one that a session has used.
+//   - No change follows a symbolic link.
 //   - A user's file leaves the server only as an attachment. File names travel percent-encoded, because they
 //     need not be UTF-8.
 //
 // # Lock order
 //
-// Server.mu is a leaf. It is not held during a request.
+// Server.mu comes before connections.mu. Neither is held during a request.
 //
 // # Failure
 //

@@ -47,7 +47,7 @@ func (r *fileRequest) openRegular(f sharefs.File) (*sharefs.OpenFile, int64, err
 
 // openFile returns the URL from which to download a file, or none for a directory.
 func openFile(r *fileRequest) (any, error) {
-	f, err := r.walk(r.path)
+	f, _, err := r.resolve()
 	if err != nil || f.IsDir() {
 		return struct{}{}, err
 	}
@@ -96,7 +96,7 @@ func (s *Server) serveDownload(w http.ResponseWriter, r *http.Request) {
 }
 
 func sendFile(r *fileRequest) (any, error) {
-	f, err := r.walk(r.path)
+	f, _, err := r.resolve()
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package console
 import (
 	"errors"
 	"io/fs"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -44,11 +45,22 @@ func onFiles(op string, handle func(*fileRequest) (any, error)) handler {
 	}
 }
 
+// resolve follows the symbolic links in the request's path, and returns the file and its real path. It is only for reading.
+func (r *fileRequest) resolve() (sharefs.File, filePath, error) {
+	return r.view.Resolve(r.ctx, strings.Join(r.path, "/"))
+}
+
+// walk returns the file at p, and refuses every symbolic link: whoever owns a directory on the way could otherwise
+// turn a change that the user has confirmed against any file that the user may write. Each step starts from the ID
+// that the previous one has checked, so a link that appears meanwhile has no effect.
 func (r *fileRequest) walk(p filePath) (sharefs.File, error) {
-	if len(p) == 0 {
-		return r.view.Root(r.ctx)
+	f, err := r.view.Root(r.ctx)
+	for i := 0; i < len(p) && err == nil; i++ {
+		if f, err = r.view.Lookup(r.ctx, f.ID, p[i]); err == nil && f.IsSymlink() {
+			err = errs.E(errs.NotDir, "", "", "%q is a symbolic link, and the console changes nothing through links", r.server.cfg.Mount+p[:i+1].String())
+		}
 	}
-	return r.view.Walk(r.ctx, strings.Join(p, "/"))
+	return f, err
 }
 
 // parent returns the directory of p, and p's last name.
@@ -60,7 +72,7 @@ func (r *fileRequest) parent(p filePath) (dir sharefs.File, name string, err err
 	return dir, p[len(p)-1], err
 }
 
-// lstat returns the file at p, without following a final symbolic link.
+// lstat is walk, except that the last name may be a symbolic link, which it returns.
 func (r *fileRequest) lstat(p filePath) (sharefs.File, error) {
 	if len(p) == 0 {
 		return r.view.Root(r.ctx)
@@ -103,10 +115,14 @@ func typeOf(f sharefs.File) string {
 }
 
 // listFiles returns one page of the names that begin with the parameter "prefix" and follow the parameter "after".
+// For a path with a symbolic link it returns the real path instead, so that the page shows where its buttons act.
 func listFiles(r *fileRequest) (any, error) {
-	dir, err := r.walk(r.path)
+	dir, resolved, err := r.resolve()
 	if err != nil {
 		return nil, err
+	}
+	if !slices.Equal(resolved, r.path) {
+		return map[string]string{"redirect": resolved.encoded()}, nil
 	}
 	access, err := r.view.Access(r.ctx, dir.ID)
 	if err != nil {

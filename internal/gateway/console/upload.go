@@ -13,7 +13,8 @@ import (
 
 // destination is a name that is about to get new contents.
 type destination struct {
-	dir  sharefs.ID
+	path filePath // of dir
+	dir  sharefs.File
 	name string
 	old  *sharefs.File // nil if the name is free
 }
@@ -24,7 +25,7 @@ func (r *fileRequest) destination(dirPath filePath, name string) (destination, e
 	if err != nil {
 		return destination{}, err
 	}
-	d := destination{dir: dir.ID, name: name}
+	d := destination{path: dirPath, dir: dir, name: name}
 	old, err := r.view.Lookup(r.ctx, dir.ID, name)
 	switch {
 	case errs.Has(err, errs.NotFound):
@@ -44,7 +45,7 @@ func (r *fileRequest) destination(dirPath filePath, name string) (destination, e
 
 // store writes a file atomically and durably. It gets the owner and permissions of like, unless that is nil.
 func (r *fileRequest) store(d destination, contents io.Reader, like *sharefs.File) error {
-	upload, err := r.view.NewUpload(r.ctx, d.dir, fileMode)
+	upload, err := r.view.NewUpload(r.ctx, d.dir.ID, fileMode)
 	if err != nil {
 		return err
 	}
@@ -61,7 +62,11 @@ func (r *fileRequest) store(d destination, contents io.Reader, like *sharefs.Fil
 		if now != nil && (d.old == nil || now.ID != d.old.ID || now.Change() != d.old.Change()) {
 			return errs.E(errs.Exists, "", "", "someone else has changed %q in the meantime, so it was left as it is", d.name)
 		}
-		return nil
+		dir, err := r.walk(d.path)
+		if absent(err) || err == nil && dir.ID != d.dir.ID {
+			return errs.E(errs.Exists, "", "", "the folder was moved or made inaccessible in the meantime, so nothing was changed")
+		}
+		return err
 	})
 	return err
 }

@@ -54,7 +54,11 @@ func listVersions(r *fileRequest) (any, error) {
 // restoreFile copies a file of a snapshot to the same path outside it. A file that is still there keeps its owner and
 // permissions.
 func restoreFile(r *fileRequest) (any, error) {
-	source, err := r.lstat(r.path)
+	folder, name, err := r.parent(r.path)
+	if err != nil {
+		return nil, err
+	}
+	source, err := r.view.Lookup(r.ctx, folder.ID, name)
 	if err != nil {
 		return nil, err
 	}
@@ -67,11 +71,15 @@ func restoreFile(r *fileRequest) (any, error) {
 		return nil, err
 	}
 	defer open.Close()
-	d, err := r.destination(target[:len(target)-1], target[len(target)-1])
+	d, err := r.destination(target[:len(target)-1], name)
 	if errs.Has(err, errs.NotFound) {
 		return nil, errs.E(errs.NotFound, "", "", "its folder no longer exists").WithRemedy("create the folder first, or copy it from the snapshot with cp -a")
 	} else if err != nil {
 		return nil, err
+	}
+	if d.dir.ID.Inode != folder.ID.Inode && d.dir.Uid != folder.Uid { // a rename can misdirect a restore as a link can
+		return nil, errs.E(errs.Exists, "", "", "its folder has been replaced by one that belongs to %s, not %s", r.server.cfg.Users.Name(d.dir.Uid), r.server.cfg.Users.Name(folder.Uid)).
+			WithRemedy("if the file belongs there, copy it from the snapshot with cp -a")
 	}
 	err = r.store(d, httpfs.NewReader(r.ctx, open, size), cmp.Or(d.old, &source))
 	return outcome{Text: "restored the version of the snapshot " + snapshot}, err

@@ -109,12 +109,18 @@ func (v *View) readlink(ctx context.Context, f File) (string, error) {
 // Walk returns the file at a path relative to the share's root. It follows symbolic links, including a final one.
 // An absolute link, or a ".." above the root, is refused with EACCES.
 func (v *View) Walk(ctx context.Context, path string) (File, error) {
+	f, _, err := v.Resolve(ctx, path)
+	return f, err
+}
+
+// Resolve is Walk that also returns the names that lead from the share's root to the file without a symbolic link.
+func (v *View) Resolve(ctx context.Context, path string) (_ File, names []string, _ error) {
 	if len(path) > meta.MaxTarget {
-		return File{}, errs.E(errs.TooLong, "", "", "a path of %d bytes, limit %d", len(path), meta.MaxTarget)
+		return File{}, nil, errs.E(errs.TooLong, "", "", "a path of %d bytes, limit %d", len(path), meta.MaxTarget)
 	}
 	root, err := v.Root(ctx)
 	if err != nil {
-		return File{}, err
+		return File{}, nil, err
 	}
 	trail := []File{root} // ".." goes back along it, so a concurrent rename cannot lead out
 	for links, more := 0, true; more; {
@@ -122,44 +128,44 @@ func (v *View) Walk(ctx context.Context, path string) (File, error) {
 		name, path, more = strings.Cut(path, "/")
 		dir := trail[len(trail)-1]
 		if err := needDir(dir); err != nil {
-			return File{}, err
+			return File{}, nil, err
 		}
 		if name == "" {
 			continue
 		}
 		if err := v.permits(ctx, dir, mayExec); err != nil {
-			return File{}, err
+			return File{}, nil, err
 		}
 		switch {
 		case name == ".":
 			continue
 		case name == ".." && len(trail) == 1:
-			return File{}, errEscapes
+			return File{}, nil, errEscapes
 		case name == "..":
-			trail = trail[:len(trail)-1]
+			trail, names = trail[:len(trail)-1], names[:len(names)-1]
 			continue
 		}
 		f, err := v.child(ctx, dir.ID, name)
 		if err != nil {
-			return File{}, err
+			return File{}, nil, err
 		}
 		if !f.IsSymlink() {
-			trail = append(trail, f)
+			trail, names = append(trail, f), append(names, name)
 			continue
 		}
 		if links++; links > maxLinks {
-			return File{}, errs.E(errs.Loop, "", "", "more than %d symbolic links", maxLinks)
+			return File{}, nil, errs.E(errs.Loop, "", "", "more than %d symbolic links", maxLinks)
 		}
 		target, err := v.follow(ctx, dir, f)
 		if err != nil {
-			return File{}, err
+			return File{}, nil, err
 		}
 		if more {
 			target += "/" + path
 		}
 		path, more = target, true
 	}
-	return trail[len(trail)-1], nil
+	return trail[len(trail)-1], names, nil
 }
 
 // follow returns the target of a link in dir, if Walk may follow it. As with the kernel's protected_symlinks, a user

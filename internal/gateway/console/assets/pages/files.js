@@ -34,7 +34,8 @@ export function filesPage({ session, signal, path }) {
     scrollTo(0, 0);
   }
   const query = () => `files?path=${dir || "/"}&prefix=${encodeURIComponent(search.value.toWellFormed())}&after=${trail.at(-1) ?? ""}`;
-  const refresh = poll(signal, query, 10_000, (/** @type {Listing} */ listing) => {
+  const refresh = poll(signal, query, 10_000, (/** @type {Listing | {redirect: string}} */ listing) => {
+    if ("redirect" in listing) return location.replace(`#/files${listing.redirect}`);
     const { entries, more, total, snapshot } = listing;
     writable = listing.writable;
     render(actions, writable && [button("New folder", () => makeFolder(dir, refresh)), button([icon("upload"), "Upload"], () => picker.click(), "primary")]);
