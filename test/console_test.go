@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/test/console"
 )
 
@@ -61,6 +62,14 @@ func (u *consoleUser) see(texts ...string) {
 	}
 }
 
+// seeIn waits until, for each text, a visible element that matches the selector contains it.
+func (u *consoleUser) seeIn(selector string, texts ...string) {
+	u.t.Helper()
+	for _, text := range texts {
+		u.ok(u.browser.Await(fmt.Sprintf("[...document.querySelectorAll(%s)].some(e => e.checkVisibility() && e.innerText.includes(%s))", console.Quote(selector), console.Quote(text))))
+	}
+}
+
 // miss waits until the page no longer shows a text.
 func (u *consoleUser) miss(text string) {
 	u.t.Helper()
@@ -100,6 +109,11 @@ func (u *consoleUser) inspect(name string) {
 		u.ok(u.browser.Eval("({width: document.documentElement.scrollWidth, height: document.documentElement.scrollHeight})", &size))
 		if size.Width > screen.width {
 			u.t.Errorf("%s is %d pixels wide on a %s", name, size.Width, screen.name)
+		}
+		var clipped []string // these hide their overflow from the document
+		u.ok(u.browser.Eval(`[...document.querySelectorAll(".card, .table, dialog, dialog .content")].filter(e => e.scrollWidth > e.clientWidth + 1).map(e => e.innerText)`, &clipped))
+		if len(clipped) > 0 {
+			u.t.Errorf("parts of %s do not fit on a %s: %q", name, screen.name, clipped)
 		}
 		if dir := os.Getenv("UNUM_SCREENSHOTS"); dir != "" {
 			u.ok(u.browser.Resize(screen.width, min(size.Height, 2*screen.height)))
@@ -141,6 +155,8 @@ func TestConsoleInBrowser(t *testing.T) {
 	u.ok(u.browser.Open(link))
 	u.see("3 of 3", "The cluster is healthy")
 	u.ok(u.browser.Await(`location.hash === "#/" && document.cookie === ""`))
+	var session string
+	u.ok(u.browser.Eval(`localStorage.getItem("unum-session")`, &session))
 	u.click("Jobs")
 	u.see("No job is running")
 	u.inspect("empty")
@@ -157,8 +173,10 @@ func TestConsoleInBrowser(t *testing.T) {
 	u.step("faults", consoleFaults)
 
 	_, token, _ := strings.Cut(link, "=")
-	if log, err := os.ReadFile("/var/lib/unum-lab/" + u.name + "/logs/n1.log"); err != nil || strings.Contains(string(log), token) {
-		t.Errorf("the log contains the token, or: %v", err)
+	if log, err := os.ReadFile("/var/lib/unum-lab/" + u.name + "/logs/n1.log"); !bytes.Contains(log, []byte("console session began")) {
+		t.Errorf("the log does not mention the session: %v", err)
+	} else if bytes.Contains(log, []byte(token)) || bytes.Contains(log, []byte(session)) {
+		t.Error("the log contains a token")
 	}
 }
 
@@ -198,16 +216,20 @@ func consoleJobs(u *consoleUser) {
 	u.click("Kill")
 	u.inspect("confirm")
 	u.click("Kill")
-	u.see("cancelled")
+	u.seeIn("h1 .badge", "cancelled")
 
 	u.visit("/jobs/" + ticker)
-	u.see("<i>first</i>", "oops", "was chosen")
+	u.see("was chosen")
+	u.seeIn(".output .stdout", "<i>first</i>") // the page also shows the command, which has the same words
+	u.seeIn(".output .stderr", "oops")
 	u.must("n1", "touch /unum/work/go")
-	u.see("second")
+	u.seeIn(".output .stdout", "second")
 	u.inspect("job-running")
-	u.click("Migrate", "Migrate")
-	u.ok(u.browser.Await(`/The job moved from|CRIU/.test(document.body.innerText)`)) // without CRIU it says so
-	u.ok(u.browser.Press("Escape"))
+	u.step("migrate", func(u *consoleUser) {
+		testenv.CRIU(u.t, criu.Find)
+		u.click("Migrate", "Migrate")
+		u.see("The job moved from", "It has moved 1 time")
+	})
 	u.click("Kill", "Kill")
 	u.see("End of the output")
 
@@ -221,7 +243,7 @@ func consoleJobs(u *consoleUser) {
 	u.visit("/jobs/999999")
 	u.see("There is no job 999999")
 	u.click("Usage")
-	u.see("Share of CPU")
+	u.seeIn("tbody", "root")
 	u.inspect("usage")
 }
 
@@ -232,7 +254,8 @@ func consoleStorage(u *consoleUser) {
 		echo '<script>throw 1</script>' >"$(printf 'bad\377dir/<img src=x onerror=alert(1)>\n+&%%41#.html')" &&
 		UNUM share add projects /unum/projects --s3 --read-only`)
 	u.click("Storage")
-	u.see("No snapshots", "of 1 GiB", "served")
+	u.see("No snapshots", "of 1 GiB")
+	u.seeIn(".badge.good", "served")
 	for _, name := range []string{"spare", "monday"} {
 		u.click("Snapshot") // of the root volume
 		u.ok(cmp.Or(u.browser.Type(name), u.browser.Press("Enter")))
@@ -265,6 +288,9 @@ func consoleFiles(u *consoleUser) {
 	if got := u.must("n2", "cd /unum/projects && cat report.txt gone.txt"); got != "old\ngone\n" {
 		u.t.Errorf("restored: %q", got)
 	}
+
+	u.click("projects", "latest")
+	u.seeIn(".crumbs", "results")
 
 	u.visit("/files/projects/many")
 	u.count("tbody tr", 100)
@@ -311,9 +337,12 @@ func consoleFiles(u *consoleUser) {
 
 func consoleOverview(u *consoleUser) {
 	u.click("Overview")
-	u.count(".plot .line", 4*3)
+	u.count(`.plot .line[d^="M"]`, 4*3)
 	u.inspect("overview")
-	u.click("24 hours", "Drain", "Drain") // n1
+	u.ok(u.browser.Eval("performance.clearResourceTimings()", nil))
+	u.click("24 hours")
+	u.ok(u.browser.Await(`performance.getEntriesByType("resource").some(r => r.name.endsWith("span=24h") && r.responseStatus === 200)`))
+	u.click("Drain", "Drain") // n1
 	u.see("accepts no new jobs until unum undrain")
 	u.ok(u.browser.Press("Escape"))
 	u.click("Undrain")
