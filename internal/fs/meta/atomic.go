@@ -150,12 +150,12 @@ func (t *txn) dryRun(c *Command) refusal {
 	}
 	count := *t.known()
 	count.Newest = 0 // snapshots refuse nothing
-	dry := &txn{store: t.store, index: t.index, session: t.session, rules: t.rules, nodes: map[ids.Inode]*node{},
-		count: &count, atomic: t.loadAtomic()}
+	dry := *t
+	dry.nodes, dry.count, dry.atomic = map[ids.Inode]*node{}, &count, t.loadAtomic()
 	changes := scratchWriter{values: map[string][]byte{}}
 	dry.Reader, dry.Writer = scratchReader{t.Reader, changes.values}, changes
-	for i := range c.Ops {
-		if r := dry.do(&c.Ops[i]); r.Err != 0 {
+	for i, r := range dry.run(c, &Results{}).Ops {
+		if r.Err != 0 {
 			return no(errs.Class(r.Err), "operation %d: %s", i, r.Why)
 		}
 	}

@@ -21,7 +21,7 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 	if err != nil {
 		return ApplyReply{}, err
 	}
-	if len(q.Ops) == 0 || len(q.Ops) > meta.MaxOps || q.Prompt && len(q.Ops) == 1 || q.Seq == 0 {
+	if len(q.Ops) == 0 && q.Commit == nil || len(q.Ops) > meta.MaxOps || q.Prompt && len(q.Ops) == 1 || q.Seq == 0 {
 		return ApplyReply{}, errs.E(errs.Invalid, "apply", "", "%d operations, sequence number %d", len(q.Ops), q.Seq)
 	}
 	held := make([]lease.Held, len(q.Relinquish))
@@ -36,6 +36,9 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 		}
 	}
 	l.mu.Unlock()
+	if q.Commit != nil {
+		return s.commit(ctx, l, q)
+	}
 	if q.Own {
 		return s.applyOwn(ctx, l, q)
 	}
@@ -270,7 +273,7 @@ func (s *Server) resolve(l *leadership, q *ApplyRequest) ([]ids.Inode, error) {
 		case meta.OpLink:
 			inos = append(inos, op.Parent, op.Ino)
 		case meta.OpSetXattr:
-			if err := s.cfg.State.fits(op); err != nil {
+			if err := s.cfg.State.xattrsFit(q.Ops[i : i+1]); err != nil {
 				return nil, err
 			}
 			inos = append(inos, op.Ino)

@@ -121,7 +121,9 @@ func (l *leadership) answerMany(effs []lease.Effect) {
 	})
 	l.answer(effs)
 	for _, es := range recalls {
-		l.begin(func() { l.recallMany(es) })
+		for page := range slices.Chunk(es, MaxAttrs) {
+			l.begin(func() { l.recallMany(page) })
+		}
 	}
 }
 

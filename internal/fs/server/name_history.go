@@ -23,7 +23,7 @@ func (l *leadership) changed(by ids.Session, ops []meta.Op, done []meta.Result) 
 	versions := map[ids.Inode]uint64{} // backwards: of a ship only the last result has a directory's
 	for i := range slices.Backward(ops) {
 		op := &ops[i]
-		if done[i].Err != 0 {
+		if done[i].Err != 0 || op.Kind == meta.OpRename && op.Ino == op.ToIno { // neither advances a version
 			continue
 		}
 		for _, dir := range op.Dirs() {

@@ -279,6 +279,7 @@ type ApplyRequest struct {
 	Own        bool        `cbor:"11,keyasint,omitempty"` // all of it was done at the client, under its leases for writing
 	Prompt     bool        `cbor:"9,keyasint,omitempty"`  // the last of several operations is left out if leases have to be waited for: it has no result then
 	Stored     uint64      `cbor:"13,keyasint,omitempty"` // as in meta.Command: an error of class BlockTooOld asks for all blocks once more
+	Commit     *Commit     `cbor:"14,keyasint,omitempty"` // all or nothing; Ops may be empty, and of the options only Stored counts
 }
 
 // Judged says by which inodes it was judged who may remove or rename a name: if that leads
@@ -298,6 +299,7 @@ type ApplyReply struct {
 	Attrs   []meta.Attr   `cbor:"3,keyasint,omitempty"` // of what is granted, as it is under the grant
 	Busy    bool          `cbor:"5,keyasint,omitempty"` // with Keep: it would have to wait for leases, so nothing was done by this request
 	Born    []uint64      `cbor:"4,keyasint,omitempty"` // with Own: of each inode that was created, Seq of the lease that the client has on it
+	Commit  *CommitReply  `cbor:"6,keyasint,omitempty"`
 }
 
 // ReleaseRequest gives idle leases back.

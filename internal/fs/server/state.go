@@ -129,20 +129,29 @@ func (s State) xattrs(ino ids.Inode) (XattrsReply, error) {
 // together: they are one answer.
 const maxXattrs = 1 << 20
 
-// fits refuses an attribute that would make them more.
-func (s State) fits(op *meta.Op) error {
-	r, err := s.xattrs(op.Ino)
-	if err != nil {
-		return nil // the volume says so itself
-	}
-	n := len(op.Value)
-	for i, v := range r.Values {
-		if r.Names[i] != op.Name {
-			n += len(v)
+// xattrsFit refuses operations that would exceed maxXattrs.
+func (s State) xattrsFit(ops []meta.Op) error {
+	sizes, total := map[ids.Inode]map[string]int{}, map[ids.Inode]int{}
+	for i := range ops {
+		op, size := &ops[i], 0
+		if op.Kind == meta.OpSetXattr {
+			size = len(op.Value)
+		} else if op.Kind != meta.OpRemoveXattr {
+			continue
 		}
-	}
-	if n > maxXattrs {
-		return errs.E(errs.NoSpace, "set attribute", op.Name, "inode %d would have %d bytes of extended attributes, limit %d", op.Ino, n, maxXattrs)
+		if sizes[op.Ino] == nil {
+			sizes[op.Ino] = map[string]int{}
+			r, _ := s.xattrs(op.Ino) // the inode is new, or the state machine reports the error
+			for j, v := range r.Values {
+				sizes[op.Ino][r.Names[j]] = len(v)
+				total[op.Ino] += len(v)
+			}
+		}
+		total[op.Ino] += size - sizes[op.Ino][op.Name]
+		sizes[op.Ino][op.Name] = size
+		if n := total[op.Ino]; n > maxXattrs && size > 0 {
+			return errs.E(errs.NoSpace, "set attribute", op.Name, "inode %d would have %d bytes of extended attributes, limit %d", op.Ino, n, maxXattrs)
+		}
 	}
 	return nil
 }
