@@ -172,6 +172,9 @@ func (h *Holder) Trust() *Trust { return h.trust }
 // Node returns whose certificate it is.
 func (h *Holder) Node() ids.Node { return h.cur.Load().peer.Node }
 
+// Role returns the role that the certificate grants.
+func (h *Holder) Role() Role { return h.cur.Load().peer.Role }
+
 // NotAfter returns when the certificate ends to hold.
 func (h *Holder) NotAfter() time.Time { return h.cur.Load().cert.Leaf.NotAfter }
 

@@ -82,22 +82,17 @@ func (c *rawConn) excuse() { c.heard.Store(mono()) }
 // progressing reports whether the peer's kernel is taking what we sent: on a slow
 // network an answer to a ping waits behind megabytes.
 func (c *rawConn) progressing() bool {
-	sc, ok := c.Conn.(syscall.Conn)
-	if !ok {
-		return false
-	}
-	rc, err := sc.SyscallConn()
-	if err != nil {
-		return false
-	}
-	busy := false
-	err = rc.Control(func(fd uintptr) {
-		queued, err := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
-		if err != nil || queued == 0 {
-			return
+	queued := 0
+	c.control(func(fd int) { queued, _ = unix.IoctlGetInt(fd, unix.SIOCOUTQ) })
+	info := c.info()
+	return queued > 0 && info != nil && info.Last_ack_recv < 1000 // milliseconds
+}
+
+// control calls f with the socket, unless it is closed.
+func (c *rawConn) control(f func(fd int)) {
+	if sc, ok := c.Conn.(syscall.Conn); ok {
+		if rc, err := sc.SyscallConn(); err == nil {
+			rc.Control(func(fd uintptr) { f(int(fd)) })
 		}
-		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-		busy = err == nil && info.Last_ack_recv < 1000 // milliseconds
-	})
-	return err == nil && busy
+	}
 }

@@ -10,6 +10,9 @@
 // streams (multiplexed by yamux). ALPN selects the lane. An additional protocol, join, serves
 // machines that have no certificate.
 //
+// A client node only dials. It keeps a call link to each storage node, which also carries that node's
+// calls to it. Casts and streams do not reach a client.
+//
 // # Invariants
 //
 //   - Nothing is read from a peer without a cluster certificate for an allowed node, except one
@@ -31,5 +34,6 @@
 // fail with class Unavailable. The next call redials, at most once a second for an unresponsive peer.
 // While a peer is known to be down, calls to it fail almost immediately. A call that failed with
 // Unavailable or Timeout may or may not have been executed. A stream that ends without being closed
-// by its writer returns io.ErrUnexpectedEOF.
+// by its writer returns io.ErrUnexpectedEOF. The timeouts of a client node's links grow with the
+// round-trip time, and it redials twice a second without waiting for a call.
 package rpc

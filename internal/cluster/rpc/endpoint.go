@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
@@ -38,6 +39,9 @@ type Config struct {
 	Listener net.Listener // taken over; if nil, New listens on ListenAddr (host:port)
 	// ListenAddr is used if Listener is nil.
 	ListenAddr string
+	// Servers is set on a client node. The endpoint then opens no listener, and stays connected to the listed
+	// nodes so that their calls reach it. It must be quick.
+	Servers func() []ids.Node
 	// Resolve lists the addresses (host:port) at which a node may listen, the likeliest
 	// first: an attempt that fails is followed by one at the next. Called at each
 	// dialling, concurrently.
@@ -80,7 +84,8 @@ type JoinHandler func(ctx context.Context, remote net.Addr, req []byte) (resp []
 type Endpoint struct {
 	cfg    Config
 	count  counts
-	lis    net.Listener
+	lis    net.Listener    // nil on a client node
+	slack  atomic.Int64    // nanoseconds that a client node adds to dialLimit
 	ctx    context.Context // ends when Run does
 	cancel context.CancelCauseFunc
 	self   *queue        // casts to oneself
@@ -127,7 +132,7 @@ func New(cfg Config) (*Endpoint, error) {
 		cfg.Clock = clock.Real
 	}
 	lis := cfg.Listener
-	if lis == nil {
+	if lis == nil && cfg.Servers == nil {
 		var err error
 		if lis, err = net.Listen("tcp", cfg.ListenAddr); err != nil {
 			return nil, errs.Wrap(err, "listen", cfg.ListenAddr)
@@ -143,7 +148,7 @@ func New(cfg Config) (*Endpoint, error) {
 	return e, nil
 }
 
-// Addr returns the address listened on.
+// Addr returns the address listened on. A client node has none, and must not call it.
 func (e *Endpoint) Addr() net.Addr { return e.lis.Addr() }
 
 // Self returns the node's own id.
@@ -300,7 +305,7 @@ func (e *Endpoint) callPeer(ctx context.Context, to ids.Node, method string, req
 	}
 	defer func() { <-places }()
 	for try := 0; ; try++ {
-		l, err := ln.get(ctx)
+		l, err := ln.route(ctx)
 		if err != nil {
 			return reply{err: errs.Wrap(err, method, "")}
 		}
@@ -427,16 +432,19 @@ func (e *Endpoint) spawn(f func()) bool {
 func (e *Endpoint) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() {
 		e.cancel(errs.E(errs.Unavailable, "", e.cfg.Self.String(), "this node is stopping"))
-		e.lis.Close()
 	})
 	defer stop()
 	e.spawn(func() { e.handleCasts(e.ctx, e.cfg.Self, func(string) error { return nil }, e.self) })
 	e.spawn(e.watch)
 	e.spawn(e.tellPeers)
-	err := e.accept()
+	var err error
+	if e.dialsOnly() {
+		e.stayConnected(ctx)
+	} else {
+		err = e.accept()
+	}
 
 	e.cancel(errs.E(errs.Unavailable, "", e.cfg.Self.String(), "this node is stopping"))
-	e.lis.Close()
 	e.self.close()
 	e.smu.Lock()
 	e.closed = true

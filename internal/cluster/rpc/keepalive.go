@@ -51,17 +51,20 @@ func (e *Endpoint) watch() {
 			links = append(links, l)
 		}
 		e.mu.Unlock()
-		for _, l := range links {
-			if stalled {
+		if stalled {
+			for _, l := range links {
 				l.raw.excuse()
 			}
-			e.judge(l)
+		}
+		nw := e.survey(links)
+		for _, l := range links {
+			e.judge(l, nw)
 		}
 	}
 }
 
 // judge asks a link's peer for a sign of life if it is time, or gives it up.
-func (e *Endpoint) judge(l *link) {
+func (e *Endpoint) judge(l *link, nw network) {
 	if !e.cfg.Allowed(l.shown) {
 		l.close(errs.E(errs.Unauthorized, "", l.peer.String(), "no longer a member of this cluster"))
 		return
@@ -71,20 +74,27 @@ func (e *Endpoint) judge(l *link) {
 		return
 	}
 	silent := l.raw.silence()
+	lifeline := e.dialsOnly() && l.lane == laneCall
 	limit := goneAfter
-	if l.dialled {
+	if l.roaming {
+		limit = nw.silenceLimit(l)
+	} else if l.dialled {
 		limit = deadAfter
 		if silent > deadAfter && l.raw.progressing() {
 			limit = slowAfter
 		}
 	}
 	if silent > limit {
-		l.close(errs.E(errs.Unavailable, "", l.peer.String(), "unresponsive for %v", silent.Round(100*time.Millisecond)))
+		err := errs.E(errs.Unavailable, "", l.peer.String(), "unresponsive for %v", silent.Round(100*time.Millisecond))
+		if lifeline && l.alive() {
+			e.peer(l.peer).setAbsent(err)
+		}
+		l.close(err)
 		return
 	}
 	// Ticks come a little early at times: ask then too.
 	const early = watchTick / 10
-	if l.dialled && (silent > idleTick-early || silent > watchTick-early && l.waiting.Load() > 0) {
+	if lifeline || l.dialled && (silent > idleTick-early || silent > watchTick-early && l.waiting.Load() > 0) {
 		l.ping()
 	}
 }

@@ -17,6 +17,7 @@ import (
 // A link does not outlive the certificates by which it was made. Who has renewed
 // his is back at once, and his streams never notice; who has not is out.
 func TestLinksEndWithTheirCertificates(t *testing.T) {
+	t.Parallel()
 	n := newLAN(t)
 	wall := &clock.Shifted{}
 	n.clock = wall

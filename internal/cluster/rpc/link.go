@@ -33,7 +33,7 @@ const (
 
 // link is one connection to a peer that carries frames (all lanes but streams,
 // which use close and the watch alone). The dialler calls and casts, the other
-// side answers.
+// side answers. A client node's call link carries calls in both directions.
 type link struct {
 	e       *Endpoint
 	peer    ids.Node
@@ -41,6 +41,7 @@ type link struct {
 	proof   proof    // and for how long
 	lane    laneKind
 	dialled bool
+	roaming bool   // one end is a client node
 	addr    string // that was dialled
 	raw     *rawConn
 	conn    net.Conn // TLS over raw
@@ -49,7 +50,9 @@ type link struct {
 	cancel  context.CancelCauseFunc
 	ping    func() // asks the peer for a sign of life; never blocks
 
-	over    int64 // when the watch first saw that the certificate had ended; the watch's
+	over    int64         // when the watch first saw that the certificate had ended; the watch's
+	acked   uint64        // bytes acknowledged at the last sign of life; the watch's
+	rtt     time.Duration // the watch's
 	made    time.Time
 	waiting atomic.Int64             // answers or streams waited for
 	serving atomic.Int64             // streams served
@@ -70,6 +73,10 @@ type reply struct {
 func (e *Endpoint) newLink(peer pki.Peer, lane laneKind, dialled bool, raw *rawConn, conn net.Conn) *link {
 	l := &link{e: e, peer: peer.Node, shown: peer, proof: e.proofBy(peer), lane: lane, dialled: dialled, raw: raw, conn: conn, out: newQueue(sendLimit), made: time.Now(),
 		calls: make(map[uint64]chan reply), hands: make(map[uint64]context.CancelFunc), served: make(map[string]*atomic.Int64)}
+	l.roaming = peer.Role == pki.RoleClient || e.cfg.Cert.Role() == pki.RoleClient
+	if l.roaming && lane == laneMux {
+		raw.limitUnsent()
+	}
 	l.ctx, l.cancel = context.WithCancelCause(e.ctx)
 	l.ping = func() { l.out.put(frame{typ: framePing}, true) }
 	return l
@@ -232,12 +239,20 @@ func (l *link) shared(method string, may bool) *atomic.Int64 {
 	return n
 }
 
+// servesCalls reports whether the peer may send calls on this link.
+func (l *link) servesCalls() bool {
+	if l.dialled {
+		return l.roaming && l.lane == laneCall
+	}
+	return l.lane == laneCall || l.lane == laneBulk
+}
+
 func (l *link) gotCall(f wire.Frame) error {
 	var h callHeader
 	if err := wire.Unmarshal(f.Header, &h); err != nil {
 		return err
 	}
-	if l.dialled || l.lane != laneCall && l.lane != laneBulk {
+	if !l.servesCalls() {
 		return errs.E(errs.Corrupt, "receive", l.peer.String(), "a call on the wrong connection")
 	}
 	refused := l.permit(h.Method)

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/yamux"
@@ -116,6 +117,7 @@ type peer struct {
 	failed time.Time // the first attempt to connect that failed since the last that did not; zero: none
 	last   time.Time // the last that failed
 	err    error     // why
+	absent error     // on a client node: why calls fail without an attempt to connect
 }
 
 // note keeps how an attempt to connect ended.
@@ -170,6 +172,8 @@ type lane struct {
 	node ids.Node
 	kind laneKind
 
+	accepted atomic.Pointer[link] // the last link that the peer made, if it is a client node
+
 	mu      sync.Mutex
 	inHand  map[string]chan struct{} // by share: a place for each call in hand
 	link    *link                    // the last one; perhaps no longer alive
@@ -178,6 +182,7 @@ type lane struct {
 	fails   int                      // attempts failed since the last success
 	delays  backoff.Backoff          // after the second and later failures
 	retry   time.Time                // no attempt before
+	certEnd time.Time                // identifies the certificate that the last attempt showed
 	lastErr error                    // why the last attempt failed
 	pending []frame                  // casts that wait for the connection
 	bytes   int                      // of pending
@@ -219,6 +224,11 @@ func (n *lane) places(method string) chan struct{} {
 // get returns a live link, dialling if there is none. Errors are of class
 // Unavailable, Unauthorized, or the context's.
 func (n *lane) get(ctx context.Context) (*link, error) {
+	if n.e.dialsOnly() {
+		if err := n.peer.checkPresent(); err != nil {
+			return nil, err
+		}
+	}
 	n.mu.Lock()
 	if n.link != nil && n.link.alive() {
 		l := n.link
@@ -226,7 +236,7 @@ func (n *lane) get(ctx context.Context) (*link, error) {
 		return l, nil
 	}
 	d, err := n.dialLocked()
-	away := n.fails > 0
+	away := n.fails > 0 && !n.e.dialsOnly()
 	n.mu.Unlock()
 	if err != nil {
 		return nil, err
@@ -252,7 +262,7 @@ func (n *lane) dialLocked() (*dialing, error) {
 	if n.dialing != nil {
 		return n.dialing, nil
 	}
-	if n.fails > 1 && time.Now().Before(n.retry) {
+	if n.fails > 1 && time.Now().Before(n.retry) && n.certEnd.Equal(n.e.cfg.Cert.NotAfter()) {
 		return nil, n.lastErr
 	}
 	d := &dialing{done: make(chan struct{})}
@@ -269,15 +279,26 @@ func (n *lane) dial(d *dialing) {
 	n.mu.Lock()
 	fails := n.fails
 	n.mu.Unlock()
-	addr := ""
-	if addrs := n.e.cfg.Resolve(n.node); len(addrs) > 0 {
-		addr = addrs[fails%len(addrs)]
+	addrs := n.e.cfg.Resolve(n.node)
+	if len(addrs) > 0 {
+		first := fails % len(addrs)
+		addrs = slices.Concat(addrs[first:], addrs[:first])
 	}
-	d.link, session, d.err = n.e.connect(n.node, addr, n.kind)
+	began, certEnd := time.Now(), n.e.cfg.Cert.NotAfter()
+	d.link, session, d.err = n.e.connect(n.node, addrs, n.kind)
+	if errs.Has(d.err, errs.Unauthorized) && !certEnd.Equal(n.e.cfg.Cert.NotAfter()) { // renewed meanwhile
+		d.link, session, d.err = n.e.connect(n.node, addrs, n.kind)
+	}
 	n.peer.note(d.err)
+	if n.e.dialsOnly() && n.kind == laneCall {
+		if d.err == nil {
+			n.e.Retry(n.node)
+		}
+		n.peer.setAbsent(d.err)
+	}
 	n.mu.Lock()
 	n.dialing = nil
-	n.lastErr = d.err
+	n.lastErr, n.certEnd = d.err, certEnd
 	if d.err == nil {
 		n.link, n.session, n.fails = d.link, session, 0
 		for _, f := range n.pending {
@@ -285,6 +306,8 @@ func (n *lane) dial(d *dialing) {
 		}
 	} else if n.fails++; n.fails == 1 {
 		n.delays = backoff.New(firstBackoff, maxBackoff)
+	} else if n.e.dialsOnly() && errs.Has(d.err, errs.Unavailable) {
+		n.retry = began.Add(synEvery)
 	} else {
 		n.retry = time.Now().Add(n.delays.Next())
 	}
@@ -343,7 +366,7 @@ const anybody ids.Node = 0
 // Meet finds out which node of the cluster listens at addr, by its certificate. It takes
 // dialLimit at most.
 func (e *Endpoint) Meet(addr string) (ids.Node, error) {
-	l, _, err := e.connect(anybody, addr, laneCall)
+	l, _, err := e.connect(anybody, []string{addr}, laneCast) // a second call link would replace a client node's first
 	if err != nil {
 		return 0, err
 	}
@@ -351,11 +374,15 @@ func (e *Endpoint) Meet(addr string) (ids.Node, error) {
 	return l.peer, nil
 }
 
-// connect makes one connection to a node, as far as the node's hello. A name in addr is
-// looked up now.
-func (e *Endpoint) connect(to ids.Node, addr string, kind laneKind) (*link, *yamux.Session, error) {
-	ctx, cancel := context.WithTimeout(e.ctx, dialLimit)
+// connect makes one connection to a node, as far as the node's hello. Names are looked up
+// now. Only a client node tries more than the first address.
+func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind) (*link, *yamux.Session, error) {
+	ctx, cancel := context.WithTimeout(e.ctx, e.dialTimeout())
 	defer cancel()
+	addr := ""
+	if len(addrs) > 0 {
+		addr = addrs[0]
+	}
 	whom := to.String()
 	if to == anybody {
 		whom = addr
@@ -366,11 +393,21 @@ func (e *Endpoint) connect(to ids.Node, addr string, kind laneKind) (*link, *yam
 	if addr == "" {
 		return nil, nil, errs.E(errs.Unavailable, "connect", whom, "its address is not known")
 	}
-	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	var c net.Conn
+	var err error
+	if e.dialsOnly() {
+		c, addr, err = dialStaggered(ctx, addrs)
+	} else {
+		c, err = (&net.Dialer{}).DialContext(ctx, "tcp", addr)
+	}
 	if err != nil {
 		return nil, nil, errs.E(errs.Unavailable, "connect", whom, "%w", err)
 	}
 	raw := newRawConn(c, kind.buffer(), &e.count)
+	if e.dialsOnly() { // the network may have returned just before the deadline
+		ctx, cancel = context.WithTimeout(e.ctx, e.dialTimeout())
+		defer cancel()
+	}
 	conn := tls.Client(raw, e.clientTLS(to, addr, kind))
 	deadline, _ := ctx.Deadline()
 	stop := context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })
@@ -405,7 +442,7 @@ func (e *Endpoint) connect(to ids.Node, addr string, kind laneKind) (*link, *yam
 	if kind != laneMux {
 		return l, nil, nil
 	}
-	session, err := yamux.Client(newMuxConn(raw, conn), e.yamuxConfig())
+	session, err := yamux.Client(newMuxConn(raw, conn), l.yamuxConfig())
 	if err != nil {
 		c.Close()
 		return nil, nil, errs.E(errs.Invalid, "connect", whom, "%w", err)

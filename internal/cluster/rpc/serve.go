@@ -60,8 +60,11 @@ func (g *gate) leave(a netip.Addr) {
 	}
 }
 
-// accept takes connections until the listener is closed.
+// accept takes connections until the endpoint stops, and closes the listener.
 func (e *Endpoint) accept() error {
+	closeListener := sync.OnceValue(e.lis.Close)
+	defer closeListener()
+	defer context.AfterFunc(e.ctx, func() { closeListener() })()
 	g := &gate{from: make(map[netip.Addr]int)}
 	conf := e.serverTLS()
 	for {
@@ -129,19 +132,21 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 		e.cfg.Log.Warn("connection refused: the peer has too many connections", "node", p.Node, "lane", alpn[kind], "links", n)
 		return
 	}
+	l := e.newLink(p, kind, false, raw, conn)
+	e.adopt(l) // before the hello, so that a client's links are adopted in the order in which it made them
 	if err := wire.WriteFrame(conn, frameHello, wire.MustMarshal(hello{Node: e.cfg.Self, Version: version}), nil); err != nil {
+		l.close(lost(p.Node, err))
 		return
 	}
 	known()
 	c.SetDeadline(time.Time{})
-	l := e.newLink(p, kind, false, raw, conn)
 	e.track(l)
 	defer e.untrack(l)
 	if kind != laneMux {
 		l.run()
 		return
 	}
-	session, err := yamux.Server(newMuxConn(raw, conn), e.yamuxConfig())
+	session, err := yamux.Server(newMuxConn(raw, conn), l.yamuxConfig())
 	if err != nil {
 		l.close(err)
 		return

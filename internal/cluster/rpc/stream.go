@@ -35,18 +35,22 @@ const (
 	openLimit = time.Minute
 )
 
-func (e *Endpoint) yamuxConfig() *yamux.Config {
+func (l *link) yamuxConfig() *yamux.Config {
+	writeLimit := slowAfter
+	if l.roaming { // a write waits its turn behind all other streams; the watch detects a dead peer
+		writeLimit = maxTTL
+	}
 	return &yamux.Config{
 		AcceptBacklog:          maxUnaccepted,
 		EnableKeepAlive:        false, // the watch does it
 		KeepAliveInterval:      time.Minute,
-		ConnectionWriteTimeout: slowAfter,
+		ConnectionWriteTimeout: writeLimit,
 		MaxStreamWindowSize:    streamWindow,
 		StreamOpenTimeout:      openLimit,
 		// Never: yamux would reset the stream after it, and with that would go what a
 		// slow reader has not read yet. The end of the session ends a dead peer's.
 		StreamCloseTimeout: 0,
-		Logger:             slog.NewLogLogger(e.cfg.Log.Handler(), slog.LevelDebug),
+		Logger:             slog.NewLogLogger(l.e.cfg.Log.Handler(), slog.LevelDebug),
 	}
 }
 
@@ -100,14 +104,14 @@ func (e *Endpoint) attach(l *link, s *yamux.Session) {
 	}
 }
 
-// Dial opens a stream to a service of a node, within two seconds. The connection
+// Dial opens a stream to a service of a node, within two seconds on a fast network. The connection
 // has, besides net.Conn's methods, CloseWrite, after which the other side reads
 // io.EOF. A service that does not exist gives an error of class NotSupported.
 func (e *Endpoint) Dial(ctx context.Context, to ids.Node, service string) (net.Conn, error) {
 	if to == e.cfg.Self {
 		return e.dialSelf(service)
 	}
-	limited, cancel := context.WithTimeout(ctx, dialLimit)
+	limited, cancel := context.WithTimeout(ctx, e.dialTimeout())
 	defer cancel()
 	c, err := e.dialPeer(limited, to, service)
 	if err != nil && ctx.Err() != nil {
@@ -185,7 +189,11 @@ func (e *Endpoint) serveStream(l *link, ys *yamux.Stream) {
 	busy := l.serving.Add(1) > 2*laneMux.inHand()
 	defer l.serving.Add(-1)
 	c := e.newStream(ys, l.peer, func() {})
-	ys.SetDeadline(time.Now().Add(handshakeLimit))
+	limit := handshakeLimit
+	if l.roaming {
+		limit += maxSlack
+	}
+	ys.SetDeadline(time.Now().Add(limit))
 	f, err := wire.ReadFrame(ys, joinFrame)
 	var h openHeader
 	if err == nil && f.Type == frameOpen {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
@@ -53,6 +54,8 @@ const (
 	RenewBefore = pki.NodeValidity / 2
 	// renewRetry is how often it asks when nobody could answer.
 	renewRetry = 5 * time.Second
+	// offlineRetry replaces renewRetry on a client node that reaches no storage node; a seed address may answer.
+	offlineRetry = time.Minute
 	// renewLimit bounds one attempt.
 	renewLimit = 5 * time.Second
 )
@@ -165,9 +168,19 @@ func (ce *Certificate) CheckMembership(ctx context.Context, doors []string) erro
 	return err
 }
 
+// offline reports whether this is a client node that no storage node answers, not even with a refusal. It then
+// attempts a renewal only every offlineRetry, so that it is not between two attempts when the network returns.
+func (ce *Certificate) offline() bool {
+	return ce.cfg.Role == state.RoleClient && time.Since(ce.tried) < offlineRetry &&
+		!slices.ContainsFunc(ce.cfg.Catalog.StorageNodes(), func(p ids.Node) bool {
+			f, failing := ce.cfg.RPC.Failing(p)
+			return !failing || !errs.Has(f.Err, errs.Unavailable)
+		})
+}
+
 // RenewIfDue renews the certificate when less than half of its lifetime remains. Calls must not overlap.
 func (ce *Certificate) RenewIfDue(ctx context.Context) {
-	if time.Since(ce.tried) > renewRetry && ce.due() {
+	if time.Since(ce.tried) > renewRetry && ce.due() && !ce.offline() {
 		ce.tried = time.Now()
 		if err := ce.renew(ctx); err != nil && ctx.Err() == nil {
 			ce.cfg.Log.Warn("cannot renew the certificate yet", "ends", ce.cfg.Holder.NotAfter(), "err", err)

@@ -23,7 +23,7 @@ func (cat *Catalog) Name(p ids.Node) string {
 // Successor returns the last node that was admitted at m's address after m, or 0.
 func (cat *Catalog) Successor(m state.Member) (last ids.Node) {
 	for q, x := range cat.Known() {
-		if q > max(m.ID, last) && x.Addr == m.Addr && x.State > state.Joining {
+		if q > max(m.ID, last) && x.Addr == m.Addr && x.State > state.Joining && x.Role != state.RoleClient {
 			last = q
 		}
 	}

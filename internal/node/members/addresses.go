@@ -75,8 +75,12 @@ const (
 	maxSeeds = 4
 )
 
-// Resolve lists a node's possible addresses, the most recent first.
+// Resolve lists a node's possible addresses, the most recent first. A client node has none, because it does not
+// listen; its recorded address is only for display.
 func (ad *Addresses) Resolve(p ids.Node) (addrs []string) {
+	if ad.cfg.Tracker.isClient(p) {
+		return nil
+	}
 	if v, ok := ad.hints.Load(p); ok {
 		addrs = append(addrs, v.(string))
 	}
@@ -93,7 +97,7 @@ func (ad *Addresses) Resolve(p ids.Node) (addrs []string) {
 // Hint notes where a node is said to be. The hint may come from anyone.
 func (ad *Addresses) Hint(p ids.Node, addr string) {
 	was := ad.Resolve(p)
-	if p == ad.cfg.Self || len(was) > 0 && was[0] == addr {
+	if p == ad.cfg.Self || ad.cfg.Tracker.isClient(p) || len(was) > 0 && was[0] == addr {
 		return
 	}
 	ad.hints.Store(p, addr)
@@ -270,6 +274,9 @@ func (ad *Addresses) serveMoved(_ context.Context, from ids.Node, req, _ []byte)
 // sendMove sends this node's address to all members. The cluster state cannot carry the news if its majority
 // needs this node.
 func (ad *Addresses) sendMove(ctx context.Context) {
+	if ad.cfg.Tracker.isClient(ad.cfg.Self) {
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, CallLimit)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -290,7 +297,7 @@ func (ad *Addresses) sendMove(ctx context.Context) {
 func (ad *Addresses) Record(ctx context.Context) {
 	m, ok := ad.cfg.Catalog.Known()[ad.cfg.Self]
 	addr := ad.cfg.File.Addr()
-	if !ok || m.Addr == addr && m.Hostname == ad.cfg.Hostname {
+	if !ok || m.Addr == addr && m.Hostname == ad.cfg.Hostname || ad.cfg.Gossip == nil && ad.isolated() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, recordLimit)

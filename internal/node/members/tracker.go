@@ -55,6 +55,8 @@ func NewTracker(cfg TrackerConfig) *Tracker {
 	cfg.RPC.OnPeer(tr.disconnects.note)
 	if cfg.Gossip != nil {
 		cfg.Gossip.OnChange(tr.onMember)
+	} else {
+		cfg.RPC.OnPeer(func(ids.Node, bool) { tr.Hurry() })
 	}
 	if cfg.Role == state.RoleStore {
 		cfg.RPC.Handle(MethodMembers, tr.serveMembers)
@@ -71,7 +73,7 @@ func (tr *Tracker) Loads() *load.Table { return tr.loads }
 // Silence returns how long a dead node has been unresponsive, and whether it has not been heard from since this
 // node started.
 func (tr *Tracker) Silence(p ids.Node) (ago time.Duration, never bool) {
-	if tr.cfg.Gossip != nil && tr.cfg.Catalog.Known()[p].Role != state.RoleClient {
+	if tr.cfg.Gossip != nil && !tr.isClient(p) {
 		ago = tr.cfg.Gossip.Dead()[p]
 	} else {
 		ago = tr.disconnects.since(p)
@@ -112,7 +114,8 @@ func (p *disconnects) since(n ids.Node) time.Duration {
 }
 
 // Alive reports whether a node is believed to be alive. Client nodes do not gossip: they count as alive while
-// connected, and judge others by the last member list. A node is dead at once if another answers at its address.
+// connected, and judge others by the last member list while they reach any storage node. A node is dead at once
+// if another answers at its address.
 func (tr *Tracker) Alive(p ids.Node) bool {
 	switch {
 	case p == tr.cfg.Self:
@@ -121,18 +124,23 @@ func (tr *Tracker) Alive(p ids.Node) bool {
 		return false
 	case tr.cfg.Gossip == nil:
 		heard := tr.heard.Load()
-		return heard != nil && slices.Contains(*heard, p) || tr.cfg.RPC.Connected(p)
-	case tr.cfg.Catalog.Known()[p].Role == state.RoleClient:
+		return tr.cfg.RPC.Connected(p) ||
+			heard != nil && slices.Contains(*heard, p) && slices.ContainsFunc(tr.cfg.Catalog.StorageNodes(), tr.cfg.RPC.Connected)
+	case tr.isClient(p):
 		return tr.cfg.RPC.Connected(p)
 	}
 	return tr.cfg.Gossip.IsAlive(p)
+}
+
+func (tr *Tracker) isClient(p ids.Node) bool {
+	return tr.cfg.Catalog.Known()[p].Role == state.RoleClient || p == tr.cfg.Self && tr.cfg.Role == state.RoleClient
 }
 
 // Displacer returns the member that answers at p's address instead of p, or 0.
 func (tr *Tracker) Displacer(p ids.Node) ids.Node {
 	known := tr.cfg.Catalog.Known()
 	m, ok := known[p]
-	if !ok || m.Addr == "" || p == tr.cfg.Self {
+	if !ok || m.Addr == "" || p == tr.cfg.Self || m.Role == state.RoleClient {
 		return 0
 	}
 	at, when := tr.cfg.RPC.Reached(p)
@@ -141,7 +149,7 @@ func (tr *Tracker) Displacer(p ids.Node) ids.Node {
 	}
 	for q, x := range known {
 		switch {
-		case q == p || x.Addr != m.Addr || !x.State.Belongs():
+		case q == p || x.Addr != m.Addr || !x.State.Belongs() || x.Role == state.RoleClient: // its address may be on another network
 		case q == tr.cfg.Self && at != m.Addr:
 			return q
 		case q != tr.cfg.Self:

@@ -61,6 +61,9 @@ func ToAPI(cs []health.Condition) (out []*api.Condition) {
 // waits for; of those that have not answered less is shown.
 const statusLimit = time.Second
 
+// clientStatusLimit replaces statusLimit for another node that is a client, which may just have left the network.
+const clientStatusLimit = 250 * time.Millisecond
+
 // Status describes the cluster, asking all live members for their reports.
 func (mo *Monitor) Status(ctx context.Context) *api.StatusResponse {
 	st := &api.StatusResponse{Node: uint64(mo.cfg.Self), Cluster: api.Text(mo.cfg.File.Cluster), Mount: api.Text(mo.cfg.Mount), Addr: api.Text(mo.cfg.File.Addr()),
@@ -101,7 +104,11 @@ func (mo *Monitor) addReport(ctx context.Context, p *api.Member) {
 	if !p.Alive {
 		return // judge says for how long
 	}
-	ctx, cancel := context.WithTimeout(ctx, statusLimit)
+	limit := statusLimit
+	if p.Role == state.RoleClient.String() && ids.Node(p.Id) != mo.cfg.Self {
+		limit = clientStatusLimit
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var s members.Report
 	if _, err := mo.cfg.RPC.Call(ctx, ids.Node(p.Id), members.MethodReport, struct{}{}, nil, &s); err == nil {
