@@ -92,8 +92,7 @@ func TestFullQuota(t *testing.T) {
 func TestLostSession(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
-	s := r.serve(0)
-	c := s.mount(1, "a")
+	c := r.serve(0).mount(1, "a")
 	f := c.create("f")
 	f.write(ok, 0, fileSync, "stable")
 	f.lock(ok, lockWrite, 0, toEnd)
@@ -102,13 +101,8 @@ func TestLostSession(t *testing.T) {
 	_, file := r.direct(1, "f")
 	equal(t, "size without the pending write", file.Size, 6)
 	equal(t, "locked while the node is cut off", r.lockedByOthers(file.ID), true)
-	waiting := s.dial(0, "b", 1)
-	waiting.send(waiting.request(putFH(f.handle), encode(opWrite, anonymousState, uint64(0), unstable, "s")))
 	r.cluster.Nodes[0].Cut(false)
 
-	if st, _ := waiting.parse(waiting.receive()); st != ok && st != errDelay {
-		t.Errorf("a write that waited for the session has status %d", st)
-	}
 	testenv.Await(t, "COMMIT", func() bool {
 		st, reply := c.parse(c.exchange(c.request(putFH(f.handle), encode(opCommit, uint64(0), 0))))
 		if st != errDelay && (st != ok || reply.Uint64() == verifier) {
@@ -121,6 +115,43 @@ func TestLostSession(t *testing.T) {
 	equal(t, "content", got, "stable again")
 	f.unlock(0, toEnd)
 	equal(t, "locked after unlocking", r.lockedByOthers(file.ID), false)
+}
+
+// awaitRequest returns when the server is executing a request of a client of version 4.1.
+func (s *testServer) awaitRequest(c *testClient) {
+	testenv.Await(s.t, "the request to start", func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.clients[c.id].active > 0
+	})
+}
+
+// A read waits for the file's extents while the node is cut off and loses its session.
+func TestRequestThatWaitsThroughALostSession(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	s := r.serve(0)
+	c := s.mount(1, "a")
+	f, other := c.create("f"), c.create("other")
+	view, file := r.direct(1, "f")
+	writer := must(view.Open(t.Context(), file.ID, true, true))
+	large := []byte(strings.Repeat("x", maxIO)) // a small file's extents come with the lease
+	equal(t, "error", writer.WriteAt(t.Context(), large, 0), nil)
+	writer.Close()
+	other.write(ok, 0, fileSync, "x")
+	f.id = anonymousState // with a stateid, the server would repeat the read itself
+	f.read(ok, 0, 0)      // caches all that a read needs, except the extents
+
+	r.cluster.Nodes[0].Cut(true)
+	other.write(ok, 0, unstable, "pending")
+	c.send(c.request(putFH(f.handle), encode(opRead, f.id, uint64(0), 1)))
+	s.awaitRequest(c)
+	r.direct(1, "other") // takes the lease of the pending write, which ends the session
+	r.cluster.Nodes[0].Cut(false)
+	st, _ := c.parse(c.receive())
+	equal(t, "status", st, errDelay)
+	got, _ := f.read(ok, 0, 1)
+	equal(t, "content at the second attempt", got, "x")
 }
 
 // A write waits on a node that is cut off and then loses the address. It must not happen later.
@@ -137,11 +168,7 @@ func TestWriteOfAReplacedServer(t *testing.T) {
 
 	r.cluster.Nodes[0].Cut(true)
 	c.send(c.request(putFH(f.handle), encode(opWrite, f.id, uint64(0), unstable, "old")))
-	testenv.Await(t, "the write to start", func() bool {
-		old.mu.Lock()
-		defer old.mu.Unlock()
-		return old.clients[c.id].active > 0
-	})
+	old.awaitRequest(c)
 	old.cancel(errs.E(errs.Unavailable, "", "", "the lease has run out"))
 	if n, _ := c.conn.Read(make([]byte, 1)); n > 0 {
 		t.Fatal("the write was answered")
