@@ -24,6 +24,9 @@ func TestLitmus(t *testing.T) {
 	if n := strings.Count(string(out), "<- summary"); n != 5 {
 		t.Errorf("%d of 5 suites ran", n)
 	}
+	if n := strings.Count(string(out), " SKIPPED"); n != 7 {
+		t.Errorf("%d tests were skipped, but 7 depend on lock_shared", n)
+	}
 	for _, m := range regexp.MustCompile(`(\w+)\.* (?:FAIL|WARNING)`).FindAllSubmatch(out, -1) {
 		if name := string(m[1]); name != "lock_shared" {
 			t.Errorf("%s did not pass", name)
