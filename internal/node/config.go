@@ -43,6 +43,8 @@ type Config struct {
 	Gateways settings.Gateways
 	// JobOutput is how many bytes are kept of each stream of a detached job.
 	JobOutput int64
+	// CacheSize is the limit of the disk cache in bytes.
+	CacheSize int64
 	// Resources overrides or adds to the capacity that the node detects.
 	Resources queuestate.Amount
 	// Lend says when the node runs guest jobs.

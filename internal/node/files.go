@@ -33,13 +33,15 @@ import (
 	"github.com/unum-os/unum/internal/node/fsck"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/diskcache"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
-// fileParts are the parts of the file system. Only storage nodes have them, except for layout.
+// fileParts are the parts of the file system. Only storage nodes have them, except for layout and cache.
 type fileParts struct {
 	key      [32]byte // names the blocks
 	layout   *volumes.Layout
+	cache    *diskcache.Cache
 	segments *segment.Store
 	blocks   *block.Client
 	space    *volumes.Space
@@ -79,7 +81,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		return dir.DamagedBlocks(err)
 	}
 	undo.add(f.segments.Close)
-	f.blocks = block.New(block.Config{Self: n.id, RPC: n.ep, Local: f.segments, Key: f.key, Log: n.part("block"),
+	f.blocks = block.New(block.Config{Self: n.id, RPC: n.ep, Local: f.segments, DiskCache: f.cache, Key: f.key, Log: n.part("block"),
 		Placement: f.layout.Map, Holders: n.catalog.Holders, Alive: n.gossip.IsAlive, Witnessed: f.layout.Witnessed,
 		Walk: n.replicas.WalkBlocks, Changes: n.replicas.Applied,
 		Votes:   func() int { return len(f.layout.Voters()) },
@@ -96,7 +98,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	n.ep.Bulk(block.MethodGet) // small requests, large replies
 	f.space = volumes.NewSpace(volumes.SpaceConfig{
 		Self: n.id, RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Layout: n.fs.layout,
-		Segments: n.fs.segments, Blocks: n.fs.blocks, Flush: n.flush,
+		Segments: n.fs.segments, Blocks: n.fs.blocks, Cache: f.cache, Flush: n.flush,
 	})
 	f.gc = volumes.NewCollector(volumes.CollectorConfig{Log: n.cfg.Log, RPC: n.ep, Replicas: n.replicas, Blocks: n.fs.blocks})
 	f.servers = server.NewServers(n.id, n.ep, func(p ids.Node) bool {

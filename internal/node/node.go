@@ -38,6 +38,7 @@ import (
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/shares"
 	"github.com/unum-os/unum/internal/node/volumes"
+	"github.com/unum-os/unum/internal/store/diskcache"
 )
 
 // Node is one node's daemon. It holds the parts, and no state of its own.
@@ -139,6 +140,7 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	n.ballast = datadir.OpenBallast(dir, n.part("ballast"))
+	n.fs.cache = diskcache.New(diskcache.Config{Dir: dir.Join(datadir.DirCache), FS: n.cfg.FS, Limit: n.cfg.CacheSize, Log: n.part("diskcache")})
 	save := func() error { return n.file.Update(func(*datadir.Info) {}) }
 	if d.Version < datadir.Version { // an older program must not read what this one is about to write
 		if err := save(); err != nil {
@@ -342,6 +344,8 @@ func (n *Node) parts() []part {
 	}
 	if n.file.Role == state.RoleWitness {
 		ps = append(ps, part{"shutdown", n.shutdown.Run})
+	} else {
+		ps = append(ps, part{"diskcache", n.fs.cache.Run})
 	}
 	if n.file.Role != state.RoleStore {
 		return append(ps, part{"discovery", n.seek}, part{"follow", n.tracker.Follow}, part{"reconciler", n.reconciler.Run}, part{"control", n.ctl.Run})
@@ -461,6 +465,9 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	if n.file.Role == state.RoleStore {
 		cs = slices.Concat(cs, n.fs.segments.Collectors(), n.fs.blocks.Collectors(), n.fs.servers.Collectors(), n.fs.tree.Collectors(), n.fs.mount.Collectors(), n.job.manager.Collectors(),
 			n.shares.Collectors())
+	}
+	if n.file.Role != state.RoleWitness {
+		cs = append(cs, n.fs.cache.Collectors()...)
 	}
 	for _, c := range cs {
 		if err := reg.Register(c); err != nil {

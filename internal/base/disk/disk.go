@@ -104,6 +104,13 @@ func Uncache(f File, off, n int64) {
 	}
 }
 
+// Touch sets a file's modification time to the present. Like Uncache, it is a hint.
+func Touch(f File) {
+	if fd := f.Fd(); fd != vfs.InvalidFd {
+		_ = unix.Futimes(int(fd), nil)
+	}
+}
+
 // SyncDir makes the names in dir durable.
 func SyncDir(d FS, dir string) error {
 	f, err := d.OpenDir(dir)

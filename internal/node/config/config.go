@@ -41,6 +41,7 @@ type Settings struct {
 	Metrics   string // host:port; empty: none
 	Labels    Labels
 	JobOutput units.Size        // of each stream of a detached job
+	CacheSize units.Size        // of the disk cache
 	Resources queuestate.Amount // what overrides or adds to the detected capacity
 	Lend      lend.Rule
 
@@ -72,6 +73,7 @@ func Default() Settings {
 		// The whole of what any but a chatty job prints in its life, and what nobody reads to
 		// its end; a small disk gives less (package node).
 		JobOutput: 1 << 30,
+		CacheSize: 10 << 30, // a working set of sources and tools; the cache shrinks when the disk fills
 
 		ConsoleAddr: "127.0.0.1:7404",                                        // other machines reach it only if an administrator says so
 		Gateways:    Gateways{NFSPort: 2049, S3Port: 7402, WebDAVPort: 7403}, // NFS clients assume 2049
@@ -124,6 +126,9 @@ func keys() []key {
 		{"job-output", "SIZE", "how much of each output stream of a detached job to keep, at most 1/32 of the disk; the oldest output is dropped", kindText,
 			func(s *Settings) string { return s.JobOutput.String() },
 			func(s *Settings, v string) error { return s.JobOutput.Set(v) }},
+		{"cache-size", "SIZE", "disk space for cached contents of the shared file system; less is used when the disk is nearly full", kindText,
+			func(s *Settings) string { return s.CacheSize.String() },
+			func(s *Settings, v string) error { return s.CacheSize.Set(v) }},
 		{"resources", "NAME=AMOUNT,...", "what this node offers to the queue, such as cpus=8,mem=32GiB,gpu=2,matlab=3; CPUs, memory and GPUs are detected unless given", kindList,
 			func(s *Settings) string { return formatResources(s.Resources) },
 			func(s *Settings, v string) (err error) { s.Resources, err = ParseResources(v); return err }},

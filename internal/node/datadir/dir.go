@@ -40,6 +40,7 @@ const (
 	DirIdentity   = "identity"
 	DirGroups     = "groups"
 	DirBlocks     = "blocks"
+	DirCache      = "cache"       // the disk cache
 	DirKept       = "blocks.kept" // blocks of a quarantined node, for its successor
 	DirLost       = "lost"        // unflushed changes of lost sessions
 	FileFollowed  = "followed"    // the jobs whose changes are logged for checkpoints
@@ -157,7 +158,7 @@ func (dir Dir) Forget() error {
 // Prepare completes it.
 func (dir Dir) purge() error {
 	var failed error
-	for _, p := range []string{DirBlocks, DirIdentity, DirGroups, DirLogins, fileBallast, FileFollowed, FileHistory, logcopy.DirName} {
+	for _, p := range []string{DirBlocks, DirCache, DirIdentity, DirGroups, DirLogins, fileBallast, FileFollowed, FileHistory, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(dir.FS, dir.Path)); failed != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/diskcache"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -30,6 +31,7 @@ type SpaceConfig struct {
 	Layout   *Layout
 	Segments *segment.Store
 	Blocks   *block.Client
+	Cache    *diskcache.Cache            // its space counts as free
 	Flush    func(context.Context) error // flushes this node's pending changes
 }
 
@@ -61,7 +63,7 @@ func (sp *Space) disks() func(ids.Node) (free, stored uint64, known bool) {
 		}
 	}
 	if free, err := sp.cfg.Segments.Free(); err == nil {
-		by[sp.cfg.Self] = disk{uint64(max(free, 0)), sp.Stored()}
+		by[sp.cfg.Self] = disk{uint64(max(free, 0) + sp.cfg.Cache.Size()), sp.Stored()}
 	}
 	return func(p ids.Node) (uint64, uint64, bool) {
 		d, known := by[p]

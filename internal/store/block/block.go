@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/diskcache"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -66,6 +67,9 @@ type Config struct {
 	// Kept calls yield for the blocks that this node needs besides those, like Walk. Nil:
 	// there are none.
 	Kept func(yield func(ids.BlockName) bool) error
+
+	// DiskCache keeps blocks read from peers. It may be nil, and is used only with Local.
+	DiskCache *diskcache.Cache
 
 	CacheBytes int64 // memory for blocks read; 32 MiB: some dozens of files being read
 	Log        *slog.Logger
@@ -231,6 +235,9 @@ func (c *Client) packed(v ids.Volume) bool { return c.cfg.Packed != nil && c.cfg
 
 // write puts a block into the own store.
 func (c *Client) write(name ids.BlockName, data []byte, packed bool) error {
+	if c.cfg.DiskCache != nil {
+		defer c.cfg.DiskCache.Remove(name)
+	}
 	if packed {
 		return c.cfg.Local.PutPacked(segment.Name(name), data)
 	}

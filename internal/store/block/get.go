@@ -22,7 +22,7 @@ type fetch struct {
 }
 
 // Get returns the block's bytes, verified. They are shared: nobody may change
-// them. Memory is asked first, then the own store, then the replicas in turn. It
+// them. Memory is asked first, then the own store, the disk cache and the replicas. It
 // fails with class Unavailable when a replica that may have the block does not
 // answer, IO when all have answered and none has a good copy, or Timeout or
 // Interrupted when ctx ends.
@@ -227,7 +227,8 @@ func (c *Client) order(name ids.BlockName) []ids.Node {
 	return append(live, dead...)
 }
 
-// getFrom asks one node, this one too (to buf, if it fits), and verifies what it has.
+// getFrom asks one node, this one too (to buf, if it fits), and verifies what it has. Without buf, as
+// for repair, it bypasses the disk cache.
 func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, error) {
 	if n == c.cfg.Self {
 		defer c.count.reading.Add(-1)
@@ -235,6 +236,10 @@ func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, bu
 		data, err := c.local(name, buf)
 		if err == nil {
 			c.count.localReads.Add(1)
+		} else if buf != nil {
+			if data, ok := c.fromDiskCache(name, buf[:]); ok {
+				return data, nil
+			}
 		}
 		return data, err
 	}
@@ -250,5 +255,8 @@ func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, bu
 		return nil, errs.E(errs.Corrupt, "get block from", n.String(), "the data does not match the block's hash")
 	}
 	c.count.peerReads.Add(1)
+	if buf != nil {
+		c.toDiskCache(name, data)
+	}
 	return data, nil
 }
