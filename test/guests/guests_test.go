@@ -20,6 +20,7 @@ func TestStockDebian(t *testing.T) {
 	if image == "" {
 		t.Skip("boots emulated machines: make test-guests")
 	}
+	privateRun(t)
 	w := &world{alpha: newGuest(t, "alpha", 1), beta: newGuest(t, "beta", 2), witnessDir: t.TempDir()}
 	t.Cleanup(func() {
 		if w.witness != nil {

@@ -22,7 +22,6 @@ const patience = 5 * time.Minute
 
 // network is the guests' bridge. It has no route out.
 const network = `hostname witness
-mount -t tmpfs none /run
 ip link set lo up
 ip link add br0 up type bridge
 ip addr add 10.77.0.1/24 dev br0
@@ -41,6 +40,13 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
+}
+
+// privateRun hides the host's /run during a test. A test with a lab must not call it: labs register there, and the
+// last one to end removes the mount points that all of them use.
+func privateRun(t *testing.T) {
+	output(t, exec.Command("mount", "-t", "tmpfs", "none", "/run"))
+	t.Cleanup(func() { output(t, exec.Command("umount", "--lazy", "/run")) })
 }
 
 // guest is an emulated machine.
