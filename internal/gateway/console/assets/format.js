@@ -1,8 +1,12 @@
 // Formats numbers, times and names for people.
 
+// Making a format costs far more than using it.
+const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
+const threeDigits = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 3 });
+
 /** @param {number} x */
 export function number(x) {
-  return x.toLocaleString("en-US", Math.abs(x) >= 100 ? { maximumFractionDigits: 0 } : { maximumSignificantDigits: 3 });
+  return (Math.abs(x) >= 100 ? whole : threeDigits).format(x);
 }
 
 /** @param {number} n @param {string} noun */
