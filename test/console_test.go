@@ -209,6 +209,7 @@ func consoleJobs(u *consoleUser) {
 	u.see("job " + large + " waits for 2 CPUs")
 	u.click("Hold")
 	u.see("Release")
+	u.seeIn(".why .notice", "unum release "+large)
 	u.click("Kill", "Cancel")
 	if got := u.line("UNUM why " + large); !strings.Contains(got, "held") {
 		u.t.Errorf("after Cancel: %s", got)
@@ -217,9 +218,11 @@ func consoleJobs(u *consoleUser) {
 	u.inspect("confirm")
 	u.click("Kill")
 	u.seeIn("h1 .badge", "cancelled")
+	u.see("The job was told to end")
 
 	u.visit("/jobs/" + ticker)
 	u.see("was chosen")
+	u.miss("The job was told to end")          // that was another job
 	u.seeIn(".output .stdout", "<i>first</i>") // the page also shows the command, which has the same words
 	u.seeIn(".output .stderr", "oops")
 	u.must("n1", "touch /unum/work/go")
@@ -325,7 +328,7 @@ func consoleFiles(u *consoleUser) {
 	u.must("n1", "UNUM volume set projects --quota 1MiB")
 	large := filepath.Join(u.t.TempDir(), "large")
 	u.ok(cmp.Or(os.WriteFile(large, bytes.Repeat([]byte("x"), 32<<20), 0o644), u.browser.ChooseFiles(large)))
-	u.see("quota")
+	u.seeIn("dialog", "quota", `bad\xffdir`)
 	u.inspect("upload")
 	u.click("Close")
 	u.must("n1", "UNUM volume set projects --quota 1GiB && ! ls /unum/projects/bad*dir/large")

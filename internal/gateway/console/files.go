@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -11,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
@@ -41,7 +41,7 @@ func onFiles(op string, handle func(*fileRequest) (any, error)) handler {
 			return nil, err
 		}
 		result, err := handle(&fileRequest{r, r.server.cfg.Files.As(who), p})
-		return result, errs.Wrap(err, op, printable.String(strings.TrimSuffix(r.server.cfg.Mount+p.String(), "/")))
+		return result, errs.Wrap(err, op, strconv.Quote(strings.TrimSuffix(r.server.cfg.Mount+p.String(), "/")))
 	}
 }
 

@@ -99,6 +99,7 @@ function showConsole(session) {
     page.abort();
     page = new AbortController();
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+    toast.replaceChildren(); // it is about another page, or another session
     const [, name = "", path = "", query = ""] = /^#\/([^/?]*)([^?]*)\??(.*)/.exec(location.hash) ?? [];
     const section = sections.find((s) => s.name === name);
     render(nav, sections.map((s) => h("a", { href: `#/${s.name}`, "aria-current": s === section && "page" }, icon(s.icon), s.title)));

@@ -35,7 +35,7 @@ export function jobsPage({ signal, query }) {
   }
   let typing = 0;
   const search = h("input", {
-    type: "search", placeholder: "Filter by ID, name, user, node or state", "aria-label": "Filter jobs", value: query.get("q"),
+    type: "search", placeholder: "ID, name, user, node or state", "aria-label": "Filter jobs", value: query.get("q"),
     oninput: () => {
       clearTimeout(typing);
       typing = setTimeout(() => set("q", search.value), typingPause);

@@ -1,7 +1,7 @@
 // Draws why a job waits, or why it was placed on its node.
 
 import { h } from "../dom.js";
-import { bytes, count, number, percent, sentence, time } from "../format.js";
+import { bytes, count, number, percent, time } from "../format.js";
 import { Panel, poll } from "../live.js";
 import { badge, color, legendKey, notice } from "../widgets.js";
 
@@ -65,7 +65,7 @@ function waiting(job, nodes) {
       h("strong", {}, stage.title), h("small", {}, i === at ? job.reason?.replace("-", " ") : stage.hint)))),
     h("p", { class: "verdict" }, job.text ? `Job ${job.label} ${job.text}.` : "", job.start && job.reason !== "starting" && ` It will probably start at ${time(job.start)}.`),
     job.after && h("p", {}, "It depends on ", job.after.map((id, i) => [i > 0 && ", ", h("a", { href: `#/jobs/${id}` }, `job ${id}`)]), "."),
-    job.advice && notice("info", `${sentence(job.advice)}.`),
+    job.advice && notice("info", `Advice: ${job.advice}`),
     room(nodes, job),
   ];
 }
