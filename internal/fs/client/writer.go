@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"math/rand/v2"
 	"sync/atomic"
 	"syscall"
 
@@ -28,14 +29,21 @@ type fileWriter struct {
 	removed atomic.Int64 // the clock.Instant at which a local program last removed a name; see checkSpace
 }
 
+// ctimeStep is the least number of nanoseconds by which a change advances the ctime. The volume adds one for each
+// operation of a flush, and must not overtake the ctime that programs here have seen.
+const ctimeStep = 16
+
 // touch stamps a change of attributes. The caller holds in.mu.
 func (in *inode) touch(t int64) {
-	in.attr.Ctime = max(in.attr.Ctime+1, t)
+	if least := in.attr.Ctime + ctimeStep; t < least { // this clock is behind, and another node's may be too
+		t = least + rand.Int64N(ctimeStep*ctimeStep)
+	}
+	in.attr.Ctime = t
 }
 
 // modify stamps a change of content. The caller holds in.mu.
 func (in *inode) modify(t int64) {
-	in.attr.Ctime = max(in.attr.Ctime+1, t)
+	in.touch(t)
 	in.attr.Mtime = in.attr.Ctime
 }
 

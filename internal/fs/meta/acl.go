@@ -167,33 +167,42 @@ func ListWithMode(list []byte, mode uint32) []byte {
 // inherit gives n, new in directory p, its access lists and its permission bits: by
 // the directory's default list or, where there is none, by the umask.
 func (t *txn) inherit(n, p *node, umask uint32) {
-	if n.Attr.Mode&sIFMT == sIFLNK {
-		return
-	}
 	var list []byte
 	if p.Xattrs > 0 {
 		list, _ = t.Get(t.store.named(tagXattr, p.Attr.Ino, DefaultList))
 	}
-	if list == nil {
-		n.Attr.Mode &^= umask & 0o777
-		return
-	}
-	mode, plain, r := listMode(list)
-	if r.refused() {
-		stateName.Fail(errs.Corrupt, t.store.named(tagXattr, p.Attr.Ino, DefaultList), r.err("read"))
-	}
-	n.Attr.Mode &= mode | ^uint32(0o777)
-	names := make([]string, 0, 2)
-	if !plain {
-		names = append(names, AccessList)
-	}
-	if n.isDir() {
-		names = append(names, DefaultList)
+	names, err := n.Attr.Inherit(list, umask)
+	if err != nil {
+		stateName.Fail(errs.Corrupt, t.store.named(tagXattr, p.Attr.Ino, DefaultList), err)
 	}
 	for _, name := range names {
 		t.set(t.store.named(tagXattr, n.Attr.Ino, name), list)
 		n.Xattrs++
 	}
+}
+
+// Inherit limits a new inode's mode by its directory's default ACL or, if that is nil, by the umask. It returns the
+// extended attributes that get the default ACL as their value.
+func (a *Attr) Inherit(list []byte, umask uint32) (names []string, err error) {
+	if a.Mode&sIFMT == sIFLNK {
+		return nil, nil
+	}
+	if list == nil {
+		a.Mode &^= umask & 0o777
+		return nil, nil
+	}
+	mode, plain, r := listMode(list)
+	if r.refused() {
+		return nil, r.err("read")
+	}
+	a.Mode &= mode | ^uint32(0o777)
+	if !plain {
+		names = append(names, AccessList)
+	}
+	if a.Mode&sIFMT == sIFDIR {
+		names = append(names, DefaultList)
+	}
+	return names, nil
 }
 
 // Permits reports whether a user may do all of want (4 read, 2 write, 1 execute) with an inode, as
