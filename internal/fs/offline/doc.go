@@ -1,0 +1,27 @@
+// Package offline lets a client node go on working in a volume while the cluster is unreachable or far away. Tree is a
+// layer over the file system client. It passes requests for all other volumes through.
+//
+// # Terms
+//
+//   - A volume is connected while the link is strong. Requests then go to the client, so all guarantees hold, and the
+//     volume's mirror.Mirror follows them. Otherwise it is disconnected, and the Mirror serves them.
+//   - A disconnected volume may still be reachable. It then fetches what is not cached, and sends its changes.
+//   - The route is the path from the root of the file system to a volume. It is all that other volumes show without
+//     a network.
+//
+// # Invariants
+//
+//   - A request that was in progress at a disconnection is repeated on the Mirror. Handles and locks outlast a switch
+//     in either direction.
+//   - A volume connects only when it has no pending changes, no request is in progress, and the cluster has granted
+//     its programs' locks on the content that they know.
+//
+// # Lock order
+//
+// volume.stepping, volume.switching, the Mirror's locks, then the leaves: Tree.mu, volume.mu and the tables'.
+//
+// # Failure
+//
+// A lost session disconnects the volume, so its unflushed changes are reintegrated. Those to files whose content was
+// not cached are quarantined, as on any node.
+package offline

@@ -1,0 +1,105 @@
+package offline
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// ownHandle marks the numbers of the layer's handles. Others are the client's, from before the volume was managed.
+const ownHandle = 0x0100_0000_0000_0000
+
+// handle is an open file or directory.
+type handle struct {
+	id     ids.Inode
+	number uint64
+	flags  uint32
+	below  atomic.Pointer[clientHandle] // set while the volume is connected and has the file
+	lost   atomic.Bool                  // changes through it were lost
+
+	listing sync.Mutex
+	list    []meta.Dirent
+}
+
+type clientHandle struct {
+	ino    ids.Inode
+	number uint64
+}
+
+func (h *handle) closeBelow(c *client.Tree) {
+	if b := h.below.Swap(nil); b != nil {
+		c.Release(b.ino, b.number, 0, false)
+	}
+}
+
+type handleTable struct {
+	mu       sync.Mutex
+	last     uint64
+	byNumber map[uint64]*handle
+}
+
+func (ht *handleTable) add(h *handle) uint64 {
+	ht.mu.Lock()
+	defer ht.mu.Unlock()
+	if ht.byNumber == nil {
+		ht.byNumber = map[uint64]*handle{}
+	}
+	ht.last++
+	h.number = ownHandle | ht.last
+	ht.byNumber[h.number] = h
+	return h.number
+}
+
+func (ht *handleTable) get(number uint64) *handle {
+	ht.mu.Lock()
+	defer ht.mu.Unlock()
+	return ht.byNumber[number]
+}
+
+func (ht *handleTable) remove(number uint64) bool {
+	ht.mu.Lock()
+	defer ht.mu.Unlock()
+	_, known := ht.byNumber[number]
+	delete(ht.byNumber, number)
+	return known
+}
+
+func (ht *handleTable) all() []*handle {
+	ht.mu.Lock()
+	defer ht.mu.Unlock()
+	return slices.Collect(maps.Values(ht.byNumber))
+}
+
+// open creates a handle.
+func (v *volume) open(id ids.Inode, flags uint32, below *clientHandle) uint64 {
+	h := &handle{id: id, flags: flags}
+	h.below.Store(below)
+	v.mirror.Opened(id, 1)
+	return v.handles.add(h)
+}
+
+// handle returns one of the layer's handles, or a stand-in for one of the client's.
+func (v *volume) handle(id ids.Inode, number uint64) *handle {
+	h := v.handles.get(number)
+	if h == nil {
+		h = &handle{id: id, number: number}
+	}
+	return h
+}
+
+// numberBelow returns the client's number for a handle, or 0 if it has none.
+func (t *Tree) numberBelow(id ids.Inode, number uint64) uint64 {
+	v := t.of(id)
+	if v == nil || number&ownHandle == 0 {
+		return number
+	}
+	if b := v.handle(id, number).below.Load(); b != nil {
+		return b.number
+	}
+	return 0
+}

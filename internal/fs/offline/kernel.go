@@ -1,0 +1,198 @@
+package offline
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+// kernel presents the mount to the client, in the volumes' inode numbers. What the kernel caches of a disconnected
+// volume comes from its Mirror, and is none of the client's concern.
+type kernel struct {
+	client.Kernel
+	t *Tree
+}
+
+func (k kernel) id(ino ids.Inode) (id ids.Inode, connected bool) {
+	if v := k.t.of(ino); v != nil {
+		return v.mirror.IDOf(ino), v.connected.current() != nil
+	}
+	return ino, true
+}
+
+// InvalidateInode implements client.Kernel.
+func (k kernel) InvalidateInode(ino ids.Inode, off, length int64) (bool, error) {
+	if id, ok := k.id(ino); ok {
+		return k.Kernel.InvalidateInode(id, off, length)
+	}
+	return true, nil
+}
+
+// Visit implements client.Kernel.
+func (k kernel) Visit(dir ids.Inode, name string) error {
+	if id, ok := k.id(dir); ok {
+		return k.Kernel.Visit(id, name)
+	}
+	return nil
+}
+
+// Warm implements client.Kernel. The layer's listings have no attributes, so they would warm nothing.
+func (k kernel) Warm(dir ids.Inode) error {
+	if k.t.of(dir) == nil {
+		return k.Kernel.Warm(dir)
+	}
+	return nil
+}
+
+// ExpireName implements client.Kernel.
+func (k kernel) ExpireName(dir ids.Inode, name string) error {
+	if id, ok := k.id(dir); ok {
+		return k.Kernel.ExpireName(id, name)
+	}
+	return nil
+}
+
+// Refresh implements client.Kernel.
+func (k kernel) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
+	if id, ok := k.id(ino); ok {
+		return k.Kernel.Refresh(ctx, id)
+	}
+	return meta.Attr{}, mirror.ErrDisconnected
+}
+
+// invalidate makes the kernel drop a node's attributes and, if pages is set, write back and drop its pages.
+func (v *volume) invalidate(id ids.Inode, pages bool) {
+	off := int64(-1)
+	if pages {
+		off = 0
+	}
+	if v.t.kernel != nil {
+		if _, err := v.t.kernel.InvalidateInode(id, off, 0); err != nil {
+			v.log.Warn("cannot invalidate the kernel's cache", "inode", uint64(id), "err", err)
+		}
+	}
+}
+
+// references counts the lookups that the front end holds, and the replies that the client does not wait for.
+type references struct {
+	mu      sync.Mutex
+	lookups map[ids.Inode]reference
+	replies map[reply]int
+}
+
+type reference struct {
+	count  uint64
+	remote ids.Inode
+	below  uint64 // lookups of remote in the client, which are returned with the last one
+}
+
+type reply struct {
+	op vfs.Op
+	id ids.Inode
+}
+
+// add counts lookups of a node, and one in the client unless remote is 0.
+func (r *references) add(id ids.Inode, count uint64, remote ids.Inode) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	ref := r.lookups[id]
+	if ref.count += count; remote != 0 {
+		ref.remote, ref.below = remote, ref.below+1
+	}
+	r.lookups[id] = ref
+}
+
+func (r *references) get(id ids.Inode) reference {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.lookups[id]
+}
+
+// forget returns the lookups to forget in the client. Any excess dates from before the volume was managed.
+func (r *references) forget(id ids.Inode, n uint64) (remote ids.Inode, below uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	ref, known := r.lookups[id]
+	if !known {
+		return id, n
+	}
+	if n < ref.count {
+		ref.count -= n
+		r.lookups[id] = ref
+		return 0, 0
+	}
+	delete(r.lookups, id)
+	return ref.remote, ref.below + n - ref.count
+}
+
+// detach returns all lookups to the client, because nodes may stand for other inodes now. It lists the nodes.
+func (r *references) detach(c *client.Tree) []ids.Inode {
+	r.mu.Lock()
+	old := maps.Clone(r.lookups)
+	for id, ref := range old {
+		r.lookups[id] = reference{count: ref.count}
+	}
+	r.mu.Unlock()
+	for _, ref := range old {
+		if ref.below > 0 {
+			c.Forget(ref.remote, ref.below)
+		}
+	}
+	return slices.Collect(maps.Keys(old))
+}
+
+// answered records a read or write that the client has not seen.
+func (r *references) answered(op vfs.Op, id ids.Inode) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.replies[reply{op, id}]++
+}
+
+// replied reports whether the reply was to such a request.
+func (r *references) replied(op vfs.Op, id ids.Inode) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	k := reply{op, id}
+	n := r.replies[k]
+	if r.replies[k] = n - 1; n <= 1 {
+		delete(r.replies, k)
+	}
+	return n > 0
+}
+
+// remote returns a node's number in the volume. If the kernel got the node from the Mirror, the client learns of it now.
+func (v *volume) remote(ctx context.Context, req vfs.Request, id ids.Inode) ids.Inode {
+	remote := v.mirror.RemoteOf(id)
+	if ref := v.refs.get(id); ref.count > 0 && ref.below == 0 && !req.InProcess && !req.Reentrant() {
+		if _, err := v.t.below.Lookup(ctx, vfs.Request{}, remote, "."); err == nil { // otherwise the request fails too
+			v.refs.add(id, 0, remote)
+		}
+	}
+	return remote
+}
+
+// Forget implements vfs.Tree.
+func (t *Tree) Forget(ino ids.Inode, n uint64) {
+	if v := t.of(ino); v != nil {
+		ino, n = v.refs.forget(ino, n)
+	}
+	if ino != 0 && n > 0 {
+		t.below.Forget(ino, n)
+	}
+}
+
+// Replied implements vfs.Tree. The client waits only for the replies to reads and writes.
+func (t *Tree) Replied(op vfs.Op, ino ids.Inode) {
+	if v := t.of(ino); v == nil {
+		t.below.Replied(op, ino)
+	} else if op != vfs.OpOther && !v.refs.replied(op, ino) {
+		t.below.Replied(op, v.mirror.RemoteOf(ino))
+	}
+}

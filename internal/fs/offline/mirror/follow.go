@@ -1,0 +1,275 @@
+package mirror
+
+import (
+	"context"
+	"slices"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// following is a call of Follow.
+type following struct {
+	m      *Mirror
+	op     meta.Op
+	dirs   []*node
+	nodes  []*node // those whose ctime the operation changes
+	tenure uint64  // of the write lease on nodes[0], if the operation changes a file
+}
+
+// Follow calls do, which makes the change op in the volume and returns what it has created, and repeats the change in a
+// connected Mirror. If the connection fails before the change is durable, the Mirror then has it.
+func (m *Mirror) Follow(ctx context.Context, op meta.Op, writeBack bool, do func() (meta.Attr, error)) error {
+	f := &following{m: m, op: op}
+	defer f.end()
+	if err := f.begin(ctx, writeBack); err != nil {
+		return err
+	}
+	created, err := do()
+	if err != nil {
+		return err
+	}
+	after := make([]meta.Attr, len(f.nodes))
+	for i, n := range f.nodes {
+		a, tenure := m.cfg.Remote.Leased(n.Remote)
+		switch {
+		case f.tenure != 0 && tenure != f.tenure: // another node may have changed it in between
+		case tenure != 0:
+			after[i] = a
+		default:
+			after[i], _ = m.cfg.Remote.Stat(ctx, n.Remote) // without attributes, record drops the content
+		}
+	}
+	if complete, err := f.record(created, after); complete || err != nil {
+		return err
+	}
+	return m.Flush(ctx) // later changes may depend on this one
+}
+
+// connected reports whether the volume has, or will have, all tentative changes.
+func (m *Mirror) connected() bool { return !m.head.Disconnected && !m.cfg.Remote.Lost() }
+
+func (f *following) links() []Link {
+	switch {
+	case f.op.Kind == meta.OpRename:
+		return []Link{{f.op.Parent, f.op.Name}, {f.op.ToParent, f.op.ToName}}
+	case f.op.Dirs() != nil:
+		return []Link{{f.op.Parent, f.op.Name}}
+	}
+	return nil
+}
+
+// begin brings everything that the operation concerns up to date, and shields it from observations.
+func (f *following) begin(ctx context.Context, writeBack bool) error {
+	m := f.m
+	for _, id := range []ids.Inode{f.op.Parent, f.op.ToParent} {
+		if id != 0 {
+			if _, err := f.enter(ctx, id, &f.dirs); err != nil {
+				return err
+			}
+		}
+	}
+	for _, l := range f.links() {
+		a, err := m.cfg.Remote.Lookup(ctx, m.RemoteOf(l.Dir), l.Name)
+		if err != nil && !errs.Has(err, errs.NotFound) {
+			return err
+		}
+		f.lookedUp(l, a)
+	}
+	if f.op.Ino != 0 {
+		if err := f.beginInode(ctx, writeBack); err != nil {
+			return err
+		}
+	}
+	m.mu.Lock()
+	incomplete := len(f.dirs) > 0 && slices.ContainsFunc(f.nodes, func(n *node) bool { return n.gap != 0 })
+	m.mu.Unlock()
+	if incomplete { // otherwise the rename of a half-written file could be all that survives
+		return m.Flush(ctx)
+	}
+	return nil
+}
+
+// enter adds a node to a list, and returns its type.
+func (f *following) enter(ctx context.Context, id ids.Inode, list *[]*node) (uint32, error) {
+	m := f.m
+	add := func(n *node) (uint32, error) {
+		n.following++
+		*list = append(*list, n)
+		return n.Cur.kind(), nil
+	}
+	if kind, err := view(m, id, false, add); err == nil {
+		return kind, nil
+	}
+	if _, err := m.Restat(ctx, id); err != nil {
+		return 0, err
+	}
+	return view(m, id, false, add)
+}
+
+func (f *following) lookedUp(l Link, a meta.Attr) {
+	m := f.m
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.connected() {
+		return
+	}
+	var n *node
+	if a.Ino != 0 {
+		n = m.intern(a)
+		if n.following++; n.following == 1 {
+			m.update(n, a)
+		}
+		f.nodes = append(f.nodes, n)
+	}
+	m.learn(l, n)
+}
+
+func (f *following) beginInode(ctx context.Context, writeBack bool) error {
+	m := f.m
+	kind, err := f.enter(ctx, f.op.Ino, &f.nodes)
+	if err != nil {
+		return err
+	}
+	n := f.nodes[len(f.nodes)-1]
+	var a meta.Attr
+	if kind == syscall.S_IFREG && slices.Contains([]meta.OpKind{meta.OpWrite, meta.OpPunch, meta.OpSetAttr}, f.op.Kind) {
+		a, f.tenure, err = m.cfg.Remote.Lease(ctx, n.Remote, writeBack)
+	} else {
+		a, err = m.cfg.Remote.Stat(ctx, n.Remote)
+	}
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	// A different ctime may be that of a concurrent change on this machine, but only under the same lease.
+	if m.connected() && (n.following == 1 || f.tenure != 0 && f.tenure != n.tenure) {
+		m.update(n, a)
+		n.tenure = f.tenure
+	}
+	return nil
+}
+
+// record repeats the operation. It returns false if the Mirror has lost track of a name instead.
+func (f *following) record(created meta.Attr, after []meta.Attr) (complete bool, err error) {
+	m := f.m
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.connected() {
+		return false, ErrDisconnected
+	}
+	before := make([]meta.Attr, len(f.nodes))
+	for i, n := range f.nodes {
+		before[i] = n.Cur.Attr
+	}
+	var n *node
+	if created.Ino != 0 && (m.byRemote[created.Ino] != nil || created.Mode&syscall.S_IFMT == syscall.S_IFREG && created.Size > 0) {
+		err = errs.Exists.Err() // it has opened the file that another node had just created
+	} else if n, err = m.apply(&f.op, created.Ino); err == nil && created.Ino != 0 {
+		n.Cur.Attr, n.Born, n.Filled = created, n.Touched, created.Ctime
+		*n.Base = n.Cur
+	}
+	for i, n := range f.nodes {
+		if m.foreign(n) {
+			continue
+		}
+		a := after[i]
+		same := a.Ino != 0 && (n.following > 1 || a.Size == n.Cur.Attr.Size && (f.tenure != 0 || a.Mtime == before[i].Mtime))
+		m.pinBase(n)
+		m.touch(n)
+		if n.isFile() && (err != nil || !same && n.alive() || n.edited() && int64(a.Size) > m.cfg.Limit()/2) {
+			m.uncache(n)
+			n.gap = n.Touched
+		}
+		if a.Ino != 0 {
+			n.Stamps = append(n.Stamps, stamp{At: n.Touched, Ctime: a.Ctime, Edit: n.Cur.Edit})
+			n.adoptAttr(a, before[i])
+		}
+	}
+	if err != nil {
+		for _, l := range f.links() {
+			m.forgetEntry(l)
+			m.nodes[l.Dir].Complete = false
+		}
+	}
+	return err == nil || len(f.dirs) == 0, nil
+}
+
+// adoptAttr takes the attributes that the volume gave the node, unless a concurrent change has recorded later ones.
+func (n *node) adoptAttr(a, before meta.Attr) {
+	if a.Ctime < before.Ctime && !n.isDir() {
+		a = before
+	}
+	if n.Cur.Data != nil {
+		a.Size = n.Cur.Data.Size
+	}
+	if n.Filled == before.Ctime {
+		n.Filled = a.Ctime
+	}
+	n.Cur.Attr = a
+}
+
+func (f *following) end() {
+	f.m.mu.Lock()
+	defer f.m.mu.Unlock()
+	for _, n := range slices.Concat(f.dirs, f.nodes) {
+		n.following--
+		f.m.touch(n)
+	}
+}
+
+// Flush makes the tentative changes durable in the volume.
+func (m *Mirror) Flush(ctx context.Context) error {
+	now := m.Now()
+	err := m.cfg.Remote.Flush(ctx)
+	if err == nil {
+		m.Confirm(now)
+	}
+	return err
+}
+
+// Confirm says that the changes that were followed up to a Tick are durable in the volume.
+func (m *Mirror) Confirm(until Tick) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.connected() {
+		m.confirm(until)
+	}
+}
+
+func (m *Mirror) confirm(until Tick) {
+	for l, c := range m.changes {
+		was, tries := c.Was, c.Tried
+		for len(tries) > 0 && tries[0].At <= until {
+			was, tries = tries[0].ID, tries[1:]
+		}
+		m.setBase(l, m.nodes[was], tries)
+	}
+	for _, n := range m.dirty {
+		if n.Touched <= until && len(n.former)+len(m.additions(n)) == 0 {
+			m.dropBase(n)
+			continue
+		}
+		if n.Born <= until {
+			n.Born = 0
+		}
+		if n.gap <= until {
+			n.gap = 0
+		}
+		for len(n.Stamps) > 1 && n.Stamps[1].At <= until {
+			n.Stamps = n.Stamps[1:]
+		}
+		m.modified(n)
+	}
+}
+
+// Covers reports whether the Mirror has all changes that this machine made to an inode of the volume.
+func (m *Mirror) Covers(remote ids.Inode) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	n := m.byRemote[remote]
+	return n != nil && n.gap == 0 && !n.lost && (n.cached() || n.Base != nil)
+}

@@ -1,0 +1,115 @@
+package mirror
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// suffixes turn a database's name into those of the files that belong to it: SQLite's logs and index, and DuckDB's
+// log. Such a group is committed at once, and conflicts as a whole.
+var suffixes = []string{"", "-journal", "-wal", "-shm", ".wal"}
+
+// stemOf returns the name of the main file in a name's group.
+func stemOf(l Link) Link {
+	for _, s := range suffixes[1:] {
+		if stem, ok := strings.CutSuffix(l.Name, s); ok && strings.Trim(stem, ".") != "" {
+			return Link{l.Dir, stem}
+		}
+	}
+	return l
+}
+
+// members returns the possible names of a group. Directories belong to none.
+func (m *Mirror) members(stem Link) (links []Link) {
+	for _, s := range suffixes {
+		l := Link{stem.Dir, stem.Name + s}
+		if len(l.Name) <= meta.MaxName && !m.concernsDir(l) {
+			links = append(links, l)
+		}
+	}
+	return links
+}
+
+func (m *Mirror) concernsDir(l Link) bool {
+	now, was := m.at(l), m.was(l)
+	return now != nil && now.isDir() || was != nil && was.isDir()
+}
+
+// grouped reports whether this machine knows more than the main file of a group.
+func (m *Mirror) grouped(stem Link) bool {
+	return slices.ContainsFunc(m.members(stem), func(l Link) bool { return l != stem && (m.at(l) != nil || m.was(l) != nil) })
+}
+
+// rewritten reports whether a name has other content here than in its base.
+func (m *Mirror) rewritten(l Link) bool {
+	n := m.at(l)
+	return n != m.was(l) || n != nil && n.edited()
+}
+
+// changedGroups returns the stems of all changed files.
+func (m *Mirror) changedGroups() []Link {
+	links := m.changedLinks()
+	for _, n := range m.dirtyNodes() {
+		if n.edited() {
+			links = append(links, n.names...)
+		}
+	}
+	seen := map[Link]bool{}
+	stems := links[:0]
+	for _, l := range links {
+		if stem := stemOf(l); !seen[stem] {
+			stems, seen[stem] = append(stems, stem), true
+		}
+	}
+	return stems
+}
+
+// group moves all of this machine's files of a group to conflict names if both sides have changed any of them.
+func (r *rebase) group(stem Link) {
+	m := r.m
+	members := m.members(stem)
+	if !slices.ContainsFunc(members, m.rewritten) {
+		return
+	}
+	if !m.grouped(stem) && !slices.ContainsFunc(members, func(l Link) bool { return l != stem && r.at(l) != 0 }) {
+		return
+	}
+	clash := false
+	for _, l := range members {
+		now, was, ino := m.at(l), m.was(l), r.at(l)
+		r.version(ino)
+		if r.leadsTo(l, was) && !r.edited(was) {
+			continue
+		}
+		agree := m.rewritten(l) && (now == nil && ino == 0 || now != nil && r.same(ino, now, askSameAsCur))
+		clash = clash || !agree
+	}
+	if r.blind {
+		return
+	}
+	if !clash {
+		for _, l := range members {
+			if n := m.at(l); n != nil {
+				m.pinBase(n) // the commit depends on it, so its base must be current
+			}
+		}
+		return
+	}
+	name := r.copyName(stem)
+	c := m.report(stem, RemovedHere, "", nil)
+	c.Grouped = true
+	for _, l := range members {
+		n := m.at(l)
+		if n == nil || !n.cached() && m.changes[l] == nil {
+			r.yield(l, "")
+			continue
+		}
+		if n.Remote != 0 && n.cached() {
+			r.split(n)
+		}
+		c.Kind, c.Copy = BothChanged, name
+		r.yield(l, name+l.Name[len(stem.Name):])
+	}
+}

@@ -1,0 +1,251 @@
+package mirror
+
+import (
+	"context"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+const (
+	// maxKept is how many paths a volume's hoard lists.
+	maxKept = 100_000
+	// maxProblems is how many missing files a report names for each kept path.
+	maxProblems = 20
+)
+
+var errNoRoom = errs.E(errs.NoSpace, "", "", "the cache is too small; raise the setting cache-size, or keep less")
+
+// Keep adds a path to the hoard, with everything below it if subtree is set.
+func (m *Mirror) Keep(p string, subtree bool) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, known := m.head.kept[p]; !known && len(m.head.kept) >= maxKept {
+		return errs.E(errs.TooLarge, "keep", p, "%d paths are kept already", maxKept).WithRemedy("keep their directories instead")
+	}
+	m.head.kept[p] = m.head.kept[p] || subtree
+	m.store.put(tagKept, 0, p, m.head.kept[p])
+	return nil
+}
+
+// Unkeep removes a path and those below it from the hoard, and returns their number.
+func (m *Mirror) Unkeep(top string) (removed int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for p := range m.head.kept {
+		if strings.HasPrefix(p+"/", strings.TrimSuffix(top, "/")+"/") {
+			delete(m.head.kept, p)
+			m.store.put(tagKept, 0, p, nil)
+			removed++
+		}
+	}
+	return removed
+}
+
+// Kept is the state of one path of the hoard.
+type Kept struct {
+	Path    string
+	Subtree bool
+	// Files and Bytes count what is cached. Directories are not counted.
+	Files, Bytes int64
+	// Missing counts the files and directories that are not cached, or only in an older version.
+	Missing, MissingBytes int64
+	Problems              []Problem // the first of them
+}
+
+// Problem says why something is missing.
+type Problem struct {
+	Path string
+	Err  error
+}
+
+type hoardWalk struct {
+	m       *Mirror
+	ctx     context.Context
+	fetches *errgroup.Group // nil if the volume is unreachable
+	budget  int64
+	seen    map[ids.Inode]bool
+	dirs    map[ids.Inode]error
+
+	mu sync.Mutex // guards the reports
+}
+
+// Hoard brings the kept paths up to date, with up to workers concurrent fetches, and protects them from eviction. With
+// no workers it only reports. It keeps at most budget bytes, and returns how many it has kept.
+func (m *Mirror) Hoard(ctx context.Context, workers int, budget int64) (reports []Kept, used int64, err error) {
+	m.mu.Lock()
+	for _, p := range slices.Sorted(maps.Keys(m.head.kept)) {
+		reports = append(reports, Kept{Path: p, Subtree: m.head.kept[p]})
+	}
+	m.mu.Unlock()
+	w := &hoardWalk{m: m, ctx: ctx, budget: budget, seen: map[ids.Inode]bool{}, dirs: map[ids.Inode]error{}}
+	if workers > 0 {
+		w.fetches = &errgroup.Group{}
+		w.fetches.SetLimit(workers)
+	}
+	for i := range reports {
+		k := &reports[i]
+		if a, err := w.resolve(k.Path); err == nil {
+			w.visit(k, k.Path, a)
+		} else if k.Subtree || !errs.Has(err, errs.NotFound) { // a watched command also opens temporary files
+			w.count(k, k.Path, meta.Attr{}, err)
+		}
+	}
+	if w.fetches != nil {
+		_ = w.fetches.Wait() // the reports have the errors
+	}
+	if ctx.Err() != nil {
+		return nil, 0, context.Cause(ctx)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for id, n := range m.nodes {
+		m.setKept(n, w.seen[id])
+	}
+	return reports, budget - w.budget, nil
+}
+
+func (m *Mirror) setKept(n *node, kept bool) {
+	if n.Kept != kept {
+		n.Kept = kept
+		m.modified(n)
+	}
+}
+
+// resolve looks a path up, and keeps the listings on the way.
+func (w *hoardWalk) resolve(p string) (meta.Attr, error) {
+	a := meta.Attr{Ino: w.m.cfg.Volume.Root(), Mode: syscall.S_IFDIR}
+	for name := range strings.FieldsFuncSeq(p, func(r rune) bool { return r == '/' }) {
+		if a.Mode&syscall.S_IFMT != syscall.S_IFDIR {
+			return a, errs.NotDir.Err()
+		}
+		l := Link{a.Ino, name}
+		if err := w.fillDir(a); err != nil && w.fetches != nil { // it may be searchable but not readable
+			if err := w.m.FetchName(w.ctx, l); err != nil {
+				return a, err
+			}
+		}
+		var err error
+		if a, err = w.m.Lookup(l); err != nil {
+			return a, err
+		}
+	}
+	return a, nil
+}
+
+// FetchName looks one name up in the volume and caches the result.
+func (m *Mirror) FetchName(ctx context.Context, l Link) error {
+	since := m.Now()
+	a, err := m.cfg.Remote.Lookup(ctx, m.RemoteOf(l.Dir), l.Name)
+	if err == nil {
+		m.ObserveName(since, l, a)
+	}
+	return err
+}
+
+// admit charges a node to the budget.
+func (w *hoardWalk) admit(a meta.Attr) error {
+	cost := int64(a.Size)
+	if a.Mode&syscall.S_IFMT == syscall.S_IFDIR {
+		cost *= w.m.nodeCost()
+	}
+	if w.seen[a.Ino] {
+		return nil
+	}
+	if cost > w.budget {
+		return errNoRoom
+	}
+	w.seen[a.Ino], w.budget = true, w.budget-cost
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	if n := w.m.nodes[a.Ino]; n != nil {
+		w.m.setKept(n, true)
+	}
+	return nil
+}
+
+func (w *hoardWalk) fill(id ids.Inode) (err error) {
+	if w.fetches != nil {
+		if err = w.m.Fill(w.ctx, id); !errs.Has(err, errs.Busy) {
+			return err
+		}
+	}
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	switch n := w.m.nodes[id]; {
+	case n != nil && n.cached() && (!n.stale || err == nil):
+		return nil
+	case err != nil:
+		return err
+	}
+	return MissError{id}
+}
+
+func (w *hoardWalk) fillDir(a meta.Attr) error {
+	err, done := w.dirs[a.Ino]
+	if !done {
+		if err = w.admit(a); err == nil {
+			err = w.fill(a.Ino)
+		}
+		w.dirs[a.Ino] = err
+	}
+	return err
+}
+
+func (w *hoardWalk) visit(k *Kept, p string, a meta.Attr) {
+	switch {
+	case w.ctx.Err() != nil:
+	case a.Ino.Volume() != w.m.cfg.Volume:
+		w.count(k, p, a, errs.E(errs.CrossVolume, "", "", "it is another volume, which must be kept separately"))
+	case a.Mode&syscall.S_IFMT == syscall.S_IFDIR:
+		w.count(k, p, a, w.fillDir(a))
+		if k.Subtree {
+			list, _ := view(w.m, a.Ino, false, func(d *node) ([]meta.Dirent, error) { return d.list(), nil })
+			for _, e := range list {
+				if child, err := w.m.Stat(e.Ino); err == nil {
+					w.visit(k, path.Join(p, e.Name), child)
+				}
+			}
+		}
+	case w.admit(a) != nil:
+		w.count(k, p, a, errNoRoom)
+	case w.fetches == nil:
+		w.count(k, p, a, w.fill(a.Ino))
+	default:
+		w.fetches.Go(func() error {
+			err := w.fill(a.Ino)
+			if now, missing := w.m.Stat(a.Ino); missing == nil {
+				a = now
+			}
+			w.count(k, p, a, err)
+			return nil
+		})
+	}
+}
+
+func (w *hoardWalk) count(k *Kept, p string, a meta.Attr, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	isDir, size := a.Mode&syscall.S_IFMT == syscall.S_IFDIR, int64(0)
+	if !isDir {
+		size = int64(a.Size)
+	}
+	switch {
+	case err != nil:
+		k.Missing, k.MissingBytes = k.Missing+1, k.MissingBytes+size
+		if len(k.Problems) < maxProblems {
+			k.Problems = append(k.Problems, Problem{p, err})
+		}
+	case !isDir:
+		k.Files, k.Bytes = k.Files+1, k.Bytes+size
+	}
+}

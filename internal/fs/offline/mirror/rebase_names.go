@@ -1,0 +1,197 @@
+package mirror
+
+import (
+	"slices"
+	"syscall"
+)
+
+// entry rebases a changed directory entry.
+func (r *rebase) entry(l Link) {
+	m := r.m
+	d, was, now := m.nodes[l.Dir], m.was(l), m.at(l)
+	if len(m.changes[l].Tried) > 0 {
+		return
+	}
+	for _, dir := range []*node{d, now} {
+		if now != nil && dir.isDir() && r.gone(dir) && !r.blind && dir.ID != m.cfg.Volume.Root() {
+			r.split(dir)
+			m.report(dir.name(), RemovedThere, "", nil).Detail = "the directory was created again"
+			return
+		}
+	}
+	theirs := r.version(r.at(l))
+	if theirs == nil && r.at(l) != 0 { // it is changing right now
+		return
+	}
+	unchanged, converged := r.leadsTo(l, was), r.leadsTo(l, now)
+	contested := unchanged && was != nil && r.contested(was)
+	renamed := !unchanged && was != nil && r.renamed(was)
+	mergeable := !converged && (!unchanged || contested) && r.mergeable(l, theirs)
+	if r.blind || unchanged && !contested {
+		return
+	}
+	r.rewrote = true
+	switch {
+	case converged:
+		if renamed && now == nil {
+			m.report(l, RenamedThere, "", nil)
+		}
+		m.setBase(l, now, nil)
+	case mergeable:
+		r.unite(l, theirs)
+	case now == nil:
+		m.report(l, RemovedHere, "", nil)
+		r.yield(l, "")
+	case theirs == nil && (now.isDir() || now.Remote != 0): // the name is free, and nothing derives from the old file
+		m.setBase(l, nil, nil)
+	default:
+		kind := BothChanged
+		if theirs == nil {
+			kind = RemovedThere
+		} else if was == nil {
+			kind = BothCreated
+		}
+		name := r.copyName(l)
+		m.report(l, kind, name, was)
+		r.yield(l, name)
+	}
+}
+
+// contested reports whether taking a name from n would destroy another node's work.
+func (r *rebase) contested(n *node) bool {
+	m := r.m
+	if !n.isDir() {
+		return m.losesName(n) && r.edited(n)
+	}
+	if len(m.additions(n)) > 0 {
+		return false
+	}
+	for name, ino := range r.entries(n) {
+		l := Link{n.ID, name}
+		if was := m.was(l); m.changes[l] == nil || was == nil || was.Remote != ino {
+			return true
+		}
+	}
+	return len(n.entries) > 0
+}
+
+// renamed reports whether the volume has moved n to a name that it does not have on this machine.
+func (r *rebase) renamed(n *node) bool {
+	theirs := r.theirs(n)
+	if theirs == nil || n.isDir() && n.alive() || !n.isDir() && theirs.Attr.Nlink < n.base().Attr.Nlink {
+		return false
+	}
+	return !slices.ContainsFunc(n.names, func(l Link) bool { return r.leadsTo(l, n) })
+}
+
+// untouched reports whether a file was created and never written, as by an open whose reply was lost.
+func (v *version) untouched() bool {
+	return v.kind() == syscall.S_IFREG && v.Attr.Size == 0 && v.Attr.Ctime == v.Attr.Btime
+}
+
+// mergeable reports whether both sides have made the same thing under a name.
+func (r *rebase) mergeable(l Link, theirs *version) bool {
+	m := r.m
+	now := m.at(l)
+	if now == nil || now.Remote != 0 || theirs == nil || theirs.kind() != now.Cur.kind() || theirs.Attr.Volume != 0 {
+		return false
+	}
+	if old := m.byRemote[theirs.Attr.Ino]; old != nil {
+		if old.differs() || old.opens+old.changing+len(m.additions(old))+len(without(old.former, l)) > 0 || m.within(now, old) {
+			return false
+		}
+	}
+	mine := &now.Cur.Attr
+	switch {
+	case now.isDir():
+		return theirs.Attr.Mode&^mine.Mode&0o044 == 0 // private files must not land in a public directory
+	case (mine.Mode^theirs.Attr.Mode)&0o700 != 0:
+		return false
+	case theirs.untouched() && m.was(l) == nil && mine.Uid == theirs.Attr.Uid && mine.Mode == theirs.Attr.Mode:
+		return true
+	}
+	return r.same(theirs.Attr.Ino, now, askSameAsCur)
+}
+
+// unite lets the new node of a name stand for the volume's inode of that name.
+func (r *rebase) unite(l Link, theirs *version) {
+	m := r.m
+	n := m.at(l)
+	m.setBase(l, n, nil)
+	if old := m.byRemote[theirs.Attr.Ino]; old != nil {
+		for _, name := range old.names {
+			m.forgetEntry(name)
+			m.nodes[name.Dir].Filled = 0
+		}
+		m.bind(old, 0)
+		old.Cur.Attr.Nlink = 0
+	}
+	m.bind(n, theirs.Attr.Ino)
+	*n.Base, n.Filled = *theirs, 0
+	for name, value := range theirs.Xattrs {
+		n.Cur.Xattrs = withXattr(n.Cur.Xattrs, name, value, true)
+	}
+	if theirs.untouched() && n.Cur.Attr.Size > 0 {
+		n.Base.Data, n.Base.Edit = &content{}, m.tick()
+		return
+	}
+	m.seal(n)
+	n.Base.Data, n.Base.Edit, n.Cur.Attr = n.Cur.Data, n.Cur.Edit, theirs.Attr
+}
+
+// yield lets the volume's state of a name stand. This machine's node moves to copyName, unless that is empty.
+// The caller has asked for the version at the name.
+func (r *rebase) yield(l Link, copyName string) {
+	m := r.m
+	mine := m.at(l)
+	m.forgetEntry(l)
+	if mine != nil && copyName != "" {
+		m.changeEntry(Link{l.Dir, copyName}, mine)
+	}
+	if theirs := r.version(r.at(l)); theirs != nil && theirs.Attr.Volume == 0 {
+		m.learn(l, m.intern(theirs.Attr))
+	}
+	m.nodes[l.Dir].Filled, r.rewrote = 0, true
+	m.touch(m.nodes[l.Dir])
+}
+
+// move undoes the move of a directory that the volume has moved too, or that would end up inside itself.
+func (r *rebase) move(l Link) {
+	m := r.m
+	n := m.at(l)
+	if n == nil || !n.isDir() || m.was(l) == n || r.theirs(n) == nil || r.leadsTo(l, n) {
+		return
+	}
+	source := slices.IndexFunc(n.former, func(f Link) bool { return r.leadsTo(f, n) })
+	if possible := source >= 0 && !r.endsWithin(m.nodes[l.Dir], n); possible || r.blind {
+		return
+	}
+	m.report(l, RenamedThere, "", nil).Detail = "the directory stays where the cluster has it"
+	m.changeEntry(l, nil)
+	r.rewrote = true
+	if source >= 0 {
+		from, name := n.former[source], ""
+		if m.at(from) != nil {
+			name = r.copyName(from)
+			m.report(from, BothCreated, name, nil)
+		}
+		r.yield(from, name)
+	}
+}
+
+// endsWithin reports whether d would lie below top after the moves of both sides.
+func (r *rebase) endsWithin(d, top *node) bool {
+	m, remote := r.m, d.Remote
+	for i := 0; i < maxDepth && d != top; i++ {
+		if d != nil && len(m.additions(d)) > 0 {
+			d = m.parent(d)
+			remote = d.Remote
+		} else if v := r.version(remote); v != nil && remote != m.cfg.Volume.Root() {
+			remote = v.Attr.Parent
+			d = m.byRemote[remote]
+		} else {
+			return false
+		}
+	}
+	return d == top
+}

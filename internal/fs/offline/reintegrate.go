@@ -1,0 +1,223 @@
+package offline
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/offline/mirror"
+)
+
+const (
+	// leaderGrace is for how long a volume may lack a session over a working link. An election takes less.
+	leaderGrace = 6 * time.Second
+	// saveEvery is how often unsynced changes are made durable: on this disk, and in a connected volume.
+	saveEvery = time.Second
+	// quietFor is for how long programs must have changed nothing before a pass, so that temporary files are not sent.
+	quietFor = 500 * time.Millisecond
+	// sendEvery is how often changes are sent although programs are not quiet.
+	sendEvery = 5 * time.Second
+	// restFirst is the pause after a pass that has left the volume disconnected.
+	restFirst = 250 * time.Millisecond
+	// restMost is the limit up to which that pause doubles after failures.
+	restMost = 8 * time.Second
+	// outdatedTries is how often a pass is repeated at once because other nodes changed the same files.
+	outdatedTries = 5
+)
+
+var (
+	errUnreachable = errs.E(errs.Unavailable, "", "", linkDown)
+	errDeleted     = errs.E(errs.NotFound, "", "", "the volume was deleted")
+)
+
+// run drives a volume until ctx ends or the volume retires.
+func (v *volume) run(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { v.runPasses(ctx) })
+	wg.Go(func() { v.runFetches(ctx) })
+	wg.Go(func() { v.runSaves(ctx) })
+	for ctx.Err() == nil && !v.watch(ctx) {
+		clock.Sleep(ctx, tick)
+	}
+}
+
+// watch reacts to the link and the settings. It reports whether the volume has retired.
+func (v *volume) watch(ctx context.Context) bool {
+	info, exists := v.t.cfg.Volumes()[v.id]
+	link := v.t.link.quality(clock.Now())
+	unreachable := link == down || !exists || v.t.below.Missed(v.id) >= leaderGrace
+	if unreachable {
+		v.reachable.end()
+	}
+	switch {
+	case !info.Allowed && v.retire(ctx, !exists):
+		return true
+	case v.connected.current() == nil:
+	case v.cluster.Lost():
+		v.disconnect(sessionLost)
+	case unreachable && (info.Allowed || !exists):
+		v.disconnect(linkDown)
+	case link == weak && info.Allowed:
+		v.withdraw(ctx, linkWeak)
+	case !unreachable:
+		v.reachable.begin()
+		v.confirmFlushed()
+	}
+	return false
+}
+
+// retire stops managing a volume that no longer allows offline work, once nothing depends on its Mirror.
+func (v *volume) retire(ctx context.Context, deleted bool) bool {
+	unused := func() bool {
+		return v.mirror.Clean() && len(v.handles.all()) == 0 && (deleted || v.connected.current() != nil && len(v.mirror.Conflicts()) == 0)
+	}
+	if !unused() {
+		return false
+	}
+	held, cancel := context.WithTimeout(ctx, switchLimit)
+	defer cancel()
+	retired := v.gate.close(held) && v.gate.whileClosed(held, func() bool {
+		ok := unused()
+		if ok {
+			v.t.retire(v)
+		}
+		return ok
+	})
+	if cancel(); retired {
+		for _, id := range v.refs.detach(v.t.below) {
+			v.invalidate(id, true)
+		}
+	}
+	return retired
+}
+
+func (v *volume) runSaves(ctx context.Context) {
+	for failed := false; ctx.Err() == nil; clock.Sleep(ctx, saveEvery) {
+		if v.connected.current() != nil {
+			soon, cancel := context.WithTimeout(ctx, saveEvery)
+			v.flushWithin(soon)
+			v.t.learnRoute(soon, v, false)
+			cancel()
+		}
+		err := v.mirror.Sync()
+		if err != nil && !failed && ctx.Err() == nil {
+			v.log.Error("cannot save the offline cache", "err", err)
+		}
+		failed = err != nil
+	}
+}
+
+// close saves the volume. Changes that cannot be flushed in time are reintegrated after the next start.
+func (v *volume) close() error {
+	if v.connected.current() != nil && !v.mirror.Clean() {
+		v.withdraw(context.Background(), "the file system is being unmounted")
+	}
+	return v.mirror.Close()
+}
+
+// runPasses reintegrates a disconnected volume whenever that is possible.
+func (v *volume) runPasses(ctx context.Context) {
+	var seen mirror.Tick
+	var changedAt, passedAt clock.Instant
+	var rest time.Duration
+	for ; ctx.Err() == nil; clock.Sleep(ctx, tick) {
+		now := clock.Now()
+		if changed := v.mirror.Changed(); changed != seen {
+			seen, changedAt = changed, now
+		}
+		if v.connected.current() != nil || v.t.link.quality(now) == down {
+			passedAt, rest = 0, 0
+			continue
+		}
+		if since := now.Sub(passedAt); passedAt != 0 && (since < rest || since < sendEvery && now.Sub(changedAt) < quietFor) {
+			continue
+		}
+		if _, err := v.pass(ctx, false); err == nil {
+			rest = 0
+		}
+		passedAt, rest = clock.Now(), max(restFirst, min(2*rest, restMost))
+	}
+}
+
+// pass sends the pending changes, and connects the volume if the link is strong. sent says that the cluster has all
+// changes that were made before the call.
+func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
+	select {
+	case v.stepping <- none{}:
+		defer func() { <-v.stepping }()
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
+	if v.connected.current() != nil {
+		return true, nil
+	}
+	conflicts := len(v.mirror.Conflicts())
+	if err = v.reach(ctx); err == nil {
+		err = v.online(ctx, func(ctx context.Context) error {
+			err := v.send(ctx, force)
+			if sent = err == nil; sent && (v.t.link.quality(clock.Now()) == strong || !v.t.cfg.Volumes()[v.id].Allowed) {
+				return v.connect(ctx)
+			}
+			return err
+		})
+	}
+	if isMiss(err) {
+		err = errUnreachable
+	}
+	if added := len(v.mirror.Conflicts()) - conflicts; added > 0 {
+		v.log.Warn("changes conflict with the cluster's; see unum conflicts", "new", added)
+		v.t.hoardDue.Notify()
+	}
+	if ctx.Err() == nil {
+		v.setProblem(err)
+	}
+	return sent, err
+}
+
+func (v *volume) send(ctx context.Context, force bool) (err error) {
+	for try := 0; try < outdatedTries && !v.mirror.Clean(); try++ {
+		if err = v.mirror.Reintegrate(ctx, force); !mirror.Outdated(err) && !errs.Has(err, errs.BlockTooOld) {
+			break
+		}
+	}
+	return err
+}
+
+// reach finds out whether the volume answers this user.
+func (v *volume) reach(ctx context.Context) error {
+	if _, exists := v.t.cfg.Volumes()[v.id]; !exists {
+		return errDeleted
+	}
+	if v.reachable.current() != nil {
+		return nil
+	}
+	if v.t.link.quality(clock.Now()) == down {
+		return errUnreachable
+	}
+	ctx, cancel := context.WithTimeout(ctx, leaderGrace)
+	defer cancel()
+	if _, err := v.mirror.Restat(ctx, v.id.Root()); err != nil {
+		return err
+	}
+	v.reachable.begin()
+	v.t.hoardDue.Notify()
+	return nil
+}
+
+func (v *volume) setProblem(err error) {
+	if errors.Is(err, errUnreachable) || errors.Is(err, errBusy) {
+		err = nil
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if err != nil && v.problem == nil {
+		v.log.Warn("cannot reintegrate; the changes stay on this machine", "err", err)
+	}
+	v.problem = err
+}

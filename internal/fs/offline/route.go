@@ -1,0 +1,126 @@
+package offline
+
+import (
+	"context"
+	"path"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/offline/mirror"
+)
+
+// maxHops bounds the directories of a route.
+const maxHops = 256
+
+// routes holds the directories that lead to the managed volumes.
+type routes struct {
+	dirs      atomic.Pointer[map[ids.Inode]*routeDir]
+	reachable period
+	mounts    sync.Map // ids.Volume to the mirror.Link at which its root was last found
+}
+
+type routeDir struct {
+	mirror.Hop
+	next map[string]ids.Inode
+}
+
+func (r *routes) rebuild(volumes []*volume) {
+	dirs := map[ids.Inode]*routeDir{}
+	for _, v := range volumes {
+		next := v.id.Root()
+		for _, hop := range slices.Backward(v.mirror.Route()) {
+			if dirs[hop.Dir.Ino] == nil {
+				dirs[hop.Dir.Ino] = &routeDir{hop, map[string]ids.Inode{}}
+			}
+			dirs[hop.Dir.Ino].next[hop.Name], next = next, hop.Dir.Ino
+		}
+	}
+	r.dirs.Store(&dirs)
+}
+
+func (r *routes) all() map[ids.Inode]*routeDir {
+	if dirs := r.dirs.Load(); dirs != nil {
+		return *dirs
+	}
+	return nil
+}
+
+func (t *Tree) watchRoutes() {
+	unreachable := t.link.quality(clock.Now()) == down
+	for ino := range t.routes.all() {
+		unreachable = unreachable || t.below.Missed(ino.Volume()) >= leaderGrace
+	}
+	if unreachable {
+		t.routes.reachable.end()
+	} else {
+		t.routes.reachable.begin()
+	}
+}
+
+// onRoute asks the client about a directory of a route, or answers from the route if the cluster is unreachable.
+func onRoute[R any](ctx context.Context, t *Tree, ask func(context.Context) (R, error), stored func() (R, error)) (R, error) {
+	if period := t.routes.reachable.current(); period != nil {
+		r, err := during(ctx, period, ask)
+		if err == nil || period.Err() == nil && !errs.Has(err, errs.Timeout) && !errs.Has(err, errs.Unauthorized) {
+			return r, err
+		}
+	}
+	return stored()
+}
+
+// learnRoute stores the path by which a volume was last reached. Unless forced, it does so only if the names differ.
+func (t *Tree) learnRoute(ctx context.Context, v *volume, force bool) {
+	var route []mirror.Hop
+	for ino := v.id.Root(); ino != ids.RootInode; {
+		var l mirror.Link
+		if ino != ino.Volume().Root() {
+			l.Dir, l.Name = t.below.Place(ino)
+		} else if at, ok := t.routes.mounts.Load(ino.Volume()); ok {
+			l = at.(mirror.Link)
+		}
+		if l.Dir == 0 || len(route) == maxHops {
+			return
+		}
+		route, ino = slices.Insert(route, 0, mirror.Hop{Dir: meta.Attr{Ino: l.Dir}, Name: l.Name}), l.Dir
+	}
+	old := v.mirror.Route()
+	if !force && slices.EqualFunc(route, old, func(a, b mirror.Hop) bool { return a.Dir.Ino == b.Dir.Ino && a.Name == b.Name }) {
+		return
+	}
+	for i := range route {
+		hop := &route[i]
+		var err error
+		if hop.Dir, err = v.cluster.Stat(ctx, hop.Dir.Ino); err == nil {
+			hop.ACL, err = v.cluster.GetXattr(ctx, hop.Dir.Ino, meta.AccessList)
+		}
+		if err != nil && !errs.Has(err, errs.NoData) {
+			return // the next call tries again
+		}
+	}
+	if !reflect.DeepEqual(route, old) {
+		v.mirror.SetRoute(route)
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.routes.rebuild(t.all())
+	}
+}
+
+// path turns a path within the volume into one within the file system.
+func (v *volume) path(within string) string {
+	p := "/"
+	for _, hop := range v.mirror.Route() {
+		p = path.Join(p, hop.Name)
+	}
+	return path.Join(p, within)
+}
+
+func (v *volume) pathOf(id ids.Inode) string {
+	p, _ := v.mirror.Path(id) // the volume's own path will do for an unknown node
+	return v.path(p)
+}

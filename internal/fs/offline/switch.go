@@ -1,0 +1,201 @@
+package offline
+
+import (
+	"context"
+	"syscall"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+// switchLimit is for how long programs are held back so that a volume can switch without requests in progress.
+const switchLimit = time.Second
+
+// Reasons for a disconnection.
+const (
+	sessionLost = "the session was lost"
+	linkDown    = "the cluster is unreachable"
+	linkWeak    = "the link is weak"
+)
+
+// errBusy says that programs kept a volume from connecting this time.
+var errBusy = errs.E(errs.Busy, "", "", "programs are changing files faster than they can be sent")
+
+// disconnect makes the Mirror serve the volume. It ends the session, so that no change arrives there late.
+func (v *volume) disconnect(why string) {
+	v.switching.Lock()
+	defer v.switching.Unlock()
+	if v.connected.current() == nil {
+		return
+	}
+	v.confirmFlushed()
+	v.mirror.Disconnect()
+	for _, h := range v.handles.all() {
+		if h.flags&syscall.O_ACCMODE != syscall.O_RDONLY && errs.Has(v.mirror.Check(h.id), errs.IO) {
+			h.lost.Store(true)
+		}
+	}
+	v.connected.end()
+	v.mu.Lock()
+	v.coherent, v.problem = false, nil
+	v.mu.Unlock()
+	v.log.Info("working from the offline cache", "why", why)
+	v.t.below.Abandon(v.id, why)
+	v.releaseBelow()
+}
+
+// confirmFlushed confirms the tentative changes if the client has flushed them all.
+func (v *volume) confirmFlushed() {
+	if now := v.mirror.Now(); v.t.below.Started(v.id) && v.t.below.Flushed(v.id) {
+		v.mirror.Confirm(now)
+	}
+}
+
+// withdraw disconnects a volume that is still reachable, after flushing it if that is quick.
+func (v *volume) withdraw(ctx context.Context, why string) {
+	ctx, cancel := context.WithTimeout(ctx, switchLimit)
+	defer cancel()
+	if v.gate.close(ctx) {
+		v.flushWithin(ctx)
+	}
+	v.disconnect(why)
+}
+
+// flushWithin flushes the tentative changes. A flush that has begun cannot be stopped, so it may outlast the call.
+func (v *volume) flushWithin(ctx context.Context) {
+	if v.mirror.Clean() {
+		return
+	}
+	done := make(chan error, 1)
+	go func() { done <- v.mirror.Flush(ctx) }()
+	select {
+	case <-done: // after a failure the changes are still tentative
+	case <-ctx.Done():
+	}
+}
+
+// releaseBelow closes the client's handles, which releases their locks too.
+func (v *volume) releaseBelow() {
+	for _, h := range v.handles.all() {
+		if b := h.below.Swap(nil); b != nil {
+			owner, flocked := v.locks.flockOf(h)
+			v.t.below.Release(b.ino, b.number, owner, flocked)
+		}
+	}
+}
+
+// connect sends the last changes while programs wait, and hands their open files and locks to the client.
+func (v *volume) connect(ctx context.Context) error {
+	for _, h := range v.handles.all() {
+		if h.flags&syscall.O_ACCMODE == syscall.O_RDWR { // changes to mappings must meet the version that they were made to
+			v.invalidate(h.id, true)
+		}
+	}
+	v.releaseBelow() // of opens that overlapped the disconnection
+	err := v.reopen(ctx)
+	var known []ids.Inode
+	if err == nil {
+		known, err = v.handOver(ctx)
+	}
+	if err != nil {
+		v.releaseBelow()
+		return err
+	}
+	for _, id := range append(known, v.id.Root()) {
+		v.invalidate(id, true)
+	}
+	v.mu.Lock()
+	left := v.promised.Sub(clock.Now())
+	v.mu.Unlock()
+	clock.Sleep(ctx, left)
+	v.mu.Lock()
+	v.coherent = v.connected.current() != nil
+	v.mu.Unlock()
+	v.log.Info("connected")
+	return nil
+}
+
+func (v *volume) handOver(ctx context.Context) (known []ids.Inode, err error) {
+	held, cancel := context.WithTimeout(ctx, switchLimit)
+	defer cancel()
+	if !v.gate.close(held) {
+		return nil, errBusy
+	}
+	if !v.mirror.Clean() {
+		if err := v.mirror.Reintegrate(ctx, false); err != nil {
+			return nil, err
+		}
+	}
+	if err := v.reopen(ctx); err != nil {
+		return nil, err
+	}
+	if err := v.relock(ctx); err != nil {
+		return nil, err
+	}
+	known = v.refs.detach(v.t.below)
+	v.t.below.Recovered(v.id, func(ino ids.Inode) bool { return errs.Has(v.mirror.Check(v.mirror.IDOf(ino)), errs.IO) })
+	v.switching.Lock()
+	defer v.switching.Unlock()
+	connected := v.gate.whileClosed(held, func() bool {
+		v.cluster.since.Store(int64(clock.Now()))
+		ok := v.mirror.Connect()
+		if ok {
+			v.connected.begin()
+		}
+		return ok
+	})
+	if !connected {
+		return nil, errBusy
+	}
+	return known, nil
+}
+
+// reopen opens the programs' files in the client.
+func (v *volume) reopen(ctx context.Context) error {
+	for _, h := range v.handles.all() {
+		remote := v.mirror.RemoteOf(h.id)
+		if b := h.below.Load(); h.flags&syscall.O_DIRECTORY != 0 || b != nil && b.ino == remote {
+			continue
+		}
+		if h.closeBelow(v.t.below); remote == 0 {
+			continue
+		}
+		o, err := v.t.below.Open(ctx, vfs.Request{}, remote, h.flags&^syscall.O_TRUNC, false)
+		if errs.Has(err, errs.NotFound) {
+			v.mirror.Orphan(h.id)
+			continue
+		}
+		if err != nil {
+			return errs.Wrap(err, "reopen", v.pathOf(h.id))
+		}
+		if h.below.Store(&clientHandle{remote, o.Handle}); v.handles.get(h.number) == nil { // it was released meanwhile
+			h.closeBelow(v.t.below)
+		}
+	}
+	return nil
+}
+
+// relock takes the programs' locks in the cluster. A program that holds a lock presumes that the file has not changed.
+func (v *volume) relock(ctx context.Context) error {
+	for _, held := range v.locks.all() {
+		b := held.handle.below.Load()
+		if b == nil {
+			continue
+		}
+		for _, l := range held.locks {
+			if err := v.t.below.SetLock(ctx, vfs.Request{}, b.ino, b.number, l, false); err != nil {
+				return errs.Wrap(err, "lock", v.pathOf(held.handle.id))
+			}
+		}
+		if current, err := v.mirror.Current(ctx, held.handle.id); err != nil {
+			return err
+		} else if !current {
+			return errs.E(errs.LockHeld, "lock", v.pathOf(held.handle.id), "another node has changed the file, and a program here has it locked").
+				WithRemedy("end that program")
+		}
+	}
+	return nil
+}
