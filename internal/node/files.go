@@ -106,6 +106,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		return known && !m.State.Belongs()
 	}, n.part("fileserver"))
 	f.servers.FoldAfter = cfg.fold
+	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
 	n.replicaAdded(n.replicas.Root())
 	if f.lost, err = lostfound.Open(cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound")); err != nil {
 		return err

@@ -119,6 +119,9 @@ func (c *Client) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, fh
 			e.Until = 0
 			return nil
 		}
+		if err := c.cfg.authorize(&meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: a.Mask, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid}, in); err != nil {
+			return err
+		}
 		t := now()
 		if a.Mask&meta.KillPriv != 0 {
 			in.killPriv(p, req)

@@ -79,6 +79,8 @@ type Config struct {
 	Reclaim func(ctx context.Context, need uint64, flush bool) (free uint64)
 	// Quota returns the volume's quota (0 for none) and its usage in bytes, as known on this node. It may be nil.
 	Quota func() (quota, used uint64)
+	// User returns the user against whom the leader checks this node's requests. It is nil on a trusted node.
+	User func() meta.User
 	// Own adjusts this Config for one volume before its client is created. It may be nil.
 	Own func(ids.Volume, *Config)
 	// Storing reports whether enough storage nodes are reachable to accept content. Programs that the previous

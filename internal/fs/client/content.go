@@ -109,6 +109,7 @@ type piece struct {
 	name ids.BlockName
 	from uint32
 	dst  []byte
+	at   Place
 }
 
 // blockHas reports whether the extent is a block's and covers [lo, hi).
@@ -124,6 +125,9 @@ type lender interface {
 
 // borrow gets the block that a piece comes from.
 func (cc *contentCache) borrow(ctx context.Context, p *piece) (data []byte, done func(), err error) {
+	if cc.cfg.User != nil {
+		ctx = At(ctx, p.at)
+	}
 	if l, ok := cc.cfg.Blocks.(lender); ok {
 		return l.Borrow(ctx, p.name, len(p.dst) == ids.MaxBlock)
 	}
@@ -161,7 +165,7 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 		case e.Data != nil:
 			copy(dst, e.Data)
 		case e.Block != nil:
-			pieces = append(pieces, piece{*e.Block, e.From, dst})
+			pieces = append(pieces, piece{*e.Block, e.From, dst, Place{in.ino, e.Off, in.content.extents[i].Len}})
 		}
 	}
 	in.mu.Unlock()
@@ -175,7 +179,7 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 		if err != nil && cc.sess.Epoch() != epoch {
 			return 0, session.LostError()
 		}
-		if err != nil && cc.relocated(ctx, in, p.name, off, end) {
+		if err != nil && cc.relocated(ctx, in, p.name, p.at.Off, p.at.Off+uint64(len(p.dst))) {
 			return cc.readAt(ctx, req, in, off, buf)
 		}
 		if err != nil {

@@ -195,9 +195,9 @@ func (lh *leaseHolder) acquire(ctx context.Context, in *inode, n need, start uin
 		// proceed.
 		return nil, false, session.LostError()
 	}
-	q := server.AcquireRequest{Ino: in.ino, Mode: in.hold.Wanted(n.mode), Open: n.open}
+	q := server.AcquireRequest{Ino: in.ino, Mode: in.hold.Wanted(n.mode), Open: n.open, OrNone: n.names || n.once}
 	if inLine {
-		q.Mode = server.Write
+		q.Mode, q.OrRead = server.Write, q.Mode == server.Read
 	}
 	lh.count.misses.Add(1)
 	r, s, err := lh.askLease(ctx, in, q, n, start)

@@ -119,6 +119,9 @@ func (ns *namespace) applyLocal(req vfs.Request, op *meta.Op, at []*place, ins [
 	if leader, err := check(); leader || err != nil {
 		return false, leader, err
 	}
+	if ns.inodes.cfg.authorize(op, ins...) != nil { // the leader decides, and audits a refusal
+		return false, true, nil
+	}
 	for _, in := range ins {
 		op.Time = max(op.Time, in.attr.Ctime+1) // gives all inodes the same ctime, here and in the volume
 	}

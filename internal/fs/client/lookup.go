@@ -79,10 +79,10 @@ func (nc *nameCache) lookup(ctx context.Context, req vfs.Request, d *inode, name
 			}
 			d.mu.Lock()
 			d.names.wanted++
-			worth := uint64(d.names.wanted-1)*listPer >= d.attr.Size && d.names.wanted > 1 && !d.names.complete
+			worth := uint64(d.names.wanted-1)*listPer >= d.attr.Size && d.names.wanted > 1 && !d.names.complete && nc.inodes.cfg.mayList(d)
 			d.mu.Unlock()
 			if worth { // all at once
-				if _, _, err := nc.listing(ctx, d); err != nil {
+				if _, _, err := nc.listing(ctx, d); err != nil && !errs.Has(err, errs.Unauthorized) {
 					return vfs.Entry{}, err
 				}
 				if nc.complete(d) {

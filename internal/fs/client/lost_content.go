@@ -31,7 +31,7 @@ func (b *LostBase) Read(ctx context.Context, e meta.Extent, emit func(part meta.
 	if e.Block == nil {
 		return emit(e, e.Data)
 	}
-	data, err := b.Get(ctx, *e.Block)
+	data, err := b.Get(At(ctx, Place{b.File.Attr.Ino, e.Off, e.Len}), *e.Block)
 	switch {
 	case errs.Has(err, errs.IO):
 		return b.readMoved(ctx, e, emit)

@@ -31,7 +31,10 @@ type namespace struct {
 // create creates an inode and counts a lookup. With open, the leader keeps the inode until unpin is called,
 // even if it is removed.
 func (ns *namespace) create(ctx context.Context, req vfs.Request, op meta.Op, open bool) (in *inode, unpin func(), a meta.Attr, err error) {
-	op.Kind, op.Uid, op.Gid, op.Umask, op.Time = meta.OpCreate, req.Uid, req.Gid, req.Umask, now()
+	op.Kind, op.Umask, op.Time = meta.OpCreate, req.Umask, now()
+	if op.Uid, op.Gid, err = ns.creator(ctx, req); err != nil {
+		return nil, func() {}, a, err
+	}
 	unpin = func() {}
 	m := effects{delta: func(d *inode, r *meta.Result) {
 		d.names.entries[op.Name] = dentry{r.Ino, op.Mode}

@@ -51,15 +51,15 @@ func (cc *contentCache) readAhead(h *handle, off uint64, n int) {
 			cc.readingAhead.Add(-1)
 			return
 		}
-		go cc.fetchAhead(*es[i].Block)
+		go cc.fetchAhead(&piece{name: *es[i].Block, at: Place{h.in.ino, es[i].Off, es[i].Len}})
 	}
 }
 
-func (cc *contentCache) fetchAhead(name ids.BlockName) {
+func (cc *contentCache) fetchAhead(p *piece) {
 	defer cc.readingAhead.Add(-1)
 	ctx, cancel := opctx.Bounded(context.Background())
 	defer cancel()
-	if _, done, err := cc.borrow(ctx, &piece{name: name}); err == nil { // otherwise the reader gets the error
+	if _, done, err := cc.borrow(ctx, p); err == nil { // otherwise the reader gets the error
 		done()
 	}
 }

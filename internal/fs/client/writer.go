@@ -52,6 +52,9 @@ func (in *inode) modify(t int64) {
 // admission, with inode.done or through Replied.
 func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n need, f func(p *journal.Pending, done *logEntry) error) error {
 	n.mode, n.content = server.Write, true
+	if fw.cfg.User != nil && (n.strip || n.launder) {
+		f = fw.cfg.unprivileged(in, f)
+	}
 	// The pending changes must fit into one log entry. Pages written back from a mapping must not wait for a
 	// session. The kernel chooses their order anyway, so they may span several entries.
 	for !n.launder && (fw.backlog.cost.Load() > maxRecord || fw.backlog.log.Size() > maxLog) {

@@ -115,7 +115,7 @@ func (ns *namespace) changeXattr(ctx context.Context, req vfs.Request, op meta.O
 
 // ownXattrs bounds the total size of an inode's extended attributes for local changes, in bytes. A log entry
 // cannot hold many large values.
-const ownXattrs = 4 << 10
+const ownXattrs = server.MaxOwnXattr
 
 // xattrLocal changes an extended attribute locally, if possible. ACLs and capabilities go to the leader
 // because they are tied to the mode and the content. The exception is an ACL that only repeats a mode, as cp
@@ -185,6 +185,9 @@ func (ns *namespace) plainACLLocal(ctx context.Context, req vfs.Request, op meta
 	err = ns.writer.change(ctx, req, in, need{}, func(p *journal.Pending, _ *logEntry) error {
 		if listed() {
 			return errListed
+		}
+		if err := ns.inodes.cfg.authorize(&op, in); err != nil {
+			return err
 		}
 		in.attr.Mode, _ = op.PlainList(in.attr.Mode)
 		p.Set |= meta.SetMode

@@ -3,7 +3,6 @@ package inproc
 import (
 	"context"
 	"path"
-	"slices"
 	"strings"
 	"syscall"
 
@@ -14,17 +13,7 @@ import (
 )
 
 // Who is a user whose rights are judged.
-type Who struct {
-	UID, GID uint32
-	Groups   []uint32
-	Also     []uint32 `cbor:",omitempty"` // the user's other numbers
-}
-
-// Is reports whether uid is one of the user's numbers.
-func (w Who) Is(uid uint32) bool { return w.UID == uid || slices.Contains(w.Also, uid) }
-
-// In reports whether the user is a member of a group.
-func (w Who) In(gid uint32) bool { return w.GID == gid || slices.Contains(w.Groups, gid) }
+type Who = meta.User
 
 // Walk returns what is at a path below the tree's root, if who may search each directory on the way.
 // A symbolic link there, also at the end, is class Invalid. ".." takes back the name before it.
@@ -63,7 +52,7 @@ func (t *Tree) Permits(ctx context.Context, who Who, a meta.Attr, want uint32) (
 			return false, err
 		}
 	}
-	return a.PermitsAny(list, who.UID, who.Also, append([]uint32{who.GID}, who.Groups...), want), nil
+	return who.Permits(&a, list, want), nil
 }
 
 // CheckName refuses a string that is not one component of a path.

@@ -274,6 +274,25 @@ func (t *Table) Released(now clock.Instant, s ids.Session, ino ids.Inode, seq ui
 	return t.pumpAll(now, []ids.Inode{ino}, nil)
 }
 
+// Downgrade turns the write lease seq of s into a read lease, before s has heard of it.
+func (t *Table) Downgrade(now clock.Instant, s ids.Session, ino ids.Inode, seq uint64) []Effect {
+	if h, held := t.Find(s, ino); !held || h.Seq != seq || h.Mode != Write {
+		return nil
+	}
+	t.inodes[ino].holder(s).mode = Read
+	t.tally(Write, -1)
+	t.tally(Read, 1)
+	return t.pumpAll(now, []ids.Inode{ino}, nil)
+}
+
+// Size returns the number of leases and open files of s.
+func (t *Table) Size(s ids.Session) int {
+	if ss := t.sessions[s]; ss != nil {
+		return len(ss.grants) + len(ss.opens)
+	}
+	return 0
+}
+
 // SessionEnded drops everything of s: leases, openings, and requests that wait
 // (answered Gone). Its active claims stay until Unclaim: their mutation runs.
 func (t *Table) SessionEnded(now clock.Instant, s ids.Session) []Effect {

@@ -127,6 +127,8 @@ func ListRenumbered(list []byte, user, group func(uint32) uint32) []byte {
 	return out
 }
 
+var permissionText = [8]string{"---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"}
+
 // ListText returns an ACL in the short text form of acl(5), with numeric IDs.
 func ListText(list []byte) string {
 	kinds := map[uint16]string{tagUserObj: "user", tagUser: "user", tagGroupObj: "group", tagGroup: "group", tagMask: "mask", tagOther: "other"}
@@ -136,7 +138,7 @@ func ListText(list []byte) string {
 		if tag == tagUser || tag == tagGroup {
 			id = strconv.FormatUint(uint64(binary.LittleEndian.Uint32(e[4:])), 10)
 		}
-		rights := [8]string{"---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"}[e[2]&7]
+		rights := permissionText[e[2]&7]
 		entries = append(entries, kinds[tag]+":"+id+":"+rights)
 	}
 	return strings.Join(entries, ",")

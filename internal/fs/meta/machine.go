@@ -224,6 +224,11 @@ func (t *txn) batch(c *Command) *Results {
 		res.Index = t.index
 		return res
 	}
+	if s.UID != 0 && (c.User == nil || c.User.UID != s.UID) {
+		res := refused(errs.Stale, "session %d belongs to uid %d", c.Session, s.UID)
+		res.Index = t.index
+		return res
+	}
 	var res Results
 	if c.Seq == 0 { // not remembered: its operations may be done twice
 		if r := t.judgeBlocks(c); r != nil {
@@ -264,7 +269,10 @@ func (t *txn) batch(c *Command) *Results {
 	if c.Atomic {
 		run = t.runAtomic
 	}
-	t.save(key, run(c, &res))
+	if run(c, &res); c.User != nil {
+		res.Fingerprint = Fingerprint(c.Ops[:len(res.Ops)], c.Atomic)
+	}
+	t.save(key, &res)
 	return &res
 }
 
@@ -287,11 +295,12 @@ func (t *txn) judgeBlocks(c *Command) *Results {
 // run does the operations of c and puts their results into res.
 func (t *txn) run(c *Command, res *Results) *Results {
 	t.session = c.Session
+	t.authorizeAs(c.User)
 	t.own, _ = t.store.session(c.Session)
 	res.Index = t.index
 	res.Ops = make([]Result, len(c.Ops))
 	for i := range c.Ops {
-		res.Ops[i] = t.do(&c.Ops[i])
+		res.Ops[i] = t.doAuthorized(&c.Ops[i])
 	}
 	if t.numbered {
 		t.save(t.Key(tagSession, uint64(t.session)), t.own)
@@ -330,7 +339,7 @@ func (t *txn) open(o *OpenSession) *Results {
 			continue
 		}
 		v, _ := t.store.session(s.ID)
-		old, again = s.ID, v.Nonce == o.Nonce
+		old, again = s.ID, v.Nonce == o.Nonce && v.UID == o.UID
 	}
 	if again {
 		return &Results{Session: old}
@@ -340,7 +349,7 @@ func (t *txn) open(o *OpenSession) *Results {
 		res = t.end(old)
 	}
 	res.Session = ids.Session(t.index)
-	t.save(t.Key(tagSession, t.index), session{Node: o.Node, Nonce: o.Nonce})
+	t.save(t.Key(tagSession, t.index), session{Node: o.Node, Nonce: o.Nonce, UID: o.UID})
 	return res
 }
 
@@ -386,7 +395,7 @@ func (s *store) sessions() []SessionInfo {
 	s.Scan(lo, kv.After(lo), func(k, v []byte) bool {
 		var rec session
 		s.Decode(k, v, &rec)
-		i := SessionInfo{ID: ids.Session(number(k, 0)), Node: rec.Node}
+		i := SessionInfo{ID: ids.Session(number(k, 0)), Node: rec.Node, UID: rec.UID}
 		var away Away
 		if s.Load(s.Key(tagAway, uint64(i.ID)), &away) {
 			i.Away = &away
@@ -499,6 +508,9 @@ type txn struct {
 	blocks   []ids.BlockName
 	freed    uint64 // bytes that were in a file
 	folded   uint64 // bytes that were inside the state
+
+	authorizer *Authorizer // nil for a trusted node
+	denied     bool        // it has refused an operation
 
 	// of snapshots
 	snaps          []*snapshot        // nil: not read yet

@@ -110,6 +110,7 @@ type session struct {
 	Node  ids.Node `cbor:"1,keyasint"`
 	Nonce uint64   `cbor:"2,keyasint"`
 	Acked uint64   `cbor:"3,keyasint,omitempty"` // results below are forgotten
+	UID   uint32   `cbor:"5,keyasint,omitempty"` // as in OpenSession
 
 	// Numbers are reserved for inodes that it makes, and used in order.
 	Numbers []numbers `cbor:"4,keyasint,omitempty"`

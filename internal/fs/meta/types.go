@@ -19,6 +19,12 @@ const (
 	MaxListing = 1024      // entries in one page of a listing
 )
 
+// Names that mounts give a meaning of their own.
+const (
+	ProcName      = "@"         // in the root of all volumes
+	SnapshotsName = ".snapshot" // in the root of each volume
+)
+
 // NoInode is no inode's number. An operation that presumes it for a name finds
 // nothing there, or is refused with class NameTooOld.
 const NoInode ids.Inode = 1<<64 - 1
@@ -313,6 +319,8 @@ type Command struct {
 	Number uint64 `cbor:"22,keyasint,omitempty"`
 	// Fence aborts the session's atomic commands that have a lower Seq and arrive after this one.
 	Fence bool `cbor:"23,keyasint,omitempty"`
+	// User limits Ops to this user's rights. The leader sets it for the sessions of client nodes.
+	User *User `cbor:"30,keyasint,omitempty"`
 }
 
 // Fold says that the block of Extent has the bytes that the file has there, in its Version. There are
@@ -352,7 +360,7 @@ const MaxReserved = 1 << 16
 // Rules are today's: whatever makes an operation do something else than before adds
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
-// the first release; 2 add lock domains and atomic commands.
+// the first release; 2 add lock domains, atomic commands and the users of client nodes.
 const Rules = 2
 
 // Reach says where the leases of one session can be, that of the leader's own
@@ -367,6 +375,7 @@ type Reach struct {
 type OpenSession struct {
 	Node  ids.Node `cbor:"1,keyasint"`
 	Nonce uint64   `cbor:"2,keyasint"`
+	UID   uint32   `cbor:"3,keyasint,omitempty"` // the user of a client node; 0 for a trusted node
 }
 
 // SessionInfo is one open session.
@@ -374,6 +383,7 @@ type SessionInfo struct {
 	ID   ids.Session `cbor:"1,keyasint"`
 	Node ids.Node    `cbor:"2,keyasint"`
 	Away *Away       `cbor:"3,keyasint,omitempty"` // nil: it is not
+	UID  uint32      `cbor:"4,keyasint,omitempty"` // as in OpenSession
 }
 
 // Results answers a Command.
@@ -392,4 +402,6 @@ type Results struct {
 	Aborted *Result `cbor:"8,keyasint,omitempty"`
 	// Number is the node's stored Command.Number after an atomic command was applied.
 	Number uint64 `cbor:"9,keyasint,omitempty"`
+	// Fingerprint is that of the operations that have results, if the command has a User.
+	Fingerprint []byte `cbor:"20,keyasint,omitempty"`
 }

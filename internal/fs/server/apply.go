@@ -307,6 +307,7 @@ func (s *Server) resolve(l *leadership, q *ApplyRequest) ([]ids.Inode, error) {
 // here on waits until removed is called.
 func (s *Server) keep(l *leadership, q *ApplyRequest) (removed func()) {
 	var inos []ids.Inode
+	defer l.checkKeepers(q)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range q.Ops {

@@ -27,7 +27,7 @@ func (l *leadership) shipped(ctx context.Context, by ids.Session, ino ids.Inode)
 		}
 	}
 	for {
-		if h, held := l.table.Find(holder.Session, ino); !held || h.Since != holder.Since {
+		if h, held := l.table.Find(holder.Session, ino); !held || h.Since != holder.Since || h.Mode != Write {
 			l.mu.Unlock()
 			return nil
 		}

@@ -77,6 +77,8 @@ type session struct {
 	greeted bool          // its client knows this term: it is renewed
 	taken   bool          // its leases of earlier terms are in the table
 	ending  bool          // its end is being proposed
+
+	client *clientSession // nil for a trusted node
 }
 
 func newLeadership(ctx context.Context, s *Server, term uint64) *leadership {
@@ -127,6 +129,7 @@ func (l *leadership) run() {
 		case <-l.ctx.Done():
 			return
 		case <-tick.C:
+			l.chargeStalls()
 			l.expire()
 			if l.wide() {
 				l.wg.Go(l.narrow)
@@ -144,7 +147,9 @@ func (l *leadership) run() {
 // propose puts one command into the log and returns its results. If the role ends
 // meanwhile the error is the reason for that, at which clients ask the next leader.
 func (l *leadership) propose(ctx context.Context, c *meta.Command) (*meta.Results, error) {
-	c.Rules = meta.Rules
+	if c.Rules = meta.Rules; c.Session != 0 {
+		c.User = l.userOf(c.Session)
+	}
 	b, err := wire.Marshal(c)
 	if err != nil {
 		return nil, err

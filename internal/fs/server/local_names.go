@@ -116,6 +116,9 @@ func (l *leadership) moved(by ids.Session, ops []meta.Op, done []meta.Result) {
 		}
 		q := MovedRequest{Caller: Caller{Group: l.s.cfg.Group, Session: id, Term: l.term}, Moves: moves}
 		l.begin(func() {
+			if q.Moves = l.visibleMoves(ss, moves); len(q.Moves) == 0 {
+				return
+			}
 			ctx, cancel := context.WithTimeout(l.ctx, Term)
 			defer cancel()
 			var none Empty

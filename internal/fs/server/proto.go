@@ -142,6 +142,9 @@ type AcquireRequest struct {
 	Mode Mode      `cbor:"4,keyasint"`
 	Open bool      `cbor:"5,keyasint,omitempty"`
 	Held bool      `cbor:"6,keyasint,omitempty"`
+	// For the user of a client node who may not write, OrRead accepts a read lease and OrNone accepts none.
+	OrRead bool `cbor:"7,keyasint,omitempty"`
+	OrNone bool `cbor:"8,keyasint,omitempty"`
 }
 
 // AcquireReply gives it. Noted: the leader remembers the client as an opener.

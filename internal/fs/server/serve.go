@@ -19,12 +19,17 @@ func (s *Server) where(context.Context, ids.Node, *Caller) (WhereReply, error) {
 
 // open opens a session for the calling node, and ends its earlier ones.
 func (s *Server) open(ctx context.Context, from ids.Node, q *OpenRequest) (OpenReply, error) {
+	return s.openAs(ctx, from, 0, q)
+}
+
+// openAs is open for the user of a client node, or for a trusted node if uid is 0.
+func (s *Server) openAs(ctx context.Context, from ids.Node, uid uint32, q *OpenRequest) (OpenReply, error) {
 	arrived := clock.Awake()
 	l, err := s.serving(ctx)
 	if err != nil {
 		return OpenReply{}, err
 	}
-	r, err := l.propose(ctx, &meta.Command{Open: &meta.OpenSession{Node: from, Nonce: q.Nonce}})
+	r, err := l.propose(ctx, &meta.Command{Open: &meta.OpenSession{Node: from, Nonce: q.Nonce, UID: uid}})
 	if err != nil {
 		return OpenReply{}, err
 	}
@@ -37,7 +42,7 @@ func (s *Server) open(ctx context.Context, from ids.Node, q *OpenRequest) (OpenR
 	}
 	over := false
 	if ss := l.sessions[r.Session]; ss == nil {
-		l.sessions[r.Session] = &session{id: r.Session, node: from, renewed: arrived, greeted: true, taken: true}
+		l.sessions[r.Session] = &session{id: r.Session, node: from, renewed: arrived, greeted: true, taken: true, client: newClientSession(uid)}
 	} else { // the same request again: its node counts from the later one
 		over = ss.ending
 		ss.renewed = max(ss.renewed, arrived)

@@ -83,6 +83,7 @@ type Config struct {
 	Peers   Peers
 	Left    func(ids.Node) bool // whether a node has left the cluster for good; nil: none does
 	Blocks  Blocks              // nil: content that is in the metadata stays there
+	Clients *Clients            // nil: client nodes are not served
 	// FoldAfter is how long content lies in the metadata, at least, before it is moved to blocks, and
 	// FoldBlock from how many bytes on it is a block. Zero: a minute, and 128 KiB.
 	FoldAfter time.Duration
@@ -98,6 +99,9 @@ type Server struct {
 	nudge chan struct{}
 	count *counts
 	freed atomic.Uint64 // bytes of files dropped since this server's last compaction
+
+	hints       hints
+	clientNodes sync.Map // ids.Node to *clientNode
 
 	mu   sync.Mutex
 	lead *leadership // nil while another leads
@@ -154,7 +158,7 @@ func handle[Q any, R any](p Peers, of func(ids.Group) *Server, method string, f 
 		if err := wire.Unmarshal(req, &q); err != nil {
 			return nil, nil, err
 		}
-		g := any(&q).(interface{ group() ids.Group }).group()
+		g := callerOf(&q).Group
 		s := of(g)
 		if s == nil {
 			return nil, nil, notServed(method, g)
@@ -176,7 +180,10 @@ func forClient(method string, err error) error {
 	return err
 }
 
-func (c *Caller) group() ids.Group { return c.Group }
+// Header returns the Caller of a request that embeds one.
+func (c Caller) Header() Caller { return c }
+
+func callerOf(q any) Caller { return q.(interface{ Header() Caller }).Header() }
 
 // Nudge tells the server that the group's leader or term may have changed. It
 // never blocks.

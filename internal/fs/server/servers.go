@@ -21,6 +21,8 @@ type Servers struct {
 	log   *slog.Logger
 	count *counts
 
+	clients *Clients
+
 	mu  sync.Mutex
 	by  map[ids.Group]*serving
 	ctx context.Context // of Run; nil: it does not run
@@ -52,7 +54,7 @@ func (s *Servers) of(g ids.Group) *Server {
 
 // Add serves a group whenever its replica here leads. The blocks are its volume's.
 func (s *Servers) Add(g ids.Group, r Replica, state State, b Blocks) {
-	x := &serving{Server: New(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, FoldAfter: s.FoldAfter, Log: s.log})}
+	x := &serving{Server: New(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, Clients: s.clients, FoldAfter: s.FoldAfter, Log: s.log})}
 	x.count = s.count
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,6 +10,8 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
+const falseClaim = "it claims leases that another session holds"
+
 // takeover makes sure that no lease given before this term is in use unknown, but
 // those that sessions apart may have within their reach.
 func (l *leadership) takeover() error {
@@ -30,7 +32,7 @@ func (l *leadership) takeover() error {
 	var wg sync.WaitGroup
 	errc := make(chan error, len(open))
 	for _, si := range open {
-		ss := &session{id: si.ID, node: si.Node, renewed: l.began}
+		ss := &session{id: si.ID, node: si.Node, renewed: l.began, client: newClientSession(si.UID)}
 		if si.Node == l.s.cfg.Self {
 			own = si.ID
 		}
@@ -100,14 +102,16 @@ func (l *leadership) greet(ss *session, req *TakeoverRequest, limit time.Duratio
 	ctx, cancel := context.WithTimeout(l.ctx, min(limit, takeoverLimit))
 	defer cancel()
 	var r TakeoverReply
-	_, err := l.s.cfg.Peers.Call(ctx, ss.node, MethodTakeover, *req, nil, &r)
+	refused, err := l.askClaims(ctx, ss, req, &r)
 	switch {
 	case err != nil:
 		return false, ""
+	case refused != nil:
+		return true, refused.Error()
 	case r.Unknown:
 		return true, "its node does not recognize it"
 	case !l.reclaim(ss, &r):
-		return true, "it claims leases that another session holds"
+		return true, falseClaim
 	}
 	req.After = r.More
 	return true, ""
@@ -118,9 +122,16 @@ func (l *leadership) greet(ss *session, req *TakeoverRequest, limit time.Duratio
 func (l *leadership) reclaim(ss *session, r *TakeoverReply) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	ss.greeted = !ss.away // it is renewed from now on, but for one that is to be whole before
+	ss.greeted = !ss.away                // it is renewed from now on, but for one that is to be whole before
+	if ss.client != nil && r.More != 0 { // renewals would let it delay the takeover without limit
+		ss.greeted = false
+	}
 	for _, h := range r.Held {
+		l.overrule(ss, h)
 		if h.Mode != Read && h.Mode != Write || l.grantIfFree(ss.id, h.Ino, h.Mode).Mode < h.Mode {
+			if ss.client != nil {
+				l.auditSession(ss, "claim leases", meta.NotPermitted(falseClaim))
+			}
 			return false
 		}
 		if h.Dir {

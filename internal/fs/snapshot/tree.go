@@ -20,7 +20,7 @@ import (
 )
 
 // Name is what stands for the snapshots in the root of each volume.
-const Name = ".snapshot"
+const Name = meta.SnapshotsName
 
 const (
 	// keptFor is how long the kernel may go by what lies in a snapshot: it never changes.

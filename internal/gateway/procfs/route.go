@@ -11,7 +11,7 @@ import (
 )
 
 // Name is what stands for the computer in the root of the tree.
-const Name = "@"
+const Name = meta.ProcName
 
 // Tree is a vfs.Tree with /unum/@ in it.
 type Tree struct {

@@ -37,7 +37,7 @@ func (v *View) SetAttr(ctx context.Context, id ID, s vfs.SetAttr, now uint32) (F
 	if s.Mask&meta.SetGid != 0 {
 		gid = s.Gid
 	}
-	if !v.keepsSetgid(gid) {
+	if !v.who.KeepsSetgid(gid) {
 		s.Mode &^= syscall.S_ISGID
 	}
 	if s.Mask&setOwner != 0 || s.Mask&meta.SetSize != 0 && !v.isRoot() {
@@ -62,8 +62,8 @@ func (v *View) maySetAttr(ctx context.Context, f File, s vfs.SetAttr, now uint32
 			return err
 		}
 	}
-	if s.Mask&meta.SetSize != 0 || now != 0 && !v.owns(f) {
-		if err := v.permits(ctx, f, mayWrite); err != nil {
+	if s.Mask&meta.SetSize != 0 || now != 0 && !v.who.Owns(&f.Attr) {
+		if err := v.permits(ctx, f, meta.MayWrite); err != nil {
 			return err
 		}
 	}
@@ -73,16 +73,10 @@ func (v *View) maySetAttr(ctx context.Context, f File, s vfs.SetAttr, now uint32
 		return errs.E(errs.Invalid, "", "", "%d is not a valid user or group", noID)
 	case s.Mask&meta.SetMode != 0 && f.IsSymlink():
 		return errs.E(errs.NotSupported, "", "", "a symbolic link has no mode")
-	case s.Mask&^(meta.SetSize|now) != 0 && !v.owns(f):
-		return errNotOwner
-	case v.isRoot():
-		return nil
-	case s.Mask&meta.SetUid != 0 && !v.who.Is(s.Uid):
-		return notPermitted("only root can change a file's owner")
-	case s.Mask&meta.SetGid != 0 && s.Gid != f.Gid && !v.who.In(s.Gid):
-		return notPermitted("the user is not in that group")
+	case s.Mask&^(meta.SetSize|now) != 0 && !v.who.Owns(&f.Attr):
+		return meta.ErrNotOwner
 	}
-	return nil
+	return v.who.CheckChown(&f.Attr, s.Mask, s.Uid, s.Gid)
 }
 
 func (v *View) checkXattrName(name string) error {
@@ -109,7 +103,7 @@ func (v *View) GetXattr(ctx context.Context, id ID, name string) ([]byte, error)
 	if !f.IsRegular() && !f.IsDir() || f.ID.Snapshot == snapshotList {
 		return nil, errs.NoData.Err()
 	}
-	if err := v.permits(ctx, f, mayRead); err != nil {
+	if err := v.permits(ctx, f, meta.MayRead); err != nil {
 		return nil, err
 	}
 	return v.getXattr(ctx, f.ID, name)
@@ -164,15 +158,13 @@ func (v *View) mayChangeXattr(ctx context.Context, id ID, name string) (File, er
 	if err == nil {
 		err = v.beginChange(id)
 	}
-	switch {
-	case err != nil:
-		return File{}, err
-	case !f.IsRegular() && !f.IsDir():
-		return File{}, notPermitted("only files and directories have extended attributes")
-	case f.IsDir() && f.Mode&syscall.S_ISVTX != 0 && !v.owns(f):
-		return File{}, errNotOwner
+	if err == nil {
+		err = v.who.CheckUserXattr(&f.Attr)
 	}
-	return f, v.permits(ctx, f, mayWrite)
+	if err != nil {
+		return File{}, err
+	}
+	return f, v.permits(ctx, f, meta.MayWrite)
 }
 
 // StatFS returns the capacity of a file's volume, within its quota.

@@ -32,10 +32,10 @@ func (u *Upload) CopyAccess(ctx context.Context, from ID) error {
 		return err
 	}
 	s := vfs.SetAttr{Mask: meta.SetMode, Mode: like.Mode & 0o777, Uid: like.Uid, Gid: like.Gid}
-	if v.owns(like) {
+	if v.who.Owns(&like.Attr) {
 		s.Mask |= meta.SetUid
 	}
-	if v.keepsSetgid(like.Gid) || own.Gid == like.Gid {
+	if v.who.KeepsSetgid(like.Gid) || own.Gid == like.Gid {
 		s.Mask |= meta.SetGid
 	} else {
 		s.Mode, acl = forOtherGroup(s.Mode, acl)

@@ -112,9 +112,9 @@ type lister struct {
 }
 
 func (v *View) newLister(ctx context.Context, id ID, attrs bool, emit func(string, uint64, File) bool) (*lister, error) {
-	want := uint32(mayRead)
+	want := uint32(meta.MayRead)
 	if attrs {
-		want |= mayExec
+		want |= meta.MayExec
 	}
 	dir, err := v.openDir(ctx, id, want)
 	return &lister{view: v, dir: dir, attrs: attrs, emit: emit, size: firstBatch}, err

@@ -33,7 +33,7 @@ func (v *View) Root(ctx context.Context) (File, error) { return v.Stat(ctx, v.fs
 
 // Lookup returns the file that a name leads to. It crosses into further volumes and follows no links.
 func (v *View) Lookup(ctx context.Context, dir ID, name string) (File, error) {
-	d, err := v.openDir(ctx, dir, mayExec)
+	d, err := v.openDir(ctx, dir, meta.MayExec)
 	if err != nil {
 		return File{}, err
 	}
@@ -67,7 +67,7 @@ func (v *View) child(ctx context.Context, dir ID, name string) (File, error) {
 
 // Parent returns the directory that contains dir, or class NotFound for the share's root.
 func (v *View) Parent(ctx context.Context, dir ID) (File, error) {
-	d, err := v.openDir(ctx, dir, mayExec)
+	d, err := v.openDir(ctx, dir, meta.MayExec)
 	switch dir = d.ID; {
 	case err != nil:
 		return File{}, err
@@ -133,7 +133,7 @@ func (v *View) Resolve(ctx context.Context, path string) (_ File, names []string
 		if name == "" {
 			continue
 		}
-		if err := v.permits(ctx, dir, mayExec); err != nil {
+		if err := v.permits(ctx, dir, meta.MayExec); err != nil {
 			return File{}, nil, err
 		}
 		switch {

@@ -34,7 +34,7 @@ type slot struct {
 }
 
 func (v *View) findSlot(ctx context.Context, dir ID, name string) (slot, error) {
-	d, err := v.openDir(ctx, dir, mayExec)
+	d, err := v.openDir(ctx, dir, meta.MayExec)
 	if err != nil {
 		return slot{}, err
 	}
@@ -88,7 +88,7 @@ func (v *View) fill(ctx context.Context, s slot, kind, mode uint32, target strin
 	if err := v.mayFill(ctx, s); err != nil {
 		return File{}, err
 	}
-	a, err := v.files.Add(ctx, s.dir.ID.Inode, s.name, kind|v.newMode(s.dir, mode), target)
+	a, err := v.files.Add(ctx, s.dir.ID.Inode, s.name, kind|v.who.NewMode(&s.dir.Attr, mode), target)
 	return liveFile(a), stale(err)
 }
 
@@ -142,7 +142,7 @@ func (v *View) Mknod(ctx context.Context, dir ID, name string, mode, rdev uint32
 	case syscall.S_IFIFO, syscall.S_IFSOCK:
 		return v.add(ctx, dir, name, kind, mode, "")
 	case syscall.S_IFCHR, syscall.S_IFBLK:
-		return File{}, notPermitted("devices cannot be created in a share")
+		return File{}, meta.NotPermitted("devices cannot be created in a share")
 	default:
 		return File{}, errs.E(errs.Invalid, "", "", "file type %#o is not a FIFO or a socket", kind)
 	}
@@ -174,7 +174,7 @@ func (v *View) Link(ctx context.Context, id, dir ID, name string) error {
 		return err
 	}
 	if f.IsDir() {
-		return notPermitted("a directory has only one name")
+		return meta.NotPermitted("a directory has only one name")
 	}
 	return stale(v.files.Link(ctx, f.ID.Inode, s.dir.ID.Inode, name))
 }
@@ -260,7 +260,7 @@ func (v *View) rename(ctx context.Context, from, to slot, noReplace bool) error 
 	case to.file != nil && !from.file.IsDir() && to.file.IsDir():
 		return errs.IsDir.Err()
 	case from.file.IsDir() && from.dir.ID != to.dir.ID: // its ".." changes
-		if err := v.permits(ctx, *from.file, mayWrite); err != nil {
+		if err := v.permits(ctx, *from.file, meta.MayWrite); err != nil {
 			return err
 		}
 	}

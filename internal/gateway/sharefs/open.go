@@ -41,16 +41,16 @@ func (v *View) open(ctx context.Context, id ID, read, write, asOwner bool) (*Ope
 	}
 	var want uint32
 	if read {
-		want |= mayRead
+		want |= meta.MayRead
 	}
 	if write && err == nil {
-		want, err = want|mayWrite, v.beginChange(id)
+		want, err = want|meta.MayWrite, v.beginChange(id)
 	}
-	if err == nil && !(asOwner && v.owns(f)) {
+	if err == nil && !(asOwner && v.who.Owns(&f.Attr)) {
 		err = v.permits(ctx, f, want)
 	}
 	if err == errDenied && asOwner && !write {
-		err = v.permits(ctx, f, mayExec)
+		err = v.permits(ctx, f, meta.MayExec)
 	}
 	if err != nil {
 		return nil, err

@@ -25,17 +25,17 @@ var errUploadEnded = errs.E(errs.Invalid, "", "", "the upload has ended")
 
 // NewUpload starts a file for a directory, from which it inherits a group and an ACL as in Create.
 func (v *View) NewUpload(ctx context.Context, dir ID, mode uint32) (*Upload, error) {
-	d, err := v.openDir(ctx, dir, mayExec)
+	d, err := v.openDir(ctx, dir, meta.MayExec)
 	if err == nil {
 		err = v.beginChange(dir)
 	}
 	if err == nil {
-		err = v.permits(ctx, d, mayWrite|mayExec)
+		err = v.permits(ctx, d, meta.MayWrite|meta.MayExec)
 	}
 	if err != nil {
 		return nil, err
 	}
-	file, err := v.files.Tmpfile(ctx, d.ID.Inode, v.newMode(d, mode))
+	file, err := v.files.Tmpfile(ctx, d.ID.Inode, v.who.NewMode(&d.Attr, mode))
 	if err != nil {
 		return nil, stale(err)
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"strings"
+	"sync"
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/auth/principal"
@@ -14,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
+	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/members"
@@ -39,6 +42,7 @@ type Gate struct {
 
 	unknown *unknownPeers
 	limiter limiter
+	proofs  sync.Map // ids.Node to verified
 }
 
 // NewGate creates the Gate.
@@ -67,6 +71,9 @@ func (gt *Gate) Permit(p pki.Peer, what string) error {
 	}
 	if p.Role == pki.RoleStore || slices.Contains(allowedMethods[p.Role], what) {
 		return nil
+	}
+	if p.Role == pki.RoleClient && (what == server.MethodWhere || strings.HasPrefix(what, server.UntrustedPrefix)) {
+		return nil // these check the user themselves
 	}
 	no := errs.E(errs.Unauthorized, "", "", "%v is a %s node, which may not ask for it", p.Node, p.Role)
 	if gt.cfg.Role == state.RoleStore {

@@ -66,6 +66,8 @@ const nonMembers ids.Node = 0
 type peerLimits struct {
 	refusals  bucket
 	proposals bucket
+	work      bucket    // seconds for file requests
+	renewals  bucket    // seconds for the renewals of sessions
 	untold    uint64    // turned away, or refused and not told
 	since     time.Time // the first of them
 }
@@ -92,6 +94,8 @@ func (k *limiter) of(peer ids.Node, now time.Time) *peerLimits {
 	}
 	p.refusals.fill(now, RefusalBurst, RefusalRate)
 	p.proposals.fill(now, proposalBurst, proposalRate)
+	p.work.fill(now, workBurst.Seconds(), 1)
+	p.renewals.fill(now, workBurst.Seconds(), 1)
 	return p
 }
 

@@ -96,6 +96,17 @@ func (p *Progress) Extend(ctx context.Context) (end func()) {
 	}
 }
 
+// Restart restarts the time limits of the operations that ctx belongs to, because a transfer that they wait for
+// has advanced.
+func Restart(ctx context.Context) {
+	if o, ok := ctx.Value(operationKey{}).(*operation); ok {
+		o.mu.Lock()
+		o.left = Limit
+		o.mu.Unlock()
+		Restart(o.Context)
+	}
+}
+
 type (
 	callerKey    struct{} // the caller's context, in an uninterruptible operation
 	operationKey struct{} // the nearest operation
