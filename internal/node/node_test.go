@@ -43,7 +43,7 @@ func config(t testing.TB) Config {
 	}
 	dir := filepath.Join(t.TempDir(), "data")
 	return Config{Dir: dir, Mount: filepath.Join(dir, "mnt"), Socket: filepath.Join(dir, "sock"), Addr: testenv.Address(t),
-		Hostname: "host", Exe: exe, Log: slog.New(slog.DiscardHandler)}
+		Hostname: "host", Exe: exe, CacheSize: 1 << 30, Log: slog.New(slog.DiscardHandler)}
 }
 
 // start runs of a node what needs no root: all but the tree, the jobs and the machine's accounts. The

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // BenchmarkCreate makes and writes small files, and ships them.
@@ -23,4 +24,27 @@ func BenchmarkCreate(b *testing.B) {
 		i++
 	}
 	w.ok(c.flusher.settle(w.ctx, who))
+}
+
+// BenchmarkCommit rewrites 10,000 guarded files in one commit, while another node has leases on all of them.
+func BenchmarkCommit(b *testing.B) {
+	const files = 10000
+	w := newWorld(b)
+	c, other := w.client(1), w.client(2)
+	batch, first := w.newBatch(c, files)
+	var creates, writes []meta.Op
+	var guards []meta.Guard
+	for ino := first; ino < first+files; ino++ {
+		creates, writes = append(creates, createOp(ino, fmt.Sprint(ino))), append(writes, writeOp(ino, "new contents"))
+		guards = append(guards, meta.Guard{Ino: ino, Unlocked: true})
+	}
+	w.commit(batch, 0, nil, creates...)
+	for b.Loop() {
+		b.StopTimer()
+		for _, op := range creates {
+			w.wantName(other, op.Name, op.Ino)
+		}
+		b.StartTimer()
+		w.commit(batch, 0, guards, writes...)
+	}
 }

@@ -342,6 +342,8 @@ func FuzzCommand(f *testing.F) {
 	f.Add(wire.MustMarshal(Command{Fold: []Fold{{Ino: 3, Version: 3, Extent: Extent{Len: 5, Block: blockName(8)}}}}))
 	f.Add(wire.MustMarshal(Command{Rules: Rules, Domain: &DomainChange{Step: DomainEndGrace, ID: 1, Server: 2}}))
 	f.Add(wire.MustMarshal(Command{Rules: Rules, Session: r.session, Ops: []Op{{Kind: OpReclaim, Ino: 3, Lock: &Lock{Kind: LockPosix, Domain: 1, Server: 2}}}}))
+	f.Add(wire.MustMarshal(Command{Rules: Rules, Session: r.session, Seq: 999, Atomic: true, Number: 1, Fence: true,
+		Guards: []Guard{{Ino: 1, Unlocked: true}, {Parent: 1, Name: "new"}}, Ops: []Op{{Kind: OpCreate, Parent: 1, Name: "new", Mode: sIFREG}}}))
 	f.Cleanup(r.close)
 	f.Fuzz(func(t *testing.T, cmd []byte) {
 		b := r.db.NewIndexedBatch() // never committed: each input meets the same state

@@ -45,6 +45,7 @@ type Cache struct {
 	mu       sync.Mutex
 	loaded   bool // files is complete; until then, Get asks the disk
 	files    lru
+	unsynced lru // a subset of files
 	queued   lru
 	memory   lru // see Blocks
 	reserved map[string]int64
@@ -131,6 +132,7 @@ func (c *Cache) Remove(name ids.BlockName) {
 	c.mu.Lock()
 	onDisk := c.files.has(name) || !c.loaded
 	c.files.remove(name)
+	c.unsynced.remove(name)
 	c.queued.remove(name)
 	c.mu.Unlock()
 	if onDisk {
@@ -145,6 +147,9 @@ func (c *Cache) Run(ctx context.Context) error {
 			return nil
 		}
 	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { c.runSync(ctx) })
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for ctx.Err() == nil {
@@ -195,6 +200,7 @@ func (c *Cache) writeNext() bool {
 	keep := written && c.queued.has(e.name) // else it was removed meanwhile
 	if c.queued.remove(e.name); keep {
 		c.files.add(&entry{name: e.name, size: e.size})
+		c.unsynced.add(&entry{name: e.name})
 	}
 	c.mu.Unlock()
 	if !keep {

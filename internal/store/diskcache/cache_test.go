@@ -133,6 +133,25 @@ func TestRestartKeepsBlocksAndTheirOrder(t *testing.T) {
 	})
 }
 
+func TestPowerLoss(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for seed := range uint64(20) {
+			fs := disk.NewMem()
+			c, stop := start(t, config(fs, "/", 100))
+			for n := range byte(maxSyncDelay/checkEvery + 3) { // without a pause
+				put(c, n)
+				time.Sleep(checkEvery)
+			}
+			put(c, 99)
+			after := New(config(fs.Crash(seed), "/", 100))
+			if hit(t, after, 99); !hit(t, after, 0) {
+				t.Fatalf("seed %d: an old block is lost", seed)
+			}
+			stop()
+		}
+	})
+}
+
 func TestDamagedFilesAreReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := start(t, config(disk.Real, t.TempDir(), 4))

@@ -14,6 +14,6 @@
 //
 // # Failure
 //
-// Every failure is a miss. Files are not synced, so a power failure may tear those that the kernel has not
-// yet written back. They are deleted when they are read.
+// Every failure is a miss. Files are synced in the background, so a power failure may tear the newest.
+// They are deleted when they are read.
 package diskcache

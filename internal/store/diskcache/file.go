@@ -70,6 +70,7 @@ func (c *Cache) writeFile(name ids.BlockName, data []byte) error {
 	f, err := disk.Create(c.cfg.FS, c.path(name))
 	if errors.Is(err, fs.ErrNotExist) { // the first block, or somebody has deleted the cache
 		if err = c.cfg.FS.MkdirAll(c.cfg.Dir, 0o700); err == nil {
+			c.report(disk.SyncDir(c.cfg.FS, filepath.Dir(c.cfg.Dir)))
 			f, err = disk.Create(c.cfg.FS, c.path(name))
 		}
 	}
