@@ -293,17 +293,10 @@ func (c *cluster) behave(node, what, dir string) int {
 	if only := os.Getenv("UNUM_BEHAVE"); only != "" {
 		args = append(args, strings.Split(only, ",")...)
 	}
-	cmd := c.worker(node, "behave", args...)
-	var complaints bytes.Buffer
-	cmd.Stderr = &complaints
 	start := time.Now()
-	out, err := cmd.Output()
-	n, slowest := 0, verdict{}
-	for s := bufio.NewScanner(bytes.NewReader(out)); s.Scan(); n++ {
-		var v verdict
-		if err := json.Unmarshal(s.Bytes(), &v); err != nil {
-			c.t.Fatalf("%s %s in %s: %v: %s", node, what, dir, err, s.Text())
-		}
+	all := c.verdicts(node, "behave", args...)
+	n, slowest := len(all), verdict{}
+	for _, v := range all {
 		if v.Wrong != "" {
 			c.t.Errorf("%s, %s in %s: %s: %s", node, what, dir, v.Name, v.Wrong)
 		}
@@ -311,11 +304,28 @@ func (c *cluster) behave(node, what, dir string) int {
 			slowest = v
 		}
 	}
-	if err != nil {
-		c.t.Errorf("%s %s in %s: %v after %d behaviours: %s", node, what, dir, err, n, complaints.Bytes())
-	}
 	c.t.Logf("%s, %s in %s: %d behaviours in %.1fs, the slowest %s in %.1fs", node, what, dir, n, time.Since(start).Seconds(), slowest.Name, slowest.Took.Seconds())
 	return n
+}
+
+// verdicts runs a worker that tries behaviours.
+func (c *cluster) verdicts(node, worker string, args ...string) (all []verdict) {
+	c.t.Helper()
+	cmd := c.worker(node, worker, args...)
+	var complaints bytes.Buffer
+	cmd.Stderr = &complaints
+	out, err := cmd.Output()
+	for s := bufio.NewScanner(bytes.NewReader(out)); s.Scan(); {
+		var v verdict
+		if err := json.Unmarshal(s.Bytes(), &v); err != nil {
+			c.t.Fatalf("%s %v: %v: %s", node, args[:2], err, s.Text())
+		}
+		all = append(all, v)
+	}
+	if err != nil {
+		c.t.Errorf("%s %v: %v after %d behaviours: %s", node, args[:2], err, len(all), complaints.Bytes())
+	}
+	return all
 }
 
 // plain gives a node a directory on ext4, with access times as they are by default.

@@ -3,7 +3,10 @@ package cli
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 
@@ -13,9 +16,9 @@ import (
 // labHooks say how a lab runs Unum.
 func labHooks() lab.Hooks {
 	exe := os.Getenv("UNUM_EXE")
-	run := func(ctx context.Context, l *lab.Lab, n string, argv ...string) (string, error) {
+	pipe := func(ctx context.Context, l *lab.Lab, n string, in io.Reader, argv ...string) (string, error) {
 		var out, errOut strings.Builder
-		code, err := l.Exec(ctx, n, lab.ExecOptions{Argv: append([]string{exe}, argv...), Stdout: &out, Stderr: &errOut})
+		code, err := l.Exec(ctx, n, lab.ExecOptions{Argv: argv, Stdin: in, Stdout: &out, Stderr: &errOut})
 		if err != nil {
 			return "", err
 		}
@@ -23,6 +26,9 @@ func labHooks() lab.Hooks {
 			return "", errors.New(strings.TrimSpace(strings.TrimPrefix(errOut.String(), "unum: ")))
 		}
 		return strings.TrimSpace(out.String()), nil
+	}
+	run := func(ctx context.Context, l *lab.Lab, n string, args ...string) (string, error) {
+		return pipe(ctx, l, n, nil, append([]string{exe}, args...)...)
 	}
 	return lab.Hooks{
 		Program: exe,
@@ -43,6 +49,22 @@ func labHooks() lab.Hooks {
 		},
 		Token: func(ctx context.Context, l *lab.Lab, from string) (string, error) {
 			return run(ctx, l, from, "token", "--quiet", "--uses", strconv.Itoa(lab.MaxNodes), "--expires", "1h")
+		},
+		Login: func(ctx context.Context, l *lab.Lab, from lab.Node, client string, u lab.User) error {
+			uid := fmt.Sprint(u.UID)
+			_, addErr := run(ctx, l, from.Name, "user", "add", "--uid", uid, "--", u.Name) // the user may exist
+			token, err := run(ctx, l, from.Name, "user", "invite", "--", u.Name)
+			if err != nil {
+				return errors.Join(addErr, err)
+			}
+			if addErr == nil {
+				const create = `test -e "$1" || install -d -o "$2" -g "$2" "$1"`
+				if _, err := pipe(ctx, l, from.Name, nil, "sh", "-c", create, "sh", filepath.Join(from.Mount, u.Name), uid); err != nil {
+					return err
+				}
+			}
+			_, err = pipe(ctx, l, client, strings.NewReader(token), exe, "login", "--account", uid)
+			return err
 		},
 	}
 }

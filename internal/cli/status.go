@@ -88,7 +88,7 @@ func statusCommand() *cobra.Command {
 			}
 			if asJSON {
 				if err := printJSON(map[string]any{"node": ids.Node(st.Node).String(), "cluster": st.Cluster, "mount": st.Mount, "addr": st.Addr,
-					"healthy": st.Problem == "", "problem": st.Problem,
+					"healthy": st.Problem == "", "problem": st.Problem, "user": st.User,
 					"conditions": conditions(st), "nodes": toJSON(st)}); err != nil {
 					return err
 				}
@@ -98,6 +98,9 @@ func statusCommand() *cobra.Command {
 					if m.Id == st.Node && m.Role == "store" {
 						tree = "; the shared file system is at " + st.Mount
 					}
+				}
+				if st.User != "" {
+					tree = "; the shared file system is at " + st.Mount + ", for user " + st.User
 				}
 				fmt.Printf("cluster %s, seen from %v%s\n", st.Cluster, ids.Node(st.Node), tree)
 				if err := printNodes(os.Stdout, st); err != nil {

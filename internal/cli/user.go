@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/user"
+	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -218,40 +220,88 @@ and unum join --client there.`,
 	return cmd
 }
 
+// accountFlag adds the flag with which root acts for another local account. The result is nil if it is not given.
+func accountFlag(cmd *cobra.Command) func() (*uint32, error) {
+	name := cmd.Flags().String("account", "", "for this local account, given by name or UID (root only)")
+	return func() (*uint32, error) {
+		if *name == "" {
+			return nil, nil
+		}
+		number := *name
+		if u, err := user.Lookup(*name); err == nil {
+			number = u.Uid
+		}
+		uid, err := strconv.ParseUint(number, 10, 31)
+		if err != nil {
+			return nil, errs.E(errs.NotFound, "find account", *name, "this machine has no such account")
+		}
+		return new(uint32(uid)), nil
+	}
+}
+
 func loginCommand() *cobra.Command {
-	return &cobra.Command{
+	var account func() (*uint32, error)
+	cmd := &cobra.Command{
 		Use: "login", Short: "Log in to the cluster from this client node", Args: cobra.NoArgs,
 		Long: `Log in to the cluster from this client node, with a token that unum user invite printed on a
 storage node. The token is read from standard input, because other users can read command lines.
 Your local account then acts as the cluster user. The daemon keeps the credential and renews it
-for 30 days.`,
+for 30 days.
+
+The first account that logs in also gets /unum, which is mounted when this command returns. Other
+accounts cannot use it. Run the command without sudo, or only root is logged in.`,
 		Example: "  unum login\n  unum login < token",
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			uid, err := account()
+			if err != nil {
+				return err
+			}
 			text, err := input(cmd.Context(), "login token", maxTokenInput, true)
 			if err != nil {
 				return err
 			}
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
-				r, err := c.Users.Login(ctx, &api.LoginRequest{Token: string(text)})
-				if err == nil {
-					fmt.Printf("logged in as %s (uid %d); renewed until %s\n", r.User.Name, r.User.Uid, r.Renewable.AsTime().Local().Format(time.DateTime))
+				r, err := c.Users.Login(ctx, &api.LoginRequest{Token: string(text), Account: uid})
+				if err != nil {
+					return err
 				}
-				return err
+				fmt.Printf("logged in as %s (uid %d); renewed until %s\n", r.User.Name, r.User.Uid, r.Renewable.AsTime().Local().Format(time.DateTime))
+				switch {
+				case r.MountProblem != "":
+					fmt.Fprintf(os.Stderr, "unum: this login has no shared file system: %s\n", r.MountProblem)
+				case r.Mount != "" && uid == nil && os.Geteuid() == 0:
+					fmt.Printf("%s is mounted, for root only\n", r.Mount)
+				case r.Mount != "":
+					fmt.Printf("%s is mounted\n", r.Mount)
+				}
+				return nil
 			})
 		},
 	}
+	account = accountFlag(cmd)
+	return cmd
 }
 
 func logoutCommand() *cobra.Command {
-	return &cobra.Command{
+	var account func() (*uint32, error)
+	cmd := &cobra.Command{
 		Use: "logout", Short: "Log out of the cluster on this client node", Args: cobra.NoArgs, Example: "  unum logout",
+		Long: `Log out of the cluster on this client node. If /unum is yours, it is unmounted, and programs that
+still use it get errors. Changes that cannot be flushed are kept for unum lost, and the command
+then fails although you are logged out.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return asks(cmd, func(ctx context.Context, c *api.Client) error {
-				_, err := c.Users.Logout(ctx, &api.LogoutRequest{})
+			uid, err := account()
+			if err != nil {
+				return err
+			}
+			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+				_, err := c.Users.Logout(ctx, &api.LogoutRequest{Account: uid})
 				return err
 			})
 		},
 	}
+	account = accountFlag(cmd)
+	return cmd
 }
 
 func whoamiCommand() *cobra.Command {

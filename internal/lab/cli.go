@@ -98,6 +98,7 @@ directory. Nodes can reach only each other, until you run connect. Requires root
   unum lab clock n2 +1h
   unum lab move n1,n2,n3              # give the nodes new addresses
   unum lab add --client               # n4
+  unum lab login                      # mount /unum on the clients
   unum lab down`,
 	}
 	root.PersistentFlags().StringVar(&name, "name", DefaultName, "name of the lab; several labs can run at once")
@@ -121,7 +122,7 @@ processes are killed. No program receives a signal beforehand.`,
 			}),
 		},
 		startCommand(open), restartCommand(open),
-		statusCommand(open), logsCommand(open), addCommand(open), wipeCommand(open), connectCommand(open),
+		statusCommand(open), logsCommand(open), addCommand(open), wipeCommand(open), connectCommand(open), loginCommand(open),
 	)
 	root.AddCommand(faultCommands(open)...)
 	return root

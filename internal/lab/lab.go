@@ -64,7 +64,7 @@ type Node struct {
 	Lend      string // its setting "lend"; empty: always
 }
 
-// Hooks are how a lab runs what it is a lab of. Healthy and Token may be nil.
+// Hooks are how a lab runs what it is a lab of. Healthy, Token and Login may be nil.
 type Hooks struct {
 	// Daemon returns the command that is the node's daemon, run in the node as
 	// root, with ClockEnv in its environment.
@@ -75,6 +75,8 @@ type Hooks struct {
 	// Token returns what joining nodes must show, as node from gives it; it may be
 	// shown as often as the lab has nodes.
 	Token func(ctx context.Context, l *Lab, from string) (string, error)
+	// Login logs a user in on a client, with an invitation from a storage node.
+	Login func(ctx context.Context, l *Lab, from Node, client string, u User) error
 	// Program is the path of what people call by its name in a node: `lab exec` sees
 	// to it that it is found. Empty: none. A node with a root of its own has it as
 	// /usr/local/bin/unum, which runs in place of a command that begins with this path.

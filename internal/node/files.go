@@ -31,13 +31,14 @@ import (
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/fsck"
+	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/diskcache"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
-// fileParts are the parts of the file system. Only storage nodes have them, except for layout and cache.
+// fileParts are the parts of the file system. Only storage nodes have them, except for layout, cache, lost and user.
 type fileParts struct {
 	key      [32]byte // names the blocks
 	layout   *volumes.Layout
@@ -66,6 +67,8 @@ type fileParts struct {
 	mounted  atomic.Bool
 
 	shared *sharefs.Service // the gateways' view
+
+	user *usermount.Service // only on a client node; see client_files.go
 }
 
 // openFiles builds the block store, the file servers and the file system client.
@@ -187,7 +190,7 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 		Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, Load: n.tracker.Load, Volume: f.volumes.Describe,
 		Node: func(ctx context.Context, m state.Member) *api.Member { return n.monitor.Member(ctx, m) }})
 	f.mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: f.people.Local(proc), Log: n.part("fusefs"), Guard: true, Keep: f.kept, Device: fusefs.TreeDevice})
-	f.tree.SetKernel(treeKernel{f.mount, f.people})
+	f.tree.SetKernel(treeKernel{f.mount, f.people.Map})
 	f.direct.SetKernel(f.mount)
 	f.shared = sharefs.New(sharefs.Config{Files: f.direct.Over(f.rollback), Client: f.tree, MountEntry: n.catalog.MountEntry,
 		Snapshots: snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks}})
@@ -232,13 +235,13 @@ func (n *Node) flush(ctx context.Context) error { return n.fs.tree.Settle(ctx) }
 // treeKernel presents the mount to the file system client, in cluster UIDs.
 type treeKernel struct {
 	*fusefs.Mount
-	people *idmapfs.Ledger
+	ids func() idmap.Map
 }
 
 // Refresh is the mount's.
 func (k treeKernel) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
 	a, err := k.Mount.Refresh(ctx, ino)
-	to := k.people.Map().ToTree
+	to := k.ids().ToTree
 	a.Uid, a.Gid = to.Of(idmap.User, a.Uid), to.Of(idmap.Group, a.Gid)
 	return a, err
 }

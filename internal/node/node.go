@@ -151,7 +151,7 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	if d.Role == state.RoleClient {
-		err = n.logins.Load()
+		err = n.openClientFiles()
 	} else {
 		err = n.openGroups(undo)
 	}
@@ -186,7 +186,7 @@ func (n *Node) open(undo *cleanup) error {
 		Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Gate: n.gate, Authority: n.authority, Layout: n.fs.layout,
 		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.fs.segments, Blocks: n.fs.blocks, Files: n.fs.tree,
 		FUSE: n.fs.mount, Lost: n.fs.lost, Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.fs.mounted.Load,
-		Shares:       n.shares,
+		Shares: n.shares, UserMount: n.fs.user,
 		MetricsError: func() error { return n.metrics.Err() },
 	})
 	apiserver.Register(n.calls, n.apiConfig())
@@ -245,7 +245,7 @@ func (n *Node) openCluster() (err error) {
 	}
 	n.tracker = members.NewTracker(members.TrackerConfig{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, File: n.file, RPC: n.ep, Gossip: n.gossip, Catalog: n.catalog,
-		Replicas: n.replicas, Changed: n.wake.Notify,
+		Replicas: n.replicas, Clock: n.cfg.Clock, Changed: n.wake.Notify,
 	})
 	n.addrs = members.NewAddresses(members.AddressesConfig{
 		Self: n.id, Hostname: n.cfg.Hostname, Log: n.cfg.Log, File: n.file, RPC: n.ep, Gossip: n.gossip, State: n.state,
@@ -264,8 +264,8 @@ func (n *Node) openCluster() (err error) {
 		Catalog: n.catalog, Addresses: n.addrs,
 	})
 	n.logins = access.NewLogins(access.LoginsConfig{
-		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Clock: n.cfg.Clock, Dir: n.cfg.dir(), Holder: n.holder, RPC: n.ep,
-		Catalog: n.catalog, Certificate: n.cert,
+		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Dir: n.cfg.dir(), Holder: n.holder, RPC: n.ep, Catalog: n.catalog,
+		Tracker: n.tracker,
 	})
 	n.callers = access.NewCallers(access.CallersConfig{
 		Self: n.id, Role: n.file.Role, Clock: n.cfg.Clock, Holder: n.holder, State: n.state, Gate: n.gate, Logins: n.logins,
@@ -310,7 +310,7 @@ func (n *Node) apiConfig() apiserver.Config {
 		Callers: n.callers, Recoverer: n.recovery, Leaver: n.leaver, Monitor: n.monitor, Blocks: n.fs.blocks, Files: n.fs.tree,
 		Lost: n.fs.lost, People: n.fs.people, Accounts: n.fs.accounts, Volumes: n.fs.volumes, Checker: n.fs.checker,
 		Home: n.job.home, Scheduler: n.job.scheduler, Balancer: n.job.balancer, Drainer: n.job.drainer, HandOver: n.HandOver,
-		Shares: n.shares, ConsoleLogin: n.console.login,
+		Shares: n.shares, ConsoleLogin: n.console.login, UserMount: n.fs.user,
 	}
 }
 
@@ -340,7 +340,7 @@ func (n *Node) parts() []part {
 	}
 	ps = append(ps, part{"addresses", n.addrs.Run}, part{"unknown peers", n.gate.Identify}, part{"leave", n.leaver.RunRecord})
 	if n.file.Role == state.RoleClient {
-		ps = append(ps, part{"logins", n.logins.Run})
+		ps = append(ps, n.clientFileParts()...)
 	}
 	if n.file.Role == state.RoleWitness {
 		ps = append(ps, part{"shutdown", n.shutdown.Run})
@@ -468,6 +468,9 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	}
 	if n.file.Role != state.RoleWitness {
 		cs = append(cs, n.fs.cache.Collectors()...)
+	}
+	if n.fs.user != nil {
+		cs = append(cs, n.fs.user)
 	}
 	for _, c := range cs {
 		if err := reg.Register(c); err != nil {

@@ -35,7 +35,7 @@ const (
 	caValidity = 30 * 365 * 24 * time.Hour
 	// skew is how far a certificate's begin lies in the past, so that a machine
 	// whose clock is behind accepts it all the same.
-	skew = 24 * time.Hour
+	skew = 48 * time.Hour
 )
 
 const (
@@ -118,7 +118,7 @@ func (c *CA) CertPEM() []byte { return c.trust.CertPEM() }
 func (c *CA) KeyPEM() []byte { return encodeKey(c.key) }
 
 // Sign answers a request (DER, as NewRequest made it) with a certificate (PEM)
-// for node n, valid from a day before now until NodeValidity after it. Whoever
+// for node n, valid from two days before now until NodeValidity after it. Whoever
 // calls has decided that the asker may be n: nothing in the request is believed
 // except the proof that the asker has the key.
 func (c *CA) Sign(csr []byte, n ids.Node, role Role, now time.Time) ([]byte, error) {

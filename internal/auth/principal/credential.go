@@ -199,6 +199,15 @@ func VerifyRenewal(trust *pki.Trust, p Proof, node ids.Node, now time.Time) (*Cr
 	return Verify(trust, p, node, now)
 }
 
+// VerifyIssued is Verify as of the credential's issue, for the node that holds it. It grants nothing.
+func VerifyIssued(trust *pki.Trust, p Proof, node ids.Node) (*Credential, error) {
+	c, err := open(trust, p)
+	if err != nil {
+		return nil, err
+	}
+	return Verify(trust, p, node, time.Unix(0, c.Issued))
+}
+
 // open checks all of a proof that depends on neither node nor time.
 func open(trust *pki.Trust, p Proof) (*Credential, error) {
 	bad := func(format string, args ...any) error { return refuse(Malformed, "", format, args...) }

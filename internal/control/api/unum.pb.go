@@ -1697,6 +1697,7 @@ type StatusResponse struct {
 	Problem       string                 `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`       // why this node is not healthy, and what to type; empty if it is
 	Conditions    []*Condition           `protobuf:"bytes,7,rep,name=conditions,proto3" json:"conditions,omitempty"` // all, the most severe first
 	Departing     bool                   `protobuf:"varint,8,opt,name=departing,proto3" json:"departing,omitempty"`  // a leaving of this node is under way; until it is over, the node's state is not its last word
+	User          string                 `protobuf:"bytes,9,opt,name=user,proto3" json:"user,omitempty"`             // on a client node: whom the file system is mounted for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1785,6 +1786,13 @@ func (x *StatusResponse) GetDeparting() bool {
 		return x.Departing
 	}
 	return false
+}
+
+func (x *StatusResponse) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 // Condition is something that is not as it should be; docs/reference/health.md lists the
@@ -6043,6 +6051,7 @@ func (x *InviteResponse) GetToken() string {
 type LoginRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	Account       *uint32                `protobuf:"varint,2,opt,name=account,proto3,oneof" json:"account,omitempty"` // a local UID other than the caller's; root only
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6084,10 +6093,19 @@ func (x *LoginRequest) GetToken() string {
 	return ""
 }
 
+func (x *LoginRequest) GetAccount() uint32 {
+	if x != nil && x.Account != nil {
+		return *x.Account
+	}
+	return 0
+}
+
 type LoginResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          *User                  `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	Renewable     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=renewable,proto3" json:"renewable,omitempty"` // until when it is renewed
+	Renewable     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=renewable,proto3" json:"renewable,omitempty"`                           // until when it is renewed
+	Mount         string                 `protobuf:"bytes,3,opt,name=mount,proto3" json:"mount,omitempty"`                                   // where the shared file system is now mounted for this login
+	MountProblem  string                 `protobuf:"bytes,4,opt,name=mount_problem,json=mountProblem,proto3" json:"mount_problem,omitempty"` // or why it is not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6136,8 +6154,23 @@ func (x *LoginResponse) GetRenewable() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *LoginResponse) GetMount() string {
+	if x != nil {
+		return x.Mount
+	}
+	return ""
+}
+
+func (x *LoginResponse) GetMountProblem() string {
+	if x != nil {
+		return x.MountProblem
+	}
+	return ""
+}
+
 type LogoutRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       *uint32                `protobuf:"varint,1,opt,name=account,proto3,oneof" json:"account,omitempty"` // as in LoginRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6170,6 +6203,13 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
 	return file_unum_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *LogoutRequest) GetAccount() uint32 {
+	if x != nil && x.Account != nil {
+		return *x.Account
+	}
+	return 0
 }
 
 type LogoutResponse struct {
@@ -11654,7 +11694,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x10\n" +
 	"\x03sum\x18\x02 \x01(\fR\x03sum\"%\n" +
 	"\rStatusRequest\x12\x14\n" +
-	"\x05local\x18\x01 \x01(\bR\x05local\"\xff\x01\n" +
+	"\x05local\x18\x01 \x01(\bR\x05local\"\x93\x02\n" +
 	"\x0eStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x14\n" +
@@ -11665,7 +11705,8 @@ const file_unum_proto_rawDesc = "" +
 	"\n" +
 	"conditions\x18\a \x03(\v2\x12.unum.v1.ConditionR\n" +
 	"conditions\x12\x1c\n" +
-	"\tdeparting\x18\b \x01(\bR\tdeparting\"\x81\x01\n" +
+	"\tdeparting\x18\b \x01(\bR\tdeparting\x12\x12\n" +
+	"\x04user\x18\t \x01(\tR\x04user\"\x81\x01\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
@@ -11997,13 +12038,21 @@ const file_unum_proto_rawDesc = "" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x125\n" +
 	"\blifetime\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\blifetime\"&\n" +
 	"\x0eInviteResponse\x12\x14\n" +
-	"\x05token\x18\x01 \x01(\tR\x05token\"$\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\"O\n" +
 	"\fLoginRequest\x12\x14\n" +
-	"\x05token\x18\x01 \x01(\tR\x05token\"l\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
+	"\aaccount\x18\x02 \x01(\rH\x00R\aaccount\x88\x01\x01B\n" +
+	"\n" +
+	"\b_account\"\xa7\x01\n" +
 	"\rLoginResponse\x12!\n" +
 	"\x04user\x18\x01 \x01(\v2\r.unum.v1.UserR\x04user\x128\n" +
-	"\trenewable\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\trenewable\"\x0f\n" +
-	"\rLogoutRequest\"\x10\n" +
+	"\trenewable\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\trenewable\x12\x14\n" +
+	"\x05mount\x18\x03 \x01(\tR\x05mount\x12#\n" +
+	"\rmount_problem\x18\x04 \x01(\tR\fmountProblem\":\n" +
+	"\rLogoutRequest\x12\x1d\n" +
+	"\aaccount\x18\x01 \x01(\rH\x00R\aaccount\x88\x01\x01B\n" +
+	"\n" +
+	"\b_account\"\x10\n" +
 	"\x0eLogoutResponse\"\x0f\n" +
 	"\rWhoamiRequest\"\xa1\x01\n" +
 	"\x0eWhoamiResponse\x12\x1c\n" +
@@ -13047,6 +13096,8 @@ func file_unum_proto_init() {
 	}
 	file_unum_proto_msgTypes[67].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[69].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[93].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[95].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[133].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[140].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[146].OneofWrappers = []any{}

@@ -312,6 +312,22 @@ func (t *Tree) Fate(ctx context.Context, f *lostfound.File) (Fate, error) {
 	return r, err
 }
 
+// Block reads a block for LostBase.Get. Class IO means that it is gone, or that the user may no longer read it.
+func (t *Tree) Block(ctx context.Context, v ids.Volume, name ids.BlockName) ([]byte, error) {
+	data, err := on(t, ctx, v.Root(), func(c *Client) ([]byte, error) {
+		wait, cancel := opctx.Bounded(ctx)
+		defer cancel()
+		if _, err := c.sess.Await(wait); err != nil {
+			return nil, err
+		}
+		return c.cfg.Blocks.Get(ctx, name)
+	})
+	if errs.Has(err, errs.NotFound) || errs.Has(err, errs.Unauthorized) {
+		err = errs.E(errs.IO, "", "", "%v", err)
+	}
+	return data, err
+}
+
 // Committed returns the committed content under a file's lost changes. ok is false if the volume no longer has it.
 func (t *Tree) Committed(ctx context.Context, f *lostfound.File) (es []meta.Extent, ok bool, err error) {
 	es, err = on(t, ctx, f.Attr.Ino, func(c *Client) (es []meta.Extent, err error) {

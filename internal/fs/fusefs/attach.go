@@ -42,6 +42,15 @@ func (c connection) close() {
 	unix.Close(c.mount)
 }
 
+// Check returns why this process cannot make a FUSE file system for dir, or nil.
+func Check(dir string) error {
+	c, err := New(Config{Dir: dir}).connect()
+	if err == nil {
+		c.close()
+	}
+	return err
+}
+
 // connect makes a connection. The kernel chooses its device number.
 func (m *Mount) connect() (connection, error) {
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -49,7 +58,11 @@ func (m *Mount) connect() (connection, error) {
 		return connection{}, errs.E(errs.FromErrno(err.(unix.Errno)), "open", "/dev/fuse", "%w", err).
 			WithRemedy("as root, modprobe fuse (a container needs --device /dev/fuse)")
 	}
-	mnt, err := newMount("fuse", "source=unum", "subtype=unum", "fd="+strconv.Itoa(fd), "rootmode=40000",
+	attrs := 0
+	if m.cfg.Unprivileged {
+		attrs = unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV
+	}
+	mnt, err := newMount("fuse", attrs, "source=unum", "subtype=unum", "fd="+strconv.Itoa(fd), "rootmode=40000",
 		"user_id=0", "group_id=0", "max_read="+strconv.Itoa(maxWrite), "allow_other", "default_permissions")
 	if err != nil {
 		unix.Close(fd)
@@ -59,7 +72,7 @@ func (m *Mount) connect() (connection, error) {
 }
 
 // newMount returns a detached mount of a new file system. Options are KEY=VALUE or FLAG. Errors are errnos.
-func newMount(kind string, options ...string) (int, error) {
+func newMount(kind string, attrs int, options ...string) (int, error) {
 	fs, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
 	if err != nil {
 		return -1, err
@@ -78,7 +91,7 @@ func newMount(kind string, options ...string) (int, error) {
 	if err := unix.FsconfigCreate(fs); err != nil {
 		return -1, err
 	}
-	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, 0) // no nosuid, nodev or noexec: it is a full tree
+	return unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, attrs)
 }
 
 // mountError explains an errno; nil stays nil.
@@ -117,8 +130,8 @@ const moveMountBeneath = 0x200 // MOVE_MOUNT_BENEATH
 
 // dead reports whether a mount stands at dir whose daemon is gone.
 func dead(dir string) bool {
-	var st unix.Stat_t
-	return unix.Stat(dir, &st) == unix.ENOTCONN
+	var st unix.Statx_t // cached attributes outlive the daemon for some seconds
+	return unix.Statx(unix.AT_FDCWD, dir, unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &st) == unix.ENOTCONN
 }
 
 // Hidden returns what to type to see the files that a directory has below what is

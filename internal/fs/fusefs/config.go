@@ -53,4 +53,6 @@ type Config struct {
 	// Device is the minor device number that a new mount gets; if that is in use, the next
 	// free one. Zero: any. A mount that is taken over keeps its number.
 	Device uint32
+	// Unprivileged mounts with nosuid and nodev, so that no file grants privileges on this machine.
+	Unprivileged bool
 }

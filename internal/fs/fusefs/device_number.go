@@ -90,7 +90,7 @@ type reservation []int
 // extend reserves all free numbers below want, and returns the number that the next mount will get.
 func (r *reservation) extend(want uint32) (next uint32, err error) {
 	for {
-		fd, err := newMount("ramfs")
+		fd, err := newMount("ramfs", 0)
 		if err != nil {
 			return 0, err
 		}

@@ -49,7 +49,7 @@ func openAbort(minor uint32) (fd int, err error) { return openControl(minor, "ab
 // openControl opens a connection's file in the control file system, through a mount of
 // that to which no name leads.
 func openControl(minor uint32, name string, how int) (fd int, err error) {
-	dir, err := newMount("fusectl")
+	dir, err := newMount("fusectl", 0)
 	if err != nil {
 		return -1, err
 	}

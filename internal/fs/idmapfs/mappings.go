@@ -57,6 +57,18 @@ func (m machine) names(ctx context.Context, named func(idmap.Set) bool) error {
 func (machine) found(_, _ ids.Inode)     {}
 func (machine) forget(ids.Inode, uint64) {}
 
+// fixed is a border whose translation never changes.
+type fixed struct{ m idmap.Map }
+
+// Fixed returns a tree of cluster IDs with the local IDs of m.
+func Fixed(below vfs.Tree, m idmap.Map) *Tree { return &Tree{below, &fixed{m}} }
+
+func (f *fixed) ways(ids.Inode) (in, out idmap.Way)                      { return f.m.ToTree, f.m.ToLocal }
+func (*fixed) admit(context.Context, ids.Inode, vfs.Request, bool) error { return nil }
+func (*fixed) names(context.Context, func(idmap.Set) bool) error         { return nil }
+func (*fixed) found(_, _ ids.Inode)                                      {}
+func (*fixed) forget(ids.Inode, uint64)                                  {}
+
 // refusal is what a program gets whose numbers have stayed in doubt.
 func refusal(ctx context.Context, err error) error {
 	switch {

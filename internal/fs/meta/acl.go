@@ -129,6 +129,21 @@ func ListRenumbered(list []byte, user, group func(uint32) uint32) []byte {
 
 var permissionText = [8]string{"---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"}
 
+// ListWithUser returns an ACL with an added entry for a user. A nil list stands for the mode alone.
+func ListWithUser(list []byte, mode, uid, rights uint32) []byte {
+	const nobody = ^uint32(0)
+	add := [][3]uint32{{tagUser, rights, uid}}
+	if list = slices.Clone(list); len(list) == 0 {
+		list = binary.LittleEndian.AppendUint32(nil, listVersion)
+		add = append(add, [][3]uint32{{tagUserObj, mode >> 6, nobody}, {tagGroupObj, mode >> 3, nobody}, {tagMask, mode >> 3, nobody}, {tagOther, mode, nobody}}...)
+	}
+	for _, e := range add {
+		list = binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(list, e[0]|e[1]&7<<16), e[2])
+	}
+	same := func(n uint32) uint32 { return n }
+	return ListRenumbered(list, same, same) // which sorts it
+}
+
 // ListText returns an ACL in the short text form of acl(5), with numeric IDs.
 func ListText(list []byte) string {
 	kinds := map[uint16]string{tagUserObj: "user", tagUser: "user", tagGroupObj: "group", tagGroup: "group", tagMask: "mask", tagOther: "other"}

@@ -104,7 +104,7 @@ func (ce *Certificate) renew(ctx context.Context) error {
 				break
 			}
 		}
-		if err != nil && over {
+		if err != nil && (over || ce.cfg.Role == state.RoleClient) { // a client's clock may be far behind
 			r.Cert, err = ce.renewAt(ctx, csr, ce.cfg.Addresses.JoinEndpoints())
 		}
 	}

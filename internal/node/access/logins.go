@@ -12,37 +12,38 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/auth/principal"
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/members"
 )
 
 // LoginsConfig holds the dependencies of Logins.
 type LoginsConfig struct {
-	Self        ids.Node
-	Role        state.Role
-	Log         *slog.Logger
-	Clock       clock.Clock
-	Dir         datadir.Dir
-	Holder      *pki.Holder
-	RPC         *rpc.Endpoint
-	Catalog     *catalog.Catalog
-	Certificate *Certificate
+	Self    ids.Node
+	Role    state.Role
+	Log     *slog.Logger
+	Dir     datadir.Dir
+	Holder  *pki.Holder
+	RPC     *rpc.Endpoint
+	Catalog *catalog.Catalog
+	Tracker *members.Tracker
 }
 
 // Logins holds the credentials of a client node's users. A user spends an invitation for a credential, which the
-// node saves and renews.
+// node saves and renews. Only storage nodes decide that a login has ended, because this machine's clock may be wrong.
 type Logins struct {
 	cfg LoginsConfig
 
 	changing sync.Mutex // held while by and a file change together; taken before mu
 	mu       sync.Mutex
 	by       map[uint32]*Login // by local UID
+	changed  notify.Broadcast
 }
 
 // NewLogins creates the Logins.
@@ -76,7 +77,30 @@ func (lg *Logins) Of(uid uint32) *Login {
 	return lg.by[uid]
 }
 
+// First returns the login with the lowest local UID, or nil.
+func (lg *Logins) First() (uid uint32, l *Login) {
+	for u, x := range lg.all() {
+		if l == nil || u < uid {
+			uid, l = u, x
+		}
+	}
+	return uid, l
+}
+
+// Changed returns a channel that is closed when a login begins, ends or is renewed.
+func (lg *Logins) Changed() <-chan struct{} { return lg.changed.Wait() }
+
+// Parse checks that a proof was issued to this node, at any time.
+func (lg *Logins) Parse(p principal.Proof) (*Login, error) {
+	c, err := principal.VerifyIssued(lg.cfg.Holder.Trust(), p, lg.cfg.Self)
+	if err != nil {
+		return nil, err
+	}
+	return &Login{Proof: p, Credential: c}, nil
+}
+
 func (lg *Logins) set(uid uint32, x *Login) {
+	defer lg.changed.Notify()
 	lg.mu.Lock()
 	defer lg.mu.Unlock()
 	if lg.by == nil {
@@ -127,18 +151,18 @@ func (lg *Logins) Load() error {
 	for _, name := range names {
 		uid, err := strconv.ParseUint(name, 10, 32)
 		if err != nil {
-			continue // half written
+			continue // half written, or not a login
 		}
 		p, err := pki.Load(lg.cfg.Dir.FS, lg.path(uint32(uid)))
 		if err != nil {
 			return err
 		}
-		c, err := principal.VerifyRenewal(lg.cfg.Holder.Trust(), p, lg.cfg.Self, lg.cfg.Clock.Wall())
+		l, err := lg.Parse(p)
 		if err != nil {
-			lg.cfg.Log.Info("a login has ended", "uid", uid, "err", errs.Line(err))
+			lg.cfg.Log.Info("ignoring an invalid login", "uid", uid, "err", errs.Line(err))
 			continue
 		}
-		lg.set(uint32(uid), &Login{Proof: p, Credential: c})
+		lg.set(uint32(uid), l)
 	}
 	return nil
 }
@@ -146,14 +170,14 @@ func (lg *Logins) Load() error {
 // save stores a local user's proof. If it renews was, the user must not have logged out or in again meanwhile;
 // otherwise the error has class Stale.
 func (lg *Logins) save(uid uint32, p principal.Proof, was *Login) (*Login, error) {
-	c, err := principal.Verify(lg.cfg.Holder.Trust(), p, lg.cfg.Self, lg.cfg.Clock.Wall())
+	l, err := lg.Parse(p)
 	if err != nil {
 		return nil, err
 	}
 	lg.changing.Lock()
 	defer lg.changing.Unlock()
 	if was != nil && lg.Of(uid) != was {
-		return nil, errs.E(errs.Stale, "save login", c.String(), "uid %d no longer uses this login", uid)
+		return nil, errs.E(errs.Stale, "save login", l.Credential.String(), "uid %d no longer uses this login", uid)
 	}
 	if err := lg.cfg.Dir.FS.MkdirAll(lg.cfg.Dir.Join(datadir.DirLogins), 0o700); err != nil {
 		return nil, errs.Wrap(err, "save login", lg.cfg.Dir.Join(datadir.DirLogins))
@@ -161,7 +185,6 @@ func (lg *Logins) save(uid uint32, p principal.Proof, was *Login) (*Login, error
 	if err := pki.Save(lg.cfg.Dir.FS, lg.path(uid), p); err != nil {
 		return nil, err
 	}
-	l := &Login{Proof: p, Credential: c}
 	lg.set(uid, l)
 	return l, nil
 }
@@ -174,7 +197,9 @@ func (lg *Logins) RequestProof(ctx context.Context, method string, req any, proo
 		if _, err = lg.cfg.RPC.Call(ctx, p, method, req, proof, &r); err == nil {
 			return r.Proof, nil
 		}
-		if c := errs.ClassOf(err); c != errs.Unavailable && c != errs.Timeout {
+		if c := errs.ClassOf(err); c == errs.Unauthorized && method == MethodRelogin && !lg.cfg.RPC.Connected(p) {
+			err = errs.E(errs.Unavailable, "", "", "%s", errs.Line(err)) // the node's certificate was refused, not its user
+		} else if c != errs.Unavailable && c != errs.Timeout {
 			return nil, err
 		}
 	}
@@ -228,8 +253,13 @@ func (lg *Logins) remove(uid uint32, only *Login) error {
 // Run calls Renew until ctx ends. It waits for other nodes, so it is not part of the reconciler.
 func (lg *Logins) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
+		fetched := lg.cfg.Catalog.Changed() // with the cluster's time, as soon as the network returns
 		lg.Renew(ctx)
-		clock.Sleep(ctx, pollEvery)
+		select {
+		case <-fetched:
+		case <-time.After(pollEvery):
+		case <-ctx.Done():
+		}
 	}
 	return nil
 }
@@ -238,12 +268,12 @@ func (lg *Logins) Run(ctx context.Context) error {
 func (lg *Logins) Renew(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, renewLimit) // for all together
 	defer cancel()
-	if !lg.cfg.Certificate.Valid() { // nobody would hear this node: that refusal is no word about its users
+	if len(lg.cfg.Tracker.Reachable()) == 0 {
 		return
 	}
 	for uid, l := range lg.all() {
-		left := time.Duration(l.Credential.Expires - lg.cfg.Clock.Wall().UnixNano())
-		if left > principal.Validity/2 || l.Credential.Expires == l.Credential.Renewable || time.Since(l.tried) < renewRetry {
+		left := time.Duration(l.Credential.Expires - lg.cfg.Tracker.ClusterTime().UnixNano())
+		if left > principal.Validity/2 || left > 0 && l.Credential.Expires == l.Credential.Renewable || time.Since(l.tried) < renewRetry {
 			continue
 		}
 		trying := &Login{Proof: l.Proof, Credential: l.Credential, tried: time.Now()}

@@ -11,11 +11,13 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/block"
 )
 
 // fateLimit bounds the question what the volume has now of a file that changes
@@ -32,14 +34,69 @@ type lostAPI struct {
 func NewLost(cfg Config) api.LostServer { return &lostAPI{cfg: cfg} }
 
 // mayRead says who may see and drop what is set aside: root, and who owns it.
-func mayRead(who socket.Cred, owner uint32) bool {
+func (a *lostAPI) mayRead(who socket.Cred, owner uint32) bool {
+	if a.cfg.UserMount != nil { // who has local IDs
+		u := a.cfg.UserMount.Owner()
+		return who.Root() || u != nil && u.Account.UID == who.UID && u.UID == owner
+	}
 	return who.Root() || who.UID == owner || slices.Contains(who.Also, owner)
+}
+
+// localID maps a cluster UID or GID to this machine's.
+func (a *lostAPI) localID(k idmap.Kind, id uint32) uint32 {
+	if a.cfg.UserMount == nil {
+		return a.cfg.Accounts.LocalID(k, id)
+	}
+	if u := a.cfg.UserMount.Owner(); u != nil {
+		return u.Map.ToLocal.Of(k, id)
+	}
+	return id
+}
+
+// committedFiles answers what the volumes hold under lost changes.
+type committedFiles interface {
+	Fate(context.Context, *lostfound.File) (client.Fate, error)
+	Committed(context.Context, *lostfound.File) ([]meta.Extent, bool, error)
+	Block(context.Context, ids.Volume, ids.BlockName) ([]byte, error)
+}
+
+// noFiles stands for the volumes on a client node that has no session. Its changes can still be restored.
+type noFiles struct{}
+
+func (noFiles) Fate(context.Context, *lostfound.File) (client.Fate, error) { return "", nil }
+
+func (noFiles) Committed(context.Context, *lostfound.File) ([]meta.Extent, bool, error) {
+	return nil, false, nil
+}
+
+func (noFiles) Block(context.Context, ids.Volume, ids.BlockName) ([]byte, error) {
+	return nil, errs.IO.Err()
+}
+
+// storedFiles reads blocks from the block store, which keeps those of lost changes even if their volume is gone.
+type storedFiles struct {
+	*client.Tree
+	blocks *block.Client
+}
+
+func (s storedFiles) Block(ctx context.Context, _ ids.Volume, name ids.BlockName) ([]byte, error) {
+	return s.blocks.Get(ctx, name)
+}
+
+func (a *lostAPI) files() committedFiles {
+	if a.cfg.UserMount == nil {
+		return storedFiles{a.cfg.Files, a.cfg.Blocks}
+	}
+	if s := a.cfg.UserMount.Stack(); s != nil && s.Files.Ready() {
+		return s.Files
+	}
+	return noFiles{}
 }
 
 func (a *lostAPI) find(ctx context.Context, id uint64) (lostfound.Rest, error) {
 	r, err := a.cfg.Lost.Get(id)
-	if err == nil && !mayRead(api.Peer(ctx), r.Owner) {
-		err = errs.E(errs.Permission, "find lost changes", fmt.Sprint(id), "they belong to files owned by uid %d", a.cfg.Accounts.LocalID(idmap.User, r.Owner)).WithRemedy("run the command as that user or as root")
+	if err == nil && !a.mayRead(api.Peer(ctx), r.Owner) {
+		err = errs.E(errs.Permission, "find lost changes", fmt.Sprint(id), "they belong to files owned by uid %d", a.localID(idmap.User, r.Owner)).WithRemedy("run the command as that user or as root")
 	}
 	return r, err
 }
@@ -47,8 +104,8 @@ func (a *lostAPI) find(ctx context.Context, id uint64) (lostfound.Rest, error) {
 func (a *lostAPI) List(ctx context.Context, _ *api.ListLostRequest) (*api.ListLostResponse, error) {
 	out := &api.ListLostResponse{}
 	for _, r := range a.cfg.Lost.List() {
-		if mayRead(api.Peer(ctx), r.Owner) {
-			out.Rests = append(out.Rests, &api.LostRest{Id: r.ID, Time: timestamppb.New(time.Unix(0, r.Time)), Owner: a.cfg.Accounts.LocalID(idmap.User, r.Owner),
+		if a.mayRead(api.Peer(ctx), r.Owner) {
+			out.Rests = append(out.Rests, &api.LostRest{Id: r.ID, Time: timestamppb.New(time.Unix(0, r.Time)), Owner: a.localID(idmap.User, r.Owner),
 				Files: int64(r.Files), Bytes: r.Bytes, Why: api.Text(r.Why), Part: r.Part, Held: r.Held})
 		}
 	}
@@ -67,7 +124,7 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 	if _, err := a.find(ctx, req.Id); err != nil {
 		return err
 	}
-	ask := true
+	ask, files := true, a.files()
 	send := func(e meta.Extent, data []byte) error {
 		return out.Send(&api.ReadLostResponse{Offset: e.Off, Length: uint64(e.Len), Data: data})
 	}
@@ -84,13 +141,16 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 		return nil
 	}
 	return a.cfg.Lost.Read(req.Id, lostfound.Visitor{Piece: piece, File: func(f lostfound.File) error {
-		base = &client.LostBase{File: f, Get: a.cfg.Blocks.Get, Committed: a.cfg.Files.Committed}
+		get := func(ctx context.Context, name ids.BlockName) ([]byte, error) {
+			return files.Block(ctx, f.Attr.Ino.Volume(), name)
+		}
+		base = &client.LostBase{File: f, Get: get, Committed: files.Committed}
 		at := &f.Attr
-		x := &api.LostFile{Path: []byte(f.Path), Inode: uint64(at.Ino), Size: at.Size, Mode: at.Mode, Uid: a.cfg.Accounts.LocalID(idmap.User, at.Uid), Gid: a.cfg.Accounts.LocalID(idmap.Group, at.Gid),
+		x := &api.LostFile{Path: []byte(f.Path), Inode: uint64(at.Ino), Size: at.Size, Mode: at.Mode, Uid: a.localID(idmap.User, at.Uid), Gid: a.localID(idmap.Group, at.Gid),
 			Atime: timestamppb.New(time.Unix(0, at.Atime)), Mtime: timestamppb.New(time.Unix(0, at.Mtime)), Attributes: !f.Content}
 		if ask {
 			fctx, cancel := context.WithTimeout(ctx, fateLimit)
-			fate, err := a.cfg.Files.Fate(fctx, &f)
+			fate, err := files.Fate(fctx, &f)
 			cancel()
 			x.Fate, ask = string(fate), err == nil
 		}
@@ -98,7 +158,7 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 		if req.Content && f.Content && !f.Known {
 			var ok bool
 			var err error
-			if es, ok, err = a.cfg.Files.Committed(ctx, &f); err != nil {
+			if es, ok, err = files.Committed(ctx, &f); err != nil {
 				return errs.Wrap(err, "read the unchanged parts of", f.Path)
 			}
 			x.Bare = !ok

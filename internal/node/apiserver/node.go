@@ -31,6 +31,7 @@ import (
 	"github.com/unum-os/unum/internal/node/recovery"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/shares"
+	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
 )
@@ -57,10 +58,12 @@ type Config struct {
 	// ConsoleLogin returns a login URL for the caller, who has the IDs of local on this machine.
 	ConsoleLogin func(ctx context.Context, local socket.Cred) (url string, expires time.Time, err error)
 
+	UserMount *usermount.Service // nil unless this is a client node
+	Lost      *lostfound.Store   // nil on a witness
+
 	// These are nil unless this is a storage node.
 	Blocks    *block.Client
 	Files     *client.Tree
-	Lost      *lostfound.Store
 	People    *idmapfs.Ledger
 	Accounts  *access.Accounts
 	Volumes   *volumes.Service
@@ -77,12 +80,14 @@ func Register(s *api.Server, cfg Config) {
 	api.RegisterNodeServer(s, NewNode(cfg))
 	api.RegisterRecordServer(s, &stateAPI{cfg: cfg})
 	api.RegisterUsersServer(s, &usersAPI{cfg: cfg})
+	if cfg.Lost != nil {
+		api.RegisterLostServer(s, NewLost(cfg))
+	}
 	if cfg.ConsoleLogin != nil {
 		api.RegisterConsoleServer(s, &consoleAPI{cfg: cfg})
 	}
 	if cfg.Role == state.RoleStore {
 		api.RegisterVolumesServer(s, volumesAPI{cfg.Volumes, cfg.Checker})
-		api.RegisterLostServer(s, NewLost(cfg))
 		api.RegisterSharesServer(s, cfg.Shares)
 	}
 }

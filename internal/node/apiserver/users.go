@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/idmapfs"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/node/access"
@@ -175,17 +176,52 @@ func (a *usersAPI) Invite(ctx context.Context, req *api.InviteRequest) (*api.Inv
 	return &api.InviteResponse{Token: v.Text()}, nil
 }
 
+// account returns the local UID that logs in or out: the caller's, or the one that root names.
+func account(ctx context.Context, named *uint32) (uint32, error) {
+	own := access.LocalUID(api.Peer(ctx))
+	if named == nil {
+		return own, nil
+	}
+	uid := access.LocalUID(socket.Cred{UID: *named})
+	if own != 0 && own != uid {
+		return 0, errs.E(errs.Permission, "", "", "only root may log another account in or out")
+	}
+	return uid, nil
+}
+
 func (a *usersAPI) Login(ctx context.Context, req *api.LoginRequest) (*api.LoginResponse, error) {
-	l, err := a.cfg.Logins.Login(ctx, access.LocalUID(api.Peer(ctx)), req.Token)
+	uid, err := account(ctx, req.Account)
+	if err != nil {
+		return nil, err
+	}
+	l, err := a.cfg.Logins.Login(ctx, uid, req.Token)
 	if err != nil {
 		return nil, err
 	}
 	c := l.Credential
-	return &api.LoginResponse{User: &api.User{Name: api.Text(c.User), Uid: c.UID, Gid: c.GID, Groups: c.Groups}, Renewable: timestamppb.New(time.Unix(0, c.Renewable))}, nil
+	out := &api.LoginResponse{User: &api.User{Name: api.Text(c.User), Uid: c.UID, Gid: c.GID, Groups: c.Groups}, Renewable: timestamppb.New(time.Unix(0, c.Renewable))}
+	mount, err := a.cfg.UserMount.Await(uid)
+	if out.Mount = api.Text(mount); err != nil {
+		out.MountProblem = api.Text(errs.Line(err))
+	}
+	return out, nil
 }
 
-func (a *usersAPI) Logout(ctx context.Context, _ *api.LogoutRequest) (*api.LogoutResponse, error) {
-	return &api.LogoutResponse{}, a.cfg.Logins.Logout(access.LocalUID(api.Peer(ctx)))
+func (a *usersAPI) Logout(ctx context.Context, req *api.LogoutRequest) (*api.LogoutResponse, error) {
+	uid, err := account(ctx, req.Account)
+	if err != nil {
+		return nil, err
+	}
+	if a.cfg.UserMount == nil {
+		return &api.LogoutResponse{}, a.cfg.Logins.Logout(uid)
+	}
+	before := a.cfg.Lost.Summary()
+	err = a.cfg.UserMount.Logout(uid)
+	if after := a.cfg.Lost.Summary(); err == nil && (after.Alarming > before.Alarming || after.Dropped > before.Dropped) {
+		err = errs.E(errs.Unavailable, "log out", "", "you are logged out, but your last changes did not reach the cluster").
+			WithRemedy("unum login, then unum lost list")
+	}
+	return &api.LogoutResponse{}, err
 }
 
 func (a *usersAPI) Whoami(ctx context.Context, _ *api.WhoamiRequest) (*api.WhoamiResponse, error) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -33,7 +34,8 @@ type Config struct {
 type Catalog struct {
 	cfg Config
 
-	now atomic.Pointer[contents]
+	now     atomic.Pointer[contents]
+	changed notify.Broadcast
 
 	mu       sync.Mutex // serializes changes of now
 	revision uint64     // of the cluster state, as of now
@@ -154,6 +156,7 @@ func (cat *Catalog) Set(l Snapshot) bool {
 	}
 	cat.now.Store(&contents{members: m, volumes: l.Volumes, policy: l.Policy, drained: l.Drained, settings: l.Sets, placement: placed})
 	cat.cfg.Changed()
+	cat.changed.Notify()
 	return true
 }
 
@@ -167,4 +170,5 @@ type Snapshot struct {
 	Blocks   placement.Table  `cbor:"6,keyasint,omitzero"`  // who keeps which
 	Sets     []VolumeSettings `cbor:"7,keyasint,omitempty"`
 	Drained  []ids.Node       `cbor:"8,keyasint,omitempty"`
+	Wall     int64            `cbor:"9,keyasint,omitempty"` // the sender's time of day, in Unix nanoseconds
 }

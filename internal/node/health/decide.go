@@ -183,6 +183,7 @@ type Input struct {
 
 	People map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
 	Shares []ShareProblem
+	Client *Client // nil unless this is a client node
 
 	Reserve, ReserveWhole int64                      // bytes kept for the logs, now and wanted
 	Certificate           time.Duration              // that is left of it
@@ -211,6 +212,7 @@ func Decide(in Input) []Condition {
 		d.log(g)
 	}
 	d.files()
+	d.client()
 	d.lost()
 	d.members()
 	d.reach()

@@ -31,6 +31,9 @@ const (
 	NoSession       Code = "no-session"
 	NotMounted      Code = "not-mounted"
 	Leaving         Code = "leaving"
+	Disconnected    Code = "disconnected"
+	LoginEnded      Code = "login-ended"
+	CannotMount     Code = "cannot-mount"
 	MemberDead      Code = "member-dead"
 	OtherVersion    Code = "other-version"
 	Unreachable     Code = "unreachable"
@@ -71,6 +74,9 @@ var table = []Kind{
 	{NoSession, Error, "this node has no session with a volume's leader, so that volume's files are unavailable here; if it is the root volume, all files are", "wait a few seconds; if it persists, check that this node can reach the leader"},
 	{NotMounted, Error, "the shared file system is not mounted on this node", "see the daemon's log; restarting unum mounts it"},
 	{Leaving, Warning, "this node is marked as leaving, but no unum leave is running: it accepts no jobs, and other nodes have replaced it as a voter", "run unum leave on this node to resume leaving; interrupt that command with Ctrl-C to cancel, and the node stays"},
+	{Disconnected, Warning, "this client node reaches no storage node: only cached files of volumes that allow offline work are available", "connect to the cluster's network; the node reconnects by itself"},
+	{LoginEnded, Warning, "the login of the user who has the shared file system on this client node has expired or was revoked", "unum user invite NAME on a storage node, then unum login here"},
+	{CannotMount, Warning, "a user has logged in on this client node, but the shared file system cannot be mounted", "run the daemon as root, on a machine with /dev/fuse; it keeps retrying"},
 	{MemberDead, Warning, "a member does not answer, or a different node answers at its address because the machine rejoined as a new node", "start unum there, or check the network connection to it"},
 	{OtherVersion, Warning, "a member runs a different version of unum and cannot communicate with this node", "upgrade the older of the two"},
 	{Unreachable, Warning, "a member that is up cannot be reached by other nodes, or cannot reach them", "allow TCP connections to the nodes' port in both directions"},

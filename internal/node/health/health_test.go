@@ -73,6 +73,12 @@ func TestDecide(t *testing.T) {
 		want   []string // code subject; words of the text; of the remedy
 	}{
 		{"all is well", none, nil},
+		{"a client is away", func(in *Input) { in.Stores, in.Session, in.Client = false, false, &Client{User: "ana"} },
+			[]string{"disconnected n1; no storage node; reconnects"}},
+		{"a client's login has ended", func(in *Input) { in.Client = &Client{Connected: true, User: "ana", LoginEnded: true} },
+			[]string{"login-ended ana; expired; unum login"}},
+		{"a client without FUSE", func(in *Input) { in.Client = &Client{Connected: true, User: "ana", MountError: errors.New("no FUSE")} },
+			[]string{"cannot-mount /unum; no FUSE; /dev/fuse"}},
 		{"one node", func(in *Input) { in.shrink(1) }, nil},
 		{"people differ", func(in *Input) { in.People = map[ids.Node][]string{2: {"a", "b", "c", "d", "e"}} }, []string{"people-differ n2;on n2 (b) a, b, c, and 2 more;unum user map"}},
 		{"two nodes", func(in *Input) { in.shrink(2) }, []string{"two-nodes cluster;the failure of either;unum token"}},
@@ -288,7 +294,7 @@ func TestTableIsWhole(t *testing.T) {
 		}
 		return string(b)
 	}
-	doc, decide, tests := read(filepath.FromSlash("../../../docs/reference/health.md")), read("decide.go"), read("health_test.go")
+	doc, decide, tests := read(filepath.FromSlash("../../../docs/reference/health.md")), read("decide.go")+read("client.go"), read("health_test.go")
 	consts := regexp.MustCompile(`(?m)^\t(\w+)\s+Code = "([a-z-]+)"$`).FindAllStringSubmatch(read("health.go"), -1)
 	if len(consts) != len(table) || len(consts) == 0 {
 		t.Fatalf("%d codes, %d in the table", len(consts), len(table))

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
@@ -17,8 +18,13 @@ import (
 // Hurry makes Follow fetch the member list early.
 func (tr *Tracker) Hurry() { tr.hurry.Notify() }
 
-func (tr *Tracker) serveMembers(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
+func (tr *Tracker) serveMembers(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+	var q watchRequest
+	if wire.Unmarshal(req, &q) == nil && q.Sum != 0 {
+		tr.awaitVolumes(ctx, q.Sum)
+	}
 	l, err := tr.cfg.Catalog.Read()
+	l.Wall = tr.cfg.Clock.Wall().UnixNano()
 	for _, m := range l.Members {
 		if m.State.Belongs() && tr.Alive(m.ID) {
 			l.Alive = append(l.Alive, m.ID)
@@ -27,7 +33,7 @@ func (tr *Tracker) serveMembers(context.Context, ids.Node, []byte, []byte) (any,
 	return l, nil, err
 }
 
-// MethodMembers asks a storage node for its catalog: nothing -> catalog.Snapshot.
+// MethodMembers asks a storage node for its catalog: nothing or watchRequest -> catalog.Snapshot.
 const MethodMembers = "node.members"
 
 const (
@@ -117,6 +123,9 @@ func (tr *Tracker) Fetch(ctx context.Context) error {
 func (tr *Tracker) Accept(from ids.Node, l *catalog.Snapshot) error {
 	if m, ok := tr.cfg.Catalog.Lookup(from); !ok || !m.State.Belongs() || m.Role != state.RoleStore { // as the list in hand has it by now
 		return errs.E(errs.Unauthorized, "accept the member list from", from.String(), "the sender is not a storage node of this cluster")
+	}
+	if l.Wall != 0 {
+		tr.offset.Store(l.Wall - tr.cfg.Clock.Wall().UnixNano())
 	}
 	if !tr.cfg.Catalog.Set(*l) {
 		return errs.E(errs.Stale, "accept the member list from", from.String(), "the list is from revision %d of the cluster state, but this node knows a later revision", l.Revision).

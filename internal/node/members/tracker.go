@@ -25,6 +25,7 @@ type TrackerConfig struct {
 	Self     ids.Node
 	Role     state.Role
 	Log      *slog.Logger
+	Clock    clock.Clock
 	File     *datadir.NodeFile
 	RPC      *rpc.Endpoint
 	Gossip   *gossip.Members // nil on a client node
@@ -46,6 +47,7 @@ type Tracker struct {
 	disconnects disconnects
 	heard       atomic.Pointer[[]ids.Node] // the live nodes, according to the last fetched member list
 	fetches     atomic.Uint64              // rotates the nodes that Fetch asks
+	offset      atomic.Int64               // see ClockOffset
 	hurry       notify.Signal
 }
 

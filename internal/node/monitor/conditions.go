@@ -33,6 +33,7 @@ import (
 	"github.com/unum-os/unum/internal/node/reconciler"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/shares"
+	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/segment"
@@ -63,12 +64,14 @@ type Config struct {
 	Mounted      func() bool  // reports whether the file system is mounted
 	MetricsError func() error // returns why the metrics endpoint is not listening
 
+	UserMount *usermount.Service // nil unless this is a client node
+	Lost      *lostfound.Store   // nil on a witness
+
 	// These are nil unless this is a storage node.
 	Segments *segment.Store
 	Blocks   *block.Client
 	Files    *client.Tree
 	FUSE     *fusefs.Mount
-	Lost     *lostfound.Store
 	Accounts *access.Accounts
 	Manager  *agent.Manager
 	Shares   *shares.Service
@@ -157,6 +160,18 @@ func (mo *Monitor) Conditions() []health.Condition {
 		}
 		in.People = mo.cfg.Accounts.Differences()
 		in.Shares = mo.cfg.Shares.Problems()
+	}
+	if um := mo.cfg.UserMount; um != nil {
+		in.Client = &health.Client{Connected: len(mo.cfg.Tracker.Reachable()) > 0, LoginEnded: um.Ended(), MountError: um.Failure(),
+			ClockAhead: -mo.cfg.Tracker.ClockOffset()}
+		if u := um.Owner(); u != nil {
+			in.Client.User = u.Name
+		}
+		if s := um.Stack(); s != nil {
+			in.Mounted, in.Session = true, s.Files.Ready()
+		}
+	}
+	if mo.cfg.Lost != nil {
 		l := mo.cfg.Lost.Summary()
 		in.Lost, in.LostHeld, in.LostGone = l.Alarming, l.Held, l.Dropped
 	}

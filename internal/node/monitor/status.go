@@ -46,6 +46,12 @@ func (mo *Monitor) Report() members.Report {
 		s.Requests, s.Read, s.Written = mo.cfg.FUSE.Traffic()
 		s.Signs = mo.cfg.Authority.Signs()
 	}
+	if mo.cfg.UserMount != nil {
+		if stack := mo.cfg.UserMount.Stack(); stack != nil {
+			s.Mounted, s.Session = true, stack.Files.Ready()
+			s.Requests, s.Read, s.Written = stack.Mount.Traffic()
+		}
+	}
 	return s
 }
 
@@ -68,6 +74,11 @@ const clientStatusLimit = 250 * time.Millisecond
 func (mo *Monitor) Status(ctx context.Context) *api.StatusResponse {
 	st := &api.StatusResponse{Node: uint64(mo.cfg.Self), Cluster: api.Text(mo.cfg.File.Cluster), Mount: api.Text(mo.cfg.Mount), Addr: api.Text(mo.cfg.File.Addr()),
 		Departing: mo.cfg.Leaver.Underway()}
+	if um := mo.cfg.UserMount; um != nil {
+		if u := um.Owner(); u != nil && um.Stack() != nil {
+			st.User = api.Text(u.Name)
+		}
+	}
 	var wg sync.WaitGroup
 	for _, m := range mo.cfg.Catalog.Members() {
 		p := mo.member(m)

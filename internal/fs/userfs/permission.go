@@ -1,0 +1,166 @@
+package userfs
+
+import (
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+// The bits of a request for permission, as in a mode.
+const (
+	mayExec  = 0x1
+	mayWrite = 0x2
+	mayRead  = 0x4
+)
+
+// openExec is the flag with which the kernel opens a program (FMODE_EXEC).
+const openExec = 0x20
+
+var (
+	errDenied       error = syscall.EACCES
+	errNotPermitted error = syscall.EPERM
+)
+
+// checking reports whether the kernel's checks must be made up for.
+func (c *call) checking() bool { return c.unchecked && c.err == nil }
+
+// require refuses the call with EPERM unless ok.
+func (c *call) require(ok bool) {
+	if !ok && c.err == nil {
+		c.err = errNotPermitted
+	}
+}
+
+// own is the request of the layer's own questions.
+func (c *call) own() vfs.Request { return vfs.Request{Uid: c.who.UID, Gid: c.who.GID, InProcess: true} }
+
+func (c *call) attr(ino ids.Inode) meta.Attr {
+	var e vfs.Entry
+	if c.err == nil {
+		e, c.err = c.Tree.GetAttr(c.ctx, c.own(), ino)
+		c.Tree.Replied(vfs.OpOther, ino)
+	}
+	return e.Attr
+}
+
+// child returns what a name leads to. An absent name is left for the operation to report.
+func (c *call) child(dir ids.Inode, name string) (a meta.Attr, found bool) {
+	if c.err != nil {
+		return a, false
+	}
+	e, err := c.Tree.Lookup(c.ctx, c.own(), dir, name)
+	if err != nil {
+		c.Tree.Replied(vfs.OpOther, 0)
+		if !errs.Has(err, errs.NotFound) {
+			c.err = err
+		}
+		return a, false
+	}
+	c.Tree.Replied(vfs.OpOther, e.Attr.Ino)
+	c.Tree.Forget(e.Attr.Ino, 1)
+	return e.Attr, true
+}
+
+// may checks a file's mode and ACL for all bits of want, and returns the attributes if it had to.
+func (c *call) may(ino ids.Inode, want uint32) (a meta.Attr) {
+	if !c.checking() {
+		return a
+	}
+	var list []byte
+	if a = c.attr(ino); c.err == nil && a.Uid != c.who.UID {
+		if list, c.err = c.Tree.GetXattr(c.ctx, c.own(), ino, meta.AccessList); errs.Has(c.err, errs.NoData) {
+			c.err = nil
+		}
+	}
+	if c.err == nil && !a.Permits(list, c.who.UID, c.who.Groups, want) {
+		c.err = errDenied
+	}
+	return a
+}
+
+func (c *call) mayOpen(ino ids.Inode, flags uint32) {
+	want := [...]uint32{mayRead, mayWrite, mayRead | mayWrite, mayRead | mayWrite}[flags&syscall.O_ACCMODE]
+	if flags&syscall.O_TRUNC != 0 {
+		want |= mayWrite
+	}
+	if flags&openExec != 0 {
+		want = mayExec
+	}
+	c.may(ino, want)
+}
+
+// mayDelete checks that the user may remove or replace a name.
+func (c *call) mayDelete(dir ids.Inode, name string) {
+	if d := c.may(dir, mayWrite|mayExec); d.Mode&syscall.S_ISVTX != 0 && d.Uid != c.who.UID {
+		a, found := c.child(dir, name)
+		c.require(!found || a.Uid == c.who.UID)
+	}
+}
+
+// mayReparent checks that the user may change ".." if the name leads to a directory.
+func (c *call) mayReparent(dir ids.Inode, name string) {
+	if !c.checking() {
+		return
+	}
+	if a, found := c.child(dir, name); found && isDir(a) {
+		c.may(a.Ino, mayWrite)
+	}
+}
+
+// mayLink applies the rule of the kernel's protected_hardlinks.
+func (c *call) mayLink(ino ids.Inode) {
+	if !c.checking() {
+		return
+	}
+	if a := c.attr(ino); a.Uid != c.who.UID {
+		c.require(a.Mode&(syscall.S_IFMT|syscall.S_ISUID) == syscall.S_IFREG)
+		if c.may(ino, mayRead|mayWrite); c.err == errDenied {
+			c.err = errNotPermitted
+		}
+	}
+}
+
+// maySetAttr checks a change of attributes, and corrects its set-group-ID bit.
+func (c *call) maySetAttr(ino ids.Inode, handle uint64, s *vfs.SetAttr) {
+	if !c.unchecked && s.Mask&(meta.SetMode|meta.SetGid) == 0 {
+		return
+	}
+	a := c.attr(ino)
+	owns := a.Uid == c.who.UID
+	c.require(s.Mask&meta.SetUid == 0 || owns && s.Uid == a.Uid)
+	c.require(s.Mask&meta.SetGid == 0 || owns && (s.Gid == a.Gid || c.member(s.Gid)))
+	if s.Mask&meta.SetMode != 0 {
+		c.require((owns || !c.unchecked) && ino != ids.RootInode) // the root's mode is not shown as it is
+		switch {
+		case !c.member(a.Gid):
+			s.Mode &^= syscall.S_ISGID
+		case !c.unchecked && isDir(a) && !slices.Contains(c.localGroups, a.Gid): // the kernel has cleared it unasked
+			s.Mode |= a.Mode & syscall.S_ISGID
+		}
+	}
+	switch {
+	case s.Mask&meta.SetSize != 0:
+		if s.Mask |= meta.KillPriv; handle == 0 {
+			c.may(ino, mayWrite)
+		}
+	case s.Mask&(meta.SetAtime|meta.SetMtime) != 0 && !owns:
+		c.may(ino, mayWrite)
+	}
+}
+
+// mayChangeXattr checks that the user may set or remove an extended attribute.
+func (c *call) mayChangeXattr(ino ids.Inode, name string) {
+	if strings.HasPrefix(name, "user.") {
+		a := c.may(ino, mayWrite)
+		c.require(!isDir(a) || a.Mode&syscall.S_ISVTX == 0 || a.Uid == c.who.UID)
+		return
+	}
+	c.require(!meta.IsList(name) || ino != ids.RootInode && (!c.checking() || c.attr(ino).Uid == c.who.UID))
+}
+
+func isDir(a meta.Attr) bool { return a.Mode&syscall.S_IFMT == syscall.S_IFDIR }

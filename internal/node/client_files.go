@@ -1,0 +1,91 @@
+package node
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/remote"
+	"github.com/unum-os/unum/internal/fs/userfs"
+	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/usermount"
+)
+
+// openClientFiles builds those parts of a client node's file system that outlast a login.
+func (n *Node) openClientFiles() (err error) {
+	dir := n.cfg.dir()
+	if err := n.logins.Load(); err != nil {
+		return err
+	}
+	n.catalog.Restore(dir)
+	n.fs.user = usermount.New(usermount.Config{Mount: n.cfg.Mount, Log: n.part("usermount"), Dir: dir, Logins: n.logins, Open: n.openUserFiles})
+	n.fs.lost, err = lostfound.Open(n.cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound"))
+	return err
+}
+
+// clientFileParts lists them in the order of starting.
+func (n *Node) clientFileParts() []part {
+	persist := func(ctx context.Context) error { return n.catalog.Persist(ctx, n.cfg.dir()) }
+	return []part{{"logins", n.logins.Run}, {"catalog", persist}, {"volume watch", n.tracker.Watch}, {"lostfound", n.fs.lost.Run}, {"mount", n.fs.user.Run}}
+}
+
+// openUserFiles stacks the trees that the kernel of a client node sees while a user is logged in.
+func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
+	storage := remote.New(remote.Config{RPC: n.ep, Proof: u.Proof})
+	configure := func(v ids.Volume, c *client.Config) {
+		storage.Configure(v, c)
+		c.Blocks = n.fs.cache.Wrap(c.Blocks)
+	}
+	files := client.NewTree(client.Config{Self: n.id, Peers: storage, Members: n.catalog.StorageNodes, Own: configure,
+		Log: n.part("fileclient"), SetAside: n.fs.lost.Keep}, n.catalog.AwaitVolume)
+	s := &usermount.Stack{Files: files}
+	s.Parts = append(s.Parts, files.Run, func(ctx context.Context) error { return n.tendUserFiles(ctx, files) })
+
+	var below vfs.Tree = files
+
+	local := userfs.New(below, userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
+	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true})
+	files.SetKernel(treeKernel{s.Mount, func() idmap.Map { return u.Map }})
+	s.Collectors = slices.Concat(s.Collectors, files.Collectors(), s.Mount.Collectors())
+	return s, nil
+}
+
+// lastFlushLimit bounds the flush after a client node has unmounted.
+const lastFlushLimit = 3 * time.Second
+
+// tendUserFiles drops deleted volumes until ctx ends. It then flushes the pending changes, or saves them for
+// unum lost.
+func (n *Node) tendUserFiles(ctx context.Context, files *client.Tree) error {
+	for ctx.Err() == nil {
+		changed, volumes := n.catalog.Changed(), n.catalog.Volumes()
+		for v := ids.Volume(1); v < volumes.Next; v++ {
+			if catalog.Deleted(volumes, v) {
+				files.Drop(v)
+			}
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	abandon := sync.OnceFunc(func() {
+		for _, v := range n.catalog.AllVolumes() {
+			files.Abandon(v.ID, "the file system was unmounted before the changes could be flushed")
+		}
+	})
+	late := time.AfterFunc(lastFlushLimit, abandon) // a flush that has begun ignores its context
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastFlushLimit)
+	defer cancel()
+	if err := files.Settle(ctx); !late.Stop() || err != nil {
+		abandon()
+	}
+	return nil
+}

@@ -1,0 +1,60 @@
+package datadir
+
+import (
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+// Records are small files of a client node, which it can do without: a CBOR value, followed by its CRC-32.
+const (
+	FileCatalog = "catalog"            // the members, volumes and settings, as last fetched
+	FileOwner   = DirLogins + "/owner" // whom the mount belongs to
+)
+
+// maxRecord bounds a record, in bytes.
+const maxRecord = 16 << 20
+
+// SaveRecord replaces a record atomically and durably.
+func (dir Dir) SaveRecord(name string, v any) error {
+	b, err := wire.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return pki.Save(dir.FS, dir.Join(name), binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)))
+}
+
+// LoadRecord reads a record into v.
+func (dir Dir) LoadRecord(name string, v any) error {
+	f, err := dir.FS.Open(dir.Join(name))
+	if err != nil {
+		return errs.Wrap(err, "load", dir.Join(name))
+	}
+	defer f.Close()
+	b, err := io.ReadAll(io.LimitReader(f, maxRecord))
+	if err != nil {
+		return errs.Wrap(err, "load", dir.Join(name))
+	}
+	n := len(b) - crc32.Size
+	if n < 0 || binary.BigEndian.Uint32(b[n:]) != crc32.ChecksumIEEE(b[:n]) {
+		return errs.E(errs.Corrupt, "load", dir.Join(name), "the checksum is wrong")
+	}
+	return errs.Wrap(wire.Unmarshal(b[:n], v), "load", dir.Join(name))
+}
+
+// RemoveRecord removes a record durably, if it exists.
+func (dir Dir) RemoveRecord(name string) error {
+	err := dir.FS.Remove(dir.Join(name))
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		err = disk.SyncDir(dir.FS, filepath.Dir(dir.Join(name)))
+	}
+	return errs.Wrap(err, "remove", dir.Join(name))
+}

@@ -1,0 +1,43 @@
+package health
+
+import (
+	"time"
+)
+
+// clientClockApart replaces ClockApart on a client node, whose estimate includes the delay of a slow link.
+const clientClockApart = time.Minute
+
+// Client is what only a client node's conditions follow from.
+type Client struct {
+	Connected  bool          // to any storage node
+	User       string        // who owns the mount; empty if nobody has logged in
+	LoginEnded bool          // that user must log in again
+	MountError error         // why the file system cannot be mounted
+	ClockAhead time.Duration // of the storage nodes'
+}
+
+// client is about a client node. Being away or without files is no error there.
+func (d *decision) client() {
+	in, c := d.in, d.in.Client
+	if c == nil {
+		return
+	}
+	if !c.Connected {
+		d.say(Disconnected, d.self(), "", "%v reaches no storage node", d.here())
+	}
+	if c.ClockAhead.Abs() > clientClockApart {
+		d.say(ClockDiffers, d.self(), "", "the clock of %s is %s that of the cluster", d.here(), ahead(c.ClockAhead.Round(time.Second)))
+	}
+	switch {
+	case c.MountError != nil:
+		d.say(CannotMount, in.Mount, "", "%s is not mounted: %s", in.Mount, words(c.MountError))
+	case c.User == "":
+	case !in.Mounted:
+		d.say(NotMounted, in.Mount, "wait: it is being mounted", "%s is not mounted on %v", in.Mount, d.here())
+	case c.LoginEnded:
+		d.say(LoginEnded, c.User, "", "the login of %s has expired or was revoked", c.User)
+	case c.Connected && !in.Session:
+		d.say(NoSession, d.self(), "wait a few seconds; if it persists, run unum status and unum audit on a storage node",
+			"%v has no session: the root volume's leader does not answer, or refuses user %s", d.here(), c.User)
+	}
+}

@@ -1,0 +1,64 @@
+package members
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/node/catalog"
+)
+
+// watchFor is how long a storage node holds a watchRequest while nothing changes.
+const watchFor = 20 * time.Second
+
+// watchRequest delays the reply to MethodMembers until the volumes or their settings differ from the caller's.
+type watchRequest struct {
+	Sum uint64 `cbor:"1,keyasint,omitempty"` // catalog.Catalog.VolumesSum
+}
+
+// awaitVolumes serves a watchRequest.
+func (tr *Tracker) awaitVolumes(ctx context.Context, sum uint64) {
+	ctx, cancel := context.WithTimeout(ctx, watchFor)
+	defer cancel()
+	for ctx.Err() == nil {
+		changed := tr.cfg.Catalog.Changed()
+		if tr.cfg.Catalog.VolumesSum() != sum {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// Watch brings changes of the volumes to a client node sooner than Follow, which makes up for any failure here.
+func (tr *Tracker) Watch(ctx context.Context) error {
+	for turn := int(tr.cfg.Self); ctx.Err() == nil; turn++ {
+		if ask := tr.Reachable(); len(ask) > 0 {
+			p := ask[turn%len(ask)]
+			var l catalog.Snapshot
+			cctx, cancel := context.WithTimeout(ctx, watchFor+followLimit)
+			if _, err := tr.cfg.RPC.Call(cctx, p, MethodMembers, watchRequest{tr.cfg.Catalog.VolumesSum()}, nil, &l); err == nil {
+				_ = tr.Accept(p, &l)
+			}
+			cancel()
+		}
+		clock.Sleep(ctx, followAgain)
+	}
+	return nil
+}
+
+// Reachable lists the storage nodes to which this node has a connection.
+func (tr *Tracker) Reachable() []ids.Node {
+	return slices.DeleteFunc(tr.cfg.Catalog.StorageNodes(), func(p ids.Node) bool { return !tr.cfg.RPC.Connected(p) })
+}
+
+// ClockOffset returns how far a storage node's time of day was ahead of this node's at the last fetch, less the
+// delay of a message.
+func (tr *Tracker) ClockOffset() time.Duration { return time.Duration(tr.offset.Load()) }
+
+// ClusterTime estimates the storage nodes' time of day, by which credentials expire.
+func (tr *Tracker) ClusterTime() time.Time { return tr.cfg.Clock.Wall().Add(tr.ClockOffset()) }

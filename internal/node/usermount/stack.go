@@ -1,0 +1,58 @@
+package usermount
+
+import (
+	"context"
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+)
+
+// Stack is one user's file system.
+type Stack struct {
+	Files *client.Tree
+	Mount *fusefs.Mount
+	// Parts start in order before the mount, and stop in reverse after it. If one returns early, the Stack is rebuilt.
+	Parts      []func(context.Context) error
+	Collectors []prometheus.Collector
+
+	stops  []func()
+	failed chan error // the result of each part that returned early
+}
+
+// start runs the parts and returns when the file system is mounted.
+func (s *Stack) start() error {
+	s.failed = make(chan error, len(s.Parts)+1)
+	for _, run := range append(s.Parts, s.Mount.Run) {
+		ctx, cancel := context.WithCancel(context.Background())
+		done := make(chan struct{})
+		s.stops = append(s.stops, func() { cancel(); <-done })
+		go func() {
+			defer close(done)
+			err := run(ctx)
+			if ctx.Err() != nil {
+				return
+			}
+			if err == nil {
+				err = errs.E(errs.Unavailable, "", "", "a part of the file system stopped unexpectedly")
+			}
+			s.failed <- err
+		}()
+	}
+	select {
+	case <-s.Mount.Ready():
+		return nil
+	case err := <-s.failed:
+		s.stop()
+		return err
+	}
+}
+
+func (s *Stack) stop() {
+	for _, stop := range slices.Backward(s.stops) {
+		stop()
+	}
+}
