@@ -185,7 +185,7 @@ func (f *following) record(created meta.Attr, after []meta.Attr) (complete bool,
 			n.gap = n.Touched
 		}
 		if a.Ino != 0 {
-			n.Stamps = append(n.Stamps, stamp{At: n.Touched, Ctime: a.Ctime, Edit: n.Cur.Edit})
+			n.Stamps = append(n.Stamps, stamp{At: n.Touched, Ctime: a.Ctime, Edit: n.Cur.Edit, Mode: a.Mode, Gid: a.Gid})
 			n.adoptAttr(a, before[i])
 		}
 	}

@@ -102,7 +102,7 @@ func (r *rebase) group(stem Link) {
 	c.Grouped = true
 	for _, l := range members {
 		n := m.at(l)
-		if n == nil || !n.cached() && m.changes[l] == nil {
+		if n == nil || (!n.cached() || r.yielded[l]) && !m.rewritten(l) {
 			r.yield(l, "")
 			continue
 		}

@@ -31,6 +31,7 @@ type stamp struct {
 	At    Tick
 	Ctime int64
 	Edit  Tick
+	Mode, Gid uint32
 }
 
 // node is a cached inode. The exported fields are stored.

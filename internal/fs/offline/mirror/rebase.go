@@ -19,10 +19,11 @@ const maxRounds = 256
 type rebase struct {
 	*survey
 	rewrote bool
+	yielded map[Link]bool // names that now show the volume's side
 }
 
 func (m *Mirror) rebase(ctx context.Context) (denied, err error) {
-	r := &rebase{survey: m.newSurvey(), rewrote: true}
+	r := &rebase{survey: m.newSurvey(), rewrote: true, yielded: map[Link]bool{}}
 	nodes := func(rule func(*node)) {
 		if err == nil {
 			err = each(ctx, r.survey, m.dirtyNodes, func(n *node) {
@@ -82,6 +83,9 @@ func (r *rebase) settleNode(n *node) {
 	}
 	r.m.seal(n)
 	for _, s := range n.Stamps {
+		if theirs != nil && n.isDir() && s.Mode == theirs.Attr.Mode && s.Gid == theirs.Attr.Gid { // its entries move the ctime too
+			n.Base.Attr.Mode, n.Base.Attr.Gid = s.Mode, s.Gid
+		}
 		if theirs == nil || s.Ctime != theirs.Attr.Ctime {
 			continue
 		}

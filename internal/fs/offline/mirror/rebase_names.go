@@ -123,6 +123,9 @@ func (r *rebase) unite(l Link, theirs *version) {
 			m.forgetEntry(name)
 			m.nodes[name.Dir].Filled = 0
 		}
+		for name := range old.entries {
+			m.forgetEntry(Link{old.ID, name})
+		}
 		m.bind(old, 0)
 		old.Cur.Attr.Nlink = 0
 	}
@@ -149,9 +152,16 @@ func (r *rebase) yield(l Link, copyName string) {
 		m.changeEntry(Link{l.Dir, copyName}, mine)
 	}
 	if theirs := r.version(r.at(l)); theirs != nil && theirs.Attr.Volume == 0 {
-		m.learn(l, m.intern(theirs.Attr))
+		n := m.intern(theirs.Attr)
+		m.learn(l, n)
+		if n.isFile() && n.base().Attr.Ctime != theirs.Attr.Ctime && !n.differs() && n.opens+len(n.former) == 0 { // nobody needs the old version
+			m.setData(n, nil)
+			if n.Cur = *theirs; n.Base != nil {
+				*n.Base = *theirs
+			}
+		}
 	}
-	m.nodes[l.Dir].Filled, r.rewrote = 0, true
+	m.nodes[l.Dir].Filled, r.rewrote, r.yielded[l] = 0, true, true
 	m.touch(m.nodes[l.Dir])
 }
 

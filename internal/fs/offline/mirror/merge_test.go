@@ -1,0 +1,171 @@
+package mirror
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	"github.com/unum-os/unum/internal/fs/meta"
+	model "github.com/unum-os/unum/internal/fs/offline/offlinetest"
+)
+
+// script runs commands such as "write a text; rename a b".
+func script(t *testing.T, s side, commands string) {
+	t.Helper()
+	for command := range strings.SplitSeq(commands, ";") {
+		if f := append(strings.Fields(command), ""); len(f) > 2 {
+			mode, _ := strconv.ParseUint(f[2], 8, 32)
+			perform(t, s, s.tree(), model.Op{Kind: model.Kind(f[0]), Path: f[1], To: f[2], Data: f[2], Mode: uint32(mode)})
+		}
+	}
+}
+
+// show lists a tree briefly. "!" stands for the mark in a conflict name.
+func show(tree model.Tree) string {
+	var out []string
+	for _, p := range slices.Sorted(maps.Keys(tree))[1:] {
+		f, s := tree[p], p+"/"
+		if !f.IsDir() {
+			s = p + "=" + f.Data
+		}
+		if mode := f.Mode & 0o777; mode != 0o644 && mode != 0o755 {
+			s += fmt.Sprintf(":%o", mode)
+		}
+		out = append(out, s)
+	}
+	return strings.ReplaceAll(strings.Join(out, " "), ".conflict-u-m-2030-01-02", "!")
+}
+
+// away returns a cluster with some files, and a laptop that has left with all of them.
+func away(t *testing.T, files string) (*peer, *laptop) {
+	cluster := newVolume(t).peer()
+	script(t, cluster, files)
+	l := cluster.laptop()
+	l.Disconnect()
+	return cluster, l
+}
+
+func expect(t *testing.T, s side, want string) {
+	t.Helper()
+	if got := show(s.tree()); got != want {
+		t.Fatalf("files: %s\n want: %s", got, want)
+	}
+}
+
+func TestMerge(t *testing.T) {
+	for _, c := range []struct{ name, base, here, there, want, conflicts string }{
+		{"different files", "write a 0; write b 0", "write a L; write c L", "write b C; write d C", "a=L b=C c=L d=C", ""},
+		{"same edit", "write a 0", "write a 1", "write a 1", "a=1", ""},
+		{"same edit by different editors", "write a 0; write b 0", "replace a 1; write b 1", "write a 1; replace b 1", "a=1 b=1", ""},
+		{"same names", "write a 0; write b 0", "rename a c; remove b; write d 1", "rename a c; remove b; write d 1", "c=0 d=1", ""},
+		{"same directory", "", "mkdir d; mkdir d/e; write d/e/a L", "mkdir d; mkdir d/e; write d/e/b C", "d/ d/e/ d/e/a=L d/e/b=C", ""},
+		{"edit follows rename", "mkdir d; write d/a 0; write b 0", "write d/a L; rename b c", "rename d e; write b C", "c=C e/ e/a=L", ""},
+		{"mode and edit", "write a 0; write b 0", "write a L; chmod b 600", "chmod a 600; write b C", "a=L:600 b=C:600", ""},
+		{"swap", "write a 1; write b 2", "rename a t; rename b a; rename t b", "", "a=2 b=1", ""},
+		{"parent and child swap", "mkdir a; mkdir a/b; write a/f 1", "rename a/b t; rename a t/b; rename t a", "", "a/ a/b/ a/b/f=1", ""},
+		{"both edit", "write a.txt 0", "write a.txt L", "write a.txt C", "a!.txt=L a.txt=C", "both-changed /a.txt"},
+		{"both replace", "write a 0", "replace a L", "replace a C", "a=C a!=L", "both-changed /a"},
+		{"backup there", "write a 0", "write a L", "rename a a~; write a C", "a=C a!=L a~=0", "both-changed /a"},
+		{"backup here", "write a 0", "rename a a~; write a L", "write a C", "a=C a!=L a~=0", "both-changed /a"},
+		{"both create", "", "write a L", "mkdir a", "a/ a!=L", "both-created /a"},
+		{"private directory", "", "mkdir d; chmod d 700; write d/a L", "mkdir d", "d/ d!/:700 d!/a=L", "both-created /d"},
+		{"removed there", "write a 0", "write a L", "remove a", "a!=L", "removed-there /a"},
+		{"removed here", "write a 0", "remove a", "write a C", "a=C", "removed-here /a"},
+		{"directory removed there", "mkdir d; write d/a 0", "write d/b L", "remove d", "d/ d/b=L", "removed-there /d"},
+		{"directory removed here", "mkdir d; write d/a 0", "remove d", "write d/b C", "d/ d/b=C", "removed-here /d"},
+		{"different renames", "write a 0", "rename a b", "rename a c", "b=0 c=0", "renamed-there /a"},
+		{"crossing renames", "mkdir a; mkdir b", "rename a b/a; write b/a/f L", "rename b a/b", "a/ a/b/ a/f=L", "renamed-there /b/a"},
+		{"different modes", "write a 0", "chmod a 600", "chmod a 640", "a=0:640", "attributes /a"},
+		{"last link removed there", "write a 0; link a b", "write b L; remove a", "remove b", "b!=L", "removed-there /b"},
+		{"database here, log there", "write db 0; write db-wal 0", "write db L", "write db-wal C", "db=0 db-wal=C db!=L db!-wal=0", "both-changed /db"},
+		{"new log here", "write db 0", "write db-wal L", "write db C", "db=C db!=0 db!-wal=L", "both-changed /db"},
+		{"new journal there", "write db 0", "write db L", "write db-journal C", "db=0 db-journal=C db!=L", "both-changed /db"},
+		{"database on one side", "write db 0; write db-wal 0", "write db L; remove db-wal", "chmod db 600", "db=L:600", ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			cluster, l := away(t, c.base)
+			script(t, l, c.here)
+			script(t, cluster, c.there)
+			must(t, l.Reintegrate(t.Context(), false))
+			var got []string
+			for _, c := range l.Conflicts() {
+				got = append(got, string(c.Kind)+" "+c.Path)
+			}
+			if expect(t, cluster, c.want); strings.Join(got, ", ") != c.conflicts {
+				t.Errorf("conflicts: %q, want %q", got, c.conflicts)
+			}
+			l.comeHome()
+		})
+	}
+}
+
+func TestChangesThatCancelOutAreNotSent(t *testing.T) {
+	_, l := away(t, "write a 0")
+	script(t, l, "mkdir d; write d/t x; rename a d/a; chmod d/a 600; rename d/a a; chmod a 644; link a b; remove b; remove d")
+	if n, _ := l.Backlog(); n != 0 {
+		t.Errorf("pending: %v", l.Changes())
+	}
+	if l.comeHome(); len(l.link.commits) > 0 {
+		t.Errorf("sent: %v", l.link.commits)
+	}
+}
+
+// A log that appears after the rebase must still keep the database from being overwritten.
+func TestGroupIsGuarded(t *testing.T) {
+	cluster, l := away(t, "write db 0")
+	script(t, l, "write db L")
+	l.link.fault = func(step string) error {
+		if step == "commit" {
+			l.link.fault = nil
+			script(t, cluster, "write db-wal C")
+		}
+		return nil
+	}
+	l.comeHome()
+	expect(t, cluster, "db=0 db-wal=C db!=L")
+}
+
+func TestGroupIsOneCommit(t *testing.T) {
+	_, l := away(t, "write db 0; write db-wal 0")
+	large := strings.Repeat("x", commitBytes)
+	script(t, l, "write db "+large+"; write other "+large+"; write db-wal "+large)
+	if l.comeHome(); len(l.link.commits) != 2 || l.link.commits[1][0].Name != "other" {
+		t.Errorf("%d commits, want the database and then the other file", len(l.link.commits))
+	}
+}
+
+func TestConflictKeepsItsAncestor(t *testing.T) {
+	cluster, l := away(t, "write a base")
+	script(t, l, "replace a L")
+	script(t, cluster, "write a C")
+	l.comeHome()
+	l.sweep()
+	must(t, l.Sync())
+	l.reboot(l.disk.Crash(0))
+	var base strings.Builder
+	id := l.Conflicts()[0].ID
+	if must(t, l.WriteBase(id, &base)); base.String() != "base" {
+		t.Errorf("ancestor: %q", base.String())
+	}
+	must(t, l.Resolved(id))
+	if l.reboot(l.disk.Crash(0)); len(l.Conflicts()) > 0 {
+		t.Error("the resolved conflict is back")
+	}
+}
+
+func FuzzConflictName(f *testing.F) {
+	f.Add("notes.txt", "ana", "laptop")
+	f.Add(strings.Repeat("é", 125)+".txt", "../x", strings.Repeat("m\x00", 99))
+	f.Fuzz(func(t *testing.T, name, user, machine string) {
+		name = strings.NewReplacer("/", "", "\x00", "").Replace(name)
+		got := conflictName(name, user, machine, time.Unix(0, 0), 12)
+		if len(got+"-journal") > meta.MaxName || strings.ContainsAny(got, "/\x00") || utf8.ValidString(name) && !utf8.ValidString(got) {
+			t.Errorf("invalid name %q", got)
+		}
+	})
+}
