@@ -3,7 +3,6 @@ package offline
 import (
 	"cmp"
 	"context"
-	"strings"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -89,9 +88,6 @@ func (v *volume) changeConnected(ctx context.Context, req vfs.Request, op meta.O
 }
 
 func (v *volume) changeLocal(op meta.Op, open *uint32) (r result, err error) {
-	if err := v.checkAcceptable(&op); err != nil {
-		return r, err
-	}
 	a, err := v.mirror.Apply(op)
 	if errs.Has(err, errs.Exists) && open != nil && *open&syscall.O_EXCL == 0 {
 		err = errs.Stale.Err() // the kernel looks the name up again, and checks the file's permissions
@@ -106,24 +102,6 @@ func (v *volume) changeLocal(op meta.Op, open *uint32) (r result, err error) {
 		r.Opened = v.openLocal(a.Ino, *open)
 	}
 	return r, nil
-}
-
-// checkAcceptable refuses what the kernel allows and the cluster never accepts from a client.
-func (v *volume) checkAcceptable(op *meta.Op) error {
-	refused := false
-	switch op.Kind {
-	case meta.OpSetXattr, meta.OpRemoveXattr:
-		refused = !strings.HasPrefix(op.Name, "user.") && !meta.IsList(op.Name)
-	case meta.OpCreate:
-		refused = op.Mode&syscall.S_IFMT != syscall.S_IFDIR && op.Mode&(syscall.S_ISUID|syscall.S_ISGID) != 0
-	case meta.OpSetAttr:
-		a, err := v.mirror.Stat(op.Ino)
-		refused = err == nil && op.Mask&meta.SetMode != 0 && a.Mode&syscall.S_IFMT != syscall.S_IFDIR && op.Mode&^a.Mode&(syscall.S_ISUID|syscall.S_ISGID) != 0
-	}
-	if refused {
-		return errs.Permission.Err()
-	}
-	return nil
 }
 
 func creation(req vfs.Request, parent ids.Inode, name string, mode uint32) meta.Op {

@@ -21,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline/mirror"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -48,6 +49,8 @@ type Config struct {
 	Dir   string // belongs to this user alone
 	// User and Machine appear in the names of conflict copies.
 	User, Machine string
+	// Rights returns the user's IDs, by which the cluster will judge the changes.
+	Rights func() meta.User
 	// Limit returns the size of the node's disk cache, and Reserve is told how much of it the Tree takes.
 	Limit   func() int64
 	Reserve func(bytes int64)

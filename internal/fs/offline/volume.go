@@ -53,7 +53,7 @@ func openVolume(t *Tree, id ids.Volume) (v *volume, err error) {
 		fetches: fetchQueue{wake: notify.NewSignal()}}
 	v.cluster.since.Store(int64(clock.Now()))
 	v.mirror, err = mirror.Open(mirror.Config{Volume: id, Remote: v.cluster, FS: cfg.FS, Dir: t.dirOf(id), User: cfg.User, Machine: cfg.Machine,
-		Limit: cfg.Limit, Now: clock.Wall, Log: v.log})
+		Rights: cfg.Rights, Limit: cfg.Limit, Now: clock.Wall, Log: v.log})
 	if err == nil && v.mirror.Connect() { // strict until the link proves to be down
 		v.coherent = true
 		v.connected.begin()

@@ -28,11 +28,30 @@ func (m *Mirror) Apply(op meta.Op) (meta.Attr, error) {
 	if n := m.nodes[op.Ino]; !m.head.Disconnected && (n == nil || n.Remote != 0 || op.Parent != 0) {
 		return meta.Attr{}, errs.NotFound.Err()
 	}
+	if err := m.authorize(&op); err != nil {
+		return meta.Attr{}, err
+	}
 	n, err := m.apply(&op, 0)
 	if err != nil {
 		return meta.Attr{}, err
 	}
 	return n.attr(), nil
+}
+
+// authorize refuses now what the volume would refuse later, such as a device or a set-ID bit.
+func (m *Mirror) authorize(op *meta.Op) error {
+	z := meta.Authorizer{
+		User: m.cfg.Rights(),
+		Attr: func(id ids.Inode) *meta.Attr {
+			if n := m.nodes[id]; n != nil {
+				return &n.Cur.Attr
+			}
+			return nil
+		},
+		Entry:   func(dir ids.Inode, name string) ids.Inode { return idOf(m.at(Link{dir, name})) },
+		Permits: func(*meta.Attr, uint32) bool { return true }, // the caller has checked them
+	}
+	return z.Check(op)
 }
 
 // apply makes a change. created is the volume's number for the result of an OpCreate, if it has one.
@@ -119,10 +138,7 @@ func (m *Mirror) create(op *meta.Op, remote ids.Inode) (*node, error) {
 	if v.Attr, err = op.Made(&d.Cur.Attr); err != nil {
 		return nil, err
 	}
-	switch v.kind() {
-	case syscall.S_IFCHR, syscall.S_IFBLK: // the volume would refuse it later
-		return nil, errs.Permission.Err()
-	case syscall.S_IFREG:
+	if v.kind() == syscall.S_IFREG {
 		v.Data = &content{}
 	}
 	acl := d.Cur.Xattrs[meta.DefaultList]
@@ -302,9 +318,6 @@ func (m *Mirror) changeContent(op *meta.Op, n *node) (err error) {
 }
 
 func (m *Mirror) setAttr(op *meta.Op, n *node) error {
-	if op.Mask&meta.SetUid != 0 && op.Uid != n.Cur.Attr.Uid { // only root may, and no client is root
-		return errs.Permission.Err()
-	}
 	if op.Mask&meta.SetSize != 0 {
 		if err := n.checkContent(op.Size, op.Size > 0); err != nil {
 			return err

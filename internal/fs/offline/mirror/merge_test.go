@@ -169,3 +169,15 @@ func FuzzConflictName(f *testing.F) {
 		}
 	})
 }
+
+func TestCopyOfAnotherUsersFile(t *testing.T) {
+	cluster, l := away(t, "write a 0; chmod a 672")
+	l.user = meta.User{UID: 7, GID: 8}
+	script(t, l, "write a L")
+	script(t, cluster, "write a C")
+	l.comeHome()
+	expect(t, cluster, "a=C:672 a!=L:622")
+	if a, err := cluster.Stat(t.Context(), inode(cluster, l.Conflicts()[0].Copy[1:])); err != nil || a.Uid != 7 || a.Gid != 8 {
+		t.Errorf("the copy belongs to %d:%d (%v)", a.Uid, a.Gid, err)
+	}
+}

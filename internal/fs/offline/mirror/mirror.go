@@ -53,6 +53,8 @@ type Config struct {
 	Dir    string
 	// User and Machine appear in the names of conflict copies.
 	User, Machine string
+	// Rights returns the user's IDs, by which the cluster will judge the changes.
+	Rights func() meta.User
 	// Limit returns the size of the cache in bytes. Pending changes may exceed it.
 	Limit func() int64
 	Now   func() time.Time

@@ -106,7 +106,9 @@ func TestRandomPartitions(t *testing.T) {
 func TestRandomFlapping(t *testing.T) {
 	others := []string{"x", "y", "z"}
 	only := func(tree model.Tree, names []string) model.Tree {
-		maps.DeleteFunc(tree, func(p string, _ model.File) bool { return slices.Contains(others, path.Base(p)) != slices.Equal(names, others) })
+		maps.DeleteFunc(tree, func(p string, _ model.File) bool {
+			return slices.Contains(others, path.Base(p)) != slices.Equal(names, others)
+		})
 		return tree
 	}
 	seeds(t, func(r *trial) {

@@ -27,10 +27,10 @@ func (v *version) kind() uint32 { return v.Attr.Mode & syscall.S_IFMT }
 
 // stamp is a state that a tentative change has produced, and that the volume may therefore have.
 type stamp struct {
-	_     struct{} `cbor:",toarray"`
-	At    Tick
-	Ctime int64
-	Edit  Tick
+	_         struct{} `cbor:",toarray"`
+	At        Tick
+	Ctime     int64
+	Edit      Tick
 	Mode, Gid uint32
 }
 

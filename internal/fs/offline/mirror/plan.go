@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -186,7 +187,11 @@ func (p *planner) place(l Link) {
 	}
 	switch a := &n.Cur.Attr; {
 	case n.Remote == 0 && !p.sent[n]:
+		inherits := p.own(n, p.m.nodes[l.Dir])
 		p.emit(meta.Op{Kind: meta.OpCreate, Ino: n.ID, Parent: l.Dir, Name: l.Name, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid, Target: n.Cur.Target})
+		if inherits {
+			p.emit(meta.Op{Kind: meta.OpSetAttr, Ino: n.ID, Mask: meta.SetMode | meta.SetGid, Mode: a.Mode & 0o7777, Gid: a.Gid})
+		}
 		p.set(l, n)
 	case len(p.sources[n]) > 0:
 		from := p.sources[n][0]
@@ -199,6 +204,21 @@ func (p *planner) place(l Link) {
 		p.touches(n, nil, false)
 	}
 	p.send(n)
+}
+
+// own gives a node attributes with which the user may create it in a directory. A conflict copy may be of another user's
+// file. It reports whether the directory would pass on a different group or mode.
+func (p *planner) own(n, dir *node) (inherits bool) {
+	user, a, d := p.m.cfg.Rights(), &n.Cur.Attr, &dir.Cur.Attr
+	setgid := d.Mode&syscall.S_ISGID != 0
+	if a.Uid = user.UID; !n.isDir() {
+		a.Mode &^= syscall.S_ISUID | syscall.S_ISGID
+	}
+	if !user.In(a.Gid) && !(setgid && a.Gid == d.Gid) {
+		a.Gid, a.Mode = user.GID, a.Mode&^0o070|a.Mode&0o007<<3 // the new group gains no rights
+	}
+	p.m.modified(n)
+	return setgid && a.Gid != d.Gid || dir.Cur.Xattrs[meta.DefaultList] != nil && user.In(a.Gid)
 }
 
 func (p *planner) move(from, to Link) {

@@ -70,6 +70,7 @@ type laptop struct {
 	disk  *disk.Mem
 	skew  time.Duration
 	limit int64
+	user  meta.User
 }
 
 // laptop returns a connected laptop that keeps the whole volume.
@@ -84,7 +85,7 @@ func (v *volume) laptop() *laptop {
 
 func (l *laptop) open() {
 	var err error
-	l.Mirror, err = Open(Config{Remote: l.link, FS: l.disk, Dir: "/cache/1", User: "u", Machine: "m", Log: quiet,
+	l.Mirror, err = Open(Config{Remote: l.link, FS: l.disk, Dir: "/cache/1", User: "u", Machine: "m", Log: quiet, Rights: func() meta.User { return l.user },
 		Limit: func() int64 { return l.limit }, Now: func() time.Time { return l.link.now().Add(l.skew) }})
 	must(l.t, err)
 }
@@ -177,7 +178,9 @@ func perform(t *testing.T, s side, tree model.Tree, op model.Op) {
 		}
 		return created
 	}
-	write := func(file ids.Inode) { do(meta.Op{Kind: meta.OpWrite, Ino: file, Off: AtEnd, Value: []byte(op.Data)}, "") }
+	write := func(file ids.Inode) {
+		do(meta.Op{Kind: meta.OpWrite, Ino: file, Off: AtEnd, Value: []byte(op.Data)}, "")
+	}
 	create := func(p string) { write(do(meta.Op{Kind: meta.OpCreate, Mode: syscall.S_IFREG | 0o644}, p)) }
 	rename := func(from, to string) {
 		do(meta.Op{Kind: meta.OpRename, ToParent: ino(path.Dir(to)), ToName: path.Base(to)}, from)
