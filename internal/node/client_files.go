@@ -44,16 +44,26 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 		storage.Configure(v, c)
 		c.Blocks = n.fs.cache.Wrap(c.Blocks)
 	}
+	s := &usermount.Stack{}
+	quarantine := func(rest lostfound.Rest, lost []lostfound.File) {
+		if lost = s.Offline.Uncovered(lost); len(lost) > 0 {
+			n.fs.lost.Keep(rest, lost)
+		}
+	}
 	files := client.NewTree(client.Config{Self: n.id, Peers: storage, Members: n.catalog.StorageNodes, Own: configure,
-		Log: n.part("fileclient"), SetAside: n.fs.lost.Keep}, n.catalog.AwaitVolume)
-	s := &usermount.Stack{Files: files}
-	s.Parts = append(s.Parts, files.Run, func(ctx context.Context) error { return n.tendUserFiles(ctx, files) })
+		Log: n.part("fileclient"), SetAside: quarantine}, n.catalog.AwaitVolume)
+	mirrored, err := n.openOffline(u, files)
+	if err != nil {
+		return nil, err
+	}
+	s.Files, s.Offline = files, mirrored
+	s.Parts = append(s.Parts, files.Run, func(ctx context.Context) error { return n.tendUserFiles(ctx, files) }, mirrored.Run)
 
-	var below vfs.Tree = files
+	var below vfs.Tree = mirrored
 
 	local := userfs.New(below, userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
 	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true})
-	files.SetKernel(treeKernel{s.Mount, func() idmap.Map { return u.Map }})
+	mirrored.SetKernel(treeKernel{s.Mount, func() idmap.Map { return u.Map }})
 	s.Collectors = slices.Concat(s.Collectors, files.Collectors(), s.Mount.Collectors())
 	return s, nil
 }

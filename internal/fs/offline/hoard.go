@@ -27,6 +27,8 @@ const (
 	hoardRest = 20
 	// hoardWorkers is how many files are fetched at once over a strong link.
 	hoardWorkers = 8
+	// settingsDelay is how long Keep waits for a volume's setting, which may have been changed just now.
+	settingsDelay = 2 * time.Second
 	// maxWatched bounds the inodes that one watch records.
 	maxWatched = 100_000
 )
@@ -34,7 +36,6 @@ const (
 // Keep adds paths to the hoard: whole subtrees, or only those files and listings. Paths start at the root of the file
 // system and contain no symbolic links. Hoard fetches them.
 func (t *Tree) Keep(ctx context.Context, paths []string, subtree bool) error {
-	t.followSettings()
 	changed := map[*volume]bool{}
 	for _, p := range paths {
 		v, within, err := t.resolve(ctx, p)
@@ -69,6 +70,9 @@ func (t *Tree) resolve(ctx context.Context, p string) (*volume, string, error) {
 			within = "/"
 		}
 		ino = a.Ino
+	}
+	for end := clock.Now().Add(settingsDelay); !t.Manages(ino.Volume()) && clock.Now().Before(end) && ctx.Err() == nil; {
+		clock.Sleep(ctx, tick)
 	}
 	info, v := t.cfg.Volumes()[ino.Volume()], t.of(ino)
 	if !info.Allowed {

@@ -42,6 +42,7 @@ const (
 	DirBlocks     = "blocks"
 	DirCache      = "cache"       // the disk cache
 	DirKept       = "blocks.kept" // blocks of a quarantined node, for its successor
+	DirOffline    = "offline"     // a client's copies of volumes, with unsent changes, by UID and volume
 	DirLost       = "lost"        // unflushed changes of lost sessions
 	FileFollowed  = "followed"    // the jobs whose changes are logged for checkpoints
 	FileHistory   = "history"     // the nodes' load in the last day, for the console

@@ -9,12 +9,14 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/offline"
 )
 
 // Stack is one user's file system.
 type Stack struct {
-	Files *client.Tree
-	Mount *fusefs.Mount
+	Files   *client.Tree
+	Offline *offline.Tree
+	Mount   *fusefs.Mount
 	// Parts start in order before the mount, and stop in reverse after it. If one returns early, the Stack is rebuilt.
 	Parts      []func(context.Context) error
 	Collectors []prometheus.Collector

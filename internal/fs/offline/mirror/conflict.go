@@ -86,23 +86,12 @@ func (m *Mirror) Conflicts() (list []Conflict) {
 		if c.Copy != "" {
 			out.Copy = path.Join(path.Dir(out.Path), c.Copy)
 		}
-		if c.Grouped || c.Copy != "" && m.isDatabase(m.at(Link{c.At.Dir, c.Copy})) {
+		if c.Grouped {
 			out.Suffixes = suffixes[1:]
 		}
 		list = append(list, out)
 	}
 	return list
-}
-
-// isDatabase reports whether a node is a SQLite database, which can gain a log at any time.
-func (m *Mirror) isDatabase(n *node) bool {
-	const magic = "SQLite format 3\x00"
-	if n == nil || n.Cur.Data == nil {
-		return false
-	}
-	head := make([]byte, len(magic))
-	_, err := m.store.read(n.Cur.Data, n.buffers, head, 0)
-	return err == nil && string(head) == magic
 }
 
 // WriteBase writes the version from which both sides of a conflict started.
@@ -127,14 +116,20 @@ func (m *Mirror) Resolved(id uint64) error {
 	return m.Sync()
 }
 
-// copyName returns a conflict name for l whose whole group is free on both sides.
+// copyName returns a conflict name for l whose whole group is free on both sides, and that no conflict refers to.
 func (r *rebase) copyName(l Link) string {
 	m := r.m
+	if r.listed == nil {
+		r.listed = map[Link]bool{}
+		for _, c := range m.head.conflicts {
+			r.listed[Link{c.At.Dir, c.Copy}] = true
+		}
+	}
 	for i := 1; ; i++ {
 		name := conflictName(l.Name, m.cfg.User, m.cfg.Machine, m.cfg.Now(), i)
 		taken := func(suffix string) bool {
 			c := Link{l.Dir, name + suffix}
-			return m.at(c) != nil || m.changes[c] != nil || r.at(c) != 0
+			return r.listed[c] || m.at(c) != nil || m.changes[c] != nil || r.at(c) != 0
 		}
 		if !slices.ContainsFunc(suffixes, taken) {
 			return name

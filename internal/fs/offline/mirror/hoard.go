@@ -55,6 +55,7 @@ func (m *Mirror) Unkeep(top string) (removed int) {
 type Kept struct {
 	Path    string
 	Subtree bool
+	Checked bool // it was compared with the volume
 	// Files and Bytes count what is cached. Directories are not counted.
 	Files, Bytes int64
 	// Missing counts the files and directories that are not cached, or only in an older version.
@@ -84,7 +85,7 @@ type hoardWalk struct {
 func (m *Mirror) Hoard(ctx context.Context, workers int, budget int64) (reports []Kept, used int64, err error) {
 	m.mu.Lock()
 	for _, p := range slices.Sorted(maps.Keys(m.head.kept)) {
-		reports = append(reports, Kept{Path: p, Subtree: m.head.kept[p]})
+		reports = append(reports, Kept{Path: p, Subtree: m.head.kept[p], Checked: workers > 0})
 	}
 	m.mu.Unlock()
 	w := &hoardWalk{m: m, ctx: ctx, budget: budget, seen: map[ids.Inode]bool{}, dirs: map[ids.Inode]error{}}

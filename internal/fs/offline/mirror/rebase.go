@@ -19,6 +19,7 @@ const maxRounds = 256
 type rebase struct {
 	*survey
 	rewrote bool
+	listed  map[Link]bool // the copies of earlier conflicts
 	yielded map[Link]bool // names that now show the volume's side
 }
 
