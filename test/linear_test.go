@@ -224,11 +224,21 @@ func linRun(t *testing.T) recRun {
 	return recRun{length: length, limit: 4 * length, ops: int(50_000 * length / long), each: int(10 * length / long), longest: 20 * time.Second}
 }
 
-// TestLinearizable records what programs on three nodes see of a few files and
+// TestLinearizable records what programs on three storage nodes and a client see of a few files and
 // names while nodes lose power, are cut off, stand still and lose their daemons: it
 // is what one copy would have given (P1), what was seen never un-happens (P4), and
 // only what a node had not shipped when it lost its session is lost (P3, P5).
-func TestLinearizable(t *testing.T) { linearizable(t, linFaults) }
+func TestLinearizable(t *testing.T) {
+	ofClient := slices.Clone(linFaults)
+	for i := range ofClient {
+		f := &ofClient[i]
+		f.name, f.leader, f.client = "client: "+strings.TrimSuffix(f.name, " of the leader"), 0, true
+	}
+	if !torture() {
+		ofClient = slices.DeleteFunc(ofClient, func(f recFault) bool { return f.name != "client: cut" })
+	}
+	linearizable(t, slices.Concat(linFaults, ofClient))
+}
 
 // TestLinearizableInPeace is the same without faults, and then no session is lost.
 func TestLinearizableInPeace(t *testing.T) {
@@ -242,9 +252,10 @@ func linearizable(t *testing.T, faults []recFault) {
 	t.Helper()
 	run := linRun(t)
 	n := seed(t)
-	nodes := []string{"n1", "n2", "n3"}
-	c := up(t, len(nodes))
-	s := newStorm(t, c, nodes, n, run.longest, c.linear)
+	c, client := upWithClient(t, 3)
+	c.must("n1", "mkdir -m 777 /unum/linear && sync /unum/linear")
+	s := newStorm(t, c, []string{"n1", "n2", "n3", client}, n, run.longest, c.linear)
+	s.clients = []string{client}
 	s.blow(faults, run)
 	h := s.files()
 	s.complainOfFiles(h)

@@ -181,6 +181,7 @@ func (w *linWork) flags(name string) *flag.FlagSet {
 // mounts that directory at the root, with caches that nobody empties.
 func linWorker(args []string) int {
 	w := &linWork{epoch: -1, stop: make(chan struct{}), kept: map[string]int{}}
+	unix.Umask(0) // root on a client is an ordinary user
 	f := w.flags("linear")
 	cached := f.String("cached", "", "directory to mount")
 	if err := f.Parse(args); err != nil {
@@ -363,7 +364,7 @@ func (w *linWork) prepare(epoch int64) error {
 		return nil
 	}
 	for i := range linDirs {
-		if err := os.MkdirAll(filepath.Join(dir, fmt.Sprintf("e%d/d/%d", epoch, i)), 0o755); err != nil {
+		if err := os.MkdirAll(filepath.Join(dir, fmt.Sprintf("e%d/d/%d", epoch, i)), 0o777); err != nil {
 			return os.NewSyscallError("mkdir", err.(*fs.PathError).Err)
 		}
 	}
@@ -494,7 +495,7 @@ func (w *linWork) hold(op *linOp, epoch int64, which int, rng *rand.Rand) {
 		return
 	}
 	op.Call = linNow()
-	fd, err := unix.Open(filepath.Join(dir, op.Key), unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o644)
+	fd, err := unix.Open(filepath.Join(dir, op.Key), unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o666)
 	if err != nil {
 		w.end(op, os.NewSyscallError("open", err))
 		return
@@ -514,7 +515,7 @@ func (w *linWork) hold(op *linOp, epoch int64, which int, rng *rand.Rand) {
 
 // linOpen opens path, has f use it, and closes it. The first error counts.
 func linOpen(path string, flags int, f func(fd int) error) error {
-	fd, err := unix.Open(path, flags|unix.O_CLOEXEC, 0o644)
+	fd, err := unix.Open(path, flags|unix.O_CLOEXEC, 0o666)
 	if err != nil {
 		return os.NewSyscallError("open", err)
 	}

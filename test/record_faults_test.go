@@ -29,6 +29,7 @@ type recFault struct {
 	name   string
 	few    int  // at most so many victims, at least one
 	leader int  // whether the leader is one: yes 1, no -1, by chance 0
+	client bool // it strikes client nodes, which no other fault does
 	pause  bool // it lasts for long at times
 	begin  func(s *recStorm, victims []string)
 	end    func(s *recStorm, victims []string)
@@ -56,6 +57,7 @@ type recStorm struct {
 	rec     *recRecorder
 	rng     *rand.Rand
 	nodes   []string
+	clients []string                      // among the nodes
 	load    map[string]*recProcess        // by node
 	worker  func(node string) *recProcess // starts one
 	longest time.Duration                 // of a pause
@@ -176,7 +178,7 @@ func (s *recStorm) calm() (leader string, term uint64) {
 	silent := s.nodes
 	if !holds(recMends, func() bool {
 		silent = slices.DeleteFunc(slices.Clone(silent), func(n string) bool { return s.rec.answers(n, now) })
-		leader, term = s.rec.agreed(s.nodes, now)
+		leader, term = s.rec.agreed(s.others(s.clients), now)
 		return len(silent) == 0 && leader != ""
 	}) {
 		s.t.Fatalf("%v after everything was mended: %v do not answer, leader %q", recMends, silent, leader)
@@ -186,7 +188,9 @@ func (s *recStorm) calm() (leader string, term uint64) {
 
 // choose picks the victims of a fault.
 func (s *recStorm) choose(f *recFault, leader string) []string {
-	rest := slices.DeleteFunc(slices.Clone(s.nodes), func(n string) bool { return f.leader != 0 && n == leader })
+	rest := slices.DeleteFunc(slices.Clone(s.nodes), func(n string) bool {
+		return f.leader != 0 && n == leader || slices.Contains(s.clients, n) != f.client
+	})
 	s.rng.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
 	n := f.few
 	if f.few == 2 && f.leader < 0 { // a minority is one or two
