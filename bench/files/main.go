@@ -7,7 +7,10 @@
 //	files table                            the table
 //
 // Turns and cold print a line for each time taken: workload, file system, seconds.
-// The table is made of such lines.
+// The table is made of such lines. bench/client/run uses these:
+//
+//	files warm DIR SIDE UNUM               one turn of warm work
+//	files compare                          the table of a client against a storage node
 package main
 
 import (
@@ -43,6 +46,11 @@ func run(args []string) error {
 		b := bench{sides: []side{{"ext4", args[1]}, {"unum", args[2]}}}
 		b.time("read-cold", readLarge)
 		return b.err
+	case len(args) == 4 && args[0] == "warm":
+		b := bench{input: args[1], sides: []side{{args[2], args[3]}}}
+		return b.warm()
+	case len(args) == 1 && args[0] == "compare":
+		return compare(os.Stdin, os.Stdout)
 	case len(args) == 1 && args[0] == "table":
 		return table(os.Stdin, os.Stdout)
 	}

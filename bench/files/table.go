@@ -36,7 +36,7 @@ var rows = []row{
 	{key: "synced", title: "4 KiB written in place and synced, one after the other", amount: syncedWrites, unit: "/s", least: 0.15},
 	{key: "sqlite", title: "sqlite, transactions of one row", amount: transactions, unit: "/s", least: 0.15},
 	{key: "write", title: "write 512 MiB in sequence, fsync", amount: largeMiB * 1.048576, unit: " MB/s", least: 0.12},
-	{key: "read-large", title: "read them, warm", amount: largeMiB * 1.048576, unit: " MB/s", least: 0.5},
+	{key: "read-large", title: "read 512 MiB, warm", amount: largeMiB * 1.048576, unit: " MB/s", least: 0.5},
 	{key: "read-cold", title: "read them, all caches dropped", amount: largeMiB * 1.048576, unit: " MB/s", least: 0.4},
 	{key: "together", title: "three nodes create in one directory, together", amount: 1, unit: "/s", most: 1. / 1000, goal: "1,000/s"},
 	{key: "seen", title: "closed on n1, then read on n2", most: 0.003, goal: "at most 3 ms"},
@@ -60,18 +60,26 @@ func (r row) show(seconds float64) string {
 	return fmt.Sprintf("%.2f s", seconds)
 }
 
-// table makes it from the lines that the other calls printed.
-func table(from io.Reader, to io.Writer) error {
+// readTimes reads the lines that the other calls printed, by workload and side.
+func readTimes(from io.Reader) (map[[2]string][]float64, error) {
 	times := map[[2]string][]float64{}
 	for {
 		var key, side string
 		var seconds float64
 		if _, err := fmt.Fscanln(from, &key, &side, &seconds); err == io.EOF {
-			break
+			return times, nil
 		} else if err != nil {
-			return err
+			return nil, err
 		}
 		times[[2]string{key, side}] = append(times[[2]string{key, side}], seconds)
+	}
+}
+
+// table makes it from those lines.
+func table(from io.Reader, to io.Writer) error {
+	times, err := readTimes(from)
+	if err != nil {
+		return err
 	}
 	w := tabwriter.NewWriter(to, 0, 0, 1, ' ', 0)
 	fmt.Fprint(w, "| workload\t| ext4\t| /unum\t| speed\t| FUSE at best\t| at least\t| \t|\n|---\t|---\t|---\t|---\t|---\t|---\t|---\t|\n")
