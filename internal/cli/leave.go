@@ -34,7 +34,8 @@ Afterwards, unum up fails on this machine; use unum join to make it a node again
 of detached jobs that ran here remains only on this machine.
 
 The command refuses if the stored data does not fit on the remaining nodes. The last storage node
-cannot leave: stop it with unum down and remove its data directory.`,
+cannot leave: stop it with unum down and remove its data directory. A client node cannot leave
+while any user has unsent offline changes.`,
 		Example: "  sudo unum leave",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
+	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
 	"github.com/unum-os/unum/internal/job/frontend"
@@ -89,6 +90,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
 		balanceCommand(), policyCommand(), simCommand())...)
 	group("files", "Manage files and volumes", volumeCommand(), dfCommand(), duCommand(), fsckCommand(), lostCommand())
+	group("offline", "Work without a network", offlinecmd.Commands(exit)...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())
 	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), doctorCommand(),

@@ -113,6 +113,9 @@ func TestUnknown(t *testing.T) {
 		}
 	}
 	walk(rootCommand(), func(c *cobra.Command) {
+		if c.CommandPath() == "unum keep" { // any other word is a path
+			return
+		}
 		if line := strings.Join(append(path(c), "nosuch"), " "); c.HasSubCommands() && !strings.Contains(refused(t, line), "unknown subcommand \"nosuch\"") {
 			t.Errorf("unum %s: not said", line)
 		}

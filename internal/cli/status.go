@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/node/health"
@@ -86,9 +87,13 @@ func statusCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			var offline offlinecmd.Summary
+			if st.User != "" {
+				offline = offlinecmd.Summarize(cmd.Context())
+			}
 			if asJSON {
 				if err := printJSON(map[string]any{"node": ids.Node(st.Node).String(), "cluster": st.Cluster, "mount": st.Mount, "addr": st.Addr,
-					"healthy": st.Problem == "", "problem": st.Problem, "user": st.User,
+					"healthy": st.Problem == "", "problem": st.Problem, "user": st.User, "offline": offline,
 					"conditions": conditions(st), "nodes": toJSON(st)}); err != nil {
 					return err
 				}
@@ -106,6 +111,7 @@ func statusCommand() *cobra.Command {
 				if err := printNodes(os.Stdout, st); err != nil {
 					return err
 				}
+				offline.Print(os.Stdout)
 				for _, c := range health.Brief(conditions(st)) {
 					fmt.Printf("%s %s: %s\n  try: %s\n", c.Severity, c.Code, c.Text, c.Remedy)
 				}

@@ -13,8 +13,8 @@ import (
 // strict has all commands from c on refuse in the same words what they do not
 // know: verbs, and arguments too few or too many.
 func strict(c *cobra.Command) {
-	fits, verbs := c.Args, c.HasSubCommands()
-	takesJob := verbs && strings.HasPrefix(c.Use, c.Name()+" ID") // in the place of a verb
+	fits, verbs := c.Args, c.HasSubCommands() && !strings.HasPrefix(c.Use, c.Name()+" PATH") // any word may be a path
+	takesJob := verbs && strings.HasPrefix(c.Use, c.Name()+" ID")                            // in the place of a verb
 	c.Args = func(c *cobra.Command, args []string) error {
 		switch {
 		case verbs && !(takesJob && (len(args) == 0 || strings.Trim(args[0], "0123456789") == "")):

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/apiserver"
 )
@@ -288,14 +289,18 @@ func logoutCommand() *cobra.Command {
 		Use: "logout", Short: "Log out of the cluster on this client node", Args: cobra.NoArgs, Example: "  unum logout",
 		Long: `Log out of the cluster on this client node. If /unum is yours, it is unmounted, and programs that
 still use it get errors. Changes that cannot be flushed are kept for unum lost, and the command
-then fails although you are logged out.`,
+then fails although you are logged out. Unsent offline changes wait for your next login.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			uid, err := account()
 			if err != nil {
 				return err
 			}
 			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+				unsent := offlinecmd.Summarize(ctx).Total()
 				_, err := c.Users.Logout(ctx, &api.LogoutRequest{Account: uid})
+				if unsent.Changes > 0 && offlinecmd.Summarize(ctx).Total().Changes == 0 { // else the mount is another account's
+					fmt.Fprintf(os.Stderr, "unum: warning: %s not sent yet; log in here again as the same user to send them\n", unsent.Waiting())
+				}
 				return err
 			})
 		},

@@ -33,6 +33,7 @@ import (
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/monitor"
+	"github.com/unum-os/unum/internal/node/offlineapi"
 	"github.com/unum-os/unum/internal/node/reconciler"
 	"github.com/unum-os/unum/internal/node/recovery"
 	"github.com/unum-os/unum/internal/node/replicas"
@@ -173,7 +174,7 @@ func (n *Node) open(undo *cleanup) error {
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
 		Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert, Callers: n.callers,
 		Layout: n.fs.layout, Files: n.fs.tree, Registry: n.job.registry, Manager: n.job.manager, Home: n.job.home,
-		Drainer: n.job.drainer, Stop: func(cause error) { n.end(cause) },
+		Drainer: n.job.drainer, Stop: func(cause error) { n.end(cause) }, CheckSent: n.checkSent,
 	})
 	n.reconciler = reconciler.New(reconciler.Config{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Dir: n.cfg.dir(), RPC: n.ep, State: n.state, Catalog: n.catalog,
@@ -190,6 +191,7 @@ func (n *Node) open(undo *cleanup) error {
 		MetricsError: func() error { return n.metrics.Err() },
 	})
 	apiserver.Register(n.calls, n.apiConfig())
+	api.RegisterOfflineServer(n.calls, n.offlineAPI())
 	if n.metrics, err = n.newMetrics(); err != nil {
 		return err
 	}
@@ -425,7 +427,9 @@ func (n *Node) run(ctx context.Context, stop context.CancelCauseFunc, parts []pa
 	defer errMu.Unlock()
 	left, leaveErr := n.leaver.Outcome()
 	if err = errors.Join(failed, leaveErr, err); err == nil && left {
-		err = n.cfg.dir().Forget()
+		if err = offlineapi.SaveUnsent(n.cfg.dir()); err == nil {
+			err = n.cfg.dir().Forget()
+		}
 	}
 	return errors.Join(err, n.lock.Close())
 }
@@ -458,7 +462,7 @@ func (n *Node) followClock(ctx context.Context) error {
 // newMetrics registers what all parts count and makes the endpoint.
 func (n *Node) newMetrics() (*metric.Server, error) {
 	reg := prometheus.NewRegistry()
-	cs := slices.Concat(n.monitor.Collectors(), n.ep.Collectors())
+	cs := slices.Concat(n.monitor.Collectors(), n.ep.Collectors(), offlineapi.Collectors(n.offlineTree))
 	if n.replicas.Host() != nil {
 		cs = slices.Concat(cs, n.replicas.Host().Collectors(), n.gossip.Collectors())
 	}

@@ -99,6 +99,19 @@ var access = map[string]rule{
 	Shares_RevokeKey_FullMethodName:   everyone,
 	Shares_Certificate_FullMethodName: everyone,
 
+	Offline_Volumes_FullMethodName:    everyone, // the service admits root and the owner of the mount
+	Offline_Changes_FullMethodName:    everyone,
+	Offline_Sync_FullMethodName:       everyone,
+	Offline_Export_FullMethodName:     everyone,
+	Offline_Discard_FullMethodName:    everyone,
+	Offline_Keep_FullMethodName:       everyone,
+	Offline_KeepOpened_FullMethodName: everyone,
+	Offline_Unkeep_FullMethodName:     everyone,
+	Offline_Hoard_FullMethodName:      everyone,
+	Offline_Conflicts_FullMethodName:  everyone,
+	Offline_Base_FullMethodName:       everyone,
+	Offline_Resolved_FullMethodName:   everyone,
+
 	Console_Login_FullMethodName: everyone,
 
 	grpc_reflection_v1.ServerReflection_ServerReflectionInfo_FullMethodName:      everyone,

@@ -161,6 +161,7 @@ func TestAccess(t *testing.T) {
 	RegisterLostServer(s, &UnimplementedLostServer{})
 	RegisterQueueServer(s, &UnimplementedQueueServer{})
 	RegisterSharesServer(s, &UnimplementedSharesServer{})
+	RegisterOfflineServer(s, &UnimplementedOfflineServer{})
 	RegisterConsoleServer(s, &UnimplementedConsoleServer{})
 	RegisterVolumesServer(s, &UnimplementedVolumesServer{})
 	there := map[string]bool{}

@@ -29,6 +29,7 @@ type Client struct {
 	Volumes VolumesClient
 	Shares  SharesClient
 	Console ConsoleClient
+	Offline OfflineClient
 
 	cc   *grpc.ClientConn
 	dial func(context.Context) (net.Conn, error)
@@ -68,7 +69,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
 	c.Queue = NewQueueClient(c.cc)
-	c.Volumes = NewVolumesClient(c.cc)
+	c.Volumes, c.Offline = NewVolumesClient(c.cc), NewOfflineClient(c.cc)
 	c.Shares, c.Console = NewSharesClient(c.cc), NewConsoleClient(c.cc)
 	return c, nil
 }

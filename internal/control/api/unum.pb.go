@@ -11601,6 +11601,959 @@ func (x *ConsoleLoginResponse) GetExpires() *timestamppb.Timestamp {
 	return nil
 }
 
+type OfflineRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfflineRequest) Reset() {
+	*x = OfflineRequest{}
+	mi := &file_unum_proto_msgTypes[178]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfflineRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfflineRequest) ProtoMessage() {}
+
+func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[178]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
+func (*OfflineRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{178}
+}
+
+type OfflineResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfflineResponse) Reset() {
+	*x = OfflineResponse{}
+	mi := &file_unum_proto_msgTypes[179]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfflineResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfflineResponse) ProtoMessage() {}
+
+func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[179]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
+func (*OfflineResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{179}
+}
+
+type OfflineData struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfflineData) Reset() {
+	*x = OfflineData{}
+	mi := &file_unum_proto_msgTypes[180]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfflineData) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfflineData) ProtoMessage() {}
+
+func (x *OfflineData) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[180]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
+func (*OfflineData) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{180}
+}
+
+func (x *OfflineData) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+type OfflineVolumesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mount         []byte                 `protobuf:"bytes,1,opt,name=mount,proto3" json:"mount,omitempty"`
+	Volumes       []*OfflineVolume       `protobuf:"bytes,2,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Damage        []string               `protobuf:"bytes,3,rep,name=damage,proto3" json:"damage,omitempty"` // caches that cannot be read, and may hold unsent changes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfflineVolumesResponse) Reset() {
+	*x = OfflineVolumesResponse{}
+	mi := &file_unum_proto_msgTypes[181]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfflineVolumesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfflineVolumesResponse) ProtoMessage() {}
+
+func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[181]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
+func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{181}
+}
+
+func (x *OfflineVolumesResponse) GetMount() []byte {
+	if x != nil {
+		return x.Mount
+	}
+	return nil
+}
+
+func (x *OfflineVolumesResponse) GetVolumes() []*OfflineVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *OfflineVolumesResponse) GetDamage() []string {
+	if x != nil {
+		return x.Damage
+	}
+	return nil
+}
+
+type OfflineVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Path          []byte                 `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`        // empty if this machine has not used the volume yet
+	State         string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`      // connected, offline, weak-link, reintegrating, blocked
+	Changes       int64                  `protobuf:"varint,5,opt,name=changes,proto3" json:"changes,omitempty"` // waiting to be sent
+	Bytes         int64                  `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Conflicts     int64                  `protobuf:"varint,7,opt,name=conflicts,proto3" json:"conflicts,omitempty"`
+	Problem       string                 `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"` // why it is blocked
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfflineVolume) Reset() {
+	*x = OfflineVolume{}
+	mi := &file_unum_proto_msgTypes[182]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfflineVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfflineVolume) ProtoMessage() {}
+
+func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[182]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
+func (*OfflineVolume) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{182}
+}
+
+func (x *OfflineVolume) GetId() uint32 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *OfflineVolume) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *OfflineVolume) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *OfflineVolume) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *OfflineVolume) GetChanges() int64 {
+	if x != nil {
+		return x.Changes
+	}
+	return 0
+}
+
+func (x *OfflineVolume) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *OfflineVolume) GetConflicts() int64 {
+	if x != nil {
+		return x.Conflicts
+	}
+	return 0
+}
+
+func (x *OfflineVolume) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+type OfflineChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Action        string                 `protobuf:"bytes,1,opt,name=action,proto3" json:"action,omitempty"` // created, modified, renamed, removed
+	Path          []byte                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	From          []byte                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"` // the path before a rename
+	Bytes         int64                  `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Refused       string                 `protobuf:"bytes,5,opt,name=refused,proto3" json:"refused,omitempty"` // why the cluster did not accept it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfflineChange) Reset() {
+	*x = OfflineChange{}
+	mi := &file_unum_proto_msgTypes[183]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfflineChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfflineChange) ProtoMessage() {}
+
+func (x *OfflineChange) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[183]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
+func (*OfflineChange) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{183}
+}
+
+func (x *OfflineChange) GetAction() string {
+	if x != nil {
+		return x.Action
+	}
+	return ""
+}
+
+func (x *OfflineChange) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *OfflineChange) GetFrom() []byte {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *OfflineChange) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *OfflineChange) GetRefused() string {
+	if x != nil {
+		return x.Refused
+	}
+	return ""
+}
+
+type DiscardRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        *uint32                `protobuf:"varint,1,opt,name=volume,proto3,oneof" json:"volume,omitempty"` // required; 0 is the root volume
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiscardRequest) Reset() {
+	*x = DiscardRequest{}
+	mi := &file_unum_proto_msgTypes[184]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiscardRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiscardRequest) ProtoMessage() {}
+
+func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[184]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
+func (*DiscardRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{184}
+}
+
+func (x *DiscardRequest) GetVolume() uint32 {
+	if x != nil && x.Volume != nil {
+		return *x.Volume
+	}
+	return 0
+}
+
+type KeepRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Subtree       bool                   `protobuf:"varint,2,opt,name=subtree,proto3" json:"subtree,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepRequest) Reset() {
+	*x = KeepRequest{}
+	mi := &file_unum_proto_msgTypes[185]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepRequest) ProtoMessage() {}
+
+func (x *KeepRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[185]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
+func (*KeepRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{185}
+}
+
+func (x *KeepRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *KeepRequest) GetSubtree() bool {
+	if x != nil {
+		return x.Subtree
+	}
+	return false
+}
+
+// KeepOpenedResponse has at most one field set.
+type KeepOpenedResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`                                     // is now kept
+	StrictVolume  string                 `protobuf:"bytes,2,opt,name=strict_volume,json=strictVolume,proto3" json:"strict_volume,omitempty"` // was used, but does not allow offline work
+	Problem       string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`                               // why something is not kept
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepOpenedResponse) Reset() {
+	*x = KeepOpenedResponse{}
+	mi := &file_unum_proto_msgTypes[186]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepOpenedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepOpenedResponse) ProtoMessage() {}
+
+func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[186]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
+func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{186}
+}
+
+func (x *KeepOpenedResponse) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *KeepOpenedResponse) GetStrictVolume() string {
+	if x != nil {
+		return x.StrictVolume
+	}
+	return ""
+}
+
+func (x *KeepOpenedResponse) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+type UnkeepRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnkeepRequest) Reset() {
+	*x = UnkeepRequest{}
+	mi := &file_unum_proto_msgTypes[187]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnkeepRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnkeepRequest) ProtoMessage() {}
+
+func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[187]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
+func (*UnkeepRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{187}
+}
+
+func (x *UnkeepRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+type UnkeepResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Removed       int64                  `protobuf:"varint,1,opt,name=removed,proto3" json:"removed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnkeepResponse) Reset() {
+	*x = UnkeepResponse{}
+	mi := &file_unum_proto_msgTypes[188]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnkeepResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnkeepResponse) ProtoMessage() {}
+
+func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[188]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
+func (*UnkeepResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{188}
+}
+
+func (x *UnkeepResponse) GetRemoved() int64 {
+	if x != nil {
+		return x.Removed
+	}
+	return 0
+}
+
+type HoardRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Fetch         bool                   `protobuf:"varint,1,opt,name=fetch,proto3" json:"fetch,omitempty"` // first bring the reachable volumes up to date
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoardRequest) Reset() {
+	*x = HoardRequest{}
+	mi := &file_unum_proto_msgTypes[189]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoardRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoardRequest) ProtoMessage() {}
+
+func (x *HoardRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[189]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
+func (*HoardRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{189}
+}
+
+func (x *HoardRequest) GetFetch() bool {
+	if x != nil {
+		return x.Fetch
+	}
+	return false
+}
+
+type KeptPath struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Subtree       bool                   `protobuf:"varint,2,opt,name=subtree,proto3" json:"subtree,omitempty"`
+	Files         int64                  `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"` // cached
+	Bytes         int64                  `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Missing       int64                  `protobuf:"varint,5,opt,name=missing,proto3" json:"missing,omitempty"` // files and directories
+	MissingBytes  int64                  `protobuf:"varint,6,opt,name=missing_bytes,json=missingBytes,proto3" json:"missing_bytes,omitempty"`
+	Problems      []*MissingPath         `protobuf:"bytes,7,rep,name=problems,proto3" json:"problems,omitempty"` // the first of them
+	Checked       bool                   `protobuf:"varint,8,opt,name=checked,proto3" json:"checked,omitempty"`  // this call has compared it with the cluster
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptPath) Reset() {
+	*x = KeptPath{}
+	mi := &file_unum_proto_msgTypes[190]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptPath) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptPath) ProtoMessage() {}
+
+func (x *KeptPath) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[190]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
+func (*KeptPath) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{190}
+}
+
+func (x *KeptPath) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *KeptPath) GetSubtree() bool {
+	if x != nil {
+		return x.Subtree
+	}
+	return false
+}
+
+func (x *KeptPath) GetFiles() int64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *KeptPath) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *KeptPath) GetMissing() int64 {
+	if x != nil {
+		return x.Missing
+	}
+	return 0
+}
+
+func (x *KeptPath) GetMissingBytes() int64 {
+	if x != nil {
+		return x.MissingBytes
+	}
+	return 0
+}
+
+func (x *KeptPath) GetProblems() []*MissingPath {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *KeptPath) GetChecked() bool {
+	if x != nil {
+		return x.Checked
+	}
+	return false
+}
+
+type MissingPath struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MissingPath) Reset() {
+	*x = MissingPath{}
+	mi := &file_unum_proto_msgTypes[191]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MissingPath) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MissingPath) ProtoMessage() {}
+
+func (x *MissingPath) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[191]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
+func (*MissingPath) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{191}
+}
+
+func (x *MissingPath) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *MissingPath) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type ConflictRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        uint32                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConflictRequest) Reset() {
+	*x = ConflictRequest{}
+	mi := &file_unum_proto_msgTypes[192]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConflictRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConflictRequest) ProtoMessage() {}
+
+func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[192]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
+func (*ConflictRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{192}
+}
+
+func (x *ConflictRequest) GetVolume() uint32 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *ConflictRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+type Conflict struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        uint32                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`         // both-changed, both-created, removed-there, removed-here, renamed-there, attributes
+	Path          []byte                 `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`         // of the cluster's version
+	Copy          []byte                 `protobuf:"bytes,5,opt,name=copy,proto3" json:"copy,omitempty"`         // of this machine's version, if it needed a second name
+	Suffixes      []string               `protobuf:"bytes,6,rep,name=suffixes,proto3" json:"suffixes,omitempty"` // lead from both paths to the further files of a database
+	Detail        string                 `protobuf:"bytes,7,opt,name=detail,proto3" json:"detail,omitempty"`
+	Time          *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=time,proto3" json:"time,omitempty"`
+	HasBase       bool                   `protobuf:"varint,9,opt,name=has_base,json=hasBase,proto3" json:"has_base,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Conflict) Reset() {
+	*x = Conflict{}
+	mi := &file_unum_proto_msgTypes[193]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Conflict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Conflict) ProtoMessage() {}
+
+func (x *Conflict) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[193]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
+func (*Conflict) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{193}
+}
+
+func (x *Conflict) GetVolume() uint32 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *Conflict) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Conflict) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Conflict) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *Conflict) GetCopy() []byte {
+	if x != nil {
+		return x.Copy
+	}
+	return nil
+}
+
+func (x *Conflict) GetSuffixes() []string {
+	if x != nil {
+		return x.Suffixes
+	}
+	return nil
+}
+
+func (x *Conflict) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *Conflict) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *Conflict) GetHasBase() bool {
+	if x != nil {
+		return x.HasBase
+	}
+	return false
+}
+
 var File_unum_proto protoreflect.FileDescriptor
 
 const file_unum_proto_rawDesc = "" +
@@ -12518,7 +13471,71 @@ const file_unum_proto_rawDesc = "" +
 	"\x13ConsoleLoginRequest\"^\n" +
 	"\x14ConsoleLoginResponse\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x124\n" +
-	"\aexpires\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires*;\n" +
+	"\aexpires\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\x10\n" +
+	"\x0eOfflineRequest\"\x11\n" +
+	"\x0fOfflineResponse\"!\n" +
+	"\vOfflineData\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"x\n" +
+	"\x16OfflineVolumesResponse\x12\x14\n" +
+	"\x05mount\x18\x01 \x01(\fR\x05mount\x120\n" +
+	"\avolumes\x18\x02 \x03(\v2\x16.unum.v1.OfflineVolumeR\avolumes\x12\x16\n" +
+	"\x06damage\x18\x03 \x03(\tR\x06damage\"\xc5\x01\n" +
+	"\rOfflineVolume\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\fR\x04path\x12\x14\n" +
+	"\x05state\x18\x04 \x01(\tR\x05state\x12\x18\n" +
+	"\achanges\x18\x05 \x01(\x03R\achanges\x12\x14\n" +
+	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12\x1c\n" +
+	"\tconflicts\x18\a \x01(\x03R\tconflicts\x12\x18\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\"\x7f\n" +
+	"\rOfflineChange\x12\x16\n" +
+	"\x06action\x18\x01 \x01(\tR\x06action\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\fR\x04from\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x12\x18\n" +
+	"\arefused\x18\x05 \x01(\tR\arefused\"8\n" +
+	"\x0eDiscardRequest\x12\x1b\n" +
+	"\x06volume\x18\x01 \x01(\rH\x00R\x06volume\x88\x01\x01B\t\n" +
+	"\a_volume\";\n" +
+	"\vKeepRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x18\n" +
+	"\asubtree\x18\x02 \x01(\bR\asubtree\"g\n" +
+	"\x12KeepOpenedResponse\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12#\n" +
+	"\rstrict_volume\x18\x02 \x01(\tR\fstrictVolume\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"#\n" +
+	"\rUnkeepRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\"*\n" +
+	"\x0eUnkeepResponse\x12\x18\n" +
+	"\aremoved\x18\x01 \x01(\x03R\aremoved\"$\n" +
+	"\fHoardRequest\x12\x14\n" +
+	"\x05fetch\x18\x01 \x01(\bR\x05fetch\"\xef\x01\n" +
+	"\bKeptPath\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x18\n" +
+	"\asubtree\x18\x02 \x01(\bR\asubtree\x12\x14\n" +
+	"\x05files\x18\x03 \x01(\x03R\x05files\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x03R\x05bytes\x12\x18\n" +
+	"\amissing\x18\x05 \x01(\x03R\amissing\x12#\n" +
+	"\rmissing_bytes\x18\x06 \x01(\x03R\fmissingBytes\x120\n" +
+	"\bproblems\x18\a \x03(\v2\x14.unum.v1.MissingPathR\bproblems\x12\x18\n" +
+	"\achecked\x18\b \x01(\bR\achecked\"9\n" +
+	"\vMissingPath\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"9\n" +
+	"\x0fConflictRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\rR\x06volume\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\"\xed\x01\n" +
+	"\bConflict\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\rR\x06volume\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\fR\x04path\x12\x12\n" +
+	"\x04copy\x18\x05 \x01(\fR\x04copy\x12\x1a\n" +
+	"\bsuffixes\x18\x06 \x03(\tR\bsuffixes\x12\x16\n" +
+	"\x06detail\x18\a \x01(\tR\x06detail\x12.\n" +
+	"\x04time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x19\n" +
+	"\bhas_base\x18\t \x01(\bR\ahasBase*;\n" +
 	"\x04Role\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05STORE\x10\x01\x12\n" +
@@ -12607,7 +13624,21 @@ const file_unum_proto_rawDesc = "" +
 	"\tRevokeKey\x12\x1f.unum.v1.RevokeAccessKeyRequest\x1a .unum.v1.RevokeAccessKeyResponse\x12R\n" +
 	"\vCertificate\x12 .unum.v1.ShareCertificateRequest\x1a!.unum.v1.ShareCertificateResponse2O\n" +
 	"\aConsole\x12D\n" +
-	"\x05Login\x12\x1c.unum.v1.ConsoleLoginRequest\x1a\x1d.unum.v1.ConsoleLoginResponseB2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
+	"\x05Login\x12\x1c.unum.v1.ConsoleLoginRequest\x1a\x1d.unum.v1.ConsoleLoginResponse2\xe5\x05\n" +
+	"\aOffline\x12C\n" +
+	"\aVolumes\x12\x17.unum.v1.OfflineRequest\x1a\x1f.unum.v1.OfflineVolumesResponse\x12<\n" +
+	"\aChanges\x12\x17.unum.v1.OfflineRequest\x1a\x16.unum.v1.OfflineChange0\x01\x129\n" +
+	"\x04Sync\x12\x17.unum.v1.OfflineRequest\x1a\x18.unum.v1.OfflineResponse\x129\n" +
+	"\x06Export\x12\x17.unum.v1.OfflineRequest\x1a\x14.unum.v1.OfflineData0\x01\x12<\n" +
+	"\aDiscard\x12\x17.unum.v1.DiscardRequest\x1a\x18.unum.v1.OfflineResponse\x126\n" +
+	"\x04Keep\x12\x14.unum.v1.KeepRequest\x1a\x18.unum.v1.OfflineResponse\x12F\n" +
+	"\n" +
+	"KeepOpened\x12\x17.unum.v1.OfflineRequest\x1a\x1b.unum.v1.KeepOpenedResponse(\x010\x01\x129\n" +
+	"\x06Unkeep\x12\x16.unum.v1.UnkeepRequest\x1a\x17.unum.v1.UnkeepResponse\x123\n" +
+	"\x05Hoard\x12\x15.unum.v1.HoardRequest\x1a\x11.unum.v1.KeptPath0\x01\x129\n" +
+	"\tConflicts\x12\x17.unum.v1.OfflineRequest\x1a\x11.unum.v1.Conflict0\x01\x128\n" +
+	"\x04Base\x12\x18.unum.v1.ConflictRequest\x1a\x14.unum.v1.OfflineData0\x01\x12>\n" +
+	"\bResolved\x12\x18.unum.v1.ConflictRequest\x1a\x18.unum.v1.OfflineResponseB2Z0github.com/unum-os/unum/internal/control/api;apib\x06proto3"
 
 var (
 	file_unum_proto_rawDescOnce sync.Once
@@ -12622,7 +13653,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 187)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 203)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                        // 0: unum.v1.Role
 	(Job_State)(0),                   // 1: unum.v1.Job.State
@@ -12807,286 +13838,329 @@ var file_unum_proto_goTypes = []any{
 	(*ShareCertificateResponse)(nil), // 180: unum.v1.ShareCertificateResponse
 	(*ConsoleLoginRequest)(nil),      // 181: unum.v1.ConsoleLoginRequest
 	(*ConsoleLoginResponse)(nil),     // 182: unum.v1.ConsoleLoginResponse
-	nil,                              // 183: unum.v1.Member.LabelsEntry
-	nil,                              // 184: unum.v1.Person.AccountsEntry
-	nil,                              // 185: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                              // 186: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                              // 187: unum.v1.Amount.ResourcesEntry
-	nil,                              // 188: unum.v1.SubmitRequest.TagsEntry
-	nil,                              // 189: unum.v1.SubmitRequest.LabelsEntry
-	nil,                              // 190: unum.v1.QueueEntry.TagsEntry
-	nil,                              // 191: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),      // 192: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 193: google.protobuf.Timestamp
+	(*OfflineRequest)(nil),           // 183: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),          // 184: unum.v1.OfflineResponse
+	(*OfflineData)(nil),              // 185: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),   // 186: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),            // 187: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),            // 188: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),           // 189: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),              // 190: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),       // 191: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),            // 192: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),           // 193: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),             // 194: unum.v1.HoardRequest
+	(*KeptPath)(nil),                 // 195: unum.v1.KeptPath
+	(*MissingPath)(nil),              // 196: unum.v1.MissingPath
+	(*ConflictRequest)(nil),          // 197: unum.v1.ConflictRequest
+	(*Conflict)(nil),                 // 198: unum.v1.Conflict
+	nil,                              // 199: unum.v1.Member.LabelsEntry
+	nil,                              // 200: unum.v1.Person.AccountsEntry
+	nil,                              // 201: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                              // 202: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                              // 203: unum.v1.Amount.ResourcesEntry
+	nil,                              // 204: unum.v1.SubmitRequest.TagsEntry
+	nil,                              // 205: unum.v1.SubmitRequest.LabelsEntry
+	nil,                              // 206: unum.v1.QueueEntry.TagsEntry
+	nil,                              // 207: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),      // 208: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 209: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	192, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	208, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
 	26,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	192, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	208, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	32,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	31,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	33,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	192, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	183, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	208, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	199, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	35,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	192, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	193, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	208, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	209, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	34,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	192, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	192, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	192, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	192, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	208, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	208, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	208, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	208, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	42,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	193, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	209, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	49,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	193, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	193, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	192, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	209, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	209, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	208, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	50,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	192, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	192, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	193, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	192, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	208, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	208, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	209, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	208, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	50,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	69,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	69,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	80,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	83,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	193, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	184, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	209, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	200, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
 	84,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	185, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	186, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	201, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	202, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
 	89,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
 	89,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	192, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	208, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
 	89,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	193, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	209, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
 	89,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	193, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	209, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
 	106, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	193, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	209, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
 	109, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	193, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	193, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	209, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	209, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
 	114, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
 	115, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
 	118, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
 	119, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
 	134, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
 	122, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	193, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	193, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	209, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	209, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
 	123, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
 	123, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	193, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	209, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
 	134, // 63: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
 	134, // 64: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
 	134, // 65: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	187, // 66: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	203, // 66: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
 	2,   // 67: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
 	146, // 68: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	188, // 69: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	204, // 69: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
 	143, // 70: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	192, // 71: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	189, // 72: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	208, // 71: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	205, // 72: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
 	144, // 73: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
 	145, // 74: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	193, // 75: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	193, // 76: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	192, // 77: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	192, // 78: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	193, // 79: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	209, // 75: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	209, // 76: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	208, // 77: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	208, // 78: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	209, // 79: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
 	151, // 80: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
 	144, // 81: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
 	3,   // 82: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	190, // 83: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	206, // 83: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
 	143, // 84: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	192, // 85: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	208, // 85: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
 	145, // 86: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	193, // 87: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	193, // 88: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	193, // 89: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	193, // 90: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	192, // 91: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	192, // 92: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	209, // 87: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	209, // 88: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	209, // 89: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	209, // 90: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	208, // 91: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	208, // 92: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
 	4,   // 93: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
 	144, // 94: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
 	156, // 95: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
 	143, // 96: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
 	143, // 97: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	191, // 98: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	207, // 98: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
 	159, // 99: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
 	160, // 100: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
 	160, // 101: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
 	143, // 102: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	193, // 103: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	193, // 104: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	209, // 103: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	209, // 104: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
 	163, // 105: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	193, // 106: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	193, // 107: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	209, // 106: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	209, // 107: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
 	165, // 108: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
 	164, // 109: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
 	164, // 110: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
 	164, // 111: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	193, // 112: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	193, // 113: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	192, // 114: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	209, // 112: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	209, // 113: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	208, // 114: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
 	172, // 115: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
 	172, // 116: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	193, // 117: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	29,  // 118: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	36,  // 119: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	38,  // 120: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	40,  // 121: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	43,  // 122: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	45,  // 123: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	47,  // 124: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	12,  // 125: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	14,  // 126: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	15,  // 127: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	18,  // 128: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	20,  // 129: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	22,  // 130: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	24,  // 131: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	27,  // 132: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	6,   // 133: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	8,   // 134: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	10,  // 135: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	51,  // 136: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	53,  // 137: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	61,  // 138: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	63,  // 139: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	65,  // 140: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	67,  // 141: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	55,  // 142: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	57,  // 143: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	57,  // 144: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	59,  // 145: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	70,  // 146: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	72,  // 147: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	74,  // 148: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	76,  // 149: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	78,  // 150: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	81,  // 151: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	90,  // 152: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	92,  // 153: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	94,  // 154: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	96,  // 155: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	98,  // 156: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	100, // 157: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	102, // 158: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	85,  // 159: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	87,  // 160: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	104, // 161: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	107, // 162: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	110, // 163: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	135, // 164: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	137, // 165: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	141, // 166: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	138, // 167: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	124, // 168: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	126, // 169: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	128, // 170: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	112, // 171: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	116, // 172: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	120, // 173: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	130, // 174: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	132, // 175: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	147, // 176: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	149, // 177: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	152, // 178: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	154, // 179: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	161, // 180: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	157, // 181: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	166, // 182: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	168, // 183: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	170, // 184: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	173, // 185: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	175, // 186: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	177, // 187: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	179, // 188: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	181, // 189: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	30,  // 190: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	37,  // 191: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	39,  // 192: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	41,  // 193: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	44,  // 194: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	46,  // 195: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	48,  // 196: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	13,  // 197: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	17,  // 198: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	16,  // 199: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	19,  // 200: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	21,  // 201: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	23,  // 202: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	25,  // 203: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	28,  // 204: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	7,   // 205: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	9,   // 206: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	11,  // 207: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	52,  // 208: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	54,  // 209: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	62,  // 210: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	64,  // 211: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	66,  // 212: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	68,  // 213: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	56,  // 214: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	58,  // 215: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	58,  // 216: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	60,  // 217: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	71,  // 218: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	73,  // 219: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	75,  // 220: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	77,  // 221: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	79,  // 222: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	82,  // 223: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	91,  // 224: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	93,  // 225: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	95,  // 226: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	97,  // 227: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	99,  // 228: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	101, // 229: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	103, // 230: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	86,  // 231: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	88,  // 232: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	105, // 233: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	108, // 234: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	111, // 235: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	136, // 236: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	140, // 237: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	142, // 238: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	139, // 239: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	125, // 240: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	127, // 241: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	129, // 242: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	113, // 243: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	117, // 244: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	121, // 245: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	131, // 246: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	133, // 247: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	148, // 248: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	150, // 249: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	153, // 250: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	155, // 251: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	162, // 252: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	158, // 253: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	167, // 254: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	169, // 255: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	171, // 256: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	174, // 257: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	176, // 258: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	178, // 259: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	180, // 260: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	182, // 261: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	190, // [190:262] is the sub-list for method output_type
-	118, // [118:190] is the sub-list for method input_type
-	118, // [118:118] is the sub-list for extension type_name
-	118, // [118:118] is the sub-list for extension extendee
-	0,   // [0:118] is the sub-list for field type_name
+	209, // 117: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	187, // 118: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	196, // 119: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	209, // 120: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	29,  // 121: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	36,  // 122: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	38,  // 123: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	40,  // 124: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	43,  // 125: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	45,  // 126: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	47,  // 127: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	12,  // 128: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	14,  // 129: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	15,  // 130: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	18,  // 131: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	20,  // 132: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	22,  // 133: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	24,  // 134: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	27,  // 135: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	6,   // 136: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	8,   // 137: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	10,  // 138: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	51,  // 139: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	53,  // 140: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	61,  // 141: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	63,  // 142: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	65,  // 143: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	67,  // 144: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	55,  // 145: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	57,  // 146: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	57,  // 147: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	59,  // 148: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	70,  // 149: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	72,  // 150: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	74,  // 151: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	76,  // 152: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	78,  // 153: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	81,  // 154: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	90,  // 155: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	92,  // 156: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	94,  // 157: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	96,  // 158: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	98,  // 159: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	100, // 160: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	102, // 161: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	85,  // 162: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	87,  // 163: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	104, // 164: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	107, // 165: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	110, // 166: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	135, // 167: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	137, // 168: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	141, // 169: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	138, // 170: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	124, // 171: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	126, // 172: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	128, // 173: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	112, // 174: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	116, // 175: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	120, // 176: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	130, // 177: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	132, // 178: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	147, // 179: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	149, // 180: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	152, // 181: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	154, // 182: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	161, // 183: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	157, // 184: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	166, // 185: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	168, // 186: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	170, // 187: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	173, // 188: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	175, // 189: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	177, // 190: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	179, // 191: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	181, // 192: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	183, // 193: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	183, // 194: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	183, // 195: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	183, // 196: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	189, // 197: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	190, // 198: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	183, // 199: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	192, // 200: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	194, // 201: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	183, // 202: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	197, // 203: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	197, // 204: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	30,  // 205: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	37,  // 206: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	39,  // 207: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	41,  // 208: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	44,  // 209: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	46,  // 210: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	48,  // 211: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	13,  // 212: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	17,  // 213: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	16,  // 214: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	19,  // 215: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	21,  // 216: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	23,  // 217: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	25,  // 218: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	28,  // 219: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	7,   // 220: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	9,   // 221: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	11,  // 222: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	52,  // 223: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	54,  // 224: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	62,  // 225: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	64,  // 226: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	66,  // 227: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	68,  // 228: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	56,  // 229: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	58,  // 230: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	58,  // 231: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	60,  // 232: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	71,  // 233: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	73,  // 234: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	75,  // 235: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	77,  // 236: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	79,  // 237: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	82,  // 238: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	91,  // 239: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	93,  // 240: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	95,  // 241: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	97,  // 242: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	99,  // 243: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	101, // 244: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	103, // 245: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	86,  // 246: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	88,  // 247: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	105, // 248: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	108, // 249: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	111, // 250: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	136, // 251: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	140, // 252: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	142, // 253: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	139, // 254: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	125, // 255: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	127, // 256: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	129, // 257: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	113, // 258: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	117, // 259: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	121, // 260: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	131, // 261: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	133, // 262: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	148, // 263: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	150, // 264: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	153, // 265: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	155, // 266: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	162, // 267: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	158, // 268: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	167, // 269: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	169, // 270: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	171, // 271: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	174, // 272: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	176, // 273: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	178, // 274: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	180, // 275: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	182, // 276: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	186, // 277: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	188, // 278: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	184, // 279: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	185, // 280: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	184, // 281: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	184, // 282: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	191, // 283: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	193, // 284: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	195, // 285: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	198, // 286: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	185, // 287: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	184, // 288: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	205, // [205:289] is the sub-list for method output_type
+	121, // [121:205] is the sub-list for method input_type
+	121, // [121:121] is the sub-list for extension type_name
+	121, // [121:121] is the sub-list for extension extendee
+	0,   // [0:121] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -13103,15 +14177,16 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[146].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[152].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[154].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[184].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   187,
+			NumMessages:   203,
 			NumExtensions: 0,
-			NumServices:   9,
+			NumServices:   10,
 		},
 		GoTypes:           file_unum_proto_goTypes,
 		DependencyIndexes: file_unum_proto_depIdxs,

@@ -3610,3 +3610,565 @@ var Console_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "unum.proto",
 }
+
+const (
+	Offline_Volumes_FullMethodName    = "/unum.v1.Offline/Volumes"
+	Offline_Changes_FullMethodName    = "/unum.v1.Offline/Changes"
+	Offline_Sync_FullMethodName       = "/unum.v1.Offline/Sync"
+	Offline_Export_FullMethodName     = "/unum.v1.Offline/Export"
+	Offline_Discard_FullMethodName    = "/unum.v1.Offline/Discard"
+	Offline_Keep_FullMethodName       = "/unum.v1.Offline/Keep"
+	Offline_KeepOpened_FullMethodName = "/unum.v1.Offline/KeepOpened"
+	Offline_Unkeep_FullMethodName     = "/unum.v1.Offline/Unkeep"
+	Offline_Hoard_FullMethodName      = "/unum.v1.Offline/Hoard"
+	Offline_Conflicts_FullMethodName  = "/unum.v1.Offline/Conflicts"
+	Offline_Base_FullMethodName       = "/unum.v1.Offline/Base"
+	Offline_Resolved_FullMethodName   = "/unum.v1.Offline/Resolved"
+)
+
+// OfflineClient is the client API for Offline service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Offline controls hoarding and disconnected work on a client node. Only root and the account that owns the mount may
+// call it. Paths start at the root of the shared file system, and lead through no symbolic link.
+type OfflineClient interface {
+	// Volumes describes the volumes that allow offline work or have changes left. It does not use the network.
+	Volumes(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (*OfflineVolumesResponse, error)
+	// Changes lists what is waiting to be sent.
+	Changes(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[OfflineChange], error)
+	// Sync returns when the cluster has all earlier changes, or fails.
+	Sync(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (*OfflineResponse, error)
+	// Export sends the changed files as a tar archive, which is complete only if the call succeeds.
+	Export(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[OfflineData], error)
+	// Discard drops a volume's waiting changes.
+	Discard(ctx context.Context, in *DiscardRequest, opts ...grpc.CallOption) (*OfflineResponse, error)
+	// Keep adds a path to the hoard, without waiting for its content.
+	Keep(ctx context.Context, in *KeepRequest, opts ...grpc.CallOption) (*OfflineResponse, error)
+	// KeepOpened records what the caller's process and its descendants open. The caller sends one message, and recording
+	// has begun when an empty one comes back. When the caller closes its side, the paths are kept and listed.
+	KeepOpened(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[OfflineRequest, KeepOpenedResponse], error)
+	// Unkeep removes a path and all below it from the hoard.
+	Unkeep(ctx context.Context, in *UnkeepRequest, opts ...grpc.CallOption) (*UnkeepResponse, error)
+	// Hoard reports on each kept path.
+	Hoard(ctx context.Context, in *HoardRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[KeptPath], error)
+	// Conflicts lists the unresolved conflicts.
+	Conflicts(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Conflict], error)
+	// Base sends the version from which both sides of a conflict started.
+	Base(ctx context.Context, in *ConflictRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[OfflineData], error)
+	// Resolved forgets a conflict. It changes no file.
+	Resolved(ctx context.Context, in *ConflictRequest, opts ...grpc.CallOption) (*OfflineResponse, error)
+}
+
+type offlineClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewOfflineClient(cc grpc.ClientConnInterface) OfflineClient {
+	return &offlineClient{cc}
+}
+
+func (c *offlineClient) Volumes(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (*OfflineVolumesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OfflineVolumesResponse)
+	err := c.cc.Invoke(ctx, Offline_Volumes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *offlineClient) Changes(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[OfflineChange], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Offline_ServiceDesc.Streams[0], Offline_Changes_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[OfflineRequest, OfflineChange]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_ChangesClient = grpc.ServerStreamingClient[OfflineChange]
+
+func (c *offlineClient) Sync(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (*OfflineResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OfflineResponse)
+	err := c.cc.Invoke(ctx, Offline_Sync_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *offlineClient) Export(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[OfflineData], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Offline_ServiceDesc.Streams[1], Offline_Export_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[OfflineRequest, OfflineData]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_ExportClient = grpc.ServerStreamingClient[OfflineData]
+
+func (c *offlineClient) Discard(ctx context.Context, in *DiscardRequest, opts ...grpc.CallOption) (*OfflineResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OfflineResponse)
+	err := c.cc.Invoke(ctx, Offline_Discard_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *offlineClient) Keep(ctx context.Context, in *KeepRequest, opts ...grpc.CallOption) (*OfflineResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OfflineResponse)
+	err := c.cc.Invoke(ctx, Offline_Keep_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *offlineClient) KeepOpened(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[OfflineRequest, KeepOpenedResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Offline_ServiceDesc.Streams[2], Offline_KeepOpened_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[OfflineRequest, KeepOpenedResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_KeepOpenedClient = grpc.BidiStreamingClient[OfflineRequest, KeepOpenedResponse]
+
+func (c *offlineClient) Unkeep(ctx context.Context, in *UnkeepRequest, opts ...grpc.CallOption) (*UnkeepResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UnkeepResponse)
+	err := c.cc.Invoke(ctx, Offline_Unkeep_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *offlineClient) Hoard(ctx context.Context, in *HoardRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[KeptPath], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Offline_ServiceDesc.Streams[3], Offline_Hoard_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[HoardRequest, KeptPath]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_HoardClient = grpc.ServerStreamingClient[KeptPath]
+
+func (c *offlineClient) Conflicts(ctx context.Context, in *OfflineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Conflict], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Offline_ServiceDesc.Streams[4], Offline_Conflicts_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[OfflineRequest, Conflict]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_ConflictsClient = grpc.ServerStreamingClient[Conflict]
+
+func (c *offlineClient) Base(ctx context.Context, in *ConflictRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[OfflineData], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Offline_ServiceDesc.Streams[5], Offline_Base_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ConflictRequest, OfflineData]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_BaseClient = grpc.ServerStreamingClient[OfflineData]
+
+func (c *offlineClient) Resolved(ctx context.Context, in *ConflictRequest, opts ...grpc.CallOption) (*OfflineResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OfflineResponse)
+	err := c.cc.Invoke(ctx, Offline_Resolved_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// OfflineServer is the server API for Offline service.
+// All implementations must embed UnimplementedOfflineServer
+// for forward compatibility.
+//
+// Offline controls hoarding and disconnected work on a client node. Only root and the account that owns the mount may
+// call it. Paths start at the root of the shared file system, and lead through no symbolic link.
+type OfflineServer interface {
+	// Volumes describes the volumes that allow offline work or have changes left. It does not use the network.
+	Volumes(context.Context, *OfflineRequest) (*OfflineVolumesResponse, error)
+	// Changes lists what is waiting to be sent.
+	Changes(*OfflineRequest, grpc.ServerStreamingServer[OfflineChange]) error
+	// Sync returns when the cluster has all earlier changes, or fails.
+	Sync(context.Context, *OfflineRequest) (*OfflineResponse, error)
+	// Export sends the changed files as a tar archive, which is complete only if the call succeeds.
+	Export(*OfflineRequest, grpc.ServerStreamingServer[OfflineData]) error
+	// Discard drops a volume's waiting changes.
+	Discard(context.Context, *DiscardRequest) (*OfflineResponse, error)
+	// Keep adds a path to the hoard, without waiting for its content.
+	Keep(context.Context, *KeepRequest) (*OfflineResponse, error)
+	// KeepOpened records what the caller's process and its descendants open. The caller sends one message, and recording
+	// has begun when an empty one comes back. When the caller closes its side, the paths are kept and listed.
+	KeepOpened(grpc.BidiStreamingServer[OfflineRequest, KeepOpenedResponse]) error
+	// Unkeep removes a path and all below it from the hoard.
+	Unkeep(context.Context, *UnkeepRequest) (*UnkeepResponse, error)
+	// Hoard reports on each kept path.
+	Hoard(*HoardRequest, grpc.ServerStreamingServer[KeptPath]) error
+	// Conflicts lists the unresolved conflicts.
+	Conflicts(*OfflineRequest, grpc.ServerStreamingServer[Conflict]) error
+	// Base sends the version from which both sides of a conflict started.
+	Base(*ConflictRequest, grpc.ServerStreamingServer[OfflineData]) error
+	// Resolved forgets a conflict. It changes no file.
+	Resolved(context.Context, *ConflictRequest) (*OfflineResponse, error)
+	mustEmbedUnimplementedOfflineServer()
+}
+
+// UnimplementedOfflineServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedOfflineServer struct{}
+
+func (UnimplementedOfflineServer) Volumes(context.Context, *OfflineRequest) (*OfflineVolumesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Volumes not implemented")
+}
+func (UnimplementedOfflineServer) Changes(*OfflineRequest, grpc.ServerStreamingServer[OfflineChange]) error {
+	return status.Error(codes.Unimplemented, "method Changes not implemented")
+}
+func (UnimplementedOfflineServer) Sync(context.Context, *OfflineRequest) (*OfflineResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Sync not implemented")
+}
+func (UnimplementedOfflineServer) Export(*OfflineRequest, grpc.ServerStreamingServer[OfflineData]) error {
+	return status.Error(codes.Unimplemented, "method Export not implemented")
+}
+func (UnimplementedOfflineServer) Discard(context.Context, *DiscardRequest) (*OfflineResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Discard not implemented")
+}
+func (UnimplementedOfflineServer) Keep(context.Context, *KeepRequest) (*OfflineResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Keep not implemented")
+}
+func (UnimplementedOfflineServer) KeepOpened(grpc.BidiStreamingServer[OfflineRequest, KeepOpenedResponse]) error {
+	return status.Error(codes.Unimplemented, "method KeepOpened not implemented")
+}
+func (UnimplementedOfflineServer) Unkeep(context.Context, *UnkeepRequest) (*UnkeepResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Unkeep not implemented")
+}
+func (UnimplementedOfflineServer) Hoard(*HoardRequest, grpc.ServerStreamingServer[KeptPath]) error {
+	return status.Error(codes.Unimplemented, "method Hoard not implemented")
+}
+func (UnimplementedOfflineServer) Conflicts(*OfflineRequest, grpc.ServerStreamingServer[Conflict]) error {
+	return status.Error(codes.Unimplemented, "method Conflicts not implemented")
+}
+func (UnimplementedOfflineServer) Base(*ConflictRequest, grpc.ServerStreamingServer[OfflineData]) error {
+	return status.Error(codes.Unimplemented, "method Base not implemented")
+}
+func (UnimplementedOfflineServer) Resolved(context.Context, *ConflictRequest) (*OfflineResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Resolved not implemented")
+}
+func (UnimplementedOfflineServer) mustEmbedUnimplementedOfflineServer() {}
+func (UnimplementedOfflineServer) testEmbeddedByValue()                 {}
+
+// UnsafeOfflineServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to OfflineServer will
+// result in compilation errors.
+type UnsafeOfflineServer interface {
+	mustEmbedUnimplementedOfflineServer()
+}
+
+func RegisterOfflineServer(s grpc.ServiceRegistrar, srv OfflineServer) {
+	// If the following call panics, it indicates UnimplementedOfflineServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Offline_ServiceDesc, srv)
+}
+
+func _Offline_Volumes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OfflineRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OfflineServer).Volumes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Offline_Volumes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OfflineServer).Volumes(ctx, req.(*OfflineRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Offline_Changes_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(OfflineRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(OfflineServer).Changes(m, &grpc.GenericServerStream[OfflineRequest, OfflineChange]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_ChangesServer = grpc.ServerStreamingServer[OfflineChange]
+
+func _Offline_Sync_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OfflineRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OfflineServer).Sync(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Offline_Sync_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OfflineServer).Sync(ctx, req.(*OfflineRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Offline_Export_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(OfflineRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(OfflineServer).Export(m, &grpc.GenericServerStream[OfflineRequest, OfflineData]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_ExportServer = grpc.ServerStreamingServer[OfflineData]
+
+func _Offline_Discard_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DiscardRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OfflineServer).Discard(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Offline_Discard_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OfflineServer).Discard(ctx, req.(*DiscardRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Offline_Keep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeepRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OfflineServer).Keep(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Offline_Keep_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OfflineServer).Keep(ctx, req.(*KeepRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Offline_KeepOpened_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(OfflineServer).KeepOpened(&grpc.GenericServerStream[OfflineRequest, KeepOpenedResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_KeepOpenedServer = grpc.BidiStreamingServer[OfflineRequest, KeepOpenedResponse]
+
+func _Offline_Unkeep_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UnkeepRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OfflineServer).Unkeep(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Offline_Unkeep_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OfflineServer).Unkeep(ctx, req.(*UnkeepRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Offline_Hoard_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(HoardRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(OfflineServer).Hoard(m, &grpc.GenericServerStream[HoardRequest, KeptPath]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_HoardServer = grpc.ServerStreamingServer[KeptPath]
+
+func _Offline_Conflicts_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(OfflineRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(OfflineServer).Conflicts(m, &grpc.GenericServerStream[OfflineRequest, Conflict]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_ConflictsServer = grpc.ServerStreamingServer[Conflict]
+
+func _Offline_Base_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ConflictRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(OfflineServer).Base(m, &grpc.GenericServerStream[ConflictRequest, OfflineData]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Offline_BaseServer = grpc.ServerStreamingServer[OfflineData]
+
+func _Offline_Resolved_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConflictRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OfflineServer).Resolved(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Offline_Resolved_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OfflineServer).Resolved(ctx, req.(*ConflictRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Offline_ServiceDesc is the grpc.ServiceDesc for Offline service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Offline_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "unum.v1.Offline",
+	HandlerType: (*OfflineServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Volumes",
+			Handler:    _Offline_Volumes_Handler,
+		},
+		{
+			MethodName: "Sync",
+			Handler:    _Offline_Sync_Handler,
+		},
+		{
+			MethodName: "Discard",
+			Handler:    _Offline_Discard_Handler,
+		},
+		{
+			MethodName: "Keep",
+			Handler:    _Offline_Keep_Handler,
+		},
+		{
+			MethodName: "Unkeep",
+			Handler:    _Offline_Unkeep_Handler,
+		},
+		{
+			MethodName: "Resolved",
+			Handler:    _Offline_Resolved_Handler,
+		},
+	},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Changes",
+			Handler:       _Offline_Changes_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Export",
+			Handler:       _Offline_Export_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "KeepOpened",
+			Handler:       _Offline_KeepOpened_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "Hoard",
+			Handler:       _Offline_Hoard_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Conflicts",
+			Handler:       _Offline_Conflicts_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Base",
+			Handler:       _Offline_Base_Handler,
+			ServerStreams: true,
+		},
+	},
+	Metadata: "unum.proto",
+}

@@ -159,7 +159,7 @@ func (dir Dir) Forget() error {
 // Prepare completes it.
 func (dir Dir) purge() error {
 	var failed error
-	for _, p := range []string{DirBlocks, DirCache, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, logcopy.DirName} {
+	for _, p := range []string{DirBlocks, DirCache, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(dir.FS, dir.Path)); failed != nil {

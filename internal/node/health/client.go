@@ -1,6 +1,7 @@
 package health
 
 import (
+	"errors"
 	"time"
 )
 
@@ -14,6 +15,26 @@ type Client struct {
 	LoginEnded bool          // that user must log in again
 	MountError error         // why the file system cannot be mounted
 	ClockAhead time.Duration // of the storage nodes'
+	Offline    Offline
+}
+
+// Offline is the state of a client node's disconnected work.
+type Offline struct {
+	Blocked   []string // names of volumes
+	Conflicts int
+	Damage    []error
+}
+
+func (d *decision) offline(o Offline) {
+	for _, volume := range o.Blocked {
+		d.say(OfflineBlocked, volume, "", "volume %s cannot reconnect, so programs work on this machine's copy", volume)
+	}
+	if o.Conflicts > 0 {
+		d.say(Conflicts, d.self(), "", "unresolved conflicts from offline work: %d", o.Conflicts)
+	}
+	if err := errors.Join(o.Damage...); err != nil {
+		d.say(OfflineDamaged, d.self(), "", "%s", words(err))
+	}
 }
 
 // client is about a client node. Being away or without files is no error there.
@@ -22,6 +43,7 @@ func (d *decision) client() {
 	if c == nil {
 		return
 	}
+	d.offline(c.Offline)
 	if !c.Connected {
 		d.say(Disconnected, d.self(), "", "%v reaches no storage node", d.here())
 	}

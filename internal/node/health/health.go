@@ -34,6 +34,9 @@ const (
 	Disconnected    Code = "disconnected"
 	LoginEnded      Code = "login-ended"
 	CannotMount     Code = "cannot-mount"
+	OfflineBlocked  Code = "offline-blocked"
+	OfflineDamaged  Code = "offline-damaged"
+	Conflicts       Code = "conflicts"
 	MemberDead      Code = "member-dead"
 	OtherVersion    Code = "other-version"
 	Unreachable     Code = "unreachable"
@@ -77,6 +80,9 @@ var table = []Kind{
 	{Disconnected, Warning, "this client node reaches no storage node: only cached files of volumes that allow offline work are available", "connect to the cluster's network; the node reconnects by itself"},
 	{LoginEnded, Warning, "the login of the user who has the shared file system on this client node has expired or was revoked", "unum user invite NAME on a storage node, then unum login here"},
 	{CannotMount, Warning, "a user has logged in on this client node, but the shared file system cannot be mounted", "run the daemon as root, on a machine with /dev/fuse; it keeps retrying"},
+	{OfflineBlocked, Warning, "the cluster answers, but a volume of this client node stays disconnected, for example because a change was refused", "unum offline shows why; remove the cause, then run unum offline sync"},
+	{OfflineDamaged, Warning, "an offline cache of this client node cannot be read, and any unsent changes in it are missing", "check the disk and your recent files, move a damaged cache out of the data directory, and run unum keep again"},
+	{Conflicts, Warning, "changes that this client node made offline conflict with changes in the cluster", "unum conflicts"},
 	{MemberDead, Warning, "a member does not answer, or a different node answers at its address because the machine rejoined as a new node", "start unum there, or check the network connection to it"},
 	{OtherVersion, Warning, "a member runs a different version of unum and cannot communicate with this node", "upgrade the older of the two"},
 	{Unreachable, Warning, "a member that is up cannot be reached by other nodes, or cannot reach them", "allow TCP connections to the nodes' port in both directions"},

@@ -79,6 +79,9 @@ func TestDecide(t *testing.T) {
 			[]string{"login-ended ana; expired; unum login"}},
 		{"a client without FUSE", func(in *Input) { in.Client = &Client{Connected: true, User: "ana", MountError: errors.New("no FUSE")} },
 			[]string{"cannot-mount /unum; no FUSE; /dev/fuse"}},
+		{"a client's offline work", func(in *Input) {
+			in.Client = &Client{Connected: true, Offline: Offline{Blocked: []string{"home"}, Conflicts: 2, Damage: []error{errors.New("bad checksum")}}}
+		}, []string{"offline-blocked home; cannot reconnect; unum offline", "offline-damaged n1; bad checksum; disk", "conflicts n1; 2; unum conflicts"}},
 		{"one node", func(in *Input) { in.shrink(1) }, nil},
 		{"people differ", func(in *Input) { in.People = map[ids.Node][]string{2: {"a", "b", "c", "d", "e"}} }, []string{"people-differ n2;on n2 (b) a, b, c, and 2 more;unum user map"}},
 		{"two nodes", func(in *Input) { in.shrink(2) }, []string{"two-nodes cluster;the failure of either;unum token"}},

@@ -38,7 +38,8 @@ type Config struct {
 	Certificate *access.Certificate
 	Callers     *access.Callers
 	Layout      *volumes.Layout
-	Stop        func(error) // stops the daemon, with a cause
+	Stop        func(error)  // stops the daemon, with a cause
+	CheckSent   func() error // fails while changes that were made offline are unsent
 
 	// These are nil unless this is a storage node.
 	Files    *client.Tree
@@ -87,6 +88,9 @@ const defaultFlushLimit = 20 * time.Second
 // all callers give up, or the cluster state does not answer, the node stays. The last storage node is refused
 // with class Invalid.
 func (lv *Leaver) Leave(ctx context.Context, progress func(string)) error {
+	if err := lv.cfg.CheckSent(); err != nil {
+		return errs.Wrap(err, "leave the cluster", lv.cfg.Self.String())
+	}
 	return lv.attempts.join(ctx, lv.leave, progress)
 }
 

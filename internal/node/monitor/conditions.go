@@ -30,6 +30,7 @@ import (
 	"github.com/unum-os/unum/internal/node/health"
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/node/offlineapi"
 	"github.com/unum-os/unum/internal/node/reconciler"
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/shares"
@@ -169,6 +170,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 		}
 		if s := um.Stack(); s != nil {
 			in.Mounted, in.Session = true, s.Files.Ready()
+			in.Client.Offline = offlineapi.Health(s.Offline)
 		}
 	}
 	if mo.cfg.Lost != nil {

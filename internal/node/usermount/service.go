@@ -86,6 +86,13 @@ func (sv *Service) Ended() bool {
 	return u != nil && sv.cfg.Logins.Of(u.Account.UID) == nil
 }
 
+// Hold calls f with the owner, or nil. Nothing is mounted or unmounted meanwhile.
+func (sv *Service) Hold(f func(*User) error) error {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return f(sv.Owner())
+}
+
 // Settle flushes all pending changes.
 func (sv *Service) Settle(ctx context.Context) error {
 	if s := sv.Stack(); s != nil {

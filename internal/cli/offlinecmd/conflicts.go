@@ -1,0 +1,198 @@
+package offlinecmd
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/cli/offlinecmd/conflict"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/offline/mirror"
+)
+
+func conflictsCommand(exit Exit) *cobra.Command {
+	cmd := listing(&cobra.Command{
+		Use:   "conflicts",
+		Short: "List and resolve the conflicts of offline work",
+		Long: `If this client node and the cluster have changed the same file, the cluster's version keeps its
+name, and this machine's becomes a copy beside it. Either path names the conflict.`,
+		Example: "  unum conflicts\n  unum conflicts resolve notes.txt --merge",
+		RunE:    run(exit, (*invocation).listConflicts),
+	})
+	cmd.AddCommand(resolveCommand(exit), listing(&cobra.Command{
+		Use:     "list",
+		Short:   "List the unresolved conflicts",
+		Example: "  unum conflicts list --json",
+		Args:    cobra.NoArgs,
+		RunE:    cmd.RunE,
+	}), listing(&cobra.Command{
+		Use:     "show PATH",
+		Short:   "Explain a conflict, and compare the two versions",
+		Example: "  unum conflicts show notes.txt",
+		Args:    cobra.ExactArgs(1),
+		RunE:    run(exit, (*invocation).showConflicts),
+	}))
+	return cmd
+}
+
+func resolveCommand(exit Exit) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "resolve PATH",
+		Short: "Choose a version, keep both, or merge them",
+		Long: `Resolve a conflict. If a path has several, name the copy. A merge that is not possible changes
+nothing; edit the file by hand then, and use --theirs to remove the copy.`,
+		Example: "  unum conflicts resolve notes.txt --merge\n  unum conflicts resolve photo.jpg --mine",
+		Args:    cobra.ExactArgs(1),
+	}
+	flags := map[conflict.Choice]*bool{
+		conflict.Mine:   cmd.Flags().Bool("mine", false, "replace the cluster's version with this machine's"),
+		conflict.Theirs: cmd.Flags().Bool("theirs", false, "keep the cluster's version, and remove this machine's copy"),
+		conflict.Both:   cmd.Flags().Bool("both", false, "leave all files as they are"),
+		conflict.Merge:  cmd.Flags().Bool("merge", false, "combine both sides' changes to a text file"),
+	}
+	cmd.RunE = run(exit, func(in *invocation, args []string) error {
+		var chosen []conflict.Choice
+		for choice, set := range flags {
+			if *set {
+				chosen = append(chosen, choice)
+			}
+		}
+		if len(chosen) != 1 {
+			return errs.E(errs.Invalid, "conflicts resolve", "", "want exactly one of --mine, --theirs, --both and --merge").WithRemedy("unum conflicts resolve --help")
+		}
+		return errs.Wrap(in.resolve(args[0], chosen[0]), "resolve", args[0])
+	})
+	return cmd
+}
+
+type listedConflict struct {
+	conflict.Conflict
+	Detail  string    `json:"detail"`
+	Time    time.Time `json:"time"`
+	HasBase bool      `json:"has_base"`
+	id      *api.ConflictRequest
+}
+
+var explanations = map[mirror.Kind]string{
+	mirror.BothChanged:      "changed both on this machine and in the cluster",
+	mirror.BothCreated:      "created both on this machine and in the cluster",
+	mirror.RemovedThere:     "changed or renamed on this machine, but removed in the cluster",
+	mirror.RemovedHere:      "removed on this machine, but changed in the cluster",
+	mirror.RenamedThere:     "renamed or removed on this machine, but moved elsewhere in the cluster",
+	mirror.AttributesDiffer: "given different attributes on both sides; the cluster's apply",
+}
+
+func (in *invocation) conflicts() ([]listedConflict, error) {
+	all, err := collect(in.daemon.Conflicts(in.ctx, &api.OfflineRequest{}))
+	list := []listedConflict{}
+	for _, c := range all {
+		files := conflict.Conflict{Path: local(in.mount, c.Path), Copy: local(in.mount, c.Copy), Kind: mirror.Kind(c.Kind), Suffixes: c.Suffixes}
+		list = append(list, listedConflict{files, c.Detail, c.Time.AsTime(), c.HasBase, &api.ConflictRequest{Volume: c.Volume, Id: c.Id}})
+	}
+	return list, err
+}
+
+// named returns the conflicts at a path, or else the one whose copy it is.
+func (in *invocation) named(typed string) ([]listedConflict, error) {
+	all, err := in.conflicts()
+	if err != nil {
+		return nil, err
+	}
+	l := locate(typed) // it need not exist
+	if l.name == "" {
+		return nil, l.err
+	}
+	for _, path := range []string{typed, l.name, l.target} {
+		if at := slices.DeleteFunc(slices.Clone(all), func(c listedConflict) bool { return c.Path != path }); len(at) > 0 {
+			return at, nil
+		}
+		for _, c := range all {
+			if c.Copy == path {
+				return []listedConflict{c}, nil
+			}
+		}
+	}
+	return nil, errs.E(errs.NotFound, "", "", "there is no conflict at %s", l.name).WithRemedy("unum conflicts")
+}
+
+func (in *invocation) listConflicts([]string) error {
+	list, err := in.conflicts()
+	if err != nil {
+		return err
+	}
+	if in.json {
+		return in.printJSON(list)
+	}
+	w := table.New(in.out)
+	if len(list) == 0 {
+		printf(w, "No conflicts.\n")
+	} else {
+		printf(w, "PATH\tKIND\tTHIS MACHINE'S COPY\n")
+	}
+	for _, c := range list {
+		printf(w, "%s\t%s\t%s\n", c.Path, c.Kind, cmp.Or(c.Copy, "-"))
+	}
+	return w.Flush()
+}
+
+func (in *invocation) showConflicts(args []string) error {
+	list, err := in.named(args[0])
+	if err != nil {
+		return err
+	}
+	if in.json {
+		return in.printJSON(list)
+	}
+	for _, c := range list {
+		printf(in.out, "%s was %s (found %s).\n", c.Path, explanations[c.Kind], c.Time.Local().Format(time.DateTime))
+		if c.Detail != "" {
+			printf(in.out, "Note: %s.\n", c.Detail)
+		}
+		if len(c.Suffixes) > 0 {
+			printf(in.out, "It is a database: the files that end in %s belong to it.\n", strings.Join(c.Suffixes, ", "))
+		}
+		if c.Copy == "" {
+			continue
+		}
+		printf(in.out, "theirs: %s (%s)\nmine:   %s (%s)\n", c.Path, conflict.Describe(c.Path), c.Copy, conflict.Describe(c.Copy))
+		if diff, err := c.Diff(in.ctx); err != nil {
+			printf(in.out, "Not compared: %s.\n", errs.Line(err))
+		} else {
+			fmt.Fprint(in.out, cmp.Or(printableText(string(diff)), "Their contents are equal.\n"))
+		}
+	}
+	return nil
+}
+
+func (in *invocation) resolve(typed string, choice conflict.Choice) error {
+	list, err := in.named(typed)
+	if err != nil {
+		return err
+	}
+	if len(list) > 1 && choice != conflict.Both && slices.ContainsFunc(list, func(c listedConflict) bool { return c.Copy != "" }) {
+		return errs.E(errs.Invalid, "", "", "the path has %d conflicts", len(list)).WithRemedy("name one by its copy, as unum conflicts lists them")
+	}
+	for _, c := range list {
+		err := c.Resolve(in.ctx, choice, func() (base []byte, _ error) {
+			chunks, err := collect(in.daemon.Base(in.ctx, c.id))
+			for _, m := range chunks {
+				base = append(base, m.Data...)
+			}
+			return base, err
+		})
+		if err != nil {
+			return err
+		}
+		if _, err := in.daemon.Resolved(in.ctx, c.id); err != nil {
+			return errs.E(errs.ClassOf(err), "", "", "the files are resolved, but the conflict is still listed: %w", err).WithRemedy("repeat the command with --both")
+		}
+		printf(in.out, "Resolved %s.\n", c.Path)
+	}
+	return nil
+}
