@@ -57,7 +57,7 @@ type backlog struct {
 
 func newBacklog(cfg *Config, sess *session.Session, inodes *inodeTable) *backlog {
 	bl := &backlog{cfg: cfg, sess: sess, inodes: inodes, turn: make(chan struct{}, 1), urgent: make(chan struct{}, 1), log: cfg.Memory.Log(uint64(cfg.Group))}
-	bl.limit.Store(minDirty)
+	bl.limit.Store(cfg.minBacklog())
 	return bl
 }
 
@@ -97,7 +97,7 @@ func (bl *backlog) clean() bool {
 // pace adjusts the limit to the speed of a flush, unless that was too small to tell.
 func (bl *backlog) pace(bytes int, took time.Duration) {
 	if 2*int64(bytes) >= bl.limit.Load() {
-		bl.limit.Store(int64(min(max(float64(bytes)*flushWithin.Seconds()/took.Seconds(), minDirty), maxDirty)))
+		bl.limit.Store(int64(min(max(float64(bytes)*flushWithin.Seconds()/took.Seconds(), float64(bl.cfg.minBacklog())), maxDirty)))
 	}
 }
 

@@ -51,6 +51,17 @@ func (ns *namespace) creator(ctx context.Context, req vfs.Request) (uid, gid uin
 	return u.UID, u.GID, err
 }
 
+// minClientDirty replaces minDirty on a client node, which is evicted if a flush keeps others waiting. It takes
+// two seconds at 1 Mbit/s.
+const minClientDirty = 256 << 10
+
+func (cfg *Config) minBacklog() int64 {
+	if cfg.User != nil {
+		return minClientDirty
+	}
+	return minDirty
+}
+
 // mayList reports whether the leader is likely to list a directory, which the caller has locked.
 func (cfg *Config) mayList(d *inode) bool {
 	return cfg.User == nil || cfg.User().Permits(&d.attr, d.xattr.values[meta.AccessList], meta.MayRead)

@@ -123,7 +123,7 @@ func (t *Table) grant(in *inode, s ids.Session, m Mode, ticket uint64) Effect {
 	t.seq++
 	g := &grant{session: s, in: in, mode: m, seq: t.seq, since: t.seq}
 	if old := in.holder(s); old != nil {
-		g.mode, g.since, g.closed = max(m, old.mode), old.since, old.closed
+		g.mode, g.since, g.closed, g.pins = max(m, old.mode), old.since, old.closed, old.pins
 		t.drop(old)
 	}
 	i, _ := in.place(s)

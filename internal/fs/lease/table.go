@@ -132,6 +132,8 @@ type grant struct {
 	closed   clock.Instant // of the session's own clock: when it had closed the inode last, as it has said meanwhile
 	recalled bool
 	at       clock.Instant // of the recall
+	pins     int           // see Pin
+	released bool          // while it was pinned
 }
 
 // request is an Acquire or Claim that waits, or a claim that is active.
@@ -216,7 +218,7 @@ func (t *Table) Claim(now clock.Instant, ticket uint64, inos []ids.Inode, by ids
 	var freed []ids.Inode
 	for _, h := range relinquished {
 		if in := t.inodes[h.Ino]; in != nil {
-			if g := in.holder(by); g != nil && g.seq == h.Seq {
+			if g := in.holder(by); g != nil && g.seq == h.Seq && g.pins == 0 {
 				t.drop(g)
 				freed = append(freed, h.Ino)
 			}
@@ -270,8 +272,27 @@ func (t *Table) Released(now clock.Instant, s ids.Session, ino ids.Inode, seq ui
 	if g == nil || g.seq != seq {
 		return nil
 	}
+	if g.released = true; g.pins > 0 {
+		return nil
+	}
 	t.drop(g)
 	return t.pumpAll(now, []ids.Inode{ino}, nil)
+}
+
+// Pin defers the release of a lease, which s must hold, until unpin is called. The end of the session still drops it.
+func (t *Table) Pin(s ids.Session, ino ids.Inode) (unpin func(now clock.Instant) []Effect) {
+	pinned := t.inodes[ino].holder(s)
+	pinned.pins++
+	return func(now clock.Instant) []Effect {
+		if h, held := t.Find(s, ino); !held || h.Since != pinned.since {
+			return nil
+		}
+		g := t.inodes[ino].holder(s) // a later grant inherits the pins
+		if g.pins--; !g.released {
+			return nil
+		}
+		return t.Released(now, s, ino, g.seq)
+	}
 }
 
 // Downgrade turns the write lease seq of s into a read lease, before s has heard of it.

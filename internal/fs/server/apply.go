@@ -39,6 +39,7 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 	if q.Commit != nil {
 		return s.commit(ctx, l, q)
 	}
+	defer l.unpin(q)
 	if q.Own {
 		return s.applyOwn(ctx, l, q)
 	}
@@ -53,6 +54,7 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 		if len(inos) == 0 && len(held) == 0 {
 			break // all under the client's own write leases
 		}
+		l.unpin(q) // the claim may need these leases; resolve runs again
 		if q.Prompt || len(q.Keep) > 0 {
 			claim = l.claimFree(inos, q.Session, held)
 			if claim == 0 && !q.Prompt { // what it keeps may be what others wait for
@@ -242,8 +244,7 @@ func (s *Server) resolve(l *leadership, q *ApplyRequest) ([]ids.Inode, error) {
 	own := func(ino ids.Inode) bool { // under a write lease of the session's own
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		h, ok := l.table.Find(q.Session, ino)
-		return ok && h.Mode == Write
+		return l.relyOn(q, ino)
 	}
 	for i := range q.Ops {
 		op := &q.Ops[i]

@@ -74,10 +74,7 @@ func (l *leadership) bear(q *ApplyRequest) (born []Grant, err error) {
 		case meta.OpAccess, meta.OpDrop:
 			continue
 		}
-		if i := slices.IndexFunc(inos, func(ino ids.Inode) bool {
-			h, held := l.table.Find(q.Session, ino)
-			return ino != 0 && (!held || h.Mode != Write)
-		}); i >= 0 {
+		if i := slices.IndexFunc(inos, func(ino ids.Inode) bool { return ino != 0 && !l.relyOn(q, ino) }); i >= 0 {
 			return nil, errs.E(errs.Stale, "apply", "", "session %d has changed inode %d without a lease", q.Session, inos[i])
 		}
 	}

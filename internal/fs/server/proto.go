@@ -283,6 +283,8 @@ type ApplyRequest struct {
 	Prompt     bool        `cbor:"9,keyasint,omitempty"`  // the last of several operations is left out if leases have to be waited for: it has no result then
 	Stored     uint64      `cbor:"13,keyasint,omitempty"` // as in meta.Command: an error of class BlockTooOld asks for all blocks once more
 	Commit     *Commit     `cbor:"14,keyasint,omitempty"` // all or nothing; Ops may be empty, and of the options only Stored counts
+
+	pins map[ids.Inode]func(clock.Instant) []lease.Effect // at the leader: see relyOn
 }
 
 // Judged says by which inodes it was judged who may remove or rename a name: if that leads

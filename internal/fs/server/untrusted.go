@@ -121,6 +121,7 @@ type request struct {
 	user    *meta.User
 	tickets []Ticket
 	denial  error // to be audited, if the call does not return it
+	unasked bool  // other nodes cause the work, so it is not charged to this one
 }
 
 // ServeClients registers the methods for client nodes. It must be called before the first Add.
@@ -249,7 +250,7 @@ func (l *leadership) userOf(id ids.Session) *meta.User {
 
 // asClient returns a request on behalf of a client node's session, for checks that no call has caused.
 func (l *leadership) asClient(ss *session) (*request, error) {
-	r := &request{Clients: l.s.cfg.Clients, s: l.s, l: l, ss: ss, node: l.s.clientNode(ss.node),
+	r := &request{Clients: l.s.cfg.Clients, s: l.s, l: l, ss: ss, unasked: true, node: l.s.clientNode(ss.node),
 		who: principal.Principal{Node: ss.node, UID: ss.client.uid}}
 	user, err := r.Gate.User(ss.node, ss.client.uid)
 	r.user = &user
@@ -265,7 +266,11 @@ func (r *request) audit(ctx context.Context, what string, why error) {
 	_ = r.Gate.Refuse(ctx, r.who, fmt.Sprintf("files: %s in volume %d", what, r.volume()), r.who.Node, why) // returns why
 }
 
-func (r *request) chargeItems(n int) { r.Gate.ChargeWork(r.who.Node, time.Duration(n)*costItem) }
+func (r *request) chargeItems(n int) {
+	if !r.unasked {
+		r.Gate.ChargeWork(r.who.Node, time.Duration(n)*costItem)
+	}
+}
 
 func (r *request) status() []byte {
 	u, err := r.s.cfg.State.totals()

@@ -138,7 +138,7 @@ func (r *request) cachedOps(q *ApplyRequest) int {
 // refuseFlush makes a client whose cached changes are denied give up its session. It then saves them as lost
 // changes, instead of believing that they are committed.
 func (r *request) refuseFlush(why error) error {
-	if !denied(why) {
+	if !denied(why) && !errs.Has(why, errs.NotFound) { // a retry may succeed
 		return why
 	}
 	r.denial = why

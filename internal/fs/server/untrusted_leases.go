@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -83,6 +84,34 @@ func (l *leadership) chargeStalls() {
 			l.auditSession(ss, "keep leases", errs.E(errs.Busy, "", "", "evicted for %v: recalls were not answered in time", evictedFor))
 		}
 	}
+}
+
+// relyOn reports whether a request's session has the write lease on an inode. A client node cannot release it
+// before unpin, or another node could cache the state without the request's changes. The caller holds l.mu.
+func (l *leadership) relyOn(q *ApplyRequest, ino ids.Inode) bool {
+	if !l.writes(q.Session, ino) {
+		return false
+	}
+	if ss := l.sessions[q.Session]; ss != nil && ss.client != nil && q.pins[ino] == nil {
+		if q.pins == nil {
+			q.pins = map[ids.Inode]func(clock.Instant) []lease.Effect{}
+		}
+		q.pins[ino] = l.table.Pin(q.Session, ino)
+	}
+	return true
+}
+
+func (l *leadership) unpin(q *ApplyRequest) {
+	if q.pins == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for ino, unpin := range q.pins {
+		l.answer(unpin(clock.Now()))
+		wake(l.freed, ino)
+	}
+	q.pins = nil
 }
 
 // auditSession audits in the background. The caller holds l.mu.
@@ -190,7 +219,11 @@ func (l *leadership) permitsSession(ss *session, dir ids.Inode, want uint32) boo
 	r, err := l.asClient(ss)
 	ctx, cancel := context.WithTimeout(l.ctx, permitLimit)
 	defer cancel()
-	return err == nil && r.check(ctx, dir, want) == nil
+	return err == nil && r.view(ctx, func(v *userView) error {
+		v.quick = true // dir comes from another node, and may be a file
+		_, err := v.access(dir, want)
+		return err
+	}) == nil
 }
 
 // checkKeepers keeps a removed file for a client node only if its user could have opened it. The node's own word
@@ -198,7 +231,7 @@ func (l *leadership) permitsSession(ss *session, dir ids.Inode, want uint32) boo
 func (l *leadership) checkKeepers(q *ApplyRequest) {
 	for i := range q.Ops {
 		op := &q.Ops[i]
-		if op.Unnames() == 0 {
+		if ino := op.Unnames(); ino == 0 || ino == meta.NoInode {
 			continue
 		}
 		op.Keep = slices.DeleteFunc(op.Keep, func(id ids.Session) bool {

@@ -1,0 +1,80 @@
+package server
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+func TestStallBudget(t *testing.T) {
+	for name, c := range map[string]struct {
+		stall, pause time.Duration
+		evicted      bool
+	}{
+		"a slow flush now and then":  {4 * time.Second, 30 * time.Second, false},
+		"answers at the last moment": {3 * time.Second, 2 * time.Second, true},
+	} {
+		var b stallBudget
+		now, evicted := clock.Now(), false
+		for range 100 {
+			for range c.stall / expireTick {
+				now = now.Add(expireTick)
+				evicted = b.charge(now, expireTick) || evicted
+			}
+			now = now.Add(c.pause)
+		}
+		if evicted != c.evicted {
+			t.Errorf("%s: evicted is %v", name, evicted)
+		}
+	}
+}
+
+// A client node that answers a new leader first must not end the session of a lease's true holder.
+func TestEarlyFalseClaimIsOverruled(t *testing.T) {
+	for name, c := range map[string]struct {
+		holderUID  uint32
+		lie, truth Mode
+	}{"storage node": {0, Write, Read}, "client that may write": {2, Read, Write}} {
+		l, holder, _ := leads(t, &client{}, 0)
+		liar := &session{id: 8, node: 3, client: newClientSession(1)}
+		l.sessions[liar.id], holder.client = liar, newClientSession(c.holderUID)
+		l.over = true // no audit
+		l.reclaim(liar, &TakeoverReply{Held: []Reclaimed{{Ino: 5, Mode: c.lie}}})
+		if !l.reclaim(holder, &TakeoverReply{Held: []Reclaimed{{Ino: 5, Mode: c.truth}}}) || !liar.ending {
+			t.Errorf("%s: the false claim wins", name)
+		}
+	}
+}
+
+// during is a replica that calls a function while a proposal is in progress.
+type during struct {
+	*lone
+	f func()
+}
+
+func (d during) Propose(ctx context.Context, cmd []byte) (any, uint64, error) {
+	d.f()
+	return d.lone.Propose(ctx, cmd)
+}
+
+func TestLeaseOutlastsClientsFlush(t *testing.T) {
+	for _, own := range []bool{false, true} {
+		l, ss, replica := leads(t, &client{}, 0)
+		close(l.ready)
+		ss.client = newClientSession(1)
+		l.grantIfFree(ss.id, 5, Write)
+		l.s.cfg.Replica = during{replica, func() {
+			l.released(ss.id, 5, l.grantIfFree(ss.id, 5, Write).Seq)
+			if !l.writes(ss.id, 5) {
+				t.Errorf("own %v: the lease has ended before the change was applied", own)
+			}
+		}}
+		q := ApplyRequest{Caller: Caller{Session: ss.id, Term: l.term}, Seq: 1, Own: own, Ops: []meta.Op{{Kind: meta.OpWrite, Ino: 5}}}
+		if _, err := l.s.apply(t.Context(), ss.node, &q); err != nil || l.writes(ss.id, 5) {
+			t.Errorf("own %v: the release was forgotten, or %v", own, err)
+		}
+	}
+}
