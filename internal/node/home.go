@@ -1,6 +1,8 @@
 package node
 
 import (
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/dispatch"
@@ -11,6 +13,7 @@ func (n *Node) openHome(shelf *checkpoint.Store) {
 	cfg, f, j := n.cfg, &n.fs, &n.job
 	j.home = agent.NewHome(agent.HomeConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("home"), Place: j.scheduler.Place,
 		Resolve: n.catalog.ByName, Members: n.tracker.Running, Host: n.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf,
-		Here: j.manager, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit})
+		Here: j.manager, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit,
+		RunsJobs: func(p ids.Node) bool { return p == n.id || n.catalog.Known()[p].Role == state.RoleStore }})
 	j.home.Register(n.ctl)
 }

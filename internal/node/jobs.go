@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/job/logs"
 	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/queueserver"
+	"github.com/unum-os/unum/internal/job/relay"
 	"github.com/unum-os/unum/internal/sched/lend"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
@@ -34,6 +35,7 @@ type jobParts struct {
 	restarter *dispatch.Restarter
 	runner    *dispatch.Runner
 	queue     *queueserver.Server
+	relay     *relay.Server
 }
 
 // openJobs builds them, after openFiles.
@@ -75,6 +77,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 		Self: n.id, Log: n.part("queue"), State: n.state, Manager: j.manager, Host: n.catalog.Hostname, Capacity: j.meter.Capacity,
 	})
 	n.openQueue(shelf)
+	n.openRelayServer()
 	n.openBalancer()
 	return nil
 }

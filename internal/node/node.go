@@ -192,6 +192,9 @@ func (n *Node) open(undo *cleanup) error {
 	})
 	apiserver.Register(n.calls, n.apiConfig())
 	api.RegisterOfflineServer(n.calls, n.offlineAPI())
+	if d.Role == state.RoleClient {
+		n.openRelayClient()
+	}
 	if n.metrics, err = n.newMetrics(); err != nil {
 		return err
 	}
@@ -360,7 +363,7 @@ func (n *Node) parts() []part {
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
 		{"control", n.ctl.Run}, {"mount", n.runMount}, {"views", f.views.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run},
-		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run},
+		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"history", n.console.history.Run}, {"console", n.console.server.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes
 	}...)

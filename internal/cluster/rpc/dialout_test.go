@@ -135,6 +135,17 @@ func TestCallsReachAClient(t *testing.T) {
 	call(1)
 }
 
+func TestAClientsStreamsAreBounded(t *testing.T) {
+	t.Parallel()
+	server, client, _ := behindRouter(t, 0)
+	server.HandleStream("hold", func(ctx context.Context, _ ids.Node, _ net.Conn) { <-ctx.Done() })
+	for i := range maxClientStreams + 1 {
+		if _, err := client.Dial(t.Context(), 1, "hold"); (err == nil) != (i < maxClientStreams) {
+			t.Fatalf("stream %d: %v", i, err)
+		}
+	}
+}
+
 // During a long transfer, one side of the bulk link receives nothing but acknowledgements.
 func TestSlowTransfersKeepAClientConnected(t *testing.T) {
 	t.Parallel()

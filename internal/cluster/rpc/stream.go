@@ -30,6 +30,9 @@ const (
 	// maxUnaccepted bounds the streams of a link that the other side has opened and
 	// that are not accepted here yet.
 	maxUnaccepted = 256
+	// maxClientStreams bounds the streams of a client node, including refused ones that it
+	// has not closed. Each may fill a window.
+	maxClientStreams = 1024
 	// openLimit is how long the other side may take to accept one; then the link
 	// is given up.
 	openLimit = time.Minute
@@ -37,8 +40,8 @@ const (
 
 func (l *link) yamuxConfig() *yamux.Config {
 	writeLimit := slowAfter
-	if l.roaming { // a write waits its turn behind all other streams; the watch detects a dead peer
-		writeLimit = maxTTL
+	if l.roaming { // a write waits its turn behind all other streams
+		writeLimit += maxSlack
 	}
 	return &yamux.Config{
 		AcceptBacklog:          maxUnaccepted,
@@ -177,6 +180,10 @@ func (e *Endpoint) serveStreams(l *link, s *yamux.Session) {
 		ys, err := s.AcceptStream()
 		if err != nil {
 			l.close(lost(l.peer, err))
+			return
+		}
+		if l.roaming && s.NumStreams() > maxClientStreams {
+			l.close(errs.E(errs.Busy, "", l.peer.String(), "more than %d streams", maxClientStreams))
 			return
 		}
 		if !e.spawn(func() { e.serveStream(l, ys) }) {

@@ -48,6 +48,8 @@ type Server struct {
 	Refused func(who socket.Cred, method string, why error)
 	// Who, set likewise, says what Peer is to say of who calls a method, or refuses the call.
 	Who func(ctx context.Context, method string, c socket.Cred) (socket.Cred, error)
+	// Relay, set likewise on a client node, answers the methods of Relayed.
+	Relay RelayFunc
 
 	g    *grpc.Server
 	base context.Context // of Serve, set before it accepts
@@ -158,7 +160,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 		ctx, stop = context.WithDeadline(ctx, end.Add(-min(sayWhy, left/10)))
 		defer stop()
 	}
-	resp, err := h(ctx, req)
+	resp, err := s.relayUnary(info.FullMethod, h)(ctx, req)
 	return resp, finish(ctx, err)
 }
 
@@ -168,7 +170,7 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 		return toStatus(err)
 	}
 	defer cancel(nil)
-	return finish(ctx, h(srv, &streamIn{ss, ctx}))
+	return finish(ctx, s.relayStream(info.FullMethod, h)(srv, &streamIn{ss, ctx}))
 }
 
 // streamIn is a stream whose context is the one that begin made.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 )
 
@@ -48,6 +49,8 @@ type Cred struct {
 	Groups []uint32
 	// Also has the other numbers of the same user, where UID is one of the tree.
 	Also []uint32
+	// Client is the client node that relays the request, or 0. Its users have no PID.
+	Client ids.Node
 }
 
 // Root reports whether the peer is root.

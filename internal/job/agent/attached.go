@@ -107,7 +107,7 @@ func (a *attachment) attend(base context.Context) (drained bool) {
 				}
 			})
 		}
-		j.conclude(exit, j.home != j.m.cfg.Self) // a local caller sees the writes anyway
+		j.conclude(exit, j.l.TypedOn(j.home) != j.m.cfg.Self) // a local caller sees the writes anyway
 	}
 	if j.fate.Moved != nil { // the home may have sent more before it learned that
 		a.end()

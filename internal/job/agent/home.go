@@ -17,7 +17,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/checkpoint"
@@ -40,6 +39,8 @@ type HomeConfig struct {
 	Place    PlaceFunc
 	// Resolve finds a node by what people call it: n2, or a host name.
 	Resolve func(name string) (ids.Node, error)
+	// RunsJobs reports whether a member has a role that runs jobs. Nil: all have.
+	RunsJobs func(ids.Node) bool
 	// Members returns the nodes that run commands and are alive now.
 	Members func() []ids.Node
 	// Host returns the host name of a node for messages; "" if unknown.
@@ -106,10 +107,11 @@ func (h *Home) nodeName(n ids.Node) string {
 func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ringbuf.Set, tells <-chan jobapi.Tell, tell func(jobapi.Event)) {
 	r := &run{h: h, ask: a, set: set, tells: tells, tell: tell, began: h.cfg.Clock.Wall().UnixNano()}
 	r.l = proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
-		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Parent: parent(a.Program.Env), Every: a.Every, Limits: a.Limits()}
-	r.l.Guest = h.cfg.Here.inGuest(peer.PID)
-	if a.Stops {
-		r.launcher.pid = peer.PID
+		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Limits: a.Limits()}
+	if peer.Client != 0 {
+		r.l.Client, r.l.Guest = peer.Client, true
+	} else {
+		r.l.Parent, r.l.Guest, r.launcher = parent(a.Program.Env), h.cfg.Here.inGuest(peer.PID), NewLauncher(a, peer)
 	}
 	var ev jobapi.Event
 	if err := h.vouch(ctx, &r.l); err != nil {
@@ -162,7 +164,7 @@ type run struct {
 
 	release func(started bool) // see AdmitFunc
 
-	launcher launcher
+	launcher Launcher
 }
 
 // end tells the caller how the command ended, once. What has come of its output is
@@ -172,14 +174,7 @@ func (r *run) end(ev jobapi.Event) {
 		return
 	}
 	r.ended = true
-	if r.set != nil {
-		r.set.Rings[0].Refuse()
-		for _, out := range r.set.Rings[1:] {
-			if !out.Over() {
-				out.End(out.At())
-			}
-		}
-	}
+	EndStreams(r.set)
 	r.h.cfg.Here.refresh(r.l.Parent)
 	ev.Job, ev.Node = uint64(r.l.Job), uint64(r.node)
 	r.tell(ev)
@@ -212,6 +207,9 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 		if r.ask.On != "" {
 			if node, err = h.cfg.Resolve(r.ask.On); err != nil {
 				return failed(err)
+			}
+			if h.cfg.RunsJobs != nil && !h.cfg.RunsJobs(node) {
+				return failed(errs.E(errs.Invalid, "", "", "%s runs no jobs: it is a client or a witness", h.nodeName(node)).WithRemedy("unum nodes"))
 			}
 		} else if node, r.l.Receipt, err = h.cfg.Place(ctx, d); err != nil {
 			if len(lack) == 0 {
@@ -382,7 +380,7 @@ func (r *run) remark(m *proto.ToHome) string {
 	if p := &r.l.Program; r.l.Every > 0 && !p.InTree() && len(p.Cwd) > 1 {
 		return fmt.Sprintf("the job works in %s, which is outside /unum: checkpoints omit what it writes there, so it may fail after a restore if it needs those files", p.Cwd)
 	}
-	if p := &r.l.Program; r.ask.On != "" || r.node == r.h.cfg.Self || p.InTree() || len(p.Cwd) < 2 {
+	if p := &r.l.Program; r.ask.On != "" || r.node == r.l.TypedOn(r.h.cfg.Self) || p.InTree() || len(p.Cwd) < 2 {
 		return differs
 	}
 	cwd := fmt.Sprintf("the job runs on node %s, in that node's own %s: only files under /unum are the same on all nodes", r.h.nodeName(r.node), r.l.Program.Cwd)
@@ -501,7 +499,7 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 					r.begun = true
 					r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Text: r.remark(&m), Peeks: p.Peeks})
 				}
-			case m.Stopped != nil && r.launcher.hears(m.Stopped):
+			case m.Stopped != nil && r.launcher.Hears(m.Stopped):
 				r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node), Stopped: m.Stopped})
 			case m.NoInput && r.set != nil:
 				r.set.Rings[0].Refuse()
@@ -531,10 +529,10 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 				r.tells = nil
 				continue
 			}
-			r.launcher.says(tell)
+			r.launcher.Says(tell)
 			say(proto.ToNode{Signal: tell.Signal, Window: tell.Window, Front: tell.Front, Turn: tell.Turn})
 		case <-tick.C:
-			if started && r.launcher.newlyStopped() {
+			if started && r.launcher.NewlyStopped() {
 				say(proto.ToNode{Signal: int(syscall.SIGSTOP)})
 			}
 			if clock.Awake().Sub(heard) < proto.Silence {
@@ -598,115 +596,4 @@ func (c *course) carry(ctx context.Context, fd int) error {
 		return proto.ReceiveRing(ctx, r, conn)
 	}
 	return proto.SendRing(ctx, r, conn, func(length uint64) { c.t.Send(proto.ToNode{Fin: &proto.Fin{Stream: 0, Length: length}}) })
-}
-
-// Register adds the requests that pass file descriptors to the control socket. API serves the others.
-func (h *Home) Register(s *socket.Server) {
-	s.Handle(jobapi.Verb, h.serveRun)
-	s.Handle(jobapi.VerbLimited, h.serveRun)
-	s.Handle(jobapi.VerbImages, h.serveImages)
-}
-
-// serveRun runs one command for a command line.
-func (h *Home) serveRun(ctx context.Context, c *socket.Conn, req []byte) error {
-	var a jobapi.Ask
-	if err := wire.Unmarshal(req, &a); err != nil {
-		return err
-	}
-	if err := check(&a); err != nil {
-		return err
-	}
-	if c.Peer.UID != 0 {
-		if err := bound(&a.Program, c.Peer); err != nil {
-			return err
-		}
-	}
-	tell := func(ev jobapi.Event) { c.Send(wire.MustMarshal(ev)) } // a caller that went away ends ctx
-	var set *ringbuf.Set
-	if !a.Detach {
-		var err error
-		if set, err = streams(ctx, c, &a); err != nil {
-			return err
-		}
-		defer set.Close()
-	}
-	tells := make(chan jobapi.Tell, 16)
-	done := make(chan struct{})
-	rctx, cancel := context.WithCancel(ctx)
-	go func() {
-		defer close(done)
-		for {
-			b, err := c.Recv(rctx)
-			if err != nil {
-				return
-			}
-			var t jobapi.Tell
-			if wire.Unmarshal(b, &t) != nil {
-				continue
-			}
-			select {
-			case tells <- t:
-			case <-rctx.Done():
-				return
-			}
-		}
-	}()
-	h.Run(ctx, c.Peer, &a, set, tells, tell)
-	cancel()
-	<-done
-	return nil
-}
-
-// check refuses what cannot be run, and what is kept while it runs and takes far more memory
-// than the request had bytes.
-func check(a *jobapi.Ask) error {
-	p := &a.Program
-	for _, x := range []struct {
-		what     string
-		n, limit int
-	}{
-		{"arguments and variables", len(p.Argv) + len(p.Env), maxWords}, {"excluded nodes", len(a.NotOn), maxNamed}, {"labels", len(a.Labels), maxNamed},
-		{"resource limits", len(p.Rlimits), maxLimits}, {"ignored signals", len(p.Ignored), maxSignals},
-		{"bytes in its name", len(a.Name), maxName}, {"bytes in its root path", len(a.Root), maxName}, {"bytes in its working directory path", len(p.Cwd), maxName},
-	} {
-		if x.n > x.limit {
-			return errs.E(errs.TooLarge, "", "", "the command has %d %s; the limit is %d", x.n, x.what, x.limit)
-		}
-	}
-	switch {
-	case len(p.Argv) == 0:
-		return errs.E(errs.Invalid, "", "", "no command")
-	case !a.Detach && p.NeedsTTY() && (p.Stdio[0] != jobapi.TTY || p.Stdio[1] != jobapi.TTY):
-		return errs.E(errs.Invalid, "", "", "a terminal must be used for both input and output")
-	case a.Limit && a.Limits() == jobstate.Limits{}:
-		return errs.E(errs.Invalid, "", "", "--limit needs --mem, --cpus or both")
-	case a.Detach && a.Again != nil:
-		return errs.E(errs.Invalid, "", "", "a detached command cannot be reattached")
-	case a.Every != 0 && a.Every < int64(checkpoint.MinEvery):
-		return errs.E(errs.Invalid, "", "", "--checkpoint-every must be at least %v", checkpoint.MinEvery)
-	case a.Every != 0 && !a.Restart:
-		return errs.E(errs.Invalid, "", "", "periodic checkpoints require --restart")
-	case a.Restart && (!a.Detach || a.On != "" && a.Every == 0):
-		return errs.E(errs.Invalid, "", "", "--restart is for detached commands that may run on more than one node: use it with --detach and without --on")
-	}
-	return nil
-}
-
-// streams makes the streams of a command and gives them to the caller, their keeper. One
-// who has some from an earlier daemon says when he has moved.
-func streams(ctx context.Context, c *socket.Conn, a *jobapi.Ask) (*ringbuf.Set, error) {
-	set, files, err := ringbuf.New()
-	if err != nil {
-		return nil, err
-	}
-	err = c.Send(wire.MustMarshal(jobapi.Event{}), files...)
-	ringbuf.Close(files)
-	if err == nil && a.Again != nil {
-		_, err = c.Recv(ctx)
-	}
-	if err != nil {
-		set.Close()
-		return nil, err
-	}
-	return set, nil
 }

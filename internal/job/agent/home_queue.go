@@ -12,16 +12,11 @@ import (
 // Prepare checks a request as if it were run now, and returns the launch specification that the queue stores for it.
 // peer has the caller's local IDs.
 func (h *Home) Prepare(ctx context.Context, peer socket.Cred, a *jobapi.Ask) (*proto.Launch, error) {
-	if err := check(a); err != nil {
+	if err := Confine(a, peer); err != nil {
 		return nil, err
 	}
-	if peer.UID != 0 {
-		if err := bound(&a.Program, peer); err != nil {
-			return nil, err
-		}
-	}
 	r := &run{h: h, ask: a, l: proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
-		Detach: true, Name: a.Name, Timeout: a.Timeout, Every: a.Every}}
+		Detach: true, Name: a.Name, Timeout: a.Timeout, Every: a.Every, Client: peer.Client}}
 	if err := h.vouch(ctx, &r.l); err != nil {
 		return nil, err
 	}

@@ -27,7 +27,7 @@ func (j *job) start(undo ...ids.Inode) *proto.Ending {
 	}
 	j.supervisor.connect(set)
 	spec := specOf(&j.l)
-	spec.Check, spec.Remote, spec.Lease = !j.l.Pinned && !j.l.Blind, j.home != m.cfg.Self, j.leasedUntil()
+	spec.Check, spec.Remote, spec.Lease = !j.l.Pinned && !j.l.Blind, j.l.TypedOn(j.home) != m.cfg.Self, j.leasedUntil()
 	spec.Program.Env = j.environment()
 	if !spec.Remote {
 		spec.Program.Size = 0 // it is the same file
@@ -104,7 +104,9 @@ func specOf(l *proto.Launch) *driver.Spec {
 // explain turns a driver's refusal into a job's end.
 func (m *Manager) explain(l *proto.Launch, home ids.Node, f *driver.StartError) *proto.Ending {
 	e := &proto.Ending{Code: f.Code, Text: f.Text, Lacks: f.Lacks}
-	if f.Cwd && l.Pinned && !l.Blind && l.Root == nil && l.Restart == nil && home != m.cfg.Self && !jobapi.IsOwn(string(l.Program.Cwd)) {
+	if f.Cwd && l.Client != 0 && !l.Program.InTree() {
+		e.Text += "\ntry: cd /unum"
+	} else if f.Cwd && l.Pinned && !l.Blind && l.Root == nil && l.Restart == nil && home != m.cfg.Self && !jobapi.IsOwn(string(l.Program.Cwd)) {
 		e.Text += "\ntry: --root home, to use this machine's files; or cd /"
 	}
 	return e
@@ -126,7 +128,7 @@ func (m *Manager) fits(l proto.Launch, home ids.Node) *proto.Ending {
 		return nil
 	}
 	spec := specOf(&l)
-	spec.Remote, spec.Root = home != m.cfg.Self, treeRoot(l.Root)
+	spec.Remote, spec.Root = l.TypedOn(home) != m.cfg.Self, treeRoot(l.Root)
 	if refused, ok := errors.AsType[*driver.StartError](m.drivers[l.Driver].Check(l.Job, spec)); ok {
 		return m.explain(&l, home, refused)
 	}
@@ -140,14 +142,14 @@ func (j *job) differs(size int64) string {
 	if j.rec.Local.Root != nil || size == 0 || p.Size == 0 || size == p.Size {
 		return ""
 	}
-	return fmt.Sprintf("%q on node %v differs from the file on node %v: %d bytes, not %d", p.Argv[0][:min(len(p.Argv[0]), maxName)], j.m.cfg.Self, j.home, size, p.Size)
+	return fmt.Sprintf("%q on node %v differs from the file on node %v: %d bytes, not %d", p.Argv[0][:min(len(p.Argv[0]), maxName)], j.m.cfg.Self, j.l.TypedOn(j.home), size, p.Size)
 }
 
 // environment is the caller's, without what is true on its node only, and with
 // the job's own names.
 func (j *job) environment() [][]byte {
 	drop := []string{"UNUM_JOB", "UNUM_NODE", "UNUM_SOCKET"}
-	if j.home != j.m.cfg.Self {
+	if j.l.TypedOn(j.home) != j.m.cfg.Self {
 		// Sockets and devices of the home; a display with a host name in it is
 		// true anywhere.
 		drop = append(drop, "SSH_AUTH_SOCK", "SSH_TTY", "TMUX", "STY", "DBUS_SESSION_BUS_ADDRESS", "WAYLAND_DISPLAY")
@@ -155,7 +157,7 @@ func (j *job) environment() [][]byte {
 	var out [][]byte
 	for _, e := range j.l.Program.Env {
 		k, v, _ := strings.Cut(string(e), "=")
-		skip := j.home != j.m.cfg.Self && k == "DISPLAY" && (strings.HasPrefix(v, ":") || strings.HasPrefix(v, "unix:"))
+		skip := j.l.TypedOn(j.home) != j.m.cfg.Self && k == "DISPLAY" && (strings.HasPrefix(v, ":") || strings.HasPrefix(v, "unix:"))
 		for _, d := range drop {
 			skip = skip || k == d
 		}

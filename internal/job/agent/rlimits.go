@@ -24,7 +24,13 @@ func bound(p *jobapi.Program, caller socket.Cred) error {
 	if len(own) == 0 || err != nil || owner(caller.PID) != int64(caller.UID) { // the number may be another's by now
 		return errs.E(errs.Permission, "", "", "cannot read the resource limits of the calling process %d: it must keep running until the daemon answers", caller.PID)
 	}
-	p.Nice = max(p.Nice, 20-pr) // the system call's way of saying it
+	lower(p, own, 20-pr) // the system call's way of saying it
+	return nil
+}
+
+// lower gives a program the limits and the niceness that it asks for, within own and nice.
+func lower(p *jobapi.Program, own []jobapi.Rlimit, nice int) {
+	p.Nice = max(p.Nice, nice)
 	for _, l := range p.Rlimits {
 		if l.Resource >= 0 && l.Resource < len(own) {
 			o := &own[l.Resource]
@@ -33,7 +39,6 @@ func bound(p *jobapi.Program, caller socket.Cred) error {
 		}
 	}
 	p.Rlimits = own
-	return nil
 }
 
 // owner returns the user a process runs as, -1 if there is none.

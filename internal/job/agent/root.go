@@ -70,19 +70,23 @@ const imagesName = ".roots"
 
 // serveImages answers with the caller's.
 func (h *Home) serveImages(ctx context.Context, c *socket.Conn, _ []byte) error {
-	s := h.cfg.Shelf
-	if s == nil {
-		return checkpoint.ErrNoStore
-	}
-	who := proto.Launch{UID: c.Peer.UID, GID: c.Peer.GID}
-	if err := h.vouch(ctx, &who); err != nil {
-		return err
-	}
-	path, err := s.UserDir(ctx, imagesName, who.UID, who.GID)
+	path, err := h.ImagesDir(ctx, c.Peer)
 	if err != nil {
 		return err
 	}
 	return c.Send([]byte(path))
+}
+
+// ImagesDir creates the directory for a user's images, and returns its path.
+func (h *Home) ImagesDir(ctx context.Context, peer socket.Cred) (string, error) {
+	if h.cfg.Shelf == nil {
+		return "", checkpoint.ErrNoStore
+	}
+	who := proto.Launch{UID: peer.UID, GID: peer.GID}
+	if err := h.vouch(ctx, &who); err != nil {
+		return "", err
+	}
+	return h.cfg.Shelf.UserDir(ctx, imagesName, who.UID, who.GID)
 }
 
 // parent returns a job here in which a command was typed, or nil. m may be nil.

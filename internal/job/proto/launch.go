@@ -1,6 +1,7 @@
 package proto
 
 import (
+	"cmp"
 	"runtime"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
@@ -41,6 +42,7 @@ type Launch struct {
 	Limits jobstate.Limits `cbor:"60,keyasint,omitzero"`
 	Batch  *Batch          `cbor:"61,keyasint,omitempty"` // set for a task of the batch queue
 	Guest  bool            `cbor:"62,keyasint,omitempty"` // a guest job has started it, so it too yields to a node's owner
+	Client ids.Node        `cbor:"63,keyasint,omitempty"` // the client node for which the home acts, or 0
 
 	Root *jobstate.Root `cbor:"30,keyasint,omitempty"`
 	// Like, with a Root of the home's: that is for a node only whose own files are not so.
@@ -77,6 +79,9 @@ func (l *Launch) SetUser(caller idmap.IDs, m idmap.Map) {
 		l.As.Groups = append(l.As.Groups, m.Name(g.Kind, g.Number))
 	}
 }
+
+// TypedOn returns the node of the job's caller.
+func (l *Launch) TypedOn(home ids.Node) ids.Node { return cmp.Or(l.Client, home) }
 
 // Recorded reports whether the record hears of the job before it begins.
 func (l *Launch) Recorded() bool { return l.Restart != nil || l.From != nil }

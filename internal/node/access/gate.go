@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/job/relay"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/members"
@@ -51,7 +52,7 @@ func NewGate(cfg GateConfig) *Gate { return &Gate{cfg: cfg, unknown: newUnknownP
 // allowedMethods lists what witnesses and clients may call. Storage nodes are trusted and may call everything.
 var allowedMethods = map[pki.Role][]string{
 	pki.RoleWitness: {members.MethodReport, members.MethodMembers, members.MethodMoved, members.MethodStopping, MethodRenew, members.MethodClock, stateclient.MethodForward, stateclient.MethodPropose, replicas.CastRaft, multiraft.Service, gossip.Service},
-	pki.RoleClient:  {members.MethodReport, members.MethodMembers, members.MethodMoved, MethodRenew, stateclient.MethodForward, stateclient.MethodRead, MethodLogin, MethodRelogin},
+	pki.RoleClient:  {members.MethodReport, members.MethodMembers, members.MethodMoved, MethodRenew, stateclient.MethodForward, stateclient.MethodRead, MethodLogin, MethodRelogin, relay.Service},
 }
 
 // unknownMethods lists what a node may call before this one knows it; see unknownpeers.go.

@@ -1,0 +1,324 @@
+package relay
+
+import (
+	"context"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	protobuf "google.golang.org/protobuf/proto"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/stateclient"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/job/ringbuf"
+)
+
+const (
+	// MaxRequests bounds the requests of one client node at one storage node. Each attached job is one.
+	MaxRequests = 256
+	// maxAudited bounds the name of a refused method in the audit log, in bytes.
+	maxAudited = 64
+	// requestLimit bounds the arrival of a request: the largest takes half of it at 1 Mbit/s.
+	requestLimit = time.Minute
+	// syncLimit bounds the read barrier before a user is looked up. It covers an election.
+	syncLimit = 4 * time.Second
+	// recheckEvery is how soon a request in progress ends after its user is disabled.
+	recheckEvery = time.Second
+)
+
+// ServerConfig holds the dependencies of a Server.
+type ServerConfig struct {
+	State   *stateclient.Client
+	People  proto.People
+	Home    *agent.Home
+	Control *socket.Server
+	// Verify checks a credential that a node presents.
+	Verify func(from ids.Node, p principal.Proof) (*principal.Credential, error)
+	// Refuse audits a refusal and returns it.
+	Refuse func(ctx context.Context, who principal.Principal, what string, from ids.Node, why error) error
+}
+
+// Server handles the requests of client nodes on a storage node.
+type Server struct {
+	cfg     ServerConfig
+	stopped context.Context
+	stop    context.CancelFunc
+
+	mu   sync.Mutex
+	open map[ids.Node]int
+}
+
+// NewServer returns a Server. The caller registers Serve for Service.
+func NewServer(cfg ServerConfig) *Server {
+	s := &Server{cfg: cfg, open: map[ids.Node]int{}}
+	s.stopped, s.stop = context.WithCancel(context.Background())
+	return s
+}
+
+// Run cancels all requests when ctx ends, which must be before the control socket stops. It does not wait for
+// them, because a client that does not read could delay that.
+func (s *Server) Run(ctx context.Context) error {
+	<-ctx.Done()
+	s.stop()
+	return nil
+}
+
+func (s *Server) enter(from ids.Node) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.stopped.Err() != nil:
+		return errs.E(errs.Unavailable, "", "", "the storage node is stopping")
+	case s.open[from] >= MaxRequests:
+		return errs.E(errs.Busy, "", "", "this client already has %d commands in progress on the storage node", MaxRequests)
+	}
+	s.open[from]++
+	return nil
+}
+
+func (s *Server) leave(from ids.Node) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.open[from]--; s.open[from] == 0 {
+		delete(s.open, from)
+	}
+}
+
+// request is a request that has been admitted.
+type request struct {
+	*conn
+	method string
+	body   []byte
+	who    principal.Principal
+	cred   socket.Cred // the user's IDs on this node
+	people idmap.Map
+}
+
+// Serve handles one request of a node.
+func (s *Server) Serve(ctx context.Context, from ids.Node, nc net.Conn) {
+	r := &request{conn: &conn{Conn: nc}, who: principal.Of(from)}
+	var recheck sync.WaitGroup
+	defer recheck.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { nc.Close() })
+	err := s.enter(from)
+	if err == nil {
+		defer s.leave(from)
+		defer context.AfterFunc(s.stopped, cancel)()
+		err = s.admit(ctx, r)
+	}
+	if err != nil {
+		m := done(err)
+		if errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.Permission) {
+			s.cfg.Refuse(ctx, r.who, "relay "+state.Cut(r.method, maxAudited), from, err)
+		} else {
+			m.Declined = true
+		}
+		r.send(m)
+		return
+	}
+	recheck.Go(func() {
+		defer cancel()
+		for clock.Sleep(ctx, recheckEvery) {
+			if _, err := s.cfg.State.View().Rights(r.who); err != nil {
+				return
+			}
+		}
+	})
+	r.send(done(s.handle(ctx, r)))
+}
+
+// admit reads a request and decides who makes it, and whether they may.
+func (s *Server) admit(ctx context.Context, r *request) error {
+	r.SetReadDeadline(time.Now().Add(requestLimit))
+	defer r.SetReadDeadline(time.Time{})
+	hello, err := r.expect(frameHello, maxSmallFrame)
+	if err != nil {
+		return err
+	}
+	r.method = hello.Method
+	credential, err := s.cfg.Verify(r.who.Node, hello.Proof)
+	if err != nil {
+		return err
+	}
+	r.who = credential.Principal()
+	limit := api.MaxRequest + maxSmallFrame
+	if r.method == jobapi.Verb {
+		limit = wire.MaxFrame
+	} else if _, ok := api.Relayed(r.method); !ok && r.method != jobapi.VerbImages {
+		return errs.E(errs.Unauthorized, "", "", "a client node may not make this request")
+	}
+	m, err := r.expect(frameRequest, limit)
+	if err != nil {
+		return err
+	}
+	r.body = m.body
+	return s.identify(ctx, r) // last, so that a slow sender cannot use outdated rights
+}
+
+// identify looks the user up. The credential's groups may be an hour old, and are ignored.
+func (s *Server) identify(ctx context.Context, r *request) error {
+	ctx, cancel := context.WithTimeout(ctx, syncLimit)
+	defer cancel()
+	if err := s.cfg.State.Sync(ctx); err != nil {
+		return err
+	}
+	var u state.User
+	err := s.cfg.State.Snapshot(func(v state.View) (err error) {
+		if _, err = v.Rights(r.who); err == nil {
+			u, err = v.UserByUID(r.who.UID)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	// A job has its user's rights on a storage node, which would give the client's root the whole cluster.
+	if startsJob(r.method) && (u.Admin || u.GID == 0 || slices.Contains(u.Groups, 0)) {
+		return errs.E(errs.Permission, "", "", "%s is an administrator or in group 0, and may not start jobs from a client node", u.Name).
+			WithRemedy("log in as an ordinary user, or run the command on a storage node")
+	}
+	local := func(m idmap.Map) idmap.IDs { return m.ToLocal.IDs(idmap.IDs{UID: u.UID, GID: u.GID, Groups: u.Groups}) }
+	if r.people, err = s.cfg.People.Sure(ctx, local); err != nil {
+		return err
+	}
+	here := local(r.people)
+	if here.UID == 0 || int(here.UID) == os.Geteuid() {
+		return errs.E(errs.Permission, "", "", "%s owns the storage node's daemon, and may not use it from a client node", u.Name)
+	}
+	r.cred = socket.Cred{Client: r.who.Node, UID: here.UID, GID: here.GID, Groups: here.Groups}
+	return nil
+}
+
+func startsJob(method string) bool {
+	return method == jobapi.Verb || method == api.Queue_Submit_FullMethodName
+}
+
+func (s *Server) handle(ctx context.Context, r *request) error {
+	if r.method == jobapi.Verb {
+		return s.run(ctx, r)
+	}
+	ctx, stop := r.listen(ctx, func(_ context.Context, m message) error { return unexpected(m) })
+	defer stop()
+	if m, ok := api.Relayed(r.method); ok {
+		return s.call(ctx, r, m)
+	}
+	dir, err := s.cfg.Home.ImagesDir(ctx, r.cred)
+	if err != nil {
+		return err
+	}
+	return r.send(message{typ: frameResponse, body: []byte(dir)})
+}
+
+// listen passes the client's further frames to take until stop is called. The context ends when the client goes
+// away or take fails.
+func (r *request) listen(ctx context.Context, take func(context.Context, message) error) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer cancel()
+		for ctx.Err() == nil {
+			if m, err := r.recv(maxSmallFrame); err != nil || take(ctx, m) != nil {
+				return
+			}
+		}
+	})
+	return ctx, func() {
+		cancel()
+		r.SetReadDeadline(time.Unix(1, 0))
+		wg.Wait()
+	}
+}
+
+// call passes a request to this node's control API.
+func (s *Server) call(ctx context.Context, r *request, m api.Method) error {
+	req := m.Request.New().Interface()
+	if err := protobuf.Unmarshal(r.body, req); err != nil {
+		return errs.E(errs.Corrupt, "decode the request", "", "%w", err)
+	}
+	mapUIDs(req, func(uid uint32) uint32 { return r.people.ToLocal.Of(idmap.User, uid) })
+	c, err := api.Over(func(ctx context.Context) (net.Conn, error) { return s.cfg.Control.Pipe(ctx, r.cred) })
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return c.Invoke(ctx, m, req, func(resp protobuf.Message) error {
+		mapUIDs(resp, func(uid uint32) uint32 {
+			if uid == r.cred.UID { // a user may have several cluster UIDs, and the client knows one
+				return r.who.UID
+			}
+			return r.people.ToTree.Of(idmap.User, uid)
+		})
+		b, err := protobuf.Marshal(resp)
+		if err != nil {
+			return err
+		}
+		return r.send(message{typ: frameResponse, body: b})
+	})
+}
+
+// run makes this node the home of a job.
+func (s *Server) run(ctx context.Context, r *request) error {
+	var a jobapi.Ask
+	if err := wire.Unmarshal(r.body, &a); err != nil {
+		return err
+	}
+	if err := agent.Confine(&a, r.cred); err != nil {
+		return err
+	}
+	if a.Detach {
+		s.cfg.Home.Run(ctx, r.cred, &a, nil, nil, func(ev jobapi.Event) { r.send(message{typ: frameEvent, Event: ev}) })
+		return nil
+	}
+	set, files, err := ringbuf.New()
+	if err != nil {
+		return err
+	}
+	defer set.Close()
+	keeper, err := ringbuf.Open(files)
+	if err != nil {
+		return err
+	}
+	defer keeper.Close()
+	b := newBridge(ctx, r.conn, keeper, true)
+	defer b.stop()
+	tells, ended := make(chan jobapi.Tell), make(chan struct{})
+	ctx, stop := r.listen(ctx, func(ctx context.Context, m message) error {
+		if m.typ != frameTell {
+			return b.handle(m)
+		}
+		select {
+		case tells <- m.Tell:
+		case <-ended:
+		case <-ctx.Done():
+		}
+		return nil
+	})
+	defer stop()
+	context.AfterFunc(ctx, b.cancel)
+	var last jobapi.Event
+	s.cfg.Home.Run(ctx, r.cred, &a, set, tells, func(ev jobapi.Event) {
+		if last = ev; !ev.Ended {
+			b.send(message{typ: frameEvent, Event: ev}) // a client that went away ends ctx
+		}
+	})
+	close(ended)
+	if b.outputs.Wait(); ctx.Err() != nil {
+		return errs.E(errs.Interrupted, "", "", "the command's streams were interrupted")
+	}
+	return b.send(message{typ: frameEvent, Event: last})
+}

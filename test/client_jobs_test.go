@@ -1,0 +1,157 @@
+package test
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// clientJobsLab has the storage nodes n1 and n2, and the client n3, whose root is logged in as ana.
+func clientJobsLab(t *testing.T) *cluster {
+	t.Helper()
+	c := up(t, 2, "--clients", "1", "--resources", "cpus=2,mem=2GiB")
+	c.installCommands("n1")
+	c.installCommands("n3")
+	c.must("n1", "mkdir -m 1777 /unum/q /unum/term && UNUM user add ana --uid 4001 --groups 4100")
+	if out, code := c.sh("n3", "cd /; UNUM run true"); code != 125 || !strings.Contains(out, "unum login") {
+		t.Errorf("before a login: exit code %d and %q", code, out)
+	}
+	c.must("n3", "echo "+c.q("n1", "unum user invite ana")+" | UNUM login")
+	c.qUntil("n3", "pwd", "/unum/q")
+	return c
+}
+
+func TestClientJobs(t *testing.T) {
+	t.Parallel()
+	c := clientJobsLab(t)
+	for _, n := range []string{"n1", "n2"} { // one of them is the home
+		c.qWant("n3", "SSH_AUTH_SOCK=/x nice -n -5 unum run --on "+n+" sh -c 'echo $(id -u; id -G; pwd; nice) $SSH_AUTH_SOCK'", "4001 4001 4100 /unum/q 0")
+	}
+	for script, want := range map[string]string{
+		"unum sh -c 'echo out; echo err >&2; exit 7' 2>/run/err || echo $? $(cat /run/err)":        "out\n7 err",
+		"seq 900000 >/run/in; cat /run/in | unum run cat | cmp - /run/in":                          "",
+		"seq 3 | { unum run sh -c 'read x'; cat; }":                                                "2\n3",
+		"{ unum run yes || echo $? >/run/code; } | head -1; cat /run/code":                         "y\n141",
+		"echo a >f; unum run sh -c 'cat f; echo b >f'; cat f":                                      "a\nb",
+		"seq 3 | unum each echo | sort":                                                            "1\n2\n3",
+		"id=$(unum submit id -u); unum wait $id; unum logs $id":                                    "4001",
+		"id=$(unum submit --hold true); squeue --me -h -o %u; unum release $id; unum wait $id":     "ana",
+		"unum volume list >/dev/null; unum df >/dev/null; unum usage >/dev/null; sinfo >/dev/null": "",
+	} {
+		c.qWant("n3", script, want)
+	}
+	id := c.q("n3", "unum run --detach sleep 600")
+	c.qFails("n3", "unum ps", 0, id, "ana")
+	c.qFails("n3", "unum kill "+id+" && unum wait "+id, 143)
+
+	roots := c.q("n1", "unum run --detach echo secret")
+	c.qFails("n3", "unum logs "+roots, 125, "another user")
+	c.qFails("n3", "unum run --root home true", 125, "--root home is not available")
+	c.qFails("n3", "cd /etc; unum run true", 125, "cd /unum")
+	c.qFails("n3", "cd /etc; echo a | unum each true", 125, "cd /unum")
+	c.qFails("n3", "unum run --on local true", 125, "runs no jobs")
+	c.qFails("n3", "unum volume create v", 125, "storage node")
+
+	s := c.sit(t, "n3", "UNUM run ")
+	s.begin("RUN sh -c 'stty size; exec cat'")
+	s.see("24 80")
+	s.say("\x1a")
+	stopped := s.code()
+	s.fg()
+	s.say("\x03")
+	if interrupted := s.code(); stopped != "148" || interrupted != "130" {
+		t.Errorf("exit code %s after Ctrl-Z and %s after Ctrl-C", stopped, interrupted)
+	}
+
+	c.q("n3", "(unum run sleep 601 || echo $? >/run/ended) >/dev/null 2>&1 &")
+	c.qUntil("n1", "unum ps | grep -c 'sleep 601'", "1")
+	c.q("n1", "unum user set ana --disabled")
+	c.qUntil("n1", "unum ps | grep -c 'sleep 601'", "0")
+	if out, code := c.sh("n3", "cd /; until test -s /run/ended; do sleep 0.05; done; cat /run/ended; UNUM run true"); code != 125 || !strings.HasPrefix(out, "125\n") || !strings.Contains(out, "disabled") {
+		t.Errorf("a disabled user: exit code %d and %q", code, out)
+	}
+	c.qFails("n1", "unum audit", 0, "relay run")
+}
+
+// TestClientRoams gives a client a slow link, a link that flaps, and a new address.
+func TestClientRoams(t *testing.T) {
+	if os.Getenv("UNUM_TORTURE") == "" {
+		t.Skip("set UNUM_TORTURE=1")
+	}
+	t.Parallel()
+	c := clientJobsLab(t)
+	for _, a := range atTerminals {
+		t.Run(a.name, func(t *testing.T) {
+			if plain, got := a.do(c.sit(t, "n3", "")), a.do(c.sit(t, "n3", "UNUM run ")); !slices.Equal(got, plain) {
+				t.Errorf("%q\nplainly\n%q", got, plain)
+			}
+		})
+	}
+	// links lists the client's ends of its connections to port 7400.
+	links := func() []string {
+		return strings.Fields(c.must("n3", `awk '$3 ~ /:1CE8$/ && $4 == "01" {print $2}' /proc/net/tcp`))
+	}
+	c.must("n3", "! grep ':1CE8 0*:0000 0A' /proc/net/tcp /proc/net/tcp6")
+	await := func(what string, ok func() bool) {
+		t.Helper()
+		began := time.Now()
+		if !holds(hangLimit, ok) {
+			t.Fatalf("never: %s", what)
+		}
+		t.Logf("%s after %v", what, time.Since(began))
+	}
+	runs := func() bool { _, code := c.sh("n3", "cd /; UNUM run true"); return code == 0 }
+
+	c.must("n3", "cd /; (UNUM run sleep 601; echo $? >/run/ended) >/dev/null 2>&1 &")
+	c.qUntil("n1", "unum ps | grep -c 'sleep 601'", "1")
+	for i := range 10 {
+		c.lab("cut", "n3")
+		await("the client notices the cut", func() bool { return len(links()) == 0 })
+		if i == 0 {
+			if out, _ := c.sh("n3", "cd /; UNUM submit true 2>&1; cat /run/ended"); !strings.Contains(out, "not connected") || !strings.HasSuffix(out, "125\n") {
+				t.Errorf("without a network: %q", out)
+			}
+			c.qUntil("n1", "unum ps | grep -c 'sleep 601'", "0")
+			c.qWant("n1", "unum status --healthy; unum status | grep -c n3; unum drain n2 >/dev/null; unum undrain n2 >/dev/null", "1")
+			c.qUntil("n1", "unum nodes --json | grep -c '\"alive\": false'", "1")
+			c.qWant("n1", "unum volume snapshot root away 2>&1 >/dev/null", "")
+		}
+		c.lab("heal")
+		await("it is back", func() bool { return len(links()) >= 2 && runs() })
+	}
+	// A job sees what the client wrote offline, and a submitted one does not need the client.
+	c.q("n1", "unum volume create away; unum volume set away --offline yes; chmod 1777 /unum/away")
+	c.qUntil("n3", "unum keep /unum/away >/dev/null && echo kept", "kept")
+	c.lab("cut", "n3")
+	await("the client is offline", func() bool { return len(links()) == 0 })
+	c.must("n3", "echo offline >/unum/away/f")
+	c.lab("heal")
+	c.must("n3", "cd /; UNUM run grep offline /unum/away/f")
+	id := c.q("n3", "echo pending >input; unum submit --hold cat input")
+	c.lab("cut", "n3")
+	c.qWant("n1", "unum release "+id+"; unum wait "+id+"; unum logs "+id, "pending")
+	c.lab("heal")
+	await("it is back", runs)
+
+	c.lab("move", "n3")
+	await("it runs a job from its new address", runs)
+
+	c.lab("delay", "n3", "50ms")
+	c.lab("rate", "n3", "1mbit")
+	before := links()
+	c.q("n1", "head -c 2500000 /dev/urandom >down; sync down")
+	c.must("n3", "head -c 2500000 /dev/urandom >/run/in")
+	for _, script := range []string{"UNUM run wc -c </run/in", "UNUM run head -c 2500000 /dev/urandom | wc -c", "UNUM run cat </run/in | wc -c",
+		"cat /unum/q/down | wc -c", "cp /run/in /unum/q/up && UNUM run stat -c %s /unum/q/up"} {
+		began := time.Now()
+		if out := c.must("n3", "cd /; "+script+" & for i in 1 2 3; do UNUM ps >/dev/null || exit; done; wait $!"); out != "2500000\n" {
+			t.Errorf("%s printed %q", script, out)
+		}
+		t.Logf("%s took %v", script, time.Since(began))
+	}
+	if after := links(); slices.ContainsFunc(before, func(l string) bool { return !slices.Contains(after, l) }) {
+		t.Errorf("connections broke on the saturated link: %v before, %v after", before, after)
+	}
+}
