@@ -55,6 +55,7 @@ func askDaemon(ctx context.Context, m *doctor.Machine) {
 	m.Mount = st.Mount
 	m.Clocks = map[string]time.Duration{}
 	for _, p := range st.Members {
+		m.Client = m.Client || p.Id == st.Node && p.Role == "client"
 		if p.Self == nil || p.Id == st.Node {
 			continue
 		}

@@ -313,6 +313,10 @@ func (m *Machine) port(ctx context.Context) Finding {
 		port, _ = strconv.Atoi(p) // checked when the settings were read
 	}
 	f := Finding{Code: "port", Severity: Needed, OK: true, Effect: "the node does not start"}
+	if m.Client {
+		f.Text = "a client node needs no open port"
+		return f
+	}
 	if _, p, err := net.SplitHostPort(m.DaemonAddr); err == nil && p == strconv.Itoa(port) {
 		f.Text = fmt.Sprintf("TCP port %d is held by this machine's daemon, PID %d", port, m.Pid)
 		return f

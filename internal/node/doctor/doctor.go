@@ -68,6 +68,8 @@ type Machine struct {
 	Mount string
 	// DaemonAddr is where the daemon is reached by others, host:port.
 	DaemonAddr string
+	// Client says that the daemon is a client node.
+	Client bool
 	// Clocks are how far the clocks of other nodes are from this one's, at least,
 	// by node. Nil if no daemon could be asked.
 	Clocks map[string]time.Duration

@@ -93,7 +93,9 @@ func (sv *Service) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api
 	}
 	out := &api.SnapshotResponse{Snapshot: showSnapshot(v, sv.Path(ctx, v), r.Snapshot)}
 	for _, p := range r.Without {
-		out.Without = append(out.Without, uint64(p))
+		if sv.cfg.Catalog.Known()[p].Role != state.RoleClient || sv.cfg.Tracker.Alive(p) { // a client may be away for weeks
+			out.Without = append(out.Without, uint64(p))
+		}
 	}
 	return out, nil
 }
