@@ -73,6 +73,8 @@ func TestLaptop(t *testing.T) {
 	c.lab("heal")
 	c.must(laptop, "echo back > /unum/ana/f && sync /unum/ana/f")
 	c.awaitCondition(laptop, "clock-differs")
+	c.lab("clock", "n1", "+2h") // the credential expires in the middle of a session
+	c.must(laptop, "echo renewed > /unum/ana/f && sync /unum/ana/f")
 
 	c.must("n1", "UNUM remove --force "+laptop)
 	c.awaitCondition(laptop, "removed")

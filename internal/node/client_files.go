@@ -26,7 +26,8 @@ func (n *Node) openClientFiles() (err error) {
 		return err
 	}
 	n.catalog.Restore(dir)
-	n.fs.user = usermount.New(usermount.Config{Mount: n.cfg.Mount, Log: n.part("usermount"), Dir: dir, Logins: n.logins, Open: n.openUserFiles})
+	n.fs.user = usermount.New(usermount.Config{Mount: n.cfg.Mount, Log: n.part("usermount"), Dir: dir, Logins: n.logins,
+		Tracker: n.tracker, Open: n.openUserFiles})
 	n.fs.lost, err = lostfound.Open(n.cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound"))
 	return err
 }
@@ -39,7 +40,7 @@ func (n *Node) clientFileParts() []part {
 
 // openUserFiles stacks the trees that the kernel of a client node sees while a user is logged in.
 func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
-	storage := remote.New(remote.Config{RPC: n.ep, Proof: u.Proof})
+	storage := remote.New(remote.Config{RPC: n.fs.user.Link(n.ep, u), Proof: u.Proof})
 	configure := func(v ids.Volume, c *client.Config) {
 		storage.Configure(v, c)
 		c.Blocks = n.fs.cache.Wrap(c.Blocks)

@@ -38,13 +38,7 @@ func (tr *Tracker) awaitVolumes(ctx context.Context, sum uint64) {
 func (tr *Tracker) Watch(ctx context.Context) error {
 	for turn := int(tr.cfg.Self); ctx.Err() == nil; turn++ {
 		if ask := tr.Reachable(); len(ask) > 0 {
-			p := ask[turn%len(ask)]
-			var l catalog.Snapshot
-			cctx, cancel := context.WithTimeout(ctx, watchFor+followLimit)
-			if _, err := tr.cfg.RPC.Call(cctx, p, MethodMembers, watchRequest{tr.cfg.Catalog.VolumesSum()}, nil, &l); err == nil {
-				_ = tr.Accept(p, &l)
-			}
-			cancel()
+			_, _ = tr.fetchFrom(ctx, ask[turn%len(ask)], watchRequest{tr.cfg.Catalog.VolumesSum()})
 		}
 		clock.Sleep(ctx, followAgain)
 	}
@@ -62,3 +56,18 @@ func (tr *Tracker) ClockOffset() time.Duration { return time.Duration(tr.offset.
 
 // ClusterTime estimates the storage nodes' time of day, by which credentials expire.
 func (tr *Tracker) ClusterTime() time.Time { return tr.cfg.Clock.Wall().Add(tr.ClockOffset()) }
+
+// TimeAt fetches a storage node's catalog, and returns that node's time of day.
+func (tr *Tracker) TimeAt(ctx context.Context, p ids.Node) (time.Time, error) {
+	l, err := tr.fetchFrom(ctx, p, watchRequest{})
+	return time.Unix(0, l.Wall), err
+}
+
+func (tr *Tracker) fetchFrom(ctx context.Context, p ids.Node, q watchRequest) (l catalog.Snapshot, err error) {
+	ctx, cancel := context.WithTimeout(ctx, watchFor+followLimit)
+	defer cancel()
+	if _, err = tr.cfg.RPC.Call(ctx, p, MethodMembers, q, nil, &l); err == nil {
+		_ = tr.Accept(p, &l) // Follow reports a list that is refused
+	}
+	return l, err
+}

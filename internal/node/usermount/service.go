@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/members"
 )
 
 // checkEvery is how often a mount that has failed is tried again.
@@ -25,11 +26,12 @@ const checkEvery = 2 * time.Second
 
 // Config holds the dependencies of a Service.
 type Config struct {
-	Mount  string
-	Log    *slog.Logger
-	Dir    datadir.Dir
-	Logins *access.Logins
-	Open   func(*User) (*Stack, error) // builds a Stack without starting it
+	Mount   string
+	Log     *slog.Logger
+	Dir     datadir.Dir
+	Logins  *access.Logins
+	Tracker *members.Tracker
+	Open    func(*User) (*Stack, error) // builds a Stack without starting it
 }
 
 // Service mounts and unmounts the file system as users log in and out.
