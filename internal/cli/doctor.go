@@ -72,7 +72,7 @@ func askDaemon(ctx context.Context, m *doctor.Machine) {
 
 // leaveOut has this machine's updatedb leave the tree of its node out.
 func leaveOut(ctx context.Context, c node.Config) {
-	if role, err := node.RoleIn(c); err != nil || role != state.RoleStore {
+	if role, err := node.RoleIn(c); err != nil || role == state.RoleWitness || os.Geteuid() != 0 {
 		return
 	}
 	if did, err := doctor.LeaveOut(ctx, doctor.UpdatedbConf); err != nil {
