@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"slices"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -61,21 +60,8 @@ func (t *Tree) Entries(ctx context.Context, dir ids.Inode) ([]meta.Dirent, error
 // expose. It returns class Busy if local programs keep changing the file.
 func (t *Tree) Content(ctx context.Context, ino ids.Inode) (a meta.Attr, es []meta.Extent, err error) {
 	err = t.admitted(ctx, ino, false, func(ctx context.Context, c *Client, in *inode) error {
-		for range ownTries {
-			if err := c.content.reload(ctx, in); err != nil { // the caller keeps the names, so they must be current
-				return err
-			}
-			settled := !in.changes.Dirty()
-			a, es = in.attr, slices.Clone(in.content.extents.Below(in.attr.Size))
-			in.mu.Unlock()
-			if settled {
-				return nil
-			}
-			if err := c.flusher.flush(ctx, vfs.Request{}); err != nil {
-				return err
-			}
-		}
-		return errs.E(errs.Busy, "", "", "inode %d is being written", ino.Shown())
+		a, es, err = c.committedContent(ctx, in)
+		return err
 	})
 	return a, es, err
 }

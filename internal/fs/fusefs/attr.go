@@ -75,8 +75,8 @@ func (w *worker) entry(out *fuse.EntryOut, e *vfs.Entry, err error) fuse.Status 
 		w.reply.note(note{op: vfs.OpOther})
 		return w.status(err)
 	}
-	n := note{op: vfs.OpOther, ino: e.Attr.Ino, lookup: true}
-	out.NodeId = uint64(e.Attr.Ino)
+	n := note{op: vfs.OpOther, ino: e.Node(), lookup: true}
+	out.NodeId = uint64(e.Node())
 	out.AttrValid, out.AttrValidNsec = w.reply.promise(&n, e)
 	fillAttr(&out.Attr, &e.Attr)
 	w.reply.note(n)

@@ -55,4 +55,7 @@ type Config struct {
 	Device uint32
 	// Unprivileged mounts with nosuid and nodev, so that no file grants privileges on this machine.
 	Unprivileged bool
+	// Passthrough enables OpenBacking. The mount then counts as a stacked file system, so only one overlay
+	// fits on top of it instead of two.
+	Passthrough bool
 }

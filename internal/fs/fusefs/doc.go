@@ -23,7 +23,8 @@
 //     reply (the process was stopped, or the machine slept) is followed by an invalidation.
 //   - The kernel holds no dirty data except pages of shared mappings: its write-back cache is off,
 //     and each write(2) is a Write.
-//   - Node IDs are inode numbers, which programs see as ids.Inode.Shown. Generations are zero.
+//   - Node IDs are inode numbers or their aliases (vfs.Entry). Programs see ids.Inode.Shown.
+//     Generations are zero.
 //
 // # Signals
 //

@@ -423,7 +423,7 @@ func takeOver(dir string, minor uint32, pid int, whose uint64) (k *Keep, err err
 	if k.Memory.head[headOwner].Load() != whose {
 		return nil, errors.Join(errs.E(errs.Stale, "take over the mount", "", "it belongs to another node or cluster"), k.Memory.Close())
 	}
-	if req, answer := k.Memory.init(); len(answer) == 0 || !sameBut(lines, New(Config{}).greet(req), answer) {
+	if req, answer := k.Memory.init(); len(answer) == 0 || !supported(req, answer) {
 		return nil, errors.Join(errs.E(errs.NotSupported, "take over the mount", "", "it uses FUSE features that this version does not support"), k.Memory.Close())
 	}
 	if k.fuse, err = unix.PidfdGetfd(p, guardFuse, 0); err != nil {
@@ -436,6 +436,11 @@ func takeOver(dir string, minor uint32, pid int, whose uint64) (k *Keep, err err
 		return nil, errors.Join(err, unix.Close(k.fuse), k.Memory.Close())
 	}
 	return k, nil
+}
+
+// supported reports whether this version could have given that answer to INIT.
+func supported(init, answer []byte) bool {
+	return sameBut(lines, New(Config{}).greet(init), answer) || sameBut(lines, New(Config{Passthrough: true}).greet(init), answer)
 }
 
 // lines is where the answer to INIT says how long the kernel's lines are. Nothing here

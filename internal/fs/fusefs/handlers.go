@@ -260,6 +260,10 @@ func (w *worker) opened(ino ids.Inode, out *fuse.OpenOut, o vfs.Opened, n note) 
 	if o.NoFlush {
 		out.OpenFlags |= fuse.FOPEN_NOFLUSH
 	}
+	if o.Backing != 0 {
+		out.OpenFlags |= fuse.FOPEN_PASSTHROUGH
+		out.BackingID = o.Backing
+	}
 	if o.Listing {
 		out.OpenFlags |= fuse.FOPEN_CACHE_DIR
 	}
@@ -271,7 +275,7 @@ func (w *worker) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *
 	e, o, err := w.m.cfg.Tree.Create(w.req, w.creator(in.Umask), inode(in.NodeId), name, in.Mode&07777, in.Flags)
 	st := w.named(&out.EntryOut, inode(in.NodeId), name, &e, err)
 	if err == nil {
-		w.opened(e.Attr.Ino, &out.OpenOut, o, note{})
+		w.opened(e.Node(), &out.OpenOut, o, note{})
 	}
 	return st
 }
@@ -280,7 +284,7 @@ func (w *worker) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateO
 	e, o, err := w.m.cfg.Tree.Tmpfile(w.req, w.creator(in.Umask), inode(in.NodeId), in.Mode&07777, in.Flags)
 	st := w.entry(&out.EntryOut, &e, err)
 	if err == nil {
-		w.opened(e.Attr.Ino, &out.OpenOut, o, note{})
+		w.opened(e.Node(), &out.OpenOut, o, note{})
 	}
 	return st
 }
@@ -438,8 +442,8 @@ func (w *worker) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool) fus
 			return false
 		}
 		if e != nil { // else node id 0: no attributes, no lookup
-			n := note{op: vfs.OpOther, ino: e.Attr.Ino, lookup: true}
-			eo.NodeId = uint64(e.Attr.Ino)
+			n := note{op: vfs.OpOther, ino: e.Node(), lookup: true}
+			eo.NodeId = uint64(e.Node())
 			eo.AttrValid, eo.AttrValidNsec = w.reply.promise(&n, e)
 			fillAttr(&eo.Attr, &e.Attr)
 			var ok bool

@@ -84,12 +84,14 @@ func New(cfg Config) *Mount {
 			fuse.CAP_DONT_MASK | fuse.CAP_SETXATTR_EXT | // what access lists need besides
 			fuse.CAP_READDIRPLUS_AUTO | // attributes come with a listing when programs look at them
 			fuse.CAP_EXPORT_SUPPORT, // file handles outlive the kernel's inodes
-		// NO_OPEN would hide opens. PASSTHROUGH would forbid overlays on the
-		// mount. ALLOW_IDMAP would hide the caller's ids.
+		// NO_OPEN would hide opens. ALLOW_IDMAP would hide the caller's ids.
 		DisabledCapabilities: fuse.CAP_NO_OPEN_SUPPORT | fuse.CAP_PASSTHROUGH | fuse.CAP_ALLOW_IDMAP,
 		Logger:               decoderLog(cfg.Log),
 		// A panic is a broken invariant: it must end the process.
 		PanicHandler: func(v any) fuse.Status { panic(v) },
+	}
+	if cfg.Passthrough {
+		m.opts.DisabledCapabilities &^= fuse.CAP_PASSTHROUGH
 	}
 	m.pool.New = func() any { return newWorker(m) }
 	if cfg.Keep.Inherited() {

@@ -72,8 +72,8 @@ func (w *worker) lookup(dir ids.Inode, name string) (vfs.Entry, error) {
 	if err == nil && (e.Lapsed != 0 && !e.Lapsed.Before(at) || before.stale && before.last.dir == dir && before.last.name == name) {
 		// The old name of a rename may have been given up meanwhile, though the kernel has found
 		// it. Told ESTALE it begins anew, or looks this one up again at once, and then does.
-		w.m.cfg.Tree.Forget(e.Attr.Ino, 1)
-		w.reply.note(note{op: vfs.OpOther, ino: e.Attr.Ino})
+		w.m.cfg.Tree.Forget(e.Node(), 1)
+		w.reply.note(note{op: vfs.OpOther, ino: e.Node()})
 		w.m.requests.remember(w.req.pid, lookups{last: found{dir: dir, name: name}, at: clock.Now(), stale: !before.stale})
 		return vfs.Entry{}, errs.Stale.Err()
 	}
@@ -89,8 +89,8 @@ func (w *worker) lookup(dir ids.Inode, name string) (vfs.Entry, error) {
 // to lead to the inode of the first, which has changed since.
 func (w *worker) lookupBoth(first, second found, e vfs.Entry) (vfs.Entry, error) {
 	drop := func(e vfs.Entry) {
-		w.m.cfg.Tree.Forget(e.Attr.Ino, 1)
-		w.reply.note(note{op: vfs.OpOther, ino: e.Attr.Ino})
+		w.m.cfg.Tree.Forget(e.Node(), 1)
+		w.reply.note(note{op: vfs.OpOther, ino: e.Node()})
 	}
 	if first.name == "" {
 		drop(e)

@@ -36,6 +36,17 @@ type Entry struct {
 	Told bool
 	// Lapsed is when the Tree last gave up names that it could not expire.
 	Lapsed clock.Instant
+	// Alias, if not 0, replaces Attr.Ino in all later calls, so that the kernel can cache several versions
+	// of one file. Programs still see Attr.Ino. Only the mount gets aliases.
+	Alias ids.Inode
+}
+
+// Node returns the number by which the front end refers to the inode.
+func (e *Entry) Node() ids.Inode {
+	if e.Alias != 0 {
+		return e.Alias
+	}
+	return e.Attr.Ino
 }
 
 // Opened is the handle of an open file or directory, and how the front end may cache its content.
@@ -51,6 +62,9 @@ type Opened struct {
 	// NoFlush omits Flush at close(2) (since Linux 5.16). It is for handles of this process, which
 	// cannot answer while it forks or is being killed.
 	NoFlush bool
+	// Backing, if not 0, is a local file from which the kernel serves the handle (fusefs.Mount.OpenBacking).
+	// All open handles of an inode must have the same one. It excludes Direct and KeepCache.
+	Backing int32
 }
 
 // SetAttr is a change of attributes. Mask holds meta.Set* bits and meta.KillPriv. KillPriv comes with
