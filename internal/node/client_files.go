@@ -12,8 +12,8 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/remote"
+	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/userfs"
-	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/usermount"
@@ -60,11 +60,16 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 	s.Files, s.Offline = files, mirrored
 	s.Parts = append(s.Parts, files.Run, func(ctx context.Context) error { return n.tendUserFiles(ctx, files) }, mirrored.Run)
 
-	var below vfs.Tree = mirrored
+	sessions, err := n.openSessionVolumes(sessionfs.Config{Below: mirrored, Client: files,
+		Session: func(v ids.Volume) bool { return n.catalog.Settings(v).Session && !mirrored.Manages(v) }})
+	if err != nil {
+		return nil, err
+	}
+	s.Parts = append(s.Parts, sessions.Run)
 
-	local := userfs.New(below, userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
-	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true})
-	mirrored.SetKernel(treeKernel{s.Mount, func() idmap.Map { return u.Map }})
+	local := userfs.New(sessions, userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
+	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true, Passthrough: true})
+	mirrored.SetKernel(treeKernel{sessions.Attach(s.Mount), func() idmap.Map { return u.Map }})
 	s.Collectors = slices.Concat(s.Collectors, files.Collectors(), s.Mount.Collectors())
 	return s, nil
 }

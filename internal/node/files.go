@@ -24,6 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/snapshot"
 	"github.com/unum-os/unum/internal/gateway/procfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
@@ -54,6 +55,7 @@ type fileParts struct {
 	tree        *client.Tree
 	direct      *inproc.Tree
 	rollback    *rollback.Tree
+	sessions    *sessionfs.Tree
 	volumes     *volumes.Service
 	checker     *fsck.Checker
 
@@ -189,9 +191,16 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 	proc := procfs.New(procfs.Config{Below: f.rollback, Disks: f.people.Disks(f.disks, procfs.Disks, f.accounts.PublishAt), Past: snapshots,
 		Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, Load: n.tracker.Load, Volume: f.volumes.Describe,
 		Node: func(ctx context.Context, m state.Member) *api.Member { return n.monitor.Member(ctx, m) }})
-	f.mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: f.people.Local(proc), Log: n.part("fusefs"), Guard: true, Keep: f.kept, Device: fusefs.TreeDevice})
-	f.tree.SetKernel(treeKernel{f.mount, f.people.Map})
-	f.direct.SetKernel(f.mount)
+	f.sessions, err = n.openSessionVolumes(sessionfs.Config{Below: proc, Client: f.tree, Memory: f.kept.Memory, Rewrite: f.rollback.Rewrite,
+		Session: func(v ids.Volume) bool { return n.catalog.Settings(v).Session }})
+	if err != nil {
+		return err
+	}
+	f.mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: f.people.Local(f.sessions), Log: n.part("fusefs"), Guard: true, Keep: f.kept,
+		Device: fusefs.TreeDevice, Passthrough: true})
+	kernel := f.sessions.Attach(f.mount)
+	f.tree.SetKernel(treeKernel{kernel, f.people.Map})
+	f.direct.SetKernel(kernel)
 	f.shared = sharefs.New(sharefs.Config{Files: f.direct.Over(f.rollback), Client: f.tree, MountEntry: n.catalog.MountEntry,
 		Snapshots: snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks}})
 	return nil
@@ -234,13 +243,13 @@ func (n *Node) flush(ctx context.Context) error { return n.fs.tree.Settle(ctx) }
 
 // treeKernel presents the mount to the file system client, in cluster UIDs.
 type treeKernel struct {
-	*fusefs.Mount
+	sessionfs.Kernel
 	ids func() idmap.Map
 }
 
 // Refresh is the mount's.
 func (k treeKernel) Refresh(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
-	a, err := k.Mount.Refresh(ctx, ino)
+	a, err := k.Kernel.Refresh(ctx, ino)
 	to := k.ids().ToTree
 	a.Uid, a.Gid = to.Of(idmap.User, a.Uid), to.Of(idmap.Group, a.Gid)
 	return a, err

@@ -50,9 +50,9 @@ func (n *Node) openJobs(*cleanup) (err error) {
 	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("agent"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
 		Accept: j.scheduler.Accept, Drained: func() bool { return n.catalog.Drained(n.id) },
-		Secure: f.tree.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: j.registry.GrantPIDs,
+		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: j.registry.GrantPIDs,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: f.mounted.Load},
-		Tree:       f.tree, Mount: cfg.Mount, Shelf: shelf, Views: f.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
+		Tree:       jobFiles{f.tree, f}, Mount: cfg.Mount, Shelf: shelf, Views: f.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
 	if err != nil {
 		return err
 	}

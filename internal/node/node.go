@@ -361,7 +361,7 @@ func (n *Node) parts() []part {
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.gc.Compact},
 		{"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
-		{"control", n.ctl.Run}, {"mount", n.runMount}, {"views", f.views.Run},
+		{"control", n.ctl.Run}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"views", f.views.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"history", n.console.history.Run}, {"console", n.console.server.Run},

@@ -397,7 +397,7 @@ func (d *Dump) survey(still bool) (*inspect.Survey, error) {
 	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil
 	holds, err := inspect.Take(d.job, still)
 	if err == nil {
-		err = holds.CheckUsers(who.UID, who.GID)
+		err = cmp.Or(holds.CheckUsers(who.UID, who.GID), d.m.checkLocalFiles(holds))
 	}
 	if err != nil {
 		return nil, err

@@ -62,6 +62,8 @@ type Tree interface {
 	Locks(ctx context.Context, open []handoff.Descriptor) ([]handoff.Lock, error)
 	// Locked returns a file that running processes may have locked since they opened it; 0: none.
 	Locked(open []handoff.Descriptor) ids.Inode
+	// Local reports whether a file is open from a copy that only this node has, as in a session volume.
+	Local(ino ids.Inode) bool
 	// Pass lets another node open files that have no name.
 	Pass(ctx context.Context, inos []ids.Inode) error
 	// Inherit lets threads take locks beside those of another node, until drop ends those, or forget.

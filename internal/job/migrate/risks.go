@@ -59,6 +59,16 @@ func (m *Service) noteLocks(holds *inspect.Survey) {
 	holds.Risks.NeedsDevice("it uses locks on " + path)
 }
 
+// checkLocalFiles refuses a job that might find another version of an open file when it resumes.
+func (m *Service) checkLocalFiles(holds *inspect.Survey) error {
+	for _, f := range holds.Files {
+		if f.Place == inspect.Tree && m.cfg.Tree != nil && m.cfg.Tree.Local(ids.Inode(f.Ino)) {
+			return errs.E(errs.NotSupported, "", "", "it has %s open or mapped, which is in a session volume", f.Path)
+		}
+	}
+	return nil
+}
+
 // automatic reports whether nobody has requested the move of this very job.
 func (r *Request) automatic() bool { return r.Unasked || r.Drains }
 

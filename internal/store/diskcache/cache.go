@@ -210,19 +210,33 @@ func (c *Cache) writeNext() bool {
 	return true
 }
 
+// Room returns how many bytes an owner may reserve in all, if the blocks give way. Unlike Limit, it takes the other
+// owners and the disk's free space into account.
+func (c *Cache) Room(owner string) int64 {
+	c.mu.Lock()
+	own := c.reserved[owner]
+	c.mu.Unlock()
+	return own + c.room(c.Size())
+}
+
+// room returns how many bytes the blocks, which now have this size, may occupy.
+func (c *Cache) room(size int64) int64 {
+	room := c.cfg.Limit - c.Reserved()
+	u, err := c.cfg.FS.GetDiskUsage(filepath.Dir(c.cfg.Dir))
+	if err != nil {
+		c.report(err)
+		return min(room, size)
+	}
+	return min(room, size+int64(u.AvailBytes)-min(max(int64(u.TotalBytes/10), leastFree), mostFree))
+}
+
 // makeRoom evicts blocks until the rest and need more bytes fit, and reports whether they do.
 func (c *Cache) makeRoom(need int64) bool {
 	size := c.Size()
 	if size+need == 0 {
 		return true
 	}
-	room := c.cfg.Limit - c.Reserved()
-	if u, err := c.cfg.FS.GetDiskUsage(filepath.Dir(c.cfg.Dir)); err != nil {
-		c.report(err)
-		room = min(room, size)
-	} else {
-		room = min(room, size+int64(u.AvailBytes)-min(max(int64(u.TotalBytes/10), leastFree), mostFree))
-	}
+	room := c.room(size)
 	fits := need <= room
 	if fits {
 		room -= need

@@ -42,6 +42,11 @@ func (t *Tree) change(ctx context.Context, req vfs.Request, ino ids.Inode, s spa
 	return t.used(ctx, req, j, ino, wasChanged)
 }
 
+// Rewrite runs f, which replaces a file's content for the caller without passing through this tree.
+func (t *Tree) Rewrite(ctx context.Context, req vfs.Request, ino ids.Inode, f func() error) error {
+	return t.change(ctx, req, ino, from(0), f)
+}
+
 // Open opens a file.
 func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (vfs.Opened, error) {
 	j := t.jobs.of(req.Pid)

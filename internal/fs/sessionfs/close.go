@@ -1,0 +1,208 @@
+package sessionfs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+// maxFailures bounds the files whose failed publication is remembered for their next rename, link or fsync.
+const maxFailures = 1 << 12
+
+// Flush publishes the draft when its writer closes its last descriptor, or loses its lock.
+func (t *Tree) Flush(ctx context.Context, req vfs.Request, id ids.Inode, fh, owner uint64) error {
+	ino, v := t.resolve(id)
+	if v == nil {
+		return t.Tree.Flush(ctx, req, ino, fh, owner)
+	}
+	err := t.beforeUnlock(req, v.file, owner)
+	h := t.handle(v, fh)
+	if c, d := t.binding(v); h == nil {
+		err = errCopyGone
+	} else if err == nil && h.writes() && c.Unpublished() && t.closes(req, d, h) {
+		err = t.publish(req, d, fh, false)
+	}
+	return cmp.Or(err, t.Tree.Flush(ctx, req, ino, fh, owner))
+}
+
+// closes reports whether a Flush ends a writer's work. A shell closes duplicates before the first write, and
+// each child closes its inherited descriptors.
+func (t *Tree) closes(req vfs.Request, d *draft, h *handle) bool {
+	t.mu.Lock()
+	alone := d.writers == 1
+	t.mu.Unlock()
+	if !alone && d.size.Load() > 0 { // /proc does not say to which handle a descriptor belongs
+		return h.has(stateWrote) || d.has(flagMappable) && h.slot[handleFlags].Load()&syscall.O_ACCMODE == syscall.O_RDWR
+	}
+	return !t.writing(d.view.file.ino, func() []int { return sharers(h.opener(), req.Pid, d.size.Load() == 0) })
+}
+
+// Fsync publishes the view's draft.
+func (t *Tree) Fsync(ctx context.Context, req vfs.Request, id ids.Inode, fh uint64, dataOnly bool) error {
+	ino, v := t.resolve(id)
+	if _, d := t.binding(v); d != nil {
+		if err := t.publish(req, d, fh, false); err != nil {
+			return err
+		}
+	}
+	if v != nil {
+		if err := t.takeFailure(v.file); err != nil {
+			return err
+		}
+	}
+	return t.Tree.Fsync(ctx, req, ino, fh, dataOnly)
+}
+
+// Release publishes what no close has: changes through a mapping, and those whose publication has failed.
+func (t *Tree) Release(id ids.Inode, fh, owner uint64, unlock bool) {
+	ino, v := t.resolve(id)
+	if h := t.handle(v, fh); h != nil {
+		t.release(v, h, fh)
+	}
+	t.Tree.Release(ino, fh, owner, unlock)
+}
+
+func (t *Tree) release(v *view, h *handle, fh uint64) {
+	if h.writes() {
+		t.leaveDraft(vfs.Request{Pid: h.opener()}, v, fh, h.has(stateWrote|stateLocked))
+	}
+	t.mu.Lock()
+	delete(v.handles, fh)
+	t.mu.Unlock()
+	t.cfg.Memory.Free(h.slot)
+	t.leave(v)
+}
+
+// leaveDraft ends a writer's use of a view's draft. It publishes the draft if asked to, and after the last writer.
+func (t *Tree) leaveDraft(req vfs.Request, v *view, fh uint64, publish bool) {
+	t.mu.Lock()
+	d := v.draft
+	d.writers--
+	last := d.writers == 0
+	t.mu.Unlock()
+	if last {
+		t.endDraft(d, t.publish(req, d, fh, false))
+	} else if publish {
+		_ = t.publish(req, d, fh, false) // the remaining writers try again
+	}
+}
+
+// endDraft turns a draft into a finished version. failure is the result of its last publication.
+func (t *Tree) endDraft(d *draft, failure error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	v, f, c := d.view, d.view.file, d.copy
+	published := !c.Unpublished()
+	if !published {
+		a := c.Record().Attr
+		a.Size, a.Mtime, a.Ctime = d.size.Load(), d.mtime(), 0 // matches no version
+		c.SetRecord(&copies.Record{Attr: a, Path: []byte(t.path(f.ino))})
+		if failure != nil {
+			t.setAside(c, failure.Error())
+		} else { // the file was removed
+			t.markSafe(c)
+		}
+	} else if r := c.Record(); r.Sums != nil && r.Attr.Size > 0 {
+		t.store.Cache(c)
+	}
+	d.over = true
+	t.mu.Lock()
+	v.draft, v.size = nil, d.size.Load()
+	v.slot[viewMtime].Store(uint64(d.mtime()))
+	f.drafts = slices.DeleteFunc(f.drafts, func(x *draft) bool { return x == d })
+	delete(t.drafts, d)
+	if published && (f.current == nil || f.current.users == 0) {
+		f.current = v
+	}
+	if failure != nil && concernsAll(failure) {
+		t.failed, t.failure = clock.Now(), failure
+	}
+	if failure != nil {
+		t.failures = append(t.failures[max(0, len(t.failures)-maxFailures):], f.ino)
+	}
+	t.cfg.Memory.Free(d.slot)
+	t.mu.Unlock()
+	t.changed(f.ino, 0)
+	close(d.ended)
+}
+
+// concernsAll reports whether a failure is an outage. Secure cannot tell whose file it was, so it must not report
+// one that a user can provoke.
+func concernsAll(err error) bool {
+	return errs.Errno(err) == syscall.EIO && !errors.Is(err, errIncomplete)
+}
+
+// takeFailure fails once after a file's changes were set aside, because a shell ignores the error of a close
+// and goes on to rename the file.
+func (t *Tree) takeFailure(f *file) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.forgetFailure(f.ino) {
+		return nil
+	}
+	return errs.E(errs.IO, "", "", "the latest changes to inode %d were not published", f.ino.Shown()).WithRemedy("unum lost list")
+}
+
+// forgetFailure reports whether there was one. The caller holds t.mu.
+func (t *Tree) forgetFailure(ino ids.Inode) bool {
+	n := len(t.failures)
+	t.failures = slices.DeleteFunc(t.failures, func(x ids.Inode) bool { return x == ino })
+	return len(t.failures) < n
+}
+
+func (t *Tree) markSafe(c *copies.Copy) {
+	if err := c.MarkSafe(); err != nil {
+		t.cfg.Log.Warn("a file may be reported as unpublished by mistake", "err", err)
+	}
+}
+
+// setAside hands an unpublished copy to unum lost. If that fails, the copy stays until the next start tries again.
+func (t *Tree) setAside(c *copies.Copy, why string) {
+	path := string(c.Record().Path)
+	if err := t.saveLost(c, why); err != nil {
+		t.cfg.Log.Error("changes were not published and remain in a local file", "path", path, "file", c.File.Name(), "why", why, "err", errors.Join(err, c.Sync()))
+		return
+	}
+	t.cfg.Log.Error("changes were not published: see unum lost list", "path", path, "why", why)
+	t.markSafe(c)
+}
+
+func (t *Tree) saveLost(c *copies.Copy, why string) error {
+	r := c.Record()
+	size, err := c.File.Seek(0, io.SeekEnd)
+	if err != nil || size == 0 {
+		return err
+	}
+	chunks, err := c.Chunks()
+	if err != nil {
+		return err
+	}
+	data, err := unix.Mmap(int(c.File.Fd()), 0, int(size), unix.PROT_READ, unix.MAP_SHARED)
+	if err != nil {
+		return err
+	}
+	defer unix.Munmap(data)
+	f := lostfound.File{Path: strings.ToValidUTF8(strings.TrimPrefix(string(r.Path), "/"), "?"), Attr: r.Attr, Known: true, Content: true}
+	f.Attr.Size, f.Attr.Mode = uint64(size), cmp.Or(f.Attr.Mode&^setID, syscall.S_IFREG|0o600) // a power loss may have taken the record
+	for _, i := range chunks {
+		b := data[i*copies.ChunkSize : min((i+1)*copies.ChunkSize, uint64(size))]
+		f.Changed = append(f.Changed, meta.Extent{Off: i * copies.ChunkSize, Len: uint32(len(b)), Data: b})
+	}
+	_, err = t.cfg.SetAside(lostfound.Rest{Group: r.Attr.Ino.Volume().Group(), Time: time.Now().UnixNano(), Why: strings.ToValidUTF8(why, "?")}, []lostfound.File{f})
+	return err
+}

@@ -1,0 +1,191 @@
+package sessionfs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+var errIncomplete = errors.New("a write has failed, so the previous version stays")
+
+// publishAll is publish for requests before which the kernel does not write mapped pages back.
+func (t *Tree) publishAll(req vfs.Request, d *draft, fh uint64) error {
+	if err := t.collectPages(d); err != nil {
+		return err
+	}
+	return t.publish(req, d, fh, true)
+}
+
+// publish makes the draft the file's content, atomically and durably. It skips a file without a name unless
+// nameless is set. Signals do not stop it, because a close cannot be repeated.
+func (t *Tree) publish(req vfs.Request, d *draft, fh uint64, nameless bool) error {
+	req.Waits()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.over || !d.copy.Unpublished() {
+		return nil
+	}
+	ctx, ino := req.Connection(), d.view.file.ino
+	a, err := t.stat(ctx, ino)
+	if err == nil && a.Nlink == 0 && !nameless {
+		return nil
+	}
+	if err == nil && d.has(flagIncomplete) && d.has(flagEmptied) && !d.has(flagNew) {
+		err = errIncomplete
+	}
+	if err == nil { // commits the file's creation, and reports a lost lock
+		err = t.cfg.Client.Fsync(ctx, inProcess, ino, fh, false)
+	}
+	if err == nil {
+		err = t.cfg.Rewrite(ctx, vfs.Request{Uid: req.Uid, Gid: req.Gid, Pid: req.Pid}, ino, func() (err error) {
+			for i := range attempts {
+				if err = t.commit(ctx, d, i > 0); !errs.Has(err, errs.NameTooOld) && !errs.Has(err, errs.BlockTooOld) {
+					break
+				}
+			}
+			return err
+		})
+	}
+	if err != nil && d.copy.Unpublished() {
+		err = errors.Join(err, d.copy.Sync())
+	}
+	if err != nil {
+		return errs.Wrap(err, "publish", t.path(ino))
+	}
+	return nil
+}
+
+// commit sends the chunks that have changed since the base, or the whole draft if another version has replaced
+// the base. The caller holds d.mu.
+func (t *Tree) commit(ctx context.Context, d *draft, whole bool) error {
+	ino, size := d.view.file.ino, d.size.Load()
+	batch, err := t.cfg.Client.Begin(ctx, ino.Volume())
+	if err != nil {
+		return err
+	}
+	if d.session != nil && *d.session != t.cfg.Client.Standing(ino).Epoch { // the writer's job may have restarted elsewhere
+		return errs.E(errs.IO, "", "", "this node lost its session while the file was being written")
+	}
+	a, err := t.stat(ctx, ino)
+	if err != nil {
+		return err
+	}
+	var guards []meta.Guard
+	var chunks []uint64
+	cut, sums := uint64(0), copies.Sums{}
+	if !whole && d.cut > 0 && d.copy.Record().Sums != nil && t.sameLayout(ctx, d.copy, &a) {
+		base := d.copy.Record()
+		guards, cut, sums = []meta.Guard{{Ino: ino, Ctime: base.Attr.Ctime}}, d.cut, maps.Clone(base.Sums)
+		maps.DeleteFunc(sums, func(i uint64, _ copies.Sum) bool { return d.changed[i] || i*copies.ChunkSize >= cut })
+		chunks = slices.Sorted(maps.Keys(d.changed))
+	} else if chunks, err = d.copy.Chunks(); err != nil {
+		return err
+	}
+	extents, err := upload(ctx, batch, d, chunks, cut, sums)
+	if err != nil {
+		return err
+	}
+	ops, err := t.operations(ctx, d, &a, cut, extents)
+	if err != nil {
+		return err
+	}
+	bounded, cancel := opctx.Bounded(ctx)
+	defer cancel()
+	results, err := batch.Commit(bounded, 0, guards, ops)
+	if err != nil {
+		return err
+	}
+	r := &copies.Record{Attr: meta.Attr{Ino: ino, Size: size}, Sums: sums}
+	for i := range results {
+		if a := results[i].AttrOf(ino); a != nil {
+			r.Attr = *a
+		}
+	}
+	if cut == 0 {
+		r.Layout = layoutOf(size, extents)
+	} else if a, es, err := t.cfg.Client.Version(ctx, ino); err == nil && r.Matches(&a) {
+		r.Layout = layoutOf(size, es)
+	}
+	t.published(d, r)
+	return nil
+}
+
+// published makes r the draft's base. The caller holds d.mu.
+func (t *Tree) published(d *draft, r *copies.Record) {
+	d.copy.SetRecord(r)
+	d.rebase()
+	t.markSafe(d.copy)
+	t.mu.Lock()
+	for _, h := range d.view.handles {
+		h.slot[handleState].And(^stateWrote)
+	}
+	t.forgetFailure(r.Attr.Ino)
+	t.mu.Unlock()
+	t.changed(r.Attr.Ino, 0)
+}
+
+// upload stores chunks, adds their checksums to sums, and returns their extents. Zeros need one only below cut.
+func upload(ctx context.Context, batch *client.Batch, d *draft, chunks []uint64, cut uint64, sums copies.Sums) (extents []meta.Extent, err error) {
+	var mu sync.Mutex
+	err = eachChunk(ctx, chunks, func(ctx context.Context, i uint64) error {
+		b, err := d.copy.ReadChunk(i, d.size.Load())
+		if err != nil {
+			return err
+		}
+		e := meta.Extent{Off: i * copies.ChunkSize, Len: uint32(len(b))}
+		sum, data := copies.SumOf(b)
+		if data && d.size.Load() <= meta.MaxInline {
+			e.Data = b
+		} else if data {
+			name, err := batch.Store(ctx, b)
+			if err != nil {
+				return err
+			}
+			e.Block = &name
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		if data {
+			sums[i] = sum
+		}
+		if data || e.Off < cut {
+			extents = append(extents, e)
+		}
+		return nil
+	})
+	slices.SortFunc(extents, func(a, b meta.Extent) int { return cmp.Compare(a.Off, b.Off) })
+	return extents, err
+}
+
+// operations returns those that turn a file with attributes a into the draft.
+func (t *Tree) operations(ctx context.Context, d *draft, a *meta.Attr, cut uint64, extents []meta.Extent) ([]meta.Op, error) {
+	now, mtime := time.Now().UnixNano(), d.mtime()
+	if !d.has(flagTimed) && a.Mtime != d.copy.Record().Attr.Mtime { // it replaces a version that may be younger
+		mtime = max(mtime, a.Ctime+1)
+	}
+	write := meta.Op{Kind: meta.OpWrite, Ino: a.Ino, Extents: extents, Size: d.size.Load(), Time: now}
+	if d.has(flagKillPriv) {
+		write.Mask = meta.KillPriv
+	}
+	ops := []meta.Op{
+		{Kind: meta.OpSetAttr, Ino: a.Ino, Mask: meta.SetSize, Size: cut, Time: now},
+		write,
+		{Kind: meta.OpSetAttr, Ino: a.Ino, Mask: meta.SetMtime, Mtime: mtime, Time: now},
+	}
+	_, err := t.cfg.Client.GetXattr(ctx, inProcess, a.Ino, meta.Capabilities)
+	if errs.Has(err, errs.NoData) {
+		return ops, nil
+	}
+	return append(ops, meta.Op{Kind: meta.OpRemoveXattr, Ino: a.Ino, Name: meta.Capabilities, Mask: meta.KillPriv, Time: now}), err
+}

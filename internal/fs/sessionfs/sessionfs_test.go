@@ -1,0 +1,114 @@
+package sessionfs
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+func TestSemantics(t *testing.T) {
+	testenv.Program(t, "python3")
+	script, err := filepath.Abs("testdata/semantics.py")
+	if err == nil {
+		_, err = os.Stat(script) // tells go test that its cached result depends on the file
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, passthrough := range []bool{true, false} {
+		t.Run(fmt.Sprint("passthrough=", passthrough), func(t *testing.T) {
+			t.Parallel()
+			w := newWorld(t, passthrough)
+			w.run("python3", script)
+			w.sh("rm -r a/*; ls b")
+			for _, n := range []*node{w.a, w.b} {
+				testenv.Await(t, "the release of all views", func() bool {
+					n.mu.Lock()
+					defer n.mu.Unlock()
+					return len(n.drafts)+len(n.redirects) == 0 && !slices.ContainsFunc(slices.Collect(maps.Values(n.views)), func(v *view) bool { return v.users > 0 })
+				})
+				if l := n.lost.List(); len(l) > 0 {
+					t.Errorf("set aside: %+v", l)
+				}
+			}
+		})
+	}
+}
+
+func TestPassthroughBypassesTheDaemon(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	var fs unix.Statfs_t
+	symbols, _ := os.ReadFile("/proc/kallsyms")
+	if w.ok(unix.Statfs(w.dir, &fs)); fs.Type == unix.OVERLAYFS_SUPER_MAGIC || !bytes.Contains(symbols, []byte("fuse_backing_open")) {
+		t.Skip("no passthrough on this kernel or file system")
+	}
+	w.sh("seq 100000 >want; cp want a/f; cmp want b/f")
+	if n := w.b.reads.Load(); n != 0 {
+		t.Errorf("the daemon served %d reads", n)
+	}
+}
+
+func TestTransfers(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	for _, step := range []struct {
+		script     string
+		puts, gets int64
+	}{
+		{"head -c 3M /dev/urandom >want; cp want a/tmp; mv a/tmp a/f; cmp want a/f", 3, 0},
+		{"cmp want b/f", 0, 3},
+		{"chmod 600 a/f; touch a/f; ln a/f a/g; cmp want b/g", 0, 0},
+		{"printf damage | dd of=$(echo b.cache/*.data) conv=notrunc status=none; cmp want b/f", 0, 3},
+		{"echo x | tee -a want >>a/f; chmod 644 a/f; cmp want a/f", 1, 0},
+		{"head -c 9M /dev/urandom >want; cp want a/large; cmp want b/large", 9, 9},
+		{"until [ $(du -sm b.cache | cut -f1) -le 8 ]; do sleep .01; done; cmp want b/large", 0, 9},
+		{"truncate -s 10G a/sparse; echo end >>a/sparse; test $(tail -c 4 b/sparse) = end", 1, 1},
+		{"exec 3>a/scratch; rm a/scratch; cat want >&3", 0, 0},
+	} {
+		w.sh(step.script)
+		if puts, gets := w.blocks.puts.Swap(0), w.blocks.gets.Swap(0); puts != step.puts || gets != step.gets {
+			t.Errorf("%s: %d blocks stored and %d fetched, want %d and %d", step.script, puts, gets, step.puts, step.gets)
+		}
+	}
+}
+
+func TestFailedCloseKeepsBothVersions(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	w.sh(`echo old >a/f; seq 300000 >want; touch full
+		if cp want a/f 2>err; then exit 1; fi; grep -q 'close.*No space' err
+		test "$(cat a/f b/f | xargs)" = "old old"`)
+	var kept []byte
+	rests := w.a.lost.List()
+	if len(rests) != 1 {
+		t.Fatalf("set aside: %+v", rests)
+	}
+	w.ok(w.a.lost.Read(rests[0].ID, lostfound.Visitor{
+		File:  func(f lostfound.File) error { kept = append(kept, f.Path+":"...); return nil },
+		Piece: func(e meta.Extent, _ bool) error { kept = append(kept, e.Data...); return nil },
+	}))
+	if want, _ := os.ReadFile(filepath.Join(w.dir, "want")); string(kept) != "f:"+string(want) {
+		t.Errorf("kept %d bytes: %.20q", len(kept), kept)
+	}
+	w.sh(`{ cat want; } >a/tmp; if mv a/tmp a/f; then exit 1; fi; test $(cat b/f) = old`)
+	w.ok(w.a.Secure(t.Context(), 0)) // a full volume must not fail the jobs of others
+	w.sh(`rm full; cp want a/f; mv a/f a/g; cmp want b/g`)
+}
+
+func TestFailedWriteKeepsTheOldVersion(t *testing.T) {
+	t.Parallel()
+	newWorld(t, true).sh(`echo old >a/f; touch quota
+		if head -c 2M /dev/urandom | dd of=a/f bs=64k; then exit 1; fi
+		test "$(cat a/f b/f | xargs)" = "old old"`)
+}
