@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/usermount"
 )
@@ -20,6 +21,7 @@ func (n *Node) openOffline(u *usermount.User, files *client.Tree) (*offline.Tree
 		Client: files, Probe: n.probeStorage, User: u.Name, Machine: n.cfg.Hostname, Log: n.part("offline"),
 		FS: n.cfg.FS, Dir: n.cfg.dir().Join(datadir.DirOffline, fmt.Sprint(u.UID)),
 		Limit: n.fs.cache.Limit, Reserve: func(bytes int64) { n.fs.cache.Reserve("offline", bytes) },
+		Deleted: func(v ids.Volume) bool { return catalog.Deleted(n.catalog.Volumes(), v) },
 		Rights: func() meta.User {
 			id := u.IDs()
 			return meta.User{UID: id.UID, GID: id.GID, Groups: id.Groups}

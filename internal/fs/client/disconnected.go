@@ -72,3 +72,10 @@ func (t *Tree) Recovered(v ids.Volume, still func(ids.Inode) bool) {
 		}
 	}
 }
+
+// Accessed updates the access time of a directory that the layer has listed for a program, with the flags of open(2).
+func (t *Tree) Accessed(ino ids.Inode, flags uint32) {
+	if c := t.at(ino); c != nil && ino != 0 {
+		c.flusher.atimes.touch(c.inodes.get(ino), flags)
+	}
+}

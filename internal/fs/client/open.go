@@ -92,7 +92,7 @@ func (c *Client) open(ctx context.Context, req vfs.Request, in *inode, flags uin
 // newHandle makes a handle; kind is 0, or handleDir.
 func (c *Client) newHandle(req vfs.Request, opener uint32, in *inode, flags uint32, kind uint64) vfs.Opened {
 
-	past := direct(flags)
+	past := Direct(flags)
 	if kind == 0 {
 		in.mu.Lock()
 		switch {
@@ -114,11 +114,11 @@ func (c *Client) newHandle(req vfs.Request, opener uint32, in *inode, flags uint
 // page, and runs only after the kernel has learned a new size, would read zeros up to that size.
 const appendedFor = 10 * time.Minute
 
-// direct reports whether writes through a handle with these flags bypass the page cache. Appends must use the
+// Direct reports whether writes through a handle with these flags bypass the page cache. Appends must use the
 // file's true end, not the kernel's cached size. Also, a write through the page cache is visible there before the
 // client receives it, so a local program could read data that is ordered after another node's write. Handles that
 // can also read or map the file need the page cache.
-func direct(flags uint32) bool {
+func Direct(flags uint32) bool {
 	return flags&accMode == syscall.O_WRONLY || flags&syscall.O_APPEND != 0 && flags&accMode != syscall.O_RDONLY
 }
 

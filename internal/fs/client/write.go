@@ -37,7 +37,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	}
 	var s session.State
 	n := need{strip: true}
-	past := h != nil && direct(h.flags)
+	past := h != nil && Direct(h.flags)
 	switch {
 	case !past: // the kernel has locked the pages, and trusts only its own size
 	case w.Append:

@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline/mirror"
@@ -47,7 +48,10 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 			return o, err
 		}
 		o.Handle = v.open(ino, flags, &clientHandle{remote, o.Handle})
-		v.want(ino)
+		if v.want(ino); !req.InProcess && !v.isCoherent() { // the kernel may still have the Mirror's version
+			v.invalidate(ino, false)
+			o.KeepCache = false
+		}
 		return o, nil
 	}, func() (o vfs.Opened, err error) {
 		if !truncates {
@@ -75,8 +79,7 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 
 // openLocal chooses the page cache's use as the client does, because the handle may pass to it.
 func (v *volume) openLocal(id ids.Inode, flags uint32) vfs.Opened {
-	mode := flags & syscall.O_ACCMODE
-	return vfs.Opened{Handle: v.open(id, flags, nil), Direct: mode == syscall.O_WRONLY || mode == syscall.O_RDWR && flags&syscall.O_APPEND != 0}
+	return vfs.Opened{Handle: v.open(id, flags, nil), Direct: client.Direct(flags)}
 }
 
 // check returns an error if changes through a handle were lost.
@@ -123,7 +126,7 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 	if w.Append {
 		op.Off = mirror.AtEnd
 	}
-	sync, forwarded := w.Sync, false
+	sync, forwarded, bypassed := w.Sync, false, false
 	w.Sync = false // the Mirror must know the write before the volume can have it
 	if err = v.check(ino, fh); err == nil {
 		_, err = serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
@@ -133,9 +136,15 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 				return meta.Attr{}, err
 			})
 		}, func() (none, error) {
-			_, err := v.mirror.Apply(op)
+			a, err := v.mirror.Apply(op)
+			if bypassed = err == nil && !w.FromCache && client.Direct(v.handle(ino, fh).flags); bypassed && w.Append {
+				off = a.Size - uint64(len(data))
+			}
 			return none{}, err
 		})
+	}
+	if bypassed && t.kernel != nil && t.kernel.StalePages() {
+		_, err = t.kernel.InvalidateInode(ino, int64(off), int64(len(data)))
 	}
 	if !forwarded {
 		v.refs.answered(vfs.OpWrite, ino)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
@@ -30,6 +31,8 @@ type clientHandle struct {
 	ino    ids.Inode
 	number uint64
 }
+
+func (h *handle) writes() bool { return h.flags&syscall.O_ACCMODE != syscall.O_RDONLY }
 
 func (h *handle) closeBelow(c *client.Tree) {
 	if b := h.below.Swap(nil); b != nil {

@@ -154,6 +154,9 @@ func (t *Tree) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 			}
 			return none{}, v.locks.set(h, l, connected)
 		}, func() (none, error) { return none{}, v.locks.set(h, l, func() bool { return false }) })
+		if err == nil && l.Type != syscall.F_UNLCK && connected() && !v.isCoherent() { // pages from the Mirror must not be read under it
+			v.invalidateOpen()
+		}
 		if !wait || !errs.Has(err, errs.LockHeld) {
 			return err
 		}

@@ -235,7 +235,7 @@ func (t *Tree) OpenDir(ctx context.Context, req vfs.Request, ino ids.Inode, flag
 	if v == nil {
 		return t.below.OpenDir(ctx, req, ino, flags)
 	}
-	return vfs.Opened{Handle: v.open(ino, syscall.O_DIRECTORY, nil)}, nil
+	return vfs.Opened{Handle: v.open(ino, syscall.O_DIRECTORY|flags&syscall.O_NOATIME, nil)}, nil
 }
 
 // ReadDir implements vfs.Tree.
@@ -250,6 +250,9 @@ func (t *Tree) ReadDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh, 
 	if cookie == 0 || h.list == nil {
 		if h.list, err = v.entries(ctx, req, dir); err != nil {
 			return err
+		}
+		if fh != 0 && v.connected.current() != nil {
+			t.below.Accessed(v.mirror.RemoteOf(dir), h.flags)
 		}
 	}
 	for i := cookie; i < uint64(len(h.list)) && emit(h.list[i], i+1, nil); i++ {

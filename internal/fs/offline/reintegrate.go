@@ -24,6 +24,8 @@ const (
 	restFirst = 250 * time.Millisecond
 	// restMost is the limit up to which that pause doubles after failures.
 	restMost = 8 * time.Second
+	// lastFlush bounds the flush when the file system is unmounted.
+	lastFlush = 3 * time.Second
 	// outdatedTries is how often a pass is repeated at once because other nodes changed the same files.
 	outdatedTries = 5
 )
@@ -47,24 +49,30 @@ func (v *volume) run(ctx context.Context) {
 	}
 }
 
+// allowed reports whether the volume allows offline work. It did so last if this node has lost its list of volumes.
+func (v *volume) allowed() bool {
+	info, known := v.t.cfg.Volumes()[v.id]
+	return info.Allowed || !known && !v.t.cfg.Deleted(v.id)
+}
+
 // watch reacts to the link and the settings. It reports whether the volume has retired.
 func (v *volume) watch(ctx context.Context) bool {
-	info, exists := v.t.cfg.Volumes()[v.id]
+	allowed, exists := v.allowed(), !v.t.cfg.Deleted(v.id)
 	link := v.t.link.quality(clock.Now())
 	unreachable := link == down || !exists || v.t.below.Missed(v.id) >= leaderGrace
 	if unreachable {
 		v.reachable.end()
 	}
 	switch {
-	case !info.Allowed && v.retire(ctx, !exists):
+	case !allowed && v.retire(ctx, !exists):
 		return true
 	case v.connected.current() == nil:
 	case v.cluster.Lost():
 		v.disconnect(sessionLost)
-	case unreachable && (info.Allowed || !exists):
+	case unreachable && (allowed || !exists):
 		v.disconnect(linkDown)
-	case link == weak && info.Allowed:
-		v.withdraw(ctx, linkWeak)
+	case link == weak && allowed && v.lossless():
+		v.withdraw(ctx)
 	case !unreachable:
 		v.reachable.begin()
 		v.confirmFlushed()
@@ -116,7 +124,11 @@ func (v *volume) runSaves(ctx context.Context) {
 // close saves the volume. Changes that cannot be flushed in time are reintegrated after the next start.
 func (v *volume) close() error {
 	if v.connected.current() != nil && !v.mirror.Clean() {
-		v.withdraw(context.Background(), "the file system is being unmounted")
+		ctx, cancel := context.WithTimeout(context.Background(), lastFlush)
+		defer cancel()
+		if v.flushWithin(ctx); !v.mirror.Clean() {
+			v.disconnect("the file system is being unmounted")
+		}
 	}
 	return v.mirror.Close()
 }
@@ -161,7 +173,7 @@ func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
 	if err = v.reach(ctx); err == nil {
 		err = v.online(ctx, func(ctx context.Context) error {
 			err := v.send(ctx, force)
-			if sent = err == nil; sent && (v.t.link.quality(clock.Now()) == strong || !v.t.cfg.Volumes()[v.id].Allowed) {
+			if sent = err == nil; sent && (v.t.link.quality(clock.Now()) == strong || !v.allowed()) {
 				return v.connect(ctx)
 			}
 			return err
@@ -191,7 +203,7 @@ func (v *volume) send(ctx context.Context, force bool) (err error) {
 
 // reach finds out whether the volume answers this user.
 func (v *volume) reach(ctx context.Context) error {
-	if _, exists := v.t.cfg.Volumes()[v.id]; !exists {
+	if v.t.cfg.Deleted(v.id) {
 		return errDeleted
 	}
 	if v.reachable.current() != nil {

@@ -2,6 +2,7 @@ package offline
 
 import (
 	"context"
+	"slices"
 	"syscall"
 	"time"
 
@@ -34,7 +35,7 @@ func (v *volume) disconnect(why string) {
 	v.confirmFlushed()
 	v.mirror.Disconnect()
 	for _, h := range v.handles.all() {
-		if h.flags&syscall.O_ACCMODE != syscall.O_RDONLY && errs.Has(v.mirror.Check(h.id), errs.IO) {
+		if h.writes() && errs.Has(v.mirror.Check(h.id), errs.IO) {
 			h.lost.Store(true)
 		}
 	}
@@ -45,6 +46,7 @@ func (v *volume) disconnect(why string) {
 	v.log.Info("working from the offline cache", "why", why)
 	v.t.below.Abandon(v.id, why)
 	v.releaseBelow()
+	go v.invalidateOpen() // the caller may be a request that has locked a page
 }
 
 // confirmFlushed confirms the tentative changes if the client has flushed them all.
@@ -55,13 +57,33 @@ func (v *volume) confirmFlushed() {
 }
 
 // withdraw disconnects a volume that is still reachable, after flushing it if that is quick.
-func (v *volume) withdraw(ctx context.Context, why string) {
+func (v *volume) withdraw(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, switchLimit)
 	defer cancel()
 	if v.gate.close(ctx) {
 		v.flushWithin(ctx)
 	}
-	v.disconnect(why)
+	if v.lossless() {
+		v.disconnect(linkWeak)
+	}
+}
+
+// lossless reports whether the Mirror could take over all writers. A working link is not given up otherwise.
+func (v *volume) lossless() bool {
+	return v.mirror.Whole() && !slices.ContainsFunc(v.handles.all(), func(h *handle) bool { return h.writes() && !v.mirror.Cached(h.id) })
+}
+
+// invalidateOpen makes the kernel drop the pages of all open files.
+func (v *volume) invalidateOpen() {
+	for _, h := range v.handles.all() {
+		v.invalidate(h.id, true)
+	}
+}
+
+func (v *volume) isCoherent() bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.coherent
 }
 
 // flushWithin flushes the tentative changes. A flush that has begun cannot be stopped, so it may outlast the call.
@@ -104,6 +126,7 @@ func (v *volume) connect(ctx context.Context) error {
 		v.releaseBelow()
 		return err
 	}
+	v.invalidateOpen()
 	for _, id := range append(known, v.id.Root()) {
 		v.invalidate(id, true)
 	}

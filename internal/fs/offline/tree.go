@@ -43,6 +43,8 @@ type Config struct {
 	Client *client.Tree
 	// Volumes returns all volumes as last known. It must not block.
 	Volumes func() map[ids.Volume]Volume
+	// Deleted reports whether a volume is known to be deleted.
+	Deleted func(ids.Volume) bool
 	// Probe makes one round trip to the nearest storage node.
 	Probe func(context.Context) error
 	FS    disk.FS

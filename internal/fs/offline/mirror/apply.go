@@ -164,7 +164,7 @@ func (m *Mirror) link(op *meta.Op, n *node) error {
 	switch err := m.checkAbsent(l); {
 	case err != nil:
 		return err
-	case n.lost:
+	case n.Lost:
 		return n.check()
 	case n.isDir():
 		return errs.Permission.Err()
@@ -257,7 +257,7 @@ func (m *Mirror) rename(op *meta.Op) (*node, error) {
 		err = errs.Exists.Err()
 	case old == n:
 		return n, nil
-	case n.lost: // an incomplete file must not replace a good one
+	case n.Lost: // an incomplete file must not replace a good one
 		err = n.check()
 	case m.within(m.nodes[to.Dir], n) || exchange && m.within(m.nodes[from.Dir], old):
 		err = errs.Invalid.Err()
@@ -287,7 +287,7 @@ func (n *node) checkContent(size uint64, needsOld bool) error {
 		return errs.Invalid.Err()
 	case size > MaxFile:
 		return errs.TooLarge.Err()
-	case needsOld && n.lost:
+	case needsOld && n.Lost:
 		return n.check()
 	case needsOld && !n.cached():
 		return MissError{n.ID}

@@ -189,7 +189,7 @@ func (m *Mirror) truncate(n *node, size uint64) error {
 	if size == 0 { // the old content is not needed
 		m.pinBase(n)
 		m.setData(n, &content{})
-		n.lost, n.gap = false, 0
+		n.Lost, n.gap = false, 0
 	}
 	if err := m.zero(n, size, MaxFile); err != nil {
 		return err

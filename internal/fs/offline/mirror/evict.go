@@ -33,7 +33,7 @@ func (m *Mirror) inUse(n *node) bool {
 
 // evictable returns how many bytes the eviction of a node would free. A directory outlasts what is cached in it.
 func (m *Mirror) evictable(n *node) (bytes int64, ok bool) {
-	if m.inUse(n) || n.Kept {
+	if m.inUse(n) || n.Kept || m.frozenNode(n) {
 		return 0, false
 	}
 	for _, child := range n.entries {

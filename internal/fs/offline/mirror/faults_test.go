@@ -138,6 +138,85 @@ func TestRefusedChangesStay(t *testing.T) {
 	}
 }
 
+func refuseNames(l *laptop, prefix string, class errs.Class) {
+	l.link.judge = func(op meta.Op) error {
+		if strings.HasPrefix(op.Name, prefix) {
+			return class.Err()
+		}
+		return nil
+	}
+}
+
+func TestFullVolumeKeepsWhatTheNewFilesReplace(t *testing.T) {
+	cluster, l := away(t, "write loose 0; write ref 0")
+	script(t, l, "write pack L; replace ref L; remove loose")
+	refuseNames(l, "pack", errs.NoSpace)
+	for range 2 {
+		if err := l.Reintegrate(t.Context(), false); !errs.Has(err, errs.NoSpace) {
+			t.Fatalf("Reintegrate: %v", err)
+		}
+		expect(t, cluster, "loose=0 ref=0")
+	}
+}
+
+func TestRefusalsDoNotStarveOtherChanges(t *testing.T) {
+	cluster, l := away(t, "")
+	for i := range 2*maxRefusals + 1 {
+		script(t, l, fmt.Sprintf("write bad%d L", i))
+	}
+	script(t, l, "write good L")
+	refuseNames(l, "bad", errs.Unauthorized)
+	for range 3 {
+		if l.Reintegrate(t.Context(), true) == nil {
+			t.Fatal("no refusal is reported")
+		}
+	}
+	expect(t, cluster, "good=L")
+}
+
+// What was not flushed before a crash is lost as on any node. The laptop must not go on showing it.
+func TestCrashWhileConnected(t *testing.T) {
+	_, l := away(t, "write a 0; write b 0")
+	l.comeHome()
+	script(t, l, "write new L; append a L; replace b L")
+	must(t, l.Sync())
+	l.reboot(l.disk.Crash(0))
+	l.Disconnect()
+	expect(t, l, "a=? b=0")
+	l.comeHome()
+}
+
+// Another node takes the lease and writes just before this one does.
+func TestInterleavedWriteDropsTheContent(t *testing.T) {
+	cluster, l := away(t, "write a 00")
+	l.comeHome()
+	op := meta.Op{Kind: meta.OpWrite, Ino: inode(l, "a"), Value: []byte("L")}
+	must(t, l.Follow(t.Context(), op, false, func() (meta.Attr, error) {
+		script(t, cluster, "write a CC")
+		l.link.recalls++
+		_, err := l.link.do(op)
+		return meta.Attr{}, err
+	}))
+	expect(t, l, "a=?")
+}
+
+// After a lost session, the volume's older state must not displace the changes that were lost with it.
+func TestLostSessionKeepsTentativeChanges(t *testing.T) {
+	cluster, l := away(t, "write a 0")
+	l.comeHome()
+	flushed := len(cluster.log)
+	script(t, l, "append a L")
+	cluster.rewind(flushed)
+	l.link.lost = true
+	_, err := l.Restat(t.Context(), inode(l, "a"))
+	must(t, err)
+	l.Confirm(l.Now())
+	l.Disconnect()
+	l.link.lost = false
+	l.comeHome()
+	expect(t, cluster, "a=0L")
+}
+
 func exported(t *testing.T, l *laptop) (files string) {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
@@ -214,6 +293,7 @@ func TestUncachedWriteIsReportedLost(t *testing.T) {
 	}
 	l.comeHome()
 	expect(t, cluster, "log=0")
+	must(t, l.Check(id))
 }
 
 // sample returns the records of a Mirror that has one of everything.

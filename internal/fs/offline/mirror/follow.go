@@ -271,5 +271,17 @@ func (m *Mirror) Covers(remote ids.Inode) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	n := m.byRemote[remote]
-	return n != nil && n.gap == 0 && !n.lost && (n.cached() || n.Base != nil)
+	return n != nil && n.gap == 0 && !n.Lost && (n.cached() || n.Base != nil)
+}
+
+// Whole reports whether a disconnection would lose no change.
+func (m *Mirror) Whole() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, n := range m.dirty {
+		if n.gap != 0 {
+			return false
+		}
+	}
+	return true
 }

@@ -48,6 +48,29 @@ func (m *Mirror) rewritten(l Link) bool {
 	return n != m.was(l) || n != nil && n.edited()
 }
 
+// frozen reports whether a name and its file must stay as they are cached. A fetch would mix two versions of a group
+// that is in use, or hide the volume's change from the rebase.
+func (m *Mirror) frozen(l Link) bool {
+	return m.head.Disconnected && !m.concernsDir(l) && slices.ContainsFunc(m.members(stemOf(l)), func(l Link) bool {
+		n := m.at(l)
+		return m.rewritten(l) || n != nil && n.opens > 0 && n.cached()
+	})
+}
+
+func (m *Mirror) frozenNode(n *node) bool { return slices.ContainsFunc(n.names, m.frozen) }
+
+// siblings returns the other possible names of the group of a file, if it is a database or has such files.
+func (m *Mirror) siblings(n *node, data *content) []Link {
+	const sqlite = "SQLite format 3\x00"
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	head := make([]byte, len(sqlite))
+	if _, err := m.store.read(data, nil, head, 0); len(n.names) == 0 || err != nil || string(head) != sqlite && !m.grouped(stemOf(n.name())) {
+		return nil
+	}
+	return without(m.members(stemOf(n.name())), n.name())
+}
+
 // changedGroups returns the stems of all changed files.
 func (m *Mirror) changedGroups() []Link {
 	links := m.changedLinks()

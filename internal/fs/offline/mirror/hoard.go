@@ -147,7 +147,7 @@ func (w *hoardWalk) resolve(p string) (meta.Attr, error) {
 func (m *Mirror) FetchName(ctx context.Context, l Link) error {
 	since := m.Now()
 	a, err := m.cfg.Remote.Lookup(ctx, m.RemoteOf(l.Dir), l.Name)
-	if err == nil {
+	if err == nil || errs.Has(err, errs.NotFound) {
 		m.ObserveName(since, l, a)
 	}
 	return err
@@ -183,10 +183,12 @@ func (w *hoardWalk) fill(id ids.Inode) (err error) {
 	w.m.mu.Lock()
 	defer w.m.mu.Unlock()
 	switch n := w.m.nodes[id]; {
-	case n != nil && n.cached() && (!n.stale || err == nil):
+	case n != nil && n.cached() && (!n.stale || n.Base != nil):
 		return nil
 	case err != nil:
 		return err
+	case n != nil && n.cached():
+		return errs.E(errs.Stale, "", "", "only an older version is cached")
 	}
 	return MissError{id}
 }

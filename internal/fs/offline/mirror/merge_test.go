@@ -87,20 +87,26 @@ func TestMerge(t *testing.T) {
 		{"new journal there", "write db 0", "write db L", "write db-journal C", "db=0 db-journal=C db!=L", "both-changed /db"},
 		{"database on one side", "write db 0; write db-wal 0", "write db L; remove db-wal", "chmod db 600", "db=L:600", ""},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			cluster, l := away(t, c.base)
-			script(t, l, c.here)
-			script(t, cluster, c.there)
-			must(t, l.Reintegrate(t.Context(), false))
-			var got []string
-			for _, c := range l.Conflicts() {
-				got = append(got, string(c.Kind)+" "+c.Path)
-			}
-			if expect(t, cluster, c.want); strings.Join(got, ", ") != c.conflicts {
-				t.Errorf("conflicts: %q, want %q", got, c.conflicts)
-			}
-			l.comeHome()
-		})
+		for _, first := range []string{"", ", fetched first"} {
+			t.Run(c.name+first, func(t *testing.T) {
+				cluster, l := away(t, c.base)
+				script(t, l, c.here)
+				script(t, cluster, c.there)
+				if first != "" {
+					_, _, err := l.Hoard(t.Context(), 1, l.limit)
+					must(t, err)
+				}
+				must(t, l.Reintegrate(t.Context(), false))
+				var got []string
+				for _, c := range l.Conflicts() {
+					got = append(got, string(c.Kind)+" "+c.Path)
+				}
+				if expect(t, cluster, c.want); strings.Join(got, ", ") != c.conflicts {
+					t.Errorf("conflicts: %q, want %q", got, c.conflicts)
+				}
+				l.comeHome()
+			})
+		}
 	}
 }
 
@@ -179,5 +185,32 @@ func TestCopyOfAnotherUsersFile(t *testing.T) {
 	expect(t, cluster, "a=C:672 a!=L:622")
 	if a, err := cluster.Stat(t.Context(), inode(cluster, l.Conflicts()[0].Copy[1:])); err != nil || a.Uid != 7 || a.Gid != 8 {
 		t.Errorf("the copy belongs to %d:%d (%v)", a.Uid, a.Gid, err)
+	}
+}
+
+func TestChangedGroupIsNotEvicted(t *testing.T) {
+	_, l := away(t, "write db 0; write other 0")
+	script(t, l, "write db-wal L")
+	l.Unkeep("/")
+	_, _, err := l.Hoard(t.Context(), 0, 0)
+	must(t, err)
+	for _, v := range l.Victims() {
+		l.Evict(v)
+	}
+	expect(t, l, "db=0 db-wal=L other=?")
+}
+
+func TestGroupIsCachedFromOneInstant(t *testing.T) {
+	cluster, l := away(t, "write db 0; write db-wal 0")
+	script(t, cluster, "write db 1; write db-wal 1")
+	must(t, l.Fill(t.Context(), inode(l, "db-wal")))
+	expect(t, l, "db=? db-wal=1")
+}
+
+func TestModeArrivesBeforeTheFilesThatItProtects(t *testing.T) {
+	_, l := away(t, "mkdir d")
+	script(t, l, "chmod d 700; write d/secret L")
+	if l.comeHome(); l.link.commits[0][0].Mode != 0o700 {
+		t.Errorf("sent first: %+v", l.link.commits[0][0])
 	}
 }

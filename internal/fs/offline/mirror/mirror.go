@@ -112,9 +112,15 @@ func Open(cfg Config) (*Mirror, error) {
 	if err := m.load(); err != nil {
 		return nil, errors.Join(err, s.close())
 	}
-	// After a crash while connected, the volume has all that was synced, and may have more than this disk.
+	// After a crash while connected, the volume has all that was synced. It may have fewer of the tentative changes than
+	// this disk, or later ones, so they are neither shown nor sent.
 	if !m.head.Disconnected {
-		m.confirm(m.head.Tick)
+		for _, n := range m.dirty {
+			if n.Cur.Edit != n.Base.Edit {
+				n.Base.Data = nil
+			}
+		}
+		m.revert()
 	}
 	return m, nil
 }
@@ -154,7 +160,8 @@ func (m *Mirror) Disconnect() {
 	defer m.mu.Unlock()
 	m.head.Disconnected, m.store.headChanged = true, true
 	for _, n := range m.dirty {
-		n.lost, n.gap = n.lost || n.gap != 0, 0
+		n.Lost, n.gap = n.Lost || n.gap != 0, 0
+		m.modified(n)
 	}
 }
 
@@ -166,6 +173,12 @@ func (m *Mirror) Connect() bool {
 		return false
 	}
 	m.head.Disconnected, m.store.headChanged = false, true
+	for _, n := range m.nodes {
+		if n.Lost { // the client reports the loss from now on
+			n.Lost = false
+			m.modified(n)
+		}
+	}
 	return true
 }
 

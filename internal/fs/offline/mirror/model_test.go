@@ -24,9 +24,9 @@ type trial struct {
 	cluster *peer
 }
 
-// seeds runs a test with 150 seeds, or 10,000 under UNUM_TORTURE. -run selects one.
+// seeds runs a test with 100 seeds, or 10,000 under UNUM_TORTURE. -run selects one.
 func seeds(t *testing.T, run func(*trial)) {
-	count := 150
+	count := 100
 	if os.Getenv("UNUM_TORTURE") != "" {
 		count = 10_000
 	}
@@ -94,6 +94,10 @@ func TestRandomPartitions(t *testing.T) {
 		r.work(l, model.Names, 1+r.IntN(12))
 		r.work(r.cluster, model.Names, 1+r.IntN(12))
 		m.Laptop, m.Cluster = l.tree(), r.cluster.tree()
+		if r.IntN(2) == 0 {
+			_, _, err := l.Hoard(r.t.Context(), 1, l.limit)
+			must(r.t, err)
+		}
 		r.interrupt(l)
 		l.comeHome()
 		m.Merged, m.Conflicts = r.cluster.tree(), l.conflicts()

@@ -48,6 +48,7 @@ type node struct {
 	Used     int64     `cbor:"10,keyasint,omitempty"`
 	Last     Link      `cbor:"11,keyasint"` // its latest name, which may be gone
 	Kept     bool      `cbor:"12,keyasint,omitempty"`
+	Lost     bool      `cbor:"13,keyasint,omitempty"` // it had a gap at the disconnection
 
 	entries  map[string]*node
 	names    []Link
@@ -60,7 +61,6 @@ type node struct {
 	tenure    uint64 // of the write lease under which Cur is known to be current
 	stale     bool   // the volume has a newer version
 	gap       Tick   // of a tentative change that is missing here, because the content is not cached
-	lost      bool   // such a change was not flushed before the disconnection
 }
 
 func (n *node) isDir() bool  { return n.Cur.kind() == syscall.S_IFDIR }

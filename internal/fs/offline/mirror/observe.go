@@ -34,7 +34,7 @@ func (m *Mirror) ObserveName(since Tick, l Link, a meta.Attr) ids.Inode {
 		n = m.observe(since, a)
 	}
 	if d, err := m.use(l.Dir); err == nil && m.quiet(d, since) {
-		m.learn(l, n)
+		m.observeEntry(l, n)
 	}
 	return idOf(n)
 }
@@ -70,6 +70,8 @@ func (m *Mirror) observe(since Tick, a meta.Attr) *node {
 	n := m.intern(a)
 	switch {
 	case !m.quiet(n, since) || m.head.Disconnected && (n.Base != nil || a.Nlink == 0):
+	case m.frozenNode(n):
+		n.stale = a.Ctime != n.Cur.Attr.Ctime
 	case n.Cur.Data != nil && n.Base == nil && a.Ctime != n.Cur.Attr.Ctime && (m.head.Disconnected || n.opens == 0):
 		n.stale = true // an old version is better than none until Fill has the new one
 	default:
@@ -103,6 +105,22 @@ func (m *Mirror) uncache(n *node) {
 		n.Base.Data, n.Base.Edit = nil, n.Cur.Edit
 	}
 	m.setData(n, nil)
+}
+
+// observeEntry is learn for a name that was fetched outside a rebase.
+func (m *Mirror) observeEntry(l Link, n *node) {
+	old := m.at(l)
+	if old == n {
+		return
+	}
+	if m.frozen(l) || m.head.Disconnected && n != nil && !n.isDir() && n.Base != nil {
+		m.nodes[l.Dir].Filled = 0
+		return
+	}
+	if main := m.at(stemOf(l)); old != nil && old.isFile() && stemOf(l) != l && main != nil && main.Base == nil { // it needs that log
+		m.uncache(main)
+	}
+	m.learn(l, n)
 }
 
 // learn caches that a name leads to n, or nowhere, in the volume. Pending changes take precedence.
@@ -167,7 +185,7 @@ func (m *Mirror) Fill(ctx context.Context, id ids.Inode) error {
 	n := m.observe(since, v.Attr)
 	done := n.filled(v.Attr.Ctime) || !n.isDir() && n.cached() && n.Base != nil
 	current := n.cached() && n.Cur.Attr.Ctime == v.Attr.Ctime
-	inUse := n.Cur.Data != nil && !current && n.opens > 0
+	inUse := n.base().Attr.Ctime != v.Attr.Ctime && (n.Cur.Data != nil && n.opens > 0 || m.frozenNode(n))
 	m.mu.Unlock()
 	switch {
 	case n.ID != id:
@@ -175,7 +193,7 @@ func (m *Mirror) Fill(ctx context.Context, id ids.Inode) error {
 	case done:
 		return nil
 	case inUse:
-		return errs.E(errs.Busy, "", "", "an older version is open on this machine")
+		return errs.E(errs.Busy, "", "", "an older version is in use on this machine")
 	case v.kind() == syscall.S_IFDIR:
 		return m.fillDir(ctx, n, v)
 	case v.kind() == syscall.S_IFREG && !current:
@@ -226,13 +244,19 @@ func (m *Mirror) fillFile(ctx context.Context, n *node, v *version) error {
 			return err
 		}
 	}
+	siblings := m.siblings(n, v.Data)
+	for _, l := range siblings {
+		if err := m.FetchName(ctx, l); err != nil && !errs.Has(err, errs.NotFound) {
+			return err
+		}
+	}
 	since := m.Now()
 	if a, err := m.cfg.Remote.Stat(ctx, v.Attr.Ino); err != nil {
 		return err
 	} else if a.Ctime != v.Attr.Ctime {
 		return errChanging
 	}
-	return m.install(n, v, since)
+	return m.install(n, v, since, siblings...)
 }
 
 func (m *Mirror) extend(c *content, data []byte) error {
@@ -245,15 +269,15 @@ func (m *Mirror) extend(c *content, data []byte) error {
 	return err
 }
 
-// install caches a version of anything but a directory.
-func (m *Mirror) install(n *node, v *version, since Tick) error {
+// install caches a version of anything but a directory, and drops the older versions of its group's other files.
+func (m *Mirror) install(n *node, v *version, since Tick, siblings ...Link) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	newer := n.base().Attr.Ctime != v.Attr.Ctime
 	switch {
 	case m.byRemote[v.Attr.Ino] != n || !m.quiet(n, since):
 		return errChanging
-	case n.Base != nil && (newer || n.cached()):
+	case n.Base != nil && (newer || n.cached()), newer && m.frozenNode(n):
 		return errChanging
 	case n.Base != nil:
 		n.Base.Data, n.Base.Target = v.Data, v.Target
@@ -264,7 +288,11 @@ func (m *Mirror) install(n *node, v *version, since Tick) error {
 	}
 	if n.Cur.Target = v.Target; v.Data != nil {
 		m.setData(n, v.Data)
-		n.lost = n.lost && m.head.Disconnected
+	}
+	for _, l := range siblings {
+		if s := m.at(l); s != nil && s.stale && s.Base == nil && !m.frozen(l) {
+			m.uncache(s)
+		}
 	}
 	m.touch(n)
 	return nil
@@ -316,18 +344,18 @@ func (m *Mirror) installDir(d *node, v *version, list []meta.Dirent, found map[i
 	if !d.alive() {
 		return nil, true
 	}
+	d.Complete, d.Filled = true, v.Attr.Ctime
 	for name := range d.entries {
 		if !listed[name] {
-			m.learn(Link{d.ID, name}, nil)
+			m.observeEntry(Link{d.ID, name}, nil)
 		}
 	}
-	d.Complete, d.Filled = true, v.Attr.Ctime
 	for _, e := range list {
 		if child, ok := found[e.Ino]; ok {
 			n := m.intern(child.Attr)
 			n.Cur.Target = child.Target
 			m.modified(n)
-			m.learn(Link{d.ID, e.Name}, n)
+			m.observeEntry(Link{d.ID, e.Name}, n)
 		}
 	}
 	if d.changing > 0 { // such a change hides the volume's entry, and may cancel out

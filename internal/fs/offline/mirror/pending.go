@@ -175,6 +175,12 @@ func (m *Mirror) discard() error {
 			return errs.E(errs.Busy, "discard changes", m.path(n.name()), "a program has the file open")
 		}
 	}
+	m.revert()
+	return nil
+}
+
+// revert returns every changed node and name to its base.
+func (m *Mirror) revert() {
 	bases := map[Link]*node{}
 	for l := range m.changes {
 		bases[l] = m.was(l)
@@ -199,5 +205,4 @@ func (m *Mirror) discard() error {
 		}
 	}
 	m.head.Intent, m.store.headChanged, m.planned, m.refusals = nil, true, map[ids.Inode]bool{}, nil
-	return nil
 }

@@ -12,11 +12,12 @@ import (
 
 // unit is a set of changes that must be committed together. Its guards and operations name nodes by ID.
 type unit struct {
-	key     Link
-	guards  []meta.Guard
-	ops     []meta.Op
-	uploads map[int]upload // by the index of their OpWrite
-	effects []effect
+	key      Link
+	guards   []meta.Guard
+	ops      []meta.Op
+	uploads  map[int]upload // by the index of their OpWrite
+	effects  []effect
+	destroys bool // it removes or overwrites something
 }
 
 // effect is what a commit does to a base: to that of the entry At, or else to that of the node.
@@ -68,6 +69,9 @@ func (m *Mirror) plan() ([]*unit, []*content) {
 	slices.SortStableFunc(items, func(a, b item) int { return cmp.Compare(a.at, b.at) })
 	for _, it := range items {
 		p.begin(it.l)
+		if it.n != nil && len(it.n.names) > 0 {
+			p.placeDir(m.parent(it.n))
+		}
 		if it.n == nil || it.n.edited() && len(it.n.names) > 0 {
 			p.visit(it.l)
 		}
@@ -115,6 +119,7 @@ func (p *planner) set(l Link, n *node) {
 // touches records that the unit changes a node. If destructive, or if cached content must stay valid, nobody else may
 // have changed the node. A file that is only moved may be in use elsewhere.
 func (p *planner) touches(n *node, sent *version, destructive bool) {
+	p.unit.destroys = p.unit.destroys || destructive && n.Remote != 0
 	guarded := !n.isDir() && (destructive || n.cached())
 	if guarded {
 		p.unit.guards = append(p.unit.guards, meta.Guard{Ino: n.ID, Unlocked: destructive})
@@ -166,6 +171,9 @@ func (p *planner) visit(l Link) {
 func (p *planner) placeDir(d *node) {
 	if len(d.names) > 0 {
 		p.place(d.names[0])
+	}
+	if d.Remote != 0 { // a mode that protects its files must arrive before them
+		p.send(d)
 	}
 }
 

@@ -143,7 +143,7 @@ func (m *Mirror) Check(id ids.Inode) error {
 }
 
 func (n *node) check() error {
-	if n.lost {
+	if n.Lost {
 		return errs.E(errs.IO, "", "", "the network failed while the file was being written, and it was not cached; see unum lost list")
 	}
 	return nil

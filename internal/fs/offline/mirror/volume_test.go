@@ -81,6 +81,8 @@ type peer struct {
 	session ids.Session
 	flushed int
 	last    uint64
+	recalls uint64
+	lost    bool
 	// fault runs before each call, and after a commit with the step "reply". Its error fails the call.
 	fault func(step string) error
 	// judge may refuse an operation.
@@ -162,7 +164,7 @@ func (p *peer) Leased(ino ids.Inode) (meta.Attr, uint64) {
 	if err != nil {
 		return a, 0
 	}
-	return a, 1
+	return a, 1 + p.recalls
 }
 
 func (p *peer) Flush(context.Context) error {
@@ -170,7 +172,7 @@ func (p *peer) Flush(context.Context) error {
 	return nil
 }
 
-func (p *peer) Lost() bool                                 { return false }
+func (p *peer) Lost() bool                                 { return p.lost }
 func (p *peer) Begin(context.Context) (Batch, error)       { return p, p.step("begin") }
 func (p *peer) LastCommit(context.Context) (uint64, error) { return p.last, p.step("last") }
 
