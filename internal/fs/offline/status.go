@@ -36,7 +36,7 @@ const (
 // Status describes a volume. All paths in this file start at the root of the file system.
 type Status struct {
 	Volume ids.Volume
-	Name   string // its number, if it was deleted
+	Name   string // its number, if it was deleted and another volume has its name
 	Path   string // empty if this machine has not used it yet
 	State  State
 	// Changes and Bytes are waiting to be sent.
@@ -61,7 +61,16 @@ func (t *Tree) Status() (list []Status) {
 	return list
 }
 
-func (v *volume) name() string { return cmp.Or(v.t.cfg.Volumes()[v.id].Name, fmt.Sprint(uint32(v.id))) }
+func (v *volume) name() string {
+	volumes := v.t.cfg.Volumes()
+	name := v.mirror.Name(volumes[v.id].Name)
+	for id, other := range volumes {
+		if id != v.id && other.Name == name {
+			name = ""
+		}
+	}
+	return cmp.Or(name, fmt.Sprint(uint32(v.id)))
+}
 
 func (v *volume) state() (State, error) {
 	link := v.t.link.quality(clock.Now())

@@ -54,12 +54,16 @@ func openVolume(t *Tree, id ids.Volume) (v *volume, err error) {
 	v.cluster.since.Store(int64(clock.Now()))
 	v.mirror, err = mirror.Open(mirror.Config{Volume: id, Remote: v.cluster, FS: cfg.FS, Dir: t.dirOf(id), User: cfg.User, Machine: cfg.Machine,
 		Rights: cfg.Rights, Limit: cfg.Limit, Now: clock.Wall, Log: v.log})
-	if err == nil && v.mirror.Connect() { // strict until the link proves to be down
+	if err != nil {
+		return nil, err
+	}
+	v.mirror.Name(cfg.Volumes()[id].Name)
+	if v.mirror.Connect() { // strict until the link proves to be down
 		v.coherent = true
 		v.connected.begin()
 		v.reachable.begin()
 	}
-	return v, err
+	return v, nil
 }
 
 // serve runs a request on a node: through the client while the volume is connected, and otherwise on the Mirror.

@@ -141,6 +141,9 @@ func (m *Mirror) create(op *meta.Op, remote ids.Inode) (*node, error) {
 	if v.kind() == syscall.S_IFREG {
 		v.Data = &content{}
 	}
+	if !named {
+		v.Attr.Nlink = 0
+	}
 	acl := d.Cur.Xattrs[meta.DefaultList]
 	inherited, err := v.Attr.Inherit(acl, op.Umask)
 	if err != nil {

@@ -231,3 +231,13 @@ func (m *Mirror) SetRoute(route []Hop) {
 	defer m.mu.Unlock()
 	m.head.Route, m.store.headChanged = route, true
 }
+
+// Name returns the volume's last known name, which is current unless that is empty.
+func (m *Mirror) Name(current string) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if current != "" && current != m.head.Name {
+		m.head.Name, m.store.headChanged = current, true
+	}
+	return m.head.Name
+}

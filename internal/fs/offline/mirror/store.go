@@ -37,6 +37,7 @@ type header struct {
 	Disconnected bool    `cbor:"3,keyasint,omitempty"`
 	Intent       *intent `cbor:"4,keyasint,omitempty"`
 	Route        []Hop   `cbor:"5,keyasint,omitempty"`
+	Name         string  `cbor:"6,keyasint,omitempty"`
 
 	conflicts map[uint64]*conflict
 	kept      map[string]bool // by path; true for a whole subtree
