@@ -171,7 +171,7 @@ func (s *Signature) Verify(secret string, now time.Time) error {
 	// Most clients sign the canonical form of the path, and some the form that they send.
 	u := s.request.URL
 	if !s.matches(key, EscapePath(u.Path)) && !s.matches(key, u.EscapedPath()) {
-		return denied("SignatureDoesNotMatch", "The signature is wrong. Check the key's secret.")
+		return denied("SignatureDoesNotMatch", "The signature is wrong. Check the key's secret, and that the method, path and headers are those that were signed.")
 	}
 	switch age := now.Sub(s.time); {
 	case age < -maxSkew, s.expires == 0 && age > maxSkew:
