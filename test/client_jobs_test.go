@@ -82,9 +82,9 @@ func TestClientRoams(t *testing.T) {
 	}
 	t.Parallel()
 	c := clientJobsLab(t)
-	for _, a := range atTerminals {
+	for _, a := range atTerminals { // root's PATH may have programs that ana cannot run
 		t.Run(a.name, func(t *testing.T) {
-			if plain, got := a.do(c.sit(t, "n3", "")), a.do(c.sit(t, "n3", "UNUM run ")); !slices.Equal(got, plain) {
+			if plain, got := a.do(c.sit(t, "n3", "")), a.do(c.sit(t, "n3", "UNUM run -e PATH=/usr/bin:/bin ")); !slices.Equal(got, plain) {
 				t.Errorf("%q\nplainly\n%q", got, plain)
 			}
 		})

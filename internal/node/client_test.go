@@ -514,3 +514,21 @@ func TestManyAtOnce(t *testing.T) {
 	}
 	wg.Wait()
 }
+
+// Behind NAT, a client may have the same address as a storage node.
+func TestClientAtAStorageNodesAddress(t *testing.T) {
+	ctx := t.Context()
+	n1, _ := founded(t)
+	_, cfg, stop := join(t, ctx, n1, state.RoleClient)
+	settled(t, n1, 2)
+	stop()
+	cfg.Addr = n1.cfg.Addr
+	c, _ := start(t, cfg)
+	testenv.Await(t, "the address is recorded, and the client reports its status", func() bool {
+		m := n1.monitor.Status(ctx).Members[1]
+		return m.Addr == cfg.Addr && m.Alive && m.Self != nil
+	})
+	if p := n1.catalog.Successor(n1.catalog.Known()[1]); p != 0 || !c.tracker.Alive(1) {
+		t.Errorf("the client is taken for the storage node's replacement")
+	}
+}
