@@ -77,8 +77,7 @@ type locker struct {
 }
 
 func (p *place) locker(name string) *locker {
-	self, err := os.Executable()
-	p.ok(err, "executable")
+	const self = "/proc/self/exe" // its directory may be closed to this user
 	l := &locker{p: p, cmd: exec.Command(self, p.at(name)), name: name}
 	l.cmd.Env = append(os.Environ(), "UNUM_TEST_WORKER=lock")
 	out, err := l.cmd.StdoutPipe()

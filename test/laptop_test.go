@@ -129,7 +129,7 @@ func (c *cluster) sameRights(store, client string) {
 		f acl 7:7 600; setfacl -m g:3001:r acl; f user-acl 7:7 600; setfacl -m u:2001:rw user-acl
 		d closed 0:0 700; d search 0:0 711; d sticky 0:0 1777; d team 7:3000 2770; d frozen 2001:2001 555
 	done`
-	const probe = `t() { (eval "$1") >/dev/null 2>&1 && echo "yes: $1" || echo "no: $1"; }
+	const probe = `t() { echo "$1: $( (eval "$1") 2>&1 >/dev/null | sed "s/.*: //")"; }
 		for f in own namesake public open group excluded acl user-acl; do
 			t "cat $f"; t "echo y >> $f"; t "touch $f"; t "chown 7 $f"; t "chgrp 9 $f"; t "setfacl -m u:9:r $f"; t "chmod 604 $f"
 		done

@@ -54,6 +54,9 @@ func printNodes(out io.Writer, st *api.StatusResponse) error {
 				tree, jobs, free = yes[j.Mounted], fmt.Sprint(j.Jobs), fmt.Sprintf("%.1f GiB", float64(j.Free)/(1<<30))
 			}
 		}
+		if j.Role == "client" && st.Members[i].Self != nil {
+			tree = yes[j.Mounted]
+		}
 		if j.Drained {
 			j.State += ",drained"
 		}

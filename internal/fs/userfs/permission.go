@@ -22,8 +22,8 @@ const (
 const openExec = 0x20
 
 var (
-	errDenied       error = syscall.EACCES
-	errNotPermitted error = syscall.EPERM
+	errDenied       = errs.Unauthorized.Err() // EACCES
+	errNotPermitted = errs.Permission.Err()   // EPERM
 )
 
 // checking reports whether the kernel's checks must be made up for.

@@ -184,7 +184,7 @@ func account(ctx context.Context, named *uint32) (uint32, error) {
 	}
 	uid := access.LocalUID(socket.Cred{UID: *named})
 	if own != 0 && own != uid {
-		return 0, errs.E(errs.Permission, "", "", "only root may log another account in or out")
+		return 0, errs.E(errs.Permission, "", "", "only root may log another account in or out").WithRemedy("use sudo, or omit --account")
 	}
 	return uid, nil
 }

@@ -11,7 +11,7 @@ import (
 
 // device checks that the mount has the device number that it has on other machines.
 func (m *Machine) device(context.Context) []Finding {
-	if m.Mount == "" {
+	if m.Mount == "" || m.Client { // no job moves to a client
 		return nil
 	}
 	var st unix.Statx_t
