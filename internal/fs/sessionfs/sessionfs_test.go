@@ -11,9 +11,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 func TestSemantics(t *testing.T) {
@@ -111,4 +113,19 @@ func TestFailedWriteKeepsTheOldVersion(t *testing.T) {
 	newWorld(t, true).sh(`echo old >a/f; touch quota
 		if head -c 2M /dev/urandom | dd of=a/f bs=64k; then exit 1; fi
 		test "$(cat a/f b/f | xargs)" = "old old"`)
+}
+
+// Gateways write below the layer.
+func TestWriteThroughTheClient(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	w.sh("echo old >a/f; cat a/f b/f >/dev/null")
+	c, ctx := w.a.cfg.Client, t.Context()
+	e, err := c.Lookup(ctx, inProcess, ids.RootInode, "f")
+	w.ok(err)
+	c.Forget(e.Attr.Ino, 1)
+	_, err = c.Write(ctx, inProcess, e.Attr.Ino, 0, 0, []byte("new"), vfs.WriteInfo{})
+	w.ok(err)
+	c.Replied(vfs.OpWrite, e.Attr.Ino)
+	w.sh(`test "$(cat a/f b/f | xargs)" = "new new"`)
 }
