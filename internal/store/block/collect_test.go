@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -101,21 +100,6 @@ func TestPutAgain(t *testing.T) {
 	if at := c.has(name); !slices.Equal(at, []ids.Node{1, 2, 3}) || c.sent != len(b) {
 		t.Errorf("it is at %v, and %d bytes were sent", at, c.sent)
 	}
-}
-
-// A copy of stored content is sent only to the replica whose block is damaged.
-func TestPutOfStoredBlock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t, 3)
-		b := data(1, 10_000)
-		name := c.put(1, b)
-		c.spoil(2, b)
-		c.sent = 0
-		c.put(1, b)
-		if _, err := c.nodes[2].local(name, nil); err != nil || c.sent != len(b) {
-			t.Errorf("%d bytes were sent; reading the damaged replica: %v", c.sent, err)
-		}
-	})
 }
 
 // A block that is missing here and that nothing names any more is not looked for: so it is when the log

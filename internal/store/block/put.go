@@ -55,8 +55,6 @@ func (c *Client) putOnce(ctx context.Context, v ids.Volume, data []byte, again b
 		return ids.BlockName{}, errs.E(errs.TooLarge, "put block", "", "%d bytes, limit %d", len(data), ids.MaxBlock)
 	}
 	name := NameOf(c.cfg.Key, data)
-	// If this node has the block, as after a copy, the others probably have it too.
-	again = again || c.cfg.Local != nil && c.cfg.Local.Has(name)
 	place := c.cfg.Placement()
 	keep := place.Copies(v)
 	var live []ids.Node // who keeps it first, then who stands in for one that cannot

@@ -57,10 +57,7 @@ func (c *Client) servePut(_ context.Context, from ids.Node, req, data []byte) (a
 		if !m.Held {
 			return c.store(&m, data, from)
 		}
-		buf := spare.Get().(*[ids.MaxBlock]byte)
-		defer spare.Put(buf)
-		// The copy is read, because a damaged one must be written again.
-		if _, err := c.cfg.Local.Get(m.Name, buf[:]); err != nil || !c.cfg.Local.Claim(m.Name) {
+		if !c.cfg.Local.Claim(segment.Name(m.Name)) {
 			return errs.E(errs.NotFound, "put block", short(m.Name), "not in the store")
 		}
 		if m.Surplus { // the claim protects it from a collection that is under way
