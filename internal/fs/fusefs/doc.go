@@ -30,7 +30,7 @@
 //
 // A signal to a blocked program causes an INTERRUPT. Lock waits end at once, as do all calls of a
 // program that is being killed. Other calls get Config.Patience to finish, because programs do not
-// expect stat or open to fail when a child exits or a timer fires.
+// expect stat or open to fail when a child exits or a timer fires. vfs.Request.Killable lifts that limit.
 //
 // # Lock order
 //

@@ -30,7 +30,7 @@ func (t *requestTable) interrupt(unique uint64, patience time.Duration) bool {
 		// followed must be looked for.
 		start, look := clock.Now(), min(killLook, patience)
 		r.timer = time.AfterFunc(look, func() {
-			if clock.Now().Sub(start) >= patience || dying(r.pid) {
+			if clock.Now().Sub(start) >= patience && !r.killable.Load() || dying(r.pid) {
 				r.cancel()
 				return
 			}

@@ -155,3 +155,12 @@ func (m *Mount) openInode(ino ids.Inode) (int, error) {
 	binary.NativeEndian.PutUint32(h[4:], uint32(ino))
 	return unix.OpenByHandleAt(root, unix.NewFileHandle(handleType, h[:]), unix.O_PATH|unix.O_CLOEXEC)
 }
+
+// NodeOf returns the node ID of a file in a FUSE mount, or 0. For a link in /proc/PID/fd it causes no request.
+func NodeOf(dir int, name string) ids.Inode {
+	h, _, err := unix.NameToHandleAt(dir, name, unix.AT_SYMLINK_FOLLOW)
+	if err != nil || h.Type() != handleType || h.Size() < 8 {
+		return 0
+	}
+	return ids.Inode(binary.NativeEndian.Uint32(h.Bytes()))<<32 | ids.Inode(binary.NativeEndian.Uint32(h.Bytes()[4:]))
+}

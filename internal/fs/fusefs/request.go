@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -18,6 +19,7 @@ type request struct {
 	mount           *Mount      // nil in tests
 	turn            uint64      // of the worker that carries it out
 	timer           *time.Timer // cancels it when patience ends; guarded by requestTable.mu
+	killable        atomic.Bool // patience never ends
 	own             bool        // it comes of Refresh
 	before          lookups     // of the same thread, just before
 
@@ -55,6 +57,8 @@ func (r *request) Connection() context.Context {
 	}
 	return r.mount.ctx
 }
+
+func (r *request) Killable() { r.killable.Store(true) }
 
 func (r *request) Reentrant() bool { return r.own }
 

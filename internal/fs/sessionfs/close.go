@@ -32,10 +32,18 @@ func (t *Tree) Flush(ctx context.Context, req vfs.Request, id ids.Inode, fh, own
 	}
 	err := t.beforeUnlock(req, v.file, owner)
 	h := t.handle(v, fh)
-	if c, d := t.binding(v); h == nil {
+	c, d := t.binding(v)
+	if h == nil {
 		err = errCopyGone
 	} else if err == nil && h.writes() && c.Unpublished() && t.closes(req, d, h) {
 		err = t.publish(req, d, fh, false)
+	}
+	if err != nil && d != nil { // a rename may arrive before the release
+		t.mu.Lock()
+		if c.Unpublished() {
+			t.noteFailure(ino)
+		}
+		t.mu.Unlock()
 	}
 	return cmp.Or(err, t.Tree.Flush(ctx, req, ino, fh, owner))
 }
@@ -49,7 +57,7 @@ func (t *Tree) closes(req vfs.Request, d *draft, h *handle) bool {
 	if !alone && d.size.Load() > 0 { // /proc does not say to which handle a descriptor belongs
 		return h.has(stateWrote) || d.has(flagMappable) && h.slot[handleFlags].Load()&syscall.O_ACCMODE == syscall.O_RDWR
 	}
-	return !t.writing(d.view.file.ino, func() []int { return sharers(h.opener(), req.Pid, d.size.Load() == 0) })
+	return t.heldDraft([]*draft{d}, func() []int { return sharers(h.opener(), req.Pid, d.size.Load() == 0) }) == nil
 }
 
 // Fsync publishes the view's draft.
@@ -133,7 +141,7 @@ func (t *Tree) endDraft(d *draft, failure error) {
 		t.failed, t.failure = clock.Now(), failure
 	}
 	if failure != nil {
-		t.failures = append(t.failures[max(0, len(t.failures)-maxFailures):], f.ino)
+		t.noteFailure(f.ino)
 	}
 	t.cfg.Memory.Free(d.slot)
 	t.mu.Unlock()
@@ -147,7 +155,13 @@ func concernsAll(err error) bool {
 	return errs.Errno(err) == syscall.EIO && !errors.Is(err, errIncomplete)
 }
 
-// takeFailure fails once after a file's changes were set aside, because a shell ignores the error of a close
+// noteFailure is for takeFailure. The caller holds t.mu.
+func (t *Tree) noteFailure(ino ids.Inode) {
+	t.forgetFailure(ino)
+	t.failures = append(t.failures[max(0, len(t.failures)-maxFailures):], ino)
+}
+
+// takeFailure fails once after a close or release could not publish a file, because a shell ignores the error of a close
 // and goes on to rename the file.
 func (t *Tree) takeFailure(f *file) error {
 	t.mu.Lock()

@@ -1,7 +1,6 @@
 package sessionfs
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -120,35 +119,24 @@ func (t *Tree) workingCopy(ctx context.Context, a meta.Attr, empty bool) (*copie
 // A process sees its own changes, and everyone on the node sees a file that was empty, because programs hand
 // such files to each other by name. Writers share a draft so that appends are not lost, unless they start from scratch.
 func (t *Tree) draftFor(req vfs.Request, f *file, flags uint32) *draft {
-	var latest *draft
-	var open bool
-	openers := map[uint32]*draft{} // if there is a choice
 	t.mu.Lock()
-	for _, d := range f.drafts {
-		if d.writers == 0 {
-			continue
-		}
-		latest, open = d, d.has(flagNew) || writes(flags)
-		if truncates(flags) {
-			open = d.has(flagNew) && !d.has(flagRewrite)
-		}
-		for _, h := range d.view.handles {
-			if h.writes() && len(f.drafts) > 1 {
-				openers[h.opener()] = d
-			}
-		}
+	drafts := slices.DeleteFunc(slices.Clone(f.drafts), func(d *draft) bool { return d.writers == 0 })
+	if len(drafts) == 0 || truncates(flags) && !writes(flags) {
+		t.mu.Unlock()
+		return nil
+	}
+	latest := drafts[len(drafts)-1]
+	shared := latest.has(flagNew) || writes(flags)
+	if truncates(flags) {
+		shared = latest.has(flagNew) && !latest.has(flagRewrite)
 	}
 	t.mu.Unlock()
-	own := nearest(req.Pid, openers)
-	switch {
-	case latest == nil || truncates(flags) && !writes(flags):
-		return nil
-	case (own != nil || !open) && t.writing(f.ino, func() []int { return []int{int(req.Pid)} }):
-		return cmp.Or(own, latest)
-	case open:
-		return latest
+	if !shared || len(drafts) > 1 {
+		if own := t.heldDraft(drafts, func() []int { return []int{int(req.Pid)} }); own != nil || !shared {
+			return own
+		}
 	}
-	return nil
+	return latest
 }
 
 // joinDraft enters the view of the draft that an open shares. If it returns nil, the drafts that were ending are published.

@@ -145,7 +145,7 @@ func (t *Tree) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, na
 		defer t.unpin(f)
 		defer t.changed(f.ino, 0)
 		if i == 0 || flags&meta.RenameExchange != 0 {
-			if err := t.beforeRename(req, f); err != nil {
+			if err := t.beforeRename(ctx, req, f); err != nil {
 				return err
 			}
 		}
@@ -153,14 +153,16 @@ func (t *Tree) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, na
 	return t.Tree.Rename(ctx, req, parent, name, newParent, newName, flags)
 }
 
-func (t *Tree) beforeRename(req vfs.Request, f *file) error {
-	if err := t.takeFailure(f); err != nil {
+func (t *Tree) beforeRename(ctx context.Context, req vfs.Request, f *file) error {
+	if d := t.draftFor(req, f, syscall.O_RDONLY); d != nil {
+		if err := t.publishAll(req, d, 0); err != nil {
+			return err
+		}
+	}
+	if err := t.awaitEnding(ctx, f); err != nil { // released since the lookup
 		return err
 	}
-	if d := t.draftFor(req, f, syscall.O_RDONLY); d != nil {
-		return t.publishAll(req, d, 0)
-	}
-	return nil
+	return t.takeFailure(f)
 }
 
 // Unlink removes a name.

@@ -138,6 +138,7 @@ func (t *Tree) created(ctx context.Context, req vfs.Request, e *vfs.Entry, o *vf
 
 // enter returns the view for an open that has arrived at another or at none, and counts the open as its user.
 func (t *Tree) enter(ctx context.Context, req vfs.Request, f *file, at *view, flags uint32) (*view, error) {
+	req.Killable() // an interrupted fetch would start from the beginning
 	select {
 	case f.opening <- struct{}{}:
 	default: // ctx.Done costs a switch of goroutines

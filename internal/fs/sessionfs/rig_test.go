@@ -80,6 +80,7 @@ type blocks struct {
 	m          sync.Map
 	full       string
 	puts, gets atomic.Int64
+	beforeGet  atomic.Pointer[func(context.Context)] // runs once
 }
 
 func (b *blocks) Put(_ context.Context, d []byte) (ids.BlockName, error) {
@@ -94,7 +95,10 @@ func (b *blocks) Put(_ context.Context, d []byte) (ids.BlockName, error) {
 func (b *blocks) PutWhole(ctx context.Context, d []byte) (ids.BlockName, error) { return b.Put(ctx, d) }
 func (b *blocks) PutAgain(ctx context.Context, d []byte) (ids.BlockName, error) { return b.Put(ctx, d) }
 func (b *blocks) Near(context.Context, ids.BlockName) ([]byte, func(), bool)    { return nil, nil, false }
-func (b *blocks) Get(_ context.Context, n ids.BlockName) ([]byte, error) {
+func (b *blocks) Get(ctx context.Context, n ids.BlockName) ([]byte, error) {
+	if f := b.beforeGet.Swap(nil); f != nil {
+		(*f)(ctx)
+	}
 	b.gets.Add(1)
 	if v, ok := b.m.Load(n); ok {
 		return v.([]byte), nil
@@ -112,6 +116,8 @@ type world struct {
 	hub    hub
 	blocks blocks
 	a, b   *node
+
+	patience time.Duration // of further nodes
 }
 
 type node struct {
@@ -180,7 +186,7 @@ func (w *world) node(id ids.Node, name string, passthrough bool) *node {
 		Session: func(ids.Volume) bool { return !exists(filepath.Join(w.dir, "unix")) },
 		Copies:  copies.Config{Dir: dir + ".cache", Limit: func() int64 { return 8 << 20 }, Reserve: func(int64) {}}})
 	w.ok(err)
-	m := fusefs.New(fusefs.Config{Dir: dir, Tree: n, Guard: true, Passthrough: passthrough, Log: log})
+	m := fusefs.New(fusefs.Config{Dir: dir, Tree: n, Guard: true, Passthrough: passthrough, Patience: w.patience, Log: log})
 	c.SetKernel(n.Attach(m))
 	w.start(m.Run)
 	select {

@@ -2,15 +2,18 @@ package sessionfs
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/lostfound"
@@ -128,4 +131,57 @@ func TestWriteThroughTheClient(t *testing.T) {
 	w.ok(err)
 	c.Replied(vfs.OpWrite, e.Attr.Ino)
 	w.sh(`test "$(cat a/f b/f | xargs)" = "new new"`)
+}
+
+// The kernel releases a file some time after its close. Here a child delays that.
+func TestRenameFailsBetweenFailedCloseAndRelease(t *testing.T) {
+	t.Parallel()
+	newWorld(t, true).sh(`echo good >a/f; echo stale >a/tmp; touch full; mkfifo hold
+		exec 3>a/tmp; cat hold >/dev/null 2>&1 & exec 4>hold; seq 300000 >&3; exec 3>&-
+		mv a/tmp a/f || :; exec 4>&-; wait; test $(cat b/f) = good`)
+}
+
+// With passthrough, the kernel releases a mapped file when its descriptor is closed.
+func TestMappedFileCountsAsOpen(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	w.sh("echo old >a/f")
+	fd, err := unix.Open(filepath.Join(w.dir, "b/f"), unix.O_PATH|unix.O_CLOEXEC, 0) // holds the inode, as a mapping does
+	w.ok(err)
+	defer unix.Close(fd)
+	w.sh("cat b/f")
+	e, err := w.b.cfg.Client.Lookup(t.Context(), inProcess, ids.RootInode, "f")
+	w.ok(err)
+	testenv.Await(t, "the release", func() bool {
+		w.b.mu.Lock()
+		defer w.b.mu.Unlock()
+		return w.b.files[e.Attr.Ino].current.users == 0
+	})
+	if !w.b.IsOpen(e.Attr.Ino) {
+		t.Error("a job could move with a mapping of this version")
+	}
+}
+
+// A program with a periodic timer could otherwise never open a large file.
+func TestOnlyFatalSignalsEndAFetch(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	w.patience = time.Millisecond
+	w.node(4, "c", true)
+	for signal, takes := range map[unix.Signal]time.Duration{unix.SIGUSR1: 300 * time.Millisecond, unix.SIGKILL: 10 * time.Second} {
+		w.blocks.beforeGet.Store(new(func(ctx context.Context) {
+			var pid int
+			text, _ := os.ReadFile(filepath.Join(w.dir, "pid"))
+			if _, err := fmt.Sscan(string(text), &pid); err != nil || unix.Kill(pid, signal) != nil {
+				t.Errorf("cannot signal process %q", text)
+			}
+			if ended := !clock.Sleep(ctx, takes); ended != (signal == unix.SIGKILL) {
+				t.Errorf("%v: the fetch ended: %v", signal, ended)
+			}
+		}))
+		w.sh(`head -c 1M /dev/urandom >a/f; sh -c 'trap : USR1; echo $$ >pid; exec 3<c/f' 2>/dev/null || :`)
+		if w.blocks.beforeGet.Load() != nil {
+			t.Error("nothing was fetched")
+		}
+	}
 }

@@ -53,7 +53,7 @@ type Tree struct {
 	lastView  ids.Inode
 	failed    clock.Instant // when a draft was last set aside
 	failure   error
-	failures  []ids.Inode // files whose draft was set aside; see takeFailure
+	failures  []ids.Inode // files that were closed but not published; see takeFailure
 }
 
 // inProcess is the request for the layer's own work.
@@ -85,12 +85,13 @@ func (t *Tree) stat(ctx context.Context, ino ids.Inode) (meta.Attr, error) {
 
 func (t *Tree) path(ino ids.Inode) string { return t.cfg.Client.LastPath(ino, t.cfg.Entry) }
 
-// IsOpen reports whether a local program has the file open or mapped with session semantics.
+// IsOpen reports whether a local program may have the file open or mapped with session semantics. A mapping with
+// passthrough has no handle, so a view that was open counts until the kernel forgets it.
 func (t *Tree) IsOpen(ino ids.Inode) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f := t.files[ino]
-	return f != nil && slices.ContainsFunc(f.views, func(v *view) bool { return v.users > 0 })
+	return f != nil && slices.ContainsFunc(f.views, func(v *view) bool { return v.users > 0 || v.pages != 0 })
 }
 
 // Secure is client.Tree.Secure that also covers the files that were closed since an instant. Shells ignore the

@@ -49,6 +49,7 @@ type Origin interface {
 	Record(Progress)
 	Recorded() Progress
 	Waits()
+	Killable()
 	Connection() context.Context
 	AfterReply(f func())
 	Lend(buf, data []byte) bool
@@ -108,6 +109,13 @@ func (r Request) Recorded() Progress {
 func (r Request) Waits() {
 	if r.Origin != nil {
 		r.Origin.Waits()
+	}
+}
+
+// Killable lets only a fatal signal end the request's context. It is for long work whose steps are bounded.
+func (r Request) Killable() {
+	if r.Origin != nil {
+		r.Origin.Killable()
 	}
 }
 

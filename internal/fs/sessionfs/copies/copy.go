@@ -144,6 +144,16 @@ func (c *Copy) save() error {
 	return nil
 }
 
+// openElsewhere reports whether anything but c.File may refer to the local file. A mapping with passthrough outlives
+// its FUSE handle, and even the daemon. The kernel grants a write lease only to a file's sole user.
+func (c *Copy) openElsewhere() bool {
+	_, err := unix.FcntlInt(c.File.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
+	if err == nil {
+		_, err = unix.FcntlInt(c.File.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
+	}
+	return err != nil
+}
+
 // stat returns zeros on failure, which match no earlier result.
 func (c *Copy) stat() (st unix.Stat_t) {
 	_ = unix.Fstat(int(c.File.Fd()), &st)

@@ -234,7 +234,7 @@ func (s *Store) check(c *Copy, changed unix.Timespec) bool {
 // nobody else uses it.
 func (s *Store) Writable(c *Copy) (*Copy, error) {
 	s.mu.Lock()
-	alone := c.users == 1
+	alone := c.users == 1 && !c.openElsewhere()
 	if alone {
 		s.uncache(c)
 	}

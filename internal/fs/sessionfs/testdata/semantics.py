@@ -1,5 +1,5 @@
 """Checks session semantics on two mounts of one volume, a and b in the working directory."""
-import errno, fcntl, mmap, os, random, shutil, sqlite3, subprocess, sys, unittest
+import ctypes, errno, fcntl, mmap, os, random, shutil, sqlite3, subprocess, sys, unittest
 from concurrent.futures import ThreadPoolExecutor
 
 ROUNDS = 100 if os.environ.get("UNUM_TORTURE") else 8
@@ -133,6 +133,21 @@ class Semantics(unittest.TestCase):
         m[:] = b"end"
         m.close()
         self.both(b"end")
+
+    def test_mapping_without_a_descriptor_keeps_its_version(self):
+        libc = ctypes.CDLL(None)  # Python's mmap keeps a descriptor, unlike the dynamic linker
+        libc.mmap.restype = ctypes.c_void_p
+        with raw(self.a) as f:
+            at = libc.mmap(None, 3, mmap.PROT_READ, mmap.MAP_PRIVATE, f.fileno(), ctypes.c_long(0))
+        self.addCleanup(libc.munmap, ctypes.c_void_p(at), 3)
+        self.sh("printf new 1<>$A")
+        self.both(b"new")
+        self.assertEqual(ctypes.string_at(at, 3), b"old")
+
+    def test_descriptor_of_another_version_does_not_delay_close(self):
+        with raw(self.a, "r+b"):
+            put(self.b, b"other")
+            self.test_idle_child_does_not_delay_close()
 
     def test_exec(self):
         shutil.copy("/bin/cat", self.a)
