@@ -87,7 +87,7 @@ func (c *cluster) sessionJobs() {
 func (c *cluster) sessionPowerLoss() {
 	c.soft("n2", "seq 900000 >tmp; mv tmp large; echo old >open; cmp large - <large", "")
 	output := c.softBehind("n2", "exec 3>open; echo unfinished >&3; mkdir writing; await never")
-	const copies = "find /var/lib/unum/copies -size +5M"
+	const copies = "find /var/lib/unum/versions -size +5M"
 	cached := c.must("n2", inSoft+"await writing; sync -f /var/lib/unum; echo closed >durable; "+copies)
 	c.lab("kill", "n1", "n2", "n3")
 	output()

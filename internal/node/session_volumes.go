@@ -15,7 +15,7 @@ import (
 func (n *Node) openSessionVolumes(cfg sessionfs.Config) (*sessionfs.Tree, error) {
 	const owner = "session volumes"
 	cfg.Entry, cfg.SetAside, cfg.Log = n.catalog.MountEntry, n.fs.lost.Put, n.part("sessionfs")
-	cfg.Copies = copies.Config{Dir: n.cfg.dir().Join(datadir.DirCopies),
+	cfg.Copies = copies.Config{Dir: n.cfg.dir().Join(datadir.DirVersions),
 		Limit:   func() int64 { return n.fs.cache.Room(owner) },
 		Reserve: func(bytes int64) { n.fs.cache.Reserve(owner, bytes) }}
 	return sessionfs.New(cfg)

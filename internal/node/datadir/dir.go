@@ -41,7 +41,7 @@ const (
 	DirGroups     = "groups"
 	DirBlocks     = "blocks"
 	DirCache      = "cache"       // the disk cache
-	DirCopies     = "copies"      // whole files of session volumes
+	DirVersions   = "versions"    // whole files of session volumes
 	DirKept       = "blocks.kept" // blocks of a quarantined node, for its successor
 	DirOffline    = "offline"     // a client's copies of volumes, with unsent changes, by UID and volume
 	DirLost       = "lost"        // unflushed changes of lost sessions
@@ -160,7 +160,7 @@ func (dir Dir) Forget() error {
 // Prepare completes it.
 func (dir Dir) purge() error {
 	var failed error
-	for _, p := range []string{DirBlocks, DirCache, DirCopies, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, logcopy.DirName} {
+	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(dir.FS, dir.Path)); failed != nil {
