@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/inodestate"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -97,6 +98,11 @@ func (lh *leaseHolder) onRecall(ctx context.Context, _ ids.Node, req []byte) (an
 	q, err := decode[server.RecallRequest](req)
 	if err != nil {
 		return nil, err
+	}
+	if lh.cfg.User != nil { // on a slow link the flush outlasts the call, and no write may slip in before the next
+		var cancel context.CancelFunc
+		ctx, cancel = opctx.Bounded(context.WithoutCancel(ctx))
+		defer cancel()
 	}
 	return lh.recall(ctx, &q)
 }

@@ -3,7 +3,9 @@ package client
 import (
 	"context"
 	"slices"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -60,6 +62,17 @@ func (cfg *Config) minBacklog() int64 {
 		return minClientDirty
 	}
 	return minDirty
+}
+
+// recallPause is a few round trips of a slow link.
+const recallPause = 500 * time.Millisecond
+
+// yieldToRecalls holds a writer back after a slow flush. A recall that has waited for that flush, and the one
+// that follows it, would otherwise have to flush the next write too.
+func (cfg *Config) yieldToRecalls(ctx context.Context, began clock.Instant) {
+	if cfg.User != nil && clock.Now().Sub(began) > 2*flushWithin {
+		clock.Sleep(ctx, recallPause)
+	}
 }
 
 // mayList reports whether the leader is likely to list a directory, which the caller has locked.

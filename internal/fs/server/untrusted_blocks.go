@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -165,11 +166,12 @@ type upload struct {
 
 // receive adds a piece to its upload, and returns the bytes so far.
 func (n *clientNode) receive(uid uint32, q *PutRequest) []byte {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.stalls.uploading = clock.Now().Add(uploadGap)
 	if q.From == 0 && len(q.Data) == int(q.Size) {
 		return q.Data
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
 	u := &upload{uid: uid, sum: q.Sum}
 	if i := slices.IndexFunc(n.uploads, func(o *upload) bool { return o.uid == uid && o.sum == q.Sum }); i >= 0 {
 		u = n.uploads[i]

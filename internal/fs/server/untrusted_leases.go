@@ -15,9 +15,15 @@ import (
 const (
 	// stallGrace is how long a client node may take for a recall before the time counts against it.
 	stallGrace = time.Second
-	// maxStall is how much such time evicts the node, whatever progress it reports. With stallGrace, Term and
-	// expireTick it stays below the time limit of an operation.
+	// maxStall is how much such time evicts the node, whatever progress it reports.
 	maxStall = 8 * time.Second
+	// uploadDiscount divides the time during which the node's data arrives: a block takes 10 s at 1 Mbit/s.
+	uploadDiscount = 8
+	// uploadGap is how long after a piece of data that still holds.
+	uploadGap = 4 * time.Second
+	// maxRecall is the age at which one recall evicts the node in any case. With Term and two expireTicks it
+	// stays below the time limit of an operation.
+	maxRecall = 13 * time.Second
 	// stallRecovery is how many times as long as a stall it takes to forget it.
 	stallRecovery = 5
 	// evictedFor is how long an evicted node can neither renew nor open a session.
@@ -31,19 +37,24 @@ const (
 // stallBudget accounts for the time for which a client node has kept others waiting. It spans sessions, so that
 // opening a new one gains nothing.
 type stallBudget struct {
-	spent   time.Duration
-	last    clock.Instant // when the last stall ended
-	evicted clock.Instant // until when
+	spent     time.Duration
+	last      clock.Instant // when the last stall ended
+	evicted   clock.Instant // until when
+	uploading clock.Instant // until when uploadDiscount applies
 }
 
-// charge adds a stall of length d that ends now, and reports whether it evicts the node.
-func (b *stallBudget) charge(now clock.Instant, d time.Duration) bool {
+// charge adds a stall of length d that ends now, and reports whether it evicts the node. With expired, a recall
+// has reached maxRecall.
+func (b *stallBudget) charge(now clock.Instant, d time.Duration, expired bool) bool {
 	if now < b.evicted {
 		return false
 	}
 	quiet := max(0, now.Sub(b.last)-d)
+	if now < b.uploading {
+		d /= uploadDiscount
+	}
 	b.spent, b.last = max(0, b.spent-quiet/stallRecovery)+d, now
-	if b.spent < maxStall {
+	if b.spent < maxStall && !expired {
 		return false
 	}
 	b.evicted = now.Add(evictedFor)
@@ -65,7 +76,7 @@ func (l *leadership) chargeStalls() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := clock.Now()
-	stalling := l.table.Overdue(now, stallGrace)
+	stalling, expired := l.table.Overdue(now, stallGrace), l.table.Overdue(now, maxRecall)
 	for _, a := range l.apart {
 		if a.ss.client != nil && a.ss.client.reporting {
 			stalling = append(stalling, a.ss.id)
@@ -78,7 +89,7 @@ func (l *leadership) chargeStalls() {
 		}
 		n := l.s.clientNode(ss.node)
 		n.mu.Lock()
-		evicts := n.stalls.charge(now, expireTick)
+		evicts := n.stalls.charge(now, expireTick, slices.Contains(expired, id))
 		n.mu.Unlock()
 		if evicts {
 			l.auditSession(ss, "keep leases", errs.E(errs.Busy, "", "", "evicted for %v: recalls were not answered in time", evictedFor))

@@ -11,18 +11,25 @@ import (
 
 func TestStallBudget(t *testing.T) {
 	for name, c := range map[string]struct {
-		stall, pause time.Duration
-		evicted      bool
+		stall, pause     time.Duration
+		rounds           int
+		uploads, evicted bool
 	}{
-		"a slow flush now and then":  {4 * time.Second, 30 * time.Second, false},
-		"answers at the last moment": {3 * time.Second, 2 * time.Second, true},
+		"a slow flush now and then":  {4 * time.Second, 30 * time.Second, 100, false, false},
+		"answers at the last moment": {3 * time.Second, 2 * time.Second, 4, false, true},
+		"blocks over a slow link":    {11 * time.Second, time.Second, 5, true, false},
+		"uploads as an excuse":       {11 * time.Second, time.Second, 10, true, true},
+		"uploads and never answers":  {maxRecall, 0, 1, true, true},
 	} {
 		var b stallBudget
 		now, evicted := clock.Now(), false
-		for range 100 {
-			for range c.stall / expireTick {
+		if c.uploads {
+			b.uploading = now.Add(time.Hour)
+		}
+		for range c.rounds {
+			for i := range c.stall / expireTick {
 				now = now.Add(expireTick)
-				evicted = b.charge(now, expireTick) || evicted
+				evicted = b.charge(now, expireTick, stallGrace+i*expireTick > maxRecall) || evicted
 			}
 			now = now.Add(c.pause)
 		}
