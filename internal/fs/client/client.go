@@ -158,7 +158,7 @@ func New(config Config) *Client {
 	c.namespace = &namespace{sess: sess, inodes: c.inodes, backlog: c.backlog, kernel: c.kernel, flusher: c.flusher, leases: c.leases,
 		names: c.names, recovery: c.recovery, writer: c.writer}
 	c.sweeper = &sweeper{sess: sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel, flusher: c.flusher, leases: c.leases}
-	c.locks = &locks.Client{Session: sess, Cache: lockCache{c}, Memory: cfg.Memory, SlotKind: slotLock, Log: cfg.Log}
+	c.locks = &locks.Client{Session: sess, Cache: lockCache{c}, Memory: cfg.Memory, Limited: cfg.User != nil, SlotKind: slotLock, Log: cfg.Log}
 	sess.SetHooks(session.Hooks{
 		Opened: c.leases.reportOpen, Expired: c.recovery.dropAllPages, Lost: c.recovery.recover,
 		Changed: c.backlog.dropNumbers, Resumed: c.flusher.resumed, StoreAgain: c.flusher.storeAgain,

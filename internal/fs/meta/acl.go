@@ -195,6 +195,7 @@ func (t *txn) inherit(n, p *node, umask uint32) {
 	for _, name := range names {
 		t.set(t.store.named(tagXattr, n.Attr.Ino, name), list)
 		n.Xattrs++
+		t.work += len(list)
 	}
 }
 

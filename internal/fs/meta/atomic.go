@@ -156,6 +156,7 @@ func (t *txn) dryRun(c *Command) refusal {
 	dry.Reader, dry.Writer = scratchReader{t.Reader, changes.values}, changes
 	for i, r := range dry.run(c, &Results{}).Ops {
 		if r.Err != 0 {
+			t.work = dry.work
 			return no(errs.Class(r.Err), "operation %d: %s", i, r.Why)
 		}
 	}

@@ -212,7 +212,11 @@ func (t *txn) doAuthorized(op *Op) Result {
 	case op.Kind == OpReserve && len(t.own.Numbers) >= maxClientRanges:
 		return Result{Err: uint8(errs.NoSpace), Why: "the session has too many unused inode numbers"}
 	}
-	if err := t.authorizer.Check(op); err != nil {
+	err := t.authorizer.Check(op)
+	if t.work > maxClientWork {
+		err = ErrTooMuchWork
+	}
+	if err != nil {
 		t.denied = true
 		return Result{Err: uint8(errs.ClassOf(err)), Why: err.Error()}
 	}

@@ -178,6 +178,7 @@ func (t *txn) setLock(op *Op) refusal {
 		want.Domain, want.Server = 0, 0
 	}
 	locks := t.locks(op.Ino)
+	t.work += max(0, len(locks)-MaxClientCachedLocks) * recordWork
 	if want.Domain != 0 || op.Kind == OpReclaim {
 		want.Session = 0
 		if r := t.checkDomainLock(op.Kind, locks, &want); r.refused() {
@@ -193,7 +194,7 @@ func (t *txn) setLock(op *Op) refusal {
 		}
 	}
 	now := relock(locks, want)
-	if len(now) > MaxLocks && want.Type != unix.F_UNLCK {
+	if len(now) > MaxLocks && want.Type != unix.F_UNLCK || t.authorizer != nil && len(now) > max(len(locks), maxSplitLocks) {
 		return no(errs.TooLarge, "inode %d has %d locks already", op.Ino, len(locks))
 	}
 	if !slices.Equal(locks, now) {

@@ -205,7 +205,10 @@ func (t *txn) command(cmd []byte) *Results {
 		res = t.changeDomain(c.Domain)
 	default:
 		t.rules = c.Rules
-		return t.batch(c)
+		if res = t.batch(c); c.User != nil {
+			res.Work = t.work
+		}
+		return res
 	}
 	res.Index = t.index
 	return res
@@ -511,6 +514,7 @@ type txn struct {
 
 	authorizer *Authorizer // nil for a trusted node
 	denied     bool        // it has refused an operation
+	work       int         // see maxClientWork
 
 	// of snapshots
 	snaps          []*snapshot        // nil: not read yet

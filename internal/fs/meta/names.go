@@ -314,6 +314,9 @@ func (t *txn) below(dir, top ids.Inode) bool {
 		if dir == top {
 			return true
 		}
+		if t.work += stepWork; t.nodes[dir] == nil {
+			t.work += recordWork
+		}
 		n := t.node(dir)
 		if n == nil || n.Attr.Parent == dir {
 			return false

@@ -404,4 +404,6 @@ type Results struct {
 	Number uint64 `cbor:"9,keyasint,omitempty"`
 	// Fingerprint is that of the operations that have results, if the command has a User.
 	Fingerprint []byte `cbor:"20,keyasint,omitempty"`
+	// Work is what a command with a User has cost beyond its size: see maxClientWork. It is not stored.
+	Work int `cbor:"-"`
 }

@@ -226,6 +226,11 @@ func (l *leadership) unclaim(ticket uint64) {
 // change but those whose data change under the session's own write lease, and
 // fills in which children its names lead to now.
 func (s *Server) resolve(l *leadership, q *ApplyRequest) ([]ids.Inode, error) {
+	if slices.ContainsFunc(q.Ops, func(op meta.Op) bool { return op.Kind == meta.OpSetXattr }) {
+		if err := s.cfg.State.xattrsFit(q.Ops); err != nil {
+			return nil, err
+		}
+	}
 	var inos []ids.Inode
 	child := func(parent ids.Inode, name string) (ids.Inode, error) {
 		d, err := s.cfg.State.Lookup(parent, name)
@@ -274,9 +279,6 @@ func (s *Server) resolve(l *leadership, q *ApplyRequest) ([]ids.Inode, error) {
 		case meta.OpLink:
 			inos = append(inos, op.Parent, op.Ino)
 		case meta.OpSetXattr:
-			if err := s.cfg.State.xattrsFit(q.Ops[i : i+1]); err != nil {
-				return nil, err
-			}
 			inos = append(inos, op.Ino)
 		case meta.OpRetire: // who makes names by himself must not go on
 			inos = append(inos, op.Ino)
@@ -327,7 +329,7 @@ func (s *Server) keep(l *leadership, q *ApplyRequest) (removed func()) {
 		}
 		inos = append(inos, ino)
 	}
-	return l.removing(inos)
+	return l.removing(distinct(inos))
 }
 
 // removing has who opens inos wait until removed is called. The caller holds l.mu.
@@ -356,16 +358,20 @@ func (l *leadership) creating(q *ApplyRequest) (noted func()) {
 		return func() {}
 	}
 	done := make(chan struct{})
+	var dirs []ids.Inode
+	for i := range q.Ops {
+		dirs = append(dirs, q.Ops[i].Parent)
+	}
+	dirs = distinct(dirs)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i := range q.Ops {
-		l.creates[q.Ops[i].Parent] = append(l.creates[q.Ops[i].Parent], done)
+	for _, p := range dirs {
+		l.creates[p] = append(l.creates[p], done)
 	}
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		for i := range q.Ops {
-			p := q.Ops[i].Parent
+		for _, p := range dirs {
 			rest := slices.DeleteFunc(slices.Clone(l.creates[p]), func(c chan struct{}) bool { return c == done })
 			if l.creates[p] = rest; len(rest) == 0 {
 				delete(l.creates, p)
@@ -474,15 +480,19 @@ func (l *leadership) all(ctx context.Context, done []chan struct{}, op string) e
 // created waits until it is noted who opens what q may remove, if that is just
 // being created.
 func (l *leadership) created(ctx context.Context, q *ApplyRequest) error {
-	var wait []chan struct{}
-	l.mu.Lock()
+	var dirs []ids.Inode
 	for i := range q.Ops {
 		switch op := &q.Ops[i]; {
 		case op.Kind == meta.OpUnlink && op.Ino != 0:
-			wait = append(wait, l.creates[op.Parent]...)
+			dirs = append(dirs, op.Parent)
 		case op.Kind == meta.OpRename && op.ToIno != 0:
-			wait = append(wait, l.creates[op.ToParent]...)
+			dirs = append(dirs, op.ToParent)
 		}
+	}
+	var wait []chan struct{}
+	l.mu.Lock()
+	for _, dir := range distinct(dirs) {
+		wait = append(wait, l.creates[dir]...)
 	}
 	l.mu.Unlock()
 	return l.all(ctx, wait, "remove")

@@ -147,9 +147,17 @@ func (l *leadership) run() {
 // propose puts one command into the log and returns its results. If the role ends
 // meanwhile the error is the reason for that, at which clients ask the next leader.
 func (l *leadership) propose(ctx context.Context, c *meta.Command) (*meta.Results, error) {
+	var client *clientNode
 	if c.Rules = meta.Rules; c.Session != 0 {
-		c.User = l.userOf(c.Session)
+		c.User, client = l.userOf(c.Session)
 	}
+	if client != nil {
+		return client.paced(func() (*meta.Results, error) { return l.replicate(ctx, c) })
+	}
+	return l.replicate(ctx, c)
+}
+
+func (l *leadership) replicate(ctx context.Context, c *meta.Command) (*meta.Results, error) {
 	b, err := wire.Marshal(c)
 	if err != nil {
 		return nil, err

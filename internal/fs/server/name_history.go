@@ -32,11 +32,24 @@ func (l *leadership) changed(by ids.Session, ops []meta.Op, done []meta.Result) 
 				versions[dir] = a.Version
 			}
 			if v := versions[dir]; v != 0 {
-				l.trail.Note(dir, v, op.Name, op.ToName)
+				name, other := namesIn(op, dir)
+				l.trail.Note(dir, v, name, other)
 				versions[dir] = v - 1
 			}
 		}
 	}
+}
+
+// namesIn returns the names that an operation changes in one of its directories. A user who may list that one must
+// not learn a name in the other.
+func namesIn(op *meta.Op, dir ids.Inode) (name, other string) {
+	switch {
+	case op.Kind != meta.OpRename || dir != op.ToParent:
+		return op.Name, ""
+	case dir != op.Parent:
+		return op.ToName, ""
+	}
+	return op.Name, op.ToName
 }
 
 // since tells where the names lead that were changed in a directory since a version.

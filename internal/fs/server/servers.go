@@ -21,7 +21,8 @@ type Servers struct {
 	log   *slog.Logger
 	count *counts
 
-	clients *Clients
+	clients  *Clients
+	decoding sync.Map // ids.Node to *sync.Mutex: see admit
 
 	mu  sync.Mutex
 	by  map[ids.Group]*serving

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/auth/principal"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
@@ -91,10 +92,12 @@ func newClientSession(uid uint32) *clientSession {
 
 // clientNode is the state of a client node in one volume that outlives its sessions.
 type clientNode struct {
-	searching sync.Mutex // held while the volume is searched for a name
+	searching sync.Mutex    // held while the volume is searched for a name
+	proposing chan struct{} // a semaphore of maxClientProposals
 
 	mu        sync.Mutex // a leaf
 	stalls    stallBudget
+	rested    clock.Instant      // when the pause for its expensive changes ends
 	applying  map[[2]uint64]bool // session and sequence number of the requests in progress
 	uploads   []*upload
 	overQuota uint64 // bytes added beyond the quota
@@ -105,7 +108,7 @@ type clientNode struct {
 func (s *Server) clientNode(n ids.Node) *clientNode {
 	c, ok := s.clientNodes.Load(n)
 	if !ok {
-		c, _ = s.clientNodes.LoadOrStore(n, &clientNode{applying: map[[2]uint64]bool{}})
+		c, _ = s.clientNodes.LoadOrStore(n, &clientNode{applying: map[[2]uint64]bool{}, proposing: make(chan struct{}, maxClientProposals)})
 	}
 	return c.(*clientNode)
 }
@@ -158,7 +161,7 @@ func serveClients[Q, R any](s *Servers, method string, cost time.Duration, f cli
 			return nil, nil, err
 		}
 		var q Q
-		r, err := s.identify(ctx, from, method, req, data, &q)
+		r, err := s.admit(ctx, from, method, req, data, &q)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -237,15 +240,15 @@ func (r *request) bind(id ids.Session) error {
 	return errs.E(errs.Stale, "serve", "", "session %d of %v has ended", id, r.who)
 }
 
-// userOf returns the user whose rights limit a session's operations, or nil for a trusted node. The log refuses
-// operations of a client node's session that have no user.
-func (l *leadership) userOf(id ids.Session) *meta.User {
+// userOf returns the user whose rights limit a session's operations and its node, or nil for a trusted node.
+// The log refuses operations of a client node's session that have no user.
+func (l *leadership) userOf(id ids.Session) (*meta.User, *clientNode) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if ss := l.sessions[id]; ss != nil && ss.client != nil {
-		return ss.client.user
+		return ss.client.user, l.s.clientNode(ss.node)
 	}
-	return nil
+	return nil, nil
 }
 
 // asClient returns a request on behalf of a client node's session, for checks that no call has caused.
@@ -300,6 +303,6 @@ func (r *request) renew(ctx context.Context, q *RenewRequest) (RenewReply, error
 }
 
 func (r *request) closed(ctx context.Context, q *ClosedRequest) (Empty, error) {
-	r.chargeItems(len(q.Inos))
+	q.Inos = distinct(q.Inos)
 	return r.s.closed(ctx, r.who.Node, q)
 }

@@ -34,7 +34,6 @@ const (
 // apply checks what the log cannot: paths, blocks, space, and the fields that coherence relies on. The log
 // checks permissions (meta.Authorizer).
 func (r *request) apply(ctx context.Context, q *ApplyRequest) (reply ApplyReply, err error) {
-	r.chargeItems(len(q.Ops) + len(q.Want) + len(q.Relinquish))
 	if err := cmp.Or(checkForm(q), r.checkLeases()); err != nil {
 		return reply, err
 	}
@@ -170,7 +169,7 @@ func checkForm(q *ApplyRequest) error {
 			return malformed
 		}
 	}
-	return nil
+	return checkRewrites(q.Ops)
 }
 
 // beginApply keeps two requests with one sequence number apart, so that repeat sees the first one's results.
@@ -195,7 +194,6 @@ func (r *request) checkPaths(ctx context.Context, q *ApplyRequest, repeated bool
 	latest := clock.Wall().Add(maxClockLead).UnixNano()
 	err = r.view(ctx, func(v *userView) error {
 		if v.strict = q.Commit != nil; v.strict {
-			r.chargeItems(len(q.Commit.Guards))
 			for _, g := range q.Commit.Guards {
 				if err := v.checkEntry(g.Parent, g.Name, g.Ino); errs.Has(err, errs.NotFound) {
 					return errs.E(errs.NameTooOld, "commit", "", "%v", err)

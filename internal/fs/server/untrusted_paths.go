@@ -25,6 +25,8 @@ const (
 	searchSpan = 1 << 14
 	// maxMounts bounds the volumes on a path.
 	maxMounts = 64
+	// longPath is the number of directories after which the check of a path may pause.
+	longPath = 256
 )
 
 // inodeSet is a sparse bitmap.
@@ -69,12 +71,13 @@ type userView struct {
 	quick  bool // a file without a valid hint counts as unreachable
 
 	searched map[ids.Inode]error // results of search
+	reached  inodeSet            // directories for which searchAbove has succeeded
 	unborn   *meta.Unborn
 }
 
 func (r *request) view(ctx context.Context, f func(v *userView) error) error {
 	_, err := read(r.s.cfg.State, func(v meta.View) (Empty, error) {
-		return Empty{}, f(&userView{View: v, r: r, ctx: ctx, searched: map[ids.Inode]error{}})
+		return Empty{}, f(&userView{View: v, r: r, ctx: ctx, searched: map[ids.Inode]error{}, reached: inodeSet{}})
 	})
 	return err
 }
@@ -167,7 +170,23 @@ func (v *userView) search(dir ids.Inode) error {
 
 // searchAbove checks all directories above dir, which is in the volume of in, up to the root of all volumes.
 func (v *userView) searchAbove(in meta.View, dir meta.Attr, fresh bool, mounts int) (err error) {
+	var path []ids.Inode
+	defer func() {
+		if err == nil {
+			for _, ino := range path {
+				v.reached.add(ino)
+			}
+		}
+	}()
 	for dir.Parent != dir.Ino {
+		if v.reached.has(dir.Ino) {
+			return nil
+		}
+		if path = append(path, dir.Ino); len(path)%longPath == 0 {
+			if err := v.r.awaitShare(v.ctx); err != nil {
+				return err
+			}
+		}
 		v.r.chargeItems(1)
 		if dir, err = in.GetAttr(dir.Parent); err != nil {
 			return err
@@ -195,7 +214,7 @@ func (v *userView) searchAbove(in meta.View, dir meta.Attr, fresh bool, mounts i
 func (v *userView) findName(file ids.Inode) error {
 	v.r.node.searching.Lock()
 	defer v.r.node.searching.Unlock()
-	if err := v.r.Gate.AdmitWork(v.r.who.Node, 0, false); err != nil {
+	if err := v.r.awaitShare(v.ctx); err != nil {
 		return err
 	}
 	began := time.Now()

@@ -66,6 +66,7 @@ type Client struct {
 	Memory   *fusefs.Memory
 	SlotKind uint64 // of the owners' slots in Memory
 	Log      *slog.Logger
+	Limited  bool // on a client node: see meta.MaxClientCachedLocks
 }
 
 // Get returns the first lock that conflicts with l, or l as an unlock.
@@ -218,7 +219,7 @@ func (c *Client) setLocal(ctx context.Context, req vfs.Request, in Inode, l meta
 	ctx, cancel := opctx.Uninterruptible(ctx, req)
 	defer cancel()
 	l.Session = c.Session.ID()
-	ch := &Change{file: f, lock: l, wait: wait}
+	ch := &Change{file: f, lock: l, wait: wait, limited: c.Limited}
 	ch.Op = meta.Op{Kind: meta.OpSetLock, Ino: in.Number(), Lock: &ch.lock}
 	if done, err = c.Cache.Change(ctx, req, in, ch); err == errNoChange {
 		return true, nil

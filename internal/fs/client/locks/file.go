@@ -105,10 +105,11 @@ var errNoChange = errors.New("no change")
 type Change struct {
 	Op meta.Op
 
-	file *File
-	lock meta.Lock
-	wait bool
-	next []meta.Lock
+	file    *File
+	lock    meta.Lock
+	wait    bool
+	limited bool // see Client.Limited
+	next    []meta.Lock
 }
 
 // Check refuses the change or defers it to the leader. The caller holds the inode's lock.
@@ -120,7 +121,7 @@ func (c *Change) Check() (leader bool, err error) {
 		return true, nil
 	case held != nil && !c.wait && c.lock.Kind == meta.LockPosix && f.certain(held, c.lock.Session):
 		return false, errs.LockHeld.Err()
-	case !ok:
+	case !ok, c.limited && len(f.list) > meta.MaxClientCachedLocks:
 		return true, nil
 	case slices.Equal(next, f.list):
 		return false, errNoChange
