@@ -167,3 +167,36 @@ func TestSlowTransfersKeepAClientConnected(t *testing.T) {
 	}
 	wg.Wait()
 }
+
+func TestClientCallsAreBoundedByBytes(t *testing.T) {
+	t.Parallel()
+	const size, fit = 3 << 20, clientBytes / (3 << 20)
+	server, client, _ := behindRouter(t, 0)
+	release, results := make(chan struct{}), make(chan error)
+	server.Handle("hold", func(ctx context.Context, _ ids.Node, _, _ []byte) (any, []byte, error) {
+		select {
+		case <-release:
+		case <-ctx.Done():
+		}
+		return 0, nil, ctx.Err()
+	})
+	call := func() error {
+		_, err := client.Call(t.Context(), 1, "hold", 0, make([]byte, size), nil)
+		return err
+	}
+	for range fit + 1 {
+		go func() { results <- call() }()
+	}
+	if err := <-results; !errs.Has(err, errs.Busy) {
+		t.Errorf("the call beyond the limit: %v", err)
+	}
+	close(release)
+	for range fit {
+		if err := <-results; err != nil {
+			t.Error(err)
+		}
+	}
+	if err := call(); err != nil {
+		t.Errorf("after the others have ended: %v", err)
+	}
+}

@@ -26,6 +26,8 @@ const (
 	// gave up makes room at its end before the handler has ended.
 	callsInHand = 1024
 	bulkInHand  = 16
+	// clientBytes bounds the requests and unsent replies of the calls that a client node has in progress on one link.
+	clientBytes = 32 << 20
 	// streamsInHand bounds the streams a node has open to a peer: each attached
 	// command there needs up to four.
 	streamsInHand = 8192
@@ -56,6 +58,7 @@ type link struct {
 	made    time.Time
 	waiting atomic.Int64             // answers or streams waited for
 	serving atomic.Int64             // streams served
+	bytes   atomic.Int64             // see clientBytes
 	served  map[string]*atomic.Int64 // by share: calls whose answers have no room yet; the reader's
 
 	mu     sync.Mutex
@@ -257,7 +260,8 @@ func (l *link) gotCall(f wire.Frame) error {
 	}
 	refused := l.permit(h.Method)
 	serving := l.shared(h.Method, refused == nil)
-	if n := serving.Load(); n >= 2*l.lane.inHand() {
+	size := int64(len(f.Header) + len(f.Body))
+	if n := serving.Load(); n >= 2*l.lane.inHand() || l.roaming && !l.dialled && l.bytes.Load()+size > clientBytes {
 		l.answer(h.ID, frame{}, errs.E(errs.Busy, h.Method, l.e.cfg.Self.String(), "%d calls are already in progress", n), true)
 		return nil
 	}
@@ -273,6 +277,7 @@ func (l *link) gotCall(f wire.Frame) error {
 		return errs.E(errs.Corrupt, "receive", l.peer.String(), "call %d started twice", h.ID)
 	}
 	serving.Add(1)
+	l.bytes.Add(size)
 	done := func() {
 		cancel()
 		l.mu.Lock()
@@ -289,9 +294,13 @@ func (l *link) gotCall(f wire.Frame) error {
 			resp, data, err = l.e.handle(ctx, l.peer, h.Method, h.Req, f.Body)
 		}
 		done()
+		replied := int64(len(resp) + len(data))
+		l.bytes.Add(replied)
 		l.answer(h.ID, frame{header: resp, body: data}, err, false)
+		l.bytes.Add(-size - replied)
 	}) {
 		done()
+		l.bytes.Add(-size)
 		serving.Add(-1)
 	}
 	return nil
