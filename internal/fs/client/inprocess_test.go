@@ -68,7 +68,10 @@ func TestInProcessStateEndsWithTheProcess(t *testing.T) {
 	if next.root.kernel.knows(named.Attr.Ino) || next.Busy(0) != 0 {
 		t.Error("the next process has inherited a lookup or a handle")
 	}
-	w.reads(w.tree(3), named.Attr.Ino, 0, "pending")
+	other := w.tree(3)
+	_, err = other.Lookup(w.ctx, inProcess, ids.RootInode, "f") // recalls the pending creation
+	w.ok(err)
+	w.reads(other, named.Attr.Ino, 0, "pending")
 	w.until(func() bool {
 		_, err := w.st.GetAttr(unnamed.Attr.Ino)
 		return errs.Has(err, errs.NotFound)
