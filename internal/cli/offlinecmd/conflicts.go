@@ -138,6 +138,9 @@ func (in *invocation) listConflicts([]string) error {
 	for _, c := range list {
 		printf(w, "%s\t%s\t%s\n", c.Path, c.Kind, cmp.Or(c.Copy, "-"))
 	}
+	if len(list) > 0 {
+		printf(w, "\nUse unum conflicts show PATH to compare the versions, and unum conflicts resolve PATH to choose.\n")
+	}
 	return w.Flush()
 }
 
