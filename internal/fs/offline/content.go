@@ -126,7 +126,8 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 	if w.Append {
 		op.Off = mirror.AtEnd
 	}
-	sync, forwarded, bypassed := w.Sync, false, false
+	var finish func() error
+	sync, forwarded := w.Sync, false
 	w.Sync = false // the Mirror must know the write before the volume can have it
 	if err = v.check(ino, fh); err == nil {
 		_, err = serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
@@ -135,16 +136,20 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 				_, err := t.below.Write(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), off, data, w)
 				return meta.Attr{}, err
 			})
-		}, func() (none, error) {
-			a, err := v.mirror.Apply(op)
-			if bypassed = err == nil && !w.FromCache && client.Direct(v.handle(ino, fh).flags); bypassed && w.Append {
-				off = a.Size - uint64(len(data))
+		}, func() (_ none, err error) {
+			switch {
+			case w.FromCache:
+				err = v.writeBack(op)
+			case client.Direct(v.handle(ino, fh).flags):
+				finish, err = v.writeDirect(op)
+			default:
+				_, err = v.mirror.Apply(op)
 			}
 			return none{}, err
 		})
 	}
-	if bypassed && t.kernel != nil && t.kernel.StalePages() {
-		_, err = t.kernel.InvalidateInode(ino, int64(off), int64(len(data)))
+	if finish != nil {
+		err = finish()
 	}
 	if !forwarded {
 		v.refs.answered(vfs.OpWrite, ino)

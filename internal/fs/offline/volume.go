@@ -34,6 +34,7 @@ type volume struct {
 	refs      references
 	handles   handleTable
 	locks     lockTable
+	direct    directWrites
 	fetches   fetchQueue
 
 	stepping  chan struct{} // one reintegration at a time
@@ -50,6 +51,7 @@ func openVolume(t *Tree, id ids.Volume) (v *volume, err error) {
 	v = &volume{t: t, id: id, log: cfg.Log.With("volume", uint64(id)), stepping: make(chan struct{}, 1),
 		cluster: &cluster{Tree: inproc.New(t.below), client: t.below, volume: id, demands: &t.demands},
 		refs:    references{lookups: map[ids.Inode]reference{}, replies: map[reply]int{}},
+		direct:  directWrites{byFile: map[ids.Inode]*bypassed{}},
 		fetches: fetchQueue{wake: notify.NewSignal()}}
 	v.cluster.since.Store(int64(clock.Now()))
 	v.mirror, err = mirror.Open(mirror.Config{Volume: id, Remote: v.cluster, FS: cfg.FS, Dir: t.dirOf(id), User: cfg.User, Machine: cfg.Machine,

@@ -1,0 +1,75 @@
+package offline
+
+import (
+	"sync"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/inodestate"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/offline/mirror"
+)
+
+// directWrites lists the writes to the Mirror that have bypassed pages which the kernel may still have. A mapping's
+// page comes back whole, and must not undo them.
+type directWrites struct {
+	mu     sync.Mutex
+	byFile map[ids.Inode]*bypassed
+}
+
+type bypassed struct {
+	inodestate.Pages
+	writes int
+}
+
+// writeDirect applies a write that bypasses the page cache. The caller runs finish, unless it is nil, after it has left
+// the gate.
+func (v *volume) writeDirect(op meta.Op) (finish func() error, err error) {
+	d, k := &v.direct, v.t.kernel
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	a, err := v.mirror.Apply(op)
+	if err != nil || k == nil {
+		return nil, err
+	}
+	size := uint64(len(op.Value))
+	if op.Off == mirror.AtEnd {
+		op.Off = a.Size - size
+	}
+	b := d.byFile[op.Ino]
+	if b == nil {
+		b = &bypassed{}
+		b.SetMapped(true)
+		d.byFile[op.Ino] = b
+	}
+	b.writes++
+	b.WritePast(op.Off, op.Off+size)
+	return func() error {
+		_, err := k.InvalidateInode(op.Ino, int64(op.Off), int64(size))
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		b.WrittenPast(op.Off, op.Off+size)
+		if b.writes--; b.writes == 0 {
+			delete(d.byFile, op.Ino)
+		}
+		return err
+	}, nil
+}
+
+// writeBack applies those parts of a mapping's pages that no such write covers.
+func (v *volume) writeBack(op meta.Op) (err error) {
+	d := &v.direct
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for from, end := op.Off, op.Off+uint64(len(op.Value)); from < end && err == nil; {
+		to := end
+		if b := d.byFile[op.Ino]; b != nil {
+			from, to = b.Current(from, end)
+		}
+		if part := op; from < to {
+			part.Off, part.Value = from, op.Value[from-op.Off:to-op.Off]
+			_, err = v.mirror.Apply(part)
+		}
+		from = to
+	}
+	return err
+}
