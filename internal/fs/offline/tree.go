@@ -203,7 +203,8 @@ func (t *Tree) Run(ctx context.Context) error {
 func (t *Tree) Uncovered(files []lostfound.File) []lostfound.File {
 	return slices.DeleteFunc(files, func(f lostfound.File) bool {
 		v := t.of(f.Attr.Ino)
-		return v != nil && v.mirror.Covers(f.Attr.Ino)
+		// An empty file needs no cached content: the Mirror has the change, or its request is being repeated there.
+		return v != nil && (f.Attr.Size == 0 || f.Attr.Nlink == 0 && len(f.Changed) == 0 || v.mirror.Covers(f.Attr.Ino))
 	})
 }
 
