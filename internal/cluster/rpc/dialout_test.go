@@ -93,7 +93,6 @@ func behindRouter(t *testing.T, perByte time.Duration) (server, client *Endpoint
 }
 
 func TestCallsReachAClient(t *testing.T) {
-	t.Parallel()
 	server, client, r := behindRouter(t, 0)
 	ctx := within(t, time.Minute)
 	call := func(size int) {
@@ -136,7 +135,6 @@ func TestCallsReachAClient(t *testing.T) {
 }
 
 func TestAClientsStreamsAreBounded(t *testing.T) {
-	t.Parallel()
 	server, client, _ := behindRouter(t, 0)
 	server.HandleStream("hold", func(ctx context.Context, _ ids.Node, _ net.Conn) { <-ctx.Done() })
 	for i := range maxClientStreams + 1 {
@@ -148,7 +146,6 @@ func TestAClientsStreamsAreBounded(t *testing.T) {
 
 // During a long transfer, one side of the bulk link receives nothing but acknowledgements.
 func TestSlowTransfersKeepAClientConnected(t *testing.T) {
-	t.Parallel()
 	var wg sync.WaitGroup
 	for _, c := range []struct {
 		method string
@@ -169,7 +166,6 @@ func TestSlowTransfersKeepAClientConnected(t *testing.T) {
 }
 
 func TestClientCallsAreBoundedByBytes(t *testing.T) {
-	t.Parallel()
 	const size, fit = 3 << 20, clientBytes / (3 << 20)
 	server, client, _ := behindRouter(t, 0)
 	release, results := make(chan struct{}), make(chan error)
