@@ -80,7 +80,7 @@ func (c *cluster) sessionJobs() {
 		}
 	}
 	c.must("n1", inSoft+"mkdir close; await closed; UNUM checkpoint "+id+" /unum/saved; mkdir go; UNUM wait "+id)
-	c.must("n2", "UNUM restore /unum/saved")
+	c.must("n2", "id=$(UNUM restore /unum/saved) && UNUM wait $id")
 	c.soft("n1", "cat count", "0 1") // the first append was rolled back
 }
 
