@@ -11,7 +11,7 @@ import (
 )
 
 // layers are the directories of internal/, from the bottom up.
-var layers = []string{"base", "sys", "auth", "cluster", "store", "fs", "control", "sched", "job", "gateway", "node", "lab", "cli"}
+var layers = []string{"base", "sys", "auth", "cluster", "store", "fs", "control", "sched", "job", "service", "gateway", "node", "lab", "cli"}
 
 // pure are the packages of rules, which the daemon and the simulators share.
 var pure = []string{"fs/lease", "fs/client/inodestate", "fs/journal", "sched/policy", "sched/queue", "cluster/queuestate", "cluster/voters", "cluster/vip/claim", "cluster/jobstate", "store/placement", "auth/idmap"}

@@ -107,6 +107,10 @@ func (t *txn) act(c *Command, res *Result) (what, on string, admin bool) {
 	case c.Sharing != nil:
 		what, on = c.Sharing.act()
 		return what, on, true
+	case c.Object != nil && c.Object.Act != "":
+		return short(c.Object.Act), c.Object.Object.Name, true
+	case c.Object != nil:
+		return "change " + c.Object.Object.Kind.String(), c.Object.Object.Name, false
 	case c.Claim != nil, c.Release != nil:
 		return "admit job", "", false
 	case c.GrantJobs != 0:

@@ -85,6 +85,9 @@ func DecodeCommand(b []byte) (*Command, error) {
 	if c.Rules < SharingRules {
 		c.Sharing = nil
 	}
+	if c.Rules < ObjectRules {
+		c.Object = nil
+	}
 	kinds := 0
 	for _, is := range []bool{
 		c.Init != nil, c.AddToken != nil, c.DropToken != nil, c.AddMember != nil,
@@ -93,7 +96,7 @@ func DecodeCommand(b []byte) (*Command, error) {
 		c.AddLogin != nil, c.Login != nil, c.Note != nil,
 		c.AddVolume != nil, c.UpdateVolume != nil, c.DropVolume != 0,
 		c.GrantNumbers != nil, c.DropJob != 0, c.PutPeople != nil, c.Queue != nil, c.Claim != nil, c.Release != nil,
-		c.Sharing != nil,
+		c.Sharing != nil, c.Object != nil,
 	} {
 		if is {
 			kinds++
@@ -418,6 +421,8 @@ func (t *txn) carryOut(c *Command, res *Result) {
 		t.releaseClaim(c.Release)
 	case c.Sharing != nil:
 		res.Refusal = t.sharing(c.Sharing)
+	case c.Object != nil:
+		res.Refusal = t.changeObject(c.Object, res)
 	}
 }
 

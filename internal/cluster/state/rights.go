@@ -97,6 +97,8 @@ func (t *txn) may(c *Command) Refusal {
 		ok, need = r.admits(), "an administrator on a storing node"
 	case c.Sharing != nil:
 		ok, need = r.admits() || t.ownsAccessKey(c.Sharing), "an administrator on a storage node"
+	case c.Object != nil:
+		ok, need = t.mayChangeObject(c.Object), "its owner or an administrator, on a storage node"
 	case c.UpdateMember != nil:
 		ok, need = t.mayUpdate(c.UpdateMember), "an administrator on a storing node"
 	}
@@ -180,7 +182,7 @@ func (r Rights) MaySee(e Event) bool {
 	switch e.Kind {
 	case KindKey:
 		return r.MayRead(e.Key)
-	case KindToken, KindLogin, KindAccessKey:
+	case KindToken, KindLogin, KindAccessKey, KindObject:
 		return r.admin || r.who.System && r.stores
 	case KindUser:
 		return r.MayList() || !r.who.System && e.Key == r.who.User

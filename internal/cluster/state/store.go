@@ -49,6 +49,7 @@ const (
 
 	tagShare     = 'y'
 	tagAccessKey = 'z'
+	tagObject    = 'B'
 
 	// Of before clients belonged to nodes, and of before a command's events stood
 	// under one key; read by nobody, and cleared.

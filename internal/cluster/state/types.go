@@ -116,6 +116,7 @@ type Counters struct {
 	Queue QueueCounters `cbor:"15,keyasint,omitzero"`
 
 	ClaimRound uint64 `cbor:"16,keyasint,omitempty"` // the queue's epoch, plus 1, when a limit last admitted a Claim
+	Objects    uint64 `cbor:"17,keyasint,omitempty"` // the revision at which an object last changed
 }
 
 // Member is a machine of the cluster.
@@ -208,7 +209,8 @@ type Command struct {
 	Claim   *Claim   `cbor:"30,keyasint,omitempty"`
 	Release *Release `cbor:"31,keyasint,omitempty"`
 
-	Sharing *Sharing `cbor:"32,keyasint,omitempty"` // ignored below SharingRules; see SharingCommand
+	Sharing *Sharing      `cbor:"32,keyasint,omitempty"` // ignored below SharingRules; see SharingCommand
+	Object  *ObjectChange `cbor:"33,keyasint,omitempty"` // ignored below ObjectRules; see ObjectCommand
 }
 
 // GrantNumbers asks that the node that asks own so many pages of process numbers in all.

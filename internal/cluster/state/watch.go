@@ -34,11 +34,12 @@ const (
 
 	KindShare     Kind = 12 // name
 	KindAccessKey Kind = 13 // ID
+	KindObject    Kind = 14 // kind and name: service/web
 )
 
 // String returns the kind's word.
 func (k Kind) String() string {
-	return word(int(k), "", "info", "member", "token", "key", "user", "login", "job", "grant", "volume", "people", "queue", "share", "access-key")
+	return word(int(k), "", "info", "member", "token", "key", "user", "login", "job", "grant", "volume", "people", "queue", "share", "access-key", "object")
 }
 
 // Event is one change of the record. What is there now has to be read: an event

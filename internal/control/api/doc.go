@@ -1,4 +1,4 @@
-// Package api is the control API: the gRPC services, defined in unum.proto, that
+// Package api is the control API: the gRPC services, defined in its .proto files, that
 // the daemon offers to local programs on the socket of package socket.
 //
 // Terms: Failure is the wire form of an errs.Error. The peer is the process at the
