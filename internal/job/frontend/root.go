@@ -31,6 +31,9 @@ var Program string
 // ResolveRoot turns the root that the user named, in a.Root or RootEnv, into one that the daemon accepts. It stores
 // an archive in the tree, and then sets a.Fixed and adds the image's variables to a.Program.Env, below a.SetEnv.
 func ResolveRoot(ctx context.Context, a *jobapi.Ask) error {
+	if a.Image != (jobapi.Image{}) {
+		return errs.E(errs.NotSupported, "", "", "this build cannot pull images")
+	}
 	what, want := "--root "+a.Root, "want here, home, a directory in /unum or an archive"
 	if a.Root == "" && (a.On == "" || isWorker(a)) { // who names a node means its files, whatever his shell has
 		a.Root = a.Program.Getenv(RootEnv)

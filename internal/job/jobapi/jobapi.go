@@ -202,6 +202,8 @@ type Ask struct {
 	// SetEnv lists the variables of Program.Env that were set for this command, not inherited. They
 	// win over an image's. The daemon does not get the list.
 	SetEnv []string `cbor:"-"`
+	// Image is for the front end, which turns it into Root, Fixed and Program.
+	Image Image `cbor:"-"`
 
 	// Stops has the command stopped when the asker is found to be, who tells SIGCONT whenever it gets one.
 	Stops bool `cbor:"40,keyasint,omitempty"`
