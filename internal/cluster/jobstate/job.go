@@ -105,6 +105,8 @@ type Local struct {
 	Limits Limits `cbor:"62,keyasint,omitzero"`
 	Queued bool   `cbor:"63,keyasint,omitempty"` // it is a task of the batch queue
 
+	Replica *Replica `cbor:"70,keyasint,omitempty"`
+
 	// Checkpoints.
 	Every   int64    `cbor:"33,keyasint,omitempty"` // interval in nanoseconds; 0: only on request
 	Saves   uint64   `cbor:"37,keyasint,omitempty"` // number of the latest
@@ -112,6 +114,16 @@ type Local struct {
 	Unsaved string   `cbor:"35,keyasint,omitempty"` // why the attempt after it failed
 	Resumed *Resumed `cbor:"36,keyasint,omitempty"`
 }
+
+// Replica marks a job that a service has started.
+type Replica struct {
+	Service  string `cbor:"1,keyasint"`
+	Owner    uint32 `cbor:"2,keyasint"`           // of the service; the job may run as another user
+	Migrates bool   `cbor:"3,keyasint,omitempty"` // it is a virtual machine
+}
+
+// Replaced reports whether the job leaves a node by being replaced instead of migrating. r may be nil.
+func (r *Replica) Replaced() bool { return r != nil && !r.Migrates }
 
 // Offer lets one node take over a running job. An offer to node 0 withdraws the previous one. So does
 // a report without an offer, but only the former is refused if the job is no longer recorded.
@@ -133,6 +145,8 @@ type Demand struct {
 	NotOn  []ids.Node `cbor:"8,keyasint,omitempty"` // nodes that the user excluded
 
 	Processor string `cbor:"9,keyasint,omitempty"` // architecture, once the job has started
+
+	Crowded []ids.Node `cbor:"-"` // nodes that are left out to spread a service's replicas
 }
 
 // Label is one label of a node.

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"slices"
+
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/kv"
@@ -16,6 +18,8 @@ const (
 	MaxObjects = 2000
 	// MaxUserObjects bounds those of a user other than root, so that nobody can use up the rest.
 	MaxUserObjects = 200
+	// maxHolds bounds Object.Holds.
+	maxHolds = 256
 )
 
 // ObjectKind says which controller an object belongs to. The numbers are on disk.
@@ -42,6 +46,8 @@ type Object struct {
 	Owner uint32     `cbor:"3,keyasint"` // cluster UID; it never changes
 	Value []byte     `cbor:"4,keyasint,omitempty"`
 	Mod   uint64     `cbor:"5,keyasint,omitempty"` // revision of the last change; 0: it does not exist
+	// Holds names what no other object of the kind may hold, as in "port 80".
+	Holds []string `cbor:"6,keyasint,omitempty"`
 }
 
 // ObjectChange replaces or deletes an object if its revision is still Object.Mod. Result.Mod is the new revision.
@@ -119,7 +125,9 @@ func (t *txn) checkObject(c *ObjectChange) Refusal {
 	case !exists && (o.Mod != 0 || c.Delete):
 		return no(errs.NotFound, "there is no %v %q", o.Kind, o.Name)
 	case !exists:
-		return t.roomForObject(o)
+		if r := t.roomForObject(o); r.refused() {
+			return r
+		}
 	case o.Mod == 0:
 		return no(errs.Exists, "%v %q exists", o.Kind, o.Name)
 	case o.Mod != was.Mod:
@@ -127,7 +135,24 @@ func (t *txn) checkObject(c *ObjectChange) Refusal {
 	case o.Owner != was.Owner:
 		return no(errs.Permission, "%v %q belongs to another user", o.Kind, o.Name)
 	}
-	return done
+	return t.checkHolds(o, &was)
+}
+
+func (t *txn) checkHolds(o, was *Object) (r Refusal) {
+	if len(o.Holds) > maxHolds || slices.ContainsFunc(o.Holds, func(h string) bool { return len(h) > MaxText }) {
+		return no(errs.TooLarge, "the %v holds too many ports and other resources", o.Kind)
+	}
+	if len(o.Holds) == 0 || slices.Equal(o.Holds, was.Holds) {
+		return done
+	}
+	t.scanObjects(o.Kind, func(x Object) {
+		for _, h := range x.Holds {
+			if x.Name != o.Name && slices.Contains(o.Holds, h) {
+				r = no(errs.Exists, "%s is in use by %v %q", h, x.Kind, x.Name)
+			}
+		}
+	})
+	return r
 }
 
 func (t *txn) roomForObject(o *Object) Refusal {

@@ -44,6 +44,8 @@ type Launch struct {
 	Guest  bool            `cbor:"62,keyasint,omitempty"` // a guest job has started it, so it too yields to a node's owner
 	Client ids.Node        `cbor:"63,keyasint,omitempty"` // the client node for which the home acts, or 0
 
+	Replica *jobstate.Replica `cbor:"70,keyasint,omitempty"`
+
 	Root *jobstate.Root `cbor:"30,keyasint,omitempty"`
 	// Like, with a Root of the home's: that is for a node only whose own files are not so.
 	Like *jobapi.Likeness `cbor:"31,keyasint,omitempty"`
@@ -85,6 +87,9 @@ func (l *Launch) TypedOn(home ids.Node) ids.Node { return cmp.Or(l.Client, home)
 
 // Recorded reports whether the record hears of the job before it begins.
 func (l *Launch) Recorded() bool { return l.Restart != nil || l.From != nil }
+
+// Assigned reports whether the incarnation reaches its node through the cluster state, without a caller that waits.
+func (l *Launch) Assigned() bool { return l.Incarnation > 1 || l.Replica != nil }
 
 // Checkpointed reports whether the job has a checkpoint from its start on.
 func (l *Launch) Checkpointed() bool { return l.Every > 0 || l.From != nil }

@@ -3,6 +3,7 @@
 package servicestate
 
 import (
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -19,6 +20,13 @@ type Service struct {
 	Current  Version   `cbor:"3,keyasint"`
 	Previous *Version  `cbor:"4,keyasint,omitempty"` // what a rollback returns to
 	Replicas []Replica `cbor:"5,keyasint,omitempty"`
+	Older    []Version `cbor:"6,keyasint,omitempty"` // other versions that still have replicas, without Launch and Spec
+	Latest   uint64    `cbor:"7,keyasint,omitempty"` // the highest version number so far
+	Removing bool      `cbor:"8,keyasint,omitempty"` // the record goes with the last replica
+
+	Failure Failure `cbor:"9,keyasint,omitzero"`   // the latest
+	Crashes uint32  `cbor:"10,keyasint,omitempty"` // since the service was last stable; they lengthen the pause before a start
+	Blocked string  `cbor:"11,keyasint,omitempty"` // why the user may not start another replica
 }
 
 // Version is what an update replaces.
@@ -32,6 +40,33 @@ type Version struct {
 	Health string `cbor:"5,keyasint,omitempty"`
 	// Grace is how long a retiring replica gets to finish its connections, and again to exit.
 	Grace time.Duration `cbor:"6,keyasint,omitempty"`
+	// HealthTimeout is how long a replica may be unhealthy, after its start or later.
+	HealthTimeout time.Duration `cbor:"7,keyasint,omitempty"`
+	HostNetwork   bool          `cbor:"8,keyasint,omitempty"`
+	Home          ids.Node      `cbor:"9,keyasint,omitempty"` // where Launch was prepared
+	Spec          Spec          `cbor:"10,keyasint,omitzero"`
+	// Holds names what else no two services may share, as in "disk /unum/a.img".
+	Holds []string `cbor:"11,keyasint,omitempty"`
+
+	Proven bool `cbor:"12,keyasint,omitempty"` // its rollout has completed, so a failure no longer rolls it back
+	Failed bool `cbor:"13,keyasint,omitempty"` // its rollout has failed, and has not completed since
+}
+
+// OnePerNode reports whether two replicas on a node would compete for a port.
+func (v *Version) OnePerNode() bool { return v.HostNetwork && len(v.Ports) > 0 }
+
+// Spec is what the user wrote to get Version.Launch. Updates start from it.
+type Spec struct {
+	Command [][]byte `cbor:"1,keyasint,omitempty"`
+	Env     [][]byte `cbor:"2,keyasint,omitempty"` // KEY=VALUE, sorted
+	Dir     []byte   `cbor:"3,keyasint,omitempty"`
+	Image   string   `cbor:"4,keyasint,omitempty"`
+	User    string   `cbor:"5,keyasint,omitempty"`
+	Secrets []string `cbor:"6,keyasint,omitempty"`
+	CPUs    float64  `cbor:"7,keyasint,omitempty"`
+	Memory  uint64   `cbor:"8,keyasint,omitempty"`
+	Limit   bool     `cbor:"9,keyasint,omitempty"`
+	Labels  []string `cbor:"10,keyasint,omitempty"` // KEY=VALUE, sorted
 }
 
 // Port leads from a TCP port of every node to a port of the replicas.
@@ -40,19 +75,66 @@ type Port struct {
 	Target uint16 `cbor:"2,keyasint"`
 }
 
-// Replica is one job of a service. The job's record says where it runs.
+// Replica is one job of a service. The job's record says where it runs. A replica stays in the service's record
+// until no node can run it or commit its writes.
 type Replica struct {
 	Job      ids.Job `cbor:"1,keyasint"`
 	Version  uint64  `cbor:"2,keyasint"`
-	Retiring bool    `cbor:"3,keyasint,omitempty"` // it gets no new connections, and is then stopped
+	Retiring bool    `cbor:"3,keyasint,omitempty"` // it gets no new connections, and is then stopped; never reset
+	Ready    bool    `cbor:"4,keyasint,omitempty"` // it has been healthy for a while, at some time
+	Replace  bool    `cbor:"5,keyasint,omitempty"` // it is to make way for a replica on another node
+}
+
+// Failure describes a replica that ended, stayed unhealthy or could not start.
+type Failure struct {
+	Count      uint64  `cbor:"1,keyasint"` // of all failures so far
+	Version    uint64  `cbor:"2,keyasint"`
+	Job        ids.Job `cbor:"3,keyasint,omitempty"`
+	Why        string  `cbor:"4,keyasint"`
+	Time       int64   `cbor:"5,keyasint"` // Unix nanoseconds; only shown
+	RolledBack bool    `cbor:"6,keyasint,omitempty"`
 }
 
 // VersionOf returns the version that a replica runs, or nil if the record no longer has it.
 func (s *Service) VersionOf(r *Replica) *Version {
-	for _, v := range []*Version{&s.Current, s.Previous} {
-		if v != nil && v.Number == r.Version {
+	for _, v := range s.versions() {
+		if v.Number == r.Version {
 			return v
 		}
 	}
 	return nil
+}
+
+func (s *Service) versions() []*Version {
+	all := []*Version{&s.Current}
+	if s.Previous != nil {
+		all = append(all, s.Previous)
+	}
+	for i := range s.Older {
+		all = append(all, &s.Older[i])
+	}
+	return all
+}
+
+// Runs reports whether a version has replicas.
+func (s *Service) Runs(version uint64) bool {
+	return slices.ContainsFunc(s.Replicas, func(r Replica) bool { return r.Version == version })
+}
+
+// Active returns the versions whose ports and addresses the service holds: the current one first, those with
+// replicas, and the one to which a failure would roll back.
+func (s *Service) Active() []*Version {
+	return slices.DeleteFunc(s.versions(), func(v *Version) bool {
+		return v != &s.Current && !s.Runs(v.Number) && (v != s.Previous || s.Current.Proven)
+	})
+}
+
+// Clone returns a copy that the caller may change, except for the slices within versions.
+func (s *Service) Clone() *Service {
+	c := *s
+	c.Replicas, c.Older = slices.Clone(s.Replicas), slices.Clone(s.Older)
+	if s.Previous != nil {
+		c.Previous = new(*s.Previous)
+	}
+	return &c
 }

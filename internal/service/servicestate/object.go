@@ -1,0 +1,80 @@
+package servicestate
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
+)
+
+// Decode returns the service that an object holds.
+func Decode(o state.Object) (*Service, error) {
+	s := new(Service)
+	if err := wire.Unmarshal(o.Value, s); err != nil {
+		return nil, errs.Wrap(err, "read service", o.Name)
+	}
+	s.Name, s.Owner, s.Mod = o.Name, o.Owner, o.Mod
+	return s, nil
+}
+
+// Object returns the object that holds s.
+func (s *Service) Object() state.Object {
+	var holds []string
+	for _, v := range s.Active() {
+		for _, p := range v.Ports {
+			holds = append(holds, fmt.Sprint("port ", p.Public))
+		}
+		if v.Address != "" {
+			holds = append(holds, "address "+v.Address)
+		}
+		holds = append(holds, v.Holds...)
+	}
+	slices.Sort(holds)
+	return state.Object{Kind: state.ServiceObject, Name: s.Name, Owner: s.Owner, Mod: s.Mod, Value: wire.MustMarshal(s), Holds: slices.Compact(holds)}
+}
+
+// Get returns one service; class NotFound if there is none.
+func Get(v state.View, name string) (*Service, error) {
+	o, err := v.Object(state.ServiceObject, name)
+	if err != nil {
+		return nil, err
+	}
+	return Decode(o)
+}
+
+// Reader caches the decoded services. The zero value is ready, and safe for concurrent use.
+type Reader struct {
+	mu       sync.Mutex
+	revision uint64
+	services []*Service
+}
+
+// Read returns all services in order of name. Callers share them, and must not modify them.
+func (r *Reader) Read(v state.View) ([]*Service, error) {
+	info, err := v.Info()
+	if errs.Has(err, errs.NotFound) { // the cluster is being created
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if info.Counters.Objects == r.revision {
+		return r.services, nil
+	}
+	objects, err := v.Objects(state.ServiceObject)
+	if err != nil {
+		return nil, err
+	}
+	services := make([]*Service, len(objects))
+	for i, o := range objects {
+		if services[i], err = Decode(o); err != nil {
+			return nil, err
+		}
+	}
+	r.revision, r.services = info.Counters.Objects, services
+	return services, nil
+}
