@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"net/netip"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -43,6 +44,8 @@ type Config struct {
 	Gateways settings.Gateways
 	// JobOutput is how many bytes are kept of each stream of a detached job.
 	JobOutput int64
+	// JobSubnet has the addresses of private job networks; zero: the default.
+	JobSubnet netip.Prefix
 	// CacheSize is the limit of the disk cache in bytes.
 	CacheSize int64
 	// Resources overrides or adds to the capacity that the node detects.

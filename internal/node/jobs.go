@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/logs"
 	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/queueserver"
@@ -27,6 +28,7 @@ type jobParts struct {
 	registry  *dispatch.Registry
 	scheduler *dispatch.Scheduler
 	manager   *agent.Manager
+	addresses *ipam.Allocator
 	home      *agent.Home
 	meter     *load.Meter
 	owner     *lend.Monitor
@@ -47,8 +49,10 @@ func (n *Node) openJobs(*cleanup) (err error) {
 	})
 	shelf := &checkpoint.Store{Files: f.direct, Undo: f.rollback, Mount: cfg.Mount, Settle: f.tree.Settle}
 	group := filepath.Join("unum", n.file.Cluster[:8]+"-"+n.id.String())
+	n.openAddresses()
 	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("agent"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
+		Subnet: cfg.JobSubnet, Addresses: j.addresses,
 		Accept: j.scheduler.Accept, Drained: func() bool { return n.catalog.Drained(n.id) },
 		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: j.registry.GrantPIDs,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: f.mounted.Load},

@@ -107,6 +107,8 @@ type Local struct {
 
 	Replica *Replica `cbor:"70,keyasint,omitempty"`
 
+	Net *Network `cbor:"80,keyasint,omitempty"` // nil: it uses its node's network
+
 	// Checkpoints.
 	Every   int64    `cbor:"33,keyasint,omitempty"` // interval in nanoseconds; 0: only on request
 	Saves   uint64   `cbor:"37,keyasint,omitempty"` // number of the latest

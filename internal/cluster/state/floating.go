@@ -16,3 +16,14 @@ const floatingUse = 2 * settingsUse
 func (t *txn) floating(key string) bool {
 	return strings.HasPrefix(key, FloatingPrefix) && t.count.Rules >= FloatingRules && t.rights.who.System && t.rights.stores
 }
+
+// floats reports whether a node holds addr as a floating address.
+func (t *txn) floats(addr string) bool {
+	key := FloatingPrefix + addr
+	return t.keyMeta(key, t.keyKey(key)).mod != 0
+}
+
+// claimed reports whether a job has claimed the address of a floating key.
+func (t *txn) claimed(key string) bool {
+	return t.Has(t.objectKey(AddressObject, strings.TrimPrefix(key, FloatingPrefix)))
+}

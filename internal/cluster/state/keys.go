@@ -164,7 +164,9 @@ func (t *txn) find(key string, expect *uint64) (dbKey []byte, was *keyMeta, spac
 		space = settingsUse
 	}
 	if t.floating(key) {
-		space = floatingUse
+		if space = floatingUse; t.claimed(key) {
+			return nil, &keyMeta{}, 0, no(errs.Busy, "a job has the address of %s", key)
+		}
 	} else if r := t.rights.mayWrite(key); r.refused() {
 		return nil, &keyMeta{}, 0, r
 	}

@@ -31,10 +31,14 @@ const (
 	ScheduleObject ObjectKind = 2
 	SecretObject   ObjectKind = 3 // its value is encrypted
 	PowerObject    ObjectKind = 4
+	AddressObject  ObjectKind = 8 // a job's claim to the address that is its name; only daemons change it
 )
 
 // String returns the kind's name.
 func (k ObjectKind) String() string {
+	if k == AddressObject {
+		return "address claim"
+	}
 	return word(int(k), "", "service", "schedule", "secret", "power record")
 }
 
@@ -73,6 +77,9 @@ func ObjectCommand(c ObjectChange) Command { return Command{Rules: ObjectRules, 
 func (r Rights) MayManage(owner uint32) bool { return r.admits() || r.is(owner) }
 
 func (t *txn) mayChangeObject(c *ObjectChange) bool {
+	if c.Object.Kind == AddressObject && !t.rights.who.System {
+		return false
+	}
 	if t.rights.who.System {
 		return t.rights.stores
 	}
@@ -124,6 +131,8 @@ func (t *txn) checkObject(c *ObjectChange) Refusal {
 		return no(errs.TooLarge, "the %v takes %d bytes; the limit is %d", o.Kind, len(o.Value), MaxObject)
 	case !exists && (o.Mod != 0 || c.Delete):
 		return no(errs.NotFound, "there is no %v %q", o.Kind, o.Name)
+	case !exists && o.Kind == AddressObject && t.floats(o.Name):
+		return no(errs.Exists, "%s is a floating address", o.Name)
 	case !exists:
 		if r := t.roomForObject(o); r.refused() {
 			return r

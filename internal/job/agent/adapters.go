@@ -151,6 +151,7 @@ func (v movable) Offer(ctx context.Context, o jobstate.Offer) error {
 
 func (v movable) MovedTo(r *jobstate.Job) {
 	j := v.j
+	go j.network.Load().Remove() // until then, this node routes the address to what is left here
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if !closed(j.over) {
@@ -162,11 +163,13 @@ func (v movable) MovedTo(r *jobstate.Job) {
 }
 
 func (v movable) Create() error {
+	v.j.isolate()
 	set, err := v.Task().CreateFresh()
-	if err == nil {
-		v.j.supervisor.connect(set)
+	if err != nil {
+		return errs.Wrap(err, "start the shim", "")
 	}
-	return errs.Wrap(err, "start the shim", "")
+	v.j.supervisor.connect(set)
+	return v.j.createNetwork()
 }
 
 func (v movable) Expect(terminal int) error {

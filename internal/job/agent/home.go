@@ -121,6 +121,8 @@ func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ri
 		ev, _ = r.on(ctx, ids.Node(a.Again.Node))
 	} else if err := r.chooseRoot(); err != nil {
 		ev = failed(err)
+	} else if err := r.chooseNetwork(ctx, peer); err != nil {
+		ev = failed(err)
 	} else if id, err := h.cfg.Registry.NewID(ctx); err != nil {
 		ev = failed(errs.Wrap(err, "allocate a job ID", ""))
 	} else {

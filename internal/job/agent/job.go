@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/job/migrate"
 	"github.com/unum-os/unum/internal/job/proto"
 )
@@ -48,6 +49,8 @@ type job struct {
 
 	unsettled atomic.Bool // the previous daemon may have left it in the middle of a migration
 
+	network atomic.Pointer[jobnet.Network] // nil: it has none of its own, or not yet
+
 	steering sync.Mutex // held while an order is carried out or a guest is tended; guards what follows
 	refused  refusal
 	visit    visit
@@ -77,7 +80,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 	j := m.jobOf(l, jobstate.Job{
 		ID: l.Job, Incarnation: l.Incarnation, Home: home, Node: m.cfg.Self, Receipt: l.Receipt, Start: m.cfg.Clock.Wall().UnixNano(), Declined: l.Declined,
 		Spec:  jobstate.Spec{UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd, Detached: l.Detach, Name: l.Name, Restart: l.Restart != nil},
-		Local: jobstate.Local{Parent: l.Parent, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Limits: l.Limits},
+		Local: jobstate.Local{Net: l.Net, Parent: l.Parent, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Limits: l.Limits},
 	})
 	j.task = m.drivers[l.Driver].NewTask(l.Job, j.dir)
 	return j
@@ -115,6 +118,7 @@ func (j *job) moved() bool {
 // conclude makes the record final after await. With flush, the job's writes are made durable first.
 func (j *job) conclude(exit driver.Exit, flush bool) {
 	left, status := j.leaveScratch(), exit.Status
+	left = cmp.Or(j.endNetwork(status != nil), left)
 	var unflushed error
 	if flush && (status != nil || !j.m.stopping()) { // the last node to stop has no majority to wait for
 		unflushed = j.m.flush(context.Background(), j.from)

@@ -21,11 +21,15 @@ import (
 // The changes that a detached job makes to files are recorded in the undo logs.
 func (j *job) start(undo ...ids.Inode) *proto.Ending {
 	m, began := j.m, time.Now()
+	j.isolate()
 	set, err := j.task.Create()
 	if err != nil {
 		return j.notStarted("cannot start the shim: " + err.Error())
 	}
 	j.supervisor.connect(set)
+	if err := j.startNetwork(); err != nil {
+		return j.startFailed(err)
+	}
 	spec := specOf(&j.l)
 	spec.Check, spec.Remote, spec.Lease = !j.l.Pinned && !j.l.Blind, j.l.TypedOn(j.home) != m.cfg.Self, j.leasedUntil()
 	spec.Program.Env = j.environment()
@@ -127,6 +131,9 @@ func (m *Manager) fits(l proto.Launch, home ids.Node) *proto.Ending {
 	if l.Blind {
 		return nil
 	}
+	if e := m.networkFits(&l); e != nil {
+		return e
+	}
 	spec := specOf(&l)
 	spec.Remote, spec.Root = l.TypedOn(home) != m.cfg.Self, treeRoot(l.Root)
 	if refused, ok := errors.AsType[*driver.StartError](m.drivers[l.Driver].Check(l.Job, spec)); ok {
@@ -148,7 +155,7 @@ func (j *job) differs(size int64) string {
 // environment is the caller's, without what is true on its node only, and with
 // the job's own names.
 func (j *job) environment() [][]byte {
-	drop := []string{"UNUM_JOB", "UNUM_NODE", "UNUM_SOCKET"}
+	drop := []string{"UNUM_JOB", "UNUM_NODE", "UNUM_SOCKET", "UNUM_ADDRESS"}
 	if j.l.TypedOn(j.home) != j.m.cfg.Self {
 		// Sockets and devices of the home; a display with a host name in it is
 		// true anywhere.
@@ -168,6 +175,9 @@ func (j *job) environment() [][]byte {
 	out = append(out, fmt.Appendf(nil, "UNUM_JOB=%d", j.l.Job), fmt.Appendf(nil, "UNUM_NODE=%v", j.m.cfg.Self))
 	if j.m.cfg.Socket != "" {
 		out = append(out, []byte("UNUM_SOCKET="+j.m.cfg.Socket))
+	}
+	if addr := j.record().Local.Net.LANAddress(); addr != "" {
+		out = append(out, []byte("UNUM_ADDRESS="+addr))
 	}
 	// Root's systemctl refuses a private connection to a systemd whose PID it cannot see.
 	const forceBus = "SYSTEMCTL_FORCE_BUS"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"os"
 	"slices"
 	"sort"
@@ -21,8 +22,10 @@ import (
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/process"
+	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/job/logs"
 	"github.com/unum-os/unum/internal/job/logs/logcopy"
 	"github.com/unum-os/unum/internal/job/migrate"
@@ -84,6 +87,10 @@ type ManagerConfig struct {
 	Shelf *checkpoint.Store
 	// Views gives jobs the files of other nodes. Nil: they get none.
 	Views *hostfs.Views
+	// Subnet has the addresses of private networks; zero: the default.
+	Subnet netip.Prefix
+	// Addresses assigns those on the LAN. Nil: jobs get none.
+	Addresses *ipam.Allocator
 	// Reach, if it is set, is called at each step of a move, which waits for it.
 	Reach func(migrate.Step)
 	// People says who is who. Nil: numbers mean the same everywhere.
@@ -126,6 +133,7 @@ type Manager struct {
 	moves       *migrate.Service
 	checkpoints *checkpoint.Service
 	copies      *logcopy.Copier
+	networks    *jobnet.Host
 
 	late chan struct{} // closed proto.KillTimeout after Run was told to end
 
@@ -154,6 +162,7 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 		return nil, err
 	}
 	m.newMigration()
+	m.networks = jobnet.NewHost(jobnet.Config{Subnet: cfg.Subnet, Log: cfg.Log})
 	m.copies = logcopy.New(logcopy.Config{Self: cfg.Self, RPC: cfg.RPC, Log: cfg.Log, Dir: cfg.Dir, Output: cfg.Output, Stores: cfg.Stores, Jobs: m.detachedJobs})
 	m.copies.Register()
 	peerServer{m}.register(cfg.RPC)
@@ -199,6 +208,8 @@ func (m *Manager) Run(until context.Context) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { m.orphans(ctx, began) })
 	wg.Go(func() { m.copies.Run(ctx) })
+	networks, stopNetworks := context.WithCancel(context.WithoutCancel(ctx))
+	wg.Go(func() { m.networks.Run(networks) })
 	wg.Go(func() {
 		if clock.Sleep(ctx, tidyEvery) { // by then, attached jobs have come back or are dead
 			m.sweepScratch()
@@ -217,6 +228,7 @@ func (m *Manager) Run(until context.Context) error {
 	cancel()
 	defer time.AfterFunc(proto.KillTimeout, func() { close(m.late) }).Stop()
 	m.wg.Wait()
+	stopNetworks() // after the jobs, whose rules it removes
 	wg.Wait()
 	return nil
 }
@@ -376,6 +388,7 @@ func (m *Manager) admitLocked(j *job) (leave func(), err error) {
 		go m.checkpoints.SavePeriodically(movable{j})
 	}
 	return func() {
+		j.leaveNetwork()
 		if j.dir != "" && (closed(j.task.Done()) || closed(j.over)) { // otherwise it runs on for the next daemon
 			m.checkpoints.Unfollow(movable{j})
 		}

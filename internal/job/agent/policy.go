@@ -124,6 +124,9 @@ func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
 			}
 			if mine {
 				last = until
+				if err := j.network.Load().Renew(until); err != nil {
+					j.m.cfg.Log.Warn("cannot renew the lease of a job's address", "job", j.l.Job, "err", err)
+				}
 				if err := j.task.Renew(until); err != nil {
 					j.m.cfg.Log.Warn("cannot renew job lease", "job", j.l.Job, "err", err)
 				} else {

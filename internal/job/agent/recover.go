@@ -82,6 +82,7 @@ func (m *Manager) recover(ctx context.Context, mt jobdir.Meta) error {
 	if err != nil {
 		return err
 	}
+	j.recoverNetwork()
 	go func() { // the flush may have to wait for the shared file system, and the manager must not
 		defer leave()
 		stop := func() {}
@@ -118,7 +119,7 @@ func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, str
 		logs.DropZeros(j.dir)
 	}
 	if !j.moved() {
-		if left := j.leaveScratch(); e.State == jobstate.Exited {
+		if left := cmp.Or(j.endNetwork(e.State == jobstate.Exited), j.leaveScratch()); e.State == jobstate.Exited {
 			e.Text = left
 		}
 	}
@@ -191,6 +192,7 @@ func (m *Manager) reattach(ctx context.Context, c *socket.Conn, req []byte) erro
 		set.Close()
 		return err
 	}
+	j.recoverNetwork()
 	if m.remounted() {
 		j.kill(m.killed(m.mountLost()))
 	}

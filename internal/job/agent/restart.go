@@ -203,6 +203,7 @@ func (s peerServer) handleOver(ctx context.Context, from ids.Node, req, data []b
 		case <-ctx.Done():
 			return nil, nil, ctx.Err()
 		}
+		j.network.Load().Remove()
 		if !j.move.AwaitCheckpoint(ctx) {
 			return nil, nil, ctx.Err()
 		}

@@ -162,6 +162,13 @@ type Recyclable interface {
 	Recycle()
 }
 
+// Networked is a Task that can have its own network.
+type Networked interface {
+	// OwnNetwork precedes Create or CreateFresh. Task.PID is then in a new, empty network namespace, which no
+	// other job ever gets.
+	OwnNetwork()
+}
+
 // Pausable is a Task that can wait while the shared file system is unmounted between two daemons.
 type Pausable interface {
 	// Pause freezes a detached task and takes the mount from it. The error says why the task cannot wait,

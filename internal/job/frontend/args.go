@@ -2,6 +2,7 @@ package frontend
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"strconv"
 	"strings"
@@ -34,6 +35,8 @@ Flags:
       --checkpoint-every TIME  detach, and checkpoint at this interval, such as 10m. If its
                        node fails, the job resumes from the last checkpoint, unless another
                        process has already read its later writes (unum checkpoint --help)
+      --net[=IP]       give the command its own address on the LAN ($UNUM_ADDRESS), which it
+                       keeps when it migrates; only administrators may name the address
       --name NAME      name to show in unum ps --json
       --timeout TIME   end the command after this time, such as 90s or 2h (exit code 124)
   -e, --env KEY=VALUE  set an environment variable, overriding an image's; repeatable
@@ -177,6 +180,11 @@ func parse(args []string) (o options, help bool, err error) {
 			o.ask.Detach = true
 		case "--restart":
 			o.ask.Restart = true
+		case "--net":
+			o.ask.Net, o.ask.Address = true, val
+			if has && val == "" || !has && len(args) > 0 && net.ParseIP(args[0]) != nil {
+				err = fmt.Errorf("--net: want --net=IP, or --net alone for an address of the pool")
+			}
 		case "--name":
 			o.ask.Name, err = value()
 		case "--timeout":

@@ -205,6 +205,10 @@ type Ask struct {
 	// Image is for the front end, which turns it into Root, Fixed and Program.
 	Image Image `cbor:"-"`
 
+	// Net gives the command its own address on the LAN: Address, or else one of the pool.
+	Net     bool   `cbor:"80,keyasint,omitempty"`
+	Address string `cbor:"81,keyasint,omitempty"`
+
 	// Stops has the command stopped when the asker is found to be, who tells SIGCONT whenever it gets one.
 	Stops bool `cbor:"40,keyasint,omitempty"`
 	// Limit enforces CPUs and Memory.

@@ -140,6 +140,9 @@ func (d *Dump) Look(ctx context.Context) (*Proposal, error) {
 	if proto.IsWorker(&r) {
 		return nil, errWorker
 	}
+	if r.Local.Net != nil && d.copyFile != nil {
+		return nil, errs.E(errs.NotSupported, "", "", "it has its own network, whose connections cannot be rolled back to a checkpoint")
+	}
 	can, err := m.criu.Abilities(ctx)
 	if err != nil {
 		return nil, errs.Wrap(err, "", "node "+m.cfg.Self.String())
@@ -205,6 +208,9 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 		return nil, err
 	}
 	j.Handover().holdBack()
+	if err := j.Network().Quiesce(ctx); err != nil {
+		return nil, errors.Join(err, theirs.Close())
+	}
 	started, err := d.door.Do(shim.Order{Dump: &shim.Tool{Argv: can.Tool.Argv}}, theirs, d.worker.Socket(), d.images.Dir)
 	theirs.Close()
 	if err != nil {
@@ -214,6 +220,9 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	p := &Packed{Lazy: lazy, Pipes: d.door.Pipes, Logs: m.cfg.Undo.Logs(d.id)}
 	frozen, err := d.stop(ctx, reads)
 	if err != nil {
+		return nil, err
+	}
+	if err := j.Network().Shut(); err != nil {
 		return nil, err
 	}
 	m.Reach(StepFrozen)
@@ -395,6 +404,7 @@ func (d *Dump) survey(still bool) (*inspect.Survey, error) {
 		return nil, err
 	}
 	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil
+	d.job.OwnAddress = r.Local.Net.OnLAN()
 	holds, err := inspect.Take(d.job, still)
 	if err == nil {
 		err = cmp.Or(holds.CheckUsers(who.UID, who.GID), d.m.checkLocalFiles(holds))

@@ -166,6 +166,7 @@ func (h *Handover) stay(door *shim.Door) {
 	if _, err := door.Do(shim.Order{Stay: &shim.Stay{Note: h.j.Note()}}); err != nil && !errs.Has(err, errs.NotFound) {
 		h.m.cfg.Log.Warn("cannot yet resume a job after a failed migration", "job", h.id, "err", err)
 	}
+	h.j.OpenNetwork()
 	h.settle(nil)
 }
 
@@ -251,6 +252,7 @@ func (h *Handover) Recover(ctx context.Context) {
 	}
 	defer door.Close()
 	if !door.Yielded {
+		h.j.OpenNetwork() // no migration can begin while the door is open
 		return
 	}
 	h.mu.Lock()

@@ -119,6 +119,9 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 	if err := m.cfg.Undo.Follow(s.id, s.task.PID(), p.Logs, &p.Holds); err != nil {
 		return err
 	}
+	if err := s.j.Network().Raise(); err != nil {
+		return err
+	}
 	keys, err := s.unpack(ctx)
 	if err != nil {
 		return err
@@ -166,6 +169,7 @@ func (s *Restore) make(ctx context.Context, fetch func(context.Context) error) e
 		return err
 	}
 	s.job.Shares = s.j.Record().Local.Root != nil
+	s.job.OwnAddress = s.j.Record().Local.Net.OnLAN()
 	holds, err := inspect.Take(s.job, true)
 	if err == nil {
 		err = holds.Same(&p.Holds)
@@ -292,6 +296,7 @@ func (s *Restore) resume(ctx context.Context) error {
 		}
 	}
 	lease := j.Resuming(time.Duration(p.Left))
+	j.OpenNetwork()
 	j.Update(func(r *jobstate.Job) { r.Local.CPUBefore = p.CPU })
 	s.task.Restored(s.job.Program, time.Duration(p.CPU))
 	if err := s.task.Resume(s.door, p.Streams, lease, j.Note()); err != nil {

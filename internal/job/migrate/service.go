@@ -34,6 +34,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/job/migrate/criu"
 	"github.com/unum-os/unum/internal/job/migrate/inspect"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -61,6 +62,9 @@ type Job interface {
 	Task() driver.Migratable
 	// View returns the files of another node that the job uses as its root, or nil.
 	View() *hostfs.View
+	// Network returns the job's own network, or nil. OpenNetwork lets its traffic pass, within the job's lease.
+	Network() *jobnet.Network
+	OpenNetwork()
 	// Flush makes the job's writes durable.
 	Flush(context.Context) error
 	// Kill kills the job. The first reason that is not nil becomes the result of Killed.

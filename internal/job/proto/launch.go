@@ -46,6 +46,8 @@ type Launch struct {
 
 	Replica *jobstate.Replica `cbor:"70,keyasint,omitempty"`
 
+	Net *jobstate.Network `cbor:"80,keyasint,omitempty"` // nil: it uses its node's network
+
 	Root *jobstate.Root `cbor:"30,keyasint,omitempty"`
 	// Like, with a Root of the home's: that is for a node only whose own files are not so.
 	Like *jobapi.Likeness `cbor:"31,keyasint,omitempty"`

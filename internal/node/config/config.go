@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -24,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/job/jobnet"
 	"github.com/unum-os/unum/internal/sched/lend"
 )
 
@@ -41,6 +43,7 @@ type Settings struct {
 	Metrics   string // host:port; empty: none
 	Labels    Labels
 	JobOutput units.Size        // of each stream of a detached job
+	JobSubnet netip.Prefix      // of private job networks
 	CacheSize units.Size        // of the disk cache
 	Resources queuestate.Amount // what overrides or adds to the detected capacity
 	Lend      lend.Rule
@@ -73,6 +76,7 @@ func Default() Settings {
 		// The whole of what any but a chatty job prints in its life, and what nobody reads to
 		// its end; a small disk gives less (package node).
 		JobOutput: 1 << 30,
+		JobSubnet: jobnet.DefaultSubnet,
 		CacheSize: 10 << 30, // a working set of sources and tools; the cache shrinks when the disk fills
 
 		ConsoleAddr: "127.0.0.1:7404",                                        // other machines reach it only if an administrator says so
@@ -126,6 +130,9 @@ func keys() []key {
 		{"job-output", "SIZE", "how much of each output stream of a detached job to keep, at most 1/32 of the disk; the oldest output is dropped", kindText,
 			func(s *Settings) string { return s.JobOutput.String() },
 			func(s *Settings, v string) error { return s.JobOutput.Set(v) }},
+		{"job-subnet", "SUBNET", "addresses for the private networks of service replicas on this node; it must not overlap a network that the node reaches", kindText,
+			func(s *Settings) string { return s.JobSubnet.String() },
+			func(s *Settings, v string) (err error) { s.JobSubnet, err = jobnet.ParseSubnet(v); return err }},
 		{"cache-size", "SIZE", "disk space for cached contents of the shared file system; less is used when the disk is nearly full", kindText,
 			func(s *Settings) string { return s.CacheSize.String() },
 			func(s *Settings, v string) error { return s.CacheSize.Set(v) }},

@@ -67,7 +67,7 @@ func (t *task) Cgroups() []string {
 func (t *task) ReservePIDs(pids []int) { t.d.pids.lend(t.id, pids) }
 
 func (t *task) CreateFresh() (*ringbuf.Set, error) {
-	box, err := t.d.spawn()
+	box, err := t.d.spawn(t.namespaces)
 	if err != nil {
 		return nil, err
 	}

@@ -45,7 +45,7 @@ func (d *Driver) take() (*sandbox, error) {
 			}
 			b.discard()
 		default:
-			return d.spawn()
+			return d.spawn(0)
 		}
 	}
 }
@@ -95,8 +95,8 @@ func nullAbove(fd int) (*os.File, error) {
 	return os.NewFile(uintptr(high), os.DevNull), nil
 }
 
-// spawn starts a shim in a new PID namespace. The shim creates the other namespaces.
-func (d *Driver) spawn() (*sandbox, error) {
+// spawn starts a shim in a new PID namespace, and in those that the clone flags name. The shim creates the others.
+func (d *Driver) spawn(namespaces uintptr) (*sandbox, error) {
 	link, theirs, err := newLink()
 	if err != nil {
 		return nil, err
@@ -132,7 +132,7 @@ func (d *Driver) spawn() (*sandbox, error) {
 		// One waits for the program's end, one is enough for all else, and few start sooner.
 		Dir: "/", Env: []string{"GOMAXPROCS=2", ShimMount + "=" + d.cfg.Mount, ShimSocket + "=" + d.cfg.Socket},
 		Files: slices.Concat([]*os.File{null, null, null, theirs}, streams, []*os.File{nums}, door),
-		Sys:   &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID},
+		Sys:   &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID | namespaces},
 	})
 	forking.Unlock()
 	if err != nil {
@@ -193,7 +193,7 @@ func (d *Driver) Prewarm() {
 		d.wg.Done()
 	}()
 	for len(d.ready) < startAhead {
-		b, err := d.spawn()
+		b, err := d.spawn(0)
 		if err != nil { // a job tries again, and reports the error
 			d.cfg.Log.Warn("cannot start shim", "err", err)
 			return

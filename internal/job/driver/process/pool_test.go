@@ -59,7 +59,7 @@ func TestSlowStartsDoNotStallTheDaemon(t *testing.T) {
 	defer release()
 	for range starts {
 		wg.Go(func() {
-			box, err := d.spawn()
+			box, err := d.spawn(0)
 			if results <- err; err == nil {
 				box.discard()
 			}

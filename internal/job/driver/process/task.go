@@ -36,13 +36,14 @@ type task struct {
 	waits waits.Keeper // has its own lock
 
 	// For the goroutine that runs the task.
-	unstarted *net.UnixConn // the link, until the shim has its spec
-	numbers   shim.Numbers
-	reaped    bool
-	memory    memoryUse       // watch has it while it runs
-	deferred  jobstate.Limits // what Resume enforces
-	drained   chan struct{}   // closed when a draining shim has spoken again or died
-	drainErr  error           // nil if it has spoken
+	namespaces uintptr       // clone flags that rule out a shim of the pool
+	unstarted  *net.UnixConn // the link, until the shim has its spec
+	numbers    shim.Numbers
+	reaped     bool
+	memory     memoryUse       // watch has it while it runs
+	deferred   jobstate.Limits // what Resume enforces
+	drained    chan struct{}   // closed when a draining shim has spoken again or died
+	drainErr   error           // nil if it has spoken
 
 	control   sync.Mutex // guards what follows, and is held while the task is frozen, thawed or separated
 	separated bool       // the shim has left the program's cgroup
@@ -73,13 +74,23 @@ var (
 
 func (t *task) Create() (*ringbuf.Set, error) {
 	t.numbers = t.d.NextPIDs()
-	box, err := t.d.take()
+	box, err := t.sandbox()
 	if err != nil {
 		return nil, err
 	}
 	t.occupy(box)
 	t.unstarted = box.link
 	return box.set, nil
+}
+
+// OwnNetwork implements driver.Networked.
+func (t *task) OwnNetwork() { t.namespaces = unix.CLONE_NEWNET }
+
+func (t *task) sandbox() (*sandbox, error) {
+	if t.namespaces != 0 {
+		return t.d.spawn(t.namespaces)
+	}
+	return t.d.take()
 }
 
 // occupy makes a sandbox the task's, except for its link.
@@ -346,7 +357,7 @@ func (t *task) Recycle() {
 	t.control.Lock()
 	t.sending.Lock()
 	t.mu.Lock()
-	spent := t.spent || t.limited
+	spent := t.spent || t.limited || t.namespaces != 0
 	box := &sandbox{proc: t.proc, link: t.link, cg: t.cg, pidLock: t.pidLock}
 	t.proc, t.link, t.pidLock, t.reaped = nil, nil, nil, true // late signals must not reach the next job
 	t.mu.Unlock()

@@ -81,7 +81,7 @@ func options(lazy bool) *rpc.CriuOpts {
 		NotifyScripts: new(true), LazyPages: &lazy, FileLocks: new(true),
 		ShellJob:          new(true),                  // session and terminal are those of who starts the worker
 		ManageCgroupsMode: new(rpc.CriuCgMode_IGNORE), // and so are the control groups
-		// Connections end within the tree, where nobody sends. A lock would stay in the machine's firewall.
+		// Connections end within the tree, where nobody sends, or the job's network is shut. A lock would stay in the machine's firewall.
 		TcpEstablished: new(true), NetworkLock: new(rpc.CriuNetworkLockMethod_SKIP),
 	}
 }

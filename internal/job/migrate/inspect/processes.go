@@ -77,6 +77,7 @@ func Take(j Job, still bool) (*Survey, error) {
 		return nil, errs.E(errs.NotFound, "", "", "the job is exiting")
 	}
 	s := &surveyor{still: still, images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
+	s.sockets.ownAddress = j.OwnAddress
 	if err := s.surroundings(j, ps[0]); err != nil {
 		return nil, err
 	}

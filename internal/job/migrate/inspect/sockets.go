@@ -17,6 +17,8 @@ type sockets struct {
 	paths     [][]byte
 	tied      string
 	multipath bool
+
+	ownAddress bool // see Job
 }
 
 // end is a socket of IP that has a peer.
@@ -77,9 +79,10 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 	self, other := address(name), address(peer)
 	switch info, err := unix.GetsockoptTCPInfo(sock, unix.IPPROTO_TCP, unix.TCP_INFO); {
 	case !self.IsValid(): // of another family: CRIU knows
-	case other.IsValid() && !other.Addr().IsLoopback():
+	case ss.ownAddress && !other.Addr().IsLoopback() && other.Addr() != self.Addr():
+	case !ss.ownAddress && other.IsValid() && !other.Addr().IsLoopback():
 		return cannot("it is connected to %v %s", other, who)
-	case !self.Addr().IsLoopback() && !self.Addr().IsUnspecified():
+	case !ss.ownAddress && !self.Addr().IsLoopback() && !self.Addr().IsUnspecified():
 		return cannot("it uses the address %v, which belongs to this machine %s", self, who)
 	case other.IsValid() && err == nil && info.State == tcpEstablished:
 		ss.ends = append(ss.ends, end{self, other, who})
@@ -103,7 +106,7 @@ func (ss *sockets) judge(s *Survey, still bool) error {
 	}
 	for _, e := range ss.ends {
 		// Of a job that runs and serves, the other end may have come since it was looked for.
-		if e.who != "" && !has[[2]netip.AddrPort{e.peer, e.self}] && (still || ss.tied == "") {
+		if e.who != "" && !has[[2]netip.AddrPort{e.peer, e.self}] && (still || ss.tied == "" && !ss.ownAddress) {
 			return cannot("it is connected to %v, which is not in the job %s", e.peer, e.who)
 		}
 	}

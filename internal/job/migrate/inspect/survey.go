@@ -85,6 +85,8 @@ type Job struct {
 	Shares bool
 	// Rooted says that it has them wherever it runs: they do not tie it.
 	Rooted bool
+	// OwnAddress says that its address moves with it, and so do its connections.
+	OwnAddress bool
 
 	// Images is set while a restore is not complete: the device of its images, of which the
 	// processes still hold something.

@@ -1,0 +1,30 @@
+package jobstate
+
+// NetworkMode says how a job's own network namespace is connected. The numbers are on disk.
+type NetworkMode uint8
+
+// The modes.
+const (
+	PrivateNetwork NetworkMode = 1 // it connects out through its node, and only the daemon connects to it
+	LANNetwork     NetworkMode = 2 // it has an address on the nodes' network
+)
+
+// Network is a job's own network. A request has only Mode and, if an administrator names it, a LAN Address. The
+// job's node fills in the rest. Records share a Network, so it is never changed in place.
+type Network struct {
+	Mode    NetworkMode `cbor:"1,keyasint"`
+	Address string      `cbor:"2,keyasint,omitempty"` // IPv4
+	MAC     []byte      `cbor:"3,keyasint,omitempty"` // on the LAN; a migration keeps it
+	Claim   uint64      `cbor:"4,keyasint,omitempty"` // revision of the LAN address's claim
+}
+
+// OnLAN reports whether n, which may be nil, has an address on the nodes' network.
+func (n *Network) OnLAN() bool { return n != nil && n.Mode == LANNetwork }
+
+// LANAddress returns that address, or "".
+func (n *Network) LANAddress() string {
+	if !n.OnLAN() {
+		return ""
+	}
+	return n.Address
+}
