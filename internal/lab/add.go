@@ -188,7 +188,7 @@ func (s *state) makeDisks(ctx context.Context, nodes []*nodeState) error {
 // addHosts makes new nodes known to the others: their names, and their hardware
 // addresses.
 func (s *state) addHosts(ctx context.Context, fresh []*nodeState) error {
-	if err := s.writeHosts(); err != nil {
+	if err := s.writeHosts(s.powered()...); err != nil {
 		return err
 	}
 	var batch strings.Builder

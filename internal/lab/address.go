@@ -40,7 +40,7 @@ func (l *Lab) Move(ctx context.Context, nodes ...string) error {
 		if err := s.save(); err != nil {
 			return err
 		}
-		if err := s.writeHosts(); err != nil {
+		if err := s.writeHosts(s.Nodes...); err != nil {
 			return err
 		}
 		// First all lose what they had: another may get it. With a node's last address the
@@ -91,11 +91,19 @@ func (s *state) freeAddr(was map[*nodeState]netip.Addr) (netip.Addr, error) {
 	return netip.Addr{}, errs.E(errs.NoSpace, "lab", s.Name, "no address is left in %s", s.Subnet)
 }
 
-// writeHosts writes the file of names in place: nodes have it mounted.
-func (s *state) writeHosts() error {
+// hostsFile returns what a node has mounted as /etc/hosts. Each has its own, because its daemon adds lines.
+func (s *state) hostsFile(n *nodeState) string { return filepath.Join(s.Dir, "hosts."+n.Name) }
+
+// writeHosts writes the nodes' hosts files, in place.
+func (s *state) writeHosts(nodes ...*nodeState) error {
 	text := "127.0.0.1 localhost\n::1 localhost\n"
 	for _, n := range s.Nodes {
 		text += fmt.Sprintf("%s %s\n", n.Addr, n.Name)
 	}
-	return errs.Wrap(os.WriteFile(filepath.Join(s.Dir, "hosts"), []byte(text), 0o644), "lab: write hosts file of", s.Name)
+	for _, n := range nodes {
+		if err := os.WriteFile(s.hostsFile(n), []byte(text), 0o644); err != nil {
+			return errs.Wrap(err, "lab: write hosts file of", n.Name)
+		}
+	}
+	return nil
 }

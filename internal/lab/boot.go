@@ -199,6 +199,9 @@ func (s *state) boot(ctx context.Context, nodes []*nodeState, before func() erro
 		if err != nil {
 			return err
 		}
+		if err := s.writeHosts(n); err != nil {
+			return err
+		}
 		path := sockPath(s.Name, n.Name)
 		if err := os.Remove(path); err != nil && !os.IsNotExist(err) {
 			return errs.Wrap(err, "lab: start", n.Name)
@@ -210,7 +213,7 @@ func (s *state) boot(ctx context.Context, nodes []*nodeState, before func() erro
 		sock.SetUnlinkOnClose(false)
 		b, err := s.spawn(initSpec{
 			Lab: s.Name, Member: n.Name, Cgroups: cg, Image: s.image(n.Name), DataDir: s.DataDir, Mount: s.Mount,
-			Hosts: filepath.Join(s.Dir, "hosts"), Addr: fmt.Sprintf("%s/%d", n.Addr, s.Subnet.Bits()), Neighbours: others,
+			Hosts: s.hostsFile(n), Addr: fmt.Sprintf("%s/%d", n.Addr, s.Subnet.Bits()), Neighbours: others,
 			Root: n.Root, Program: s.program,
 		}, unix.CLONE_NEWPID|unix.CLONE_NEWNS|unix.CLONE_NEWNET|unix.CLONE_NEWUTS|unix.CLONE_NEWIPC, sock)
 		sock.Close()

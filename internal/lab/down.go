@@ -249,6 +249,8 @@ func killStrays(name string) error {
 	return nil
 }
 
+var hostsRE = regexp.MustCompile(`^hosts(\.n[0-9]+)?$`)
+
 var nodeDirRE = regexp.MustCompile(`^n[0-9]+$`)
 
 // removeFiles removes from the lab's directory what labs put there, and nothing else.
@@ -265,7 +267,7 @@ func removeFiles(dir string) error {
 			if err := removeNodeDir(filepath.Join(dir, n)); err != nil {
 				return errs.Wrap(err, "lab down", dir)
 			}
-		case n == "hosts" || n == "logs":
+		case hostsRE.MatchString(n) || n == "logs":
 			if err := os.RemoveAll(filepath.Join(dir, n)); err != nil {
 				return errs.Wrap(err, "lab down", dir)
 			}

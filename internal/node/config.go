@@ -42,6 +42,8 @@ type Config struct {
 	ConsoleAddr string
 	// Gateways has the ports and the certificate for serving shares.
 	Gateways settings.Gateways
+	// Names says where the names of services are published.
+	Names settings.Names
 	// JobOutput is how many bytes are kept of each stream of a detached job.
 	JobOutput int64
 	// JobSubnet has the addresses of private job networks; zero: the default.

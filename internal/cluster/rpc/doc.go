@@ -10,6 +10,9 @@
 // streams (multiplexed by yamux). ALPN selects the lane. An additional protocol, join, serves
 // machines that have no certificate.
 //
+// A tunnel is a TLS connection that belongs to one user of the endpoint, who bounds their number. It
+// shares no queue with the lanes, and ends when its peer has had no call link for three seconds.
+//
 // A client node only dials. It keeps a call link to each storage node, which also carries that node's
 // calls to it. Casts and streams do not reach a client.
 //

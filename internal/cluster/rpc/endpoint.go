@@ -82,14 +82,15 @@ type JoinHandler func(ctx context.Context, remote net.Addr, req []byte) (resp []
 
 // Endpoint is a node's end of all its connections.
 type Endpoint struct {
-	cfg    Config
-	count  counts
-	lis    net.Listener    // nil on a client node
-	slack  atomic.Int64    // nanoseconds that a client node adds to dialLimit
-	ctx    context.Context // ends when Run does
-	cancel context.CancelCauseFunc
-	self   *queue        // casts to oneself
-	stir   chan struct{} // holds one: somebody in dirty changed
+	cfg     Config
+	count   counts
+	tunnels atomic.Int64    // open ones
+	lis     net.Listener    // nil on a client node
+	slack   atomic.Int64    // nanoseconds that a client node adds to dialLimit
+	ctx     context.Context // ends when Run does
+	cancel  context.CancelCauseFunc
+	self    *queue        // casts to oneself
+	stir    chan struct{} // holds one: somebody in dirty changed
 
 	hmu     sync.RWMutex
 	calls   map[string]Handler
@@ -97,6 +98,7 @@ type Endpoint struct {
 	casts   map[string]CastHandler
 	streams map[string]StreamHandler
 	join    JoinHandler
+	tunnel  StreamHandler
 	onPeer  []func(ids.Node, bool)
 
 	smu    sync.RWMutex // over closed and wg.Add

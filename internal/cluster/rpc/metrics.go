@@ -78,7 +78,7 @@ func (e *Endpoint) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{
 		calls{descMade, &e.count.made}, calls{descServed, &e.count.served}, calls{descCast, &e.count.cast},
 		metric.Gauges("unum_rpc_connections", "Live connections with other nodes, made by either side, by lane.", "lane", func(yield func(string, float64)) {
-			var n [numLanes]int
+			n := [numLanes]int{laneTunnel: int(e.tunnels.Load())}
 			e.mu.Lock()
 			for l := range e.links {
 				n[l.lane]++
@@ -95,4 +95,4 @@ func (e *Endpoint) Collectors() []prometheus.Collector {
 }
 
 // laneWords name the lanes.
-var laneWords = [numLanes]string{laneCall: "call", laneBulk: "bulk", laneCast: "cast", laneMux: "stream"}
+var laneWords = [numLanes]string{laneCall: "call", laneBulk: "bulk", laneCast: "cast", laneMux: "stream", laneTunnel: "tunnel"}

@@ -45,6 +45,7 @@ const (
 	laneBulk
 	laneCast
 	laneMux
+	laneTunnel // any number of connections, none of which is kept as a link
 	numLanes
 )
 
@@ -52,7 +53,7 @@ const (
 // stands for the rules by which replicas apply their logs: nodes with different ones
 // must not share a group. Version 1 knew no access lists, access times and volumes;
 // version 2 is that of the first release; version 3 could not compact blocks.
-var alpn = [numLanes]string{"unum-rpc/4", "unum-bulk/4", "unum-cast/4", "unum-mux/4"}
+var alpn = [numLanes]string{"unum-rpc/4", "unum-bulk/4", "unum-cast/4", "unum-mux/4", "unum-tunnel/4"}
 
 const alpnJoin = "unum-join/4"
 
@@ -111,7 +112,8 @@ func (k laneKind) buffer() int {
 }
 
 type peer struct {
-	lanes [numLanes]*lane
+	lanes   [numLanes]*lane
+	tunnels tunnels
 
 	mu     sync.Mutex
 	failed time.Time // the first attempt to connect that failed since the last that did not; zero: none

@@ -127,6 +127,10 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 	if err != nil {
 		return
 	}
+	if kind == laneTunnel {
+		e.serveTunnel(p, raw, conn, known)
+		return
+	}
 	if n := e.linksFrom(p.Node, kind); n >= maxLinksFrom {
 		e.count.refused.Add(1)
 		e.cfg.Log.Warn("connection refused: the peer has too many connections", "node", p.Node, "lane", alpn[kind], "links", n)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/vip/claim"
@@ -32,6 +33,9 @@ func Check(ctx context.Context, addr netip.Addr) error {
 	ifi, err := carrier(addr)
 	if err != nil {
 		return err
+	}
+	if own, _ := ifaddr.List(); slices.ContainsFunc(own, func(a ifaddr.Addr) bool { return a.Prefix.Addr() == addr }) { // it ignores its own probes
+		return errs.E(errs.Exists, subject, addr.String(), "a share or a service uses it; choose a free address")
 	}
 	arp, err := ifaddr.OpenARP(ifi)
 	if err != nil {

@@ -35,9 +35,16 @@ func renumber(top int, name string, third, fourth map[uint32]uint32) error {
 	})
 }
 
+// HostsFile is the name, in the node's data directory, of the copy of /etc/hosts that the daemon keeps up to date.
+const HostsFile = "hosts"
+
 // resolver gives the root at top this node's way to find machines by name. Images leave that to who runs them.
-func resolver(top int) (err error) {
+func resolver(top int, hosts string) (err error) {
 	for _, name := range []string{"hosts", "resolv.conf"} {
+		if st, missing := os.Stat(hosts); name == "hosts" && missing == nil && st.Size() > 0 {
+			err = withEtc(top, name, func(fd int) error { return mountReadOnly(unix.AT_FDCWD, hosts, fd) })
+			continue
+		}
 		ours, _ := os.ReadFile("/etc/" + name)
 		err = errors.Join(err, cover(top, name, func(string) (string, error) { return string(ours), nil }))
 	}
@@ -47,6 +54,17 @@ func resolver(top int) (err error) {
 // cover mounts another text on a regular file in /etc of the root at top, unless that is "". other gets a path to the file,
 // which is not opened here: a user's link may lead to a device.
 func cover(top int, name string, other func(path string) (string, error)) error {
+	return withEtc(top, name, func(fd int) error {
+		text, err := other("/proc/self/fd/" + strconv.Itoa(fd))
+		if err != nil || text == "" {
+			return err
+		}
+		return mountText(top, name, text, fd)
+	})
+}
+
+// withEtc calls f with an O_PATH descriptor of a file in /etc of the root at top, if that is a regular file.
+func withEtc(top int, name string, f func(fd int) error) error {
 	fd, err := unix.Openat2(top, "etc/"+name, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 	switch err {
 	case nil:
@@ -60,10 +78,11 @@ func cover(top int, name string, other func(path string) (string, error)) error 
 	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return err
 	}
-	text, err := other("/proc/self/fd/" + strconv.Itoa(fd))
-	if err != nil || text == "" {
-		return err
-	}
+	return f(fd)
+}
+
+// mountText keeps text in a hidden file in top, and mounts that on fd.
+func mountText(top int, name, text string, fd int) error {
 	own, err := unix.Openat(top, "."+name, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o644)
 	if err != nil {
 		return err
@@ -73,7 +92,11 @@ func cover(top int, name string, other func(path string) (string, error)) error 
 	if err = errors.Join(err, ours.Chmod(0o644), ours.Close()); err != nil {
 		return err
 	}
-	tree, err := unix.OpenTree(top, "."+name, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	return mountReadOnly(top, "."+name, fd)
+}
+
+func mountReadOnly(dir int, path string, fd int) error {
+	tree, err := unix.OpenTree(dir, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return err
 	}

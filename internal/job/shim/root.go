@@ -81,7 +81,7 @@ func (sp *Spec) enter() error {
 		}
 	}
 	if r.Fixed {
-		if err := resolver(top); err != nil {
+		if err := resolver(top, sp.Hosts); err != nil {
 			return err
 		}
 	}

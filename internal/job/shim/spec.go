@@ -58,7 +58,8 @@ type Spec struct {
 	Socket   string         `cbor:"6,keyasint"` // where the next daemon is found
 	Note     []byte         `cbor:"7,keyasint"` // what it must know, in words of the manager's
 	Numbers  Numbers        `cbor:"8,keyasint"`
-	Output   logs.Bound     `cbor:"12,keyasint"` // how much is kept of what a detached job prints
+	Output   logs.Bound     `cbor:"12,keyasint"`            // how much is kept of what a detached job prints
+	Hosts    string         `cbor:"130,keyasint,omitempty"` // the path of HostsFile
 
 	Look bool `cbor:"9,keyasint,omitempty"`  // see first whether the node has what it needs: another may
 	Away bool `cbor:"10,keyasint,omitempty"` // it was typed on another node

@@ -50,6 +50,13 @@ type Settings struct {
 
 	ConsoleAddr string // host:port; empty: none
 	Gateways    Gateways
+	Names       Names
+}
+
+// Names are the settings for publishing the names of services. An empty one is disabled.
+type Names struct {
+	HostsFile string
+	DNSAddr   string // host:port
 }
 
 // Gateways are the settings for serving shares.
@@ -81,6 +88,8 @@ func Default() Settings {
 
 		ConsoleAddr: "127.0.0.1:7404",                                        // other machines reach it only if an administrator says so
 		Gateways:    Gateways{NFSPort: 2049, S3Port: 7402, WebDAVPort: 7403}, // NFS clients assume 2049
+
+		Names: Names{HostsFile: "/etc/hosts"}, // every resolver reads it, and it needs no port
 	}
 }
 
@@ -145,6 +154,12 @@ func keys() []key {
 		{"console-addr", "HOST:PORT", "address on which to serve the web console; disabled if empty", kindText,
 			func(s *Settings) string { return s.ConsoleAddr },
 			func(s *Settings, v string) error { return setAddr(&s.ConsoleAddr, v, false) }},
+		{"dns-addr", "HOST:PORT", "address on which to answer DNS queries for NAME.unum; disabled if empty", kindText,
+			func(s *Settings) string { return s.Names.DNSAddr },
+			func(s *Settings, v string) error { return setAddr(&s.Names.DNSAddr, v, false) }},
+		{"hosts-file", "FILE", "file to which NAME.unum is added while the cluster has services; disabled if empty", kindText,
+			func(s *Settings) string { return s.Names.HostsFile },
+			func(s *Settings, v string) error { return setOptionalPath(&s.Names.HostsFile, v) }},
 		portKey("nfs-port", "NFS", func(s *Settings) *uint16 { return &s.Gateways.NFSPort }),
 		portKey("s3-port", "S3", func(s *Settings) *uint16 { return &s.Gateways.S3Port }),
 		portKey("webdav-port", "WebDAV", func(s *Settings) *uint16 { return &s.Gateways.WebDAVPort }),

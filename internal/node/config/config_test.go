@@ -59,6 +59,8 @@ cache-size=10GiB default
 resources= default
 lend=always default
 console-addr=127.0.0.1:7404 default
+dns-addr= default
+hosts-file=/etc/hosts default
 nfs-port=2049 default
 s3-port=7402 default
 webdav-port=7403 default
@@ -176,7 +178,7 @@ func TestExample(t *testing.T) {
 func TestFlagsAreTheSettings(t *testing.T) {
 	fl := &Flags{}
 	bad := map[string]string{"dir": "", "mount": "", "addr": "a:b", "share": "2", "log-level": "loud", "log-format": "xml", "metrics": "x", "labels": "a=b", "cache-size": "-1", "job-subnet": "10.0.0.1/16", "job-output": "64X", "resources": "gpu", "lend": "sometimes",
-		"console-addr": "x", "nfs-port": "0", "s3-port": "65536", "webdav-port": "dav", "tls-names": "a b"}
+		"console-addr": "x", "dns-addr": "53", "nfs-port": "0", "s3-port": "65536", "webdav-port": "dav", "tls-names": "a b"}
 	for _, f := range fl.List() {
 		b, ok := bad[f.Name()]
 		if !ok && f.Type() != "FILE" { // any name can be a file's

@@ -43,7 +43,7 @@ func Load(file string, flags *Flags) (*Loaded, error) {
 			}
 		}
 	}
-	if err := l.checkTLS(); err != nil {
+	if err := l.checkFiles(); err != nil {
 		return nil, err
 	}
 	return l, nil

@@ -46,8 +46,11 @@ func parseHosts(text string) (hosts []string, err error) {
 	return hosts, nil
 }
 
-// checkTLS refuses certificate settings that do not fit the others.
-func (l *Loaded) checkTLS() error {
+// checkFiles refuses settings of files that do not fit the others.
+func (l *Loaded) checkFiles() error {
+	if strings.HasPrefix(l.Names.HostsFile, l.Mount+"/") {
+		return errs.E(errs.Invalid, "read the settings", l.Names.HostsFile, "hosts-file cannot be in the shared file system")
+	}
 	g := &l.Gateways
 	if (g.TLSCert == "") != (g.TLSKey == "") {
 		return errs.E(errs.Invalid, "read the settings", "", "tls-cert and tls-key must be set together")

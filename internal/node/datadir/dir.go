@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/logs/logcopy"
+	"github.com/unum-os/unum/internal/job/shim"
 )
 
 // Dir is a data directory. It need not exist.
@@ -40,13 +41,14 @@ const (
 	DirIdentity   = "identity"
 	DirGroups     = "groups"
 	DirBlocks     = "blocks"
-	DirCache      = "cache"       // the disk cache
-	DirVersions   = "versions"    // whole files of session volumes
-	DirKept       = "blocks.kept" // blocks of a quarantined node, for its successor
-	DirOffline    = "offline"     // a client's copies of volumes, with unsent changes, by UID and volume
-	DirLost       = "lost"        // unflushed changes of lost sessions
-	FileFollowed  = "followed"    // the jobs whose changes are logged for checkpoints
-	FileHistory   = "history"     // the nodes' load in the last day, for the console
+	DirCache      = "cache"        // the disk cache
+	DirVersions   = "versions"     // whole files of session volumes
+	DirKept       = "blocks.kept"  // blocks of a quarantined node, for its successor
+	DirOffline    = "offline"      // a client's copies of volumes, with unsent changes, by UID and volume
+	DirLost       = "lost"         // unflushed changes of lost sessions
+	FileFollowed  = "followed"     // the jobs whose changes are logged for checkpoints
+	FileHistory   = "history"      // the nodes' load in the last day, for the console
+	FileHosts     = shim.HostsFile // what jobs with an image see as /etc/hosts
 )
 
 // Has reports whether a file exists in the directory.
@@ -160,7 +162,7 @@ func (dir Dir) Forget() error {
 // Prepare completes it.
 func (dir Dir) purge() error {
 	var failed error
-	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, logcopy.DirName} {
+	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, FileHosts, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(dir.FS, dir.Path)); failed != nil {

@@ -183,7 +183,9 @@ type Input struct {
 
 	People map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
 	Shares []ShareProblem
-	Client *Client // nil unless this is a client node
+
+	ServiceNetwork ServiceNetwork
+	Client         *Client // nil unless this is a client node
 
 	Reserve, ReserveWhole int64                      // bytes kept for the logs, now and wanted
 	Certificate           time.Duration              // that is left of it
@@ -649,6 +651,7 @@ func (d *decision) machine() {
 	if in.Metrics != nil {
 		d.say(MetricsOff, d.self(), "", "cannot serve metrics: %v", in.Metrics)
 	}
+	d.serviceNetwork(in.ServiceNetwork)
 	for _, p := range in.Shares {
 		d.say(ShareDown, "share "+p.Share, "", "%v cannot serve share %s: %s", d.here(), p.Share, strings.Join(p.Causes, "; "))
 	}

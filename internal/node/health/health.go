@@ -55,6 +55,8 @@ const (
 	DescriptorsLow  Code = "descriptors-low"
 	MetricsOff      Code = "metrics-off"
 	ShareDown       Code = "share-down"
+	ServicePort     Code = "service-port"
+	NamesDown       Code = "names-down"
 	PeopleDiffer    Code = "people-differ"
 	TwoNodes        Code = "two-nodes"
 )
@@ -101,6 +103,8 @@ var table = []Kind{
 	{DescriptorsLow, Warning, "the daemon is close to its limit of open files", "raise the limit of open files (ulimit -n, or LimitNOFILE= in the unit) and restart unum"},
 	{MetricsOff, Warning, "metrics are unavailable because the daemon cannot listen on the metrics address", "set another address, or stop the program that listens there; the daemon keeps retrying"},
 	{ShareDown, Warning, "this node cannot serve a share: its port is in use, the certificate is unusable, its directory was removed, or no node holds its floating address", "unum share list shows which nodes serve it; the daemon keeps retrying"},
+	{ServicePort, Warning, "a service cannot be reached through this node or at its address: its port is in use, or no node holds its floating address", "free the port (ss -ltnp shows the program), or give the service another; the daemon keeps retrying"},
+	{NamesDown, Warning, "this node cannot publish the names of services: it cannot write its hosts file, or open its DNS port", "check the settings hosts-file and dns-addr; the daemon keeps retrying"},
 	{PeopleDiffer, Info, "a member's user or group IDs differ from those of an older member; they are translated by name", "unum user map shows the mapping"},
 	{TwoNodes, Info, "two nodes and no third voter: both must be up for anything to be changed", "run unum token --witness here, then run the command that it prints on any third machine; or add a third storage node (unum token)"},
 }

@@ -36,6 +36,8 @@ import (
 	"github.com/unum-os/unum/internal/node/shares"
 	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
+	"github.com/unum-os/unum/internal/service/names"
+	"github.com/unum-os/unum/internal/service/proxy"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -76,6 +78,8 @@ type Config struct {
 	Accounts *access.Accounts
 	Manager  *agent.Manager
 	Shares   *shares.Service
+	Proxy    *proxy.Proxy
+	Names    *names.Publisher
 }
 
 // Monitor reads the node's other parts to report their status, health and metrics.
@@ -161,6 +165,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 		}
 		in.People = mo.cfg.Accounts.Differences()
 		in.Shares = mo.cfg.Shares.Problems()
+		in.ServiceNetwork = health.ServiceNetwork{Unreachable: mo.cfg.Proxy.LocalProblems(), Names: mo.cfg.Names.Problems()}
 	}
 	if um := mo.cfg.UserMount; um != nil {
 		in.Client = &health.Client{Connected: len(mo.cfg.Tracker.Reachable()) > 0, LoginEnded: um.Ended(), MountError: um.Failure(),

@@ -1,0 +1,140 @@
+package rpc
+
+import (
+	"bufio"
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+)
+
+const (
+	// TunnelDials bounds the concurrent calls of Tunnel for one peer. More could use up the handshakes that the
+	// peer allows this machine, and keep its links out.
+	TunnelDials = maxHandshakesFrom / 4
+	// tunnelGrace is how long tunnels outlive the call link to their peer, which a short stall already ends.
+	tunnelGrace = 3 * time.Second
+)
+
+// tunnelPermit is the name under which Config.Permit decides on tunnels.
+const tunnelPermit = "tunnel"
+
+// HandleTunnel makes h serve the tunnels that peers open. A tunnel is closed when h returns.
+func (e *Endpoint) HandleTunnel(h StreamHandler) {
+	e.hmu.Lock()
+	e.tunnel = h
+	e.hmu.Unlock()
+}
+
+// Tunnel opens a connection to another storage node's tunnel handler. It has no half close, and io.EOF may mean
+// that it broke. A handshake that has begun outlasts ctx, by at most two seconds.
+func (e *Endpoint) Tunnel(ctx context.Context, to ids.Node) (net.Conn, error) {
+	calls, err := e.peer(to).lanes[laneCall].get(ctx) // fails quickly for a dead peer, and finds the address
+	if err != nil {
+		return nil, err
+	}
+	l, _, err := e.connect(to, []string{calls.addr}, laneTunnel)
+	if err != nil {
+		return nil, err
+	}
+	l.cancel(nil) // only its connection is used
+	return e.newTunnel(to, l.raw, l.conn), nil
+}
+
+func (e *Endpoint) serveTunnel(p pki.Peer, raw *rawConn, conn net.Conn, known func()) {
+	e.hmu.RLock()
+	h := e.tunnel
+	e.hmu.RUnlock()
+	if e.cfg.Permit(p, tunnelPermit) != nil || h == nil {
+		e.count.refused.Add(1)
+		return
+	}
+	if wire.WriteFrame(conn, frameHello, wire.MustMarshal(hello{Node: e.cfg.Self, Version: version}), nil) != nil {
+		return
+	}
+	known()
+	raw.SetDeadline(time.Time{})
+	t := e.newTunnel(p.Node, raw, conn)
+	defer t.Close()
+	h(e.ctx, p.Node, t)
+}
+
+// tunnels are the open tunnels to and from one peer.
+type tunnels struct {
+	mu   sync.Mutex
+	open map[*rawConn]bool // nil unless watchTunnels runs
+}
+
+type tunnel struct {
+	net.Conn // TLS
+	close    func() error
+}
+
+// Close does not send TLS's alert, which would wait for a peer that reads nothing.
+func (t *tunnel) Close() error { return t.close() }
+
+func (e *Endpoint) newTunnel(n ids.Node, raw *rawConn, conn net.Conn) *tunnel {
+	if raw.r.Buffered() == 0 { // there may be thousands, and TLS has buffers of its own
+		raw.r, raw.w = bufio.NewReaderSize(raw.Conn, 1), bufio.NewWriterSize(raw.Conn, 1)
+	}
+	ts := &e.peer(n).tunnels
+	ts.mu.Lock()
+	first := ts.open == nil
+	if first {
+		ts.open = map[*rawConn]bool{}
+	}
+	ts.open[raw] = true
+	ts.mu.Unlock()
+	if first && !e.spawn(func() { e.watchTunnels(n) }) {
+		ts.retire(true)
+	}
+	e.tunnels.Add(1)
+	return &tunnel{conn, sync.OnceValue(func() error {
+		e.tunnels.Add(-1)
+		ts.mu.Lock()
+		delete(ts.open, raw)
+		ts.mu.Unlock()
+		return raw.Conn.Close()
+	})}
+}
+
+// watchTunnels keeps a call link to a peer that has tunnels, and closes them if it cannot. The link's pings and
+// checks of the certificate thus cover the tunnels, which have none of their own.
+func (e *Endpoint) watchTunnels(n ids.Node) {
+	p := e.peer(n)
+	calls := p.lanes[laneCall]
+	for without := time.Duration(0); ; { // counted in ticks, so that a stall of this process does not count
+		running := clock.Sleep(e.ctx, watchTick)
+		calls.mu.Lock()
+		if without += watchTick; calls.link != nil && calls.link.alive() {
+			without = 0
+		} else {
+			calls.dialLocked()
+		}
+		calls.mu.Unlock()
+		if p.tunnels.retire(!running || without >= tunnelGrace || !e.cfg.Allowed(pki.Peer{Node: n})) {
+			return
+		}
+	}
+}
+
+// retire reports whether no tunnel is left to watch. With force, it closes them.
+func (ts *tunnels) retire(force bool) bool {
+	ts.mu.Lock()
+	open := ts.open
+	if len(open) > 0 && !force {
+		ts.mu.Unlock()
+		return false
+	}
+	ts.open = nil
+	ts.mu.Unlock()
+	for raw := range open {
+		raw.Conn.Close()
+	}
+	return true
+}

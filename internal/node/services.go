@@ -1,0 +1,18 @@
+package node
+
+import (
+	"github.com/unum-os/unum/internal/cluster/vip"
+	"github.com/unum-os/unum/internal/service/endpoints"
+	"github.com/unum-os/unum/internal/service/names"
+	"github.com/unum-os/unum/internal/service/probe"
+	"github.com/unum-os/unum/internal/service/proxy"
+)
+
+// serviceParts are the parts of the service layer. Only storage nodes have them.
+type serviceParts struct {
+	floating  *vip.Manager // shares use it too
+	endpoints *endpoints.Watcher
+	probe     *probe.Prober
+	proxy     *proxy.Proxy
+	names     *names.Publisher
+}

@@ -1,0 +1,108 @@
+package endpoints
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/stateclient"
+	"github.com/unum-os/unum/internal/service/servicestate"
+)
+
+// readPause is the least time between two readings of the cluster state, which changes with every job.
+const readPause = 25 * time.Millisecond
+
+// Watcher keeps a table up to date with the local replica of the cluster state.
+type Watcher struct {
+	Current
+	State *stateclient.Client
+	Log   *slog.Logger
+
+	mu      sync.Mutex // serializes readings
+	records servicestate.Reader
+}
+
+// Run follows the cluster state until ctx ends.
+func (w *Watcher) Run(ctx context.Context) error {
+	for ctx.Err() == nil {
+		changed := w.State.Changed()
+		if err := w.load(); err != nil && !errs.Has(err, errs.NotFound) { // a new node has no state yet
+			w.Log.Error("cannot read the services", "err", err)
+		}
+		clock.Sleep(ctx, readPause)
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// Sync returns when the table has all changes that were acknowledged before the call.
+func (w *Watcher) Sync(ctx context.Context) error {
+	if err := w.State.Sync(ctx); err != nil {
+		return stateclient.NoResponse(err)
+	}
+	return w.load()
+}
+
+func (w *Watcher) load() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.State.Snapshot(func(v state.View) error {
+		records, err := w.records.Read(v)
+		if err != nil {
+			return err
+		}
+		var services []Service
+		for _, record := range records {
+			s, err := derive(v, record)
+			if err != nil {
+				return err
+			}
+			services = append(services, s)
+		}
+		if !reflect.DeepEqual(services, w.Table().Services) {
+			w.Set(services...)
+		}
+		return nil
+	})
+}
+
+func derive(v state.View, record *servicestate.Service) (Service, error) {
+	s := Service{Name: record.Name, Owner: record.Owner, Stopped: record.Wanted == 0 || record.Removing}
+	s.Address, _ = netip.ParseAddr(record.Current.Address)
+	s.addPorts(record.Current.Ports)
+	for _, r := range record.Replicas {
+		job, err := v.Job(r.Job)
+		if err != nil && !errs.Has(err, errs.NotFound) {
+			return s, err
+		}
+		version := record.VersionOf(&r)
+		if version == nil {
+			continue
+		}
+		s.addPorts(version.Ports)
+		if job.State == jobstate.Running {
+			s.Replicas = append(s.Replicas, Replica{Instance: Instance{job.ID, job.Incarnation, job.Node}, Service: s.Name,
+				Retiring: r.Retiring, Ports: version.Ports, Health: version.Health})
+		}
+	}
+	return s, nil
+}
+
+func (s *Service) addPorts(ports []servicestate.Port) {
+	for _, p := range ports {
+		if !slices.Contains(s.Ports, p.Public) {
+			s.Ports = append(s.Ports, p.Public)
+		}
+	}
+}

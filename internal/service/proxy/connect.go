@@ -1,0 +1,148 @@
+package proxy
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/unum-os/unum/internal/service/endpoints"
+)
+
+const (
+	// replicaWait is how long a connection waits for a healthy replica. It covers the restart of a single instance
+	// on another node.
+	replicaWait = 30 * time.Second
+	// attemptLimit bounds the attempt to connect to one replica.
+	attemptLimit = 3 * time.Second
+	// hedgeAfter is the time after which the next replica is tried as well. A waiting connection looks for one as often.
+	hedgeAfter = 100 * time.Millisecond
+	// retryAfter is the pause between the attempts of all connections on a target that fails.
+	retryAfter = 50 * time.Millisecond
+	// avoidFor is how long a target that failed or was slow is tried only after the others.
+	avoidFor = time.Second
+	// localBonus is how many more connections a local replica gets than one on another node, which costs a hop.
+	localBonus = 4
+)
+
+// A target is a replica, with what one port knows about it.
+type target struct {
+	endpoints.Instance
+	legs   atomic.Int64              // including attempts
+	failed atomic.Pointer[time.Time] // the last failure, or retry after one; nil after a success
+	slow   atomic.Pointer[time.Time] // when an attempt last had to be hedged
+	gone   atomic.Bool               // it is no longer among the port's targets
+}
+
+func within(d time.Duration, t *time.Time) bool { return t != nil && time.Since(*t) < d }
+
+// pick returns the best target besides those that are being tried, or nil.
+func (pt *port) pick(trying []*target) (best *target) {
+	p, targets := pt.proxy, pt.routes.Load().targets
+	var least int64
+	first := rand.IntN(max(len(targets), 1))
+	for i := range targets {
+		t := targets[(first+i)%len(targets)]
+		failed := t.failed.Load()
+		if within(retryAfter, failed) || slices.Contains(trying, t) {
+			continue
+		}
+		cost := t.legs.Load()
+		if t.Node != p.self {
+			cost += localBonus
+		}
+		if within(avoidFor, failed) || within(avoidFor, t.slow.Load()) || failed != nil && p.cfg.Down(t.Node) ||
+			slices.ContainsFunc(trying, func(other *target) bool { return other.Node == t.Node }) {
+			cost += maxConnections
+		}
+		if best == nil || cost < least {
+			best, least = t, cost
+		}
+	}
+	if best != nil && best.failed.Load() != nil {
+		best.failed.Store(new(time.Now()))
+	}
+	return best
+}
+
+// A leg is a connection to a target. Its end is nil if the attempt failed.
+type leg struct {
+	end
+	target *target
+}
+
+func (l leg) release(clean bool) {
+	l.end.release(clean)
+	l.target.legs.Add(-1)
+}
+
+// hangUp closes a leg on which nothing is under way, so that the replica sees an ordinary end.
+func (l leg) hangUp() {
+	l.SetDeadline(time.Now().Add(attemptLimit))
+	l.release(l.CloseWrite() == nil)
+}
+
+// maxAttempts bounds the concurrent attempts of one connection.
+const maxAttempts = 3
+
+// connect returns a leg to the replica that accepts first, or false if none does in time.
+func (pt *port) connect(ctx context.Context) (leg, bool) {
+	var trying []*target
+	results := make(chan leg, maxAttempts)
+	defer func() {
+		for range trying {
+			pt.proxy.wg.Go(func() {
+				if l := <-results; l.end != nil {
+					l.hangUp()
+				}
+			})
+		}
+	}()
+	hedge := time.NewTimer(hedgeAfter)
+	defer hedge.Stop()
+	for began := time.Now(); time.Since(began) < pt.proxy.patience && !pt.routes.Load().service.Stopped; hedge.Reset(hedgeAfter) {
+		if len(trying) < maxAttempts {
+			if t := pt.pick(trying); t != nil {
+				trying = append(trying, t)
+				t.legs.Add(1)
+				go func() { results <- pt.attempt(ctx, t) }()
+			}
+		}
+		select {
+		case l := <-results:
+			trying = slices.DeleteFunc(trying, func(t *target) bool { return t == l.target })
+			if l.end != nil {
+				return l, true
+			}
+		case now := <-hedge.C:
+			for _, t := range trying {
+				t.slow.Store(&now)
+			}
+		case <-ctx.Done():
+			return leg{}, false
+		}
+	}
+	return leg{}, false
+}
+
+func (pt *port) attempt(ctx context.Context, t *target) leg {
+	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
+	defer cancel()
+	p := pt.proxy
+	var e end
+	var err error
+	if t.Node == p.self {
+		e, err = p.dialLocal(ctx, t.Job, pt.number)
+	} else {
+		e, err = p.dialRemote(ctx, t.Instance, pt.number)
+	}
+	if err != nil {
+		p.cfg.Log.Debug("a replica did not accept a connection", "service", pt.service, "job", t.Job, "err", err)
+		t.failed.Store(new(time.Now()))
+		t.legs.Add(-1)
+		return leg{target: t}
+	}
+	t.failed.Store(nil)
+	return leg{e, t}
+}

@@ -1,0 +1,24 @@
+// Package proxy opens the public ports of all services on this node, and connects each client to a healthy replica.
+// It also competes for the services' floating addresses.
+//
+// # Terms
+//
+// A session is a client's connection. A target is a replica behind one public port. A leg is a connection to a
+// target: a socket if the replica is local, and otherwise a tunnel to its node.
+//
+// # Invariants
+//
+//   - No byte is read from a client before a replica has accepted, and none is sent to two replicas.
+//   - Every connection to a replica passes through the replica's node, which alone checks its health and counts it.
+//   - A session changes its leg only between two HTTP exchanges, or before the first byte.
+//   - An end of file is passed on only if the other side sent one. Any other end is a reset, also if the daemon dies.
+//
+// # Locks
+//
+// Proxy.mu precedes port.mu. All other locks are leaves, and none is held while waiting for the network.
+//
+// # Failure
+//
+// The proxy needs no majority; it works with the last table that it has. A port that cannot be opened is reported
+// and retried. Connections beyond the limits are reset.
+package proxy

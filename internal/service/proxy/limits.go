@@ -1,0 +1,67 @@
+package proxy
+
+import (
+	"net/netip"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// maxConnections bounds the connections of a node, and with them the proxy's memory.
+	maxConnections = 16384
+	// filesPerConnection is how many of the daemon's allowed descriptors make room for one connection, which uses two.
+	filesPerConnection = 5
+)
+
+// limits counts connections. One client address gets at most half of the room that the others leave, and one service
+// three quarters, so that a flood does not shut everyone out.
+type limits struct {
+	mu        sync.Mutex
+	max, used int
+	byService map[string]int
+	byClient  map[netip.Addr]int
+}
+
+func newLimits() *limits {
+	l := &limits{max: maxConnections, byService: map[string]int{}, byClient: map[netip.Addr]int{}}
+	var files unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) == nil {
+		l.max = int(min(maxConnections, files.Cur/filesPerConnection))
+	}
+	return l
+}
+
+// enter admits a connection. The client is zero for one from another node, which has applied that limit.
+func (l *limits) enter(service string, client netip.Addr) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	free := l.max - l.used
+	if l.byService[service] >= 3*free || client.IsValid() && l.byClient[client] >= free {
+		return false
+	}
+	l.used++
+	l.byService[service]++
+	l.byClient[client]++
+	return true
+}
+
+func (l *limits) leave(service string, client netip.Addr) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.used--
+	decrement(l.byService, service)
+	decrement(l.byClient, client)
+}
+
+func (l *limits) inUse() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.used
+}
+
+func decrement[K comparable](counts map[K]int, key K) {
+	if counts[key]--; counts[key] == 0 {
+		delete(counts, key)
+	}
+}

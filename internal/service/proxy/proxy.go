@@ -1,0 +1,151 @@
+package proxy
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/vip"
+	"github.com/unum-os/unum/internal/service/endpoints"
+	"github.com/unum-os/unum/internal/service/probe"
+)
+
+// Config holds the dependencies of a Proxy.
+type Config struct {
+	Host     string // on which the ports are opened; empty: all addresses
+	RPC      *rpc.Endpoint
+	Services *endpoints.Current
+	Sync     func(context.Context) error // brings Services up to date
+	Healthy  func(endpoints.Instance) bool
+	Dial     probe.Dialer
+	Running  func() []ids.Node   // the live nodes that run jobs
+	Down     func(ids.Node) bool // must be quick
+	Log      *slog.Logger
+
+	// Only floating addresses need these.
+	Floating *vip.Manager
+	View     func() state.View
+	Vacate   func(context.Context, netip.Addr) error // refuses the address of a job or virtual machine
+	MayHold  func() bool                             // whether this node should compete for them now
+}
+
+// Proxy serves the public ports of one node.
+type Proxy struct {
+	cfg      Config
+	self     ids.Node
+	patience time.Duration // replicaWait; tests shorten it
+	limits   *limits
+	local    localReplicas
+	pools    sync.Map // ids.Node to *pool
+	wg       sync.WaitGroup
+
+	accepted, refused, unserved, moved atomic.Uint64 // sessions
+
+	mu    sync.Mutex
+	ctx   context.Context // of the sessions; nil unless ports may be opened
+	ports map[uint16]*port
+}
+
+// New creates a Proxy and registers its handlers.
+func New(cfg Config) *Proxy {
+	p := &Proxy{cfg: cfg, self: cfg.RPC.Self(), patience: replicaWait, limits: newLimits(), ports: map[uint16]*port{}}
+	p.local.open = map[ids.Job]int{}
+	cfg.RPC.HandleTunnel(p.serveTunnel)
+	cfg.RPC.Handle(methodDrain, p.serveDrain)
+	cfg.RPC.Handle(methodCheck, p.serveCheck)
+	cfg.RPC.Handle(methodBlocked, p.serveBlocked)
+	return p
+}
+
+// retryEvery is how often the proxy retries its ports, and checks whether it should hold floating addresses.
+const retryEvery = 500 * time.Millisecond
+
+// Run serves until ctx ends. It then hands its addresses over, and gives the sessions a moment to finish.
+func (p *Proxy) Run(ctx context.Context) error {
+	sessions, abort := context.WithCancel(context.WithoutCancel(ctx))
+	p.mu.Lock()
+	p.ctx = sessions
+	p.mu.Unlock()
+	floating := newFloating(p)
+	for ctx.Err() == nil {
+		changed := p.cfg.Services.Changed()
+		p.follow()
+		floating.follow(ctx)
+		var retry <-chan time.Time
+		if len(p.cfg.Services.Table().Services) > 0 {
+			retry = time.After(retryEvery)
+		}
+		p.closeIdleTunnels(retry == nil)
+		select {
+		case <-changed:
+		case <-retry:
+		case <-ctx.Done():
+		}
+	}
+	floating.wg.Wait()
+	p.mu.Lock()
+	p.ctx = nil
+	p.mu.Unlock()
+	for _, pt := range p.allPorts() {
+		pt.close()
+	}
+	p.finish(func(*session) bool { return true })
+	abort()
+	p.wg.Wait()
+	p.closeIdleTunnels(true)
+	return nil
+}
+
+// follow opens and closes ports, and updates their targets.
+func (p *Proxy) follow() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ctx == nil {
+		return
+	}
+	table := p.cfg.Services.Table()
+	for number, pt := range p.ports {
+		if s := table.ByPort[number]; s == nil || s.Name != pt.service || s.Owner != pt.owner {
+			pt.close()
+			pt.route(&endpoints.Service{Stopped: true})
+			delete(p.ports, number)
+		}
+	}
+	for number, s := range table.ByPort {
+		pt := p.ports[number]
+		if pt == nil {
+			pt = &port{proxy: p, number: number, service: s.Name, owner: s.Owner, sessions: map[*session]bool{}}
+			p.ports[number] = pt
+		}
+		pt.route(s)
+		pt.open(p.ctx)
+	}
+}
+
+func (p *Proxy) allPorts() []*port {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Collect(maps.Values(p.ports))
+}
+
+// Collectors returns the proxy's metrics.
+func (p *Proxy) Collectors() []prometheus.Collector {
+	return []prometheus.Collector{
+		metric.Gauge("unum_proxy_connections", "Open connections to services, from clients and from other nodes.", func() float64 { return float64(p.limits.inUse()) }),
+		metric.Counter("unum_proxy_connections_total", "Connections accepted on the public ports of services.", &p.accepted),
+		metric.Counter("unum_proxy_connections_refused_total", "Connections reset because they exceeded a limit.", &p.refused),
+		metric.Counter("unum_proxy_connections_unserved_total", "Connections reset because no replica accepted them.", &p.unserved),
+		metric.Counter("unum_proxy_connections_moved_total", "Idle connections taken off a replica that was retiring or gone.", &p.moved),
+	}
+}

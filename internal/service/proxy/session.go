@@ -1,0 +1,169 @@
+package proxy
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/service/proxy/httpframe"
+)
+
+// A session is a client's connection to a public port.
+type session struct {
+	port   *port
+	client *socket
+
+	mu       sync.Mutex
+	http     httpframe.Tracker
+	leg      leg  // zero outside a relay
+	detached bool // the relay is stopping between two exchanges, and the client stays
+	ending   ending
+	unsent   []byte // read from the client after it was detached, with headroom
+}
+
+// ending is how urgently a session has to end.
+type ending uint8
+
+const (
+	notEnding  ending = iota
+	askToClose        // the next HTTP response tells the client to close the connection
+	closeIdle         // the proxy also closes it between two exchanges
+	abort             // it is reset
+)
+
+func (s *session) run(ctx context.Context) {
+	defer context.AfterFunc(ctx, func() { s.end(abort) })()
+	for {
+		l, ok := s.port.connect(ctx)
+		if !ok {
+			s.port.proxy.unserved.Add(1)
+			s.client.release(s.detached && s.unsent == nil) // an idle connection has lost nothing
+			return
+		}
+		clean := s.attach(l) && new(relay).run(s.client, l.end, s.request, s.response)
+		s.mu.Lock()
+		s.leg = leg{}
+		ending := s.ending
+		s.mu.Unlock()
+		if !s.detached || !clean {
+			l.release(clean)
+			s.client.release(clean)
+			return
+		}
+		l.hangUp()
+		if ending >= closeIdle && s.unsent == nil {
+			s.client.release(true)
+			return
+		}
+		s.port.proxy.moved.Add(1)
+		s.client.SetReadDeadline(time.Time{})
+	}
+}
+
+// attach gives the session a leg, and reports whether it can be used.
+func (s *session) attach(l leg) bool {
+	s.mu.Lock()
+	unsent, aborted := s.unsent, s.ending == abort
+	s.leg, s.detached, s.unsent = l, false, nil
+	if unsent != nil {
+		s.http.Request(unsent[headroom:])
+	}
+	if l.target.gone.Load() {
+		s.detachIfDue()
+	}
+	s.mu.Unlock()
+	return !aborted && (unsent == nil || l.send(unsent) == nil)
+}
+
+// request observes what the client sends.
+func (s *session) request(b []byte, err error) []byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.detached {
+		if len(b) > headroom {
+			s.unsent = slices.Clone(b)
+		}
+		return nil
+	}
+	if s.http.Request(b[headroom:]); err != nil {
+		s.http.Stop()
+	}
+	return b
+}
+
+// response observes what the replica sends.
+func (s *session) response(b []byte, err error) []byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.detached {
+		return nil
+	}
+	if at := s.http.Response(b[headroom:]); at >= 0 && s.ending != notEnding {
+		b = slices.Concat(b[:headroom+at], []byte("Connection: close\r\n"), b[headroom+at:])
+	}
+	if err != nil {
+		s.http.Stop()
+	}
+	s.detachIfDue()
+	return b
+}
+
+// detachIfDue stops the relay if the session should leave its leg and nothing is under way. The caller holds mu.
+func (s *session) detachIfDue() {
+	if s.leg.end != nil && (s.leg.target.gone.Load() || s.ending == closeIdle) && s.http.Idle() {
+		s.detached = true
+		s.client.SetReadDeadline(longAgo)
+		s.leg.SetReadDeadline(longAgo)
+	}
+}
+
+// reconsider is called after targets have gone.
+func (s *session) reconsider() { s.end(notEnding) }
+
+func (s *session) end(how ending) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ending = max(s.ending, how); s.ending != abort {
+		s.detachIfDue()
+		return
+	}
+	if s.leg.end != nil {
+		s.leg.Close()
+	}
+	s.client.Close()
+}
+
+const (
+	// askLimit is how long the proxy only asks HTTP clients to close their connections, before it closes idle ones.
+	askLimit = 500 * time.Millisecond
+	// finishLimit is the time after which it resets the rest. New connections wait or fail meanwhile.
+	finishLimit = 2500 * time.Millisecond
+	// finishPoll is how often it looks whether any are left.
+	finishPoll = 20 * time.Millisecond
+)
+
+// finish ends the selected sessions as gently as time allows. No new ones may be arriving.
+func (p *Proxy) finish(selected func(*session) bool) {
+	how := askToClose
+	for began := time.Now(); p.endSessions(selected, how) && how != abort; time.Sleep(finishPoll) {
+		if waited := time.Since(began); waited > finishLimit {
+			how = abort
+		} else if waited > askLimit {
+			how = closeIdle
+		}
+	}
+}
+
+// endSessions reports whether it found any.
+func (p *Proxy) endSessions(selected func(*session) bool, how ending) (found bool) {
+	for _, pt := range p.allPorts() {
+		for _, s := range pt.allSessions() {
+			if selected(s) {
+				s.end(how)
+				found = true
+			}
+		}
+	}
+	return found
+}
