@@ -14,6 +14,7 @@ func (n *Node) openHome(shelf *checkpoint.Store) {
 	j.home = agent.NewHome(agent.HomeConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("home"), Place: j.scheduler.Place,
 		Resolve: n.catalog.ByName, Members: n.tracker.Running, Host: n.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf,
 		Here: j.manager, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit,
+		Crowding: func(service string, job ids.Job) map[ids.Node]int { return n.svc.controller.Crowding(service, job) },
 		RunsJobs: func(p ids.Node) bool { return p == n.id || n.catalog.Known()[p].Role == state.RoleStore }})
 	j.home.Register(n.ctl)
 }

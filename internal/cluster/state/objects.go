@@ -148,7 +148,7 @@ func (t *txn) checkObject(c *ObjectChange) Refusal {
 }
 
 func (t *txn) checkHolds(o, was *Object) (r Refusal) {
-	if len(o.Holds) > maxHolds || slices.ContainsFunc(o.Holds, func(h string) bool { return len(h) > MaxText }) {
+	if len(o.Holds) > maxHolds || slices.ContainsFunc(o.Holds, func(h string) bool { return len(h) > MaxPath }) {
 		return no(errs.TooLarge, "the %v holds too many ports and other resources", o.Kind)
 	}
 	if len(o.Holds) == 0 || slices.Equal(o.Holds, was.Holds) {

@@ -234,3 +234,15 @@ func (v View) Logins() (out []LoginToken, err error) {
 	defer kv.Catch(&err)
 	return v.s.logins(), nil
 }
+
+// Disabled reports whether any of these UIDs belongs to a disabled user.
+func (v View) Disabled(uids ...uint32) (_ bool, err error) {
+	defer kv.Catch(&err)
+	for _, uid := range uids {
+		var u User
+		if v.s.Load(v.s.Key(tagUser, uint64(uid)), &u) && u.Disabled {
+			return true, nil
+		}
+	}
+	return false, nil
+}

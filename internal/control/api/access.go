@@ -87,6 +87,13 @@ var access = map[string]rule{
 
 	Queue_UserLimits_FullMethodName: everyone,
 
+	Services_Put_FullMethodName:      everyone, // each checks the owner
+	Services_List_FullMethodName:     everyone,
+	Services_Scale_FullMethodName:    everyone,
+	Services_Rollback_FullMethodName: everyone,
+	Services_Remove_FullMethodName:   everyone,
+	Services_Logs_FullMethodName:     everyone,
+
 	Lost_List_FullMethodName: everyone, // each sees his own
 	Lost_Read_FullMethodName: everyone,
 	Lost_Drop_FullMethodName: everyone,

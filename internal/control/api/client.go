@@ -20,6 +20,8 @@ import (
 // Client is a connection to the daemon. It may be used by many goroutines; errors
 // are of package errs.
 type Client struct {
+	Services ServicesClient
+
 	Node    NodeClient
 	Jobs    JobsClient
 	Record  RecordClient
@@ -68,7 +70,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 		return nil, err
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
-	c.Queue = NewQueueClient(c.cc)
+	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
 	c.Volumes, c.Offline = NewVolumesClient(c.cc), NewOfflineClient(c.cc)
 	c.Shares, c.Console = NewSharesClient(c.cc), NewConsoleClient(c.cc)
 	return c, nil

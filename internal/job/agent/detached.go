@@ -52,7 +52,7 @@ func (d *detachment) run(ctx context.Context, begun chan<- *proto.Ending) {
 		text := fmt.Sprintf("node %v cannot keep the command's output: %v", j.m.cfg.Self, err)
 		if j.queued {
 			j.unbegun(declinedTask(text))
-		} else if j.l.Incarnation > 1 { // another node may do better
+		} else if j.l.Assigned() { // another node may do better
 			j.unbegun(&proto.Ending{State: jobstate.Killed, Text: text})
 		} else {
 			begun <- j.notStarted(text)
@@ -109,7 +109,7 @@ func (d *detachment) prepare(ctx, alive context.Context, r *checkpoint.Resumptio
 	if !j.l.Recorded() {
 		return nil
 	}
-	first := j.l.Incarnation == 1 && !j.queued // a caller waits for the result
+	first := !j.l.Assigned() && !j.queued // a caller waits for the result
 	if first && !j.l.Pinned {
 		if e := j.m.fits(j.l, j.home); e != nil {
 			return j.neverBegan(e)

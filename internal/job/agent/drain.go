@@ -33,6 +33,8 @@ const (
 	drainTries = 4
 	// drainGrace is how long a job that a drain ends has between TERM and KILL.
 	drainGrace = 10 * time.Second
+	// drainReplace is how long a drain waits for a service to replace a replica before it says that the replica stays.
+	drainReplace = 45 * time.Second
 	// drainSilence is how long a node that is drained may not answer: its daemon may start anew.
 	drainSilence = 20 * time.Second
 )
@@ -191,6 +193,8 @@ func (d *draining) look(ctx context.Context) error {
 		case e.spared:
 		case r.Node != d.Node:
 			d.stay(e, fmt.Sprintf("it runs on %v with the files of %v, and would end without them", r.Node, d.Node))
+		case r.Local.Replica.Replaced():
+			d.awaitReplacement(e)
 		case known:
 		case proto.IsWorker(&r):
 			d.stay(e, "it is a worker of unum each, and receives no more tasks")
@@ -214,6 +218,16 @@ func (d *draining) look(ctx context.Context) error {
 		return gone
 	})
 	return nil
+}
+
+// awaitReplacement leaves a replica to its service, which replaces those on drained nodes.
+func (d *draining) awaitReplacement(e *evacuee) {
+	if name := e.rec.Local.Replica.Service; e.next.IsZero() {
+		e.next = time.Now().Add(drainReplace)
+		d.Say(fmt.Sprintf("%s waits for service %s to replace it", e, name))
+	} else if time.Now().After(e.next) {
+		d.stay(e, "it has not been replaced yet; see unum service list "+name)
+	}
 }
 
 // bound reports whether a job needs the node wherever it runs.
@@ -252,7 +266,7 @@ func (d *draining) stay(e *evacuee, why string) {
 // begin begins the moves that are due, those of jobs that were tried least first.
 func (d *draining) begin(ctx context.Context) {
 	due := slices.DeleteFunc(slices.Clone(d.jobs), func(e *evacuee) bool {
-		return e.moving || e.spared || e.rec.Node != d.Node || proto.IsWorker(&e.rec) || administers(&e.rec) || d.Going && d.bound(e) || !e.termed.IsZero() || time.Now().Before(e.next)
+		return e.moving || e.spared || e.rec.Local.Replica.Replaced() || e.rec.Node != d.Node || proto.IsWorker(&e.rec) || administers(&e.rec) || d.Going && d.bound(e) || !e.termed.IsZero() || time.Now().Before(e.next)
 	})
 	slices.SortStableFunc(due, func(a, b *evacuee) int { return a.tries - b.tries })
 	for _, e := range due[:min(len(due), drainMoves-d.moves)] {

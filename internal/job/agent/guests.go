@@ -164,7 +164,7 @@ func (j *job) tend(ctx context.Context) {
 // mayLeave reports whether the node should try to migrate a guest now. j.steering is held.
 func (j *job) mayLeave() bool {
 	r := j.record()
-	return !j.queued && !proto.IsWorker(&r) && j.unwelcome() && j.suspended() && !j.unsettled.Load() && !j.paused() &&
+	return !j.queued && !proto.IsWorker(&r) && !r.Local.Replica.Replaced() && j.unwelcome() && j.suspended() && !j.unsettled.Load() && !j.paused() &&
 		!j.visit.stays && time.Now().After(j.visit.leaveAt)
 }
 

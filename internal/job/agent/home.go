@@ -57,6 +57,8 @@ type HomeConfig struct {
 	People proto.People
 	// Admit applies the limits of users. Nil: there are none.
 	Admit AdmitFunc
+	// Crowding returns Candidate.Crowding for a replica of a service.
+	Crowding func(service string, job ids.Job) map[ids.Node]int
 }
 
 const (

@@ -80,7 +80,7 @@ func (j *job) startFailed(err error) *proto.Ending {
 			}
 			return declinedTask(e.Text)
 		}
-		if lacks && j.l.Incarnation > 1 {
+		if lacks && j.l.Incarnation > 1 && j.l.Replica == nil { // a service counts it as a crash
 			return &proto.Ending{State: jobstate.Killed, Text: e.Text} // it restarts elsewhere
 		}
 		e.Lacks = lacks && j.restart == never // otherwise the cluster state has it on this node
@@ -118,7 +118,7 @@ func (m *Manager) explain(l *proto.Launch, home ids.Node, f *driver.StartError) 
 
 // fits returns nil if this node has what a job needs, and otherwise why not.
 func (m *Manager) fits(l proto.Launch, home ids.Node) *proto.Ending {
-	if err := cmp.Or(m.checkDriver(l.Driver), m.become(&l, home)); errs.Has(err, errs.Permission) && l.Incarnation > 1 {
+	if err := cmp.Or(m.checkDriver(l.Driver), m.become(&l, home)); errs.Has(err, errs.Permission) && l.Assigned() {
 		return nil // the node that gets the job ends it, and says why
 	} else if err != nil {
 		return &proto.Ending{Code: jobapi.CodeFailed, Text: errs.Line(err)}

@@ -3,9 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -46,30 +44,19 @@ const (
 // Give finds a node for a job that waits for one, and has the record say which. Class
 // Busy: it is not its time yet, or no node can take it.
 func (h *Home) Give(ctx context.Context, r jobstate.Job) error {
-	if left := restartTime(&r).Sub(h.cfg.Clock.Wall()); left > 0 && left <= restMost { // else a clock is wrong
-		return errs.E(errs.Busy, "", "", "earlier incarnations ended too quickly; the next one starts in %v", left)
-	}
 	l, err := storedLaunch(&r)
 	if err != nil {
 		return err
 	}
-	d := *l.Restart
-	d.Processor = proto.ProcessorOf(&d)
-	d.UID, d.Argv, d.Cwd = l.UID, l.Program.Argv, l.Program.Cwd
-	var last error
-	for {
-		elsewhere := d
-		elsewhere.Not = slices.Concat(d.Not, r.Before)
-		if r.Node, r.Receipt, err = h.cfg.Place(ctx, elsewhere); err != nil {
-			// The node that was lost may be the only one, and back.
-			if r.Node, r.Receipt, err = h.cfg.Place(ctx, d); err != nil {
-				return errors.Join(err, last)
-			}
-		}
-		if _, last = h.cfg.RPC.Call(ctx, r.Node, proto.MethodFits, proto.FitsReq{Launch: l, Home: r.Home}, nil, nil); last == nil {
-			break
-		}
-		d.Not = append(d.Not, r.Node)
+	c, due := Candidate{Launch: l, Home: r.Home, Avoid: r.Before}, restartTime(&r)
+	if l.Replica != nil { // it lives for years, and the nodes that it has lost must not slow its next failover
+		c.Crowding, due = h.cfg.Crowding(l.Replica.Service, r.ID), time.Unix(0, r.Start).Add(restFirst)
+	}
+	if left := due.Sub(h.cfg.Clock.Wall()); left > 0 && left <= restMost { // else a clock is wrong
+		return errs.E(errs.Busy, "", "", "earlier incarnations ended too quickly; the next one starts in %v", left)
+	}
+	if r.Node, r.Receipt, err = h.Choose(ctx, c); err != nil {
+		return errs.E(errs.Busy, "", "", "%w", err)
 	}
 	r.Spec.Again = nil
 	return h.cfg.Registry.Commit(ctx, r)
@@ -134,7 +121,7 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 	go func() {
 		defer leave()
 		for _, n := range r.Before {
-			if !j.poll(base, func(ctx context.Context) bool { return j.fenced(ctx, n) }) {
+			if !j.poll(base, func(ctx context.Context) bool { return m.Fenced(ctx, n, j.l.Job, j.l.Incarnation-1) }) {
 				return
 			}
 		}
@@ -149,15 +136,6 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 		j.supervisor.(*detachment).run(base, make(chan *proto.Ending, 1))
 	}()
 	return nil
-}
-
-// fenced reports whether no earlier incarnation of the job can run or write on node n any more.
-func (j *job) fenced(ctx context.Context, n ids.Node) bool {
-	if j.m.cfg.Gone(ctx, n) {
-		return true
-	}
-	_, err := j.m.cfg.RPC.Call(ctx, n, proto.MethodOver, proto.OverReq{Job: j.l.Job, Incarnation: j.l.Incarnation - 1}, nil, nil)
-	return err == nil
 }
 
 // poll waits, before the job starts, until a condition holds. It returns false if the job is killed first, or if
@@ -223,10 +201,12 @@ func (j *job) reportRunning(ctx context.Context) error {
 	defer cancel()
 	r := j.record()
 	r.State, r.Offer = jobstate.Running, j.offered
-	if r.Spec.Restart && r.Incarnation == 1 && !j.recovered && !j.queued {
+	if r.Spec.Restart && r.Incarnation == 1 && !j.recovered && !j.queued && r.Local.Replica == nil {
 		r.Spec.Again = wire.MustMarshal(j.l)
 	}
-	if err := j.m.cfg.Registry.Commit(ctx, r); err != nil {
+	if err := j.m.cfg.Registry.Commit(ctx, r); errs.Has(err, errs.Invalid) && r.Local.Replica != nil {
+		return errs.E(errs.Stale, "", "", "job %d has ended and is forgotten", r.ID)
+	} else if err != nil {
 		return err
 	}
 	j.mu.Lock()

@@ -108,7 +108,7 @@ func (u *measurement) running(info *proto.JobInfo) policy.Running {
 	r := &info.Record
 	// The queue knows which nodes the user has named for a task.
 	named := r.Local.Named && !r.Local.Queued
-	j := policy.Running{Job: r.ID, Memory: uint64(max(info.RSS, 0)), Moves: r.Moves, Fixed: named || proto.IsWorker(r) || info.Moving != "" || info.Stopped}
+	j := policy.Running{Job: r.ID, Memory: uint64(max(info.RSS, 0)), Moves: r.Moves, Fixed: named || r.Local.Replica.Replaced() || proto.IsWorker(r) || info.Moving != "" || info.Stopped}
 	if m, ok := u.jobs[r.ID]; ok && m.incarnation == r.Incarnation {
 		j.Age, j.Use, j.Here = m.cpu.Seconds(), m.use, u.at.Sub(m.since)
 		j.Reads, j.Waited, j.Drawn = m.reads, m.waited, m.drawn

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/proto"
 )
 
 // DrainerConfig holds the dependencies of a Drainer.
@@ -36,7 +38,7 @@ type DrainerConfig struct {
 type Drainer struct {
 	cfg DrainerConfig
 
-	shuttingDown atomic.Bool
+	going atomic.Int32 // shutdowns and evacuations that need this node's forShutdown mark
 }
 
 // NewDrainer creates the Drainer and registers its handlers.
@@ -161,21 +163,29 @@ func (dr *Drainer) ShutDown(ctx context.Context, reason string) error {
 	if !dr.canEvacuate() {
 		return nil
 	}
-	dr.shuttingDown.Store(true)
-	mctx, cancel := context.WithTimeout(ctx, MarkLimit)
-	defer cancel()
-	if !dr.cfg.Cluster.Drained(dr.cfg.Self) {
-		_, err := dr.cfg.State.Do(mctx, state.Command{Who: principal.Principal{Node: dr.cfg.Self}, Put: &state.Put{Key: DrainKey(dr.cfg.Self), Value: []byte(forShutdown), Expect: new(uint64)}})
-		if err != nil && !dr.cfg.Cluster.Drained(dr.cfg.Self) { // migration needs the cluster state
-			return errs.Wrap(err, "drain", dr.cfg.Self.String())
-		}
+	dr.going.Add(1)
+	if err := dr.markGoing(ctx); err != nil {
+		return err
 	}
-	dr.Propagate(mctx)
-	ctx, cancel = context.WithTimeout(ctx, shutdownLimit)
+	ctx, cancel := context.WithTimeout(ctx, shutdownLimit)
 	defer cancel()
 	_, err := dr.cfg.Home.Drain(ctx, agent.Drain{Node: dr.cfg.Self, Reason: reason, Going: true, Tied: true,
 		Say: func(line string) { dr.cfg.Log.Info("moving jobs before the daemon stops", "drain", line) }})
 	return err
+}
+
+// markGoing marks this node as drained for as long as dr.going is positive.
+func (dr *Drainer) markGoing(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, MarkLimit)
+	defer cancel()
+	if !dr.cfg.Cluster.Drained(dr.cfg.Self) {
+		_, err := dr.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: dr.cfg.Self}, Put: &state.Put{Key: DrainKey(dr.cfg.Self), Value: []byte(forShutdown), Expect: new(uint64)}})
+		if err != nil && !dr.cfg.Cluster.Drained(dr.cfg.Self) { // migration needs the cluster state
+			return errs.Wrap(err, "drain", dr.cfg.Self.String())
+		}
+	}
+	dr.Propagate(ctx)
+	return nil
 }
 
 // Run removes the drain mark of a past shutdown. It keeps checking, because the local replica may receive the
@@ -186,7 +196,7 @@ func (dr *Drainer) Run(ctx context.Context) error {
 			continue
 		}
 		k, err := dr.cfg.State.View().Get(DrainKey(dr.cfg.Self))
-		if err != nil || string(k.Value) != forShutdown || dr.shuttingDown.Load() {
+		if err != nil || string(k.Value) != forShutdown || dr.going.Load() > 0 {
 			continue
 		}
 		c, cancel := context.WithTimeout(ctx, MarkLimit)
@@ -202,6 +212,14 @@ func (dr *Drainer) Run(ctx context.Context) error {
 func (dr *Drainer) Evacuate(ctx context.Context, say func(string)) {
 	if !dr.canEvacuate() || dr.cfg.Cluster.Known()[dr.cfg.Self].State != state.Active {
 		return
+	}
+	if slices.ContainsFunc(dr.cfg.Manager.Jobs(), func(j proto.JobInfo) bool { return j.Record.Local.Replica.Replaced() }) {
+		dr.going.Add(1)
+		defer dr.going.Add(-1)
+		if err := dr.markGoing(ctx); err != nil { // services act on the mark
+			say("no job has moved: " + errs.Line(err))
+			return
+		}
 	}
 	d := agent.Drain{Node: dr.cfg.Self, Reason: "that node has left the cluster", Going: true, Say: func(line string) { say(printable.String(line)) }}
 	if _, err := dr.cfg.Home.Drain(ctx, d); err != nil && ctx.Err() == nil {

@@ -171,7 +171,7 @@ func (sc *Scheduler) Place(ctx context.Context, d jobstate.Demand) (ids.Node, []
 	demand := policy.Demand{CPUs: d.CPUs, Memory: d.Memory, Fits: d.Memory > 0, Processor: sc.processorFor(d)}
 	turn := sc.turn.Add(1)
 	dec := policy.Decide(policy.Inputs{Policy: sc.cfg.Cluster.Policy(), Home: sc.cfg.Self, Seed: uint64(now) ^ turn<<32, Turn: turn,
-		Limit: sc.cfg.Loads.Limit(), Loads: loads, Exclude: d.Not, NotOn: d.NotOn, Demand: demand})
+		Limit: sc.cfg.Loads.Limit(), Loads: loads, Exclude: d.Not, NotOn: d.NotOn, Crowded: d.Crowded, Demand: demand})
 	if dec.Chosen == 0 {
 		var why []string
 		for _, c := range dec.Candidates {

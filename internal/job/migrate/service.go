@@ -197,10 +197,13 @@ var ErrDriver = errs.E(errs.NotSupported, "", "", "its driver supports neither m
 // ErrSuspended says that a job cannot be dumped, because CRIU would wait for its frozen processes.
 var ErrSuspended = errs.E(errs.NotSupported, "", "", "it is frozen by the queue or for its node's owner")
 
-// immobile returns why the queue or a suspension does not let a job migrate, or nil.
+// immobile returns why the queue, a service or a suspension does not let a job migrate, or nil.
 func immobile(j Source) error {
 	if b := j.Batch(); b != nil && b.Immobile != "" {
 		return errs.E(errs.NotSupported, "", "", "%s", b.Immobile)
+	}
+	if r := j.Record().Local.Replica; r.Replaced() {
+		return errs.E(errs.NotSupported, "", "", "it is a replica of service %s, which replaces its replicas instead of moving them", r.Service)
 	}
 	if j.Suspended() {
 		return ErrSuspended

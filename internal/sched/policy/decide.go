@@ -122,7 +122,7 @@ func (m *market) pick(totals []float64, skip int) int {
 // taken out, and the defaults filled in.
 func sane(in Inputs) Inputs {
 	in.Policy = in.Policy.Known()
-	for _, list := range []*[]ids.Node{&in.Exclude, &in.NotOn, &in.NoRoom} {
+	for _, list := range []*[]ids.Node{&in.Exclude, &in.NotOn, &in.NoRoom, &in.Crowded} {
 		*list = slices.Clone(*list)
 		slices.Sort(*list)
 		*list = slices.Compact(*list)
@@ -214,6 +214,8 @@ func refuse(in *Inputs, l *Load) string {
 		return "the queue cannot place the job there now"
 	case slices.Contains(in.Exclude, l.Node):
 		return "it has refused this job"
+	case slices.Contains(in.Crowded, l.Node):
+		return "it or its failure domain has more replicas of the service, or one has just failed there"
 	case l.Stale() && l.Node != in.Home && l.Node != in.At: // home knows itself
 		return fmt.Sprintf("its load is %.1f s old", l.Age.Seconds())
 	case l.CPUs < 0.01:

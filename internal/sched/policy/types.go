@@ -159,6 +159,7 @@ type Inputs struct {
 	At      ids.Node   `cbor:"10,keyasint,omitempty"` // where the job runs now; 0: nowhere yet
 	NotOn   []ids.Node `cbor:"11,keyasint,omitempty"` // nodes that whoever asked has left out
 	NoRoom  []ids.Node `cbor:"12,keyasint,omitempty"` // nodes to which the queue does not let the job move
+	Crowded []ids.Node `cbor:"70,keyasint,omitempty"` // nodes that are left out to spread a service's replicas
 }
 
 // Names of the columns of prices.

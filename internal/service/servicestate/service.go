@@ -45,6 +45,7 @@ type Version struct {
 	HostNetwork   bool          `cbor:"8,keyasint,omitempty"`
 	Home          ids.Node      `cbor:"9,keyasint,omitempty"` // where Launch was prepared
 	Spec          Spec          `cbor:"10,keyasint,omitzero"`
+	UID           uint32        `cbor:"14,keyasint,omitempty"` // that it runs as
 	// Holds names what else no two services may share, as in "disk /unum/a.img".
 	Holds []string `cbor:"11,keyasint,omitempty"`
 
@@ -87,12 +88,13 @@ type Replica struct {
 
 // Failure describes a replica that ended, stayed unhealthy or could not start.
 type Failure struct {
-	Count      uint64  `cbor:"1,keyasint"` // of all failures so far
-	Version    uint64  `cbor:"2,keyasint"`
-	Job        ids.Job `cbor:"3,keyasint,omitempty"`
-	Why        string  `cbor:"4,keyasint"`
-	Time       int64   `cbor:"5,keyasint"` // Unix nanoseconds; only shown
-	RolledBack bool    `cbor:"6,keyasint,omitempty"`
+	Count      uint64   `cbor:"1,keyasint"` // of all failures so far
+	Version    uint64   `cbor:"2,keyasint"`
+	Job        ids.Job  `cbor:"3,keyasint,omitempty"`
+	Why        string   `cbor:"4,keyasint"`
+	Time       int64    `cbor:"5,keyasint"` // Unix nanoseconds; only shown
+	Node       ids.Node `cbor:"7,keyasint,omitempty"`
+	RolledBack bool     `cbor:"6,keyasint,omitempty"`
 }
 
 // VersionOf returns the version that a replica runs, or nil if the record no longer has it.

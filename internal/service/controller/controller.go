@@ -1,0 +1,223 @@
+// Package controller keeps the replicas of services running. It acts on the node that leads the cluster state:
+// it observes jobs and their health, lets package rollout decide, and stores the result. The job layer places,
+// starts and restarts each replica, which is an ordinary restartable job.
+//
+// Invariants:
+//   - A replica's job is created by the compare-and-swap that adds it to the record, so a former leader starts none.
+//   - A replica is stopped only after the record shows it as retiring. That is never undone, so any leader may go on.
+//
+// Locks: none. Only Run uses the fields of leader.
+//
+// Failures: without a quorum nothing changes. A node that neither answers nor loses its session delays fencing, and
+// with it the next start of a single replica.
+package controller
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"reflect"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/notify"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/cluster/stateclient"
+	"github.com/unum-os/unum/internal/job/agent"
+	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/service/probe"
+	"github.com/unum-os/unum/internal/service/rollout"
+	"github.com/unum-os/unum/internal/service/servicestate"
+)
+
+// Config holds the dependencies of a Controller.
+type Config struct {
+	Log       *slog.Logger
+	Clock     clock.Clock
+	State     *stateclient.Client
+	Cluster   dispatch.Cluster
+	Scheduler *dispatch.Scheduler
+	Registry  *dispatch.Registry
+	Home      *agent.Home
+	Manager   *agent.Manager
+
+	Alive func(ids.Node) bool
+	// Health returns the health of a node's replicas.
+	Health func(context.Context, ids.Node) (map[ids.Job]probe.Health, error)
+	// Drain waits until a retiring replica has no connections.
+	Drain func(context.Context, ids.Node, ids.Job) error
+}
+
+// Controller runs the services while this node leads, and describes them on any node.
+type Controller struct {
+	cfg    Config
+	reader servicestate.Reader
+}
+
+// New creates the Controller.
+func New(cfg Config) *Controller { return &Controller{cfg: cfg} }
+
+const (
+	// busyEvery is the pause between rounds while a service is changing, and idleEvery otherwise. Health changes
+	// without a change of the cluster state.
+	busyEvery = 200 * time.Millisecond
+	idleEvery = time.Second
+	// roundRest is how many times as long as a round took the controller rests after it, within leastRest and busyEvery.
+	roundRest = 10
+	leastRest = 50 * time.Millisecond
+	// proposeLimit bounds one change of a record.
+	proposeLimit = 5 * time.Second
+)
+
+// Run works until ctx ends.
+func (c *Controller) Run(ctx context.Context) error {
+	for clock.Sleep(ctx, busyEvery) {
+		if c.cfg.State.Group().IsLeader() {
+			c.lead(ctx)
+		}
+	}
+	return nil
+}
+
+// leader is the memory of one period of leadership.
+type leader struct {
+	*Controller
+	services map[string]*tracked
+	retiring sync.WaitGroup
+	wake     notify.Signal
+}
+
+// tracked is the leader's memory of one service.
+type tracked struct {
+	planner rollout.Planner
+	fenced  map[ids.Job]*atomic.Bool // of the replicas whose retirement has begun
+
+	nextClaim, nextMove, nextSpread clock.Instant
+}
+
+func (c *Controller) lead(ctx context.Context) {
+	l := &leader{Controller: c, wake: notify.NewSignal()}
+	ctx, cancel := context.WithCancel(ctx)
+	defer l.retiring.Wait()
+	defer cancel()
+	for failing := false; ctx.Err() == nil && c.cfg.State.Group().IsLeader(); {
+		changed, began := c.cfg.State.Changed(), time.Now()
+		wait, err := l.round(ctx)
+		if err != nil && !failing && ctx.Err() == nil {
+			c.cfg.Log.Error("cannot control the services", "err", err)
+		}
+		failing = err != nil
+		due := time.After(wait)
+		clock.Sleep(ctx, min(max(roundRest*time.Since(began), leastRest), busyEvery))
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-l.wake:
+		case <-due:
+		}
+	}
+}
+
+// round takes one step for every service, and returns when the next is due at the latest.
+func (l *leader) round(ctx context.Context) (wait time.Duration, err error) {
+	all, err := l.Observe(ctx, "")
+	if err != nil {
+		return idleEvery, err
+	}
+	was := l.services
+	l.services, wait = map[string]*tracked{}, idleEvery
+	for _, s := range all {
+		t := cmp.Or(was[s.Name], &tracked{})
+		l.services[s.Name] = t
+		if !rollout.Settled(s.Service) {
+			wait = busyEvery
+		}
+		l.followRetirements(ctx, s, t)
+		l.planMoves(ctx, s, t)
+		if e := l.step(ctx, s, t); !errs.Has(e, errs.Stale) && !errs.Has(e, errs.NotFound) && !stateclient.Retryable(e) {
+			err = errors.Join(err, errs.Wrap(e, "", s.Name))
+		}
+	}
+	return wait, err
+}
+
+func (l *leader) step(ctx context.Context, s *Status, t *tracked) error {
+	in := rollout.Inputs{Now: time.Duration(clock.Now()), Wall: l.cfg.Clock.Wall().UnixNano(), Disabled: s.Disabled, Replicas: s.Observed}
+	plan := t.planner.Step(s.Service, in)
+	if plan.Next.Failure.Count != s.Failure.Count { // explanations are too costly for every round
+		l.Explain(ctx, s)
+		plan = t.planner.Step(s.Service, in)
+	}
+	ctx, cancel := context.WithTimeout(ctx, proposeLimit)
+	defer cancel()
+	next, change := plan.Next, state.ObjectChange{Delete: plan.Delete}
+	var release func(started bool)
+	if plan.Start && clock.Now() >= t.nextClaim {
+		var err error
+		if change.Start, release, err = l.admit(ctx, next); err == nil {
+			next.Blocked, next.Replicas = "", append(next.Replicas, servicestate.Replica{Job: change.Start.ID, Version: next.Current.Number})
+		} else if errs.Has(err, errs.NoSpace) {
+			next.Blocked, t.nextClaim = errs.Line(err), clock.Now().Add(claimEvery)
+		} else {
+			return err
+		}
+	}
+	if !plan.Delete && reflect.DeepEqual(next, s.Service) {
+		return nil
+	}
+	next.Failure.Why = state.Cut(next.Failure.Why, proto.MaxReason)
+	change.Object = next.Object()
+	_, err := l.cfg.State.Do(ctx, state.ObjectCommand(change))
+	if err != nil && release != nil {
+		release(false) // no effect if the job exists after all
+	}
+	if f := next.Failure; err == nil && f.Count != s.Failure.Count {
+		l.cfg.Log.Warn("a replica failed", "service", s.Name, "version", f.Version, "job", uint64(f.Job), "rolled_back", f.RolledBack)
+	}
+	return err
+}
+
+// claimEvery is how often a replica that exceeds its user's limit is tried again.
+const claimEvery = 3 * time.Second
+
+// admit returns a new job of the current version, counted against its user's limit.
+func (c *Controller) admit(ctx context.Context, s *servicestate.Service) (_ *jobstate.Stored, release func(bool), err error) {
+	l, err := Launch(&s.Current)
+	if err != nil {
+		return nil, nil, err
+	}
+	if l.Job, err = c.cfg.Registry.NewID(ctx); err != nil {
+		return nil, nil, err
+	}
+	need := Need(l)
+	if release, err = c.cfg.Registry.Admit(ctx, agent.Admission{Job: l.Job, UID: l.UID, MilliCPUs: int64(need.CPUs), Memory: need.Memory}); err != nil {
+		return nil, nil, err
+	}
+	return &jobstate.Stored{ID: l.Job, Home: s.Current.Home, Spec: jobstate.Spec{UID: l.UID, Name: l.Name, Cwd: l.Program.Cwd,
+		Argv: jobstate.CutArgv(l.Program.Argv, state.ReportedArgv), Again: wire.MustMarshal(l)}}, release, nil
+}
+
+// Launch decodes what starts a replica of a version.
+func Launch(v *servicestate.Version) (*proto.Launch, error) {
+	l := new(proto.Launch)
+	if err := wire.Unmarshal(v.Launch, l); err != nil || l.Restart == nil {
+		return nil, errs.E(errs.Corrupt, "", "", "version %d has no valid launch specification", v.Number)
+	}
+	return l, nil
+}
+
+// Need returns what one replica counts against its user's limit.
+func Need(l *proto.Launch) queuestate.Amount {
+	stated := (&jobapi.Ask{Limit: true, CPUs: l.Restart.CPUs, Memory: l.Restart.Memory}).Limits()
+	return queuestate.Amount{CPUs: cmp.Or(queuestate.CPUs(stated.MilliCPUs), queuestate.CPU), Memory: stated.Memory}
+}

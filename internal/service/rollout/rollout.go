@@ -1,0 +1,273 @@
+// Package rollout decides which replicas of a service start and retire, and when a version has failed. It does no
+// I/O and reads no clock.
+//
+// A replica is outgoing if it has another version than the current one, or is marked for replacement.
+//
+// Invariants:
+//   - A service that wants one replica starts one only when its record has none, and a replica leaves the record
+//     only after it has been fenced.
+//   - A healthy outgoing replica retires only if the wanted number of healthy ones remains. Where no extra replica
+//     can run, that is one fewer.
+//
+// Failures: everything that safety needs is in the record. A new leader starts with an empty Planner, which only
+// restarts the timers.
+package rollout
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/service/servicestate"
+)
+
+const (
+	// MinHealthy is how long a new replica must stay healthy before it counts as ready.
+	MinHealthy = 2 * time.Second
+	// FirstPause is the pause after a second crash; the first has none. It doubles up to MaxPause.
+	FirstPause = time.Second
+	MaxPause   = time.Minute
+	// stableAfter is how long all replicas must be healthy for earlier crashes to be forgotten.
+	stableAfter = time.Minute
+)
+
+// Condition is what is known about a replica's job.
+type Condition uint8
+
+// The conditions.
+const (
+	Unknown   Condition = iota // it runs on a node that has not answered
+	Waiting                    // for a node, or for its previous incarnation to be fenced
+	Unhealthy                  // it runs
+	Healthy
+	Ended
+	Fenced // it has ended, and no node can run it or commit its writes
+)
+
+// Observation describes one replica.
+type Observation struct {
+	Condition Condition
+	Node      ids.Node
+	Why       string // it waits, is unhealthy or has ended
+	Clean     bool   // it has exited with code 0
+	Move      bool   // it should leave its node, and another could take it
+}
+
+// Inputs are the facts for one step.
+type Inputs struct {
+	Now      time.Duration // monotonic
+	Wall     int64         // only recorded
+	Disabled bool          // the service's user is
+	Replicas map[ids.Job]Observation
+}
+
+// Plan is the result of a step. The caller stores Next only if the record has not changed meanwhile.
+type Plan struct {
+	Next   *servicestate.Service
+	Start  bool // the caller adds a replica of the current version to Next, or sets Next.Blocked
+	Delete bool
+}
+
+// Planner holds the timers of one service. The zero value is ready.
+type Planner struct {
+	replicas map[ids.Job]*timer[Condition]
+	failure  timer[uint64] // by Failure.Count
+	blocked  timer[uint64] // by the version that is blocked
+}
+
+// timer measures how long a value has stayed the same.
+type timer[T comparable] struct {
+	value   T
+	since   time.Duration
+	started bool
+}
+
+func (t *timer[T]) observe(value T, now time.Duration) time.Duration {
+	if !t.started || t.value != value {
+		*t = timer[T]{value, now, true}
+	}
+	return now - t.since
+}
+
+// Pause returns the least time between the latest of some crashes and the next start.
+func Pause(crashes uint32) time.Duration {
+	if crashes < 2 {
+		return 0
+	}
+	return min(FirstPause<<min(crashes-2, 16), MaxPause)
+}
+
+// step is one call of Planner.Step.
+type step struct {
+	*servicestate.Service
+	in Inputs
+}
+
+// Step returns what to do next for a service, which it does not modify.
+func (p *Planner) Step(service *servicestate.Service, in Inputs) Plan {
+	s := step{service.Clone(), in}
+	s.Replicas = slices.DeleteFunc(s.Replicas, func(r servicestate.Replica) bool { return r.Retiring && s.condition(&r) == Fenced })
+	stable := p.judge(s)
+	wanted := int(s.Wanted)
+	if s.Removing || in.Disabled {
+		wanted = 0
+	}
+	start := s.converge(wanted)
+	if !start {
+		s.Blocked = ""
+	}
+	if current, outgoing := s.split(); wanted > 0 && len(outgoing) == 0 && s.good(current) == wanted {
+		s.Current.Proven, s.Current.Failed = true, false
+		if stable {
+			s.Crashes = 0
+		}
+	}
+	prune(s.Service)
+	paused := p.failure.observe(s.Failure.Count, in.Now) < Pause(s.Crashes)
+	return Plan{Next: s.Service, Start: start && !paused, Delete: s.Removing && len(s.Replicas) == 0}
+}
+
+// judge marks the replicas that have become ready or have failed. It reports whether all have long been healthy.
+func (p *Planner) judge(s step) (stable bool) {
+	if p.replicas == nil {
+		p.replicas = map[ids.Job]*timer[Condition]{}
+	}
+	maps.DeleteFunc(p.replicas, func(job ids.Job, _ *timer[Condition]) bool {
+		_, known := s.in.Replicas[job]
+		return !known
+	})
+	stable = true
+	for i := range s.Replicas {
+		r := &s.Replicas[i]
+		o := s.in.Replicas[r.Job]
+		if r.Retiring || o.Condition == Unknown {
+			continue
+		}
+		t := cmp.Or(p.replicas[r.Job], new(timer[Condition]))
+		p.replicas[r.Job] = t
+		lasted := t.observe(o.Condition, s.in.Now)
+		stable = stable && lasted >= stableAfter
+		s.judgeReplica(r, o, lasted)
+	}
+	var blocked uint64
+	if s.Blocked != "" && s.onTrial(s.Current.Number) {
+		blocked = s.Current.Number
+	}
+	if p.blocked.observe(blocked, s.in.Now) >= s.Current.HealthTimeout && blocked != 0 {
+		s.fail(&servicestate.Replica{Version: blocked}, "could not start: "+s.Blocked)
+	}
+	return stable
+}
+
+func (s step) judgeReplica(r *servicestate.Replica, o Observation, lasted time.Duration) {
+	limit := cmp.Or(s.VersionOf(r), &s.Current).HealthTimeout
+	r.Replace = r.Replace || o.Move
+	switch {
+	case o.Condition == Healthy:
+		r.Ready = r.Ready || lasted >= MinHealthy
+	case o.Condition >= Ended && o.Clean && s.VM: // the guest has powered off
+		r.Retiring, s.Wanted = true, 0
+	case o.Condition >= Ended:
+		s.fail(r, o.Why)
+	case lasted < limit:
+	case o.Condition == Unhealthy:
+		s.fail(r, fmt.Sprintf("was unhealthy for %v: %s", limit, o.Why))
+	case s.onTrial(r.Version): // otherwise its successor would only wait too
+		s.fail(r, fmt.Sprintf("did not start within %v: %s", limit, o.Why))
+	}
+}
+
+// onTrial reports whether a version's rollout has neither completed nor failed.
+func (s step) onTrial(version uint64) bool {
+	return version == s.Current.Number && !s.Current.Proven && !s.Current.Failed
+}
+
+// fail retires a replica, and rolls back if its version is on trial.
+func (s step) fail(r *servicestate.Replica, why string) {
+	if r.Retiring = true; r.Version != s.Current.Number {
+		return
+	}
+	s.Crashes++
+	s.Failure = servicestate.Failure{Count: s.Failure.Count + 1, Version: r.Version, Job: r.Job, Node: s.in.Replicas[r.Job].Node, Why: why, Time: s.in.Wall}
+	if s.onTrial(r.Version) {
+		s.Current.Failed = true
+		s.Failure.RolledBack = s.Previous != nil && !s.Previous.Failed && Rollback(s.Service)
+	}
+}
+
+// converge retires the replicas that are no longer needed, and reports whether there is room and need for a new one.
+func (s step) converge(wanted int) (start bool) {
+	current, outgoing := s.split()
+	for ; len(current) > wanted; current, _ = s.split() {
+		s.leastUseful(current).Retiring = true
+	}
+	for _, r := range outgoing {
+		r.Retiring = wanted == 0 || !r.Ready && s.condition(r) != Healthy
+	}
+	surge := wanted > 1 && !s.Current.OnePerNode()
+	floor := wanted
+	if !surge || s.Blocked != "" && !slices.ContainsFunc(s.Replicas, func(r servicestate.Replica) bool { return r.Retiring }) {
+		floor--
+	}
+	for _, outgoing = s.split(); len(outgoing) > 0 && s.good(current)+len(outgoing) > floor; _, outgoing = s.split() {
+		s.leastUseful(outgoing).Retiring = true
+	}
+	if !surge {
+		return len(s.Replicas) < wanted
+	}
+	return len(current) < wanted && len(current)+len(outgoing) <= wanted && len(s.Replicas) <= 2*wanted
+}
+
+func (s step) condition(r *servicestate.Replica) Condition { return s.in.Replicas[r.Job].Condition }
+
+// split returns the replicas that are not retiring.
+func (s step) split() (current, outgoing []*servicestate.Replica) {
+	for i := range s.Replicas {
+		if r := &s.Replicas[i]; Stays(s.Service, r) {
+			current = append(current, r)
+		} else if !r.Retiring {
+			outgoing = append(outgoing, r)
+		}
+	}
+	return current, outgoing
+}
+
+// Stays reports whether a replica is neither retiring nor outgoing.
+func Stays(s *servicestate.Service, r *servicestate.Replica) bool {
+	return !r.Retiring && !r.Replace && r.Version == s.Current.Number
+}
+
+// good counts the replicas that are ready and healthy.
+func (s step) good(replicas []*servicestate.Replica) (n int) {
+	for _, r := range replicas {
+		if r.Ready && s.condition(r) == Healthy {
+			n++
+		}
+	}
+	return n
+}
+
+// leastUseful prefers a replica that is not healthy, then one that must leave its node, then one that shares it.
+func (s step) leastUseful(replicas []*servicestate.Replica) *servicestate.Replica {
+	sharing := map[ids.Node]int{}
+	for _, r := range s.Replicas {
+		if !r.Retiring {
+			sharing[s.in.Replicas[r.Job].Node]++
+		}
+	}
+	use := func(r *servicestate.Replica) []int {
+		o := s.in.Replicas[r.Job]
+		return []int{bit(o.Condition == Healthy), bit(o.Condition == Unknown), bit(r.Ready), bit(!r.Replace), -sharing[o.Node]}
+	}
+	return slices.MinFunc(replicas, func(a, b *servicestate.Replica) int { return slices.Compare(use(a), use(b)) })
+}
+
+func bit(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}
