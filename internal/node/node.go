@@ -161,7 +161,7 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	if d.Role == state.RoleStore {
-		for _, open := range []func(*cleanup) error{n.openFiles, n.openJobs, n.openMount, n.openShares, n.openServiceNetwork, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, n.openJobs, n.openMount, n.openShares, n.openServiceNetwork, n.openServices, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -188,7 +188,7 @@ func (n *Node) open(undo *cleanup) error {
 		Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Gate: n.gate, Authority: n.authority, Layout: n.fs.layout,
 		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.fs.segments, Blocks: n.fs.blocks, Files: n.fs.tree,
 		FUSE: n.fs.mount, Lost: n.fs.lost, Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.fs.mounted.Load,
-		Shares: n.shares, UserMount: n.fs.user, Proxy: n.svc.proxy, Names: n.svc.names,
+		Shares: n.shares, UserMount: n.fs.user, Proxy: n.svc.proxy, Names: n.svc.names, Services: n.svc.controller,
 		MetricsError: func() error { return n.metrics.Err() },
 	})
 	apiserver.Register(n.calls, n.apiConfig())
@@ -367,6 +367,7 @@ func (n *Node) parts() []part {
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"history", n.console.history.Run}, {"console", n.console.server.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
+		{"services", n.svc.controller.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes
 	}...)
 }
@@ -473,7 +474,7 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	}
 	if n.file.Role == state.RoleStore {
 		cs = slices.Concat(cs, n.fs.segments.Collectors(), n.fs.blocks.Collectors(), n.fs.servers.Collectors(), n.fs.tree.Collectors(), n.fs.mount.Collectors(), n.job.manager.Collectors(),
-			n.shares.Collectors(), n.svc.proxy.Collectors())
+			n.shares.Collectors(), n.svc.proxy.Collectors(), n.svc.controller.Collectors())
 	}
 	if n.file.Role != state.RoleWitness {
 		cs = append(cs, n.fs.cache.Collectors()...)

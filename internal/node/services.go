@@ -2,14 +2,19 @@ package node
 
 import (
 	"github.com/unum-os/unum/internal/cluster/vip"
+	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/names"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/proxy"
+	"github.com/unum-os/unum/internal/service/serviceapi"
 )
 
 // serviceParts are the parts of the service layer. Only storage nodes have them.
 type serviceParts struct {
+	controller *controller.Controller
+	api        *serviceapi.Server
+
 	floating  *vip.Manager // shares use it too
 	endpoints *endpoints.Watcher
 	probe     *probe.Prober

@@ -34,7 +34,7 @@ replica. A service with one replica never runs twice, so it can keep a database 
 		sub.ValidArgsFunction = names
 	}
 	cmd.AddCommand(createCommand(exit))
-	return []*cobra.Command{cmd}
+	return []*cobra.Command{cmd, applyCommand(exit)}
 }
 
 // invocation is one run of a subcommand.

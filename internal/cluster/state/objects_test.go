@@ -101,3 +101,16 @@ func TestObjectLimits(t *testing.T) {
 	o.Name, o.Value = "large", make([]byte, MaxObject+1)
 	r.refuse(byDaemon(ObjectChange{Object: o}), errs.TooLarge, "limit")
 }
+
+func TestObjectsHoldExclusively(t *testing.T) {
+	r, web := objectStory(t)
+	defer r.close()
+	db := Object{Kind: ServiceObject, Name: "db", Holds: []string{"port 80"}}
+	db.Mod = r.must(byDaemon(ObjectChange{Object: db})).Mod
+	web.Holds = []string{"port 79", "port 80"}
+	for _, o := range []Object{web, {Kind: ServiceObject, Name: "new", Holds: db.Holds}} {
+		r.refuse(byDaemon(ObjectChange{Object: o}), errs.Exists, `port 80 is in use by service "db"`)
+	}
+	r.must(byDaemon(ObjectChange{Object: db, Delete: true}))
+	r.must(byDaemon(ObjectChange{Object: web}))
+}

@@ -185,6 +185,7 @@ type Input struct {
 	Shares []ShareProblem
 
 	ServiceNetwork ServiceNetwork
+	Degraded       []DegradedService
 	Client         *Client // nil unless this is a client node
 
 	Reserve, ReserveWhole int64                      // bytes kept for the logs, now and wanted
@@ -651,6 +652,7 @@ func (d *decision) machine() {
 	if in.Metrics != nil {
 		d.say(MetricsOff, d.self(), "", "cannot serve metrics: %v", in.Metrics)
 	}
+	d.services(in.Degraded)
 	d.serviceNetwork(in.ServiceNetwork)
 	for _, p := range in.Shares {
 		d.say(ShareDown, "share "+p.Share, "", "%v cannot serve share %s: %s", d.here(), p.Share, strings.Join(p.Causes, "; "))

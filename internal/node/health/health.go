@@ -55,6 +55,7 @@ const (
 	DescriptorsLow  Code = "descriptors-low"
 	MetricsOff      Code = "metrics-off"
 	ShareDown       Code = "share-down"
+	ServiceDegraded Code = "service-degraded"
 	ServicePort     Code = "service-port"
 	NamesDown       Code = "names-down"
 	PeopleDiffer    Code = "people-differ"
@@ -103,6 +104,7 @@ var table = []Kind{
 	{DescriptorsLow, Warning, "the daemon is close to its limit of open files", "raise the limit of open files (ulimit -n, or LimitNOFILE= in the unit) and restart unum"},
 	{MetricsOff, Warning, "metrics are unavailable because the daemon cannot listen on the metrics address", "set another address, or stop the program that listens there; the daemon keeps retrying"},
 	{ShareDown, Warning, "this node cannot serve a share: its port is in use, the certificate is unusable, its directory was removed, or no node holds its floating address", "unum share list shows which nodes serve it; the daemon keeps retrying"},
+	{ServiceDegraded, Warning, "a service or a virtual machine lacks replicas: they fail, find no node, or exceed their user's limit", "unum service list NAME shows the cause"},
 	{ServicePort, Warning, "a service cannot be reached through this node or at its address: its port is in use, or no node holds its floating address", "free the port (ss -ltnp shows the program), or give the service another; the daemon keeps retrying"},
 	{NamesDown, Warning, "this node cannot publish the names of services: it cannot write its hosts file, or open its DNS port", "check the settings hosts-file and dns-addr; the daemon keeps retrying"},
 	{PeopleDiffer, Info, "a member's user or group IDs differ from those of an older member; they are translated by name", "unum user map shows the mapping"},

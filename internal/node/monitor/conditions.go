@@ -36,6 +36,7 @@ import (
 	"github.com/unum-os/unum/internal/node/shares"
 	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
+	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/names"
 	"github.com/unum-os/unum/internal/service/proxy"
 	"github.com/unum-os/unum/internal/store/block"
@@ -80,6 +81,7 @@ type Config struct {
 	Shares   *shares.Service
 	Proxy    *proxy.Proxy
 	Names    *names.Publisher
+	Services *controller.Controller
 }
 
 // Monitor reads the node's other parts to report their status, health and metrics.
@@ -164,6 +166,11 @@ func (mo *Monitor) Conditions() []health.Condition {
 			in.Parted = append(in.Parted, x.Name)
 		}
 		in.People = mo.cfg.Accounts.Differences()
+		for _, s := range mo.cfg.Services.Summaries() {
+			if s.Degraded {
+				in.Degraded = append(in.Degraded, health.DegradedService{Name: s.Name, VM: s.VM, Ready: s.Ready, Wanted: s.Wanted})
+			}
+		}
 		in.Shares = mo.cfg.Shares.Problems()
 		in.ServiceNetwork = health.ServiceNetwork{Unreachable: mo.cfg.Proxy.LocalProblems(), Names: mo.cfg.Names.Problems()}
 	}

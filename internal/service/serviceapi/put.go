@@ -132,6 +132,9 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 		return nil, err
 	}
 	l.Restart, l.Memory, l.Limits = &jobstate.Demand{CPUs: a.CPUs, Memory: a.Memory, Labels: a.Labels}, a.Memory, a.Limits()
+	if len(v.Ports) > 0 && !v.HostNetwork {
+		l.Net = &jobstate.Network{Mode: jobstate.PrivateNetwork}
+	}
 	sv.addDefaultEnv(s, v, l)
 	return l, nil
 }

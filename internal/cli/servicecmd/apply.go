@@ -1,0 +1,191 @@
+package servicecmd
+
+import (
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+)
+
+// item is a service or a schedule of a file.
+type item interface {
+	// plan checks the item and prints what would change.
+	plan(in *invocation, dryRun bool) error
+	apply(in *invocation) error
+	where() string
+}
+
+func applyCommand(exit Exit) *cobra.Command {
+	cmd := &cobra.Command{Use: "apply FILE", Short: "Create or update the services and schedules of a TOML file", Args: cobra.ExactArgs(1),
+		Long: `Make the services and schedules of a TOML file exist as it describes them; - is standard input. The command
+checks the whole file and shows what differs. It then changes the services in the order of the file, each
+once the one before is healthy, and stops at the first failure. It removes nothing.
+
+  [service.web]
+  command = ["./server", "--listen", ":8000"]
+  replicas = 3
+  ports = ["8080:8000"]
+  health = "/healthz"
+  env = { MODE = "production" }
+
+  [schedule.report]
+  when = "0 3 * * *"
+  command = ["./report"]
+
+The keys are named after the flags of unum service create and unum schedule add. Commands run in the
+file's directory by default.` + exitCodes,
+		Example: "  unum apply shop.toml --dry-run\n  unum apply shop.toml"}
+	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would change, without pulling images")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		items, err := readItems(args[0], cmd.InOrStdin())
+		if err != nil {
+			return err
+		}
+		return run(exit, func(in *invocation, _ []string) error { return in.applyAll(items, *dryRun) })(cmd, args)
+	}
+	return waiting(cmd)
+}
+
+func (in *invocation) applyAll(items []item, dryRun bool) error {
+	for _, it := range items {
+		if err := it.plan(in, dryRun); err != nil {
+			return fmt.Errorf("%s: %w", it.where(), err)
+		}
+	}
+	if dryRun {
+		return nil
+	}
+	for i, it := range items {
+		if err := it.apply(in); err != nil {
+			for _, rest := range items[i+1:] {
+				printf(in.errOut, "unum: %s: not applied\n", rest.where())
+			}
+			return fmt.Errorf("%s: %w", it.where(), err)
+		}
+	}
+	return nil
+}
+
+func readItems(path string, stdin io.Reader) ([]item, error) {
+	if path == "-" {
+		return parseItems("standard input", ".", stdin)
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	dir := filepath.Dir(path)
+	if st, err := f.Stat(); err == nil && st.Mode()&fs.ModeNamedPipe != 0 || dir == "/dev" { // as from <(COMMAND)
+		dir = "."
+	}
+	return parseItems(path, dir, f)
+}
+
+// parseItems returns a file's services and then its schedules. Relative directories start from dir.
+func parseItems(name, dir string, r io.Reader) ([]item, error) {
+	root, err := readDocument(name, r)
+	if err != nil {
+		return nil, err
+	}
+	var services, schedules []item
+	root.fields("", map[string]func(value){
+		"service": func(all value) {
+			public := map[uint32]string{}
+			for _, v := range all.entries("[service.NAME]") {
+				s := parseService(v, dir)
+				for _, p := range s.req.Spec.Ports {
+					if other, taken := public[p.Public]; taken {
+						v.check(fmt.Errorf("port %d is already given to service %q", p.Public, other))
+					}
+					public[p.Public] = v.key()
+				}
+				services = append(services, s)
+			}
+		},
+		//SCHEDULE
+	})
+	if root.doc.err == nil && len(services)+len(schedules) == 0 {
+		return nil, errs.E(errs.Invalid, "", name, "the file has no [service.NAME] or [schedule.NAME]")
+	}
+	return append(services, schedules...), root.doc.err
+}
+
+const commandExample = `["./server", "--quiet"] or ["sh", "-c", "exec ./server $PORT"]`
+
+type serviceItem struct {
+	value
+	req *api.PutServiceRequest
+}
+
+func parseService(table value, dir string) *serviceItem {
+	spec := new(api.ServiceSpec)
+	req := &api.PutServiceRequest{Name: table.key(), Replicas: 1, Spec: spec}
+	table.fields("[service.NAME]", map[string]func(value){
+		"command":        func(v value) { spec.Command = convert[[]byte](v.words(commandExample)) },
+		"replicas":       func(v value) { req.Replicas = v.count() },
+		"image":          func(v value) { spec.Image = v.text() },
+		"dir":            func(v value) { spec.Dir = []byte(v.text()) },
+		"user":           func(v value) { spec.User = v.word() },
+		"env":            func(v value) { spec.Env = convert[[]byte](v.pairs()) },
+		"secrets":        func(v value) { spec.Secrets = v.words(`["password"]`) },
+		"labels":         func(v value) { spec.Labels = v.pairs() },
+		"cpus":           func(v value) { spec.Cpus = v.number() },
+		"mem":            func(v value) { spec.Memory = v.size() },
+		"limit":          func(v value) { spec.Limit = v.flag() },
+		"address":        func(v value) { spec.Address = v.text() },
+		"host-network":   func(v value) { spec.HostNetwork = v.flag() },
+		"health":         func(v value) { spec.Health = v.text() },
+		"health-timeout": func(v value) { spec.HealthTimeout = v.duration() },
+		"grace":          func(v value) { spec.Grace = v.duration() },
+		"ports": func(v value) {
+			var err error
+			spec.Ports, err = parsePorts(v.words(`["8080:80"]`))
+			v.check(err)
+		},
+	})
+	table.check(completeDir(spec, dir))
+	return &serviceItem{table, req}
+}
+
+func (s *serviceItem) plan(in *invocation, dryRun bool) error {
+	if !dryRun {
+		if err := in.resolve(s.req); err != nil {
+			return err
+		}
+	}
+	s.req.DryRun = true
+	change, err := in.daemon.Services.Put(in.ctx, s.req)
+	if err != nil {
+		return err
+	}
+	in.printPlan("service "+s.key(), change.Created, change.Differences)
+	if dryRun && s.req.Spec.Image != "" {
+		printf(in.out, "  (a dry run does not check the image's content)\n")
+	}
+	return nil
+}
+
+func (s *serviceItem) apply(in *invocation) error {
+	s.req.DryRun = false
+	return in.put(s.req)
+}
+
+func (in *invocation) printPlan(what string, created bool, differences []string) {
+	verb := "no change"
+	if created {
+		verb = "create"
+	} else if len(differences) > 0 {
+		verb = "update"
+	}
+	printf(in.out, "%s: %s\n", what, verb)
+	for _, line := range differences {
+		printf(in.out, "  %s\n", line)
+	}
+}

@@ -1,0 +1,22 @@
+package node
+
+import (
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/service/controller"
+	"github.com/unum-os/unum/internal/service/serviceapi"
+)
+
+// openServices builds the controller of the services and its part of the control API, after openServiceNetwork.
+func (n *Node) openServices(*cleanup) error {
+	s, j := &n.svc, &n.job
+	s.controller = controller.New(controller.Config{
+		Log: n.part("services"), Clock: n.cfg.Clock, State: n.state, Cluster: n.catalog, Scheduler: j.scheduler, Registry: j.registry,
+		Home: j.home, Manager: j.manager, Alive: n.tracker.Alive, Health: s.probe.Status, Drain: s.proxy.Drain,
+	})
+	s.api = serviceapi.New(serviceapi.Config{
+		Self: n.id, State: n.state, Callers: n.callers, Controller: s.controller, Home: j.home, Network: s.proxy,
+		People: n.fs.people.Map, Resolve: n.catalog.ByName, Secure: n.fs.tree.Secure,
+	})
+	api.RegisterServicesServer(n.calls, s.api)
+	return nil
+}
