@@ -103,6 +103,8 @@ func describeMove(id ids.Job, m *api.MigrateResponse) string {
 	line := fmt.Sprintf("job %d moved from %v to %v: it was frozen for %v", id, ids.Node(m.From), ids.Node(m.To), m.Freeze.AsDuration().Round(time.Millisecond))
 	if m.Method == string(migrate.Lazy) {
 		line += fmt.Sprintf(", and its memory (%s) had followed after %v", units.Short(m.Bytes), m.Total.AsDuration().Round(10*time.Millisecond))
+	} else if m.Method == string(migrate.PreCopy) {
+		line += fmt.Sprintf(", after its memory (%s) was copied while it ran", units.Short(m.Bytes))
 	} else {
 		line += fmt.Sprintf(", during which %s were transferred", units.Short(m.Bytes))
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/process"
+	"github.com/unum-os/unum/internal/job/driver/vm"
 )
 
 // newDrivers creates the drivers of this node. A job's proto.Launch.Driver selects one by its key in
@@ -21,7 +22,8 @@ func (m *Manager) newDrivers() (err error) {
 			return errs.Has(err, errs.NotFound) || err == nil && r.State != jobstate.Running
 		}})
 	m.drivers = map[string]driver.Driver{
-		"": m.process,
+		"":      m.process,
+		vm.Name: &vm.Driver{Self: cfg.Self, Process: m.process, Mount: cfg.Mount, Local: func(ino ids.Inode) bool { return cfg.Tree != nil && cfg.Tree.Local(ino) }},
 	}
 	return err
 }

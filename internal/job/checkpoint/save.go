@@ -376,6 +376,8 @@ func (m *Service) beginSave(wait context.Context, j Job) (ctx context.Context, d
 	switch status, r := j.Handover().Status(), j.Record(); {
 	case m.cfg.Store == nil:
 		err = ErrNoStore
+	case j.Live() != nil:
+		err = errs.E(errs.NotSupported, "", "", "a virtual machine has no checkpoints")
 	case j.Task() == nil:
 		err = migrate.ErrDriver
 	case !r.Spec.Detached:

@@ -3,8 +3,8 @@
 //
 // Each driver is a package below this one; driver/process runs Linux processes. To add a driver, implement
 // Driver and Task, and list it in drivers.go of package agent. A job's launch specification selects the driver
-// by name. A Task may also implement Recyclable, Pausable, Suspendable, Broadcaster and Migratable; the agent
-// does without the features of those that it lacks.
+// by name. A Task may also implement Recyclable, Pausable, Suspendable, Broadcaster, Migratable, Live and Machine;
+// the agent does without the features of those that it lacks.
 //
 // A task goes through these calls, of which all but Reap may be omitted after a failure:
 //
@@ -14,6 +14,7 @@ package driver
 
 import (
 	"context"
+	"os"
 	"time"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
@@ -87,6 +88,10 @@ type Spec struct {
 	User    idmap.IDs // this node's IDs
 	Root    *Root     // nil: the node's files
 	Limits  jobstate.Limits
+
+	Options  []byte     // proto.Launch.Options
+	Incoming []byte     // from Live.Describe: the task does not run, but waits for Receive
+	Files    []*os.File // a process inherits them, from shim.FirstFile on; the caller closes them
 
 	// Lease is when the task must die unless it is renewed, even if the daemon hangs or is gone; 0: never.
 	Lease clock.Instant

@@ -100,7 +100,7 @@ func (h *Handover) claim(status string) (done func(), err error) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	switch task := h.j.Task(); {
+	switch task := taskOf(h.j); {
 	case task == nil:
 		err = ErrDriver
 	case h.status != "":
@@ -131,7 +131,7 @@ func (h *Handover) yield() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	select {
-	case <-h.j.Task().Done():
+	case <-taskOf(h.j).Done():
 	default:
 		if h.j.Killed() == nil {
 			h.frozen.doubt = true
@@ -163,7 +163,9 @@ func (h *Handover) stay(door *shim.Door) {
 	if h.state().settled == nil {
 		return
 	}
-	if _, err := door.Do(shim.Order{Stay: &shim.Stay{Note: h.j.Note()}}); err != nil && !errs.Has(err, errs.NotFound) {
+	if live := h.j.Live(); live != nil {
+		h.resumeLive(live)
+	} else if _, err := door.Do(shim.Order{Stay: &shim.Stay{Note: h.j.Note()}}); err != nil && !errs.Has(err, errs.NotFound) {
 		h.m.cfg.Log.Warn("cannot yet resume a job after a failed migration", "job", h.id, "err", err)
 	}
 	h.j.OpenNetwork()
@@ -217,7 +219,9 @@ func (h *Handover) bury(pids []int) {
 	h.j.Kill(nil)
 	select {
 	case <-h.j.Left():
-		h.j.Task().ReservePIDs(pids)
+		if task := h.j.Task(); task != nil {
+			task.ReservePIDs(pids)
+		}
 	case <-time.After(proto.KillTimeout):
 	}
 	if err := scratchOf(h.j).Remove(); err != nil {
@@ -233,6 +237,10 @@ const connectAgain = time.Second
 
 // Recover finds out whether an earlier daemon left the job in doubt, and if so decides where it continues.
 func (h *Handover) Recover(ctx context.Context) {
+	if live := h.j.Live(); live != nil {
+		h.recoverLive(ctx, live)
+		return
+	}
 	task := h.j.Task()
 	if task == nil {
 		return
@@ -337,7 +345,7 @@ func (h *Handover) resolve(ctx context.Context, door *shim.Door, move uint64, un
 		switch {
 		case errs.Has(err, errs.NotFound), later && now.Moves == mine.Moves: // it has ended long ago, or runs again from its beginning
 			j.Kill(&proto.Ending{State: jobstate.Killed, Signal: int(unix.SIGKILL), Text: "the job was declared lost"})
-			<-j.Task().Done()
+			<-taskOf(j).Done()
 			h.stay(door)
 			mine.State = jobstate.Lost
 			return &mine, nil

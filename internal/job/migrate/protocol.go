@@ -121,6 +121,7 @@ type toTarget struct {
 	Proposal *Proposal `cbor:"1,keyasint,omitempty"`
 	Piece    *piece    `cbor:"2,keyasint,omitempty"` // with its bytes as the frame's body
 	Packed   *Packed   `cbor:"3,keyasint,omitempty"`
+	State    bool      `cbor:"90,keyasint,omitempty"` // the frame's body continues the state of a live task
 	Yours    bool      `cbor:"4,keyasint,omitempty"`
 }
 
@@ -135,6 +136,7 @@ type Proposal struct {
 	Holds  inspect.Survey `cbor:"7,keyasint"`
 	Mount  string         `cbor:"8,keyasint"`            // of the tree
 	Lends  *jobstate.Root `cbor:"30,keyasint,omitempty"` // the old node's files, for a new one whose own do not do
+	Live   *LiveProposal  `cbor:"90,keyasint,omitempty"`
 	Wears  []usedID       `cbor:"20,keyasint,omitempty"`
 	Batch  *proto.Batch   `cbor:"40,keyasint,omitempty"`
 }
@@ -191,6 +193,9 @@ const (
 	StepTaken    Step = "taken"    // new: the record says so
 	StepComplete Step = "complete" // new: the processes are about to run
 	StepRuns     Step = "runs"     // new: they do, and their memory may be still to come
+
+	// A live task has this step after offered, and lacks frozen and received.
+	StepCopying Step = "copying" // new: the first memory has arrived
 
 	// Of a checkpoint, beside frozen and dumped; and of its restore, beside restored and complete.
 	StepWritten Step = "written"  // its pages are in the tree, its manifest is not

@@ -2,7 +2,7 @@
 // processes that checkpoints use. docs/internals/migration.md describes the protocol.
 //
 // The package reaches the agent only through Node and the job interfaces in this file, and a job's processes
-// only through driver.Migratable.
+// only through driver.Migratable or driver.Live.
 //
 // Invariants:
 //   - A job never runs on two nodes. Until the source sends Yours it may resume the job at will. After that,
@@ -48,6 +48,8 @@ type Node interface {
 	Find(id ids.Job) Source
 	// Admit admits a job that is about to arrive, with the given status. The context ends with the daemon.
 	Admit(l proto.Launch, r jobstate.Job, status string) (Arrival, context.Context, error)
+	// AdmitLive is Admit for a driver.Live task, which gets this node's IDs of its user.
+	AdmitLive(l proto.Launch, r jobstate.Job, status string) (Arrival, context.Context, error)
 	// Remember keeps the record of a job that has ended here, for queries.
 	Remember(jobstate.Job)
 }
@@ -60,6 +62,8 @@ type Job interface {
 	Handover() *Handover
 	// Task returns nil if the job's driver can neither dump nor restore it.
 	Task() driver.Migratable
+	// Live returns nil unless the job's task transfers its own state.
+	Live() driver.Live
 	// View returns the files of another node that the job uses as its root, or nil.
 	View() *hostfs.View
 	// Network returns the job's own network, or nil. OpenNetwork lets its traffic pass, within the job's lease.
@@ -77,6 +81,7 @@ type Job interface {
 // Source is a job that can be dumped, and can leave this node.
 type Source interface {
 	Job
+	Launch() *proto.Launch
 	// Hold keeps the agent from stopping until release is called, and fails if it is stopping. The context
 	// ends with the job or the daemon.
 	Hold() (ctx context.Context, release func(), ok bool)
@@ -117,6 +122,9 @@ type Arrival interface {
 	MakeDir() error
 	// Lease obtains the lease that the job needs in order to be recorded on this node.
 	Lease() error
+	// StartIncoming replaces Create and Expect for a driver.Live task. It renews the task's lease until stop is
+	// called, which the caller does even after an error.
+	StartIncoming(ctx context.Context, incoming []byte) (stop func(), err error)
 	// Run has the agent supervise the job, which now runs.
 	Run()
 	// Leave has the agent release the job.
@@ -215,10 +223,10 @@ func immobile(j Source) error {
 // with walk does it look through the temporary files, which is slow and visible to a job that watches them.
 func (m *Service) Obstacle(j Source, walk bool) (why string, _ inspect.Survey) {
 	d := m.NewDump(j, nil)
-	if d.task == nil {
+	if taskOf(j) == nil {
 		return errs.Line(ErrDriver), inspect.Survey{}
 	}
-	if h := j.Handover(); h.Busy() || d.task.PID() == 0 { // a checkpoint in progress shows no obstacle
+	if h := j.Handover(); h.Busy() || taskOf(j).PID() == 0 { // a checkpoint in progress shows no obstacle
 		return h.Status(), inspect.Survey{}
 	}
 	if r := j.Record(); proto.IsWorker(&r) {
@@ -226,6 +234,9 @@ func (m *Service) Obstacle(j Source, walk bool) (why string, _ inspect.Survey) {
 	}
 	if err := immobile(j); err != nil {
 		return errs.Line(err), inspect.Survey{}
+	}
+	if j.Live() != nil {
+		return "", inspect.Survey{}
 	}
 	_, err := criu.Find()
 	if err != nil {

@@ -170,7 +170,7 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 	if err := immobile(d.j); err != nil {
 		return nil, err
 	}
-	p, err := d.Look(ctx)
+	p, err := d.describe(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -185,8 +185,10 @@ func (d *departure) propose(ctx context.Context) (*Proposal, error) {
 	if d.req.Drains && r.Local.Root != nil && r.Local.Root.Node == d.m.cfg.Self {
 		return nil, errs.E(errs.NotSupported, "", "", "it uses this node's files wherever it runs")
 	}
-	if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); d.lends && mayBorrow(r, who) {
-		p.Lends = &jobstate.Root{Node: d.m.cfg.Self, As: who, Tree: proto.OrSameIDs(d.m.cfg.People).Map().ToTree.IDs(who)}
+	if d.lends {
+		if who := whoIs(p.Holds.Here[p.Holds.PIDs[0]]); mayBorrow(r, who) {
+			p.Lends = &jobstate.Root{Node: d.m.cfg.Self, As: who, Tree: proto.OrSameIDs(d.m.cfg.People).Map().ToTree.IDs(who)}
+		}
 	}
 	r.Incarnation, r.Moves, r.Move, r.Node, r.Receipt = r.Incarnation+1, r.Moves+1, d.move, d.req.To, d.req.Receipt
 	r.Came, r.Differs, r.Declined, r.Local.View = fmt.Sprintf("it came from node %v: %s", d.m.cfg.Self, d.req.Reason), "", "", ""
@@ -215,6 +217,9 @@ func choose(asked Method, m memory, free int64, can bool) (Method, string) {
 
 // handOver returns when the job runs at the new node.
 func (d *departure) handOver(ctx context.Context, p *Proposal) error {
+	if p.Live != nil {
+		return d.handOverLive(ctx, p)
+	}
 	j, h, m, free := d.j, d.j.Handover(), d.m, freeMemory()
 	if method, _ := choose(d.req.Method, d.memory, free, true); method == Straight && d.memory.forked() {
 		p.Holds.Memory = d.memory.Own // the restore shares those pages again

@@ -249,6 +249,10 @@ func (m *Service) serveMove(ctx context.Context, from ids.Node, conn net.Conn) {
 		return
 	}
 	defer a.Close()
+	if a.p.Live != nil {
+		a.serveLive()
+		return
+	}
 	base, err := a.admit(ctx)
 	if err != nil {
 		a.t.Send(toSource{Refused: proto.Refuse(err)})

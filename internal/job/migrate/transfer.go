@@ -99,9 +99,9 @@ func (s *sender) output(ctx context.Context, dir string) ([]string, error) {
 
 // put writes a piece that has come. dir is the job's directory, if it has one.
 func (p *piece) put(im *criu.Images, dir string, b []byte) error {
-	path := im.Path(p.Name)
-	if p.Output {
-		path = filepath.Join(dir, p.Name)
+	path := filepath.Join(dir, p.Name)
+	if !p.Output {
+		path = im.Path(p.Name)
 	}
 	if !filepath.IsLocal(p.Name) || filepath.Base(p.Name) != p.Name || p.Output && (dir == "" || !logs.IsPiece(p.Name)) {
 		return errs.E(errs.Invalid, "", "", "%q is not a valid job file name", p.Name)

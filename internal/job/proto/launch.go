@@ -37,7 +37,8 @@ type Launch struct {
 	Every       int64            `cbor:"18,keyasint,omitempty"` // as in jobstate.Local
 	From        *Origin          `cbor:"19,keyasint,omitempty"` // it does not begin, but goes on from a checkpoint
 
-	Driver string `cbor:"50,keyasint,omitempty"` // that executes it; "": Linux processes
+	Driver  string `cbor:"50,keyasint,omitempty"` // that executes it; "": Linux processes
+	Options []byte `cbor:"90,keyasint,omitempty"` // in the driver's own format
 
 	Limits jobstate.Limits `cbor:"60,keyasint,omitzero"`
 	Batch  *Batch          `cbor:"61,keyasint,omitempty"` // set for a task of the batch queue

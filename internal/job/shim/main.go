@@ -117,6 +117,9 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		Write(s.link, FromShim{Ready: true})
 		os.Exit(0)
 	}
+	if r.fds, err = passFiles(r.fds, s.spec.Files); err != nil {
+		s.fail(&Failed{Step: StepSetup, Text: err.Error()})
+	}
 	s.dir = -1
 	if len(r.fds) == 1 {
 		s.dir = r.fds[0]
@@ -540,6 +543,7 @@ func (s *shim) run() {
 			s.fail(failed)
 		}
 	}
+	closeFiles(s.spec.Files)
 	s.program, s.pgid, s.size = pid, pid, size
 	Write(s.link, FromShim{Started: pid, Size: size, Crowded: s.nums.crowded()})
 	debug.SetGCPercent(100)

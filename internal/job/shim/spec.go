@@ -65,6 +65,8 @@ type Spec struct {
 	Away bool `cbor:"10,keyasint,omitempty"` // it was typed on another node
 	Only bool `cbor:"11,keyasint,omitempty"` // look, and start nothing
 
+	Files int `cbor:"90,keyasint,omitempty"` // the program inherits so many descriptors, the last that come with the spec
+
 	Job      uint64 `cbor:"13,keyasint,omitempty"` // its number, for who comes through the door
 	Arrives  bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count
 	Terminal int    `cbor:"17,keyasint,omitempty"` // with Arrives: the number of its terminal, if it has one

@@ -121,7 +121,7 @@ func (t *task) Start(spec *driver.Spec) (driver.Started, error) {
 		}
 		s.Deadline = t.extend(spec.Lease)
 		link.SetDeadline(time.Now().Add(driver.StartTimeout))
-		err = t.give(link, s)
+		err = t.give(link, s, spec.Files...)
 		t.connect()
 	} else {
 		t.sending.Lock()
@@ -163,7 +163,7 @@ func (t *task) shimSpec(spec *driver.Spec) *shim.Spec {
 }
 
 // give sends the shim its first spec, with the directory of a detached job.
-func (t *task) give(link *net.UnixConn, s *shim.Spec) error {
+func (t *task) give(link *net.UnixConn, s *shim.Spec, inherited ...*os.File) error {
 	t.noteBaseline()
 	var files []*os.File
 	if t.dir != "" {
@@ -175,7 +175,8 @@ func (t *task) give(link *net.UnixConn, s *shim.Spec) error {
 		defer dir.Close()
 		files = append(files, dir)
 	}
-	return shim.Give(link, shim.ToShim{Spec: s}, files)
+	s.Files = len(inherited)
+	return shim.Give(link, shim.ToShim{Spec: s}, append(files, inherited...))
 }
 
 // connect opens the link to renewals, now that the spec has been sent.
