@@ -14,6 +14,8 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
+	"github.com/unum-os/unum/internal/cli/schedulecmd"
+	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/cli/servicecmd"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
@@ -88,7 +90,8 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
 		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand())...)
 	group("queue", "Queue jobs", slices.Concat(submitCommands(), queueCommands(), slurmCommands())...)
-	group("services", "Keep services running", servicecmd.Commands(exit)...)
+	group("services", "Keep services running", append(servicecmd.Commands(exit),
+		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)))...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
 		balanceCommand(), policyCommand(), simCommand())...)
 	group("files", "Manage files and volumes", volumeCommand(), dfCommand(), duCommand(), fsckCommand(), lostCommand())

@@ -161,7 +161,7 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	if d.Role == state.RoleStore {
-		for _, open := range []func(*cleanup) error{n.openFiles, n.openJobs, n.openMount, n.openShares, n.openServiceNetwork, n.openServices, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, n.openJobs, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -189,7 +189,7 @@ func (n *Node) open(undo *cleanup) error {
 		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.fs.segments, Blocks: n.fs.blocks, Files: n.fs.tree,
 		FUSE: n.fs.mount, Lost: n.fs.lost, Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.fs.mounted.Load,
 		Shares: n.shares, UserMount: n.fs.user, Proxy: n.svc.proxy, Names: n.svc.names, Services: n.svc.controller,
-		MetricsError: func() error { return n.metrics.Err() },
+		MetricsError: func() error { return n.metrics.Err() }, FailingSchedules: n.svc.schedules.Failing,
 	})
 	apiserver.Register(n.calls, n.apiConfig())
 	api.RegisterOfflineServer(n.calls, n.offlineAPI())
@@ -365,7 +365,7 @@ func (n *Node) parts() []part {
 		{"control", n.ctl.Run}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"views", f.views.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
-		{"history", n.console.history.Run}, {"console", n.console.server.Run},
+		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
 		{"services", n.svc.controller.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes

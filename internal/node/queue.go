@@ -6,6 +6,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/job/checkpoint"
 	"github.com/unum-os/unum/internal/job/queueserver"
+	"github.com/unum-os/unum/internal/service/secret"
 )
 
 // openQueue builds the server of the batch queue.
@@ -14,7 +15,7 @@ func (n *Node) openQueue(shelf *checkpoint.Store) {
 	j.queue = queueserver.New(queueserver.Config{
 		Self: n.id, Log: n.part("queue"), Clock: cfg.Clock, RPC: n.ep, State: n.state, Cluster: n.catalog, Scheduler: j.scheduler,
 		Registry: j.registry, Home: j.home, Files: shelf, Resolve: n.catalog.ByName, Down: n.down, People: f.people.Map,
-		RequireAdmin: n.callers.RequireAdmin, Secure: f.tree.Secure,
+		RequireAdmin: n.callers.RequireAdmin, Secure: f.tree.Secure, CheckSecrets: secret.Check,
 	})
 	j.queue.Register(n.calls)
 }

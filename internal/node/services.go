@@ -7,6 +7,8 @@ import (
 	"github.com/unum-os/unum/internal/service/names"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/proxy"
+	"github.com/unum-os/unum/internal/service/schedule"
+	"github.com/unum-os/unum/internal/service/secret"
 	"github.com/unum-os/unum/internal/service/serviceapi"
 )
 
@@ -20,4 +22,6 @@ type serviceParts struct {
 	probe     *probe.Prober
 	proxy     *proxy.Proxy
 	names     *names.Publisher
+	secrets   *secret.Server
+	schedules *schedule.Server
 }

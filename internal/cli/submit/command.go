@@ -69,6 +69,7 @@ func (c *Command) AddFlags(fs *pflag.FlagSet) {
 		{"checkpoint-every", "TIME", "checkpoint at this interval, and resume from there after a failure or preemption"},
 		{"root", "WHICH", "files that the job sees: here (its node's), a directory in /unum, or a tar or OCI image"},
 		{"env", "KEY=VALUE", "set an environment variable; repeatable"},
+		{"secret", "NAME", "give the job this secret, as the file /run/secrets/NAME; repeatable"},
 		{"wait", boolean, "wait for the job, and exit with its code"},
 		{"dry-run", boolean, "check the job and show what it asks for, without submitting it"},
 	} {
@@ -221,6 +222,8 @@ func (j *job) setFlag(name, v string) (err error) {
 		r.Deadline, err = stamp(parseWhen(v, j.now))
 	case "priority":
 		return j.setPriority(v)
+	case "secret":
+		r.Secrets = append(r.Secrets, api.Text(v))
 	case "retries":
 		n, err = parseInt(v, 0, maxCount)
 		r.Retries = uint32(n)

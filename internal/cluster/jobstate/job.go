@@ -107,7 +107,8 @@ type Local struct {
 
 	Replica *Replica `cbor:"70,keyasint,omitempty"`
 
-	Net *Network `cbor:"80,keyasint,omitempty"` // nil: it uses its node's network
+	Net        *Network `cbor:"80,keyasint,omitempty"` // nil: it uses its node's network
+	HasSecrets bool     `cbor:"110,keyasint,omitempty"`
 
 	// Checkpoints.
 	Every   int64    `cbor:"33,keyasint,omitempty"` // interval in nanoseconds; 0: only on request

@@ -106,6 +106,15 @@ var access = map[string]rule{
 	Shares_RevokeKey_FullMethodName:   everyone,
 	Shares_Certificate_FullMethodName: everyone,
 
+	// Users manage their own secrets and schedules, and administrators all.
+	Secrets_Set_FullMethodName:      everyone,
+	Secrets_List_FullMethodName:     everyone,
+	Secrets_Remove_FullMethodName:   everyone,
+	Schedules_Add_FullMethodName:    everyone,
+	Schedules_List_FullMethodName:   everyone,
+	Schedules_Run_FullMethodName:    everyone,
+	Schedules_Remove_FullMethodName: everyone,
+
 	Offline_Volumes_FullMethodName:    everyone, // the service admits root and the owner of the mount
 	Offline_Changes_FullMethodName:    everyone,
 	Offline_Sync_FullMethodName:       everyone,

@@ -33,6 +33,9 @@ type Client struct {
 	Console ConsoleClient
 	Offline OfflineClient
 
+	Secrets   SecretsClient
+	Schedules SchedulesClient
+
 	cc   *grpc.ClientConn
 	dial func(context.Context) (net.Conn, error)
 
@@ -70,6 +73,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 		return nil, err
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
+	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
 	c.Volumes, c.Offline = NewVolumesClient(c.cc), NewOfflineClient(c.cc)
 	c.Shares, c.Console = NewSharesClient(c.cc), NewConsoleClient(c.cc)

@@ -9109,6 +9109,7 @@ type SubmitRequest struct {
 	Signal           int32                `protobuf:"varint,44,opt,name=signal,proto3" json:"signal,omitempty"` // sent signal_before ahead of the time limit
 	SignalBefore     *durationpb.Duration `protobuf:"bytes,45,opt,name=signal_before,json=signalBefore,proto3" json:"signal_before,omitempty"`
 	SignalScriptOnly bool                 `protobuf:"varint,46,opt,name=signal_script_only,json=signalScriptOnly,proto3" json:"signal_script_only,omitempty"`
+	Secrets          []string             `protobuf:"bytes,110,rep,name=secrets,proto3" json:"secrets,omitempty"`                   // names of the caller's secrets, which the job finds in /run/secrets
 	TestOnly         bool                 `protobuf:"varint,50,opt,name=test_only,json=testOnly,proto3" json:"test_only,omitempty"` // check the request, and store nothing
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -9415,6 +9416,13 @@ func (x *SubmitRequest) GetSignalScriptOnly() bool {
 		return x.SignalScriptOnly
 	}
 	return false
+}
+
+func (x *SubmitRequest) GetSecrets() []string {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
 }
 
 func (x *SubmitRequest) GetTestOnly() bool {
@@ -13229,7 +13237,7 @@ const file_unum_proto_rawDesc = "" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xbd\v\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xd7\v\n" +
 	"\rSubmitRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
 	"\x04argv\x18\x02 \x03(\fR\x04argv\x12\x16\n" +
@@ -13272,7 +13280,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x10checkpoint_every\x18+ \x01(\v2\x19.google.protobuf.DurationR\x0fcheckpointEvery\x12\x16\n" +
 	"\x06signal\x18, \x01(\x05R\x06signal\x12>\n" +
 	"\rsignal_before\x18- \x01(\v2\x19.google.protobuf.DurationR\fsignalBefore\x12,\n" +
-	"\x12signal_script_only\x18. \x01(\bR\x10signalScriptOnly\x12\x1b\n" +
+	"\x12signal_script_only\x18. \x01(\bR\x10signalScriptOnly\x12\x18\n" +
+	"\asecrets\x18n \x03(\tR\asecrets\x12\x1b\n" +
 	"\ttest_only\x182 \x01(\bR\btestOnly\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -83,6 +83,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 		Local: jobstate.Local{Net: l.Net, Parent: l.Parent, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Limits: l.Limits, Replica: l.Replica},
 	})
 	j.task = m.drivers[l.Driver].NewTask(l.Job, j.dir)
+	j.rec.Local.HasSecrets = len(l.Secrets) > 0
 	return j
 }
 

@@ -21,6 +21,10 @@ import (
 // The changes that a detached job makes to files are recorded in the undo logs.
 func (j *job) start(undo ...ids.Inode) *proto.Ending {
 	m, began := j.m, time.Now()
+	spec := specOf(&j.l)
+	if err := j.addSecrets(spec); err != nil {
+		return j.notStarted(errs.Line(err))
+	}
 	j.isolate()
 	set, err := j.task.Create()
 	if err != nil {
@@ -30,7 +34,6 @@ func (j *job) start(undo ...ids.Inode) *proto.Ending {
 	if err := j.startNetwork(); err != nil {
 		return j.startFailed(err)
 	}
-	spec := specOf(&j.l)
 	spec.Check, spec.Remote, spec.Lease = !j.l.Pinned && !j.l.Blind, j.l.TypedOn(j.home) != m.cfg.Self, j.leasedUntil()
 	spec.Program.Env = j.environment()
 	if !spec.Remote {

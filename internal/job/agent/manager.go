@@ -59,6 +59,8 @@ type ManagerConfig struct {
 	Accept func(jobstate.Demand) error
 	// Drained reports whether this node starts only what root names it for. Nil: it never is.
 	Drained func() bool
+	// Secrets returns the values of a user's secrets. Nil: there are none.
+	Secrets func(owner uint32, names []string) (map[string][]byte, error)
 	// Socket, when set, becomes UNUM_SOCKET of the programs started here.
 	Socket string
 	// Secure makes safe what programs here have written to the tree since an

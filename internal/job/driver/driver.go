@@ -95,6 +95,8 @@ type Spec struct {
 
 	// Lease is when the task must die unless it is renewed, even if the daemon hangs or is gone; 0: never.
 	Lease clock.Instant
+	// Secrets are files for the task alone, by name. They must not reach a disk.
+	Secrets map[string][]byte
 	// Note is opaque. An attached task keeps it for the next daemon.
 	Note []byte
 

@@ -205,8 +205,14 @@ var ErrDriver = errs.E(errs.NotSupported, "", "", "its driver supports neither m
 // ErrSuspended says that a job cannot be dumped, because CRIU would wait for its frozen processes.
 var ErrSuspended = errs.E(errs.NotSupported, "", "", "it is frozen by the queue or for its node's owner")
 
-// immobile returns why the queue, a service or a suspension does not let a job migrate, or nil.
+// ErrSecrets says that a job is never dumped. A checkpoint would take its secrets into snapshots and backups.
+var ErrSecrets = errs.E(errs.NotSupported, "", "", "it has secrets, which must not leave its node's memory")
+
+// immobile returns why the queue, a service, a suspension or its secrets do not let a job migrate, or nil.
 func immobile(j Source) error {
+	if j.Record().Local.HasSecrets {
+		return ErrSecrets
+	}
 	if b := j.Batch(); b != nil && b.Immobile != "" {
 		return errs.E(errs.NotSupported, "", "", "%s", b.Immobile)
 	}

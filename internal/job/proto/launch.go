@@ -47,7 +47,8 @@ type Launch struct {
 
 	Replica *jobstate.Replica `cbor:"70,keyasint,omitempty"`
 
-	Net *jobstate.Network `cbor:"80,keyasint,omitempty"` // nil: it uses its node's network
+	Net     *jobstate.Network `cbor:"80,keyasint,omitempty"`  // nil: it uses its node's network
+	Secrets []string          `cbor:"110,keyasint,omitempty"` // names of secrets of its user, or of its service's owner
 
 	Root *jobstate.Root `cbor:"30,keyasint,omitempty"`
 	// Like, with a Root of the home's: that is for a node only whose own files are not so.

@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/rpc"
+	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/agent"
@@ -50,6 +51,8 @@ type Config struct {
 	People func() idmap.Map
 	// RequireAdmin refuses a caller of the control API who is not an administrator.
 	RequireAdmin func(ctx context.Context, what string) error
+	// CheckSecrets refuses names of secrets that a user does not have.
+	CheckSecrets func(v state.View, owner uint32, names []string) error
 	// Secure makes this node's writes to the shared file system durable.
 	Secure func(ctx context.Context, since clock.Instant) error
 }

@@ -55,8 +55,8 @@ func (s *Server) Submit(ctx context.Context, req *api.SubmitRequest) (*api.Submi
 		sub.Script, l.Program.Path = filepath.Base(path), []byte(path)
 	}
 	cmd := queuestate.Submit{Submission: *sub, Launch: wire.MustMarshal(l)}
-	if len(cmd.Launch) > state.MaxAgain {
-		return nil, errs.E(errs.TooLarge, "", "", "the job's arguments and environment have %d bytes; the limit is %d", len(cmd.Launch), state.MaxAgain)
+	if err := checkSize(&cmd); err != nil {
+		return nil, err
 	}
 	if !req.TestOnly {
 		if err := s.cfg.Secure(ctx, began); err != nil {
@@ -111,6 +111,9 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest) (*queuestate
 	}
 	l, err := s.cfg.Home.Prepare(ctx, api.LocalPeer(ctx), ask(req))
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := s.addSecrets(ctx, l, req.Secrets); err != nil {
 		return nil, nil, err
 	}
 	l.Restart = &jobstate.Demand{Labels: sub.Request.Labels, NotOn: sub.Request.NotOn, Memory: uint64(sub.Request.Each.Memory)}

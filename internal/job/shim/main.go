@@ -107,6 +107,9 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		}
 		s.procs, err = openProcs()
 	}
+	if err == nil {
+		err = s.spec.mountSecrets()
+	}
 	if err != nil {
 		s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: err.Error()})
 	}

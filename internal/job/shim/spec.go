@@ -61,6 +61,8 @@ type Spec struct {
 	Output   logs.Bound     `cbor:"12,keyasint"`            // how much is kept of what a detached job prints
 	Hosts    string         `cbor:"130,keyasint,omitempty"` // the path of HostsFile
 
+	Secrets map[string][]byte `cbor:"110,keyasint,omitempty"` // by file name
+
 	Look bool `cbor:"9,keyasint,omitempty"`  // see first whether the node has what it needs: another may
 	Away bool `cbor:"10,keyasint,omitempty"` // it was typed on another node
 	Only bool `cbor:"11,keyasint,omitempty"` // look, and start nothing

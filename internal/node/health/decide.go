@@ -181,7 +181,9 @@ type Input struct {
 	LostHeld   int           // of these: in memory only, for want of space
 	LostGone   int64         // bytes of such changes that could not even be kept
 
-	People map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
+	People           map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
+	FailingSchedules []string              // as USER/NAME
+
 	Shares []ShareProblem
 
 	ServiceNetwork ServiceNetwork
@@ -654,6 +656,9 @@ func (d *decision) machine() {
 	}
 	d.services(in.Degraded)
 	d.serviceNetwork(in.ServiceNetwork)
+	if names := in.FailingSchedules; len(names) > 0 {
+		d.say(ScheduleFailing, "schedules", "", "the last run failed or was skipped for %s: %.200s", many(len(names), "schedule", "schedules"), strings.Join(names, ", "))
+	}
 	for _, p := range in.Shares {
 		d.say(ShareDown, "share "+p.Share, "", "%v cannot serve share %s: %s", d.here(), p.Share, strings.Join(p.Causes, "; "))
 	}

@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/node/members"
 )
@@ -85,4 +87,28 @@ func (mo *Monitor) compareClock(ctx context.Context, p ids.Node) {
 		return
 	}
 	mo.clocks.put(p, time.Duration(r.Wall-sent.UnixNano())-trip/2)
+}
+
+// medianLimit bounds the wait for other nodes' clocks in MedianTime.
+const medianLimit = 2 * time.Second
+
+// MedianTime returns the median of the nodes' clocks, or the earlier of the middle two. It fails unless a majority answers.
+func (mo *Monitor) MedianTime(ctx context.Context, nodes []ids.Node) (time.Time, error) {
+	ctx, cancel := context.WithTimeout(ctx, medianLimit)
+	defer cancel()
+	replies := make([]clockReply, len(nodes))
+	var wg sync.WaitGroup
+	for i, p := range nodes {
+		if p == mo.cfg.Self {
+			replies[i].Wall = mo.cfg.Clock.Wall().UnixNano()
+		} else if !mo.cfg.Tracker.Down(p) {
+			wg.Go(func() { mo.cfg.RPC.Call(ctx, p, members.MethodClock, nil, nil, &replies[i]) }) // a failure leaves 0
+		}
+	}
+	wg.Wait()
+	if replies = slices.DeleteFunc(replies, func(r clockReply) bool { return r.Wall == 0 }); len(replies) <= len(nodes)/2 {
+		return time.Time{}, errs.E(errs.NoQuorum, "read the cluster's clocks", "", "%d of %d voters answered", len(replies), len(nodes))
+	}
+	slices.SortFunc(replies, func(a, b clockReply) int { return cmp.Compare(a.Wall, b.Wall) })
+	return time.Unix(0, replies[(len(replies)-1)/2].Wall), nil
 }

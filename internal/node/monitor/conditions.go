@@ -82,6 +82,8 @@ type Config struct {
 	Proxy    *proxy.Proxy
 	Names    *names.Publisher
 	Services *controller.Controller
+
+	FailingSchedules func() []string
 }
 
 // Monitor reads the node's other parts to report their status, health and metrics.
@@ -173,6 +175,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 		}
 		in.Shares = mo.cfg.Shares.Problems()
 		in.ServiceNetwork = health.ServiceNetwork{Unreachable: mo.cfg.Proxy.LocalProblems(), Names: mo.cfg.Names.Problems()}
+		in.FailingSchedules = mo.cfg.FailingSchedules()
 	}
 	if um := mo.cfg.UserMount; um != nil {
 		in.Client = &health.Client{Connected: len(mo.cfg.Tracker.Reachable()) > 0, LoginEnded: um.Ended(), MountError: um.Failure(),

@@ -1,6 +1,7 @@
 package shares
 
 import (
+	"cmp"
 	"context"
 	"encoding/base32"
 	"slices"
@@ -97,8 +98,8 @@ func (s *Service) identify(ctx context.Context, id string) (share.Identity, erro
 	return share.Identity{Name: k.Owner(), Who: s.complete(k.UID, k.GID, k.Groups), Secret: s.secret(&k)}, nil
 }
 
-// nameOf returns the name that a cluster UID has now, or "".
-func (s *Service) nameOf(uid uint32) string {
+// UserName returns the name that a cluster UID has now, or "".
+func (s *Service) UserName(uid uint32) string {
 	if uid == 0 {
 		return "root"
 	}
@@ -106,6 +107,15 @@ func (s *Service) nameOf(uid uint32) string {
 		return u.Name
 	}
 	return s.currentPeople().names[idmap.User][uid]
+}
+
+// CheckUser fails with class NotFound if the user who had a cluster UID and name is disabled or gone. The name may be empty.
+func (s *Service) CheckUser(uid uint32, name string) error {
+	now := s.UserName(uid)
+	if now == "" && name != "" {
+		return errs.E(errs.NotFound, "", "", "user %s has been removed", name)
+	}
+	return s.checkKey(&state.AccessKey{UID: uid, User: cmp.Or(name, now)})
 }
 
 // checkKey gives k the current groups of its user, if the cluster state has that user. Class NotFound says why
@@ -122,7 +132,7 @@ func (s *Service) checkKey(k *state.AccessKey) error {
 	switch {
 	case k.Expires != 0 && s.cfg.Clock.Wall().UnixNano() >= k.Expires:
 		return invalid("the key has expired")
-	case k.User != s.nameOf(k.UID):
+	case k.User != s.UserName(k.UID):
 		return invalid("the UID now belongs to another user")
 	case u.Disabled:
 		return invalid("the user is disabled")

@@ -46,12 +46,12 @@ func (s *Service) newKey(ctx context.Context, name string, life time.Duration) (
 	if _, err := s.cfg.People.Fresh(ctx); err != nil {
 		return nil, stateclient.NoResponse(err)
 	}
-	who, err := s.findUser(ctx, name)
+	who, err := s.FindUser(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	k.UID, k.GID, k.Groups = who.UID, who.GID, slices.Compact(slices.Sorted(slices.Values(who.Groups)))
-	k.User = s.nameOf(k.UID)
+	k.User = s.UserName(k.UID)
 	err = s.checkKey(k)
 	if life > 0 {
 		k.Expires = k.Created + int64(life)
@@ -59,8 +59,8 @@ func (s *Service) newKey(ctx context.Context, name string, life time.Duration) (
 	return k, err
 }
 
-// findUser returns the cluster IDs of the caller, of a user in the cluster state, or of a local account.
-func (s *Service) findUser(ctx context.Context, name string) (socket.Cred, error) {
+// FindUser returns the cluster IDs of the caller, of a user in the cluster state, or of a local account.
+func (s *Service) FindUser(ctx context.Context, name string) (socket.Cred, error) {
 	if name == "" {
 		c := api.Peer(ctx)
 		c.UID = access.LocalUID(c)

@@ -1,0 +1,71 @@
+package secretcmd
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/service/secret"
+)
+
+// maxLine is the length in bytes at which a terminal silently cuts a line.
+const maxLine = 4095
+
+// readValue reads a file, or for "-" standard input. It reads one byte too many, so that the daemon refuses a long value.
+func readValue(ctx context.Context, file string, stderr io.Writer) (_ []byte, err error) {
+	in := os.Stdin
+	if file != "-" {
+		if in, err = os.Open(file); err != nil {
+			return nil, err
+		}
+		defer in.Close()
+	}
+	read := func() ([]byte, error) { return io.ReadAll(io.LimitReader(in, secret.MaxValue+1)) }
+	if mode, err := unix.IoctlGetTermios(int(in.Fd()), unix.TCGETS); err == nil {
+		silent := *mode
+		silent.Lflag = silent.Lflag&^unix.ECHO | unix.ECHONL
+		if err := unix.IoctlSetTermios(int(in.Fd()), unix.TCSETS, &silent); err != nil {
+			return nil, err
+		}
+		// This also discards the rest of a pasted key, which the shell would otherwise read.
+		defer unix.IoctlSetTermios(int(in.Fd()), unix.TCSETSF, mode)
+		read = func() ([]byte, error) { return prompt(bufio.NewReader(in), stderr) }
+	}
+	var value []byte
+	done := make(chan error, 1)
+	go func() {
+		v, err := read()
+		value = v
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return value, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func prompt(in *bufio.Reader, out io.Writer) ([]byte, error) {
+	var lines [2][]byte
+	for i, question := range []string{"Value: ", "Again: "} {
+		fmt.Fprint(out, question)
+		line, err := in.ReadBytes('\n')
+		if err != nil {
+			return nil, fmt.Errorf("read the value: %w", err)
+		}
+		if lines[i] = line[:len(line)-1]; len(lines[i]) >= maxLine {
+			return nil, errors.New("the value is too long for a terminal; use --file")
+		}
+	}
+	if !bytes.Equal(lines[0], lines[1]) {
+		return nil, errors.New("the two values differ; for a value of several lines, use --file")
+	}
+	return lines[0], nil
+}

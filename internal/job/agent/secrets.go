@@ -1,0 +1,29 @@
+package agent
+
+import (
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/jobapi"
+)
+
+// addSecrets gives a job its secrets. It also forbids core files, which could take them into a volume.
+func (j *job) addSecrets(spec *driver.Spec) (err error) {
+	if len(j.l.Secrets) == 0 {
+		return nil
+	}
+	// The shim of an attached job would go on to serve another.
+	if j.m.cfg.Secrets == nil || !j.l.Detach || j.l.Driver != "" {
+		return errs.E(errs.NotSupported, "", "", "only detached Linux programs can have secrets")
+	}
+	spec.Program.Rlimits = append(slices.Clip(spec.Program.Rlimits), jobapi.Rlimit{Resource: unix.RLIMIT_CORE})
+	owner := j.l.UID
+	if j.l.Replica != nil {
+		owner = j.l.Replica.Owner
+	}
+	spec.Secrets, err = j.m.cfg.Secrets(owner, j.l.Secrets)
+	return err
+}

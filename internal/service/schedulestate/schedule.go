@@ -1,0 +1,72 @@
+// Package schedulestate defines the record of a schedule, which is the value of an object in the cluster state, and the
+// rules for when it is due. It reads no clock. Times are Unix seconds unless a field says otherwise.
+package schedulestate
+
+import (
+	"slices"
+
+	"github.com/unum-os/unum/internal/cluster/queuestate"
+)
+
+// Schedule submits a job, or takes a snapshot, at planned times.
+type Schedule struct {
+	When string `cbor:"1,keyasint"`
+	Zone string `cbor:"2,keyasint"`
+	User string `cbor:"3,keyasint,omitempty"` // the owner's name, because a UID can be reused
+
+	Job    *queuestate.Submit `cbor:"4,keyasint,omitempty"`
+	Digest []byte             `cbor:"5,keyasint,omitempty"` // of the request for Job, to recognize a change
+	Volume string             `cbor:"6,keyasint,omitempty"`
+	Keep   uint32             `cbor:"7,keyasint,omitempty"`
+
+	Progress  Progress   `cbor:"8,keyasint"`
+	Requested bool       `cbor:"9,keyasint,omitempty"` // a user wants an extra run
+	Last      Run        `cbor:"10,keyasint,omitzero"`
+	Skipped   uint64     `cbor:"11,keyasint,omitempty"` // runs that would have overlapped
+	Problem   string     `cbor:"12,keyasint,omitempty"` // the latest failure or skip, until a run succeeds
+	Made      []Snapshot `cbor:"13,keyasint,omitempty"` // oldest first; each is listed before it is taken
+}
+
+// Run is one run of a schedule.
+type Run struct {
+	Planned  int64    `cbor:"1,keyasint"`
+	Result   Result   `cbor:"2,keyasint"`
+	Token    [16]byte `cbor:"3,keyasint,omitzero"`  // finds its submission, whose ID is not known in advance
+	Job      uint64   `cbor:"4,keyasint,omitempty"` // set when it has ended
+	Snapshot Snapshot `cbor:"5,keyasint,omitzero"`
+}
+
+// Result is the state of a run.
+type Result string
+
+// The results.
+const (
+	Running   Result = "running"
+	Succeeded Result = "succeeded"
+	Failed    Result = "failed"
+)
+
+// Snapshot identifies a snapshot. The time distinguishes it from one that a user makes under the same name.
+type Snapshot struct {
+	Name  string `cbor:"1,keyasint"`
+	Taken int64  `cbor:"2,keyasint"` // Unix nanoseconds
+}
+
+// maxMade bounds Schedule.Made. It exceeds the snapshots of a volume, so only a series of failures reaches it.
+const maxMade = 128
+
+// BeginSnapshot notes that the current run is about to take a snapshot.
+func (s *Schedule) BeginSnapshot(snap Snapshot) {
+	s.Last.Snapshot = snap
+	s.Made = slices.Concat(s.Made[:min(len(s.Made), maxMade-1)], []Snapshot{snap})
+}
+
+// Expire takes the snapshots that the volume has, and returns those to delete: the schedule's own, except for the
+// newest Keep. It returns none unless the current run's snapshot exists.
+func (s *Schedule) Expire(existing []Snapshot) []Snapshot {
+	if !slices.Contains(existing, s.Last.Snapshot) {
+		return nil
+	}
+	s.Made = slices.DeleteFunc(slices.Clone(s.Made), func(m Snapshot) bool { return !slices.Contains(existing, m) })
+	return s.Made[:max(len(s.Made)-int(max(s.Keep, 1)), 0)]
+}
