@@ -214,3 +214,18 @@ func TestModeArrivesBeforeTheFilesThatItProtects(t *testing.T) {
 		t.Errorf("sent first: %+v", l.link.commits[0][0])
 	}
 }
+
+// The file survives its removal, in a directory that the cluster has moved. It must not keep a name in the removed one,
+// where no later conflict copy could be created.
+func TestRemovedDirectoryKeepsNoNames(t *testing.T) {
+	cluster, l := away(t, "mkdir d; write d/f 1")
+	script(t, cluster, "write d/f 2; rename d e")
+	script(t, l, "remove d")
+	must(t, l.Reintegrate(t.Context(), true))
+	_, _, err := l.Hoard(t.Context(), 1, l.limit)
+	must(t, err)
+	script(t, cluster, "write e/f 3")
+	script(t, l, "write e/f 4")
+	l.comeHome()
+	expect(t, cluster, "e/ e/f=3 e/f!=4")
+}

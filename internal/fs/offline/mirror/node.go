@@ -341,7 +341,10 @@ func (m *Mirror) tidy() {
 		case m.planned[n.ID] || n.Born != 0 || len(n.Stamps)+len(n.former)+len(m.additions(n)) > 0:
 		case !n.alive() && n.changing > 0:
 		case !n.alive() || n.Remote == 0:
-			m.bind(n, 0) // the volume may still have the inode, with other content
+			m.bind(n, 0)                  // the volume may still have the inode, with other content
+			for name := range n.entries { // of files whose removal did not stand
+				m.learn(Link{n.ID, name}, nil)
+			}
 			n.Cur.Attr.Nlink = 0
 			m.dropBase(n)
 		case !n.differs():
