@@ -27,7 +27,7 @@ func examine(ctx context.Context, file string) []doctor.Finding {
 		d := config.Default()
 		l = &config.Loaded{Settings: d}
 	}
-	m.Dir, m.Addr = l.Dir, l.Addr
+	m.Dir, m.Addr, m.JobSubnet = l.Dir, l.Addr, l.JobSubnet
 	pid, runs, err := daemon.Running(pidPath())
 	switch {
 	case err != nil:

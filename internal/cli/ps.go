@@ -2,11 +2,13 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -130,7 +132,11 @@ func runPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all 
 		return 0
 	}
 	tw := table.New(out)
-	fmt.Fprintln(tw, "ID\tNODE\tHOME\tSTATE\tUSER\tCPU\tRSS\tSTARTED\tMOVABLE\tCOMMAND")
+	address := func(string) string { return "" } // the column appears only if it is needed
+	if slices.ContainsFunc(rows, func(w view.JobJSON) bool { return w.Address != "" }) {
+		address = func(cell string) string { return cmp.Or(cell, "-") + "\t" }
+	}
+	fmt.Fprintln(tw, "ID\tNODE\tHOME\tSTATE\tUSER\tCPU\tRSS\tSTARTED\tMOVABLE\t"+address("ADDRESS")+"COMMAND")
 	for i, w := range rows {
 		if depth[i] > 0 {
 			w.Command = strings.Repeat("  ", depth[i]-1) + `\_ ` + w.Command
@@ -149,7 +155,7 @@ func runPS(ctx context.Context, sock string, out, errOut io.Writer, asJSON, all 
 			w.Node = "-"
 		}
 		fmt.Fprintf(tw, "%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", w.ID, w.Node, w.Home, w.State, w.User,
-			cpuTime(w.CPU), units.Short(w.RSS), since(jobs[i].Start.AsTime()), movable(&w), shortCommand(w.Command))
+			cpuTime(w.CPU), units.Short(w.RSS), since(jobs[i].Start.AsTime()), movable(&w), address(w.Address)+shortCommand(w.Command))
 	}
 	if err := tw.Flush(); err != nil {
 		return fail(errOut, "ps", err)

@@ -2,7 +2,6 @@ package node
 
 import (
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/service/servicestate"
@@ -17,9 +16,14 @@ func (n *Node) openAddresses() {
 func serviceWithAddress(v state.View, addr string) (string, error) {
 	objects, err := v.Objects(state.ServiceObject)
 	for _, o := range objects {
-		var s servicestate.Service
-		if wire.Unmarshal(o.Value, &s) == nil && s.Current.Address == addr {
-			return o.Name, nil
+		s, err := servicestate.Decode(o)
+		if err != nil { // it gets no floating address either
+			continue
+		}
+		for _, version := range s.Active() {
+			if version.Address == addr {
+				return o.Name, nil
+			}
 		}
 	}
 	return "", err

@@ -24,7 +24,7 @@ func (n *Node) openShares(*cleanup) error {
 	n.shares = shares.New(shares.Config{
 		Self: n.id, Mount: cfg.Mount, Settings: cfg.Gateways, Secret: f.key, Certs: n.tls, Log: n.part("shares"), Clock: cfg.Clock,
 		RPC: n.ep, State: n.state, Catalog: n.catalog, Tracker: n.tracker, Callers: n.callers, Accounts: f.accounts, People: f.people,
-		Tree: f.tree, Files: f.shared, Floating: n.svc.floating,
+		Tree: f.tree, Files: f.shared, Floating: n.svc.floating, Addresses: n.job.addresses,
 	})
 	return nil
 }

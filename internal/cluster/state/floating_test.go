@@ -26,3 +26,16 @@ func TestFloatingKeys(t *testing.T) {
 		r.refuse(Command{Who: who, Put: &Put{Key: key}}, errs.Permission, "there are keys")
 	}
 }
+
+func TestAddressIsClaimedOrFloats(t *testing.T) {
+	r, _ := objectStory(t)
+	defer r.close()
+	claim := func(addr string) ObjectChange { return ObjectChange{Object: Object{Kind: AddressObject, Name: addr}} }
+	float := func(addr string) Command { return Command{Who: principal.Of(1), Put: &Put{Key: FloatingPrefix + addr}} }
+	r.refuse(ObjectCommand(claim("192.0.2.1")), errs.Permission, "")
+	r.must(byDaemon(claim("192.0.2.1")))
+	r.refuse(float("192.0.2.1"), errs.Busy, "a job has")
+	r.must(float("192.0.2.2"))
+	r.refuse(byDaemon(claim("192.0.2.2")), errs.Exists, "floating")
+	r.replay()
+}

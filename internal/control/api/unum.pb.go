@@ -3073,6 +3073,7 @@ type Job struct {
 	// Where its node has answered:
 	Checkpoints   uint64 `protobuf:"varint,25,opt,name=checkpoints,proto3" json:"checkpoints,omitempty"` // the number of its last
 	Unsaved       string `protobuf:"bytes,26,opt,name=unsaved,proto3" json:"unsaved,omitempty"`          // why the one that was due after it has failed
+	Address       string `protobuf:"bytes,80,opt,name=address,proto3" json:"address,omitempty"`          // its own on the LAN
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3292,6 +3293,13 @@ func (x *Job) GetCheckpoints() uint64 {
 func (x *Job) GetUnsaved() string {
 	if x != nil {
 		return x.Unsaved
+	}
+	return ""
+}
+
+func (x *Job) GetAddress() string {
+	if x != nil {
+		return x.Address
 	}
 	return ""
 }
@@ -12763,7 +12771,7 @@ const file_unum_proto_rawDesc = "" +
 	"\aSetting\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x16\n" +
-	"\x06source\x18\x03 \x01(\tR\x06source\"\xa7\x06\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source\"\xc1\x06\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x12\n" +
@@ -12792,7 +12800,8 @@ const file_unum_proto_rawDesc = "" +
 	"\amovable\x18\x17 \x01(\bR\amovable\x12\x1a\n" +
 	"\bobstacle\x18\x18 \x01(\tR\bobstacle\x12 \n" +
 	"\vcheckpoints\x18\x19 \x01(\x04R\vcheckpoints\x12\x18\n" +
-	"\aunsaved\x18\x1a \x01(\tR\aunsaved\"P\n" +
+	"\aunsaved\x18\x1a \x01(\tR\aunsaved\x12\x18\n" +
+	"\aaddress\x18P \x01(\tR\aaddress\"P\n" +
 	"\x05State\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\v\n" +
 	"\aRUNNING\x10\x01\x12\b\n" +

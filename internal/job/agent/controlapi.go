@@ -155,7 +155,8 @@ func ToAPI(j *proto.JobInfo) *api.Job {
 		Uid: r.Spec.UID, Argv: r.Spec.Argv, Cwd: r.Spec.Cwd, State: api.Job_State(r.State), Code: int32(r.Code), Signal: int32(r.Signal),
 		Detached: r.Spec.Detached, Name: api.Text(r.Spec.Name), Start: timestamppb.New(time.Unix(0, r.Start)),
 		Cpu: durationpb.New(time.Duration(j.CPU)), RssBytes: j.RSS, Text: api.Text(r.Text), Parent: uint64(r.Local.Parent), Past: api.Text(r.Past), Stopped: j.Stopped,
-		Moves: r.Moves, Moving: j.Moving, Movable: j.Movable, Obstacle: api.Text(j.Obstacle), Checkpoints: r.Local.Saves, Unsaved: api.Text(r.Local.Unsaved),
+		Address: r.Local.Net.LANAddress(),
+		Moves:   r.Moves, Moving: j.Moving, Movable: j.Movable, Obstacle: api.Text(j.Obstacle), Checkpoints: r.Local.Saves, Unsaved: api.Text(r.Local.Unsaved),
 	}
 	if r.End != 0 {
 		p.End = timestamppb.New(time.Unix(0, r.End))

@@ -124,15 +124,15 @@ func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
 			}
 			if mine {
 				last = until
-				if err := j.network.Load().Renew(until); err != nil {
-					j.m.cfg.Log.Warn("cannot renew the lease of a job's address", "job", j.l.Job, "err", err)
-				}
 				if err := j.task.Renew(until); err != nil {
 					j.m.cfg.Log.Warn("cannot renew job lease", "job", j.l.Job, "err", err)
 				} else {
 					j.mu.Lock()
 					j.leaseEnd = max(j.leaseEnd, until)
 					j.mu.Unlock()
+				}
+				if err := j.network.Load().Renew(until); err != nil {
+					j.m.cfg.Log.Warn("cannot renew the lease of a job's address", "job", j.l.Job, "err", err)
 				}
 			}
 		}

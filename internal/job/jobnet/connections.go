@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// acceptLimit is how long a job may take to accept its pending connections before it is frozen.
-	acceptLimit = 500 * time.Millisecond
+	// settleLimit is how long a migration waits for connections to be accepted, and for closed ones to end.
+	settleLimit = 500 * time.Millisecond
 	// lingerLimit is how long the network of a job that has exited remains for what the job has sent last.
 	lingerLimit = 10 * time.Second
 	// socketPoll is how often both are checked.
@@ -30,7 +30,7 @@ func (n *Network) Quiesce(ctx context.Context) error {
 		return err
 	}
 	unaccepted := func(s *netlink.Socket) bool { return s.State == netlink.TCP_LISTEN && s.RQueue > 0 }
-	left, err := n.await(ctx.Done(), acceptLimit, func(s *netlink.Socket) bool { return unaccepted(s) || s.State == netlink.TCP_SYN_RECV })
+	left, err := n.await(ctx.Done(), settleLimit, func(s *netlink.Socket) bool { return unaccepted(s) || s.State == netlink.TCP_SYN_RECV })
 	if i := slices.IndexFunc(left, unaccepted); i >= 0 { // a stalled handshake must not pin the job
 		return errs.E(errs.Busy, "", "", "it has not yet accepted a connection to its port %d", left[i].ID.SourcePort)
 	}
@@ -43,12 +43,30 @@ func (n *Network) Linger(giveUp <-chan struct{}) (unsent bool) {
 	if n == nil {
 		return false
 	}
-	left, _ := n.await(giveUp, lingerLimit, func(s *netlink.Socket) bool { // a closed network has nothing to wait for
-		inside := s.ID.Destination.IsLoopback() || s.ID.Destination.Equal(n.addr.AsSlice())
-		return s.State != netlink.TCP_LISTEN && s.WQueue > 1 && !inside // a FIN counts as one byte
-	})
-	return len(left) > 0
+	left, _ := n.await(giveUp, lingerLimit, n.closing) // a closed network has nothing to wait for
+	return slices.ContainsFunc(left, hasData)
 }
+
+// Drain waits until the connections that a frozen job has closed are complete. No process owns them, so CRIU would
+// leave their data behind.
+func (n *Network) Drain(ctx context.Context) error {
+	if n == nil {
+		return nil
+	}
+	left, err := n.await(ctx.Done(), settleLimit, n.closing)
+	if i := slices.IndexFunc(left, hasData); i >= 0 {
+		return errs.E(errs.Busy, "", "", "a connection that it has closed is still delivering data to %v", left[i].ID.Destination)
+	}
+	return err
+}
+
+// closing reports whether a closed socket waits for an acknowledgement from outside.
+func (n *Network) closing(s *netlink.Socket) bool {
+	return s.INode == 0 && s.WQueue > 0 && !s.ID.Destination.IsLoopback() && !s.ID.Destination.Equal(n.addr.AsSlice())
+}
+
+// hasData reports whether a closed socket has more to send than its FIN, which counts as one byte.
+func hasData(s *netlink.Socket) bool { return s.WQueue > 1 }
 
 // await waits until no TCP socket is busy, and returns those that still are after the limit.
 func (n *Network) await(giveUp <-chan struct{}, limit time.Duration, busy func(*netlink.Socket) bool) (left []*netlink.Socket, err error) {

@@ -49,6 +49,7 @@ func NewHost(cfg Config) *Host {
 func (h *Host) Run(ctx context.Context) {
 	var last string
 	for {
+		final := ctx.Err() != nil
 		busy, err := h.tend()
 		if err == nil {
 			last = ""
@@ -56,7 +57,7 @@ func (h *Host) Run(ctx context.Context) {
 			last = err.Error()
 			h.cfg.Log.Warn("cannot maintain job networks", "err", err)
 		}
-		if ctx.Err() != nil {
+		if final {
 			return
 		}
 		var tick <-chan time.Time

@@ -202,7 +202,7 @@ func TestPendingConnections(t *testing.T) {
 	io.WriteString(c, "last words")
 	c.Close()
 	now := make(chan struct{})
-	if close(now); !n.Linger(now) {
+	if close(now); !n.Linger(now) || !errs.Has(n.Drain(t.Context()), errs.Busy) {
 		t.Error("unsent data goes unnoticed")
 	}
 	must(t, n.Open())
@@ -240,4 +240,27 @@ func FuzzResolvConf(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestChecks(t *testing.T) {
+	r := newRig(t)
+	before := r.settings()
+	if private, lan := CheckKernel(); private != nil || lan != nil || r.settings() != before {
+		t.Errorf("%v, %v, with the settings:\n%s", private, lan, r.settings())
+	}
+	a, _ := r.job(private)
+	blocked := func(want string) {
+		t.Helper()
+		if got, err := BlockingFirewall(); got != want || err != nil {
+			t.Errorf("%q, %v; want %q", got, err, want)
+		}
+	}
+	blocked("")
+	r.node.sh(`nft 'add table ip filter; add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }'`)
+	defer r.node.sh("nft delete table ip filter")
+	blocked("chain FORWARD of table filter")
+	a.misses("192.0.2.2:2049", 0)
+	r.node.sh(`nft 'add rule ip filter FORWARD iifname "unump*" accept; add rule ip filter FORWARD oifname "unump*" accept'`)
+	blocked("")
+	a.reaches("192.0.2.2:2049", "192.0.2.1")
 }

@@ -30,9 +30,9 @@ type lan struct {
 	gate *gate
 	arp  *ifaddr.ARP
 
-	wanted bool          // the gate is to be open
-	failed bool          // opening it has failed
-	lease  clock.Instant // 0: there is none
+	wanted  bool          // the gate is to be open
+	pending bool          // it has yet to be opened
+	lease   clock.Instant // 0: there is none
 
 	opened, announced time.Time
 }
@@ -101,7 +101,7 @@ func (n *Network) attachLAN() error {
 
 // change calls f if n is a LAN network that is not closed.
 func (n *Network) change(f func(*lan) error) error {
-	if n == nil {
+	if n == nil || !n.spec.OnLAN() {
 		return nil
 	}
 	n.mu.Lock()
@@ -187,7 +187,7 @@ func (n *Network) Renew(until clock.Instant) error {
 		if until <= l.lease {
 			return nil
 		}
-		if l.lease = until; !l.wanted || l.gate.extend(until) == nil {
+		if l.lease = until; !l.wanted || !l.pending && l.gate.extend(until) == nil {
 			return nil
 		}
 		return n.open(l)
@@ -200,10 +200,11 @@ func (n *Network) Open() error { return n.change(n.open) }
 func (n *Network) open(l *lan) error {
 	l.wanted, l.opened = true, time.Now()
 	if l.lease != 0 && l.lease <= clock.Now() { // Renew opens it
+		l.pending = true
 		return nil
 	}
 	err := cmp.Or(l.gate.open(l.lease), n.ns.Do(forgetUnresolved), n.routeFromNode(), n.announce(l))
-	l.failed = err != nil
+	l.pending = err != nil
 	return err
 }
 
@@ -236,7 +237,7 @@ func (n *Network) tendLAN(l *lan) (err error) {
 	switch {
 	case !l.wanted:
 		return nil
-	case l.failed:
+	case l.pending:
 		err = n.open(l)
 	case time.Since(l.opened) < announceFor || time.Since(l.announced) >= announceEvery:
 		err = cmp.Or(n.announce(l), n.routeFromNode())

@@ -222,7 +222,7 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := j.Network().Shut(); err != nil {
+	if err := cmp.Or(j.Network().Drain(ctx), j.Network().Shut()); err != nil {
 		return nil, err
 	}
 	m.Reach(StepFrozen)
@@ -245,7 +245,9 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	}
 	beside := make(chan error, 1)
 	go func() { beside <- d.gather(ctx, p) }()
-	if err := errors.Join(d.worker.Until(ctx, criu.Dumped), <-beside); err != nil {
+	err = d.worker.Until(ctx, criu.Dumped)
+	d.holds.EndRepair()
+	if err := errors.Join(err, <-beside); err != nil {
 		return nil, err
 	}
 	if err := d.complete(frozen); err != nil {

@@ -35,6 +35,7 @@ type JobJSON struct {
 	Obstacle    string  `json:"obstacle,omitempty"`    // why it cannot move
 	Checkpoints uint64  `json:"checkpoints,omitempty"` // the number of its last
 	Unsaved     string  `json:"unsaved,omitempty"`     // why the one that was due after it has failed
+	Address     string  `json:"address,omitempty"`     // its own on the LAN
 }
 
 // ToJobJSON returns it. names has the users that were looked up, and gets more.
@@ -42,7 +43,7 @@ func ToJobJSON(p *api.Job, names map[uint32]string) JobJSON {
 	r := agent.RecordOf(p)
 	j := JobJSON{ID: uint64(r.ID), Parent: uint64(r.Local.Parent), Node: r.Node.String(), Home: r.Home.String(), State: r.State.String(), Stopped: p.Stopped, Incarnation: uint64(r.Incarnation),
 		User: User(names, p), Name: r.Spec.Name, Command: Command(r.Spec.Argv), CPU: float64(r.CPU) / 1e9, RSS: p.RssBytes,
-		Started: Stamp(r.Start), Detached: r.Spec.Detached, Past: r.Past, Moves: r.Moves, Moving: p.Moving, Obstacle: p.Obstacle, Checkpoints: p.Checkpoints, Unsaved: p.Unsaved}
+		Started: Stamp(r.Start), Detached: r.Spec.Detached, Past: r.Past, Moves: r.Moves, Moving: p.Moving, Obstacle: p.Obstacle, Checkpoints: p.Checkpoints, Unsaved: p.Unsaved, Address: p.Address}
 	if p.Movable || p.Obstacle != "" {
 		j.Movable = &p.Movable
 	}

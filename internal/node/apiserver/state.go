@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/ipam"
 )
 
 // watchRetry is the pause before a watch resumes after the cluster state did not answer.
@@ -39,6 +40,11 @@ func (a *stateAPI) Get(ctx context.Context, req *api.GetRequest) (*api.GetRespon
 }
 
 func (a *stateAPI) Put(ctx context.Context, req *api.PutRequest) (*api.PutResponse, error) {
+	if req.Key == ipam.PoolKey {
+		if _, err := ipam.ParsePool(string(req.Value)); err != nil {
+			return nil, err
+		}
+	}
 	res, err := a.cfg.Callers.Do(ctx, state.Command{Put: &state.Put{Key: req.Key, Value: req.Value, Expect: req.Expect}})
 	if err != nil {
 		return nil, err

@@ -19,6 +19,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/netip"
 	"os"
 	"os/exec"
 	"regexp"
@@ -62,6 +63,8 @@ type Machine struct {
 	Addr   string // the setting: host:port, or empty
 	Port   int    // the port if Addr has none
 
+	JobSubnet netip.Prefix // the setting; zero: its default
+
 	Pid    int   // of the daemon that runs here; 0: none
 	Health error // why the daemon is not healthy; nil if it is, or none runs
 	// Mount is where the daemon has mounted the shared file system; empty: nowhere.
@@ -87,7 +90,7 @@ func (m *Machine) Examine(ctx context.Context) []Finding {
 	var out []Finding
 	for _, check := range []func(context.Context) []Finding{
 		one(m.settings), one(m.root), one(m.kernel), m.kernelFeatures, one(m.processor), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), m.criuAdvice, m.clock,
-		one(m.directory), m.disk, one(m.port), one(m.files), one(m.updatedb), m.tools, m.people, m.device, m.service, one(m.daemon),
+		one(m.directory), m.disk, one(m.port), m.networks, one(m.files), one(m.updatedb), m.tools, m.people, m.device, m.service, one(m.daemon),
 	} {
 		for _, f := range check(ctx) {
 			if f.OK {

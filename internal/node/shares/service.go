@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/idmapfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
+	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/config"
@@ -27,23 +28,24 @@ import (
 
 // Config holds the dependencies of a Service.
 type Config struct {
-	Self     ids.Node
-	Mount    string // where the shared file system is mounted
-	Settings config.Gateways
-	Secret   pki.Secret
-	Certs    *pki.ServerCerts
-	Log      *slog.Logger
-	Clock    clock.Clock
-	RPC      *rpc.Endpoint
-	State    *stateclient.Client
-	Catalog  *catalog.Catalog
-	Tracker  *members.Tracker
-	Callers  *access.Callers
-	Accounts *access.Accounts
-	People   *idmapfs.Ledger
-	Tree     *client.Tree
-	Files    *sharefs.Service
-	Floating *vip.Manager
+	Self      ids.Node
+	Mount     string // where the shared file system is mounted
+	Settings  config.Gateways
+	Secret    pki.Secret
+	Certs     *pki.ServerCerts
+	Log       *slog.Logger
+	Clock     clock.Clock
+	RPC       *rpc.Endpoint
+	State     *stateclient.Client
+	Catalog   *catalog.Catalog
+	Tracker   *members.Tracker
+	Callers   *access.Callers
+	Accounts  *access.Accounts
+	People    *idmapfs.Ledger
+	Tree      *client.Tree
+	Files     *sharefs.Service
+	Addresses *ipam.Allocator
+	Floating  *vip.Manager
 }
 
 // Service serves the shares, and implements the Shares service of the control API.

@@ -97,6 +97,9 @@ func (s *Service) checkUnused(ctx context.Context, at netip.Addr) error {
 				WithRemedy("choose an unused address, or omit --address to serve the share on the nodes' own addresses")
 		}
 	}
+	if err := s.cfg.Addresses.Vacate(ctx, at); err != nil {
+		return err
+	}
 	return vip.Check(ctx, at)
 }
 

@@ -19,6 +19,7 @@ type sockets struct {
 	multipath bool
 
 	ownAddress bool // see Job
+	external   [][2]int
 }
 
 // end is a socket of IP that has a peer.
@@ -80,6 +81,9 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 	switch info, err := unix.GetsockoptTCPInfo(sock, unix.IPPROTO_TCP, unix.TCP_INFO); {
 	case !self.IsValid(): // of another family: CRIU knows
 	case ss.ownAddress && !other.Addr().IsLoopback() && other.Addr() != self.Addr():
+		if err == nil {
+			ss.external = append(ss.external, [2]int{p.pid, fd})
+		}
 	case !ss.ownAddress && other.IsValid() && !other.Addr().IsLoopback():
 		return cannot("it is connected to %v %s", other, who)
 	case !ss.ownAddress && !self.Addr().IsLoopback() && !self.Addr().IsUnspecified():
@@ -96,7 +100,7 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 
 // judge says whether each connection has both ends in the job.
 func (ss *sockets) judge(s *Survey, still bool) error {
-	s.Sockets, s.Multipath = ss.paths, ss.multipath
+	s.Sockets, s.Multipath, s.external = ss.paths, ss.multipath, ss.external
 	if ss.tied != "" {
 		s.Tied = ss.tied
 	}
@@ -111,4 +115,19 @@ func (ss *sockets) judge(s *Survey, still bool) error {
 		}
 	}
 	return nil
+}
+
+// EndRepair takes a dumped job's external connections out of TCP repair mode. CRIU does that only when it ends in
+// order, and a job that continued after its death could not use them.
+func (s *Survey) EndRepair() {
+	for _, at := range s.external {
+		sock, err := borrow(at[0], at[1])
+		if err != nil { // the job has ended
+			continue
+		}
+		if on, _ := unix.GetsockoptInt(sock, unix.IPPROTO_TCP, unix.TCP_REPAIR); on == unix.TCP_REPAIR_ON {
+			_ = unix.SetsockoptInt(sock, unix.IPPROTO_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF_NO_WP) // CRIU tries too
+		}
+		unix.Close(sock)
+	}
 }

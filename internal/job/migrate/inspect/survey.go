@@ -73,6 +73,8 @@ type Survey struct {
 	Aliases   []Alias              `cbor:"-"` // its descriptors of /dev/tty
 	// Tied says why the job may miss this machine although it can move; "": nothing shows that.
 	Tied string `cbor:"-"`
+
+	external [][2]int // PID and descriptor of the TCP sockets that move with its address
 }
 
 // Job says where to look.
