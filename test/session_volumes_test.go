@@ -20,6 +20,7 @@ func TestSessionVolume(t *testing.T) {
 	t.Run("daemon restart", func(t *testing.T) { c.in(t).sessionRestart() })
 	t.Run("client", func(t *testing.T) { c.in(t).sessionClient(laptop) })
 	t.Run("jobs", func(t *testing.T) { c.in(t).sessionJobs() })
+	t.Run("failed close", func(t *testing.T) { c.in(t).sessionFailedClose() })
 	if os.Getenv("UNUM_TORTURE") != "" {
 		t.Run("power loss", func(t *testing.T) { c.in(t).sessionPowerLoss() })
 		t.Run("partition", func(t *testing.T) { c.in(t).sessionPartition() })
@@ -110,4 +111,26 @@ func (c *cluster) sessionPartition() {
 		c.t.Errorf("fsync after the loss of the lock: %q", got)
 	}
 	c.soft("n3", "cat guarded; "+restoreLatest+"; cat found/soft/guarded", "fresh stale")
+}
+
+// A job fails if it has lost a file, although its shell exits with 0.
+func (c *cluster) sessionFailedClose() {
+	c.soft("n1", `echo old >kept; echo 'exec 3>kept; echo x | dd bs=1 seek=16G conv=notrunc >&3 2>/dev/null; exec 3>&-' >lose`, "")
+	fails := func(command string) {
+		c.t.Helper()
+		if out, code := c.sh("n1", inSoft+command); code == 0 || !strings.Contains(out, "the previous version stays") {
+			c.t.Errorf("%s: exit code %d: %s", command, code, out)
+		}
+	}
+	start := func(script string) string {
+		return strings.TrimSpace(c.must("n1", inSoft+"UNUM run --detach --on n2 sh -c '"+inSoft+script+"; await finish'"))
+	}
+	innocent, guilty := start("echo >fine"), start("sh lose; mkdir dropped")
+	c.soft("n1", "await dropped; sh lose", "")
+	for _, how := range []string{"UNUM run --on n1 sh lose", "UNUM run --on n2 sh lose", "UNUM submit --wait --on n2 sh lose",
+		"echo lose | UNUM each --on n1 sh", "echo lose | UNUM each --on n2 sh"} {
+		fails(how)
+	}
+	c.lab("restart", "n2")
+	c.soft("n1", "mkdir finish; UNUM wait "+innocent+"; UNUM wait "+guilty+" >/dev/null 2>&1 || echo $?; UNUM run --on n2 cat kept", "125 old")
 }

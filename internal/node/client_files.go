@@ -65,7 +65,7 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.Parts = append(s.Parts, sessions.Run)
+	s.Sessions, s.Parts = sessions, append(s.Parts, sessions.Run)
 
 	local := userfs.New(sessions, userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
 	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true, Passthrough: true})

@@ -3,10 +3,12 @@ package node
 import (
 	"errors"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/catalog"
@@ -91,4 +93,21 @@ func joinClient(t *testing.T, n1 *Node, c clock.Clock) Config {
 		t.Fatal(err)
 	}
 	return cfg
+}
+
+func TestUnpublishedFileKeepsANodeFromLeaving(t *testing.T) {
+	t.Parallel()
+	n, _ := founded(t)
+	local := n.cfg.dir().Join("copy")
+	if err := errors.Join(os.WriteFile(local, nil, 0o600), n.fs.lost.Link(local, "/soft/f")); err != nil {
+		t.Fatal(err)
+	}
+	kept := n.fs.lost.Summary().FirstPlain
+	testenv.Await(t, "the status names the file", func() bool { return strings.Contains(n.monitor.Status(t.Context()).String(), kept) })
+	if err := n.leaver.Leave(t.Context(), func(string) {}); !errs.Has(err, errs.Busy) {
+		t.Errorf("leave: %v", err)
+	}
+	if err := errors.Join(os.Remove(kept), n.checkSent()); err != nil {
+		t.Errorf("after the file's removal: %v", err)
+	}
 }

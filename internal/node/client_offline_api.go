@@ -18,8 +18,8 @@ func (n *Node) offlineAPI() *offlineapi.Service {
 
 // checkSent returns an error if leaving the cluster would strand changes that were made offline.
 func (n *Node) checkSent() error {
-	if n.fs.user == nil {
-		return nil
+	if err := n.checkPublished(); err != nil || n.fs.user == nil {
+		return err
 	}
 	return n.fs.user.Hold(func(u *usermount.User) error {
 		if u == nil {

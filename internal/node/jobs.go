@@ -55,6 +55,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: n.secretValues,
 		Accept: j.scheduler.Accept, Drained: func() bool { return n.catalog.Drained(n.id) },
 		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: j.registry.GrantPIDs,
+		Published:  jobFiles{f.tree, f}.Published,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: f.mounted.Load},
 		Tree:       jobFiles{f.tree, f}, Mount: cfg.Mount, Shelf: shelf, Views: f.views, Reach: cfg.holdMigration(), People: jobPeople{f.people}})
 	if err != nil {

@@ -15,7 +15,7 @@ func (n *Node) openQueue(shelf *checkpoint.Store) {
 	j.queue = queueserver.New(queueserver.Config{
 		Self: n.id, Log: n.part("queue"), Clock: cfg.Clock, RPC: n.ep, State: n.state, Cluster: n.catalog, Scheduler: j.scheduler,
 		Registry: j.registry, Home: j.home, Files: shelf, Resolve: n.catalog.ByName, Down: n.down, People: f.people.Map,
-		RequireAdmin: n.callers.RequireAdmin, Secure: f.tree.Secure, CheckSecrets: secret.Check,
+		RequireAdmin: n.callers.RequireAdmin, Secure: jobFiles{f.tree, f}.Secure, CheckSecrets: secret.Check,
 	})
 	j.queue.Register(n.calls)
 }

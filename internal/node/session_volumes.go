@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
@@ -14,11 +15,23 @@ import (
 // openSessionVolumes adds what storage and client nodes have in common to cfg, and builds the layer.
 func (n *Node) openSessionVolumes(cfg sessionfs.Config) (*sessionfs.Tree, error) {
 	const owner = "session volumes"
-	cfg.Entry, cfg.SetAside, cfg.Log = n.catalog.MountEntry, n.fs.lost.Put, n.part("sessionfs")
+	cfg.Entry, cfg.Lost, cfg.Log = n.catalog.MountEntry, n.fs.lost, n.part("sessionfs")
 	cfg.Copies = copies.Config{Dir: n.cfg.dir().Join(datadir.DirVersions),
 		Limit:   func() int64 { return n.fs.cache.Room(owner) },
 		Reserve: func(bytes int64) { n.fs.cache.Reserve(owner, bytes) }}
 	return sessionfs.New(cfg)
+}
+
+// checkPublished fails while the node keeps files that unum lost does not list.
+func (n *Node) checkPublished() error {
+	if n.fs.lost == nil {
+		return nil
+	}
+	files, err := n.fs.lost.PlainFiles()
+	if len(files) == 0 {
+		return err
+	}
+	return errs.E(errs.Busy, "", "", "%s holds changes that were never published", files[0]).WithRemedy("move it to where it belongs, or remove it")
 }
 
 // jobFiles is the file system as jobs use it. They are built before the mount's layers.
@@ -27,9 +40,17 @@ type jobFiles struct {
 	parts *fileParts
 }
 
-// Secure is sessionfs.Tree.Secure.
+// Secure also waits for the files of session volumes that are published after their close.
 func (j jobFiles) Secure(ctx context.Context, since clock.Instant) error {
-	return j.parts.sessions.Secure(ctx, since)
+	if err := j.parts.sessions.AwaitReleased(ctx); err != nil {
+		return err
+	}
+	return j.Tree.Secure(ctx, since)
+}
+
+// Published is sessionfs.Tree.Published.
+func (j jobFiles) Published(ctx context.Context, sandbox int, since clock.Instant, ended bool) error {
+	return j.parts.sessions.Published(ctx, sandbox, since, ended)
 }
 
 // Local implements migrate.Tree.

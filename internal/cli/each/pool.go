@@ -91,7 +91,7 @@ func (p *pool) worker(ctx context.Context, n ids.Node, remote bool) (*worker, er
 // config returns a worker's configuration.
 func (p *pool) config(remote bool) taskrunner.Config {
 	conf := taskrunner.Config{Version: taskrunner.Version, Timeout: int64(p.cfg.Timeout), Same: p.cfg.Same && !p.cfg.JSON, Away: remote,
-		Settle: remote || p.cfg.Resume != ""} // a task that is recorded as done never runs again
+		Check: !remote, Settle: remote || p.cfg.Resume != ""} // a task that is recorded as done never runs again
 	for _, a := range p.cfg.Argv {
 		conf.Argv = append(conf.Argv, []byte(a))
 	}

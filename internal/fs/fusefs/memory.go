@@ -80,7 +80,7 @@ const slotSize = 64 // bytes
 const (
 	slotRequest = 1 // its unique number, and what was noted
 	SlotPast    = 2 // the number by which a snapshot is shown (package snapshot)
-	SlotAliases = 3 // the first of three kinds that belong to package sessionfs
+	SlotAliases = 3 // the first of four kinds that belong to package sessionfs
 	SlotOthers  = 16
 )
 

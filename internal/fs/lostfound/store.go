@@ -44,7 +44,8 @@ type Store struct {
 	mu      sync.Mutex // guards what follows
 	rests   map[uint64]*kept
 	next    uint64
-	dropped int64 // bytes of content for which there was no room, since the start
+	dropped int64    // bytes of content for which there was no room, since the start
+	plain   []string // see PlainFiles
 }
 
 // kept is a rest with its files while it is held.
@@ -90,7 +91,8 @@ func Open(fs disk.FS, dir string, log *slog.Logger) (*Store, error) {
 		r.ID, r.Part = id, part
 		s.rests[id] = &kept{Rest: r}
 	}
-	return s, nil
+	_, err = s.PlainFiles()
+	return s, err
 }
 
 func (s *Store) head(name string) (r Rest, err error) {
@@ -259,6 +261,9 @@ func (s *Store) Run(ctx context.Context) error {
 		if s.Summary().Held > 0 {
 			s.write()
 		}
+		if s.Summary().Plain > 0 {
+			_, _ = s.PlainFiles() // after a failure the earlier list stays
+		}
 	}
 }
 
@@ -269,6 +274,9 @@ type Summary struct {
 	Alarming int
 	Bytes    int64
 	Dropped  int64 // for which there was no room, since the daemon's start
+
+	Plain      int    // see Link
+	FirstPlain string // its path
 }
 
 // Summary counts the rests.
@@ -276,6 +284,9 @@ func (s *Store) Summary() (n Summary) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n.Dropped = s.dropped
+	if n.Plain = len(s.plain); n.Plain > 0 {
+		n.FirstPlain = s.plain[0]
+	}
 	for _, k := range s.rests {
 		n.Rests++
 		n.Bytes += k.Bytes

@@ -12,8 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -42,6 +40,9 @@ func (t *Tree) Flush(ctx context.Context, req vfs.Request, id ids.Inode, fh, own
 		t.mu.Lock()
 		if c.Unpublished() {
 			t.noteFailure(ino)
+		}
+		if h != nil {
+			h.closeFailed = true
 		}
 		t.mu.Unlock()
 	}
@@ -86,10 +87,18 @@ func (t *Tree) Release(id ids.Inode, fh, owner uint64, unlock bool) {
 }
 
 func (t *Tree) release(v *view, h *handle, fh uint64) {
+	var err error
 	if h.writes() {
-		t.leaveDraft(vfs.Request{Pid: h.opener()}, v, fh, h.has(stateWrote|stateLocked))
+		t.mu.Lock()
+		h.releasing = true
+		t.mu.Unlock()
+		err = t.leaveDraft(vfs.Request{Pid: h.opener()}, v, fh, h.has(stateWrote|stateLocked))
 	}
 	t.mu.Lock()
+	if err != nil {
+		t.blame(h, v.file.ino, err)
+	}
+	delete(t.jobWriters, h)
 	delete(v.handles, fh)
 	t.mu.Unlock()
 	t.cfg.Memory.Free(h.slot)
@@ -97,17 +106,19 @@ func (t *Tree) release(v *view, h *handle, fh uint64) {
 }
 
 // leaveDraft ends a writer's use of a view's draft. It publishes the draft if asked to, and after the last writer.
-func (t *Tree) leaveDraft(req vfs.Request, v *view, fh uint64, publish bool) {
+func (t *Tree) leaveDraft(req vfs.Request, v *view, fh uint64, publish bool) (err error) {
 	t.mu.Lock()
 	d := v.draft
 	d.writers--
 	last := d.writers == 0
 	t.mu.Unlock()
-	if last {
-		t.endDraft(d, t.publish(req, d, fh, false))
-	} else if publish {
-		_ = t.publish(req, d, fh, false) // the remaining writers try again
+	if last || publish {
+		err = t.publish(req, d, fh, false)
 	}
+	if last { // otherwise the remaining writers try again
+		t.endDraft(d, err)
+	}
+	return err
 }
 
 // endDraft turns a draft into a finished version. failure is the result of its last publication.
@@ -137,9 +148,6 @@ func (t *Tree) endDraft(d *draft, failure error) {
 	if published && (f.current == nil || f.current.users == 0) {
 		f.current = v
 	}
-	if failure != nil && concernsAll(failure) {
-		t.failed, t.failure = clock.Now(), failure
-	}
 	if failure != nil {
 		t.noteFailure(f.ino)
 	}
@@ -147,12 +155,6 @@ func (t *Tree) endDraft(d *draft, failure error) {
 	t.mu.Unlock()
 	t.changed(f.ino, 0)
 	close(d.ended)
-}
-
-// concernsAll reports whether a failure is an outage. Secure cannot tell whose file it was, so it must not report
-// one that a user can provoke.
-func concernsAll(err error) bool {
-	return errs.Errno(err) == syscall.EIO && !errors.Is(err, errIncomplete)
 }
 
 // noteFailure is for takeFailure. The caller holds t.mu.
@@ -169,7 +171,7 @@ func (t *Tree) takeFailure(f *file) error {
 	if !t.forgetFailure(f.ino) {
 		return nil
 	}
-	return errs.E(errs.IO, "", "", "the latest changes to inode %d were not published", f.ino.Shown()).WithRemedy("unum lost list")
+	return errUnpublished(f.ino)
 }
 
 // forgetFailure reports whether there was one. The caller holds t.mu.
@@ -185,14 +187,19 @@ func (t *Tree) markSafe(c *copies.Copy) {
 	}
 }
 
-// setAside hands an unpublished copy to unum lost. If that fails, the copy stays until the next start tries again.
+// setAside hands an unpublished copy to unum lost, or else keeps it as a plain file. If both fail, the copy stays
+// until the next start tries again.
 func (t *Tree) setAside(c *copies.Copy, why string) {
 	path := string(c.Record().Path)
-	if err := t.saveLost(c, why); err != nil {
+	err := t.saveLost(c, why)
+	if err != nil && c.Sync() == nil {
+		err = t.cfg.Lost.Link(c.File.Name(), path)
+	}
+	if err != nil {
 		t.cfg.Log.Error("changes were not published and remain in a local file", "path", path, "file", c.File.Name(), "why", why, "err", errors.Join(err, c.Sync()))
 		return
 	}
-	t.cfg.Log.Error("changes were not published: see unum lost list", "path", path, "why", why)
+	t.cfg.Log.Error("changes were not published: see unum status", "path", path, "why", why)
 	t.markSafe(c)
 }
 
@@ -206,6 +213,9 @@ func (t *Tree) saveLost(c *copies.Copy, why string) error {
 	if err != nil {
 		return err
 	}
+	if err := t.store.FreeDisk(uint64(len(chunks)) * copies.ChunkSize); err != nil {
+		return err
+	}
 	data, err := unix.Mmap(int(c.File.Fd()), 0, int(size), unix.PROT_READ, unix.MAP_SHARED)
 	if err != nil {
 		return err
@@ -217,6 +227,6 @@ func (t *Tree) saveLost(c *copies.Copy, why string) error {
 		b := data[i*copies.ChunkSize : min((i+1)*copies.ChunkSize, uint64(size))]
 		f.Changed = append(f.Changed, meta.Extent{Off: i * copies.ChunkSize, Len: uint32(len(b)), Data: b})
 	}
-	_, err = t.cfg.SetAside(lostfound.Rest{Group: r.Attr.Ino.Volume().Group(), Time: time.Now().UnixNano(), Why: strings.ToValidUTF8(why, "?")}, []lostfound.File{f})
+	_, err = t.cfg.Lost.Put(lostfound.Rest{Group: r.Attr.Ino.Volume().Group(), Time: time.Now().UnixNano(), Why: strings.ToValidUTF8(why, "?")}, []lostfound.File{f})
 	return err
 }

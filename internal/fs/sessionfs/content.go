@@ -62,7 +62,7 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, id ids.Inode, fh, off
 			err = t.modify(req, d, fh, off, end)
 		}
 		if err == nil {
-			if n, err = c.File.WriteAt(data, int64(off)); err == nil {
+			if n, err = t.store.WriteAt(c, data, off); err == nil {
 				d.size.Store(max(d.size.Load(), end))
 				return nil
 			}

@@ -29,4 +29,5 @@
 //
 // If a publication fails, close or fsync returns the error and the draft stays as it is. If it is still
 // unpublished when its last writer is gone, or when the mount has ended, it is set aside for unum lost.
+// Published reports that to the job that has opened the file.
 package sessionfs

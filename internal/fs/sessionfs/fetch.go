@@ -133,10 +133,7 @@ func (t *Tree) download(ctx context.Context, r *copies.Record, es []meta.Extent)
 			r.Sums[i] = sum
 			mu.Unlock()
 		}
-		if err := t.store.FreeDisk(uint64(len(chunk))); err != nil { // other files may be arriving too
-			return err
-		}
-		_, err := c.File.WriteAt(chunk, int64(i*size))
+		_, err := t.store.WriteAt(c, chunk, i*size)
 		return err
 	})
 	if err != nil {

@@ -5,18 +5,25 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // redirectFor is how long a redirected open may take to arrive again.
 const redirectFor = 10 * time.Second
 
-// handle is an open file of a view. Its state is in its slot.
-type handle struct{ slot *fusefs.Slot }
+// handle is an open file of a view. The state that the next process needs is in its slot.
+type handle struct {
+	slot                   *fusefs.Slot
+	opened                 clock.Instant // or when this process has inherited it
+	closeFailed, releasing bool
+}
 
+func (h *handle) sandbox() int         { return int(h.slot[handleOpener].Load() >> 32) }
 func (h *handle) writes() bool         { return writes(uint32(h.slot[handleFlags].Load())) }
 func (h *handle) opener() uint32       { return uint32(h.slot[handleOpener].Load()) }
 func (h *handle) has(flag uint64) bool { return h.slot[handleState].Load()&flag != 0 }
@@ -221,18 +228,25 @@ func (t *Tree) complete(ctx context.Context, req vfs.Request, v *view, o *vfs.Op
 		d.slot[draftFlags].Or(flagMappable)
 	}
 	request, _ := req.ID()
+	opener := uint64(req.Pid)
+	if writes(flags) {
+		opener |= uint64(procinfo.Sandbox(int(req.Pid))) << 32
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	v.addHandle(t.cfg.Memory.Take(slotHandle, uint64(v.id), o.Handle, uint64(flags), uint64(req.Pid), request, state))
+	t.addHandle(v, t.cfg.Memory.Take(slotHandle, uint64(v.id), o.Handle, uint64(flags), opener, request, state))
 	o.Backing, o.KeepCache, o.Direct = v.backing(), v.backing() == 0, false
 	return nil
 }
 
-func (v *view) addHandle(s *fusefs.Slot) *handle {
+func (t *Tree) addHandle(v *view, s *fusefs.Slot) *handle {
 	if v.handles == nil {
 		v.handles = map[uint64]*handle{}
 	}
-	h := &handle{s}
+	h := &handle{slot: s, opened: clock.Now()}
+	if h.sandbox() != 0 {
+		t.jobWriters[h] = v
+	}
 	v.handles[s[handleNumber].Load()] = h
 	return h
 }
@@ -250,7 +264,7 @@ func (t *Tree) handle(v *view, fh uint64) *handle {
 // abandon undoes enter.
 func (t *Tree) abandon(v *view, flags uint32) {
 	if writes(flags) {
-		t.leaveDraft(vfs.Request{}, v, 0, false)
+		_ = t.leaveDraft(vfs.Request{}, v, 0, false) // this open has changed nothing
 	}
 	t.leave(v)
 }

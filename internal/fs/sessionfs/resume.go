@@ -4,6 +4,7 @@ import (
 	"io"
 	"math"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -16,6 +17,7 @@ const (
 	slotView = fusefs.SlotAliases + iota
 	slotDraft
 	slotHandle
+	slotLoss
 )
 
 // Words of a view's slot.
@@ -51,11 +53,18 @@ const (
 const (
 	handleView = 1 + iota
 	handleNumber
-	handleFlags // of open(2)
-	handleOpener
+	handleFlags  // of open(2)
+	handleOpener // a thread, and in the upper half a writer's sandbox
 	handleRequest
 	handleState
 	handleLocker // the owner of its exclusive lock
+)
+
+// Words of a loss's slot.
+const (
+	lossSandbox = 1 + iota
+	lossOpened
+	lossInode
 )
 
 // Bits of a handle's state.
@@ -74,6 +83,8 @@ func (t *Tree) resume() error {
 			views, inUse[s[viewCopy].Load()] = append(views, s), true
 		case slotDraft:
 			drafts[s[draftView].Load()] = s
+		case slotLoss:
+			t.losses[int(s[lossSandbox].Load())] = loss{s, errUnpublished(ids.Inode(s[lossInode].Load()))}
 		case slotHandle:
 			handles[s[handleView].Load()] = append(handles[s[handleView].Load()], s)
 		}
@@ -111,12 +122,15 @@ func (t *Tree) resumeView(v *view, c *copies.Copy, draft *fusefs.Slot, handles [
 	v.resized, v.pages = true, math.MaxUint64
 	writers := 0
 	for _, s := range handles {
-		h := &handle{s}
+		h := &handle{slot: s, opened: clock.Now()}
 		if c == nil || h.writes() && draft == nil { // the latter was being released
+			if h.has(stateWrote) {
+				t.blame(h, v.file.ino, errUnpublished(v.file.ino))
+			}
 			t.cfg.Memory.Free(s)
 			continue
 		}
-		if v.users++; v.addHandle(s).writes() {
+		if v.users++; t.addHandle(v, s).writes() {
 			writers++
 		}
 	}

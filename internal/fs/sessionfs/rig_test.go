@@ -179,10 +179,10 @@ func (w *world) node(id ids.Node, name string, passthrough bool) *node {
 	testenv.Await(w, "a session", c.Ready)
 	dir := filepath.Join(w.dir, name)
 	w.ok(os.Mkdir(dir, 0o755))
-	lost, err := lostfound.Open(disk.NewMem(), "lost", quiet)
+	lost, err := lostfound.Open(disk.Real, dir+".lost", quiet)
 	w.ok(err)
 	n := &node{lost: lost}
-	n.Tree, err = New(Config{Below: c, Client: c, SetAside: lost.Put, Log: log,
+	n.Tree, err = New(Config{Below: c, Client: c, Lost: lost, Log: log,
 		Session: func(ids.Volume) bool { return !exists(filepath.Join(w.dir, "unix")) },
 		Copies:  copies.Config{Dir: dir + ".cache", Limit: func() int64 { return 8 << 20 }, Reserve: func(int64) {}}})
 	w.ok(err)

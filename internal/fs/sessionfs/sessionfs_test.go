@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/lostfound"
@@ -56,7 +57,7 @@ func TestPassthroughBypassesTheDaemon(t *testing.T) {
 	var fs unix.Statfs_t
 	symbols, _ := os.ReadFile("/proc/kallsyms")
 	if w.ok(unix.Statfs(w.dir, &fs)); fs.Type == unix.OVERLAYFS_SUPER_MAGIC || !bytes.Contains(symbols, []byte("fuse_backing_open")) {
-		t.Skip("no passthrough on this kernel or file system")
+		testenv.Missing(t, "needs FUSE passthrough: Linux 6.9, and a temporary directory that is not on an overlay")
 	}
 	w.sh("seq 100000 >want; cp want a/f; cmp want b/f")
 	if n := w.b.reads.Load(); n != 0 {
@@ -107,7 +108,6 @@ func TestFailedCloseKeepsBothVersions(t *testing.T) {
 		t.Errorf("kept %d bytes: %.20q", len(kept), kept)
 	}
 	w.sh(`{ cat want; } >a/tmp; if mv a/tmp a/f; then exit 1; fi; test $(cat b/f) = old`)
-	w.ok(w.a.Secure(t.Context(), 0)) // a full volume must not fail the jobs of others
 	w.sh(`rm full; cp want a/f; mv a/f a/g; cmp want b/g`)
 }
 
@@ -184,4 +184,55 @@ func TestOnlyFatalSignalsEndAFetch(t *testing.T) {
 			t.Error("nothing was fetched")
 		}
 	}
+}
+
+func TestFailureIsReportedToItsJobOnly(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	job := func(script string) (sandbox int) {
+		w.run("unshare", "-pf", "sh", "-ec", "read pid _ </proc/self/stat; echo $pid >pid; "+script+"; :")
+		text, _ := os.ReadFile(filepath.Join(w.dir, "pid"))
+		_, err := fmt.Sscan(string(text), &sandbox)
+		w.ok(err)
+		return sandbox
+	}
+	began, innocent := clock.Now(), job("echo x >a/good; touch full")
+	for _, script := range []string{"printf %99999s x >a/f", "unshare -pf sh -c 'printf %99999s x >a/nested'"} {
+		guilty := job(script)
+		if err := w.a.Published(t.Context(), guilty, began, true); !errs.Has(err, errs.NoSpace) {
+			t.Errorf("%s: %v", script, err)
+		}
+		w.ok(w.a.Published(t.Context(), guilty, clock.Now(), true)) // the sandbox's next job
+	}
+	w.ok(w.a.Published(t.Context(), innocent, began, true))
+}
+
+func TestCopyTooLargeForLostChangesIsKept(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	testenv.Program(t, "python3")
+	w.run("python3", "-Sc", `import os
+open("full", "w")
+f = os.open("a/f", os.O_CREAT | os.O_WRONLY)
+for mib in range(1100): os.pwrite(f, b"x", mib << 20)`)
+	testenv.Await(t, "the copy is set aside", func() bool { return w.a.lost.Summary().Plain == 1 })
+	w.sh("until [ -z \"$(ls a.cache)\" ]; do sleep .01; done; test $(tail -c1 a.lost/unpublished-*-f) = x")
+}
+
+// Each of these bytes takes a block.
+func TestOpenFilesKeepTheDisksReserve(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, true)
+	testenv.Program(t, "python3")
+	w.sh("mkdir a.cache; mount -t tmpfs -o size=196M none a.cache")
+	defer w.sh("umount -l a.cache")
+	w.run("python3", "-Sc", `import errno, os
+f = os.open("a", os.O_TMPFILE | os.O_WRONLY)
+os.write(f, b"x" * (1 << 20))
+try:
+    for i in range(2000): os.pwrite(f, b"x", i << 20)
+except OSError as e:
+    assert e.errno == errno.ENOSPC
+disk = os.statvfs("a.cache")
+assert disk.f_bavail * disk.f_bsize > 191 << 20, disk`)
 }

@@ -29,9 +29,8 @@ type Config struct {
 	Entry   func(ids.Volume) ids.Inode // the mount entry of a volume
 	// Rewrite runs f, which replaces a file's content without passing through Below. It may be nil.
 	Rewrite func(ctx context.Context, req vfs.Request, ino ids.Inode, f func() error) error
-	// SetAside stores changes that could not be published.
-	SetAside func(lostfound.Rest, []lostfound.File) ([]uint64, error)
-	Log      *slog.Logger
+	Lost    *lostfound.Store // takes the changes that could not be published
+	Log     *slog.Logger
 }
 
 // Tree is Config.Below with session semantics in the volumes that ask for them. Only the mount may use it.
@@ -51,9 +50,10 @@ type Tree struct {
 	drafts    map[*draft]bool
 	redirects map[redirectKey]*redirect
 	lastView  ids.Inode
-	failed    clock.Instant // when a draft was last set aside
-	failure   error
 	failures  []ids.Inode // files that were closed but not published; see takeFailure
+
+	jobWriters map[*handle]*view
+	losses     map[int]loss // by sandbox
 }
 
 // inProcess is the request for the layer's own work.
@@ -66,8 +66,8 @@ func New(cfg Config) (*Tree, error) {
 	}
 	cfg.Copies.Log = cfg.Log
 	t := &Tree{Tree: cfg.Below, cfg: cfg, files: map[ids.Inode]*file{}, views: map[ids.Inode]*view{}, drafts: map[*draft]bool{},
-		redirects: map[redirectKey]*redirect{},
-		lastView:  firstView + ids.Inode(clock.Now()>>6)} // beyond those of earlier processes, which file handles may name
+		redirects: map[redirectKey]*redirect{}, jobWriters: map[*handle]*view{}, losses: map[int]loss{},
+		lastView: firstView + ids.Inode(clock.Now()>>6)} // beyond those of earlier processes, which file handles may name
 	return t, t.resume()
 }
 
@@ -94,28 +94,8 @@ func (t *Tree) IsOpen(ino ids.Inode) bool {
 	return f != nil && slices.ContainsFunc(f.views, func(v *view) bool { return v.users > 0 || v.pages != 0 })
 }
 
-// Secure is client.Tree.Secure that also covers the files that were closed since an instant. Shells ignore the
-// error of a close, and a mapping has no close to report one.
-func (t *Tree) Secure(ctx context.Context, since clock.Instant) error {
-	if t.active.Load() {
-		if err := t.awaitEnding(ctx, nil); err != nil {
-			return err
-		}
-		if err := t.failureSince(since); err != nil {
-			return err
-		}
-	}
-	return t.cfg.Client.Secure(ctx, since)
-}
-
-func (t *Tree) failureSince(since clock.Instant) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.failed.Before(since) {
-		return nil
-	}
-	return t.failure
-}
+// AwaitReleased waits for the publication of the files that have lost their last writer.
+func (t *Tree) AwaitReleased(ctx context.Context) error { return t.awaitEnding(ctx, nil) }
 
 // Kernel is the mount as the layers below must use it: they know files, and the kernel knows views.
 type Kernel struct {

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path/filepath"
@@ -114,7 +115,8 @@ func (v movable) Times() (began, timeout clock.Instant, limit time.Duration) {
 }
 
 func (v movable) Flush(ctx context.Context) error {
-	return errs.Wrap(v.j.m.flush(ctx, v.j.from), "flush the job's writes", "")
+	j := v.j // the next node would not know of a file that it has lost here
+	return errs.Wrap(cmp.Or(j.m.published(ctx, j.task.PID(), j.from, false), j.m.flush(ctx, j.from)), "flush the job's writes", "")
 }
 
 func (v movable) Hold() (context.Context, func(), bool) {

@@ -120,7 +120,10 @@ func (j *job) moved() bool {
 func (j *job) conclude(exit driver.Exit, flush bool) {
 	left, status := j.leaveScratch(), exit.Status
 	left = cmp.Or(j.endNetwork(status != nil), left)
-	var unflushed error
+	var unflushed, unpublished error
+	if status != nil {
+		unpublished = j.m.published(context.Background(), j.task.PID(), j.from, true)
+	}
 	if flush && (status != nil || !j.m.stopping()) { // the last node to stop has no majority to wait for
 		unflushed = j.m.flush(context.Background(), j.from)
 	}
@@ -156,6 +159,7 @@ func (j *job) conclude(exit driver.Exit, flush bool) {
 	}
 	if j.rec.Peak = exit.Peak; status != nil {
 		j.rec.CPU = j.rec.Local.CPUBefore + status.CPU
+		e = j.unpublished(e, unpublished)
 		if unflushed != nil {
 			e = j.restart.unflushed(e, j.m.cfg.Self, unflushed)
 		}

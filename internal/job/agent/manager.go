@@ -68,6 +68,8 @@ type ManagerConfig struct {
 	// command has ended well or ill: whoever knows the exit code can rely on the
 	// files. Nil: there is no tree.
 	Secure func(ctx context.Context, since clock.Instant) error
+	// Published fails if a job has lost a file of a session volume; see sessionfs.Tree.Published. It may be nil.
+	Published func(ctx context.Context, sandbox int, since clock.Instant, ended bool) error
 	// Session returns the end of this node's session with the tree, 0 if it has none
 	// now. A job that is to run again lives within it.
 	Session func() clock.Instant
@@ -176,12 +178,16 @@ func NewManager(cfg ManagerConfig) (*Manager, error) {
 // for another node (package taskrunner).
 func (m *Manager) Register(s *socket.Server) {
 	s.Handle(shim.Verb, m.reattach)
-	s.Handle(jobapi.VerbSettle, func(ctx context.Context, _ *socket.Conn, req []byte) error {
+	s.Handle(jobapi.VerbSettle, func(ctx context.Context, c *socket.Conn, req []byte) error {
 		var q jobapi.Settle
 		if err := wire.Unmarshal(req, &q); err != nil {
 			return err
 		}
-		return m.flush(ctx, clock.Now().Add(-max(time.Duration(q.Ago), 0)))
+		since := clock.Now().Add(-max(time.Duration(q.Ago), 0))
+		if err := m.publishedByCaller(ctx, c.Peer.PID, since); err != nil || q.CheckOnly {
+			return err
+		}
+		return m.flush(ctx, since)
 	})
 }
 

@@ -134,6 +134,7 @@ func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, str
 			unflushed = errors.New(m.mountLost())
 		}
 		e = cmp.Or(j.closeLog(e.Code), e)
+		e = j.unpublished(e, m.published(context.Background(), mt.Shim, j.from, true))
 	}
 	j.reap()
 	j.saving.Lock()

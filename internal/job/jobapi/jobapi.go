@@ -39,6 +39,8 @@ const VerbSettle = "settle"
 // Settle is the request of VerbSettle.
 type Settle struct {
 	Ago int64 `cbor:"1,keyasint"` // nanoseconds since the oldest of what matters to the caller
+	// CheckOnly skips the flush, and only reports files of session volumes that were not published.
+	CheckOnly bool `cbor:"2,keyasint,omitempty"`
 }
 
 // Rlimit is one resource limit, as setrlimit takes it.

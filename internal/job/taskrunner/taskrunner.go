@@ -46,6 +46,7 @@ type Config struct {
 	Settle  bool     `cbor:"4,keyasint,omitempty"` // make safe what a task wrote before its done
 	Same    bool     `cbor:"5,keyasint,omitempty"` // stdout and stderr are one stream, which keeps their order
 	Away    bool     `cbor:"6,keyasint,omitempty"` // the sweep was begun on another node
+	Check   bool     `cbor:"7,keyasint,omitempty"` // without Settle: only ask whether it has lost a file
 }
 
 // Task asks for a command.

@@ -199,7 +199,7 @@ func (w *worker) run(t Task, line []byte) {
 		d.Code, d.Failed, d.Text = jobapi.CodeFailed, true, err.Error()
 	}
 	d.Took = time.Since(began)
-	if w.conf.Settle && !d.Failed {
+	if (w.conf.Settle || w.conf.Check) && !d.Failed {
 		w.settle <- ended{d, began}
 		return
 	}
@@ -382,7 +382,7 @@ func (w *worker) settler() {
 				more = false
 			}
 		}
-		err := settle(first)
+		err := settle(first, !w.conf.Settle)
 		for _, d := range batch {
 			if err != nil {
 				d.Text = fmt.Sprintf("the command ended with code %d, but what it wrote may be lost: %v", d.Code, err)
@@ -395,11 +395,11 @@ func (w *worker) settler() {
 
 // settle makes safe what was written since then. If the daemon goes away it asks the next
 // one, which has what the last had.
-func settle(since time.Time) (err error) {
+func settle(since time.Time, checkOnly bool) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), settleLimit)
 	defer cancel()
 	for {
-		if err = ask(ctx, since); !errs.Has(err, errs.Unavailable) {
+		if err = ask(ctx, since, checkOnly); !errs.Has(err, errs.Unavailable) {
 			return err
 		}
 		if !clock.Sleep(ctx, settleAgain) {
@@ -408,12 +408,12 @@ func settle(since time.Time) (err error) {
 	}
 }
 
-func ask(ctx context.Context, since time.Time) error {
+func ask(ctx context.Context, since time.Time, checkOnly bool) error {
 	c, err := socket.Dial(ctx, socket.Path())
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	_, err = c.Call(ctx, jobapi.VerbSettle, wire.MustMarshal(jobapi.Settle{Ago: int64(time.Since(since))}))
+	_, err = c.Call(ctx, jobapi.VerbSettle, wire.MustMarshal(jobapi.Settle{Ago: int64(time.Since(since)), CheckOnly: checkOnly}))
 	return err
 }

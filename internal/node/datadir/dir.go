@@ -6,10 +6,13 @@ import (
 	"io/fs"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"syscall"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
 	"github.com/unum-os/unum/internal/job/logs/logcopy"
 	"github.com/unum-os/unum/internal/job/shim"
 )
@@ -161,6 +164,9 @@ func (dir Dir) Forget() error {
 // purge deletes the data of a node that has left, and then creates FileHasLeft. If it is interrupted, the next
 // Prepare completes it.
 func (dir Dir) purge() error {
+	if err := dir.keepUnpublished(); err != nil {
+		return err
+	}
 	var failed error
 	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, FileHosts, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
@@ -169,6 +175,20 @@ func (dir Dir) purge() error {
 		return failed
 	}
 	return dir.FS.Rename(dir.Join(fileLeft), dir.Join(FileHasLeft))
+}
+
+// keepUnpublished renames the copies of session volumes if any was still being written when the node left.
+func (dir Dir) keepUnpublished() error {
+	names, err := dir.FS.List(dir.Join(DirVersions))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil || !slices.ContainsFunc(names, copies.MarksUnpublished) {
+		return err
+	}
+	aside := dir.Join(DirVersions + ".unpublished-" + clock.Wall().Format("20060102-150405"))
+	dir.Log.Error("keeping the unpublished files of a node that has left", "dir", aside)
+	return dir.FS.Rename(dir.Join(DirVersions), aside)
 }
 
 // DirLogins holds the credentials of a client node's users, one file per local UID.

@@ -181,6 +181,8 @@ type Input struct {
 	LostHeld   int           // of these: in memory only, for want of space
 	LostGone   int64         // bytes of such changes that could not even be kept
 
+	Unpublished Files // of session volumes, for which the lost changes had no room
+
 	People           map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
 	FailingSchedules []string              // as USER/NAME
 
@@ -480,6 +482,9 @@ func (d *decision) lost() {
 	if in.Lost > 0 || in.LostGone > 0 {
 		d.say(ChangesLost, d.self(), "", "%s", text)
 	}
+	if u := in.Unpublished; u.Count > 0 {
+		d.say(Unpublished, d.self(), "", "%v keeps %s that it could not publish, starting with %s", d.here(), many(u.Count, "file", "files"), u.First)
+	}
 }
 
 // members is about the others, and all disks.
@@ -677,4 +682,10 @@ func (d *decision) people() {
 			d.say(PeopleDiffer, m.ID.String(), "", "user or group IDs differ: on %s %s%s", m.name(), strings.Join(all, ", "), more)
 		}
 	}
+}
+
+// Files summarizes a list of local files.
+type Files struct {
+	Count int
+	First string
 }

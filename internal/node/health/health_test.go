@@ -202,6 +202,7 @@ func TestDecide(t *testing.T) {
 		{"copies missing", func(in *Input) { in.Missing, in.MissingFor = 5, time.Minute }, []string{"blocks-missing n1;lacks 5 copies;"}},
 		{"changes set aside", func(in *Input) { in.Lost = 2 }, []string{"changes-lost n1;n1 (a) keeps 2 sets of changes that are not in the shared file system;unum lost list"}},
 		{"one set of them", func(in *Input) { in.Lost = 1 }, []string{"changes-lost n1;keeps 1 set of changes;"}},
+		{"unpublished files", func(in *Input) { in.Unpublished = Files{2, "/f"} }, []string{"files-unpublished n1;2 files that it could not publish, starting with /f;move"}},
 		{"changes held", func(in *Input) { in.Lost, in.LostHeld = 2, 1 }, []string{"changes-lost n1;1 of them in memory only;"}},
 		{"changes dropped", func(in *Input) { in.LostGone = 5000 }, []string{"changes-lost n1;5 KiB more were dropped;"}},
 		{"a disk is low", func(in *Input) { in.Members[1].Free = SpaceLeft - 1 }, []string{"disk-low n2;n2 (b) has 1023 MiB free;"}},

@@ -39,7 +39,7 @@ type Config struct {
 	Callers     *access.Callers
 	Layout      *volumes.Layout
 	Stop        func(error)  // stops the daemon, with a cause
-	CheckSent   func() error // fails while changes that were made offline are unsent
+	CheckSent   func() error // fails while offline changes are unsent, or files unpublished
 
 	// These are nil unless this is a storage node.
 	Files    *client.Tree

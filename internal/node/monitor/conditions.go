@@ -191,6 +191,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 	if mo.cfg.Lost != nil {
 		l := mo.cfg.Lost.Summary()
 		in.Lost, in.LostHeld, in.LostGone = l.Alarming, l.Held, l.Dropped
+		in.Unpublished = health.Files{Count: l.Plain, First: l.FirstPlain}
 	}
 	in.Misses = mo.cfg.Addresses.Unreachable()
 	in.Removed, in.Keyless = mo.cfg.Reconciler.Removed(), mo.cfg.Authority.KeyError()

@@ -98,6 +98,9 @@ func (sv *Service) Hold(f func(*User) error) error {
 // Settle flushes all pending changes.
 func (sv *Service) Settle(ctx context.Context) error {
 	if s := sv.Stack(); s != nil {
+		if err := s.Sessions.AwaitReleased(ctx); err != nil {
+			return err
+		}
 		return s.Files.Settle(ctx)
 	}
 	return nil

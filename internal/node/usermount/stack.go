@@ -10,13 +10,15 @@ import (
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/offline"
+	"github.com/unum-os/unum/internal/fs/sessionfs"
 )
 
 // Stack is one user's file system.
 type Stack struct {
-	Files   *client.Tree
-	Offline *offline.Tree
-	Mount   *fusefs.Mount
+	Files    *client.Tree
+	Offline  *offline.Tree
+	Sessions *sessionfs.Tree
+	Mount    *fusefs.Mount
 	// Parts start in order before the mount, and stop in reverse after it. If one returns early, the Stack is rebuilt.
 	Parts      []func(context.Context) error
 	Collectors []prometheus.Collector

@@ -25,6 +25,9 @@ const (
 	suffixUnpublished = ".unpublished"
 )
 
+// MarksUnpublished reports whether a name in a store's directory stands for an unpublished copy.
+func MarksUnpublished(name string) bool { return filepath.Ext(name) == suffixUnpublished }
+
 // Copy is a file's content on the local disk.
 type Copy struct {
 	ID     uint64

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,7 +41,8 @@ type Config struct {
 
 // Store holds a node's copies. Each copy that a method returns is in use until Release.
 type Store struct {
-	cfg Config
+	cfg     Config
+	writing atomic.Uint64 // bytes of the writes in progress
 
 	mu     sync.Mutex
 	cached map[ids.Inode]*Copy
@@ -157,6 +159,17 @@ func (s *Store) MakeRoom(c *Copy, n uint64) error {
 	return nil
 }
 
+// WriteAt writes to a copy unless that could use up the disk's reserve. MakeRoom cannot ensure that: other files
+// grow too, and one byte may take a whole block.
+func (s *Store) WriteAt(c *Copy, b []byte, off uint64) (int, error) {
+	n := uint64(len(b))
+	defer s.writing.Add(-n)
+	if err := s.FreeDisk(s.writing.Add(n)); err != nil {
+		return 0, err
+	}
+	return c.File.WriteAt(b, int64(off))
+}
+
 // FreeDisk evicts copies until the disk has room for n bytes, whatever the limit.
 func (s *Store) FreeDisk(n uint64) error {
 	s.mu.Lock()
@@ -249,7 +262,7 @@ func (s *Store) Writable(c *Copy) (*Copy, error) {
 	}
 	w.SetRecord(c.Record())
 	err = c.verify(func(i uint64, chunk []byte) error {
-		_, err := w.File.WriteAt(chunk, int64(i*ChunkSize))
+		_, err := s.WriteAt(w, chunk, i*ChunkSize)
 		return err
 	})
 	if errs.Has(err, errs.Corrupt) {
