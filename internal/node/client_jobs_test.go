@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"net"
 	"slices"
@@ -145,6 +146,28 @@ func TestRelayGuards(t *testing.T) {
 		s.Close()
 	}
 	testenv.Await(t, "the flood is forgotten", func() bool { return relayRaw(t, other, nil, list, nil) != errs.Busy })
+
+	// Requests count from the moment that their length is known. All but 1 MiB of the budget is announced here.
+	flood = nil
+	for range relay.MaxBytes / wire.MaxFrame {
+		s, err := c.ep.Dial(ctx, 1, relay.Service)
+		if err != nil {
+			t.Fatal(err)
+		}
+		wire.WriteFrame(s, 1, wire.MustMarshal(map[int]any{1: jobapi.Verb, 2: proof}), nil)
+		s.Write(append(binary.BigEndian.AppendUint32(nil, wire.MaxFrame-64<<10), 2, 0, 0, 0, 0))
+		if _, err := s.Write(make([]byte, 512<<10)); err != nil { // more than a window, so the server is reading
+			t.Fatal(err)
+		}
+		flood = append(flood, s)
+	}
+	large := make([]byte, 2<<20)
+	want("a request beyond the budget", errs.Busy, c, proof, jobapi.Verb, large)
+	want("a request within the budget", relayOK, c, proof, list, nil)
+	for _, s := range flood {
+		s.Close()
+	}
+	testenv.Await(t, "the budget is free again", func() bool { return relayRaw(t, c, proof, jobapi.Verb, large) != errs.Busy })
 
 	if err := wall.Set(2*principal.Validity, 0); err != nil {
 		t.Fatal(err)

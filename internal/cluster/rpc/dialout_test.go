@@ -196,3 +196,32 @@ func TestClientCallsAreBoundedByBytes(t *testing.T) {
 		t.Errorf("after the others have ended: %v", err)
 	}
 }
+
+// All calls are admitted before the first has a reply.
+func TestUnreadRepliesAreBounded(t *testing.T) {
+	const calls = 4 * clientReplyBytes / MaxData
+	server, client, r := behindRouter(t, 0)
+	var admitted atomic.Int64
+	reply, release := make([]byte, MaxData), make(chan struct{})
+	server.Handle("large", func(ctx context.Context, _ ids.Node, _, _ []byte) (any, []byte, error) {
+		admitted.Add(1)
+		select {
+		case <-release:
+		case <-ctx.Done():
+		}
+		return nil, reply, nil
+	})
+	for range calls {
+		go client.Call(t.Context(), 1, "large", nil, nil, nil)
+	}
+	until(t, time.Minute, "all calls are admitted", func() bool { return admitted.Load() == calls })
+	l := server.peer(2).lanes[laneCall].accepted.Load()
+	r.down.Store(true)
+	close(release)
+	until(t, time.Minute, "the excess is dropped while the link lasts", func() bool {
+		l.raw.excuse()
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return len(l.hands) == 0 && l.bytes.Load() < clientReplyBytes+MaxData && l.alive()
+	})
+}

@@ -28,6 +28,8 @@ const (
 	bulkInHand  = 16
 	// clientBytes bounds the requests and unsent replies of the calls that a client node has in progress on one link.
 	clientBytes = 32 << 20
+	// clientReplyBytes is the same bound at a call's end, when the size of its reply is known. A reply beyond it is dropped.
+	clientReplyBytes = 2 * clientBytes
 	// streamsInHand bounds the streams a node has open to a peer: each attached
 	// command there needs up to four.
 	streamsInHand = 8192
@@ -295,7 +297,11 @@ func (l *link) gotCall(f wire.Frame) error {
 		}
 		done()
 		replied := int64(len(resp) + len(data))
-		l.bytes.Add(replied)
+		if l.bytes.Add(replied) > clientReplyBytes && l.roaming && !l.dialled {
+			l.bytes.Add(-replied)
+			resp, data, replied = nil, nil, 0
+			err = errs.E(errs.Unavailable, h.Method, l.e.cfg.Self.String(), "too many replies are unread") // not Busy: it was executed
+		}
 		l.answer(h.ID, frame{header: resp, body: data}, err, false)
 		l.bytes.Add(-size - replied)
 	}) {

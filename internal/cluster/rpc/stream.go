@@ -27,6 +27,8 @@ const (
 	// streamWindow is what a stream may send ahead of its reader: 1 Gbit/s over
 	// 8 ms.
 	streamWindow = 1 << 20
+	// clientWindow replaces it for what a client node sends. yamux allows no less.
+	clientWindow = 256 << 10
 	// maxUnaccepted bounds the streams of a link that the other side has opened and
 	// that are not accepted here yet.
 	maxUnaccepted = 256
@@ -43,12 +45,16 @@ func (l *link) yamuxConfig() *yamux.Config {
 	if l.roaming { // a write waits its turn behind all other streams
 		writeLimit += maxSlack
 	}
+	window := uint32(streamWindow)
+	if l.roaming && !l.dialled {
+		window = clientWindow
+	}
 	return &yamux.Config{
 		AcceptBacklog:          maxUnaccepted,
 		EnableKeepAlive:        false, // the watch does it
 		KeepAliveInterval:      time.Minute,
 		ConnectionWriteTimeout: writeLimit,
-		MaxStreamWindowSize:    streamWindow,
+		MaxStreamWindowSize:    window,
 		StreamOpenTimeout:      openLimit,
 		// Never: yamux would reset the stream after it, and with that would go what a
 		// slow reader has not read yet. The end of the session ends a dead peer's.

@@ -39,6 +39,9 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 	if q.Commit != nil {
 		return s.commit(ctx, l, q)
 	}
+	if err := l.awaitRivals(ctx, q); err != nil {
+		return ApplyReply{}, err
+	}
 	defer l.unpin(q)
 	if q.Own {
 		return s.applyOwn(ctx, l, q)

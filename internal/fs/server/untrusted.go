@@ -94,6 +94,7 @@ func newClientSession(uid uint32) *clientSession {
 type clientNode struct {
 	searching sync.Mutex    // held while the volume is searched for a name
 	proposing chan struct{} // a semaphore of maxClientProposals
+	reading   chan struct{} // a semaphore of maxReads
 
 	mu        sync.Mutex // a leaf
 	stalls    stallBudget
@@ -108,7 +109,8 @@ type clientNode struct {
 func (s *Server) clientNode(n ids.Node) *clientNode {
 	c, ok := s.clientNodes.Load(n)
 	if !ok {
-		c, _ = s.clientNodes.LoadOrStore(n, &clientNode{applying: map[[2]uint64]bool{}, proposing: make(chan struct{}, maxClientProposals)})
+		c, _ = s.clientNodes.LoadOrStore(n, &clientNode{applying: map[[2]uint64]bool{}, proposing: make(chan struct{}, maxClientProposals),
+			reading: make(chan struct{}, maxReads)})
 	}
 	return c.(*clientNode)
 }

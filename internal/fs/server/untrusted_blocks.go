@@ -26,6 +26,18 @@ import (
 // maxUploads bounds the incomplete blocks of a client node in one volume. The oldest is dropped first.
 const maxUploads = 8
 
+// maxReads bounds the blocks that are being read for a client node in one volume. A few bytes can ask for one.
+const maxReads = 16
+
+func (n *clientNode) beginRead(ctx context.Context) (end func(), err error) {
+	select {
+	case n.reading <- struct{}{}:
+		return func() { <-n.reading }, nil
+	case <-ctx.Done():
+		return nil, errs.E(errs.Busy, "get block", "", "the node's other reads are still in progress")
+	}
+}
+
 // blockKeys are derived from Clients.Secret.
 type blockKeys struct {
 	aliases [32]byte
@@ -143,6 +155,11 @@ func (r *request) get(ctx context.Context, q *GetRequest) (GetReply, error) {
 	if len(es) == 0 || es[0].Block == nil || r.keys.alias(*es[0].Block, es[0].From, es[0].Len) != q.Name {
 		return GetReply{}, errs.E(errs.NotFound, "get block", "", "inode %d has another block at offset %d", q.Ino, q.Off)
 	}
+	end, err := r.node.beginRead(ctx)
+	if err != nil {
+		return GetReply{}, err
+	}
+	defer end()
 	e := &es[0]
 	data, err := r.Storage.Get(ctx, *e.Block)
 	if errs.Has(err, errs.IO) || err == nil && int(e.From+e.Len) > len(data) {
@@ -206,6 +223,11 @@ func (r *request) put(ctx context.Context, q *PutRequest) (PutReply, error) {
 			return PutReply{}, err
 		}
 		r.Gate.ChargeWork(r.who.Node, time.Duration(s.Size>>10)*costKiB)
+		end, err := r.node.beginRead(ctx)
+		if err != nil {
+			return PutReply{}, err
+		}
+		defer end()
 		if data, err = r.Storage.Get(ctx, s.Block); err != nil {
 			return PutReply{}, errs.E(errs.NotFound, "put block", "", "the block must be uploaded again")
 		}

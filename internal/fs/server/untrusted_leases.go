@@ -97,6 +97,28 @@ func (l *leadership) chargeStalls() {
 	}
 }
 
+// awaitRivals delays a client node's changes while the former leader may still claim their inodes. Until then the
+// client's leases may be false, and overrule can take back neither a pinned lease nor a change.
+func (l *leadership) awaitRivals(ctx context.Context, q *ApplyRequest) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if ss := l.sessions[q.Session]; ss == nil || ss.client == nil {
+		return nil
+	}
+	rival := func(a *apart) bool {
+		contested := func(ino ids.Inode) bool { return ino != 0 && a.bars(Write, ino) }
+		return !a.away && slices.ContainsFunc(q.Ops, func(op meta.Op) bool {
+			return slices.ContainsFunc(append(op.Dirs(), op.Ino, op.ToIno), contested)
+		})
+	}
+	for i := slices.IndexFunc(l.apart, rival); i >= 0; i = slices.IndexFunc(l.apart, rival) {
+		if err := l.news(ctx, l.apart[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // relyOn reports whether a request's session has the write lease on an inode. A client node cannot release it
 // before unpin, or another node could cache the state without the request's changes. The caller holds l.mu.
 func (l *leadership) relyOn(q *ApplyRequest, ino ids.Inode) bool {

@@ -2,10 +2,16 @@ package server
 
 import (
 	"context"
+	"crypto/cipher"
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/auth/principal"
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -84,4 +90,50 @@ func TestLeaseOutlastsClientsFlush(t *testing.T) {
 			t.Errorf("own %v: the release was forgotten, or %v", own, err)
 		}
 	}
+}
+
+// The former leader reports its leases while the new one already serves.
+func TestFalseClaimIsNotUsedBeforeTheFormerLeaderAnswers(t *testing.T) {
+	l, liar, replica := leads(t, &client{}, 0)
+	close(l.ready)
+	l.over = true // no audit, and the test answers for the former leader
+	former, claim := &session{id: 8, node: 3}, &TakeoverReply{Held: []Reclaimed{{Ino: 5, Mode: Write}}}
+	l.sessions[former.id], liar.client = former, newClientSession(1)
+	l.part(former, lease.Reach{}.With(5, Write, 6), 6)
+	l.reclaim(liar, claim)
+	l.s.cfg.Replica = during{replica, func() { t.Error("the change was proposed under a false lease") }}
+	for _, own := range []bool{false, true} {
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+		defer cancel()
+		q := ApplyRequest{Caller: Caller{Session: liar.id, Term: l.term}, Seq: 1, Own: own, Ops: []meta.Op{{Kind: meta.OpWrite, Ino: 5}}}
+		if _, err := l.s.apply(ctx, liar.node, &q); !errs.Has(err, errs.Timeout) {
+			t.Errorf("own %v: %v", own, err)
+		}
+	}
+	if !l.reclaim(former, claim) || !liar.ending {
+		t.Error("the false claim wins")
+	}
+}
+
+// A ticket is accepted only as it was issued, and only from its holder.
+func FuzzTicket(f *testing.F) {
+	sealer := func(uid uint32) cipher.AEAD {
+		return (&request{Clients: &Clients{}, s: &Server{}, who: principal.Principal{Node: 2, UID: uid}}).sealer()
+	}
+	own, other, want := sealer(1), sealer(2), stored{ids.BlockName{1}, 2, 3}
+	f.Add(wire.MustMarshal(want))
+	f.Add(own.Seal(nil, nil, wire.MustMarshal(want), nil))
+	f.Add([]byte{})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if got, err := openTicket(own, b); err == nil && got != want {
+			t.Errorf("a forged ticket stands for %+v", got)
+		}
+		sealed := own.Seal(nil, nil, b, nil)
+		if _, err := openTicket(own, sealed); (err == nil) != (wire.Unmarshal(b, new(stored)) == nil) {
+			t.Errorf("the holder's ticket: %v", err)
+		}
+		if _, err := openTicket(other, sealed); !denied(err) {
+			t.Errorf("another user's ticket: %v", err)
+		}
+	})
 }

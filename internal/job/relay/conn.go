@@ -2,6 +2,7 @@ package relay
 
 import (
 	"errors"
+	"io"
 	"net"
 	"strings"
 	"sync"
@@ -92,8 +93,10 @@ func (c *conn) send(m message) error {
 	return err
 }
 
-func (c *conn) recv(limit int) (m message, err error) {
-	f, err := wire.ReadFrame(c.Conn, limit)
+func (c *conn) recv(limit int) (message, error) { return read(c.Conn, limit) }
+
+func read(r io.Reader, limit int) (m message, err error) {
+	f, err := wire.ReadFrame(r, limit)
 	if err == nil {
 		err = wire.Unmarshal(f.Header, &m)
 	}
@@ -101,8 +104,8 @@ func (c *conn) recv(limit int) (m message, err error) {
 	return m, err
 }
 
-func (c *conn) expect(typ byte, limit int) (message, error) {
-	m, err := c.recv(limit)
+func expect(r io.Reader, typ byte, limit int) (message, error) {
+	m, err := read(r, limit)
 	if err == nil && m.typ != typ {
 		err = unexpected(m)
 	}

@@ -1,7 +1,10 @@
 package relay
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
+	"io"
 	"net"
 	"os"
 	"slices"
@@ -29,6 +32,10 @@ import (
 const (
 	// MaxRequests bounds the requests of one client node at one storage node. Each attached job is one.
 	MaxRequests = 256
+	// MaxBytes bounds the size of those requests, together with their unread responses.
+	MaxBytes = 64 << 20
+	// wordBytes is what a decoded argument or variable takes beside its text.
+	wordBytes = 32
 	// maxAudited bounds the name of a refused method in the audit log, in bytes.
 	maxAudited = 64
 	// requestLimit bounds the arrival of a request: the largest takes half of it at 1 Mbit/s.
@@ -57,13 +64,14 @@ type Server struct {
 	stopped context.Context
 	stop    context.CancelFunc
 
-	mu   sync.Mutex
-	open map[ids.Node]int
+	mu    sync.Mutex
+	open  map[ids.Node]int
+	bytes map[ids.Node]int
 }
 
 // NewServer returns a Server. The caller registers Serve for Service.
 func NewServer(cfg ServerConfig) *Server {
-	s := &Server{cfg: cfg, open: map[ids.Node]int{}}
+	s := &Server{cfg: cfg, open: map[ids.Node]int{}, bytes: map[ids.Node]int{}}
 	s.stopped, s.stop = context.WithCancel(context.Background())
 	return s
 }
@@ -89,6 +97,27 @@ func (s *Server) enter(from ids.Node) error {
 	return nil
 }
 
+// charge counts n more bytes for a request, until it ends or refunds them.
+func (s *Server) charge(r *request, n int) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.bytes[r.from]+n > MaxBytes {
+		return errs.E(errs.Busy, "", "", "this client's commands would take more than %d MiB on the storage node", MaxBytes>>20)
+	}
+	s.bytes[r.from] += n
+	r.charged += n
+	return nil
+}
+
+func (s *Server) refund(r *request, n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r.charged -= n
+	if s.bytes[r.from] -= n; s.bytes[r.from] == 0 {
+		delete(s.bytes, r.from)
+	}
+}
+
 func (s *Server) leave(from ids.Node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,16 +129,18 @@ func (s *Server) leave(from ids.Node) {
 // request is a request that has been admitted.
 type request struct {
 	*conn
-	method string
-	body   []byte
-	who    principal.Principal
-	cred   socket.Cred // the user's IDs on this node
-	people idmap.Map
+	from    ids.Node
+	charged int // see MaxBytes
+	method  string
+	body    []byte
+	who     principal.Principal
+	cred    socket.Cred // the user's IDs on this node
+	people  idmap.Map
 }
 
 // Serve handles one request of a node.
 func (s *Server) Serve(ctx context.Context, from ids.Node, nc net.Conn) {
-	r := &request{conn: &conn{Conn: nc}, who: principal.Of(from)}
+	r := &request{conn: &conn{Conn: nc}, from: from, who: principal.Of(from)}
 	var recheck sync.WaitGroup
 	defer recheck.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -118,6 +149,7 @@ func (s *Server) Serve(ctx context.Context, from ids.Node, nc net.Conn) {
 	err := s.enter(from)
 	if err == nil {
 		defer s.leave(from)
+		defer func() { s.refund(r, r.charged) }()
 		defer context.AfterFunc(s.stopped, cancel)()
 		err = s.admit(ctx, r)
 	}
@@ -146,7 +178,7 @@ func (s *Server) Serve(ctx context.Context, from ids.Node, nc net.Conn) {
 func (s *Server) admit(ctx context.Context, r *request) error {
 	r.SetReadDeadline(time.Now().Add(requestLimit))
 	defer r.SetReadDeadline(time.Time{})
-	hello, err := r.expect(frameHello, maxSmallFrame)
+	hello, err := expect(r, frameHello, maxSmallFrame)
 	if err != nil {
 		return err
 	}
@@ -162,7 +194,16 @@ func (s *Server) admit(ctx context.Context, r *request) error {
 	} else if _, ok := api.Relayed(r.method); !ok && r.method != jobapi.VerbImages {
 		return errs.E(errs.Unauthorized, "", "", "a client node may not make this request")
 	}
-	m, err := r.expect(frameRequest, limit)
+	var length [4]byte // begins a frame
+	if _, err := io.ReadFull(r, length[:]); err != nil {
+		return err
+	}
+	size := min(int(binary.BigEndian.Uint32(length[:])), limit)
+	if err := s.charge(r, size); err != nil {
+		io.CopyN(io.Discard, r, int64(size)) // the client reads the refusal only after it has sent everything
+		return err
+	}
+	m, err := expect(io.MultiReader(bytes.NewReader(length[:]), r), frameRequest, limit)
 	if err != nil {
 		return err
 	}
@@ -263,6 +304,12 @@ func (s *Server) call(ctx context.Context, r *request, m api.Method) error {
 			}
 			return r.people.ToTree.Of(idmap.User, uid)
 		})
+		if size := protobuf.Size(resp); size > maxSmallFrame { // the result of a change is small, and must arrive
+			if err := s.charge(r, size); err != nil {
+				return err
+			}
+			defer s.refund(r, size)
+		}
 		b, err := protobuf.Marshal(resp)
 		if err != nil {
 			return err
@@ -275,6 +322,9 @@ func (s *Server) call(ctx context.Context, r *request, m api.Method) error {
 func (s *Server) run(ctx context.Context, r *request) error {
 	var a jobapi.Ask
 	if err := wire.Unmarshal(r.body, &a); err != nil {
+		return err
+	}
+	if err := s.charge(r, wordBytes*(len(a.Program.Argv)+len(a.Program.Env))); err != nil {
 		return err
 	}
 	if err := agent.Confine(&a, r.cred); err != nil {
