@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
@@ -14,11 +15,15 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 )
 
-// Records are small files of a client node, which it can do without: a CBOR value, followed by its CRC-32.
+// Records are small files of a client node, which it can do without: recordMagic, a CBOR value, and the CRC-32
+// of both.
 const (
 	FileCatalog = "catalog"            // the members, volumes and settings, as last fetched
 	FileOwner   = DirLogins + "/owner" // whom the mount belongs to
 )
+
+// recordMagic ends with the version.
+const recordMagic = "unumrec1"
 
 // maxRecord bounds a record, in bytes.
 const maxRecord = 16 << 20
@@ -29,6 +34,7 @@ func (dir Dir) SaveRecord(name string, v any) error {
 	if err != nil {
 		return err
 	}
+	b = append([]byte(recordMagic), b...)
 	return pki.Save(dir.FS, dir.Join(name), binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)))
 }
 
@@ -47,7 +53,11 @@ func (dir Dir) LoadRecord(name string, v any) error {
 	if n < 0 || binary.BigEndian.Uint32(b[n:]) != crc32.ChecksumIEEE(b[:n]) {
 		return errs.E(errs.Corrupt, "load", dir.Join(name), "the checksum is wrong")
 	}
-	return errs.Wrap(wire.Unmarshal(b[:n], v), "load", dir.Join(name))
+	value, known := bytes.CutPrefix(b[:n], []byte(recordMagic))
+	if !known {
+		return errs.E(errs.NotSupported, "load", dir.Join(name), "another version of unum has written it")
+	}
+	return errs.Wrap(wire.Unmarshal(value, v), "load", dir.Join(name))
 }
 
 // RemoveRecord removes a record durably, if it exists.
