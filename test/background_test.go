@@ -90,6 +90,8 @@ func TestBackground(t *testing.T) {
 		sentence(t, "twice: "+verb, r, 125, "the daemon is already running: process "+strconv.Itoa(pid), "try: unum status")
 	}
 
+	sentence(t, "join as a member", c.run("n1", "UNUM join n1:7400 $(UNUM token --quiet)"), 125, "already a member of that cluster", "unum leave")
+
 	// Who wanted to join, and typed up first, is told all that it takes.
 	join := s.start("join 127.0.0.1:1 " + strings.TrimSpace(c.must("n1", "UNUM token --quiet")))
 	undo := "sudo unum down && sudo rm -r " + s.dir() + ", then join again"

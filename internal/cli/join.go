@@ -80,7 +80,7 @@ func joining(as func(*starting)) *cobra.Command {
 				token = string(b)
 			}
 			if !repair {
-				if err := elsewhere(cmd.Context(), c, token); err != nil {
+				if err := checkNotMember(cmd.Context(), c, token); err != nil {
 					return err
 				}
 			}
@@ -107,9 +107,9 @@ func joining(as func(*starting)) *cobra.Command {
 	return cmd
 }
 
-// elsewhere says what to do first if this machine runs as a node of another cluster than
-// the token's: mostly one of its own, by an up that was one too many.
-func elsewhere(ctx context.Context, c node.Config, token string) error {
+// checkNotMember says what to do if this machine already runs a node: of the token's cluster, or of another, often
+// its own after a mistaken unum up.
+func checkNotMember(ctx context.Context, c node.Config, token string) error {
 	running, err := runningSettings(ctx)
 	if err != nil || running == nil {
 		return nil // whoever takes the pid file, or joins, says what is wrong
@@ -119,7 +119,10 @@ func elsewhere(ctx context.Context, c node.Config, token string) error {
 			c.Dir = v.Value
 		}
 	}
-	if _, err := node.Joined(c, token); !errs.Has(err, errs.Exists) {
+	if member, err := node.Joined(c, token); member {
+		return errs.E(errs.Busy, "join", "", "this machine is already a member of that cluster, and its daemon is running").
+			WithRemedy("unum status; to join as another kind of node, run sudo unum leave first")
+	} else if !errs.Has(err, errs.Exists) {
 		return nil
 	}
 	st, err := getStatus(ctx)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"time"
@@ -79,6 +80,7 @@ The output is a list of shell variables, which S3 clients read from the environm
 				if err != nil {
 					return err
 				}
+				warnIfReadable(os.Stderr, os.Stdout)
 				k := toAccessKeyJSON(r.Key)
 				if k.Secret = r.Secret; asJSON {
 					return printJSON(k)
@@ -92,6 +94,13 @@ The output is a list of shell variables, which S3 clients read from the environm
 	cmd.Flags().Var(units.DurationFlag(&life, 0), "expires", "how long the key is valid; 0 means until it is revoked")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
+}
+
+// warnIfReadable warns if out, which is about to get a secret, is a file that other users may read.
+func warnIfReadable(w io.Writer, out *os.File) {
+	if info, err := out.Stat(); err == nil && info.Mode().IsRegular() && info.Mode()&0o044 != 0 {
+		fmt.Fprintf(w, "unum: warning: the secret goes to a file that other users may read (mode %o)\ntry: chmod 600 on that file, and umask 077 next time\n", info.Mode().Perm())
+	}
 }
 
 func keyList() *cobra.Command {

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -18,8 +19,16 @@ import (
 const maxText = 32 << 20
 
 func cannotMerge(format string, args ...any) error {
-	return errs.E(errs.Invalid, "", "", format, args...).
-		WithRemedy("unum conflicts show PATH; then choose --mine, --theirs or --both, or edit the file and remove the copy with --theirs")
+	return errs.E(errs.Invalid, "", "", format, args...)
+}
+
+// withAlternatives adds a remedy to an error of cannotMerge.
+func (c Conflict) withAlternatives(err error) error {
+	if e, ok := err.(*errs.Error); ok && e.Class == errs.Invalid && e.Remedy == "" {
+		return e.WithRemedy("unum conflicts show '%s'; then choose --mine, --theirs or --both, or edit the file and remove the copy with --theirs",
+			strings.ReplaceAll(c.Path, "'", `'\''`))
+	}
+	return err
 }
 
 // isBinary looks for control characters that text in an 8-bit encoding does not have.

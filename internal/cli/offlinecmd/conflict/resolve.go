@@ -75,7 +75,7 @@ func (c Conflict) Resolve(ctx context.Context, choice Choice, base func() ([]byt
 	case theirs != nil && c.Kind == mirror.RemovedThere && !startsWith(c.Path, placeholder):
 		return refuse("another file has taken the name since")
 	case choice == Merge:
-		return c.merge(ctx, base)
+		return c.withAlternatives(c.merge(ctx, base))
 	case len(c.Suffixes) > 0 && isFile(mine) && (theirs == nil || isFile(theirs)):
 		return c.replaceDatabase(theirs != nil)
 	}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline/mirror"
 )
@@ -140,7 +141,7 @@ func TestPermissionsStay(t *testing.T) {
 			c := setUp(t, files{"f": theirText, "c": myText})
 			must(t, os.Chmod(c.Path, 0o750))
 			if want != "" && unix.Setxattr(c.Path, meta.AccessList, []byte(want), 0) != nil {
-				t.Skip("the temporary directory has no ACLs")
+				testenv.Missing(t, "needs ACLs in the temporary directory")
 			}
 			must(t, c.Resolve(t.Context(), choice, ancestor(abc)))
 			info, err := os.Stat(c.Path)
@@ -205,4 +206,13 @@ func TestDirectoryReplacedByLink(t *testing.T) {
 		t.Error("followed the link")
 	}
 	expect(t, top, all)
+}
+
+func TestMergeHintNamesTheFile(t *testing.T) {
+	for _, mine := range []string{"overlapping\n", "\x00"} {
+		c := setUp(t, files{"f": theirText, "c": mine})
+		if err := c.Resolve(t.Context(), Merge, ancestor(abc)); err == nil || !strings.Contains(err.Error(), "show '"+c.Path+"';") {
+			t.Errorf("%q: %v", mine, err)
+		}
+	}
 }
