@@ -41,14 +41,18 @@ func (c *cluster) awaitCondition(node, code string) {
 	until(c.t, node+" reports "+code, 40*time.Second, func() bool { return strings.Contains(c.run(node, "UNUM status").out, " "+code+": ") })
 }
 
-// TestLaptop follows a client through logins, a reboot without a network and its removal.
+// TestLaptop follows a client through joining, logins, a reboot without a network and its removal.
 func TestLaptop(t *testing.T) {
 	t.Parallel()
-	c, laptop := upWithClient(t, 1)
+	c, laptop := up(t, 1), "n2"
+	c.lab("add", "--client", "--no-join")
+	c.must(laptop, "UNUM join -d --client --config '' --log-file /run/unum.log n1:7400 "+c.must("n1", "UNUM token --client --quiet"))
+	c.lab("login")
 	c.must(laptop, asUID(1000, "seq 500000 > /unum/ana/f")+"; grep ' /unum .*nosuid,nodev' /proc/mounts")
 	c.prints("n1", "seq 500000 | cmp - /unum/ana/f && stat -c %u:%g /unum/ana/f && echo new > /unum/ana/f", "1000:1000")
 	c.prints(laptop, "cat /unum/ana/f; "+asUID(1234, "stat /unum/ana/f || ls /unum || echo refused"), "new\nrefused")
 	c.must("n1", "UNUM volume create v && UNUM volume set v --quota 1MiB && chown 1000 /unum/v")
+	until(t, "the client knows the quota", time.Minute, func() bool { return c.run(laptop, "df -k --output=size /unum/v | grep -w 1024").code == 0 })
 	c.prints(laptop, "head -c 3M /dev/urandom 2>&1 > /unum/v/f | grep -c 'No space'; df -k --output=size /unum/v | sed 1d | tr -dc 0-9; rm /unum/v/f", "1\n1024")
 	c.behaveAsUser("n1", laptop, "/unum/ana/behave", func() {})
 
@@ -69,6 +73,7 @@ func TestLaptop(t *testing.T) {
 	c.lab("clock", laptop, "-25h")
 	c.lab("start", laptop)
 	until(t, "the client is healthy without a network", time.Minute, func() bool { return c.run(laptop, "UNUM status --healthy").code == 0 })
+	c.awaitCondition(laptop, "disconnected")
 	c.prints(laptop, "grep -c ' /unum ' /proc/mounts; UNUM status | grep -c 'for user ana\\| disconnected: '", "1\n2")
 	c.lab("heal")
 	c.must(laptop, "echo back > /unum/ana/f && sync /unum/ana/f")

@@ -21,6 +21,7 @@ type AddOptions struct {
 	Kind     Kind          // "": Store
 	Root     string        // the directory that they see as /; "": the machine's
 	Parallel bool          // start all at the same time, not one after the other
+	NoJoin   bool          // only power them on; Start joins them
 	NoWait   bool          // do not wait for their health
 	Timeout  time.Duration // for all of it; 0: the same as Up
 	Progress io.Writer     // nil: none
@@ -79,6 +80,9 @@ func (l *Lab) Add(ctx context.Context, o AddOptions) ([]string, error) {
 	}
 	say := o.progress(began)
 	say("%s: powered on", strings.Join(names, ", "))
+	if o.NoJoin {
+		return names, nil
+	}
 	if o.Parallel {
 		return names, l.join(ctx, names, !o.NoWait, say)
 	}

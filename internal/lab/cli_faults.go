@@ -300,6 +300,7 @@ func addCommand(open opener) *cobra.Command {
 	f.BoolVar(&client, "client", false, "add clients, which only use the cluster")
 	f.StringVar(&o.Root, "root", "", "use `DIR` as the nodes' root directory, without modifying it")
 	f.BoolVar(&o.Parallel, "parallel", false, "join all nodes at once; their node IDs are then assigned in arbitrary order")
+	f.BoolVar(&o.NoJoin, "no-join", false, "only power the machines on, so that you can run unum join there yourself")
 	f.BoolVar(&o.NoWait, "no-wait", false, "do not wait until the new nodes are healthy")
 	f.Var(units.DurationFlag(&o.Timeout, defaultTimeout), "timeout", "give up after this time")
 	return c
