@@ -72,7 +72,7 @@ func TestClientJobs(t *testing.T) {
 	if out, code := c.sh("n3", "cd /; until test -s /run/ended; do sleep 0.05; done; cat /run/ended; UNUM run true"); code != 125 || !strings.HasPrefix(out, "125\n") || !strings.Contains(out, "disabled") {
 		t.Errorf("a disabled user: exit code %d and %q", code, out)
 	}
-	c.qFails("n1", "unum audit", 0, "relay run")
+	c.qUntil("n1", "unum audit | grep -o 'relay run' | uniq", "relay run")
 }
 
 // TestClientRoams gives a client a slow link, a link that flaps, and a new address.

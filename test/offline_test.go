@@ -86,6 +86,7 @@ func TestOffline(t *testing.T) {
 	c.offlineVolume("work", `seq 9 > notes.txt; sqlite3 db 'pragma journal_mode=wal; create table t(x)'
 		git init -q --bare -b main repo.git; git init -q -b main there; git -C there commit -q --allow-empty -m first
 		git -C there push -q ../repo.git main; git clone -q --no-hardlinks repo.git here`, laptop)
+	c.awaitOffline(laptop, "cold", "connected")
 	c.prints(laptop, "UNUM keep --watch cat /unum/cold/d/watched 2>/dev/null; UNUM keep /unum/ana 2>&1 | grep -c 'offline yes'", "1\n1")
 	stop := c.keepWriting(laptop, "work")
 

@@ -125,7 +125,7 @@ func TestCallsReachAClient(t *testing.T) {
 	r.down.Store(true)
 	until(t, 20*time.Second, "the client notices the outage", func() bool { return !client.Connected(1) })
 	for _, method := range []string{"echo", "bulk"} { // waiting for a connection would give Timeout
-		if _, err := client.Call(within(t, awayWait/2), 1, method, nil, nil, nil); !errs.Has(err, errs.Unavailable) {
+		if _, err := client.Call(within(t, dialLimit/2), 1, method, nil, nil, nil); !errs.Has(err, errs.Unavailable) {
 			t.Errorf("%s without a network: %v", method, err)
 		}
 	}

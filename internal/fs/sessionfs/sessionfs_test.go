@@ -95,6 +95,7 @@ func TestFailedCloseKeepsBothVersions(t *testing.T) {
 	w.sh(`echo old >a/f; seq 300000 >want; touch full
 		if cp want a/f 2>err; then exit 1; fi; grep -q 'close.*No space' err
 		test "$(cat a/f b/f | xargs)" = "old old"`)
+	testenv.Await(t, "the release", func() bool { return len(w.a.lost.List()) > 0 })
 	var kept []byte
 	rests := w.a.lost.List()
 	if len(rests) != 1 {
