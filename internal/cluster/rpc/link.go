@@ -52,7 +52,8 @@ type link struct {
 	out     *queue
 	ctx     context.Context // ends with the link; its cause says why
 	cancel  context.CancelCauseFunc
-	ping    func() // asks the peer for a sign of life; never blocks
+	ping    func()  // asks the peer for a sign of life; never blocks
+	waiters waiters // on the mux lane
 
 	over    int64         // when the watch first saw that the certificate had ended; the watch's
 	acked   uint64        // bytes acknowledged at the last sign of life; the watch's

@@ -444,7 +444,7 @@ func (e *Endpoint) connect(to ids.Node, addrs []string, kind laneKind) (*link, *
 	if kind != laneMux {
 		return l, nil, nil
 	}
-	session, err := yamux.Client(newMuxConn(raw, conn), l.yamuxConfig())
+	session, err := yamux.Client(newMuxConn(l), l.yamuxConfig())
 	if err != nil {
 		c.Close()
 		return nil, nil, errs.E(errs.Invalid, "connect", whom, "%w", err)

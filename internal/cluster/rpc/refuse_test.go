@@ -437,7 +437,7 @@ func FuzzStream(f *testing.F) {
 			defer close(ended)
 			ys, err := server.AcceptStream()
 			if err == nil {
-				e.serveStream(l, ys)
+				e.serveStream(l, muxStream{ys, &l.waiters})
 			}
 		}()
 		ys, err := client.OpenStream()

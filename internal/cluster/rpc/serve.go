@@ -150,7 +150,7 @@ func (e *Endpoint) serve(c net.Conn, conf *tls.Config, known func()) {
 		l.run()
 		return
 	}
-	session, err := yamux.Server(newMuxConn(raw, conn), l.yamuxConfig())
+	session, err := yamux.Server(newMuxConn(l), l.yamuxConfig())
 	if err != nil {
 		l.close(err)
 		return

@@ -70,12 +70,28 @@ func (l *link) yamuxConfig() *yamux.Config {
 type muxConn struct {
 	net.Conn // TLS over raw
 	raw      *rawConn
+	waiters  *waiters
 	data     bool // data of a header written before comes next
 }
 
-func newMuxConn(raw *rawConn, conn net.Conn) *muxConn {
-	raw.hold(bulkBuffer) // a chunk and what is around it
-	return &muxConn{Conn: conn, raw: raw}
+func newMuxConn(l *link) *muxConn {
+	l.raw.hold(bulkBuffer) // a chunk and what is around it
+	return &muxConn{Conn: l.conn, raw: l.raw, waiters: &l.waiters}
+}
+
+// Read expires the waiters before yamux learns of a failure.
+func (c *muxConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n == 0 && err != nil {
+		c.waiters.expire()
+	}
+	return n, err
+}
+
+// Close expires them if yamux shuts down for another reason.
+func (c *muxConn) Close() error {
+	c.waiters.expire()
+	return c.Conn.Close()
 }
 
 func (c *muxConn) Write(p []byte) (int, error) {
@@ -100,6 +116,7 @@ func (c *muxConn) Write(p []byte) (int, error) {
 func (e *Endpoint) attach(l *link, s *yamux.Session) {
 	context.AfterFunc(l.ctx, func() {
 		l.close(context.Cause(l.ctx))
+		l.waiters.expire()
 		s.Close()
 	})
 	var asking atomic.Bool
@@ -147,15 +164,16 @@ func (e *Endpoint) dialPeer(ctx context.Context, to ids.Node, service string) (n
 		return nil, errs.Wrap(err, "open "+service, "")
 	}
 	ln.mu.Lock()
-	session := ln.session // l's or a later one's
+	session, waiters := ln.session, &ln.link.waiters // l's or a later one's
 	ln.mu.Unlock()
 	l.waiting.Add(1)
 	defer l.waiting.Add(-1)
-	ys, err := session.OpenStream()
+	opened, err := session.OpenStream()
 	if err != nil {
 		free()
 		return nil, errs.Wrap(lost(to, err), "open "+service, "")
 	}
+	ys := muxStream{opened, waiters}
 	stop := context.AfterFunc(ctx, func() { ys.SetDeadline(time.Unix(1, 0)) })
 	err = wire.WriteFrame(ys, frameOpen, wire.MustMarshal(openHeader{Service: service}), nil)
 	var f wire.Frame
@@ -192,13 +210,13 @@ func (e *Endpoint) serveStreams(l *link, s *yamux.Session) {
 			l.close(errs.E(errs.Busy, "", l.peer.String(), "more than %d streams", maxClientStreams))
 			return
 		}
-		if !e.spawn(func() { e.serveStream(l, ys) }) {
+		if !e.spawn(func() { e.serveStream(l, muxStream{ys, &l.waiters}) }) {
 			ys.Close()
 		}
 	}
 }
 
-func (e *Endpoint) serveStream(l *link, ys *yamux.Stream) {
+func (e *Endpoint) serveStream(l *link, ys muxStream) {
 	busy := l.serving.Add(1) > 2*laneMux.inHand()
 	defer l.serving.Add(-1)
 	c := e.newStream(ys, l.peer, func() {})
@@ -280,7 +298,7 @@ func (e *Endpoint) dialSelf(service string) (net.Conn, error) {
 // run concurrently with writes and Close.
 type stream struct {
 	e      *Endpoint
-	ys     *yamux.Stream
+	ys     muxStream
 	peer   ids.Node
 	free   func() // gives back the place at the dialler
 	closed atomic.Bool
@@ -296,7 +314,7 @@ type stream struct {
 	werr error // why nothing more can be written
 }
 
-func (e *Endpoint) newStream(ys *yamux.Stream, peer ids.Node, free func()) *stream {
+func (e *Endpoint) newStream(ys muxStream, peer ids.Node, free func()) *stream {
 	return &stream{e: e, ys: ys, peer: peer, free: free}
 }
 
