@@ -109,7 +109,11 @@ func parseItems(name, dir string, r io.Reader) ([]item, error) {
 				services = append(services, s)
 			}
 		},
-		//SCHEDULE
+		"schedule": func(all value) {
+			for _, v := range all.entries("[schedule.NAME]") {
+				schedules = append(schedules, parseSchedule(v, dir))
+			}
+		},
 	})
 	if root.doc.err == nil && len(services)+len(schedules) == 0 {
 		return nil, errs.E(errs.Invalid, "", name, "the file has no [service.NAME] or [schedule.NAME]")
@@ -155,7 +159,7 @@ func parseService(table value, dir string) *serviceItem {
 }
 
 func (s *serviceItem) plan(in *invocation, dryRun bool) error {
-	if !dryRun {
+	if !dryRun || s.req.Spec.Image == "" {
 		if err := in.resolve(s.req); err != nil {
 			return err
 		}

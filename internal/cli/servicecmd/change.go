@@ -64,7 +64,7 @@ func (in *invocation) resolve(req *api.PutServiceRequest) error {
 		return nil
 	}
 	a := jobapi.Ask{Program: jobapi.Program{Argv: spec.Command, Env: spec.Env, Cwd: []byte(cmp.Or(string(spec.Dir), "/"))},
-		Detach: true, Restart: true, Image: jobapi.Image{Ref: spec.Image}, SetEnv: convert[string](spec.Env)}
+		Detach: true, Restart: true, Root: jobapi.RootHere, Image: jobapi.Image{Ref: spec.Image}, SetEnv: convert[string](spec.Env)}
 	for _, label := range spec.Labels {
 		key, value, _ := strings.Cut(label, "=")
 		a.Labels = append(a.Labels, jobapi.Label{Key: key, Value: value})

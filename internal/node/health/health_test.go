@@ -302,7 +302,7 @@ func TestTableIsWhole(t *testing.T) {
 		}
 		return string(b)
 	}
-	doc, decide, tests := read(filepath.FromSlash("../../../docs/reference/health.md")), read("decide.go")+read("client.go"), read("health_test.go")
+	doc, decide, tests := read(filepath.FromSlash("../../../docs/reference/health.md")), read("decide.go")+read("client.go")+read("services.go")+read("service_network.go"), read("health_test.go")
 	consts := regexp.MustCompile(`(?m)^\t(\w+)\s+Code = "([a-z-]+)"$`).FindAllStringSubmatch(read("health.go"), -1)
 	if len(consts) != len(table) || len(consts) == 0 {
 		t.Fatalf("%d codes, %d in the table", len(consts), len(table))

@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"slices"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/unum-os/unum/internal/base/metric"
@@ -9,11 +11,10 @@ import (
 
 // Summary is a service as the local replica of the cluster state shows it, without health checks.
 type Summary struct {
-	Name     string
-	VM       bool
-	Wanted   int
-	Ready    int // replicas that run and have been healthy
-	Failures uint64
+	Name   string
+	VM     bool
+	Wanted int
+	Ready  int // replicas that run and have been healthy
 	// Degraded says that replicas are missing, and that a start or an update in good order does not explain it.
 	Degraded bool
 }
@@ -22,7 +23,7 @@ type Summary struct {
 func (c *Controller) Summaries() (out []Summary) {
 	all, _ := c.recorded("") // the leader reports a record that cannot be read
 	for _, s := range all {
-		sum, waits := Summary{Name: s.Name, VM: s.VM, Failures: s.Failure.Count}, false
+		sum, waits := Summary{Name: s.Name, VM: s.VM}, false
 		if !s.Removing && !s.Disabled {
 			sum.Wanted = int(s.Wanted)
 		}
@@ -43,16 +44,19 @@ func (c *Controller) Summaries() (out []Summary) {
 
 // Collectors returns the metrics, which are the same on every storage node.
 func (c *Controller) Collectors() []prometheus.Collector {
-	each := func(f func(Summary) int) func(func(string, float64)) {
-		return func(yield func(string, float64)) {
+	total := func(of func(Summary) int) func() float64 {
+		return func() (sum float64) {
 			for _, s := range c.Summaries() {
-				yield(s.Name, float64(f(s)))
+				sum += float64(of(s))
 			}
+			return sum
 		}
 	}
 	return []prometheus.Collector{
-		metric.Gauges("unum_service_replicas_wanted", "Replicas that a service should have.", "service", each(func(s Summary) int { return s.Wanted })),
-		metric.Gauges("unum_service_replicas_ready", "Replicas that run and have been healthy.", "service", each(func(s Summary) int { return s.Ready })),
-		metric.Counters("unum_service_failures_total", "Replicas that ended, stayed unhealthy or could not start.", "service", each(func(s Summary) int { return int(s.Failures) })),
+		metric.Gauge("unum_service_replicas_wanted", "Replicas that the cluster should have.", total(func(s Summary) int { return s.Wanted })),
+		metric.Gauge("unum_service_replicas_ready", "Replicas in the cluster that run and have been healthy.", total(func(s Summary) int { return s.Ready })),
+		metric.Gauge("unum_service_degraded", "Services and virtual machines that lack replicas.", func() float64 {
+			return float64(len(slices.DeleteFunc(c.Summaries(), func(s Summary) bool { return !s.Degraded })))
+		}),
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/service/controller"
+	"github.com/unum-os/unum/internal/service/secret"
 	"github.com/unum-os/unum/internal/service/servicestate"
 )
 
@@ -68,6 +69,9 @@ func (sv *Server) check(ctx context.Context, was, s *servicestate.Service) error
 		} else if err != nil {
 			return err
 		}
+	}
+	if err := secret.Check(sv.cfg.State.View(), s.Owner, v.Spec.Secrets); err != nil {
+		return err
 	}
 	if v.Address != "" {
 		if err := sv.cfg.Network.CheckAddress(ctx, s.Name, v.Address); err != nil {

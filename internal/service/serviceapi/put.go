@@ -135,6 +135,7 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 	if len(v.Ports) > 0 && !v.HostNetwork {
 		l.Net = &jobstate.Network{Mode: jobstate.PrivateNetwork}
 	}
+	l.Secrets = spec.Secrets
 	sv.addDefaultEnv(s, v, l)
 	return l, nil
 }
@@ -196,12 +197,18 @@ func (sv *Server) addDefaultEnv(s *servicestate.Service, v *servicestate.Version
 	if v.Spec.Image != "" { // it has its own accounts and locales
 		return
 	}
-	add("LANG", "C.UTF-8")
-	if u, err := user.LookupId(fmt.Sprint(l.As.Home.UID)); err == nil {
-		add("HOME", u.HomeDir)
-		add("USER", u.Username)
-		add("LOGNAME", u.Username)
+	for key, value := range StandardEnv(l.As.Home.UID) {
+		add(key, value)
 	}
+}
+
+// StandardEnv returns the environment that a local user's services get instead of the caller's.
+func StandardEnv(uid uint32) map[string]string {
+	env := map[string]string{"PATH": defaultPath, "LANG": "C.UTF-8"}
+	if u, err := user.LookupId(fmt.Sprint(uid)); err == nil {
+		env["HOME"], env["USER"], env["LOGNAME"] = u.HomeDir, u.Username, u.Username
+	}
+	return env
 }
 
 // SetLaunch completes l as the launch specification of a replica of s, and stores it in v.
