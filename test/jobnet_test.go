@@ -45,14 +45,15 @@ func upLAN(t *testing.T) lanLab {
 	testenv.CRIU(t, criu.Find)
 	c := lanLab{moves{up(t, 3)}}
 	c.refuses("UNUM run --net true", "no pool")
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.must("n1", fmt.Sprintf("cp %s /unum/worker && UNUM record put settings/net-pool %s-%s", self, c.host(220), c.host(221)))
+	c.must("n1", "UNUM record put settings/net-pool "+c.host(220)+"-"+c.host(221))
+	testenv.Self(t, c.program())
+	t.Cleanup(func() { os.Remove(c.program()) })
 	c.ownTemp(three...)
 	return c
 }
+
+// program is outside /unum, so that it keeps running on a node that is cut off.
+func (c lanLab) program() string { return "/var/lib/unum-lab/" + c.name + "/worker" }
 
 func (c lanLab) host(n byte) string {
 	a := c.labNodes()[0].Addr.As4()
@@ -69,7 +70,7 @@ func (c lanLab) refuses(script, want string) {
 
 // serve starts an echo server from a node, and returns its job.
 func (c lanLab) serve(home, flags string) string {
-	return strings.TrimSpace(c.must(home, "cd /unum && UNUM run --detach "+flags+" "+asWorker+"echo-server /unum/worker"))
+	return strings.TrimSpace(c.must(home, "cd / && UNUM run --detach "+flags+" "+asWorker+"echo-server "+c.program()))
 }
 
 // inNetworkOf calls f in a node's network namespace.
