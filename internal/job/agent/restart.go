@@ -45,15 +45,15 @@ const (
 // Busy: it is not its time yet, or no node can take it.
 func (h *Home) Give(ctx context.Context, r jobstate.Job) error {
 	l, err := storedLaunch(&r)
-	if err != nil {
-		return err
-	}
 	c, due := Candidate{Launch: l, Home: r.Home, Avoid: r.Before}, restartTime(&r)
 	if l.Replica != nil { // it lives for years, and the nodes that it has lost must not slow its next failover
 		c.Crowding, due = h.cfg.Crowding(l.Replica.Service, r.ID), time.Unix(0, r.Start).Add(restFirst)
 	}
 	if left := due.Sub(h.cfg.Clock.Wall()); left > 0 && left <= restMost { // else a clock is wrong
 		return errs.E(errs.Busy, "", "", "earlier incarnations ended too quickly; the next one starts in %v", left)
+	}
+	if err != nil {
+		return err
 	}
 	if r.Node, r.Receipt, err = h.Choose(ctx, c); err != nil {
 		return errs.E(errs.Busy, "", "", "%w", err)
