@@ -34,7 +34,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	}
 	crlf := strings.ReplaceAll(shop, "\n", "\r\n")
 	utf16, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(crlf)
-	for _, text := range []string{crlf, "\ufeff" + shop, utf16, strings.TrimSpace(shop)} {
+	for _, text := range []string{crlf, strings.ReplaceAll(shop, "\n", "\r"), "\ufeff" + shop, utf16, strings.TrimSpace(shop)} {
 		if got, err := parseItems("f", "/", strings.NewReader(text)); err != nil || !proto.Equal(got[0].(*serviceItem).req, web) {
 			t.Errorf("%q is read differently: %v", text, err)
 		}
@@ -48,6 +48,7 @@ var badFiles = map[string]string{
 	shop + "dir = 'x'":                      "f:13: ",
 	shop + "[service.web]":                  "f:13: ",
 	shop + "user = “ana”":                   "f:13: ",
+	shop + "cpus =\u00a01":                  "no-break space",
 	shop + "replicas = -1":                  "f:13: service.db.replicas: -1 is out of range",
 	shop + "replicas = '2'":                 "f:13: service.db.replicas: want a whole number",
 	shop + "grace = 10":                     "f:13: service.db.grace: want a time",

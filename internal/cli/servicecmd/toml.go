@@ -47,13 +47,16 @@ func readDocument(name string, r io.Reader) (value, error) {
 	} else if len(text) > maxFile {
 		return value{}, errs.E(errs.TooLarge, "", name, "the file is larger than %v", units.Size(maxFile))
 	}
-	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")) // also within a script in a multi-line string
+	text = []byte(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text))) // also within a script in a multi-line string
 	doc := &document{name: name, text: text, offsets: map[string]int{}}
 	repeated, root := doc.locate(), map[string]any{}
 	if err := toml.Unmarshal(text, &root); err != nil {
 		if syntax, ok := errors.AsType[*toml.DecodeError](err); ok {
 			line, _ := syntax.Position()
 			name += fmt.Sprint(":", line)
+			if lines := bytes.Split(text, []byte("\n")); line <= len(lines) && bytes.ContainsAny(lines[line-1], "\u00a0“”‘’") {
+				err = fmt.Errorf("%w; the line has a no-break space or typographic quotes", err)
+			}
 		} else if repeated != 0 { // the decoder does not say where
 			name = doc.at(repeated)
 		}
