@@ -36,10 +36,13 @@ func labHooks() lab.Hooks {
 			// The machine's settings are not those of the lab's nodes. Where they are they
 			// find out, as most machines do.
 			common := []string{"--config", "", "--dir", n.DataDir, "--mount", n.Mount, "--share", "0.34"}
+			if n.Kind == lab.Guest {
+				common = append(common, "--suspend-command", lab.SuspendCommand, "--wake", n.MAC)
+			}
 			if !n.Fresh || n.First {
 				return append([]string{exe, "up"}, common...)
 			}
-			how := map[lab.Kind][]string{lab.Store: {"join"}, lab.Client: {"join", "--client"}, lab.Witness: {"witness"}}[n.Kind]
+			how := map[lab.Kind][]string{lab.Store: {"join"}, lab.Guest: {"join", "--no-store"}, lab.Client: {"join", "--client"}, lab.Witness: {"witness"}}[n.Kind]
 			argv := append([]string{exe}, how...)
 			return append(append(argv, n.Peer.String()+":7400", n.Token), common...)
 		},

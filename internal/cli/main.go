@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
+	"github.com/unum-os/unum/internal/cli/powercmd"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/cli/servicecmd"
@@ -93,7 +94,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 	group("services", "Keep services running", append(servicecmd.Commands(exit),
 		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)))...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
-		balanceCommand(), policyCommand(), simCommand())...)
+		balanceCommand(), powercmd.Command(nodeNames), policyCommand(), simCommand())...)
 	group("files", "Manage files and volumes", volumeCommand(), dfCommand(), duCommand(), fsckCommand(), lostCommand())
 	group("offline", "Work without a network", offlinecmd.Commands(exit)...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())

@@ -60,6 +60,9 @@ func printNodes(out io.Writer, st *api.StatusResponse) error {
 		if j.Drained {
 			j.State += ",drained"
 		}
+		if j.Power != "" {
+			j.State += "," + j.Power
+		}
 		if j.Reserved {
 			j.State += ",reserved"
 		}

@@ -105,6 +105,8 @@ func newPriceList(members []*api.Member, r *api.LoadsResponse) priceList {
 			if q, ok := quotes[id]; ok {
 				row.set(q)
 			}
+		case m.Power != "":
+			row.Status = m.Power
 		case !m.Alive:
 			row.Status = "down"
 		case slices.Contains(r.Drained, m.Id):

@@ -40,8 +40,8 @@ func (l *Lab) Add(ctx context.Context, o AddOptions) ([]string, error) {
 	if o.Count < 0 || o.Count > MaxNodes {
 		return nil, errs.E(errs.Invalid, "lab add", l.name, "%d nodes: want 1 to %d", o.Count, MaxNodes)
 	}
-	if !slices.Contains([]Kind{Store, Witness, Client}, o.Kind) {
-		return nil, errs.E(errs.Invalid, "lab add", string(o.Kind), "want %s, %s or %s", Store, Witness, Client)
+	if !slices.Contains([]Kind{Store, Guest, Witness, Client}, o.Kind) {
+		return nil, errs.E(errs.Invalid, "lab add", string(o.Kind), "want %s, %s, %s or %s", Store, Guest, Witness, Client)
 	}
 	if o.Timeout == 0 {
 		o.Timeout = defaultTimeout

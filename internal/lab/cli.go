@@ -125,6 +125,7 @@ processes are killed. No program receives a signal beforehand.`,
 		statusCommand(open), logsCommand(open), addCommand(open), wipeCommand(open), connectCommand(open), loginCommand(open),
 	)
 	root.AddCommand(faultCommands(open)...)
+	root.AddCommand(suspendCommands(open)...)
 	return root
 }
 
@@ -208,7 +209,8 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 		}),
 	}
 	c.Flags().IntVar(&cfg.Nodes, "nodes", DefaultNodes, "number of storage nodes")
-	c.Flags().BoolVar(&cfg.Witness, "witness", false, "add a witness, numbered after the storage nodes")
+	c.Flags().IntVar(&cfg.NoStore, "no-store", 0, "number of compute-only nodes, numbered after the storage nodes")
+	c.Flags().BoolVar(&cfg.Witness, "witness", false, "add a witness, numbered after the nodes that run jobs")
 	c.Flags().IntVar(&cfg.Clients, "clients", 0, "number of clients, numbered last")
 	c.Flags().StringVar(&cfg.Dir, "dir", "", "directory for disks, logs and state (default "+defaultBase+"/NAME)")
 	c.Flags().Var(&size, "disk-size", "size of each node's disk; only written data takes up space")

@@ -259,7 +259,7 @@ and resets the boot-time offset.`,
 
 func addCommand(open opener) *cobra.Command {
 	var o AddOptions
-	var witness, client bool
+	var witness, client, guest bool
 	c := &cobra.Command{
 		Use: "add", Short: "Add nodes to a lab and wait until they are healthy",
 		Example: "  unum lab add\n  unum lab add --count 2 --client\n  unum lab add --count 100 --parallel --timeout 5m",
@@ -272,6 +272,10 @@ func addCommand(open opener) *cobra.Command {
 			switch {
 			case witness && client:
 				return errs.E(errs.Invalid, "lab add", l.name, "a node is a witness or a client, not both")
+			case guest && (witness || client):
+				return errs.E(errs.Invalid, "lab add", l.name, "a compute-only node is neither a witness nor a client")
+			case guest:
+				o.Kind = Guest
 			case witness:
 				o.Kind = Witness
 			case client:
@@ -296,6 +300,7 @@ func addCommand(open opener) *cobra.Command {
 	}
 	f := c.Flags()
 	f.IntVar(&o.Count, "count", 1, "number of nodes to add")
+	f.BoolVar(&guest, "no-store", false, "add compute-only nodes")
 	f.BoolVar(&witness, "witness", false, "add a witness, which votes but stores no files")
 	f.BoolVar(&client, "client", false, "add clients, which only use the cluster")
 	f.StringVar(&o.Root, "root", "", "use `DIR` as the nodes' root directory, without modifying it")

@@ -77,6 +77,9 @@ func InitMain() {
 	srv := newServer()
 	srv.ownRoot = spec.Root != ""
 	go srv.reap()
+	if err := srv.sleep.watchButton(); err != nil {
+		fail(err)
+	}
 	reply("ready")
 	fail(srv.accept(l.(*net.UnixListener)))
 }
@@ -197,6 +200,9 @@ func setUpNode(spec initSpec) error {
 	// A new sysfs shows this network namespace, and new cgroup mounts this cgroup namespace.
 	if err := unix.Mount("sysfs", "/sys", "sysfs", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
 		return fmt.Errorf("/sys: %w", err)
+	}
+	if err := hidePower(); err != nil {
+		return err
 	}
 	mountCgroups(hs)
 	if err := unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {

@@ -43,6 +43,7 @@ type Kind string
 // The kinds. A lab only counts them and tells the hooks.
 const (
 	Store   Kind = "store"   // holds data
+	Guest   Kind = "guest"   // runs jobs, holds none
 	Witness Kind = "witness" // votes, holds none
 	Client  Kind = "client"  // uses the cluster only
 )
@@ -53,6 +54,7 @@ type Node struct {
 	Kind    Kind
 	Index   int        // 1, 2, ...
 	Addr    netip.Addr // its address on the lab's network, until Move gives it another
+	MAC     string
 	DataDir string     // where its disk is mounted, in the node
 	Mount   string     // where the tree is to be mounted, in the node
 	First   bool       // it makes the cluster: no other node has anything on its disk
@@ -88,6 +90,7 @@ type Config struct {
 	Hooks
 	Name     string
 	Nodes    int    // that store
+	NoStore  int    // compute-only nodes, after them
 	Witness  bool   // one more, after these
 	Clients  int    // and so many clients, last
 	Dir      string // images, logs and state; default /var/lib/unum-lab/NAME
@@ -136,6 +139,9 @@ func (c *Config) fill() error {
 	}
 	if c.Nodes < 1 || c.Nodes > MaxNodes {
 		return errs.E(errs.Invalid, "lab up", c.Name, "%d nodes: want 1 to %d", c.Nodes, MaxNodes)
+	}
+	if c.NoStore < 0 || c.NoStore > MaxNodes-c.Nodes {
+		return errs.E(errs.Invalid, "lab up", c.Name, "%d compute-only nodes: a lab can have at most %d nodes in total", c.NoStore, MaxNodes)
 	}
 	if c.Clients < 0 || c.Clients > MaxNodes || len(c.kinds()) > MaxNodes {
 		return errs.E(errs.Invalid, "lab up", c.Name, "%d clients: a lab can have at most %d nodes in total", c.Clients, MaxNodes)
@@ -186,7 +192,7 @@ func (c *Config) fill() error {
 
 // kinds returns the kinds of n1, n2, ...
 func (c *Config) kinds() []Kind {
-	ks := slices.Repeat([]Kind{Store}, c.Nodes)
+	ks := append(slices.Repeat([]Kind{Store}, c.Nodes), slices.Repeat([]Kind{Guest}, c.NoStore)...)
 	if c.Witness {
 		ks = append(ks, Witness)
 	}
@@ -241,6 +247,7 @@ func (s *state) node(name string) (*nodeState, error) {
 func (s *state) info(n *nodeState) Node {
 	return Node{
 		Name: n.Name, Kind: n.Kind, Index: n.Index, Addr: n.Addr, DataDir: s.DataDir, Mount: s.Mount,
+		MAC:   macString(s.mac(n.Index)),
 		First: n.Kind == Store && s.founder() == n, Fresh: n.Fresh, Resources: s.Resources, Lend: map[string]string{workstation: s.Lend}[n.Name],
 	}
 }

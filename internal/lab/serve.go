@@ -21,7 +21,7 @@ import (
 
 // request asks a node's init for something.
 type request struct {
-	Op   string   // exec, daemon, signal (the daemon), status
+	Op   string   // exec, daemon, signal (the daemon), status, suspend, wake
 	Argv []string `json:",omitempty"`
 	Env  []string `json:",omitempty"`
 	Dir  string   `json:",omitempty"`
@@ -37,6 +37,7 @@ type answer struct {
 	Pid    int           `json:",omitempty"`
 	Exit   *int          `json:",omitempty"`
 	Daemon *DaemonStatus `json:",omitempty"`
+	Asleep bool          `json:",omitempty"`
 }
 
 // DaemonStatus says how a node's daemon is.
@@ -54,6 +55,7 @@ const (
 // server is the working part of a node's init.
 type server struct {
 	ownRoot bool // the node does not see the machine's files
+	sleep   sleeper
 
 	mu     sync.Mutex // guards below; held over fork, so that no child ends before it is known
 	procs  map[int]chan int
@@ -63,7 +65,11 @@ type server struct {
 	}
 }
 
-func newServer() *server { return &server{procs: map[int]chan int{}} }
+func newServer() *server {
+	v := &server{procs: map[int]chan int{}}
+	v.sleep.srv = v
+	return v
+}
 
 // reap collects every child that ends: ours, and orphans of the node.
 func (v *server) reap() {
@@ -166,7 +172,16 @@ func (v *server) serve(c *net.UnixConn) error {
 		v.mu.Lock()
 		st := v.daemon.DaemonStatus
 		v.mu.Unlock()
-		return out.Encode(answer{Daemon: &st})
+		return out.Encode(answer{Daemon: &st, Asleep: v.sleep.asleep()})
+	case "suspend", "wake":
+		change := v.sleep.suspend
+		if req.Op == "wake" {
+			change = v.sleep.wake
+		}
+		if err := change(); err != nil {
+			return err
+		}
+		return out.Encode(answer{})
 	case "signal":
 		v.mu.Lock()
 		defer v.mu.Unlock()
@@ -178,6 +193,9 @@ func (v *server) serve(c *net.UnixConn) error {
 		}
 		return out.Encode(answer{Pid: v.daemon.pid})
 	case "exec", "daemon":
+		if v.sleep.asleep() {
+			return fmt.Errorf("the node is asleep; unum lab wake wakes it")
+		}
 		if len(fds) != 3 || len(req.Argv) == 0 {
 			return fmt.Errorf("want a command and 3 descriptors, got %d arguments and %d", len(req.Argv), len(fds))
 		}

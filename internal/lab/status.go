@@ -40,7 +40,7 @@ type NodeStatus struct {
 	Name    string `json:"name"`
 	Kind    Kind   `json:"kind"`
 	Addr    string `json:"addr"`
-	Power   string `json:"power"`  // on, off, or died (it was not switched off)
+	Power   string `json:"power"`  // on, off, asleep, or died (it was not switched off)
 	Daemon  string `json:"daemon"` // running, ended (with Exit), or none
 	Exit    *int   `json:"exit,omitempty"`
 	Healthy bool   `json:"healthy"`
@@ -110,6 +110,10 @@ func (l *Lab) nodeStatus(ctx context.Context, s *state, n *nodeState) NodeStatus
 		ns.Daemon, ns.Exit = "ended", &d.Exit
 		return ns
 	default:
+		return ns
+	}
+	if a.Asleep {
+		ns.Power = "asleep"
 		return ns
 	}
 	if what := s.Paused[n.Name]; what != "" {

@@ -348,7 +348,7 @@ func (l *Lab) daemonRuns(ctx context.Context, node string) (bool, error) {
 func (s *state) canBeHealthy() bool {
 	going, all := 0, 0
 	for _, n := range s.Nodes {
-		if n.Kind == Client || n.Fresh {
+		if n.Kind == Client || n.Kind == Guest || n.Fresh {
 			continue
 		}
 		all++

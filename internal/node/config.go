@@ -54,6 +54,8 @@ type Config struct {
 	Resources queuestate.Amount
 	// Lend says when the node runs guest jobs.
 	Lend lend.Rule
+	// Power says how the node sleeps, and how it wakes others.
+	Power settings.Power
 	// JobsGroup is the control group (version 2) that holds the jobs' groups; empty: the root.
 	JobsGroup string
 	// Repair makes Join set a damaged node in Dir aside first.

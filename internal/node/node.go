@@ -161,7 +161,7 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	if d.Role == state.RoleStore {
-		for _, open := range []func(*cleanup) error{n.openFiles, n.openJobs, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -363,7 +363,7 @@ func (n *Node) parts() []part {
 		{"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
 		{"control", n.ctl.Run}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"views", f.views.Run},
-		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run},
+		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
@@ -474,7 +474,7 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	}
 	if n.file.Role == state.RoleStore {
 		cs = slices.Concat(cs, n.fs.segments.Collectors(), n.fs.blocks.Collectors(), n.fs.servers.Collectors(), n.fs.tree.Collectors(), n.fs.mount.Collectors(), n.job.manager.Collectors(),
-			n.shares.Collectors(), n.svc.proxy.Collectors(), n.svc.controller.Collectors())
+			n.shares.Collectors(), n.svc.proxy.Collectors(), n.svc.controller.Collectors(), n.svc.power.Collectors())
 	}
 	if n.file.Role != state.RoleWitness {
 		cs = append(cs, n.fs.cache.Collectors()...)

@@ -5,6 +5,7 @@ import (
 	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/names"
+	"github.com/unum-os/unum/internal/service/power"
 	"github.com/unum-os/unum/internal/service/probe"
 	"github.com/unum-os/unum/internal/service/proxy"
 	"github.com/unum-os/unum/internal/service/schedule"
@@ -16,6 +17,7 @@ import (
 type serviceParts struct {
 	controller *controller.Controller
 	api        *serviceapi.Server
+	power      *power.Service
 
 	floating  *vip.Manager // shares use it too
 	endpoints *endpoints.Watcher

@@ -36,6 +36,11 @@ var access = map[string]rule{
 	Node_Balance_FullMethodName:  admin("sudo unum balance once --dry-run"),
 	Node_Digest_FullMethodName:   admin("run the command as root"),
 
+	Power_Status_FullMethodName: everyone, // the service admits administrators
+	Power_Set_FullMethodName:    everyone,
+	Power_Sleep_FullMethodName:  everyone,
+	Power_Wake_FullMethodName:   everyone,
+
 	Record_Get_FullMethodName:    everyone, // of these and of Users the record judges who may do what
 	Record_Put_FullMethodName:    everyone,
 	Record_Delete_FullMethodName: everyone,

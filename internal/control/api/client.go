@@ -25,6 +25,7 @@ type Client struct {
 	Node    NodeClient
 	Jobs    JobsClient
 	Record  RecordClient
+	Power   PowerClient
 	Users   UsersClient
 	Lost    LostClient
 	Queue   QueueClient
@@ -74,6 +75,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
+	c.Power = NewPowerClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
 	c.Volumes, c.Offline = NewVolumesClient(c.cc), NewOfflineClient(c.cc)
 	c.Shares, c.Console = NewSharesClient(c.cc), NewConsoleClient(c.cc)

@@ -1891,6 +1891,7 @@ type Member struct {
 	Guest         bool                   `protobuf:"varint,14,opt,name=guest,proto3" json:"guest,omitempty"`       // of role store, and keeps no contents of files
 	Drained       bool                   `protobuf:"varint,15,opt,name=drained,proto3" json:"drained,omitempty"`   // it takes no jobs
 	Reserved      bool                   `protobuf:"varint,16,opt,name=reserved,proto3" json:"reserved,omitempty"` // for its owner, by the setting lend
+	Power         string                 `protobuf:"bytes,17,opt,name=power,proto3" json:"power,omitempty"`        // draining, asleep or waking; empty if it is awake
 	Version       string                 `protobuf:"bytes,13,opt,name=version,proto3" json:"version,omitempty"`    // of the program that it runs; "older" or "newer" if that and the asked node's do not speak with each other
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2029,6 +2030,13 @@ func (x *Member) GetReserved() bool {
 		return x.Reserved
 	}
 	return false
+}
+
+func (x *Member) GetPower() string {
+	if x != nil {
+		return x.Power
+	}
+	return ""
 }
 
 func (x *Member) GetVersion() string {
@@ -12681,7 +12689,7 @@ const file_unum_proto_rawDesc = "" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x84\x04\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x9a\x04\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\x12\x12\n" +
@@ -12699,7 +12707,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x06labels\x18\f \x03(\v2\x1b.unum.v1.Member.LabelsEntryR\x06labels\x12\x14\n" +
 	"\x05guest\x18\x0e \x01(\bR\x05guest\x12\x18\n" +
 	"\adrained\x18\x0f \x01(\bR\adrained\x12\x1a\n" +
-	"\breserved\x18\x10 \x01(\bR\breserved\x12\x18\n" +
+	"\breserved\x18\x10 \x01(\bR\breserved\x12\x14\n" +
+	"\x05power\x18\x11 \x01(\tR\x05power\x12\x18\n" +
 	"\aversion\x18\r \x01(\tR\aversion\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -7,7 +7,7 @@ interface Health { conditions: Condition[]; majority: boolean }
 
 interface Member {
   id: string; hostname: string; addr: string; role: string; state: string; alive: boolean; jobs: number; cpus: number;
-  load_per_cpu: number; guest?: boolean; drained?: boolean; reserved?: boolean; silent_seconds?: number;
+  load_per_cpu: number; guest?: boolean; drained?: boolean; reserved?: boolean; power?: string; silent_seconds?: number;
   cpu_used?: number; memory_used?: number; memory_total?: number; price?: number; uptime_seconds?: number;
 }
 

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -82,14 +83,18 @@ const (
 )
 
 // Home is the home side of commands typed on this node.
-type Home struct{ cfg HomeConfig }
+type Home struct {
+	cfg       HomeConfig
+	sleepers  Sleepers     // may be nil
+	attending atomic.Int32 // calls of Run
+}
 
 // NewHome returns the home side. It starts nothing.
 func NewHome(cfg HomeConfig) *Home {
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Real
 	}
-	return &Home{cfg}
+	return &Home{cfg: cfg}
 }
 
 // nodeName is how a node appears in sentences.
@@ -107,6 +112,8 @@ func (h *Home) nodeName(n ids.Node) string {
 // are the streams of an attached one, whose start is told too. Messages of the caller
 // come through tells. The end of ctx is the caller's going away, and kills the command.
 func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ringbuf.Set, tells <-chan jobapi.Tell, tell func(jobapi.Event)) {
+	h.attending.Add(1)
+	defer h.attending.Add(-1)
 	r := &run{h: h, ask: a, set: set, tells: tells, tell: tell, began: h.cfg.Clock.Wall().UnixNano()}
 	r.l = proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
 		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Limits: a.Limits()}
@@ -215,7 +222,12 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 			if h.cfg.RunsJobs != nil && !h.cfg.RunsJobs(node) {
 				return failed(errs.E(errs.Invalid, "", "", "%s runs no jobs: it is a client or a witness", h.nodeName(node)).WithRemedy("unum nodes"))
 			}
-		} else if node, r.l.Receipt, err = h.cfg.Place(ctx, d); err != nil {
+			if h.sleepers != nil {
+				if err := h.sleepers.WakeNode(ctx, node); err != nil {
+					return failed(err)
+				}
+			}
+		} else if node, r.l.Receipt, err = r.placeOrWake(ctx, d, len(lack) == 0); err != nil {
 			if len(lack) == 0 {
 				return failed(errors.Join(err, last))
 			}

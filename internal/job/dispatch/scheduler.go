@@ -31,6 +31,8 @@ type SchedulerConfig struct {
 	Gossip  *gossip.Members
 	Cluster Cluster
 	Loads   *load.Table
+	// Resting reports whether a node counts as drained because it saves power. Nil: none does.
+	Resting func(ids.Node) bool
 }
 
 // Scheduler chooses nodes for jobs, admits jobs to this node, and exchanges loads by gossip.
@@ -178,7 +180,9 @@ func (sc *Scheduler) Place(ctx context.Context, d jobstate.Demand) (ids.Node, []
 			why = append(why, fmt.Sprintf("%v: %s", c.Node, c.Refused))
 		}
 		for _, m := range sc.cfg.Cluster.Members() {
-			if sc.cfg.Cluster.Drained(m.ID) {
+			if sc.cfg.Resting != nil && sc.cfg.Resting(m.ID) {
+				why = append(why, fmt.Sprintf("%v: it is asleep", m.ID))
+			} else if sc.cfg.Cluster.Drained(m.ID) {
 				why = append(why, fmt.Sprintf("%v: it is drained until unum undrain %[1]v", m.ID))
 			} else if m.ID != sc.cfg.Self && sc.Reclaimed(m.ID) {
 				why = append(why, fmt.Sprintf("%v: it is reserved for its owner", m.ID))

@@ -180,6 +180,10 @@ func (s *Server) servePromise(ctx context.Context, _ ids.Node, b, _ []byte) (any
 	if id, err := s.cfg.State.View().Repeated(sub); !errs.Has(err, errs.NotFound) { // its own promise would be in its way
 		return id, nil, err
 	}
+	var spare []ids.Node
+	if s.sleepers != nil && !req.TestOnly {
+		spare = s.sleepers.Wakeable() // first, so that a node that wakes just now is either spare or up
+	}
 	in, err := s.inputs(&s.rounds)
 	if err == nil { // the inputs lack the limit of a user without submissions
 		err = addQuota(in, s.cfg.State.View(), sub.UID)
@@ -188,7 +192,7 @@ func (s *Server) servePromise(ctx context.Context, _ ids.Node, b, _ []byte) (any
 		return nil, nil, err
 	}
 	if sub.Promise, err = queue.Admit(in, sub); err != nil || req.TestOnly {
-		return ids.Job(0), nil, err
+		return ids.Job(0), nil, s.wakeForPromise(ctx, in, sub, spare, err)
 	}
 	req.Submit.Epoch = in.Queue.Epoch
 	id, err := s.propose(ctx, &req.Submit)

@@ -14,7 +14,7 @@ func (s *Server) nodes() map[ids.Node]queue.Node {
 		if m.Role != state.RoleStore {
 			continue
 		}
-		n := queue.Node{Status: queue.Drained, Labels: m.Labels}
+		n := queue.Node{Status: queue.Drained, Labels: m.Labels, Asleep: s.sleepers != nil && s.sleepers.Resting(m.ID)}
 		if s.cfg.Down(m.ID) {
 			n.Status = queue.Down
 		} else if s.cfg.Scheduler.Reclaimed(m.ID) {

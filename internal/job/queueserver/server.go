@@ -63,6 +63,8 @@ type Server struct {
 	cfg   Config
 	queue stateclient.QueueReader
 
+	sleepers Sleepers // may be nil
+
 	deciding chan struct{} // semaphore of one; guards rounds
 	rounds   reader
 }

@@ -69,6 +69,7 @@ type NodeJSON struct {
 	State    string  `json:"state"`
 	Drained  bool    `json:"drained,omitempty"`  // it takes no jobs
 	Reserved bool    `json:"reserved,omitempty"` // for its owner
+	Power    string  `json:"power,omitempty"`    // draining, asleep or waking
 	Alive    bool    `json:"alive"`
 	Silent   float64 `json:"silent_seconds,omitempty"` // how long it has been dead
 	Unheard  bool    `json:"unheard,omitempty"`        // silent since the node that answers started, or longer
@@ -101,7 +102,7 @@ type RestoreJSON struct {
 // ToNodeJSON returns it.
 func ToNodeJSON(m *api.Member) NodeJSON {
 	j := NodeJSON{ID: ids.Node(m.Id).String(), Hostname: m.Hostname, Addr: m.Addr, Role: m.Role, Guest: m.Guest, Stores: m.Role == "store" && !m.Guest, Version: m.Version, State: m.State,
-		Drained: m.Drained, Reserved: m.Reserved, Alive: m.Alive, Load: m.LoadPerCpu, CPUs: m.Cpus, Leads: []int{}, Labels: m.Labels}
+		Drained: m.Drained, Reserved: m.Reserved, Power: m.Power, Alive: m.Alive, Load: m.LoadPerCpu, CPUs: m.Cpus, Leads: []int{}, Labels: m.Labels}
 	if m.Silent != nil {
 		j.Silent, j.Unheard = m.Silent.AsDuration().Seconds(), m.Unheard
 	}

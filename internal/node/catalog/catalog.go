@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/sched/policy"
+	"github.com/unum-os/unum/internal/service/power"
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
@@ -54,6 +55,7 @@ type contents struct {
 	volumes   state.Volumes
 	policy    policy.Policy
 	drained   []ids.Node
+	power     map[ids.Node]power.Summary
 	settings  []VolumeSettings
 	placement *Placement // nil: the cluster state has no placement table
 }
@@ -85,13 +87,19 @@ func (cat *Catalog) ResetRevision() {
 // Policy returns the scheduling policy.
 func (cat *Catalog) Policy() policy.Policy { return cat.now.Load().policy }
 
-// DrainedNodes lists the drained nodes.
+// DrainedNodes lists the nodes that have a drain mark.
 func (cat *Catalog) DrainedNodes() []ids.Node { return cat.now.Load().drained }
 
-// Drained reports whether a node is drained.
+// Drained reports whether a node takes no jobs, because it has a drain mark or is resting.
 func (cat *Catalog) Drained(p ids.Node) bool {
-	return slices.Contains(cat.DrainedNodes(), p)
+	return slices.Contains(cat.DrainedNodes(), p) || cat.Resting(p)
 }
+
+// Power returns a node's power state.
+func (cat *Catalog) Power(p ids.Node) power.Summary { return cat.now.Load().power[p] }
+
+// Resting reports whether a node is going to sleep, asleep or waking.
+func (cat *Catalog) Resting(p ids.Node) bool { return cat.Power(p).Phase != "" }
 
 // Refresh reloads the catalog from the local replica of the cluster state, if there is one.
 func (cat *Catalog) Refresh() error {
@@ -124,6 +132,9 @@ func (cat *Catalog) Read() (l Snapshot, err error) {
 	if err == nil {
 		l.Drained, err = dispatch.DrainedNodes(v)
 	}
+	if err == nil {
+		l.Power, err = power.Summaries(v)
+	}
 	if err != nil {
 		return l, err
 	}
@@ -154,7 +165,7 @@ func (cat *Catalog) Set(l Snapshot) bool {
 	} else if placed == nil || !reflect.DeepEqual(placed.Table, l.Blocks) {
 		placed = NewPlacement(l.Blocks)
 	}
-	cat.now.Store(&contents{members: m, volumes: l.Volumes, policy: l.Policy, drained: l.Drained, settings: l.Sets, placement: placed})
+	cat.now.Store(&contents{members: m, volumes: l.Volumes, policy: l.Policy, drained: l.Drained, power: l.Power, settings: l.Sets, placement: placed})
 	cat.cfg.Changed()
 	cat.changed.Notify()
 	return true
@@ -171,4 +182,6 @@ type Snapshot struct {
 	Sets     []VolumeSettings `cbor:"7,keyasint,omitempty"`
 	Drained  []ids.Node       `cbor:"8,keyasint,omitempty"`
 	Wall     int64            `cbor:"9,keyasint,omitempty"` // the sender's time of day, in Unix nanoseconds
+
+	Power map[ids.Node]power.Summary `cbor:"120,keyasint,omitempty"`
 }

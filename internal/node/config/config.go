@@ -47,6 +47,7 @@ type Settings struct {
 	CacheSize units.Size        // of the disk cache
 	Resources queuestate.Amount // what overrides or adds to the detected capacity
 	Lend      lend.Rule
+	Power     Power
 
 	ConsoleAddr string // host:port; empty: none
 	Gateways    Gateways
@@ -85,6 +86,8 @@ func Default() Settings {
 		JobOutput: 1 << 30,
 		JobSubnet: jobnet.DefaultSubnet,
 		CacheSize: 10 << 30, // a working set of sources and tools; the cache shrinks when the disk fills
+		// No suspend-command: a machine sleeps only if its own administrator says how.
+		Power: Power{Wake: "lan"},
 
 		ConsoleAddr: "127.0.0.1:7404",                                        // other machines reach it only if an administrator says so
 		Gateways:    Gateways{NFSPort: 2049, S3Port: 7402, WebDAVPort: 7403}, // NFS clients assume 2049
@@ -151,6 +154,12 @@ func keys() []key {
 		{"lend", "RULE", "when this node runs queued jobs and those of other nodes: always, or a list such as idle=10m,19:00-07:00", kindList,
 			func(s *Settings) string { return s.Lend.String() },
 			func(s *Settings, v string) (err error) { s.Lend, err = lend.Parse(v); return err }},
+		commandKey("suspend-command", "shell command with which unum power suspends this node, such as systemctl suspend; if empty, it never sleeps",
+			func(s *Settings) *string { return &s.Power.SuspendCommand }),
+		{"wake", "METHOD", "how this node is woken: lan, the MAC address for Wake-on-LAN, or command", kindText,
+			func(s *Settings) string { return s.Power.Wake }, setWake},
+		commandKey("wake-command", "shell command with which this storage node wakes the nodes whose setting wake is command",
+			func(s *Settings) *string { return &s.Power.WakeCommand }),
 		{"console-addr", "HOST:PORT", "address on which to serve the web console; disabled if empty", kindText,
 			func(s *Settings) string { return s.ConsoleAddr },
 			func(s *Settings, v string) error { return setAddr(&s.ConsoleAddr, v, false) }},

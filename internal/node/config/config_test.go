@@ -58,6 +58,9 @@ job-subnet=10.213.0.0/16 default
 cache-size=10GiB default
 resources= default
 lend=always default
+suspend-command= default
+wake=lan default
+wake-command= default
 console-addr=127.0.0.1:7404 default
 dns-addr= default
 hosts-file=/etc/hosts default
@@ -177,7 +180,7 @@ func TestExample(t *testing.T) {
 // TestFlagsAreTheSettings: every flag refuses what the file refuses.
 func TestFlagsAreTheSettings(t *testing.T) {
 	fl := &Flags{}
-	bad := map[string]string{"dir": "", "mount": "", "addr": "a:b", "share": "2", "log-level": "loud", "log-format": "xml", "metrics": "x", "labels": "a=b", "cache-size": "-1", "job-subnet": "10.0.0.1/16", "job-output": "64X", "resources": "gpu", "lend": "sometimes",
+	bad := map[string]string{"dir": "", "mount": "", "addr": "a:b", "share": "2", "log-level": "loud", "log-format": "xml", "metrics": "x", "labels": "a=b", "cache-size": "-1", "job-subnet": "10.0.0.1/16", "job-output": "64X", "resources": "gpu", "wake": "ff:ff:ff:ff:ff:ff", "suspend-command": "a\x00", "wake-command": "a\x00", "lend": "sometimes",
 		"console-addr": "x", "dns-addr": "53", "nfs-port": "0", "s3-port": "65536", "webdav-port": "dav", "tls-names": "a b"}
 	for _, f := range fl.List() {
 		b, ok := bad[f.Name()]

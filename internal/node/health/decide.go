@@ -61,6 +61,8 @@ type Member struct {
 	Successor ids.Node
 	Free      uint64 // bytes on its disk, as it says
 	Disk      uint64 // size of it; 0: unknown
+	// PowerFailure completes a sentence about a member that did not suspend or wake.
+	PowerFailure string
 }
 
 // name is how people know the member.
@@ -222,6 +224,7 @@ func Decide(in Input) []Condition {
 	d.client()
 	d.lost()
 	d.members()
+	d.power()
 	d.reach()
 	d.clocks()
 	d.machine()
@@ -688,4 +691,12 @@ func (d *decision) people() {
 type Files struct {
 	Count int
 	First string
+}
+
+func (d *decision) power() {
+	for _, m := range d.in.Members {
+		if m.PowerFailure != "" {
+			d.say(PowerFailed, m.ID.String(), "", "%s %s", m.name(), m.PowerFailure)
+		}
+	}
 }

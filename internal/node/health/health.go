@@ -38,6 +38,7 @@ const (
 	OfflineDamaged  Code = "offline-damaged"
 	Conflicts       Code = "conflicts"
 	MemberDead      Code = "member-dead"
+	PowerFailed     Code = "power-failed"
 	OtherVersion    Code = "other-version"
 	Unreachable     Code = "unreachable"
 	FewVoters       Code = "few-voters"
@@ -89,6 +90,7 @@ var table = []Kind{
 	{OfflineDamaged, Warning, "an offline cache of this client node cannot be read, and any unsent changes in it are missing", "check the disk and your recent files, move a damaged cache out of the data directory, and run unum keep again"},
 	{Conflicts, Warning, "changes that this client node made offline conflict with changes in the cluster", "unum conflicts"},
 	{MemberDead, Warning, "a member does not answer, or a different node answers at its address because the machine rejoined as a new node", "start unum there, or check the network connection to it"},
+	{PowerFailed, Warning, "a node did not suspend or did not wake, and is no longer suspended automatically", "switch the machine on if it is off, and check its power settings; sudo unum power auto, or off, clears this warning"},
 	{OtherVersion, Warning, "a member runs a different version of unum and cannot communicate with this node", "upgrade the older of the two"},
 	{Unreachable, Warning, "a member that is up cannot be reached by other nodes, or cannot reach them", "allow TCP connections to the nodes' port in both directions"},
 	{FewVoters, Warning, "a group has fewer voters than the members allow: it tolerates fewer failures than it could", "start the nodes that are missing"},

@@ -233,6 +233,7 @@ func TestDecide(t *testing.T) {
 		{"another is dead, not behind", func(in *Input) { in.Groups[1].Match[3] = 0; in.die(3, 1); in.grow() }, []string{"member-dead n3;"}},
 		{"descriptors", func(in *Input) { in.Files = 950 }, []string{"descriptors-low n1;950 of 1024;ulimit -n"}},
 		{"schedule", func(in *Input) { in.FailingSchedules = []string{"ana/report"} }, []string{"schedule-failing schedules;1 schedule: ana/report;unum schedule list"}},
+		{"power", func(in *Input) { in.Members[1].PowerFailure = "did not wake" }, []string{"power-failed n2;did not wake;unum power auto"}},
 		{"share", func(in *Input) { in.Shares = []ShareProblem{{"photos", []string{"port in use"}}} }, []string{"share-down share photos;port in use;unum share list"}},
 		{"service", func(in *Input) { in.Degraded = []DegradedService{{"web", false, 1, 3}} }, []string{"service-degraded service web;1 of 3;unum service list web"}},
 		{"port", func(in *Input) { in.ServiceNetwork.Unreachable = map[string][]string{"web": {"in use"}} }, []string{"service-port service web;in use;ss -ltnp"}},

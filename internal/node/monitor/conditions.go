@@ -117,6 +117,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 			Stores: m.Keeps(), Guest: m.Guest(), Witness: m.Role == state.RoleWitness, Alive: mo.cfg.Gossip == nil || mo.cfg.Tracker.Alive(m.ID)} // a client has no opinion
 		x.Displaced, x.Successor = mo.cfg.Tracker.Displacer(m.ID), mo.cfg.Catalog.Successor(m)
 		x.Silent, x.Never = mo.cfg.Tracker.Silence(m.ID)
+		x.PowerFailure = mo.cfg.Catalog.Power(m.ID).Failure
 		if f, failing := mo.cfg.RPC.Failing(m.ID); failing && !x.Alive {
 			var other *rpc.OtherVersion
 			switch {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/node/health"
 	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/sched/power"
 	"github.com/unum-os/unum/internal/store/block"
 )
 
@@ -99,7 +101,8 @@ func (mo *Monitor) Status(ctx context.Context) *api.StatusResponse {
 // member is a member as the control API shows it, but for what addReport and judge add.
 func (mo *Monitor) member(m state.Member) *api.Member {
 	p := &api.Member{Id: uint64(m.ID), Hostname: api.Text(m.Hostname), Addr: api.Text(m.Addr), State: m.State.String(), Role: m.Role.String(), Guest: m.Guest(),
-		Alive: mo.cfg.Tracker.Alive(m.ID), Drained: mo.cfg.Catalog.Drained(m.ID), Labels: map[string]string{}}
+		Alive: mo.cfg.Tracker.Alive(m.ID), Drained: slices.Contains(mo.cfg.Catalog.DrainedNodes(), m.ID),
+		Power: api.Text(string(mo.cfg.Catalog.Power(m.ID).Phase)), Labels: map[string]string{}}
 	for k, v := range m.Labels {
 		p.Labels[api.Text(k)] = api.Text(v)
 	}
@@ -112,7 +115,7 @@ func (mo *Monitor) member(m state.Member) *api.Member {
 
 // addReport has a member that is alive say how it is, for a moment.
 func (mo *Monitor) addReport(ctx context.Context, p *api.Member) {
-	if !p.Alive {
+	if !p.Alive || p.Power == string(power.Asleep) {
 		return // judge says for how long
 	}
 	limit := statusLimit

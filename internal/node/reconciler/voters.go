@@ -3,6 +3,7 @@ package reconciler
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -28,8 +29,9 @@ func (rc *Reconciler) voterInputs(st multiraft.Status, current []state.Member) [
 			continue
 		}
 		since := rc.silent[m.ID]
+		sleeper := rc.cfg.Catalog.Resting(m.ID) && !slices.Contains(st.Voters, m.ID) // it gets no vote
 		out = append(out, voters.Member{ID: m.ID, Witness: !m.Keeps(), Leaving: m.State == state.Leaving,
-			Alive: since.IsZero(), Missed: !since.IsZero() && time.Since(since) > rc.cfg.Tracker.Grace, CaughtUp: st.Progress[m.ID].CaughtUp})
+			Alive: since.IsZero() && !sleeper, Missed: !since.IsZero() && time.Since(since) > rc.cfg.Tracker.Grace, CaughtUp: st.Progress[m.ID].CaughtUp})
 	}
 	return out
 }

@@ -83,16 +83,20 @@ func (r *round) diagnose(c *candidate) Reason {
 func (r *round) unavailable(c *candidate) Reason {
 	var away []ids.Node
 	var seen [Reclaimed + 1]bool
+	var states []string
 	for _, n := range r.nodes {
 		if n.Status != Up && c.suits(n) {
-			away, seen[n.Status] = append(away, n.id), true
+			if away = append(away, n.id); n.Asleep {
+				states = []string{"asleep"}
+			} else {
+				seen[n.Status] = true
+			}
 		}
 	}
 	verb := "are"
 	if len(away) == 1 {
 		verb = "is"
 	}
-	var states []string
 	for status, word := range [...]string{Down: "down", Drained: "drained", Reclaimed: "in use by an owner"} {
 		if seen[status] {
 			states = append(states, word)

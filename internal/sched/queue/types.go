@@ -31,6 +31,7 @@ type Quota struct {
 // Node is a member's present condition. Its capacity is in Inputs.Queue.
 type Node struct {
 	Status Status
+	Asleep bool // it is not Up because it saves power; only for explanations
 	Labels map[string]string
 	Load   policy.Load // valid if the node is Up
 	// Released is when a task last left the node, if the caller knows. Until Load is newer, memory that it shows as used

@@ -94,6 +94,7 @@ function plots(signal) {
 
 /** @param {Member} m */
 function status(m) {
+  if (m.power) return badge(m.power, "neutral");
   if (!m.alive) return badge(m.silent_seconds ? `down ${duration(m.silent_seconds)}` : "down", "error");
   if (m.drained) return badge("drained", "warning");
   if (m.reserved) return badge("reserved", "neutral");
