@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/slurm/links"
 	"github.com/unum-os/unum/internal/job/batch"
 	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/shim"
 	"github.com/unum-os/unum/internal/job/taskrunner"
 	"github.com/unum-os/unum/internal/sys/proctitle"
@@ -29,6 +30,8 @@ func main() {
 			os.Exit(taskrunner.Work())
 		case os.Args[0] == batch.Name:
 			os.Exit(batch.Launch())
+		case os.Args[0] == jobapi.WasmName:
+			os.Args = append([]string{"unum", jobapi.WasmArg}, os.Args[1:]...)
 		case name == "sh", name == "bash":
 			os.Exit(frontend.Sh(name, os.Args[1:]))
 		default:

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
+	"github.com/unum-os/unum/internal/cli/imagecmd"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/cli/powercmd"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
@@ -20,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/servicecmd"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
+	"github.com/unum-os/unum/internal/job/driver/wasm/wasi"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/lab"
 	"github.com/unum-os/unum/internal/node"
@@ -46,10 +48,11 @@ func Main() {
 	proctitle.Set()
 	fusefs.GuardMain(func(dir string) { process.KillShims(process.ShimMount, dir) })
 	lab.InitMain()
+	wasi.Main()
 	frontend.Program = os.Getenv("UNUM_EXE")
 	ctx := signals.Context(context.Background())
 	root := rootCommand()
-	root.SetArgs(signalFlag(os.Args[1:]))
+	root.SetArgs(imagecmd.Arguments(signalFlag(os.Args[1:])))
 	end(ctx, code(ctx, root.ExecuteContext(ctx)))
 }
 
@@ -89,7 +92,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 	group("cluster", "Set up a cluster", upCommand(), tokenCommand(), joinCommand(), witnessCommand(), downCommand(),
 		leaveCommand(), removeCommand(), recoverCommand(), lab.Command(labHooks()))
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
-		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand())...)
+		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command(input))...)
 	group("queue", "Queue jobs", slices.Concat(submitCommands(), queueCommands(), slurmCommands())...)
 	group("services", "Keep services running", append(servicecmd.Commands(exit),
 		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)))...)
@@ -101,7 +104,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())
 	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), doctorCommand(),
 		configCommand(), recordCommand())
-	root.AddCommand(versionCommand(), manCommand(), imageCommand())
+	root.AddCommand(versionCommand(), manCommand())
 	root.InitDefaultCompletionCmd()
 	offer(root)
 	byPath(root)

@@ -44,7 +44,12 @@ Exit code: 0 if the job was submitted, and 125 if not. With --wait, the job's co
   unum submit --after $id ./collect.sh       # when all 100 tasks have succeeded
   unum submit --dry-run job.slurm            # show how the #SBATCH lines are read
   unum submit --nodes 2 --cpus 8 mpirun ./solver`,
-		Args: cobra.MinimumNArgs(1),
+		Args: func(cmd *cobra.Command, args []string) error {
+			if cmd.Flags().Changed("image") {
+				return nil
+			}
+			return cobra.MinimumNArgs(1)(cmd, args)
+		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(c.Run(cmd.Context(), args, os.Stdout, os.Stderr))
 		},

@@ -4,7 +4,9 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/checkpoint"
+	"github.com/unum-os/unum/internal/job/imageserver"
 	"github.com/unum-os/unum/internal/job/queueserver"
 	"github.com/unum-os/unum/internal/service/secret"
 )
@@ -18,6 +20,7 @@ func (n *Node) openQueue(shelf *checkpoint.Store) {
 		RequireAdmin: n.callers.RequireAdmin, Secure: jobFiles{f.tree, f}.Secure, CheckSecrets: secret.Check,
 	})
 	j.queue.Register(n.calls)
+	api.RegisterImagesServer(n.calls, &imageserver.Server{State: n.state, Home: j.home})
 }
 
 // unheardLimit is how long after this daemon's start a node that it has never heard from counts as dead for the queue.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,7 +41,7 @@ func (s Spec) Request(ctx context.Context, dryRun bool, stderr io.Writer) (_ *ap
 	req := &api.AddScheduleRequest{Name: api.Text(s.Name), When: s.When, Zone: api.Text(s.TZ), Volume: api.Text(s.Snapshot), Keep: s.Keep, DryRun: dryRun}
 	switch {
 	case s.Snapshot != "" && len(s.Command)+len(s.Flags) == 0:
-	case s.Snapshot == "" && len(s.Command) > 0:
+	case s.Snapshot == "" && (len(s.Command) > 0 || slices.ContainsFunc(s.Flags, func(f [2]string) bool { return f[0] == "image" })):
 		req.Job, err = submit.Repeated(ctx, s.Command, s.Dir, s.Flags, dryRun, stderr)
 	default:
 		err = errors.New("a schedule needs either a command with its flags, or --snapshot and --keep")

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -68,6 +69,9 @@ func (c *Command) AddFlags(fs *pflag.FlagSet) {
 		{"preemptible", boolean, "allow the job to be killed to make room; it then runs again"},
 		{"checkpoint-every", "TIME", "checkpoint at this interval, and resume from there after a failure or preemption"},
 		{"root", "WHICH", "files that the job sees: here (its node's), a directory in /unum, or a tar or OCI image"},
+		{"image", "REF", "run a container image from a registry, as unum run does; the command is optional"},
+		{"entrypoint", "PROGRAM", "with --image: replace its entry point"},
+		{"workdir", "DIR", "with --image: start in this directory"},
 		{"env", "KEY=VALUE", "set an environment variable; repeatable"},
 		{"secret", "NAME", "give the job this secret, as the file /run/secrets/NAME; repeatable"},
 		{"wait", boolean, "wait for the job, and exit with its code"},
@@ -104,14 +108,17 @@ func (c *Command) run(ctx context.Context, j *job, args []string, stdout, stderr
 		report(stderr, prefix, err)
 		return jobapi.CodeFailed
 	}
-	s, err := findScript(ctx, args[0])
-	if err != nil {
-		return fail(err)
-	}
-	if j.setArgv(args); s != nil {
-		j.useScript(s, false)
-	} else {
-		j.noteInterpretedScript(ctx, args[1:])
+	j.setArgv(args)
+	if !slices.ContainsFunc(c.given, func(f slurmopt.Found) bool { return f.Name == "image" }) { // else the command is the image's
+		s, err := findScript(ctx, args[0])
+		switch {
+		case err != nil:
+			return fail(err)
+		case s != nil:
+			j.useScript(s, false)
+		default:
+			j.noteInterpretedScript(ctx, args[1:])
+		}
 	}
 	for _, f := range c.given {
 		if err := j.setFlag(f.Name, f.Value); err != nil {
@@ -156,7 +163,7 @@ func (j *job) setFlag(name, v string) (err error) {
 		}
 		return nil
 	}
-	if v == "" { // probably a shell variable that is not set
+	if v == "" && name != "entrypoint" { // probably a shell variable that is not set
 		return errors.New("needs a value")
 	}
 	var n int64
@@ -229,6 +236,12 @@ func (j *job) setFlag(name, v string) (err error) {
 		r.Retries = uint32(n)
 	case "root":
 		j.root = v
+	case "image":
+		j.image.Ref = v
+	case "entrypoint":
+		j.image.Entrypoint = &v
+	case "workdir":
+		j.image.Workdir = v
 	}
 	return err
 }

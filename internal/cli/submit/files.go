@@ -59,16 +59,47 @@ func needsShell(path string) bool { return strings.Contains(path, "$") || string
 
 // resolveRoot sets the request's root. A queued job cannot borrow this machine's files, so for those it runs here.
 func (j *job) resolveRoot(ctx context.Context, p *jobapi.Program) error {
-	a := jobapi.Ask{Root: j.root, On: strings.Join(j.req.On, ","), Program: *p}
+	a := jobapi.Ask{Root: j.root, On: strings.Join(j.req.On, ","), Program: *p, Image: j.image}
+	if filepath.IsAbs(string(j.dir)) { // a module is looked for there
+		a.Program.Cwd = j.dir
+	}
+	if j.script == nil {
+		a.Program.Argv = j.req.Argv
+	}
 	for key, value := range j.req.Labels {
 		a.Labels = append(a.Labels, jobapi.Label{Key: key, Value: value})
 	}
 	if err := frontend.ResolveRoot(ctx, &a); err != nil {
 		return err
 	}
-	j.root, p.Env = a.Root, a.Program.Env
+	if j.root, p.Env = a.Root, a.Program.Env; j.script == nil {
+		j.req.Argv = a.Program.Argv
+	}
 	if a.Root != jobapi.RootHere && a.Root != jobapi.RootHome {
 		j.req.Root, j.req.RootIsImage = a.Root, a.Fixed
+	}
+	if j.image.Ref == "" {
+		return nil
+	}
+	current := string(p.Cwd)
+	p.Cwd = a.Program.Cwd
+	return j.anchorOutput(current)
+}
+
+// anchorOutput keeps the output files of a job with an image out of its writable layer, which ends with the job.
+func (j *job) anchorOutput(current string) error {
+	for _, pattern := range []*[]byte{&j.req.Stdout, &j.req.Stderr} {
+		path := string(*pattern)
+		if path == "" || path == os.DevNull {
+			continue
+		}
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(strings.ReplaceAll(current, "%", "%%"), path)
+		}
+		if !inTree(filepath.Clean(path)) {
+			return errs.E(errs.Invalid, "", "", "with --image, the output file %s must be in /unum", path)
+		}
+		*pattern = []byte(path)
 	}
 	return nil
 }

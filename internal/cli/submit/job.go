@@ -43,6 +43,7 @@ type job struct {
 	featuresAt  origin
 	dir         []byte // the working directory, if it is not the current one
 	root        string
+	image       jobapi.Image
 	local       bool     // the job must run on this node
 	cleanEnv    bool     // it inherits only the basic variables
 	setEnv      []string // KEY=VALUE
@@ -133,7 +134,11 @@ func (j *job) complete(ctx context.Context) error {
 		j.remark("--signal has no effect without --time")
 		r.Signal, r.SignalBefore, r.SignalScriptOnly = 0, nil, false
 	}
-	r.Name = api.Text(cmp.Or(r.Name, filepath.Base(string(r.Argv[0]))))
+	program := j.image.Ref
+	if program == "" {
+		program = string(r.Argv[0])
+	}
+	r.Name = api.Text(cmp.Or(r.Name, filepath.Base(program)))
 
 	var p jobapi.Program
 	if err := frontend.Inherit(&p, nil); err != nil {

@@ -177,7 +177,7 @@ func (s *script) find(word, pattern string) (number int) {
 // checkProgram warns of what will probably make the job fail. It cannot be sure: other nodes may have other programs,
 // and an earlier job may create one.
 func (j *job) checkProgram(p *jobapi.Program) {
-	if j.req.Root != "" {
+	if j.req.Root != "" || string(j.req.Argv[0]) == jobapi.WasmName {
 		return
 	}
 	if j.script != nil {

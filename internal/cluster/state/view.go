@@ -93,6 +93,14 @@ func (v View) Waiting() (out []jobstate.Job, err error) {
 	return out, nil
 }
 
+// Restartable calls f with the launch specification of each unfinished job that can restart. f must not keep it.
+func (v View) Restartable(f func(job uint64, launch []byte)) (err error) {
+	defer kv.Catch(&err)
+	lo := v.s.Key(tagAgain)
+	v.s.Scan(lo, kv.After(lo), func(k, launch []byte) bool { f(number(k, 0), launch); return true })
+	return nil
+}
+
 // Tokens returns the tokens that exist, expired and used-up ones included.
 func (v View) Tokens() (out []Token, err error) {
 	defer kv.Catch(&err)

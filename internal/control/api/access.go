@@ -99,6 +99,8 @@ var access = map[string]rule{
 	Services_Remove_FullMethodName:   everyone,
 	Services_Logs_FullMethodName:     everyone,
 
+	Images_Uses_FullMethodName: everyone, // of the caller's own images
+
 	Lost_List_FullMethodName: everyone, // each sees his own
 	Lost_Read_FullMethodName: everyone,
 	Lost_Drop_FullMethodName: everyone,

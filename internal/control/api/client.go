@@ -24,6 +24,7 @@ type Client struct {
 
 	Node    NodeClient
 	Jobs    JobsClient
+	Images  ImagesClient
 	Record  RecordClient
 	Power   PowerClient
 	Users   UsersClient
@@ -77,6 +78,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
 	c.Power = NewPowerClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
+	c.Images = NewImagesClient(c.cc)
 	c.Volumes, c.Offline = NewVolumesClient(c.cc), NewOfflineClient(c.cc)
 	c.Shares, c.Console = NewSharesClient(c.cc), NewConsoleClient(c.cc)
 	return c, nil

@@ -9,6 +9,8 @@ import (
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/process"
 	"github.com/unum-os/unum/internal/job/driver/vm"
+	"github.com/unum-os/unum/internal/job/driver/wasm"
+	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
 // newDrivers creates the drivers of this node. A job's proto.Launch.Driver selects one by its key in
@@ -22,8 +24,9 @@ func (m *Manager) newDrivers() (err error) {
 			return errs.Has(err, errs.NotFound) || err == nil && r.State != jobstate.Running
 		}})
 	m.drivers = map[string]driver.Driver{
-		"":      m.process,
-		vm.Name: &vm.Driver{Self: cfg.Self, Process: m.process, Mount: cfg.Mount, Local: func(ino ids.Inode) bool { return cfg.Tree != nil && cfg.Tree.Local(ino) }},
+		"":                m.process,
+		vm.Name:           &vm.Driver{Self: cfg.Self, Process: m.process, Mount: cfg.Mount, Local: func(ino ids.Inode) bool { return cfg.Tree != nil && cfg.Tree.Local(ino) }},
+		jobapi.WasmDriver: wasm.Driver{Driver: m.process},
 	}
 	return err
 }

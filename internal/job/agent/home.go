@@ -195,7 +195,7 @@ func (r *run) end(ev jobapi.Event) {
 func (r *run) place(ctx context.Context) jobapi.Event {
 	h := r.h
 	d := jobstate.Demand{UID: r.l.UID, Argv: r.l.Program.Argv, Cwd: r.l.Program.Cwd, CPUs: r.ask.CPUs, Memory: r.ask.Memory, Labels: r.ask.Labels}
-	d.Processor = r.processor
+	d.Processor = r.l.Processor(r.processor)
 	for _, name := range r.ask.NotOn {
 		n, err := h.cfg.Resolve(name)
 		if err != nil {

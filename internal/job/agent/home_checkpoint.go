@@ -95,6 +95,7 @@ func (h *Home) Restore(ctx context.Context, who inproc.Who, n checkpoint.Named, 
 		}
 	}
 	l := &r.l
+	l.Root = was.Local.Root
 	l.Incarnation, l.Name, l.Every, l.Pinned, l.Memory, l.From = 1, was.Spec.Name, was.Local.Every, on != "", uint64(max(c.Pack.Holds.Memory, 0)), &proto.Origin{Dir: dir, Job: was.ID}
 	if force {
 		l.From.Force = &who

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,7 +11,11 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/migrate"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // TestJobKeepsItsProcessor: who looks for a job's next node asks for the job's processor, not for its own.
@@ -48,5 +53,22 @@ func TestJobKeepsItsProcessor(t *testing.T) {
 	}
 	if err := (&job{m: r.mgrs[1]}).giveRoot(nil, &jobstate.Root{Node: 1, Processor: "riscv64"}, ""); !errs.Has(err, errs.NotSupported) {
 		t.Errorf("the files of another processor: %v", err)
+	}
+}
+
+func TestModuleHasNoProcessor(t *testing.T) {
+	h := &Home{cfg: newRig(t).home.cfg}
+	var asked []string
+	h.cfg.Place = func(_ context.Context, d jobstate.Demand) (ids.Node, []byte, error) {
+		asked = append(asked, d.Processor)
+		return 0, nil, errs.Busy.Err()
+	}
+	a := &jobapi.Ask{Detach: true, Restart: true, Program: jobapi.Program{Argv: [][]byte{[]byte(jobapi.WasmName), []byte("a.wasm")}}}
+	h.Run(t.Context(), socket.Cred{}, a, nil, nil, func(jobapi.Event) {})
+	l := proto.Launch{Driver: jobapi.WasmDriver, Restart: &jobstate.Demand{}}
+	l.PinProcessor()
+	h.Choose(t.Context(), Candidate{Launch: l})
+	if len(asked) < 2 || !slices.Equal(slices.Compact(asked), []string{policy.AnyProcessor}) {
+		t.Errorf("the start and the restart ask for %q", asked)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/driver/wasm"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/job/logs"
@@ -183,6 +184,9 @@ func (m *Manager) reattach(ctx context.Context, c *socket.Conn, req []byte) erro
 	}
 	j := m.jobFrom(&mt)
 	j.task, j.l.Program = task, jobapi.Program{Argv: b.Argv, Size: mt.Size}
+	if mt.Driver == jobapi.WasmDriver {
+		j.task = wasm.Wrap(task)
+	}
 	j.recoverSuspension(&mt, true)
 	j.supervisor.connect(set)
 	j.rec.Differs = cmp.Or(j.rec.Differs, j.differs(b.Size))

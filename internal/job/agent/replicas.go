@@ -32,7 +32,7 @@ func (h *Home) Choose(ctx context.Context, c Candidate) (ids.Node, []byte, error
 		l.Job = ids.Job(rand.Uint64())
 	}
 	d := *l.Restart
-	d.Processor = proto.ProcessorOf(&d)
+	d.Processor = l.Processor(proto.ProcessorOf(&d))
 	d.UID, d.Argv, d.Cwd = l.UID, l.Program.Argv, l.Program.Cwd
 	var lacks, silent error
 	for {

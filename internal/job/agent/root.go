@@ -26,13 +26,16 @@ func treeRoot(r *jobstate.Root) *driver.Root {
 	if r == nil || r.Dir == "" {
 		return nil
 	}
-	return &driver.Root{Dir: r.Dir, Named: true, Fixed: r.Fixed}
+	return &driver.Root{Dir: r.Dir, Named: true, Fixed: r.Fixed, Layered: r.Layered()}
 }
 
 // chooseRoot says in the launch whose files the command is to see.
 func (r *run) chooseRoot() error {
 	a, l, h := r.ask, &r.l, r.h
 	home := &jobstate.Root{Node: h.cfg.Self, As: l.As.Home, Tree: l.As.Tree, Processor: runtime.GOARCH}
+	if l.Program.IsWasm() { // each node brings its own runtime
+		l.Driver, l.Program.Path, home.Processor = jobapi.WasmDriver, []byte("/proc/self/exe"), ""
+	}
 	within := h.cfg.Here.rootOf(l.Parent, l.UID) // those are the files that its caller sees
 	switch {
 	case a.Like != nil && len(a.Like.Files) > jobapi.MaxStamps:
@@ -51,14 +54,18 @@ func (r *run) chooseRoot() error {
 		if a.Fixed { // see package image
 			_, l.Root.Processor, _ = strings.Cut(filepath.Base(a.Root), "-")
 		}
-		if p := &l.Program; !p.InTree() {
+		if p := &l.Program; !p.InTree() && !l.Root.Layered() {
 			p.Cwd, p.CwdGone = []byte("/"), false
 		}
 	}
 	switch {
+	case a.Every > 0 && l.Program.IsWasm():
+		return errs.E(errs.NotSupported, "", "", "a WebAssembly job cannot be checkpointed").WithRemedy("--detach --restart")
 	case l.Root == nil:
+	case l.Root.Layered():
+		return checkImage(l)
 	case a.Every > 0:
-		return errs.E(errs.Invalid, "", "", "--checkpoint-every cannot be combined with --root: a job with checkpoints uses the files of its node")
+		return errs.E(errs.Invalid, "", "", "--checkpoint-every cannot be combined with --root: a job with checkpoints uses the files of its node, or --image")
 	case a.Restart && l.Root.Node != 0:
 		return errs.E(errs.Invalid, "", "", "a job with --restart must survive the loss of any machine, but one with --root home ends with its home node").WithRemedy("--root with a directory in /unum, or an archive")
 	}
@@ -169,6 +176,9 @@ func (j *job) giveRoot(spec *driver.Spec, root *jobstate.Root, unlike string) (e
 		return nil
 	}
 	j.rec.Differs = fmt.Sprintf("the files of job %d are %s, except for /%s, which are node %v's", j.l.Job, whose, strings.Join(jobapi.Own, ", /"), j.m.cfg.Self)
+	if root.Layered() {
+		j.rec.Differs = fmt.Sprintf("job %d runs the image %s", j.l.Job, jobstate.ImageDigest(root.Dir))
+	}
 	if unlike != "" {
 		j.rec.Differs += fmt.Sprintf(": %q is not the same on both", unlike[:min(len(unlike), maxName)])
 	}

@@ -110,6 +110,8 @@ type Root struct {
 	Dir   string
 	Named bool // the user named it and must be able to reach it
 	Fixed bool // it is read-only
+	// Layered says that it is an image from a registry, over which the job gets a writable layer.
+	Layered bool
 
 	// Users and Groups map the IDs in its account files to this node's, where they differ.
 	Users, Groups map[uint32]uint32

@@ -12,17 +12,23 @@ import (
 )
 
 const runUsage = `Usage: unum run [flags] [--] COMMAND [ARGUMENT...]
+       unum run [flags] --image REF [[--] ARGUMENT...]
 
 Run a command on the cluster as if it ran locally, with the same input, output,
 terminal, directory, environment, user, limits, signals and exit code. Unum picks
 the node with the lowest price, which rises with a node's load (unum policy show).
-unum why ID explains the choice.
+unum why ID explains the choice. A COMMAND such as prog.wasm runs as WebAssembly,
+on any architecture, and sees only the working directory.
 
 Flags:
       --on NODE        run on this node (an ID such as n2, or a host name)
       --root WHICH     files that the command sees: here (the executing node's), home (this
                        machine's), a directory in /unum, or a tar or OCI image file;
                        can also be set with UNUM_ROOT
+      --image REF      run a container image from a registry, such as nginx:1.27, with its
+                       entry point, variables and directory; arguments replace its Cmd
+      --entrypoint PROGRAM  with --image: replace its entry point; "" removes it
+      --workdir DIR    with --image: start in this directory
       --not-on NODE    exclude this node; repeatable, or a comma-separated list
       --label KEY=VALUE  run on a node with this label (unum up --labels); repeatable.
                        processor=arm64 or processor=amd64 selects the architecture
@@ -141,6 +147,15 @@ func parse(args []string) (o options, help bool, err error) {
 			if o.ask.Root, err = value(); err == nil && o.ask.Root == "" {
 				err = fmt.Errorf("--root: want here, home, a directory or an archive")
 			}
+		case "--image":
+			if o.ask.Image.Ref, err = value(); err == nil && o.ask.Image.Ref == "" {
+				err = fmt.Errorf("--image needs a value")
+			}
+		case "--entrypoint":
+			o.ask.Image.Entrypoint = new(string)
+			*o.ask.Image.Entrypoint, err = value()
+		case "--workdir":
+			o.ask.Image.Workdir, err = value()
 		case "--not-on":
 			var v string
 			if v, err = value(); err == nil {
@@ -217,7 +232,7 @@ func parse(args []string) (o options, help bool, err error) {
 		return o, false, fmt.Errorf("--limit needs --mem, --cpus or both")
 	}
 	o.command = args
-	if len(args) == 0 {
+	if len(args) == 0 && o.ask.Image.Ref == "" {
 		return o, false, fmt.Errorf("no command")
 	}
 	return o, false, nil

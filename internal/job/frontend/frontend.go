@@ -105,10 +105,12 @@ func execute(o *options) int {
 	if err := Inherit(p, a.SetEnv); err != nil {
 		return fail(err)
 	}
-	for _, path := range leftBehind(o.command[1:]) {
+	for _, path := range leftBehind(o.command[min(1, len(o.command)):]) {
 		fmt.Fprintf(os.Stderr, "unum: run: the command will not find %s: only descriptors 0, 1 and 2 are forwarded. Put <(...) inside the command, as in unum run bash -c '...', or use a file in /unum\n", path)
 	}
-	p.Size = size(p)
+	if a.Image.Ref == "" {
+		p.Size = size(p)
+	}
 	s := &session{o: o, begun: make(chan struct{}), stops: make(chan *jobapi.Stopped)}
 	if a.Detach {
 		p.Stdio = [3]uint8{jobapi.Null, jobapi.Null, jobapi.Null}

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -22,7 +21,7 @@ import (
 // RootEnv is the variable that stands for --root where that is not said.
 const RootEnv = "UNUM_ROOT"
 
-// ImageVerb is the hidden verb of the core that keeps an archive in the tree, and prints where.
+// ImageVerb is the subcommand of the core that stores images.
 const ImageVerb = "image"
 
 // Program is the file that has that verb; "": the unum in PATH.
@@ -30,9 +29,10 @@ var Program string
 
 // ResolveRoot turns the root that the user named, in a.Root or RootEnv, into one that the daemon accepts. It stores
 // an archive in the tree, and then sets a.Fixed and adds the image's variables to a.Program.Env, below a.SetEnv.
+// It also pulls a.Image and recognizes a WebAssembly module; both change a.Program.
 func ResolveRoot(ctx context.Context, a *jobapi.Ask) error {
 	if a.Image != (jobapi.Image{}) {
-		return errs.E(errs.NotSupported, "", "", "this build cannot pull images")
+		return resolveImage(ctx, a)
 	}
 	what, want := "--root "+a.Root, "want here, home, a directory in /unum or an archive"
 	if a.Root == "" && (a.On == "" || isWorker(a)) { // who names a node means its files, whatever his shell has
@@ -40,6 +40,7 @@ func ResolveRoot(ctx context.Context, a *jobapi.Ask) error {
 		what, want = RootEnv+"="+a.Root, want+", as an absolute path"
 	}
 	if a.Root == "" || a.Root == jobapi.RootHere || a.Root == jobapi.RootHome {
+		resolveWasm(a)
 		return nil
 	}
 	// What is typed inside the job has its root anyway, and may not find the path.
@@ -65,14 +66,11 @@ func ResolveRoot(ctx context.Context, a *jobapi.Ask) error {
 		a.Root = path
 		return nil
 	}
-	var said strings.Builder
-	keep := exec.CommandContext(ctx, cmp.Or(Program, "unum"), ImageVerb, path, processor(a))
-	keep.Stderr = &said
-	dir, err := keep.Output()
+	dir, err := storeImage(ctx, path, processor(a))
 	if err != nil {
-		return errs.E(errs.Invalid, "", "", "%s", cmp.Or(strings.TrimPrefix(strings.TrimSpace(said.String()), "unum: "), what+": "+err.Error()))
+		return err
 	}
-	a.Root, a.Fixed = strings.TrimSuffix(string(dir), "\n"), true
+	a.Root, a.Fixed = dir, true
 	return errs.Wrap(applyImageEnv(a), "read the environment of", path)
 }
 
@@ -112,6 +110,8 @@ func describe(a *jobapi.Ask) {
 		}
 	case a.On != "":
 		return
+	case p.IsWasm():
+		p.Argv = p.Argv[1:]
 	case processor(a) != runtime.GOARCH:
 		return // this machine's programs are of no use there
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"time"
@@ -57,6 +58,7 @@ type Dump struct {
 
 	copyFile CopyFunc // set if the images are to outlive the job
 	lends    bool     // the job may continue with this node's files
+	user     string   // see shim.Tool
 
 	workspace
 	before *inspect.Survey  // taken while the job runs
@@ -185,7 +187,7 @@ func (d *Dump) scratch(holds *inspect.Survey) tmpfiles.Choice {
 	}
 	who := r.Person().Here
 	began, _, _ := d.j.Times()
-	return tmpfiles.Choice{Own: tmpfiles.Own(r.Local.Scratch), Held: holds.Scratch(), Temp: temp, UID: who.UID, Groups: append([]uint32{who.GID}, who.Groups...),
+	return tmpfiles.Choice{Own: tmpfiles.Own(r.Local.Scratch), Layer: d.job.Layer, Held: holds.Scratch(), Temp: temp, UID: who.UID, Groups: append([]uint32{who.GID}, who.Groups...),
 		Since: time.Now().Add(-clock.Now().Sub(began) - coarse)}
 }
 
@@ -211,7 +213,7 @@ func (d *Dump) Take(ctx context.Context, lazy bool) (*Packed, error) {
 	if err := j.Network().Quiesce(ctx); err != nil {
 		return nil, errors.Join(err, theirs.Close())
 	}
-	started, err := d.door.Do(shim.Order{Dump: &shim.Tool{Argv: can.Tool.Argv}}, theirs, d.worker.Socket(), d.images.Dir)
+	started, err := d.door.Do(shim.Order{Dump: &shim.Tool{Argv: can.Tool.Argv, User: d.user}}, theirs, d.worker.Socket(), d.images.Dir)
 	theirs.Close()
 	if err != nil {
 		return nil, err
@@ -390,6 +392,8 @@ func copyFrom(w io.Writer, path string, size int64) error {
 func (d *Dump) rootGoes(root *jobstate.Root) error {
 	switch {
 	case root == nil:
+	case root.Layered():
+		return checkImageTool()
 	case root.Dir != "": // CRIU would be root among a user's libraries and settings
 		return errs.E(errs.NotSupported, "", "", "it uses %s as its root", root.Dir)
 	case d.copyFile != nil:
@@ -407,8 +411,15 @@ func (d *Dump) survey(still bool) (*inspect.Survey, error) {
 	}
 	d.job.Shares, d.job.Rooted = root != nil || d.lends && !restart, root != nil
 	d.job.OwnAddress = r.Local.Net.OnLAN()
+	if err := d.findLayer(root); err != nil {
+		return nil, err
+	}
 	holds, err := inspect.Take(d.job, still)
 	if err == nil {
+		if root.Layered() && who.UID == 0 { // the image or its entry point may have chosen another user
+			who = whoIs(holds.Here[holds.PIDs[0]])
+			d.user = fmt.Sprintf("%d:%d", who.UID, who.GID)
+		}
 		err = cmp.Or(holds.CheckUsers(who.UID, who.GID), d.m.checkLocalFiles(holds))
 	}
 	if err != nil {

@@ -72,6 +72,9 @@ func (m *Service) check(ctx context.Context, p *Proposal, prudent bool) (f fit, 
 	if r := &p.Record; err == nil && prudent && m.cfg.Accept != nil {
 		err = m.cfg.Accept(jobstate.Demand{UID: r.Spec.UID, Argv: r.Spec.Argv, Cwd: r.Spec.Cwd, Memory: uint64(max(p.Holds.Memory, 0))})
 	}
+	if err == nil && p.Record.Local.Root.Layered() {
+		err = checkImageTool()
+	}
 	if err == nil && p.Record.Local.Root == nil { // else the shim has to be there
 		if err = m.sums.Alike(&p.Holds, "", false); err != nil && p.Lends != nil && m.cfg.OtherRoots {
 			p.Record.Local.Root, err = p.Lends, nil
@@ -98,6 +101,9 @@ func (m *Service) newScratch(id ids.Job) string {
 
 // alike is inspect.Sums.Alike for the files that the job has on this node.
 func (s *Restore) alike(ctx context.Context, holds *inspect.Survey, still bool) error {
+	if s.job.Layer != "" {
+		return s.m.sums.AlikeIn(holds, s.job.Layer, still)
+	}
 	root, view := s.j.Record().Local.Root, s.j.View()
 	dir := ""
 	if view != nil {
@@ -190,6 +196,9 @@ func (s *Restore) unpack(ctx context.Context) (map[string]int, error) {
 		return nil, err
 	}
 	if err := s.beside(bundleFile, func(r io.Reader) error {
+		if s.job.Layer != "" {
+			return s.job.Layer.Unpack(r, holds.Scratch(), s.group)
+		}
 		return scratchOf(s.j).Unpack(r, holds.Scratch(), s.group)
 	}); err != nil {
 		return nil, err
@@ -237,6 +246,9 @@ func (s *Restore) unpack(ctx context.Context) (map[string]int, error) {
 	}
 	groups, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", s.job.Shim))
 	return keys, s.images.Refile(func(path string) (string, bool) {
+		if s.job.Layer != "" { // CRIU names the files of an overlay by the first mount that has them
+			path = cmp.Or(strings.TrimPrefix(path, "/"+jobapi.LayerMerged), "/")
+		}
 		if strings.HasPrefix(path, "/dev/pts/") { // it is made anew, with the default mode
 			return path, true
 		}
@@ -338,7 +350,12 @@ func (s *Restore) open() (err error) {
 	if err := s.j.Expect(s.terminal); err != nil {
 		return err
 	}
-	s.door, s.job, err = s.task.Connect()
+	root := s.j.Record().Local.Root
+	if s.door, s.job, err = s.task.Connect(); err == nil {
+		err = s.findLayer(root)
+	} else if root.Layered() && errs.Has(err, errs.NotFound) {
+		return errs.E(errs.NotFound, "", "", "its image %s cannot be mounted; if it was removed, pull it again by that digest", jobstate.ImageDigest(root.Dir))
+	}
 	return errs.Wrap(err, "start the shim", "")
 }
 
@@ -353,6 +370,7 @@ func (m *Service) NewRestore(ctx context.Context, j Target, p *Proposal) (*Resto
 	if s.fit, err = m.check(ctx, p, false); err != nil {
 		return nil, err
 	}
+	j.Update(func(r *jobstate.Job) { r.Local.Root = p.Record.Local.Root })
 	if s.images, err = criu.NewImages(); err != nil {
 		return nil, err
 	}

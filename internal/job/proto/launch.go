@@ -107,12 +107,23 @@ func (l *Launch) PinProcessor() {
 		if d != nil {
 			c = *d
 		}
-		c.Processor = runtime.GOARCH
+		c.Processor = l.Processor(runtime.GOARCH)
 		return &c
 	}
 	if l.Wants = here(l.Wants); l.Restart != nil {
 		l.Restart = here(l.Restart)
 	}
+}
+
+// Processor returns the architecture that the job's driver or image calls for, and otherwise the given one.
+func (l *Launch) Processor(otherwise string) string {
+	switch {
+	case l.Driver == jobapi.WasmDriver:
+		return policy.AnyProcessor
+	case l.Root.Layered():
+		return l.Root.Processor
+	}
+	return otherwise
 }
 
 // Origin is the checkpoint that somebody has asked to be restored.

@@ -122,6 +122,8 @@ func (s *Server) build(ctx context.Context, req *api.SubmitRequest) (*queuestate
 		Signal: int(req.Signal), Before: int64(req.SignalBefore.AsDuration()), ScriptOnly: req.SignalScriptOnly}
 	if sub.UID = l.UID; l.Root != nil && l.Root.Processor != "" {
 		sub.Request.Processor = l.Root.Processor
+	} else if l.Program.IsWasm() {
+		sub.Request.Processor = "" // only a label restricts it
 	}
 	return sub, l, sub.Check()
 }

@@ -51,8 +51,9 @@ type Order struct {
 // images, and of files that it is to have from FirstGiven on.
 type Tool struct {
 	Argv   []string          `cbor:"1,keyasint"`
-	Mounts map[string]string `cbor:"2,keyasint,omitempty"` // directories that stand for others in the job, by those
-	Ptys   []jobapi.Pty      `cbor:"3,keyasint,omitempty"` // of a restore: the pseudo-terminals that it creates
+	Mounts map[string]string `cbor:"2,keyasint,omitempty"`   // directories that stand for others in the job, by those
+	Ptys   []jobapi.Pty      `cbor:"3,keyasint,omitempty"`   // of a restore: the pseudo-terminals that it creates
+	User   string            `cbor:"100,keyasint,omitempty"` // of a dump: UID:GID of the processes; "": the job's
 }
 
 const (

@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -54,7 +55,7 @@ func (s *shim) startTool(t *Tool, files []*os.File, restore bool) (_ *tool, err 
 	}
 	defer null.Close()
 	fds := []uintptr{null.Fd(), null.Fd(), null.Fd(), theirs.Fd(), images.Fd(), uintptr(fd)}
-	user := fmt.Sprintf("%d:%d", s.spec.UID, s.spec.GID)
+	user := cmp.Or(t.User, fmt.Sprintf("%d:%d", s.spec.UID, s.spec.GID))
 	if restore {
 		user, fds = "0:0", append(fds, 0, 1, 2)
 		if i := slices.Index(s.spec.Program.Stdio[:], jobapi.TTY); i >= 0 {
@@ -67,6 +68,9 @@ func (s *shim) startTool(t *Tool, files []*os.File, restore bool) (_ *tool, err 
 	args := []string{"unum-job", ToolArg, user}
 	for area, dir := range t.Mounts {
 		args = append(args, area+"="+dir)
+	}
+	if s.spec.Root != nil && s.spec.Root.Layered {
+		args = append(args, inImage)
 	}
 	args = append(args, "--")
 	for _, word := range t.Argv {
@@ -106,7 +110,7 @@ func (c *tool) end() {
 	c.sock.Close()
 }
 
-// ToolMain is the life of ToolArg, whose arguments are UID:GID, AREA=DIR for each mount, "--", and
+// ToolMain is the life of ToolArg, whose arguments are UID:GID, AREA=DIR for each mount or else inImage, "--", and
 // CRIU's. It does not return.
 func ToolMain(args []string) {
 	runtime.LockOSThread()
@@ -115,9 +119,13 @@ func ToolMain(args []string) {
 		os.Stderr.WriteString("unum: this internal command is started by the daemon; do not run it directly\n")
 		os.Exit(125)
 	}
+	argv, env := append(args[end+1:], "swrk", "3"), []string(nil)
+	cache, _ := os.ReadFile(jobapi.CRIUCache) // without it, CRIU examines the kernel again
 	err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(mountsFD, unix.CLONE_NEWNS), unix.Close(mountsFD))
 	for _, m := range args[1:end] {
-		if area, dir, _ := strings.Cut(m, "="); err == nil {
+		if area, dir, _ := strings.Cut(m, "="); err == nil && m == inImage {
+			argv, env, err = isolateTool(argv, cache)
+		} else if err == nil {
 			err = unix.Mount(dir, area, "", unix.MS_BIND, "")
 		}
 	}
@@ -141,7 +149,6 @@ func ToolMain(args []string) {
 		unix.RawSyscall(unix.SYS_SETRESGID, uintptr(gid), 0, 0)
 		unix.RawSyscall(unix.SYS_SETRESUID, uintptr(uid), 0, 0)
 	}
-	argv := append(args[end+1:], "swrk", "3")
-	syscall.Exec(argv[0], argv, nil)
+	syscall.Exec(argv[0], argv, env)
 	os.Exit(125)
 }

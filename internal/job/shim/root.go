@@ -22,6 +22,8 @@ type Root struct {
 	Dir   string `cbor:"1,keyasint"`
 	Named bool   `cbor:"2,keyasint,omitempty"` // by its user, who must be able to reach it
 	Fixed bool   `cbor:"3,keyasint,omitempty"` // nothing in it can be changed
+	// Layered gives the job a writable layer over it.
+	Layered bool `cbor:"100,keyasint,omitempty"`
 
 	// Users and Groups have this node's numbers for those in its accounts, where they are others.
 	Users  map[uint32]uint32 `cbor:"4,keyasint,omitempty"`
@@ -46,27 +48,35 @@ func (sp *Spec) enter() error {
 	if r == nil {
 		return nil
 	}
-	from, names, err := sp.list()
-	if err != nil {
-		return err
-	}
-	defer from.Close()
 	top, err := newTop()
 	if err != nil {
 		return err
 	}
 	defer unix.Close(top)
-	for _, name := range jobapi.Own {
+	from, names, err := sp.list(top)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	own := jobapi.Own
+	if r.Layered {
+		own = besideLayer
+	}
+	for _, name := range own {
 		if err := graft(top, name, unix.AT_FDCWD, "/"+name, unix.AT_RECURSIVE, 0); err != nil && err != unix.ENOENT {
 			return &os.PathError{Op: "mount", Path: "/" + name, Err: err}
 		}
 	}
 	attrs := uint64(unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV)
-	if r.Fixed {
+	if r.Layered {
+		if err := mountSharedMemory(top); err != nil {
+			return err
+		}
+	} else if r.Fixed {
 		attrs |= unix.MOUNT_ATTR_RDONLY
 	}
 	for _, name := range names {
-		if slices.Contains(jobapi.Own, name) {
+		if slices.Contains(own, name) {
 			continue
 		}
 		target := make([]byte, unix.PathMax)
@@ -101,8 +111,11 @@ func (sp *Spec) enter() error {
 	return unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
 }
 
-// list opens Root.Dir and returns its names.
-func (sp *Spec) list() (dir *os.File, names []string, err error) {
+// list opens Root.Dir, or an overlay of it in top, and returns its names.
+func (sp *Spec) list(top int) (dir *os.File, names []string, err error) {
+	if sp.Root.Layered {
+		return sp.mountLayer(top)
+	}
 	if !sp.Root.Named {
 		return list(sp.Root.Dir)
 	}

@@ -206,7 +206,7 @@ func looked(in Inputs) (loads []Load, refused []Price) {
 // refuse returns why a job must not go to l's node whatever the price, or "".
 func refuse(in *Inputs, l *Load) string {
 	switch {
-	case in.Demand.Processor != "" && in.Demand.Processor != l.Runs():
+	case in.Demand.Processor != "" && in.Demand.Processor != AnyProcessor && in.Demand.Processor != l.Runs():
 		return OtherProcessor(l.Runs(), in.Demand.Processor)
 	case slices.Contains(in.NotOn, l.Node):
 		return "it was left out by --not-on"

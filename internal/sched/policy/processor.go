@@ -17,3 +17,6 @@ func (l *Load) Runs() string { return cmp.Or(l.Processor, Untold) }
 func OtherProcessor(has, wanted string) string {
 	return fmt.Sprintf("its processor is %s, and the job is for %s", has, wanted)
 }
+
+// AnyProcessor is the processor of a job that runs on every architecture.
+const AnyProcessor = "any"

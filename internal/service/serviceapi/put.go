@@ -128,8 +128,14 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 	if err != nil {
 		return nil, err
 	}
-	if err := sv.setUser(ctx, s, spec.User, l); err != nil {
+	caller := l.UID
+	switch err := sv.setUser(ctx, s, spec.User, l); {
+	case err != nil:
 		return nil, err
+	case l.Root.Layered() && l.UID != caller && (caller != 0 || spec.User == ""):
+		return nil, invalid("an image belongs to the user who pulls it, so run this command as the service's user")
+	case l.Program.IsWasm() && len(v.Ports) > 0:
+		return nil, invalid("a WebAssembly module has no network, so it cannot have ports")
 	}
 	l.Restart, l.Memory, l.Limits = &jobstate.Demand{CPUs: a.CPUs, Memory: a.Memory, Labels: a.Labels}, a.Memory, a.Limits()
 	if len(v.Ports) > 0 && !v.HostNetwork {

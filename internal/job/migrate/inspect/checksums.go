@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
 )
 
 // version tells a file of this machine from all others, and from itself after a change.
@@ -77,7 +78,11 @@ func (c *Sums) sum(path string, v version) ([]byte, error) {
 
 // pin returns a descriptor that only names a file, and what it is.
 func pin(path string, resolve uint64) (int, *unix.Statx_t, error) {
-	fd, err := unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: resolve})
+	return pinAt(unix.AT_FDCWD, path, resolve)
+}
+
+func pinAt(dir int, path string, resolve uint64) (int, *unix.Statx_t, error) {
+	fd, err := unix.Openat2(dir, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: resolve})
 	if err != nil {
 		return 0, nil, err
 	}
@@ -113,6 +118,20 @@ func (c *Sums) Add(s *Survey) error {
 // users. Unless the job stood still, a file without a sum passes by its size. With a root, below which
 // the job has the very files that it had, those that it writes pass too.
 func (c *Sums) Alike(s *Survey, root string, still bool) error {
+	return c.alike(s, unix.AT_FDCWD, root, still)
+}
+
+// AlikeIn is Alike for a job with an image, whose root on this node is ready.
+func (c *Sums) AlikeIn(s *Survey, layer tmpfiles.Layer, still bool) error {
+	dir, _, err := pin(string(layer), 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(dir)
+	return c.alike(s, dir, ".", still)
+}
+
+func (c *Sums) alike(s *Survey, dir int, root string, still bool) error {
 	for i := range s.Files {
 		f := &s.Files[i]
 		if f.Place != Machine {
@@ -122,13 +141,13 @@ func (c *Sums) Alike(s *Survey, root string, still bool) error {
 			return errs.E(errs.Busy, "", "", "%s changed while the job was being frozen", f.Path)
 		}
 		path := string(f.Path)
-		shared := root != "" && !jobapi.IsOwn(path)
+		shared := dir != unix.AT_FDCWD || root != "" && !jobapi.IsOwn(path)
 		if shared {
 			path = filepath.Join(root, path)
 		} else if f.Write {
 			return cannot("it writes to %s, which is local to its machine", f.Path)
 		}
-		at, st, err := pin(path, unix.RESOLVE_NO_SYMLINKS)
+		at, st, err := pinAt(dir, path, unix.RESOLVE_NO_SYMLINKS)
 		if err != nil {
 			return cannot("it needs %s, which is missing on the destination", f.Path)
 		}

@@ -140,7 +140,7 @@ func (s *surveyor) copied(p *process, fd int, f *File, has string) error {
 	switch {
 	case f.Write && f.isDatabase():
 		return cannot("%s, an SQLite database, and SQLite refuses to write to a copy; keep it in the shared file system", has)
-	case locks(p, fd) && !f.isJVMCounters():
+	case s.layer == "" && locks(p, fd) && !f.isJVMCounters():
 		s.Risks.Add(has + " and locked, and a lock on the copy does not exclude programs that use the original")
 	case f.Read && !f.Write && fd != 0 && (fd < firstScriptFD || !p.isShell()):
 		s.Risks.Copied = clip(has + " for reading, and programs such as tar and tail -F take the copy for a replaced file")

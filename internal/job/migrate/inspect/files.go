@@ -13,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/job/jobapi"
-	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
 )
 
 type fileKey struct {
@@ -162,7 +161,7 @@ func (s *surveyor) use(p *process, link string, fd int) error {
 		if fd >= 0 {
 			s.Open = append(s.Open, handoff.Descriptor{PID: p.pid, FD: fd, Ino: ids.Inode(f.Ino)})
 		}
-	case f.Nameless, !inTree && tmpfiles.Has(path):
+	case f.Nameless, !inTree && s.layer.Copies(path):
 		f.Place = Copied
 	case format == unix.S_IFIFO:
 		return cannot("%s, a named pipe: its other end would stay here", has(path))

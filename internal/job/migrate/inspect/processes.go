@@ -78,6 +78,7 @@ func Take(j Job, still bool) (*Survey, error) {
 	}
 	s := &surveyor{still: still, images: j.Images, shares: j.Shares, Survey: Survey{Here: map[int]int{}}, seen: map[fileKey]int{}}
 	s.sockets.ownAddress = j.OwnAddress
+	s.layer, s.sockets.layer = j.Layer, j.Layer
 	if err := s.surroundings(j, ps[0]); err != nil {
 		return nil, err
 	}

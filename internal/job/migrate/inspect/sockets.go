@@ -20,6 +20,7 @@ type sockets struct {
 
 	ownAddress bool // see Job
 	external   [][2]int
+	layer      tmpfiles.Layer
 }
 
 // end is a socket of IP that has a peer.
@@ -64,7 +65,7 @@ func (ss *sockets) add(p *process, fd int, pids string) error {
 		}
 		switch {
 		case name.Name == "", strings.HasPrefix(name.Name, "@"):
-		case tmpfiles.Has(name.Name) && !strings.Contains(name.Name, "/../"):
+		case ss.layer.CopiesSocket(name.Name) && !strings.Contains(name.Name, "/../"):
 			ss.paths = append(ss.paths, []byte(name.Name))
 		default:
 			return cannot("it listens on %s, where others on this machine look for it %s", name.Name, who)

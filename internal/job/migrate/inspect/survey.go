@@ -6,6 +6,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/migrate/tmpfiles"
 )
 
 // Place says how a file comes to another node.
@@ -89,6 +90,8 @@ type Job struct {
 	Rooted bool
 	// OwnAddress says that its address moves with it, and so do its connections.
 	OwnAddress bool
+	// Layer is set if it has an image.
+	Layer tmpfiles.Layer
 
 	// Images is set while a restore is not complete: the device of its images, of which the
 	// processes still hold something.
@@ -105,6 +108,7 @@ type surveyor struct {
 	treePath  string
 	images    uint64
 	shares    bool
+	layer     tmpfiles.Layer
 	tree      uint64            // its device
 	mounts    map[uint64]bool   // of the job
 	spaces    map[string]string // the namespaces that each process is to be in

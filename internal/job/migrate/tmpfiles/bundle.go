@@ -18,6 +18,7 @@ import (
 // Choice says what may be a job's.
 type Choice struct {
 	Own    Own
+	Layer  Layer     // replaces the areas
 	Held   []string  // paths of what it has open, or works in
 	Temp   string    // its TMPDIR, which is looked through as the areas are
 	UID    uint32    // its user
@@ -69,6 +70,9 @@ func cost(h *tar.Header) int64 {
 
 func (p *packer) all() error {
 	p.done = map[string]bool{}
+	if p.Layer != "" {
+		return p.layer()
+	}
 	for _, p.area = range Areas {
 		dir, own := p.area, p.Own.has(p.area)
 		if own {
@@ -147,6 +151,10 @@ func (p *packer) entry(name, path string) error {
 	switch st.Mode & unix.S_IFMT {
 	case unix.S_IFDIR:
 		h.Typeflag = tar.TypeDir
+	case unix.S_IFCHR:
+		if h.Typeflag = tar.TypeChar; p.Layer == "" { // in a layer it is a whiteout
+			return nil
+		}
 	case unix.S_IFIFO:
 		h.Typeflag = tar.TypeFifo
 	case unix.S_IFLNK:
@@ -173,6 +181,9 @@ func (p *packer) entry(name, path string) error {
 		return nil
 	}
 	p.done[path], h.PAXRecords = true, p.known.records(path, st, p.own)
+	if p.Layer != "" && h.Typeflag == tar.TypeDir && isOpaque(f) {
+		h.PAXRecords = map[string]string{recordOpaque: "y"}
+	}
 	if (h.Typeflag == tar.TypeReg || h.Typeflag == tar.TypeDir) && name != "." {
 		if err := readXattrs(f, h); err != nil {
 			return err
@@ -217,23 +228,8 @@ func (zeros) Read(p []byte) (int, error) {
 // group gives the number here of a group in the bundle.
 func (o Own) Unpack(r io.Reader, held []string, group func(uint32) uint32) error {
 	var dirs []*tar.Header
-	var size int64
 	records := map[string]map[string]string{}
-	for t := tar.NewReader(r); ; {
-		h, err := t.Next()
-		if err == io.EOF {
-			break
-		}
-		if err == nil {
-			if size += cost(h); size > Most {
-				return errs.E(errs.Corrupt, "", "", "the job's temporary files are more than %d MiB", Most>>20)
-			}
-			h.Gid = int(group(uint32(h.Gid)))
-			err = o.place(h, t)
-		}
-		if err != nil {
-			return errs.Wrap(err, "copy the job's temporary files", "")
-		}
+	if err := readBundle(r, group, func(h *tar.Header, data io.Reader) error {
 		if h.Typeflag == tar.TypeDir {
 			dirs = append(dirs, h)
 		}
@@ -241,6 +237,9 @@ func (o Own) Unpack(r io.Reader, held []string, group func(uint32) uint32) error
 		if of := h.PAXRecords[recordOf]; of != "" && len(of) < entryCost {
 			records[h.Name] = map[string]string{recordOf: of, recordSame: h.PAXRecords[recordSame]}
 		}
+		return o.place(h, data)
+	}); err != nil {
+		return err
 	}
 	for _, h := range dirs { // what was put into them has changed their times
 		if path, err := o.path(h.Name); err == nil {
@@ -253,6 +252,27 @@ func (o Own) Unpack(r io.Reader, held []string, group func(uint32) uint32) error
 		}
 	}
 	return o.remember(records)
+}
+
+// readBundle calls place for each entry.
+func readBundle(r io.Reader, group func(uint32) uint32, place func(*tar.Header, io.Reader) error) error {
+	var size int64
+	for t := tar.NewReader(r); ; {
+		h, err := t.Next()
+		if err == io.EOF {
+			return nil
+		}
+		if err == nil {
+			if size += cost(h); size > Most {
+				return errs.E(errs.Corrupt, "", "", "the job's temporary files are more than %d MiB", Most>>20)
+			}
+			h.Gid = int(group(uint32(h.Gid)))
+			err = place(h, t)
+		}
+		if err != nil {
+			return errs.Wrap(err, "copy the job's temporary files", "")
+		}
+	}
 }
 
 // plain reports whether a path leads to something, and through no link.
@@ -287,6 +307,18 @@ func (o Own) place(h *tar.Header, data io.Reader) error {
 	if err != nil || h.Name == area(h.Name) {
 		return err
 	}
+	if h.Typeflag != tar.TypeLink {
+		return create(path, h, data)
+	}
+	first, err := o.path(h.Linkname)
+	if err != nil {
+		return err
+	}
+	return os.Link(first, path)
+}
+
+// create makes an entry other than a hard link, at a path that is free.
+func create(path string, h *tar.Header, data io.Reader) (err error) {
 	switch h.Typeflag {
 	case tar.TypeDir:
 		err = os.Mkdir(path, 0o700)
@@ -294,28 +326,32 @@ func (o Own) place(h *tar.Header, data io.Reader) error {
 		err = unix.Mkfifo(path, 0o600)
 	case tar.TypeSymlink:
 		err = os.Symlink(h.Linkname, path)
-	case tar.TypeLink:
-		first, err := o.path(h.Linkname)
-		if err != nil {
-			return err
-		}
-		return os.Link(first, path)
 	case tar.TypeReg, typeSparse:
-		var f *os.File
-		if f, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err == nil {
-			if h.Typeflag == typeSparse {
-				err = unpackExtents(f, h, data)
-			} else {
-				_, err = io.Copy(f, data)
-			}
-			err = errors.Join(err, f.Close())
-		}
+		err = writeFile(path, os.O_CREATE|os.O_EXCL, h, data)
 	default:
 		err = errs.E(errs.Corrupt, "", "", "%q has an unknown file type", h.Name)
 	}
-	if err == nil {
-		err = writeXattrs(path, h)
+	if err != nil {
+		return err
 	}
+	return setAttributes(path, h)
+}
+
+func writeFile(path string, flags int, h *tar.Header, data io.Reader) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|flags, 0o600)
+	if err != nil {
+		return err
+	}
+	if h.Typeflag == typeSparse {
+		err = unpackExtents(f, h, data)
+	} else {
+		_, err = io.Copy(f, data)
+	}
+	return errors.Join(err, f.Close())
+}
+
+func setAttributes(path string, h *tar.Header) error {
+	err := writeXattrs(path, h)
 	if err == nil {
 		err = os.Lchown(path, h.Uid, h.Gid)
 	}

@@ -1,4 +1,4 @@
-// Package image unpacks an archive into a directory that can serve as a command's root.
+// Package image unpacks an archive, or an image from a registry, into a directory that can serve as a command's root.
 //
 // # Terms
 //
@@ -13,6 +13,12 @@
 //	.seen-STAMP          a symbolic link from a known archive file to its directory
 //	.lock-DIGEST         locked by the process that unpacks
 //	.work-DIGEST-RANDOM  that process's work directory
+//
+// An image from a registry is named by the digest of its manifest:
+//
+//	sha256.DIGEST-PROCESSOR        its files
+//	sha256.DIGEST-PROCESSOR.config its jobapi.ImageConfig; commands that start a job hold a shared lock on it
+//	.ref-HASH                      a symbolic link whose text is that directory's name, a space and a reference
 //
 // A stamp is a hash of a file's device, inode, size, mtime and ctime, and of the kernel's boot ID,
 // because device numbers are valid for one boot only. Like make and git, it misses a write through a

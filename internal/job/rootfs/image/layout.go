@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"path"
 	"slices"
@@ -80,7 +79,11 @@ type image struct {
 // A configuration is the part of v1.Image that is used, so that an odd date or history does not make an image unusable.
 type configuration struct {
 	v1.Platform
-	Config struct{ Env []string }
+	Config struct {
+		Env, Entrypoint, Cmd []string
+		User, WorkingDir     string
+		Volumes              map[string]struct{}
+	}
 	RootFS v1.RootFS
 }
 
@@ -298,8 +301,7 @@ func (c *catalogue) choose(ctx context.Context, processor string) (_ *image, err
 		return nil, ch.missing
 	}
 	if len(ch.others) > 0 {
-		names := slices.Sorted(maps.Keys(ch.others))
-		return nil, refuse(errs.NotSupported, "the image is for %.200q, but the command is for linux/%s", strings.Join(names, ", "), processor)
+		return nil, ch.unsuitable()
 	}
 	return nil, refuse(errs.Invalid, "the archive lists no image")
 }

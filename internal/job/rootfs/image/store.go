@@ -95,7 +95,7 @@ func keep(ctx context.Context, file, store, processor string) (string, error) {
 	if err := unchanged(); err != nil {
 		return "", err
 	}
-	if err := sweep(store); err != nil {
+	if err := Sweep(store); err != nil {
 		return "", err
 	}
 	digest := hex.EncodeToString(sum.Sum(nil))
@@ -113,12 +113,7 @@ func keep(ctx context.Context, file, store, processor string) (string, error) {
 
 // add unpacks an archive into the store, unless another does so first, and returns its name there.
 func add(ctx context.Context, content *io.SectionReader, store, digest, processor string, unchanged func() error) (string, error) {
-	lock, err := tryLock(store, digest)
-	for b := backoff.New(lockFirst, lockMost); lock == nil && err == nil; lock, err = tryLock(store, digest) {
-		if !b.Wait(ctx) {
-			return "", ctx.Err()
-		}
-	}
+	lock, err := awaitLock(ctx, store, digest)
 	if err != nil {
 		return "", err
 	}
@@ -161,13 +156,27 @@ func add(ctx context.Context, content *io.SectionReader, store, digest, processo
 
 // keepEnv stores an image's environment at path, by way of tmp. Each variable ends with a NUL.
 func keepEnv(env []string, tmp, path string) error {
+	if err := checkEnv(env); err != nil {
+		return err
+	}
 	var b []byte
+	for _, e := range env {
+		b = append(append(b, e...), 0)
+	}
+	return replaceFile(b, tmp, path)
+}
+
+func checkEnv(env []string) error {
 	for _, e := range env {
 		if strings.IndexByte(e, '=') < 1 || strings.Contains(e, "\x00") {
 			return refuse(errs.Invalid, "the image's environment has %.200q, which is not KEY=VALUE", e)
 		}
-		b = append(append(b, e...), 0)
 	}
+	return nil
+}
+
+// replaceFile stores b at path, by way of tmp.
+func replaceFile(b []byte, tmp, path string) error {
 	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -235,6 +244,17 @@ func (s stamp) unsettled(now time.Time) time.Duration {
 	return fineTick
 }
 
+// awaitLock waits for the lock of a digest.
+func awaitLock(ctx context.Context, store, digest string) (*os.File, error) {
+	lock, err := tryLock(store, digest)
+	for b := backoff.New(lockFirst, lockMost); lock == nil && err == nil; lock, err = tryLock(store, digest) {
+		if !b.Wait(ctx) {
+			return nil, ctx.Err()
+		}
+	}
+	return lock, err
+}
+
 // tryLock takes the lock of a digest. It returns nil if another has it.
 func tryLock(store, digest string) (*os.File, error) {
 	path := filepath.Join(store, lockPrefix+digest)
@@ -266,8 +286,8 @@ func named(f *os.File) bool {
 	return err1 == nil && err2 == nil && os.SameFile(open, there)
 }
 
-// sweep removes what killed processes have left, and old stamps. What does not go is tried again the next time.
-func sweep(store string) error {
+// Sweep removes what killed processes have left, and old stamps. What does not go is tried again the next time.
+func Sweep(store string) error {
 	entries, err := os.ReadDir(store)
 	for _, e := range entries {
 		switch name := e.Name(); {

@@ -1,0 +1,197 @@
+package imagecmd
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/rootfs/image"
+	"github.com/unum-os/unum/internal/job/rootfs/registry"
+)
+
+const (
+	// progressEvery is the least pause between two updates of a download's progress line.
+	progressEvery = 200 * time.Millisecond
+	// maxPassword bounds a password, in bytes. Some registries take a whole key file.
+	maxPassword = 64 << 10
+)
+
+// request is one pull.
+type request struct {
+	registry.Options
+	platform string
+	refresh  bool     // ask the registry even if the image is stored
+	progress *os.File // may be nil
+}
+
+func (r *request) run(ctx context.Context, ref string) (dir string, err error) {
+	processor := strings.TrimPrefix(r.platform, "linux/")
+	if processor != "amd64" && processor != "arm64" {
+		return "", errs.E(errs.Invalid, "", "", "--platform %q: want linux/amd64 or linux/arm64", r.platform)
+	}
+	src, err := registry.New(ref, r.Options)
+	if err != nil {
+		return "", err
+	}
+	store, err := userStore(ctx)
+	if err != nil {
+		return "", err
+	}
+	if dir := image.Find(store, src.Ref(), processor); dir != "" && !r.refresh {
+		return dir, nil
+	}
+	if r.progress == nil {
+		return image.Pull(ctx, src, store, src.Ref(), processor, func(image.Progress) {})
+	}
+	const clearLine = "\r\x1b[K"
+	terminal := term.IsTerminal(int(r.progress.Fd()))
+	if terminal {
+		defer fmt.Fprint(r.progress, clearLine)
+	}
+	fmt.Fprintf(r.progress, "unum: pulling %s\n", src.Ref())
+	var shown time.Time
+	return image.Pull(ctx, src, store, src.Ref(), processor, func(p image.Progress) {
+		switch {
+		case terminal && (p.Unpacking || time.Since(shown) > progressEvery):
+			shown = time.Now()
+			fmt.Fprint(r.progress, clearLine, describe(p))
+		case p.Unpacking:
+			fmt.Fprintln(r.progress, describe(p))
+		}
+	})
+}
+
+func describe(p image.Progress) string {
+	if p.Layer == 0 {
+		return "waiting for other pulls of this image"
+	}
+	verb := "downloading"
+	if p.Unpacking {
+		verb = "unpacking"
+	}
+	return fmt.Sprintf("%s layer %d of %d; %s of %s received", verb, p.Layer, p.Layers, units.Bytes(uint64(p.Bytes)), units.Bytes(uint64(p.Total)))
+}
+
+func registryFlags(cmd *cobra.Command, o *registry.Options) {
+	cmd.Flags().BoolVar(&o.PlainHTTP, "plain-http", false, "allow HTTP without TLS, which exposes your credentials to the network")
+	cmd.Flags().Var(units.DurationFlag(&o.Stall, registry.DefaultStall), "stall", "give up when the registry sends nothing for this long")
+}
+
+func pullCommand() *cobra.Command {
+	r := request{refresh: true, progress: os.Stderr}
+	var quiet, asJSON bool
+	cmd := &cobra.Command{
+		Use:   "pull REF",
+		Short: "Download an image, or update its tag",
+		Long: `Ask the registry which image REF names now, download it unless you have it, and print its digest.
+Existing jobs and services keep their image. REF is [REGISTRY/]NAME[:TAG][@sha256:DIGEST];
+the defaults are Docker Hub and the tag latest.`,
+		Example: `  unum image pull nginx:1.27
+  unum image pull --platform linux/arm64 registry.example.org/shop/web:2`,
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: completeImages,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if quiet {
+				r.progress = nil
+			}
+			if !cmd.Flags().Changed("platform") {
+				r.platform = runtime.GOARCH
+			}
+			dir, err := r.run(cmd.Context(), args[0])
+			if err != nil {
+				return err
+			}
+			if asJSON {
+				return printJSON(cmd, map[string]string{"digest": jobstate.ImageDigest(dir), "directory": dir})
+			}
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), jobstate.ImageDigest(dir))
+			return err
+		},
+	}
+	registryFlags(cmd, &r.Options)
+	cmd.Flags().StringVar(&r.platform, "platform", "", "linux/amd64 or linux/arm64 (default: this machine's)")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "show no progress")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	return cmd
+}
+
+func locateCommand() *cobra.Command {
+	var progress bool
+	cmd := &cobra.Command{
+		Use:     frontend.ImageLocate + " REF PROCESSOR",
+		Short:   "Pull an image unless it is stored, and print its directory",
+		Example: "  unum image locate nginx:1.27 amd64",
+		Hidden:  true,
+		Args:    cobra.ExactArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r := request{platform: args[1]}
+			if progress {
+				r.progress = os.NewFile(3, "progress")
+			}
+			dir, err := r.run(cmd.Context(), args[0])
+			if err == nil {
+				_, err = fmt.Fprintln(cmd.OutOrStdout(), dir)
+			}
+			return err
+		},
+	}
+	cmd.Flags().BoolVar(&progress, "progress", false, "show the progress on descriptor 3")
+	return cmd
+}
+
+func loginCommand(input Input) *cobra.Command {
+	var o registry.Options
+	var user string
+	cmd := &cobra.Command{
+		Use:   "login REGISTRY",
+		Short: "Store your credentials for a registry",
+		Long: `Read a password or token from the terminal or standard input, check it with the registry, and
+store it where Docker does: in ~/.docker/config.json, or with the credential helper that this
+file names. DOCKER_CONFIG selects another directory. Docker need not be installed.`,
+		Example:           "  unum image login registry.example.org --username ana < token.txt",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if user == "" {
+				return errs.E(errs.Invalid, "image login", "", "--username is required")
+			}
+			b, err := input(cmd.Context(), "password", maxPassword+1, true)
+			if err != nil {
+				return err
+			}
+			password := strings.TrimRight(string(b), "\r\n")
+			if password == "" || len(b) > maxPassword {
+				return errs.E(errs.Invalid, "image login", "", "the password must have 1 to %d bytes", maxPassword)
+			}
+			if err := registry.Login(cmd.Context(), args[0], user, password, o); err != nil {
+				return err
+			}
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "logged in to %s\n", args[0])
+			return err
+		},
+	}
+	registryFlags(cmd, &o)
+	cmd.Flags().StringVarP(&user, "username", "u", "", "your `NAME` at the registry")
+	return cmd
+}
+
+func logoutCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:               "logout REGISTRY",
+		Short:             "Forget your credentials for a registry",
+		Example:           "  unum image logout registry.example.org",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE:              func(_ *cobra.Command, args []string) error { return registry.Logout(args[0]) },
+	}
+}

@@ -1,0 +1,256 @@
+package image
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	v1 "github.com/opencontainers/image-spec/specs-go/v1"
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/job/jobapi"
+)
+
+// Source is a repository of a registry. Pull verifies all that it returns.
+type Source interface {
+	// Manifest returns a manifest or an index. Without a digest, it is the one that the reference names.
+	Manifest(ctx context.Context, digest string) ([]byte, error)
+	Blob(ctx context.Context, digest string) (io.ReadCloser, error)
+}
+
+// Progress describes a pull.
+type Progress struct {
+	Layer, Layers int   // Layer is 0 while another process may be pulling the same image
+	Bytes, Total  int64 // downloaded, over all layers
+	Unpacking     bool
+}
+
+// maxNesting bounds the indexes that lead to an image.
+const maxNesting = 4
+
+// Pull stores the image that ref names now, unless it is stored already, and returns its directory.
+func Pull(ctx context.Context, src Source, store, ref, processor string, report func(Progress)) (string, error) {
+	p := &pull{src: src, processor: processor, report: report}
+	dir, err := p.run(ctx, store, ref)
+	if err != nil && ctx.Err() != nil {
+		return "", errs.E(errs.Interrupted, "pull", ref, "%w", context.Cause(ctx))
+	}
+	return dir, errs.Wrap(err, "pull", ref)
+}
+
+type pull struct {
+	src       Source
+	processor string
+	report    func(Progress)
+	progress  Progress
+}
+
+func (p *pull) run(ctx context.Context, store, ref string) (string, error) {
+	_, pinned, _ := strings.Cut(ref, "@")
+	m, id, err := p.choose(ctx, digest.Digest(pinned))
+	if err != nil {
+		return "", err
+	}
+	if err := Sweep(store); err != nil {
+		return "", err
+	}
+	p.report(p.progress)
+	lock, err := awaitLock(ctx, store, id.Encoded())
+	if err != nil {
+		return "", err
+	}
+	defer unlock(lock)
+	clearWork(store, id.Encoded())
+	work, dir := workName(store, id.Encoded()), pulledDir(store, id, p.processor)
+	if err := os.Mkdir(work, 0o700); err != nil {
+		return "", err
+	}
+	defer removeAll(work)
+	if !isPulled(dir) {
+		root := filepath.Join(work, "root")
+		config, err := p.unpack(ctx, m, root)
+		if err == nil {
+			err = errors.Join(unix.Syncfs(int(lock.Fd())), syncDir(root), lock.Sync()) // as in add
+		}
+		if err == nil {
+			err = replaceFile(config, filepath.Join(work, "config"), dir+jobapi.ImageConfigSuffix)
+		}
+		if err == nil && !isDir(dir) {
+			err = os.Rename(root, dir)
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+	if err := setRef(dir, ref, p.processor, filepath.Join(work, "ref")); err != nil {
+		return "", err
+	}
+	return dir, syncDir(store)
+}
+
+func decodeBytes(b []byte, name string, v any) error {
+	return decode(io.NewSectionReader(bytes.NewReader(b), 0, int64(len(b))), name, v)
+}
+
+// choose follows indexes to the manifest for the processor, and returns that with its digest.
+func (p *pull) choose(ctx context.Context, want digest.Digest) (*manifest, digest.Digest, error) {
+	for range maxNesting {
+		b, err := p.src.Manifest(ctx, string(want))
+		if err == nil && want != "" {
+			err = verify(bytes.NewReader(b), "the manifest", want)
+		}
+		var m manifest
+		if err == nil {
+			err = decodeBytes(b, "the manifest", &m)
+		}
+		if err != nil {
+			return nil, "", err
+		}
+		if m.Config.Digest != "" {
+			return &m, digest.FromBytes(b), nil
+		}
+		ch := &choice{processor: p.processor, others: map[string]bool{}}
+		platform := func(d v1.Descriptor) v1.Platform { return *cmp.Or(d.Platform, &v1.Platform{}) }
+		ours := slices.DeleteFunc(m.Manifests, func(d v1.Descriptor) bool { return !ch.suits(platform(d)) })
+		if len(ours) == 0 {
+			return nil, "", ch.unsuitable()
+		}
+		want = slices.MinFunc(ours, func(a, b v1.Descriptor) int { return strings.Compare(platform(a).Variant, platform(b).Variant) }).Digest
+		if err := checkDigest(want); err != nil {
+			return nil, "", err
+		}
+	}
+	return nil, "", refuse(errs.TooLarge, "the image has more than %d nested indexes", maxNesting)
+}
+
+// unsuitable explains why there is no image for the processor.
+func (ch *choice) unsuitable() error {
+	if len(ch.others) == 0 {
+		return refuse(errs.NotSupported, "it is not a container image in the OCI or Docker schema 2 format")
+	}
+	names := slices.Sorted(maps.Keys(ch.others))
+	return refuse(errs.NotSupported, "the image is for %.200q, but the command is for linux/%s", strings.Join(names, ", "), ch.processor)
+}
+
+// configuration fetches and checks that of a manifest.
+func (p *pull) configuration(ctx context.Context, m *manifest) (c configuration, err error) {
+	ch := &choice{processor: p.processor, others: map[string]bool{}}
+	if !isOneOf(m.Config.MediaType, "image.config.v1", "container.image.v1") {
+		return c, ch.unsuitable()
+	}
+	var b bytes.Buffer
+	if err := p.fetch(ctx, &b, m.Config, maxJSON); err != nil {
+		return c, errs.Wrap(err, "", "the configuration")
+	}
+	if err := decodeBytes(b.Bytes(), "the configuration", &c); err != nil {
+		return c, err
+	}
+	if !ch.suits(c.Platform) {
+		return c, ch.unsuitable()
+	}
+	if n := len(c.RootFS.DiffIDs); n > len(m.Layers) {
+		return c, refuse(errs.Corrupt, "the image has %d layers but %d layer digests", len(m.Layers), n)
+	}
+	return c, cmp.Or(countLayers(len(m.Layers)), checkEnv(c.Config.Env))
+}
+
+// unpack creates the directory root, and returns the encoded jobapi.ImageConfig.
+func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, error) {
+	conf, err := p.configuration(ctx, m)
+	if err != nil {
+		return nil, err
+	}
+	t, err := newTree(ctx, root)
+	if err != nil {
+		return nil, err
+	}
+	defer t.close()
+	for _, d := range m.Layers {
+		p.progress.Layers++
+		p.progress.Total += d.Size
+	}
+	for _, d := range m.Layers {
+		p.progress.Layer++
+		if err := p.lay(ctx, t, d); err != nil {
+			return nil, errs.Wrap(err, "", fmt.Sprint("layer ", p.progress.Layer))
+		}
+	}
+	c := &conf.Config
+	for _, dir := range append(slices.Sorted(maps.Keys(c.Volumes)), c.WorkingDir, "etc") {
+		if _, err := t.find(dir, true); err != nil {
+			return nil, err
+		}
+	}
+	out := jobapi.ImageConfig{Entrypoint: c.Entrypoint, Cmd: c.Cmd, Env: c.Env, WorkingDir: c.WorkingDir, Size: t.bytes}
+	if out.User, out.Home, err = resolveUser(c.User, t.text("etc/passwd"), t.text("etc/group")); err != nil {
+		return nil, err
+	}
+	b, err := wire.Marshal(out)
+	if err == nil && len(b) > jobapi.MaxImageConfig {
+		err = refuse(errs.TooLarge, "the image's command and environment exceed %d MiB", jobapi.MaxImageConfig>>20)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return b, t.finish()
+}
+
+// lay downloads a layer to this machine's disk, because it must be verified before it is decoded.
+func (p *pull) lay(ctx context.Context, t *tree, d v1.Descriptor) error {
+	f, err := os.CreateTemp(cmp.Or(os.Getenv("TMPDIR"), "/var/tmp"), "unum-layer-")
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := os.Remove(f.Name()); err != nil {
+		return err
+	}
+	p.progress.Unpacking = false
+	if err := p.fetch(ctx, io.MultiWriter(f, p), d, maxBytes); err != nil {
+		return err
+	}
+	p.progress.Unpacking = true
+	p.report(p.progress)
+	return t.lay(io.NewSectionReader(f, 0, d.Size))
+}
+
+// Write counts downloaded bytes.
+func (p *pull) Write(b []byte) (int, error) {
+	p.progress.Bytes += int64(len(b))
+	p.report(p.progress)
+	return len(b), nil
+}
+
+// fetch copies a blob of at most limit bytes, and verifies it.
+func (p *pull) fetch(ctx context.Context, w io.Writer, d v1.Descriptor, limit int64) error {
+	if d.Size < 0 || d.Size > limit {
+		return refuse(errs.TooLarge, "it claims %d bytes; the limit is %d", d.Size, limit)
+	}
+	if err := checkDigest(d.Digest); err != nil {
+		return err
+	}
+	r, err := p.src.Blob(ctx, string(d.Digest))
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	sum := d.Digest.Verifier()
+	if n, err := io.CopyN(io.MultiWriter(w, sum), r, d.Size); err != nil {
+		return fmt.Errorf("after %d of %d bytes: %w", n, d.Size, err)
+	}
+	if !sum.Verified() {
+		return refuse(errs.Corrupt, "wrong digest: the registry sent other content than %s", d.Digest)
+	}
+	return nil
+}
