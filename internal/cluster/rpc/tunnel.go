@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"net"
 	"sync"
@@ -72,7 +73,32 @@ type tunnels struct {
 
 type tunnel struct {
 	net.Conn // TLS
+	raw      *rawConn
 	close    func() error
+}
+
+// tlsRecord is the most bytes that TLS puts into one record.
+const tlsRecord = 16 << 10
+
+var tunnelWriters = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, bulkBuffer) }}
+
+// Write borrows a buffer for several records, which would take a system call each. Calls must not overlap.
+func (t *tunnel) Write(p []byte) (int, error) {
+	if len(p) <= tlsRecord {
+		return t.Conn.Write(p)
+	}
+	w := tunnelWriters.Get().(*bufio.Writer)
+	defer tunnelWriters.Put(w)
+	w.Reset(t.raw.Conn)
+	t.raw.mu.Lock()
+	own := t.raw.w
+	t.raw.w, t.raw.held = w, true
+	t.raw.mu.Unlock()
+	n, err := t.Conn.Write(p)
+	t.raw.mu.Lock()
+	defer t.raw.mu.Unlock()
+	t.raw.w, t.raw.held = own, false
+	return n, cmp.Or(err, w.Flush())
 }
 
 // Close does not send TLS's alert, which would wait for a peer that reads nothing.
@@ -94,7 +120,7 @@ func (e *Endpoint) newTunnel(n ids.Node, raw *rawConn, conn net.Conn) *tunnel {
 		ts.retire(true)
 	}
 	e.tunnels.Add(1)
-	return &tunnel{conn, sync.OnceValue(func() error {
+	return &tunnel{conn, raw, sync.OnceValue(func() error {
 		e.tunnels.Add(-1)
 		ts.mu.Lock()
 		delete(ts.open, raw)

@@ -23,6 +23,7 @@ type Service struct {
 	Stopped  bool       // no replica is wanted
 	Ports    []uint16   // the public ports of the current version, then those that only older replicas have
 	Address  netip.Addr // floating; zero: none
+	LAN      netip.Addr // of a virtual machine; zero: none
 	Replicas []Replica  // those that run
 }
 

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -80,6 +81,11 @@ func (w *Watcher) load() error {
 func derive(v state.View, record *servicestate.Service) (Service, error) {
 	s := Service{Name: record.Name, Owner: record.Owner, Stopped: record.Wanted == 0 || record.Removing}
 	s.Address, _ = netip.ParseAddr(record.Current.Address)
+	for _, held := range record.Current.Holds {
+		if addr, ok := strings.CutPrefix(held, "address "); ok {
+			s.LAN, _ = netip.ParseAddr(addr)
+		}
+	}
 	s.addPorts(record.Current.Ports)
 	for _, r := range record.Replicas {
 		job, err := v.Job(r.Job)

@@ -30,7 +30,7 @@ func example(addr string) *Publisher {
 	services := new(endpoints.Current)
 	services.Set(endpoints.Service{Name: "web", Ports: []uint16{80}}, endpoints.Service{Name: "db", Ports: []uint16{5432}},
 		endpoints.Service{Name: "shop", Ports: []uint16{81}, Address: netip.MustParseAddr("10.0.0.50")},
-		endpoints.Service{Name: "beta", Ports: []uint16{82}})
+		endpoints.Service{Name: "beta", Ports: []uint16{82}}, endpoints.Service{Name: "vm", LAN: netip.MustParseAddr("10.0.0.60")})
 	return New(Config{Self: 1, Services: services, Members: func() []state.Member { return members },
 		Alive: func(n ids.Node) bool { return n != 3 }, Drained: func(n ids.Node) bool { return n == 4 },
 		Blocked:        func() map[string][]string { return map[string][]string{"db": {"in use"}} },
@@ -40,7 +40,7 @@ func example(addr string) *Publisher {
 
 func TestHostsLines(t *testing.T) {
 	got := strings.NewReplacer("10.0.0.", "", ".unum", "").Replace(strings.Join(example("").build().hosts, ","))
-	if want := "1 n1,2 n2,3 n3,4 n4,5 n5,1 alpha,2 beta,3 gamma,1 web,2 db,1 shop"; got != want {
+	if want := "1 n1,2 n2,3 n3,4 n4,5 n5,1 alpha,2 beta,3 gamma,1 web,2 db,1 shop,60 vm"; got != want {
 		t.Errorf("got %s\nwant %s", got, want)
 	}
 }

@@ -71,6 +71,10 @@ func newZone(self ids.Node, nodes []node, services []endpoints.Service) *zone {
 // serviceTargets returns where a service's name leads for other machines, and for this node. Its own proxy serves
 // this node best, because it cannot be lost separately.
 func serviceTargets(self ids.Node, live []node, s *endpoints.Service) (public, local []target) {
+	if s.LAN.IsValid() && len(s.Ports) == 0 {
+		public = []target{{strings.ToLower(s.Name), s.LAN}}
+		return public, public
+	}
 	serving := where(live, func(n node) bool {
 		if len(s.Ports) == 0 {
 			return slices.ContainsFunc(s.Replicas, func(r endpoints.Replica) bool { return r.Node == n.id && !r.Retiring })

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"io"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -66,6 +67,9 @@ func (r *relay) copy(dst, src end, observe observer, srcWait, dstWait time.Durat
 	for n := 0; ; {
 		if r.halfClosed.Load() {
 			r.expect(src, srcWait)
+		}
+		if n == bigBuffer-headroom { // it may never have to wait, and Raft and the leases share these threads
+			runtime.Gosched()
 		}
 		b := buf.next(n)
 		var err error

@@ -5,6 +5,7 @@ import (
 	"net"
 	"sync/atomic"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,20 +17,57 @@ type socket struct {
 	raw     syscall.RawConn
 	done    func()      // called on release, if set
 	writing atomic.Bool // a write is under way, or has failed
+	in, out transfer
+}
+
+// A transfer makes the system calls of one direction. They never block, so it does not announce them to the Go
+// scheduler, which would wake other threads for nothing.
+type transfer struct {
+	trap, flags uintptr
+	wait        func(func(fd uintptr) bool) error // until try succeeds
+	try         func(fd uintptr) bool             // call, bound once to avoid allocations
+
+	buf   []byte
+	n     uintptr
+	errno syscall.Errno
+}
+
+func (t *transfer) call(fd uintptr) bool {
+	for t.errno = unix.EINTR; t.errno == unix.EINTR; {
+		t.n, _, t.errno = syscall.RawSyscall6(t.trap, fd, uintptr(unsafe.Pointer(&t.buf[0])), uintptr(len(t.buf)), t.flags, 0, 0)
+	}
+	return t.errno != unix.EAGAIN
+}
+
+// do moves some of p, which must not be empty.
+func (t *transfer) do(p []byte) (int, error) {
+	t.buf = p
+	err := t.wait(t.try)
+	if t.buf = nil; err != nil {
+		return 0, err
+	} else if t.errno != 0 {
+		return 0, t.errno
+	}
+	return int(t.n), nil
 }
 
 func newSocket(c *net.TCPConn, done func()) *socket {
 	raw, _ := c.SyscallConn() // fails only for nil
-	return &socket{TCPConn: c, raw: raw, done: done}
+	s := &socket{TCPConn: c, raw: raw, done: done}
+	s.in = transfer{trap: unix.SYS_RECVFROM, flags: unix.MSG_DONTWAIT, wait: raw.Read, try: s.in.call}
+	s.out = transfer{trap: unix.SYS_SENDTO, flags: unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL, wait: raw.Write, try: s.out.call}
+	return s
 }
 
 // Read does not mistake a reset for an end of file. The kernel reports a reset only once, possibly to a write.
 func (s *socket) Read(p []byte) (int, error) {
-	n, err := s.TCPConn.Read(p)
-	if err == io.EOF && s.writing.Load() && control(s.raw, connected) != nil && s.writing.Load() {
-		err = unix.ECONNRESET
+	if n, err := s.in.do(p); n > 0 || err != nil {
+		return n, err
 	}
-	return n, err
+	if s.writing.Load() && control(s.raw, connected) != nil && s.writing.Load() {
+		return 0, unix.ECONNRESET
+	}
+	return 0, io.EOF
 }
 
 func connected(fd int) error {
@@ -39,9 +77,15 @@ func connected(fd int) error {
 
 func (s *socket) send(b []byte) error {
 	s.writing.Store(true)
-	_, err := s.Write(b[headroom:])
-	s.writing.Store(err != nil)
-	return err
+	for b = b[headroom:]; len(b) > 0; {
+		n, err := s.out.do(b)
+		if err != nil {
+			return err
+		}
+		b = b[n:]
+	}
+	s.writing.Store(false)
+	return nil
 }
 
 func (s *socket) release(clean bool) {
