@@ -60,6 +60,7 @@ func (n *Network) connectPrivate(job ids.Job) error {
 		}
 		return cmp.Or(netlink.AddrAdd(link, &netlink.Addr{IPNet: ipNet(n.addr, 32)}), addNeighbour(link, gateway, nodeMAC),
 			netlink.RouteAdd(hostRoute(link, gateway)), netlink.RouteAdd(&netlink.Route{LinkIndex: link.Attrs().Index, Gw: gateway.AsSlice()}),
+			setSysctl("ipv4/tcp_tw_reuse", "1"), // else closed connections use up the proxy's ports at 470 a second
 			setSysctl("ipv4/ip_unprivileged_port_start", "0"))
 	})
 }
