@@ -2,7 +2,7 @@
 // they can, so that the proxy is what is measured.
 //
 //	services serve                      listens on $PORT; GET /N returns N bytes
-//	services rate ADDR MODE STOPFILE    sends requests at a fixed rate until the file exists
+//	services rate ADDR MODE N STOPFILE  sends N requests a second until the file exists
 //	services flood ADDR MODE SIZE TIME  sends as many as it can, and prints how many were answered
 //
 // MODE is "keep" for keep-alive connections, or "new" for one connection per request. No request is retried.
@@ -26,8 +26,8 @@ func main() {
 	switch a := os.Args[1:]; {
 	case len(a) == 1 && a[0] == "serve":
 		serve()
-	case len(a) == 4 && a[0] == "rate":
-		rate(newClient(a[1], a[2], 100), a[3])
+	case len(a) == 5 && a[0] == "rate":
+		rate(newClient(a[1], a[2], 100), time.Second/time.Duration(must(strconv.Atoi(a[3]))), a[4])
 	case len(a) == 5 && a[0] == "flood":
 		flood(newClient(a[1], a[2], must(strconv.Atoi(a[3]))), must(time.ParseDuration(a[4])))
 	default:
@@ -140,15 +140,15 @@ func (cl *client) exchange(c *conn) (reusable bool, err error) {
 	return reusable, err
 }
 
-// rate starts 100 requests a second, whether or not the earlier ones were answered, and catches up if it is late
+// rate starts a request at each interval, whether or not the earlier ones were answered, and catches up if it is late
 // itself. It prints the requests, the failures, the longest time without an answer and the slowest answer.
-func rate(cl *client, stopFile string) {
+func rate(cl *client, interval time.Duration, stopFile string) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var sent, failed int
 	var gap, slowest time.Duration
 	last := time.Now()
-	for due := last; ; due = due.Add(10 * time.Millisecond) {
+	for due := last; ; due = due.Add(interval) {
 		time.Sleep(time.Until(due))
 		if _, err := os.Stat(stopFile); err == nil {
 			break
