@@ -19,6 +19,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -77,14 +78,24 @@ type client struct {
 	size    int
 	request []byte
 
-	keep bool
-	mu   sync.Mutex
-	idle []*conn
+	watchful bool // like real clients, it discards idle connections that the server has closed
+	keep     bool
+	mu       sync.Mutex
+	idle     []*conn
 }
 
 type conn struct {
 	net.Conn
 	r *bufio.Reader
+}
+
+// closed reports whether an end of file has arrived.
+func (c *conn) closed() (eof bool) {
+	must(c.Conn.(*net.TCPConn).SyscallConn()).Control(func(fd uintptr) {
+		n, _, err := syscall.Recvfrom(int(fd), make([]byte, 1), syscall.MSG_PEEK)
+		eof = n == 0 && err == nil
+	})
+	return eof
 }
 
 func newClient(addr, mode string, size int) *client {
@@ -95,11 +106,13 @@ func newClient(addr, mode string, size int) *client {
 // connection returns the idle connection that was used last, or a new one.
 func (cl *client) connection() (*conn, error) {
 	cl.mu.Lock()
-	if n := len(cl.idle); n > 0 {
-		defer cl.mu.Unlock()
-		c := cl.idle[n-1]
-		cl.idle = cl.idle[:n-1]
-		return c, nil
+	for n := len(cl.idle) - 1; n >= 0; n-- {
+		c := cl.idle[n]
+		if cl.idle = cl.idle[:n]; !cl.watchful || !c.closed() {
+			cl.mu.Unlock()
+			return c, nil
+		}
+		c.Close()
 	}
 	cl.mu.Unlock()
 	c, err := (&net.Dialer{Timeout: patience, KeepAlive: -1}).Dial("tcp", cl.addr)
@@ -147,6 +160,7 @@ func rate(cl *client, interval time.Duration, stopFile string) {
 	var wg sync.WaitGroup
 	var sent, failed int
 	var gap, slowest time.Duration
+	cl.watchful = true
 	last := time.Now()
 	for due := last; ; due = due.Add(interval) {
 		time.Sleep(time.Until(due))
@@ -160,8 +174,8 @@ func rate(cl *client, interval time.Duration, stopFile string) {
 			defer mu.Unlock()
 			if err == nil {
 				gap, slowest, last = max(gap, time.Since(last)), max(slowest, time.Since(due)), time.Now()
-			} else if failed++; failed == 1 {
-				log.Print("first failure: ", err)
+			} else if failed++; failed <= 5 {
+				log.Print("request of ", due.Format("15:04:05.00"), ": ", err)
 			}
 		})
 	}

@@ -102,6 +102,18 @@ func (pt *port) status() (*net.TCPListener, error) {
 	return pt.listener, pt.err
 }
 
+// queued reports whether the kernel has completed connections that are not accepted yet.
+func (pt *port) queued() (waiting bool) {
+	if l, _ := pt.status(); l != nil {
+		raw, _ := l.SyscallConn() // fails only for nil
+		raw.Control(func(fd uintptr) {
+			info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+			waiting = err == nil && info.Unacked > 0 // a listener's queue length
+		})
+	}
+	return waiting
+}
+
 func (pt *port) accept(ctx context.Context, l *net.TCPListener) {
 	p := pt.proxy
 	for {

@@ -146,7 +146,11 @@ const (
 // finish ends the selected sessions as gently as time allows. No new ones may be arriving.
 func (p *Proxy) finish(selected func(*session) bool) {
 	how := askToClose
-	for began := time.Now(); p.endSessions(selected, how) && how != abort; time.Sleep(finishPoll) {
+	for began := time.Now(); ; time.Sleep(finishPoll) {
+		queued := slices.ContainsFunc(p.allPorts(), (*port).queued)
+		if found := p.endSessions(selected, how); !found && !queued || how == abort {
+			return
+		}
 		if waited := time.Since(began); waited > finishLimit {
 			how = abort
 		} else if waited > askLimit {
