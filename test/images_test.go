@@ -106,9 +106,6 @@ const changesLayer = `'exec 3< kept 4> /var/cache/log; echo before >&4; rm -r go
 	test -s /etc/hosts; echo after >&4; echo $(id -u) * old/* $(cat - /var/cache/log soft /top /tmp/t /dev/shm/s <&3) $(stat -c "%h %a %u" old/g)'`
 
 func imagesMove(c images) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		return
-	}
 	testenv.CRIU(c.t, criu.Find)
 	for unum, uid := range map[string]string{"$zora": "4711", "unum": "4833"} {
 		c.says("set -e; j=$("+unum+" run --on n1 --detach --image $app "+changesLayer+"); "+untilLogged("ready")+`

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/sched/policy"
 )
 
 // Job is a job outside the queue that waits for a node.
@@ -23,7 +24,7 @@ func (n *Node) Suits(d *jobstate.Demand) bool {
 		}
 		return n.Labels[l.Key] != l.Value
 	}
-	return d.Memory <= n.Memory && cmp.Or(d.Processor, n.Processor) == n.Processor && !slices.ContainsFunc(d.Labels, lacks) &&
+	return d.Memory <= n.Memory && (d.Processor == policy.AnyProcessor || cmp.Or(d.Processor, n.Processor) == n.Processor) && !slices.ContainsFunc(d.Labels, lacks) &&
 		!slices.Contains(d.NotOn, n.ID) && !slices.Contains(d.Not, n.ID)
 }
 
