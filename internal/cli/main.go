@@ -19,6 +19,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/cli/servicecmd"
+	"github.com/unum-os/unum/internal/cli/vmcmd"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
 	"github.com/unum-os/unum/internal/job/driver/wasm/wasi"
@@ -94,7 +95,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 	group("jobs", "Run and control jobs", append(lightCommands(), eachCommand(), psCommand(), logsCommand(),
 		attachCommand(), waitCommand(), killCommand(), checkpointCommand(), restoreCommand(), imagecmd.Command(input))...)
 	group("queue", "Queue jobs", slices.Concat(submitCommands(), queueCommands(), slurmCommands())...)
-	group("services", "Keep services running", append(servicecmd.Commands(exit),
+	group("services", "Keep services running", append(servicecmd.Commands(exit), vmcmd.Command(),
 		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)))...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
 		balanceCommand(), powercmd.Command(nodeNames), policyCommand(), simCommand())...)

@@ -18,5 +18,6 @@ func (n *Node) openServices(*cleanup) error {
 		People: n.fs.people.Map, Resolve: n.catalog.ByName, Secure: jobFiles{n.fs.tree, &n.fs}.Secure,
 	})
 	api.RegisterServicesServer(n.calls, s.api)
+	n.openVMs()
 	return nil
 }

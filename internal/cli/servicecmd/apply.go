@@ -150,7 +150,7 @@ func parseService(table value, dir string) *serviceItem {
 		"grace":          func(v value) { spec.Grace = v.duration() },
 		"ports": func(v value) {
 			var err error
-			spec.Ports, err = parsePorts(v.words(`["8080:80"]`))
+			spec.Ports, err = ParsePorts(v.words(`["8080:80"]`))
 			v.check(err)
 		},
 	})

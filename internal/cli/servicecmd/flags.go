@@ -69,7 +69,7 @@ func (s *specFlags) apply(spec *api.ServiceSpec, args []string) (err error) {
 		"secret": func() { spec.Secrets = s.secrets }, "label": func() { spec.Labels = s.labels },
 		"cpus": func() { spec.Cpus = s.cpus }, "mem": func() { spec.Memory = uint64(s.memory) }, "limit": func() { spec.Limit = s.limit },
 		"health-timeout": func() { spec.HealthTimeout = durationpb.New(s.healthTimeout) }, "grace": func() { spec.Grace = durationpb.New(s.grace) },
-		"host-network": func() { spec.HostNetwork = s.hostNetwork }, "port": func() { spec.Ports, err = parsePorts(s.ports) },
+		"host-network": func() { spec.HostNetwork = s.hostNetwork }, "port": func() { spec.Ports, err = ParsePorts(s.ports) },
 	} {
 		if s.cmd.Flags().Changed(name) {
 			set()
@@ -104,7 +104,8 @@ func absolute(base, path string) ([]byte, error) {
 	return []byte(filepath.Join(base, path)), errs.Wrap(err, "find the working directory", "")
 }
 
-func parsePorts(texts []string) (ports []*api.ServicePort, _ error) {
+// ParsePorts reads the values of --port.
+func ParsePorts(texts []string) (ports []*api.ServicePort, _ error) {
 	for _, text := range texts {
 		first, second, both := strings.Cut(strings.TrimSuffix(text, "/tcp"), ":")
 		if !both {

@@ -135,6 +135,13 @@ var access = map[string]rule{
 	Offline_Base_FullMethodName:       everyone,
 	Offline_Resolved_FullMethodName:   everyone,
 
+	VMs_Create_FullMethodName:  everyone, // each checks the owner
+	VMs_List_FullMethodName:    everyone,
+	VMs_Start_FullMethodName:   everyone,
+	VMs_Stop_FullMethodName:    everyone,
+	VMs_Remove_FullMethodName:  everyone,
+	VMs_Console_FullMethodName: everyone,
+
 	Console_Login_FullMethodName: everyone,
 
 	grpc_reflection_v1.ServerReflection_ServerReflectionInfo_FullMethodName:      everyone,

@@ -21,6 +21,7 @@ import (
 // are of package errs.
 type Client struct {
 	Services ServicesClient
+	VMs      VMsClient
 
 	Node    NodeClient
 	Jobs    JobsClient
@@ -78,6 +79,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
 	c.Power = NewPowerClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
+	c.VMs = NewVMsClient(c.cc)
 	c.Images = NewImagesClient(c.cc)
 	c.Volumes, c.Offline = NewVolumesClient(c.cc), NewOfflineClient(c.cc)
 	c.Shares, c.Console = NewSharesClient(c.cc), NewConsoleClient(c.cc)

@@ -1,0 +1,157 @@
+package vmapi
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/proto"
+)
+
+// streamConsole leads to a guest's serial port. The caller sends a consoleHello and then plain input. The guest's
+// node answers with consoleOutputs, of which the first is empty.
+const streamConsole = "vm.console"
+
+// consoleChunk bounds the output in one message, in bytes.
+const consoleChunk = 16 << 10
+
+type consoleHello struct {
+	Job ids.Job `cbor:"1,keyasint"`
+	UID uint32  `cbor:"2,keyasint"`
+}
+
+type consoleOutput struct {
+	Data     []byte `cbor:"1,keyasint,omitempty"`
+	Replaced bool   `cbor:"2,keyasint,omitempty"` // another console has connected
+}
+
+type consoleStream = grpc.BidiStreamingServer[api.VMInput, api.VMOutput]
+
+// serveConsole is the side of the guest's node. It drops a reader that falls behind, because the guest would wait for it.
+func (sv *Server) serveConsole(ctx context.Context, _ ids.Node, conn net.Conn) {
+	defer conn.Close()
+	t := &proto.Conn{Conn: conn}
+	conn.SetReadDeadline(time.Now().Add(proto.HelloTimeout))
+	var hello consoleHello
+	if t.Recv(&hello) != nil {
+		return
+	}
+	conn.SetReadDeadline(time.Time{})
+	defer conn.SetReadDeadline(time.Unix(1, 0))
+	m, err := sv.cfg.Manager.Machine(hello.Job, hello.UID)
+	if err != nil {
+		return
+	}
+	serial, err := m.Console()
+	if err != nil {
+		return
+	}
+	defer serial.Close()
+	interrupt := func() { serial.SetDeadline(time.Unix(1, 0)) }
+	defer context.AfterFunc(ctx, interrupt)()
+	go func() {
+		io.Copy(serial, conn)
+		interrupt()
+	}()
+	for buf, n := make([]byte, consoleChunk), 0; t.Send(consoleOutput{Data: buf[:n]}) == nil; {
+		if n, err = serial.Read(buf); err != nil {
+			t.Send(consoleOutput{Replaced: errors.Is(err, net.ErrClosed)})
+			return
+		}
+	}
+}
+
+// Console implements api.VMsServer.
+func (sv *Server) Console(stream consoleStream) error {
+	ctx := stream.Context()
+	first, err := stream.Recv()
+	if err != nil {
+		return err
+	}
+	input := make(chan []byte)
+	go func() {
+		for in, err := first, error(nil); err == nil; in, err = stream.Recv() {
+			select {
+			case input <- in.Data:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	sv.sync(ctx)
+	peer := api.Peer(ctx)
+	for again := false; ; again = true {
+		s, err := sv.cfg.Services.Managed(ctx, first.Name, true)
+		if err == nil && s.Wanted == 0 && len(s.Replicas) == 0 {
+			err = errs.E(errs.NotFound, "", "", "virtual machine %q is stopped", s.Name).WithRemedy("unum vm start %s", s.Name)
+		}
+		switch {
+		case again && errs.Has(err, errs.NotFound):
+			return nil
+		case err != nil:
+			return err
+		case peer.UID != 0 && peer.UID != s.Owner && !slices.Contains(peer.Also, s.Owner): // not even an administrator
+			return errs.E(errs.Permission, "", "", "virtual machine %q belongs to another user", s.Name)
+		}
+		if j := sv.job(s); j.State == jobstate.Running {
+			if err := sv.relayConsole(stream, input, j.Node, consoleHello{j.ID, s.Owner}); err != nil {
+				return err
+			}
+		}
+		if !clock.Sleep(ctx, watchEvery) {
+			return ctx.Err()
+		}
+	}
+}
+
+// relayConsole returns nil when the guest is not, or no longer, reachable on a node.
+func (sv *Server) relayConsole(stream consoleStream, input <-chan []byte, node ids.Node, hello consoleHello) error {
+	ctx, cancel := context.WithCancel(stream.Context())
+	defer cancel()
+	dialling, stop := context.WithTimeout(ctx, proto.DialTimeout)
+	defer stop()
+	conn, err := sv.cfg.RPC.Dial(dialling, node, streamConsole)
+	if err != nil {
+		return nil
+	}
+	defer conn.Close()
+	t := &proto.Conn{Conn: conn}
+	conn.SetReadDeadline(time.Now().Add(proto.HelloTimeout))
+	if t.Send(hello) != nil || t.Recv(new(consoleOutput)) != nil {
+		return nil
+	}
+	conn.SetDeadline(time.Time{})
+	context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
+	go func() {
+		for {
+			select {
+			case data := <-input:
+				if _, err := conn.Write(data); err != nil {
+					return
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	for err = stream.Send(&api.VMOutput{Node: uint64(node)}); err == nil; {
+		var out consoleOutput
+		if t.Recv(&out) != nil {
+			return nil
+		} else if out.Replaced {
+			return errs.E(errs.Busy, "", "", "another console has taken over")
+		}
+		err = stream.Send(&api.VMOutput{Data: out.Data})
+	}
+	return err
+}

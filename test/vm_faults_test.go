@@ -1,0 +1,134 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+func upForVMTorture(t *testing.T) moves {
+	if !torture() {
+		t.Skip("needs UNUM_TORTURE")
+	}
+	needRoot(t)
+	needQEMU(t)
+	return moves{up(t, 3)}
+}
+
+// vmMoveSteps are those of a guest's move from n2 to n3, each with the node that can be held there.
+var vmMoveSteps = [][2]string{{"fits", "n3"}, {"offered", "n2"}, {"copying", "n3"}, {"dumped", "n2"}, {"restored", "n3"},
+	{"yielded", "n2"}, {"yours", "n3"}, {"taken", "n3"}, {"complete", "n3"}, {"runs", "n3"}}
+
+// mayReboot is the table in docs/internals/vms.md.
+func mayReboot(f moveFault, step string) bool {
+	taken := slices.Contains([]string{"taken", "complete", "runs"}, step)
+	switch {
+	case f.what == "daemon":
+		return f.node == "n3" && step == "taken"
+	case f.node == "n2":
+		return !taken
+	}
+	return taken
+}
+
+// TestVirtualMachineFaults has each fault meet either side at each step of a move. One QEMU must be left, the disk must
+// never have had two writers, and the guest may boot again only if its owner has failed.
+func TestVirtualMachineFaults(t *testing.T) {
+	lab := upForVMTorture(t)
+	lab.tinyGuest("box")
+	for _, step := range vmMoveSteps {
+		for _, what := range []string{"qemu", "daemon", "cut", "power"} {
+			for _, node := range []string{"n2", "n3"} {
+				t.Run(what+"-"+node+"-at-"+step[0], func(t *testing.T) { lab.within(t).vmFault(moveFault{what, node}, step[0], step[1]) })
+			}
+		}
+	}
+}
+
+func (c moves) vmFault(f moveFault, step, holder string) {
+	g := guestVM{c.cluster, "box"}
+	c.must("n1", "UNUM vm stop --force box; UNUM vm start box") // repeated restarts would pause ever longer
+	job, before := g.placeOn("n2"), g.writes("n1")
+	said, release := c.holdMove(holder, step, "''", job, "n3")
+	if f.what == "qemu" {
+		c.must(f.node, "kill -KILL $(pgrep qemu-system) && while pgrep qemu-system; do sleep 0.02; done")
+	}
+	mend := c.strike(f, false)
+	defer func() {
+		mend()
+		g.awaitQEMUs(1)
+		if after := g.writes("n1"); after.boot != before.boot && !mayReboot(f, step) || after.counter < before.counter {
+			c.t.Errorf("the guest has not continued: %+v after %+v\n%s", after, before, c.must("n1", "UNUM why "+job))
+		}
+	}()
+	release()
+	result := <-said
+	c.t.Logf("code %d: %s", result.code, strings.TrimSpace(result.text))
+	g.writes("n1") // while the fault lasts
+}
+
+// TestLinuxGuest moves a Linux guest ten times while it writes and verifies its disk and keeps a TCP connection. Then
+// its host loses power, and it must boot elsewhere with all that it had synced.
+func TestLinuxGuest(t *testing.T) {
+	c := upForVMTorture(t)
+	if _, err := os.Stat("/opt/unum-guest/boot"); err != nil {
+		testenv.Missing(t, "needs the guest's kernel: scripts/deps torture")
+	}
+	g := c.guestDisk("linux", "tux")
+	own := strings.Fields(c.must("n1", "getent hosts n1"))[0]
+	address := own[:strings.LastIndex(own, ".")] + ".210"
+	const create = "UNUM vm create tux --mem 192M "
+	g.prints("n1", create+"--disk /unum/tux.img --net="+own, false, "uses it")
+	c.must("n1", create+"--disk /unum/tux.img --net="+address)
+	job := g.placeOn("n2")
+
+	type report struct{ found, synced, errors, gap int }
+	connect := func(where string) (ask func() report) {
+		cmd, in, out, errOut := c.caller("exec python3 " + c.vmTestdata("peer.py") + " " + where)
+		return func() (r report) {
+			t.Helper()
+			fmt.Fprintln(in)
+			if _, err := fmt.Fscanln(out, &r.found, &r.synced, &r.errors, &r.gap); err != nil || r.errors != 0 {
+				in.Close()
+				cmd.Wait()
+				t.Fatalf("%+v, %v: %s\n%s", r, err, errOut, c.must("n1", "UNUM logs "+job))
+			}
+			return r
+		}
+	}
+	ask := connect(address + " 7")
+	last := ask()
+	for i := range 10 {
+		m := c.move(job, three[2-i%2])
+		last = ask()
+		t.Logf("to %s: paused for %.0f ms; %+v", m.To, m.Freeze, last)
+	}
+	survived := func(where string) {
+		t.Helper()
+		now := connect(where)()
+		if t.Logf("%+v", now); now.found < last.synced {
+			t.Fatalf("the guest had synced %d blocks, and finds %d", last.synced, now.found)
+		}
+		last = now
+	}
+	c.lab("kill", "n2")
+	until(t, "it boots elsewhere", moveMends, func() bool { return g.awaitState("n1", "running").Node != "n2" })
+	g.placeOn("n3")
+	survived("tux.unum 7")
+	g.prints("n1", "echo 'echo I am $(hostname)' | UNUM vm console tux", true, "I am tux")
+	g.prints("n1", "UNUM vm remove tux && UNUM wait "+job+" && UNUM logs "+job, true, "power button")
+
+	// The same system as qcow2, behind a port.
+	c.must("n1", "cd /unum; qemu-img convert -O qcow2 tux.img tux.qcow2 && "+create+"--disk tux.qcow2 --port 7007:7")
+	for _, node := range []string{"n3", "n1", "n3"} {
+		job = g.placeOn(node)
+		if now := connect("tux.unum 7007")(); now.found < last.synced {
+			t.Errorf("on %s: %+v after %+v", node, now, last)
+		}
+	}
+	c.must("n1", "UNUM vm stop tux && qemu-img check /unum/tux.qcow2")
+}

@@ -1,0 +1,129 @@
+package test
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// prints runs a script, whose output must match and whose success must be as wanted.
+func (g guestVM) prints(node, script string, succeeds bool, pattern string) {
+	g.t.Helper()
+	if out, code := g.sh(node, "exec 2>&1; "+script); (code == 0) != succeeds || !regexp.MustCompile(pattern).MatchString(out) {
+		g.t.Fatalf("%s: code %d, %q; want %q", script, code, out, pattern)
+	}
+}
+
+// TestVirtualMachine follows an ordinary user's machine from its creation to its removal.
+func TestVirtualMachine(t *testing.T) {
+	needRoot(t)
+	needQEMU(t)
+	t.Parallel()
+	c := moves{up(t, 3)}
+	g := c.guestDisk("tiny", "box")
+	for _, n := range three { // the build directory may be closed to users
+		c.must(n, "touch /run/u && mount --bind UNUM /run/u")
+	}
+	const owner, other = asZora + "/run/u ", "setpriv --reuid 4712 --regid 4712 --clear-groups /run/u "
+	c.must("n1", "cd /unum; cp box.img roots.img; cp box.img free.img; ln box.img link.img; UNUM volume create s >/dev/null; UNUM volume set s --semantics session;"+
+		"cp box.img s/; chown 4711 box.img free.img s/box.img")
+	g.prints("n1", "cd /unum; "+owner+"vm create box --disk box.img --mem 64M --port 2222:22", true, `box is running on n\d as job`)
+	first := g.writes("n1")
+
+	for args, want := range map[string]string{
+		"x --disk /etc/hosts":              "must be in /unum",
+		"x --disk s/box.img":               "session volume",
+		"x --disk roots.img":               "permission",
+		"x --disk link.img":                `disk .* in use by .*"box"`,
+		"box --disk free.img":              "exists",
+		"x,y --disk free.img":              "invalid name",
+		"x --disk free.img --mem 512":      "16 MiB",
+		"x --disk free.img --port 2222:22": "2222",
+		"x --disk free.img --port 22":      "administrator",
+		"x --disk free.img --net":          "administrator",
+		"x --disk free.img --format qcow2": "not in qcow2 format",
+	} {
+		g.prints("n1", "cd /unum; "+owner+"vm create --mem 64M "+args, false, want)
+	}
+	g.prints("n2", other+"vm list", true, `^NAME.*\nbox .* running .* 2222:22 +-\n$`)
+	for _, verb := range []string{"console", "stop", "remove"} {
+		g.prints("n2", other+"vm "+verb+" box", false, "another user")
+	}
+
+	job := g.placeOn("n2")
+	c.must("n1", "mkdir /unum/term")
+	s := c.sit(t, "n1", owner)
+	s.begin("RUN vm console box")
+	s.see("connected to box on n2")
+	s.say("X")
+	s.see("X")
+	g.prints("n3", owner+"migrate "+job+" n3", true, "copied while it ran")
+	s.see("connected to box on n3")
+	s.say("Y")
+	s.see("Y")
+	s.say("\x1d")
+	if code := s.code(); code != "0" {
+		t.Errorf("the console ended with %s", code)
+	}
+	g.prints("n3", "ps -o uid= -C qemu-system-x86", true, `^ *4711\n$`)
+	g.prints("n1", "UNUM drain n3 && UNUM undrain n3", true, `\(box\) moved to n[12]`)
+	g.prints("n1", "UNUM why "+job, true, "came from node n3")
+	g.prints("n1", "UNUM logs "+job, true, "(?s)SeaBIOS.*X.*Y")
+	if now := g.writes("n1"); now.boot != first.boot {
+		t.Error("the guest has booted again")
+	}
+
+	// The destination would open another file.
+	c.must("n1", "mv /unum/free.img /unum/box.img")
+	g.prints("n1", "UNUM migrate "+job+" n3", false, "another file has replaced it")
+	c.must("n1", "mv /unum/link.img /unum/box.img")
+	g.prints("n3", owner+"vm stop box && UNUM wait "+job, true, "box is stopped")
+	g.prints("n3", owner+"vm start box", true, "box is running")
+	if now := g.writes("n1"); now.boot == first.boot {
+		t.Error("the guest has not booted again")
+	}
+	g.prints("n2", owner+"vm remove --force box && ls /unum/box.img && UNUM vm list --json", true, `(?s)removed.*\[\]`)
+	g.awaitQEMUs(0)
+}
+
+// TestVirtualMachineEnds has the slower ways in which a guest stops or leaves its node.
+func TestVirtualMachineEnds(t *testing.T) {
+	c := upForVMTorture(t)
+	g := c.guestDisk("tiny", "box")
+	c.must("n1", "UNUM vm create box --disk /unum/box.img --mem 64M --grace 2s")
+	key := func(letter string) {
+		t.Helper()
+		g.writes("n1")
+		g.prints("n1", "printf "+letter+" | UNUM vm console box", true, letter)
+	}
+	key("i")
+	g.prints("n1", "UNUM vm stop box", true, "did not power off by itself")
+	g.prints("n1", "UNUM vm console box", false, "is stopped")
+	c.must("n1", "mv /unum/box.img /unum/away")
+	g.prints("n1", "UNUM vm start box", false, "No such file")
+	g.awaitState("n1", "stopped")
+	c.must("n1", "mv /unum/away /unum/box.img; UNUM vm start box")
+	key("o")
+	g.awaitState("n1", "stopped")
+
+	c.must("n1", "UNUM vm start box; mkdir /unum/term")
+	job, first := g.placeOn("n2"), g.writes("n1")
+	g.prints("n1", "UNUM checkpoint "+job, false, "no checkpoints")
+	s := c.sit(t, "n1", "UNUM ")
+	s.begin("RUN vm console box")
+	s.see("connected")
+	c.lab("restart", "n2")
+	s.see("connected")
+	key("d")
+	s.see("another console has taken over")
+	t.Logf("a guest that keeps changing its memory: %+v", c.move(job, "n3"))
+	key("x")
+	g.placeOn("n2")
+	c.must("n2", "UNUM down --drain")
+	if m := g.awaitState("n1", "running"); m.Node == "n2" || fmt.Sprint(m.Job) != job || g.writes("n1").boot != first.boot {
+		t.Errorf("the guest has not outlived its node's shutdown: %+v", m)
+	}
+	c.must("n1", "UNUM vm stop box")
+	t.Log(strings.TrimSpace(c.must("n1", "UNUM usage; UNUM ps --all")))
+}
