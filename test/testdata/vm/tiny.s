@@ -6,6 +6,7 @@
 #   d  change and check 32 MiB of memory without pause
 #   i  ignore the power button
 #   o  power off
+#   s  change and check 384 KiB, without ever flushing the TLB, until the next letter
 	.code16
 	.set buffer, 0x8000
 	.set serial, 0x3f8
@@ -39,6 +40,8 @@ round:	incl counter
 	call print
 1:	cmpb $'o', mode
 	je off
+	cmpb $'s', mode
+	je spin
 	cmpb $'d', mode
 	je dirty
 	sti
@@ -88,6 +91,24 @@ dirty:	cli			# let %fs reach all memory
 	jb 1b
 	jmp button
 
+spin:	cli
+	movb $0, mode
+	mov $serial+5, %dx
+1:	mov $0x1000, %bx
+	mov spins, %eax
+	incl spins
+2:	mov %bx, %fs
+	cmp %fs:0, %eax
+	jne bad
+	incl %fs:0
+	inc %bh
+	cmp $0x70, %bh
+	jb 2b
+	in %dx, %al
+	test $1, %al
+	jz 1b
+	jmp check
+
 print:	mov $serial, %dx
 	out %al, %dx
 	ret
@@ -117,6 +138,7 @@ table:	.word 15
 counter: .long 0
 stamp:	.long 0
 pass:	.long 0
+spins:	.long 0
 mode:	.byte 0
 	.org 510
 	.word 0xaa55

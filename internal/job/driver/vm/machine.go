@@ -37,6 +37,11 @@ const (
 	cpuModel    = "qemu64,-svm,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq,enforce"
 )
 
+// emulationPadding is added to an emulated guest's memory, in bytes. If that is a multiple of 256 KiB, QEMU 7.2 clears its
+// dirty bitmap without resetting the emulated TLB, misses later writes, and migrates corrupt memory. With any other size
+// it takes a slower way that is correct.
+const emulationPadding = 8 << 10
+
 // Machine describes a virtual machine. It is fixed at creation.
 type Machine struct {
 	Hardware int      `cbor:"1,keyasint"`
@@ -123,9 +128,10 @@ func jsonText(v any) string {
 // command returns QEMU's command line.
 func (b *boot) command(mount string, incoming bool) []string {
 	m := &b.Machine
-	accel := "tcg,tb-size=256" // MiB of translated code; the default would add up to 1 GiB to every guest
+	// The default cache of translated code would add up to 1 GiB to every guest.
+	accel, memory := "tcg,tb-size=256", m.Memory+emulationPadding
 	if b.KVM != "" {
-		accel = "kvm"
+		accel, memory = "kvm", m.Memory
 	}
 	disk := object{"node-name": "disk", "driver": m.Disk.Format, "cache": object{"direct": true},
 		"file": object{"driver": "file", "filename": filepath.Join(mount, m.Disk.Path), "locking": "on"}}
@@ -143,7 +149,7 @@ func (b *boot) command(mount string, incoming bool) []string {
 		"-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
 		"-machine", machineType + ",graphics=off,dump-guest-core=off", "-accel", accel, "-cpu", cpuModel,
 		"-global", "PIIX4_PM.disable_s3=1", // nothing would wake a suspended guest
-		"-smp", strconv.Itoa(m.CPUs), "-m", fmt.Sprintf("%dM", m.Memory>>20),
+		"-smp", strconv.Itoa(m.CPUs), "-m", fmt.Sprintf("%dK", memory>>10),
 		"-chardev", fmt.Sprintf("socket,id=monitor,fd=%d,server=on,wait=off", monitorFD), "-mon", "chardev=monitor,mode=control",
 		"-chardev", fmt.Sprintf("socket,id=console,fd=%d,server=on,wait=off,logfile=/proc/self/fd/1,logappend=on", consoleFD), "-serial", "chardev:console",
 		"-device", "VGA,vgamem_mb=4", // some boot loaders need a display adapter

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -164,8 +165,11 @@ func (t *task) explain(err error) error {
 	defer last.Close()
 	text := make([]byte, maxText)
 	n, _, _ := last.Read(text)
-	return errs.E(errs.IO, "", "", "QEMU exited: %s", quote(string(text[:n])))
+	return errs.E(errs.IO, "", "", "QEMU exited: %s", quote(diskOption.ReplaceAllString(string(text[:n]), "disk: ")))
 }
+
+// diskOption is what QEMU repeats before an error about the disk. It would crowd the error out of the job's record.
+var diskOption = regexp.MustCompile(`.*"node-name":"disk"}: `)
 
 // Signal turns the signals on which QEMU would cut the guest's power into presses of the power button.
 func (t *task) Signal(tell jobapi.Tell) error {

@@ -204,15 +204,16 @@ func TestMove(t *testing.T) {
 		t.Error("the next daemon adopts a guest that is not its node's")
 	}
 
-	target, err = r.transfer(source, 0)
+	r.types(source, 's') // QEMU may lose track of these writes: see emulationPadding
+	target, err = r.transfer(source, 4<<20)
 	r.must(err)
 	r.must(target.Claim(time.Hour))
 	r.must(target.Resume(t.Context()))
+	r.types(target, 'x')
 	r.writes()
 	if err := source.Resume(t.Context()); err == nil {
 		t.Error("the disk's lock lets both copies run")
 	}
-	r.types(target, 'x')
 	r.must(target.Signal(jobapi.Tell{Signal: int(syscall.SIGTERM)}))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
