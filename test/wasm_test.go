@@ -31,13 +31,14 @@ var wasmPrograms = func() map[string]string {
 	write := transfer("\x01", "\x01")
 	show := open + transfer("\x00", "\x04") + write // leaves the errno of path_open
 	return map[string]string{
-		"cat":  transfer("\x00", "\x00") + write,
-		"show": show + exit,
-		"spin": show + "\x1a\x03\x40\x0c\x00\x0b",
-		"yes":  "\x03\x40" + write + "\x0c\x00\x0b",
-		"trap": "\x00",
-		"256":  "\x41\x80\x02" + exit,
-		"hog":  "\x41\x80\x20\x40\x00\x1a" + "\x41\x00\x41\x01\x41\x80\x80\x80\x80\x01\xfc\x0b\x00", // grows by 256 MiB and fills that
+		"cat":    transfer("\x00", "\x00") + write,
+		"show":   show + exit,
+		"secret": "\x41\x04" + open[2:] + transfer("\x00", "\x05") + write + exit, // show, in the second directory
+		"spin":   show + "\x1a\x03\x40\x0c\x00\x0b",
+		"yes":    "\x03\x40" + write + "\x0c\x00\x0b",
+		"trap":   "\x00",
+		"256":    "\x41\x80\x02" + exit,
+		"hog":    "\x41\x80\x20\x40\x00\x1a" + "\x41\x00\x41\x01\x41\x80\x80\x80\x80\x01\xfc\x0b\x00", // grows by 256 MiB and fills that
 	}
 }()
 
@@ -61,7 +62,9 @@ func wasmJobs(c images) {
 	c.fails("$zora run --timeout 100ms spin.wasm", 124, "")
 	c.fails("$zora run --checkpoint-every 1m spin.wasm", 125, "cannot be checkpointed")
 	c.says("{ $zora run yes.wasm; echo $? > ../code; } | head -c 1 > /dev/null; cat ../code", "141\n")
-	c.says("cp /bin/echo native.wasm; $zora run ./native.wasm native", "native\n")
+	c.fails("cp /bin/echo native.wasm; $zora run ./native.wasm", 126, "not a WebAssembly module")
+	c.says("cd /unum; ln -s @/nodes/n1/status in; $zora run w/wasm/show.wasm > /dev/null; echo $?; rm in", "32\n") // ELOOP
+	c.says("echo hidden | $zora secret set in > /dev/null; $zora submit --wait --secret in --out ../secret.out secret.wasm > /dev/null; head -c 6 ../secret.out", "hidden")
 	c.says("$zora submit --wait --out ../wasm.out show.wasm > /dev/null; cat ../wasm.out", "text\n")
 	c.says(`j=$($zora run --detach --restart --not-on n1 spin.wasm); `+untilLogged("text")+
 		`{ unum migrate $j n1; unum checkpoint $j; } 2>&1 | grep -c 'neither migration nor checkpoints'; unum kill -USR1 $j; unum wait $j; echo $?`, "2\n138\n")

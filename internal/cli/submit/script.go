@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
@@ -94,7 +95,7 @@ func findScript(ctx context.Context, name string) (*script, error) {
 			return nil, nil
 		}
 	}
-	if st, err := os.Stat(name); err != nil || st.IsDir() {
+	if st, err := os.Stat(name); err != nil || st.IsDir() || frontend.IsModule(name) {
 		return nil, nil
 	}
 	s, err := readScript(ctx, name, nil)

@@ -103,6 +103,8 @@ func TestScriptOrCommand(t *testing.T) {
 			t.Errorf("%s: script %q, want %q", name, r.req.GetScript(), want)
 		}
 	}
+	f.write("text.wasm", "#!/bin/sh\n")
+	f.expect("submit text.wasm", 0, `["unum-wasm" "./text.wasm"]`)
 	f.expect("submit 'echo a b'", 0, "sh -c")
 	f.expect("submit echo $UNUM_TASK", 0, "only a shell expands")
 	f.expect("submit sh -c 'echo $UNUM_TASK'", 0, "!unum: ")

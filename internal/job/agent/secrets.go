@@ -16,8 +16,8 @@ func (j *job) addSecrets(spec *driver.Spec) (err error) {
 		return nil
 	}
 	// The shim of an attached job would go on to serve another.
-	if j.m.cfg.Secrets == nil || !j.l.Detach || j.l.Driver != "" {
-		return errs.E(errs.NotSupported, "", "", "only detached Linux programs can have secrets")
+	if j.m.cfg.Secrets == nil || !j.l.Detach || j.l.Driver != "" && j.l.Driver != jobapi.WasmDriver {
+		return errs.E(errs.NotSupported, "", "", "only detached Linux and WebAssembly programs can have secrets")
 	}
 	spec.Program.Rlimits = append(slices.Clip(spec.Program.Rlimits), jobapi.Rlimit{Resource: unix.RLIMIT_CORE})
 	owner := j.l.UID

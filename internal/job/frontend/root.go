@@ -43,6 +43,9 @@ func ResolveRoot(ctx context.Context, a *jobapi.Ask) error {
 		resolveWasm(a)
 		return nil
 	}
+	if namesModule(&a.Program) {
+		return errs.E(errs.NotSupported, "", what, "a WebAssembly module sees only its working directory").WithRemedy("--root here")
+	}
 	// What is typed inside the job has its root anyway, and may not find the path.
 	a.Program.Env = slices.DeleteFunc(slices.Clone(a.Program.Env), func(e []byte) bool { return bytes.HasPrefix(e, []byte(RootEnv+"=")) })
 	path, err := filepath.Abs(a.Root)

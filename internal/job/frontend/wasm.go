@@ -1,8 +1,6 @@
 package frontend
 
 import (
-	"bytes"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,47 +9,34 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
+// IsModule reports whether a command runs as WebAssembly. Only the name counts: a module can rewrite its own file, and
+// must not thereby run as a native program the next time.
+func IsModule(command string) bool { return strings.HasSuffix(command, ".wasm") }
+
+func namesModule(p *jobapi.Program) bool { return len(p.Argv) > 0 && IsModule(string(p.Argv[0])) }
+
 // resolveWasm makes a command that names a WebAssembly module a job of that driver.
 func resolveWasm(a *jobapi.Ask) {
-	p := &a.Program
-	if len(p.Argv) == 0 || !bytes.HasSuffix(p.Argv[0], []byte(".wasm")) {
-		return
-	}
-	if module := findModule(p); module != "" {
-		p.Argv, p.Path, p.Size = slices.Concat([][]byte{[]byte(jobapi.WasmName), []byte(module)}, p.Argv[1:]), nil, 0
+	if p := &a.Program; namesModule(p) {
+		p.Argv, p.Path, p.Size = slices.Concat([][]byte{[]byte(jobapi.WasmName), []byte(findModule(p))}, p.Argv[1:]), nil, 0
 		p.Env = withVariables(portable(p.Env), a.SetEnv)
 	}
 }
 
-// findModule looks for the command in PATH and then in the working directory. It returns "" if there is no such
-// file, or if that is a native executable.
+// findModule looks for the command in PATH. Otherwise it is in the working directory, at least when the job starts.
 func findModule(p *jobapi.Program) string {
-	paths := p.Files()
-	if name := string(p.Argv[0]); !strings.Contains(name, "/") {
-		paths = append(paths, "./"+name)
-	}
-	for _, path := range paths {
+	for _, path := range p.Files() {
 		full := path
 		if !filepath.IsAbs(path) {
 			full = string(p.Cwd) + "/" + path
 		}
-		if st, err := os.Stat(full); err != nil || !st.Mode().IsRegular() {
-			continue
-		} else if st.Mode()&0o111 != 0 && st.Size() > 0 && !hasWasmMagic(full) {
-			return ""
+		if st, err := os.Stat(full); err == nil && st.Mode().IsRegular() {
+			return path
 		}
-		return path
 	}
-	return ""
-}
-
-func hasWasmMagic(path string) bool {
-	f, err := os.Open(path)
-	if err != nil {
-		return false
+	name := string(p.Argv[0])
+	if strings.Contains(name, "/") {
+		return name
 	}
-	defer f.Close()
-	var head [4]byte
-	_, err = io.ReadFull(f, head[:])
-	return err == nil && string(head[:]) == "\x00asm"
+	return "./" + name
 }

@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -21,15 +22,24 @@ type dirFS struct {
 	wfs.UnimplementedFS
 	root     int
 	readOnly bool
+	top      bool   // of the shared file system, so it contains statusDir
 	fds      wfs.FS // /proc/self/fd
 }
+
+// statusDir leads to every node's disks and to the user's other jobs. It is not a mount, so the kernel would enter it.
+const statusDir = "@"
+
+func hasElement(path, name string) bool { return slices.Contains(strings.Split(path, "/"), name) }
 
 func openDir(dir string, readOnly bool) (*dirFS, error) {
 	root, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("open the working directory", err)
 	}
-	return &dirFS{root: root, readOnly: readOnly, fds: sysfs.DirFS("/proc/self/fd")}, nil
+	err = signals.Retry(func() error {
+		return unix.Fstatat(root, statusDir+"/nodes", new(unix.Stat_t), unix.AT_SYMLINK_NOFOLLOW)
+	})
+	return &dirFS{root: root, readOnly: readOnly, top: err != unix.ENOENT && err != unix.ENOTDIR, fds: sysfs.DirFS("/proc/self/fd")}, nil
 }
 
 // maxRetries bounds the repeats of a lookup with "..", which fails if anything on the machine is renamed meanwhile.
@@ -38,6 +48,12 @@ const maxRetries = 100
 // resolve also refuses other mounts, such as /proc.
 func (d *dirFS) resolve(name string, flags int) (fd int, _ wfs.Errno) {
 	how := unix.OpenHow{Flags: uint64(flags | unix.O_CLOEXEC), Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS | unix.RESOLVE_NO_XDEV}
+	if d.top {
+		if hasElement(name, statusDir) {
+			return -1, wfs.EPERM
+		}
+		how.Resolve |= unix.RESOLVE_NO_SYMLINKS // any link may lead there
+	}
 	if flags&unix.O_CREAT != 0 {
 		how.Mode = 0o666 // WASI has no modes, so the umask decides
 	}
@@ -67,7 +83,7 @@ func (d *dirFS) on(name string, flags int, f func(string) wfs.Errno) wfs.Errno {
 // entry is like on for a call that does not follow the path's last element.
 func (d *dirFS) entry(name string, f func(string) wfs.Errno) wfs.Errno {
 	dir, base := path.Split(strings.TrimRight(name, "/")) // with the slash, some calls would follow a link
-	if base == "" || base == ".." {
+	if base == "" || base == ".." || d.top && base == statusDir {
 		return wfs.EPERM
 	}
 	if strings.HasSuffix(name, "/") {
@@ -94,7 +110,7 @@ type file struct {
 }
 
 func (f *file) Close() wfs.Errno {
-	f.pinned.Close()
+	defer f.pinned.Close() // the first close gets the errors of delayed writes
 	return f.File.Close()
 }
 
@@ -161,7 +177,12 @@ func (d *dirFS) both(from, to string, f func(from, to string) wfs.Errno) wfs.Err
 func (d *dirFS) Rename(from, to string) wfs.Errno { return d.both(from, to, d.fds.Rename) }
 func (d *dirFS) Link(from, to string) wfs.Errno   { return d.both(from, to, d.fds.Link) }
 
+// Symlink creates only links that lead downwards, wherever they are moved. Other programs follow them without limits,
+// as the queue does for the next task's output.
 func (d *dirFS) Symlink(target, name string) wfs.Errno {
+	if path.IsAbs(target) || hasElement(target, "..") || hasElement(target, statusDir) {
+		return wfs.EPERM
+	}
 	return d.change(name, func(name string) wfs.Errno { return d.fds.Symlink(target, name) })
 }
 

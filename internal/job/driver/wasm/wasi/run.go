@@ -5,6 +5,7 @@
 package wasi
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -63,7 +64,7 @@ func defaultSignals() {
 func run(ctx context.Context, args []string) (code int, err error) {
 	binary, err := readModule(args[0])
 	if errors.Is(err, fs.ErrNotExist) {
-		return jobapi.CodeNotFound, errors.Unwrap(err)
+		return jobapi.CodeNotFound, errors.New("module not found")
 	} else if err != nil {
 		return jobapi.CodeNotExecutable, err
 	}
@@ -109,7 +110,11 @@ func readModule(path string) ([]byte, error) {
 		return nil, fmt.Errorf("the module is larger than %d MiB", maxModule>>20)
 	}
 	b := make([]byte, st.Size())
-	if _, err = io.ReadFull(f, b); err == nil && len(b) >= 8 && string(b[:4]) == "\x00asm" && b[6] == 1 {
+	switch _, err = io.ReadFull(f, b); {
+	case err != nil:
+	case !bytes.HasPrefix(b, []byte("\x00asm")):
+		err = errors.New("it is not a WebAssembly module; to run it natively, without a sandbox, put env before it")
+	case len(b) >= 8 && b[6] == 1:
 		err = errors.New("it is a WebAssembly component; compile it for WASI preview 1 (wasip1)")
 	}
 	return b, err
@@ -124,7 +129,8 @@ func configure(args []string) (wazero.ModuleConfig, error) {
 	files := wazero.NewFSConfig().(sysfs.FSConfig).WithSysFSMount(dir, "/")
 	const secretsDir = "/run/secrets"
 	var st unix.Statfs_t
-	if secrets, err := openDir(secretsDir, true); err == nil && unix.Fstatfs(secrets.root, &st) == nil && st.Type == unix.RAMFS_MAGIC { // the shim's mount
+	if secrets, err := openDir(secretsDir, true); err == nil && unix.Fstatfs(secrets.root, &st) == nil && st.Type == unix.RAMFS_MAGIC &&
+		st.Flags&unix.ST_RDONLY != 0 { // the shim's mount, not the node's own
 		files = files.(sysfs.FSConfig).WithSysFSMount(secrets, secretsDir)
 	}
 	c := wazero.NewModuleConfig().WithArgs(args...).WithStartFunctions().

@@ -51,6 +51,7 @@ func TestOnlyTheDirectory(t *testing.T) {
 		all(out, wfs.EPERM, append(changes(d, out), opens(d, out, 0), second(d.Stat(out)), second(d.Lstat(out+"/")), second(d.Readlink(out+"/f")))...)
 	}
 	all("a dangling link", wfs.EPERM, opens(d, "dangling", wfs.O_CREAT))
+	all("a new link that may lead out", wfs.EPERM, d.Symlink("../f", "l"), d.Symlink("../f", "sub/m"), d.Symlink(outer, "n"), d.Symlink("@/nodes", "o"))
 	all("a link itself", wfs.ELOOP, opens(d, "up", wfs.O_NOFOLLOW))
 	all("an existing file", wfs.EEXIST, opens(d, "own", wfs.O_CREAT|wfs.O_EXCL))
 	if st, errno := d.Lstat("up"); errno != 0 || st.Mode&os.ModeSymlink == 0 {
@@ -60,6 +61,21 @@ func TestOnlyTheDirectory(t *testing.T) {
 	all("read-only", wfs.EROFS, changes(d, "sub")...)
 	d.readOnly = false
 	all("inside", 0, changes(d, "inner")...)
+}
+
+func TestStatusDirectoryIsClosed(t *testing.T) {
+	dir := t.TempDir()
+	check(t, os.MkdirAll(dir+"/@/nodes", 0o700), os.Mkdir(dir+"/sub", 0o700), os.Symlink("@/nodes", dir+"/link"),
+		os.WriteFile(dir+"/@/nodes/f", nil, 0o600), os.WriteFile(dir+"/sub/f", nil, 0o600), os.WriteFile(dir+"/own", nil, 0o600))
+	d, err := openDir(dir, false)
+	check(t, err)
+	for _, path := range []string{"@/nodes", "sub/../@/nodes", "link", "sub"} {
+		for i, errno := range append([]wfs.Errno{opens(d, path+"/f", 0)}, changes(d, path)...) {
+			if (errno == 0) != (path == "sub") {
+				t.Errorf("%s, call %d: %v", path, i, errno)
+			}
+		}
+	}
 }
 
 func TestCache(t *testing.T) {
