@@ -157,6 +157,8 @@ func (t *task) explain(err error) error {
 	defer cancel()
 	if exit, _ := t.Task.Wait(ctx, nil); exit.Status == nil {
 		return err
+	} else if exit.Status.Signal == int(unix.SIGKILL) {
+		return errs.E(errs.IO, "", "", "QEMU was killed")
 	}
 	all := logs.NewReader(t.dir, logs.Streams[1], 0)
 	defer all.Close()
