@@ -21,7 +21,7 @@ func TestSecretsAndSchedules(t *testing.T) {
 		run  func(*cluster)
 	}{
 		{"secrets", (*cluster).secretRights}, {"prompt", (*cluster).secretPrompt}, {"confinement", (*cluster).secretConfinement},
-		{"refusals", (*cluster).scheduleRefusals}, {"times", (*cluster).scheduleTimes}, {"disks", (*cluster).secretsOnDisks},
+		{"service", (*cluster).secretOfService}, {"refusals", (*cluster).scheduleRefusals}, {"times", (*cluster).scheduleTimes}, {"disks", (*cluster).secretsOnDisks},
 	} {
 		t.Run(s.name, func(t *testing.T) { s.run(c.in(t)) })
 	}

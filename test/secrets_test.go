@@ -60,6 +60,23 @@ func (c *cluster) secretConfinement() {
 	c.qWant("n2", "ls /run/secrets; for i in 1 2 3 4; do unum run --on n2 ls /run/secrets; done", "")
 	c.qUntil("n1", "unum checkpoint "+id+" 2>&1 | grep -c 'it has secrets'", "1")
 	c.qFails("n1", "unum migrate "+id+" n1", 1, "it has secrets")
+	if torture() { // the next daemon knows that too
+		c.lab("restart", "n2")
+		c.qUntil("n1", "unum checkpoint "+id+" 2>&1 | grep -c 'it has secrets'", "1")
+	}
+}
+
+func (c *cluster) secretOfService() {
+	c.q("n1", "echo one | unum secret set word; unum service create reader --secret word -- sh -c 'cat /run/secrets/word > word; exec sleep 600'")
+	c.qUntil("n2", "cat word", "one")
+	c.qFails("n2", "unum secret remove word", 125, "used by reader")
+	c.qFails("n2", asUser(4002)+"unum service create other --secret word -- true", 125, "no secret word")
+	if torture() {
+		c.qFails("n2", "echo two | unum secret set word 2>&1", 0, "unum service update reader")
+		c.q("n2", "unum service update reader")
+		c.qUntil("n2", "cat word", "two")
+	}
+	c.q("n2", "unum service remove reader; unum secret remove word")
 }
 
 func (c *cluster) secretsOnDisks() {
