@@ -111,7 +111,7 @@ func (u *consoleUser) inspect(name string) {
 			u.t.Errorf("%s is %d pixels wide on a %s", name, size.Width, screen.name)
 		}
 		var clipped []string // these hide their overflow from the document
-		u.ok(u.browser.Eval(`[...document.querySelectorAll(".card, .table, dialog, dialog .content")].filter(e => e.scrollWidth > e.clientWidth + 1).map(e => e.innerText)`, &clipped))
+		u.ok(u.browser.Eval(`[...document.querySelectorAll("aside nav, .card, .table, dialog, dialog .content")].filter(e => e.scrollWidth > e.clientWidth + 1).map(e => e.innerText)`, &clipped))
 		if len(clipped) > 0 {
 			u.t.Errorf("parts of %s do not fit on a %s: %q", name, screen.name, clipped)
 		}
@@ -165,6 +165,9 @@ func TestConsoleInBrowser(t *testing.T) {
 	u.step("storage", consoleStorage)
 	u.step("files", consoleFiles)
 	u.step("overview", consoleOverview)
+	u.step("services", consoleServices)
+	u.step("vms", consoleVMs)
+	u.step("schedules", consoleSchedules)
 	u.click("Log out")
 	u.see("You have logged out")
 	u.ok(u.browser.Open(link))
@@ -361,9 +364,15 @@ func consoleRights(u *consoleUser) {
 	u.ok(u.browser.Open(u.line(unumAs(4321) + "console")))
 	u.see("3 of 3")
 	u.miss("Drain")
+	u.click("Services", "idle")
+	u.see("No replicas")
+	u.miss("Scale")
+	u.click("Schedules")
+	u.see("No schedules")
 	task := u.line(`UNUM queue --json | sed -n 's/^ *"id": \([0-9]*\),/\1/p' | head -n 1`)
 	// The server refuses what the pages do not offer.
-	for _, action := range []string{"jobs/" + task + "/kill", "nodes/n2/undrain", "snapshots/create?volume=root", "files/remove?path=/projects/report.txt"} {
+	for _, action := range []string{"jobs/" + task + "/kill", "nodes/n2/undrain", "snapshots/create?volume=root", "files/remove?path=/projects/report.txt",
+		"services/idle/scale?replicas=1", "services/idle/remove", "schedules/0/root/run", "schedules/0/root/remove"} {
 		var status int
 		u.ok(u.browser.Eval(`import("/api.js").then(api => api.post(`+console.Quote(action)+`)).then(() => 200, e => e.status)`, &status))
 		if status != 403 {

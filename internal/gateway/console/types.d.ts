@@ -47,3 +47,19 @@ interface Usage { start: number; step: number; slots: number; users: UserUsage[]
 interface Entry { name: string; type: "file" | "directory" | "link" | "other"; size: number; mode: string; owner: string; modified: string }
 interface Listing { entries: Entry[]; total: number; more: boolean; writable: boolean; snapshot?: string; live?: string }
 interface Version { snapshot: string; taken: string; path: string; size: number; modified: string; current: boolean }
+
+interface Replica { job: number; node?: string; version: number; state: string; why?: string }
+interface ServiceFailure { version: number; why: string; time: string; rolled_back: boolean; output?: string }
+interface Service {
+  name: string; owner: string; managed: boolean; state: string; wanted: number; healthy: number; version: number; previous_version?: number;
+  command_line: string; image?: string; secrets?: string[]; ports: string[]; address?: string; health?: string; replicas: Replica[];
+  failure?: ServiceFailure; waiting?: string; problems?: string[];
+}
+interface VM {
+  name: string; owner: string; managed: boolean; state: string; why?: string; job?: number; node?: string; cpus: number; memory: number;
+  accelerator?: string; disk?: string; ports: string[]; address?: string;
+}
+interface Schedule {
+  name: string; user: string; uid: number; when: string; tz: string; action: string; problem?: string; next?: string;
+  last?: { planned?: string; result: string; job?: number };
+}

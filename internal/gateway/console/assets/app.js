@@ -9,8 +9,11 @@ import { filesPage } from "./pages/files.js";
 import { jobPage } from "./pages/job.js";
 import { jobsPage } from "./pages/jobs.js";
 import { overviewPage } from "./pages/overview.js";
+import { schedulesPage } from "./pages/schedules.js";
+import { servicePage, servicesPage } from "./pages/services.js";
 import { storagePage } from "./pages/storage.js";
 import { usagePage } from "./pages/usage.js";
+import { vmsPage } from "./pages/vms.js";
 import { empty, heading, icon, iconButton } from "./widgets.js";
 
 /**
@@ -22,6 +25,9 @@ import { empty, heading, icon, iconButton } from "./widgets.js";
 const sections = [
   { name: "", title: "Overview", icon: "overview", page: overviewPage },
   { name: "jobs", title: "Jobs", icon: "jobs", page: (context) => (context.path ? jobPage(context) : jobsPage(context)) },
+  { name: "services", title: "Services", icon: "services", page: (context) => (context.path.length > 1 ? servicePage(context) : servicesPage(context)) },
+  { name: "vms", title: "VMs", icon: "vms", page: vmsPage },
+  { name: "schedules", title: "Schedules", icon: "schedules", page: schedulesPage },
   { name: "usage", title: "Usage", icon: "usage", page: usagePage },
   { name: "storage", title: "Storage", icon: "storage", page: storagePage },
   { name: "files", title: "Files", icon: "directory", page: filesPage },

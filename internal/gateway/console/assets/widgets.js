@@ -9,6 +9,10 @@ import { percent, sentence } from "./format.js";
 const icons = {
   overview: "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z",
   jobs: "M3 5h18v14H3zM7 10l3 2.5L7 15M13 15h4",
+  services: "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
+  vms: "M3 4h18v12H3zM12 16v4M8 20h8",
+  schedules: "M4 6h16v14H4zM4 11h16M8 3v4M16 3v4",
+  run: "M7 5l12 7-12 7z",
   usage: "M5 20v-8M12 20V4M19 20V9",
   storage: "M4 6c0-4 16-4 16 0s-16 4-16 0v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0",
   directory: "M3 5h6l2 3h10v11H3z",
