@@ -91,6 +91,7 @@ func imagesRun(c images) {
 	c.says(`for i in 1 2; do DOCKER_CONFIG=/none $zora run --on n2 --image $app 'mkdir /var/cache/x /run/x /run/app/x /tmp/x /dev/shm/x /etc/x; rm gone; echo more >> kept; cat kept'; done`, "image\nmore\nimage\nmore\n")
 	c.fails("$zora run --image $app 'rm -f /etc/ld.so.preload'", 1, "not permitted")
 	c.says("$zora submit --wait --out queued.out -e B=queued --image $app > /dev/null; cat queued.out", "4711 unum /srv /srv a queued\n")
+	c.says("echo hush | unum secret set word; unum submit --wait --out secret.out --secret word --image $app 'id -u; cat /run/secrets/word' > /dev/null; cat secret.out", "4833\nhush\n")
 	c.push("app:root", v1.Config{User: "0"})
 	c.says("$zora run --image $reg/app:root sh -c 'id -u; pwd'", "4711\n/unum/w\n")
 	c.fails("$zora run --image $reg/app:root", 125, "names no command")

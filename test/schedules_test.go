@@ -31,10 +31,10 @@ func (c *cluster) scheduleRefusals() {
 	for args, word := range map[string]string{"'0 0 30 2 *' -- true": "never", "0 3 1 1 1 -- true": "quotes", "@daily --tz Mars -- true": "Mars",
 		"@daily": "either", "@daily --keep 2 -- true": "either", "@daily --snapshot root": "--keep", "@daily --snapshot none --keep 1": "no such volume",
 		"@daily --cpus 99 -- true": "99", "@daily --secret none -- true": "no secret none", "@daily --name a/b -- true": "letters"} {
-		c.qFails("n1", "unum schedule add "+args, 125, word)
+		c.qFails("n1", "TZ=UTC unum schedule add "+args, 125, word)
 	}
-	c.qFails("n1", asUser(4001)+"unum schedule add @daily --snapshot root --keep 1", 125, "administrator")
-	c.qWant("n1", "unum schedule add @daily --dry-run -- true >/dev/null; unum schedule list --json", "[]")
+	c.qFails("n1", asUser(4001)+"unum schedule add @daily --tz UTC --snapshot root --keep 1", 125, "administrator")
+	c.qWant("n1", "unum schedule add @daily --tz UTC --dry-run -- true >/dev/null; unum schedule list --json", "[]")
 }
 
 // lastRun is a script that prints the planned time and the result of a schedule's last run.

@@ -35,6 +35,10 @@ func (c *cluster) secretRights() {
 			c.t.Errorf("%s: exit code %d and %q, want %q", script, code, out, word)
 		}
 	}
+	c.must("n4", "echo "+c.q("n1", "unum user invite ana | grep -o 'unumlogin1-[^ ]*' | head -n 1")+" | UNUM login")
+	if out, code := c.sh("n4", "cd /; UNUM submit --secret db true"); code != 125 || !strings.Contains(out, "not available from a client") {
+		c.t.Errorf("from a client: exit code %d and %q", code, out)
+	}
 	c.qFails("n1", "echo x | unum secret set gone; id=$(unum submit --hold --secret gone true); unum secret remove gone; unum release $id; unum wait $id", 125, "no secret gone")
 }
 
@@ -91,5 +95,8 @@ func (c *cluster) secretsOnDisks() {
 		if found != "" || log == "" || strings.Contains(log, secretValue) {
 			c.t.Errorf("%s has the secret in its log of %d bytes, or in these files: %s", n, len(log), found)
 		}
+	}
+	if torture() {
+		c.must("n1", "cd /; UNUM down && UNUM volume export root > /tmp/export && grep -q "+publicValue+" /tmp/export && ! grep "+secretValue+" /tmp/export")
 	}
 }
