@@ -36,6 +36,7 @@ type message struct {
 	Return    json.RawMessage
 	Error     *struct{ Desc string }
 	Event     string
+	Data      struct{ Reason string }
 	Timestamp struct{ Seconds, Microseconds int64 }
 }
 
@@ -44,6 +45,8 @@ type monitor struct {
 	conn   *net.UnixConn
 	closed chan struct{}
 	events notify.Broadcast
+	// signalled says that a signal has ended QEMU. It may be read once closed is.
+	signalled bool
 
 	mu      sync.Mutex // guards what follows
 	last    uint64     // ID of the latest command
@@ -81,6 +84,9 @@ func (m *monitor) read() {
 			m.stopped = time.Unix(msg.Timestamp.Seconds, msg.Timestamp.Microseconds*1000)
 		}
 		m.mu.Unlock()
+		if msg.Event == "SHUTDOWN" {
+			m.signalled = msg.Data.Reason == "host-signal"
+		}
 		if msg.Event == "MIGRATION" {
 			m.events.Notify()
 		}
@@ -128,6 +134,16 @@ func (m *monitor) call(ctx context.Context, command string, args object, result 
 		return errGone
 	case <-ctx.Done():
 		return context.Cause(ctx)
+	}
+}
+
+// endedBySignal waits for the last events of a QEMU that has exited.
+func (m *monitor) endedBySignal() bool {
+	select {
+	case <-m.closed:
+		return m.signalled
+	case <-time.After(exitWait):
+		return false
 	}
 }
 

@@ -204,6 +204,10 @@ func (t *task) pressPowerButton() {
 func (t *task) Wait(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.Exit, error) {
 	defer t.disconnect()
 	exit, err := t.Task.Wait(ctx, stopped)
+	// QEMU exits with 0 after a signal too, which must not pass for the guest's own power-off.
+	if s, m := exit.Status, t.qmp.Load(); s != nil && s.Code == 0 && s.Signal == 0 && m != nil && m.endedBySignal() {
+		s.Signal = int(unix.SIGTERM)
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.claimed { // the guest has not ended, only a QEMU that waited for it

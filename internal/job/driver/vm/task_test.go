@@ -225,6 +225,18 @@ func TestMove(t *testing.T) {
 	}
 }
 
+// Programs such as earlyoom signal QEMU directly. Its service must boot the guest again.
+func TestSignalIsNoPowerOff(t *testing.T) {
+	r := newRig(t)
+	guest := r.start(nil)
+	r.must(syscall.Kill(guest.Handle().Program, syscall.SIGTERM))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if exit, err := guest.Wait(ctx, nil); err != nil || exit.Status == nil || exit.Status.Signal != int(syscall.SIGTERM) {
+		t.Errorf("%+v, %v", exit.Status, err)
+	}
+}
+
 func TestDiskIsChecked(t *testing.T) {
 	r := newRig(t)
 	r.machine.Disk.Inode++
