@@ -16,7 +16,8 @@ import (
 )
 
 // tapWait is how long the kernel may take to remove a closed macvtap that has the same hardware address.
-const tapWait = 5 * time.Second
+// It removes namespaces one batch at a time, which is slow on a busy machine.
+const tapWait = 15 * time.Second
 
 // OpenTap creates a macvtap on the interface whose subnet contains near. Its frames have a virtio-net header, and it
 // sends none by itself. It is in a namespace that only the file keeps alive, so it goes with the last descriptor.
