@@ -19,6 +19,9 @@ type uses struct{ services, schedules dependents }
 type dependents map[string][]string
 
 func (d dependents) add(owner uint32, name string, launch []byte) error {
+	if len(launch) == 0 { // an abandoned version, whose replicas are about to stop
+		return nil
+	}
 	var l proto.Launch
 	err := wire.Unmarshal(launch, &l)
 	for _, secret := range l.Secrets {
