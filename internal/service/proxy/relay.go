@@ -1,7 +1,9 @@
 package proxy
 
 import (
+	"errors"
 	"io"
+	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -19,7 +21,7 @@ const (
 
 	// brokenWait is how long the last bytes from a side that has failed get to reach the other.
 	brokenWait = time.Second
-	// afterReplicaClosed is how long a client may stay silent once the replica has closed its direction.
+	// afterReplicaClosed is how long a client may stay silent once it has received all that the replica sent.
 	afterReplicaClosed = time.Minute
 	// afterClientClosed is the same for the replica, which may be working on an answer.
 	afterClientClosed = time.Hour
@@ -46,6 +48,10 @@ type observer func(b []byte, err error) []byte
 
 // A relay copies between a client and a replica, either of which may be behind a tunnel.
 type relay struct {
+	// clientWait is afterReplicaClosed on the client's node. It is 0, for no limit, behind a tunnel, where a slow
+	// client cannot be told from a silent one.
+	clientWait time.Duration
+
 	mu         sync.Mutex // orders the changes of deadlines
 	broken     bool
 	halfClosed atomic.Bool
@@ -54,8 +60,8 @@ type relay struct {
 // run returns when both directions have stopped, and reports whether neither failed. The observers may be nil.
 func (r *relay) run(client, replica end, requests, responses observer) (clean bool) {
 	var wg sync.WaitGroup
-	wg.Go(func() { r.copy(client, replica, responses, afterClientClosed, afterReplicaClosed) })
-	r.copy(replica, client, requests, afterReplicaClosed, afterClientClosed)
+	wg.Go(func() { r.copy(client, replica, responses, afterClientClosed, r.clientWait) })
+	r.copy(replica, client, requests, r.clientWait, afterClientClosed)
 	wg.Wait()
 	return !r.broken
 }
@@ -74,6 +80,9 @@ func (r *relay) copy(dst, src end, observe observer, srcWait, dstWait time.Durat
 		b := buf.next(n)
 		var err error
 		n, err = src.Read(b[headroom:])
+		if errors.Is(err, os.ErrDeadlineExceeded) && r.stillReceives(src) {
+			continue
+		}
 		if b = b[:headroom+n]; observe != nil {
 			if b = observe(b, err); b == nil {
 				return
@@ -95,10 +104,19 @@ func (r *relay) copy(dst, src end, observe observer, srcWait, dstWait time.Durat
 	}
 }
 
+// stillReceives reports whether a silent side has yet to receive the end of the other's data. The kernel may hold
+// megabytes of it.
+func (r *relay) stillReceives(e end) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s, ok := e.(*socket)
+	return ok && !r.broken && r.halfClosed.Load() && s.undelivered()
+}
+
 func (r *relay) expect(e end, wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.broken {
+	if !r.broken && wait > 0 {
 		e.SetReadDeadline(time.Now().Add(wait))
 	}
 }

@@ -41,7 +41,7 @@ func (s *session) run(ctx context.Context) {
 			s.client.release(s.detached && s.unsent == nil) // an idle connection has lost nothing
 			return
 		}
-		clean := s.attach(l) && new(relay).run(s.client, l.end, s.request, s.response)
+		clean := s.attach(l) && (&relay{clientWait: afterReplicaClosed}).run(s.client, l.end, s.request, s.response)
 		s.mu.Lock()
 		s.leg = leg{}
 		ending := s.ending

@@ -10,13 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A socket is the TCP connection of a client or a local replica. It has a linger time of zero until it has ended
-// cleanly, so that the kernel resets it if the daemon dies.
+// A socket is the TCP connection of a client or a local replica. It has a linger time of zero until it has been
+// sent everything, so that the kernel resets it if the daemon dies.
 type socket struct {
 	*net.TCPConn
 	raw     syscall.RawConn
 	done    func()      // called on release, if set
 	writing atomic.Bool // a write is under way, or has failed
+	lingers bool
 	in, out transfer
 }
 
@@ -88,9 +89,33 @@ func (s *socket) send(b []byte) error {
 	return nil
 }
 
+// CloseWrite also keeps a later failure from discarding what has been sent, which is now complete.
+func (s *socket) CloseWrite() error {
+	s.linger()
+	return s.TCPConn.CloseWrite()
+}
+
+// linger lets the kernel deliver the remaining bytes after Close.
+func (s *socket) linger() {
+	if !s.lingers {
+		s.lingers = true
+		s.SetLinger(-1)
+	}
+}
+
+// undelivered reports whether the peer has yet to acknowledge bytes.
+func (s *socket) undelivered() bool {
+	var n int
+	err := control(s.raw, func(fd int) (err error) {
+		n, err = unix.IoctlGetInt(fd, unix.SIOCOUTQ)
+		return err
+	})
+	return err == nil && n > 0
+}
+
 func (s *socket) release(clean bool) {
 	if clean {
-		s.SetLinger(-1) // the kernel may still have bytes to deliver
+		s.linger()
 	}
 	s.Close()
 	if s.done != nil {
