@@ -139,7 +139,7 @@ func (l *leader) round(ctx context.Context) (wait time.Duration, err error) {
 	for _, s := range all {
 		t := cmp.Or(was[s.Name], &tracked{})
 		l.services[s.Name] = t
-		if !rollout.Settled(s.Service) {
+		if stopped := s.Disabled && len(s.Replicas) == 0; !stopped && !rollout.Settled(s.Service) {
 			wait = busyEvery
 		}
 		l.followRetirements(ctx, s, t)

@@ -32,6 +32,9 @@ const (
 	MaxPause   = time.Minute
 	// stableAfter is how long all replicas must be healthy for earlier crashes to be forgotten.
 	stableAfter = time.Minute
+	// maxUnplaced is how many replicas may wait for a node before no more are added. The leader keeps trying to
+	// place each, which delays the restarts of all other jobs.
+	maxUnplaced = 4
 )
 
 // Condition is what is known about a replica's job.
@@ -215,6 +218,9 @@ func (s step) converge(wanted int) (start bool) {
 	for _, outgoing = s.split(); len(outgoing) > 0 && s.good(current)+len(outgoing) > floor; _, outgoing = s.split() {
 		s.leastUseful(outgoing).Retiring = true
 	}
+	if s.unplaced(current) >= maxUnplaced {
+		return false
+	}
 	if !surge {
 		return len(s.Replicas) < wanted
 	}
@@ -246,6 +252,14 @@ func (s step) good(replicas []*servicestate.Replica) (n int) {
 		if r.Ready && s.condition(r) == Healthy {
 			n++
 		}
+	}
+	return n
+}
+
+// unplaced counts the replicas that wait for a node.
+func (s step) unplaced(replicas []*servicestate.Replica) (n int) {
+	for _, r := range replicas {
+		n += bit(s.condition(r) == Waiting && s.in.Replicas[r.Job].Node == 0)
 	}
 	return n
 }

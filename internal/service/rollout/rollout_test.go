@@ -151,6 +151,15 @@ func TestAFailedUpdateLeavesTheOldReplicas(t *testing.T) {
 	}
 }
 
+func TestFewReplicasWaitForANode(t *testing.T) {
+	w := newWorld(t, 20, "unplaceable")
+	if w.run(100); len(w.s.Replicas) != maxUnplaced {
+		t.Errorf("%d replicas wait", len(w.s.Replicas))
+	}
+	w.s.Current.Health = "good"
+	w.wantSettled(1)
+}
+
 func TestPausesGrow(t *testing.T) {
 	w := newWorld(t, 1, "crash")
 	w.run(300)
