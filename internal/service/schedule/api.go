@@ -126,6 +126,7 @@ func digest(job *api.SubmitRequest) ([]byte, error) {
 
 // inherit takes over the history of the schedule that e replaces, and returns what differs.
 func (e *entry) inherit(old entry) (changed []string) {
+	e.Progress.Used = old.Progress.Used // both expressions may have a time that has just run
 	if e.When == old.When && e.Zone == old.Zone {
 		e.Progress = old.Progress
 	}
