@@ -180,6 +180,19 @@ func (t *txn) roomForObject(o *Object) Refusal {
 	return done
 }
 
+// ownsNoObjects guards the removal of a user, which would restart the services of a disabled one, and leave them to
+// the next user with that UID.
+func (t *txn) ownsNoObjects(u *User) (r Refusal) {
+	for _, kind := range []ObjectKind{ServiceObject, ScheduleObject, SecretObject} {
+		t.scanObjects(kind, func(o Object) {
+			if o.Owner == u.UID && !r.refused() {
+				r = no(errs.NotEmpty, "user %s still has the %v %q; remove that first, or disable the user instead", u.Name, kind, o.Name)
+			}
+		})
+	}
+	return r
+}
+
 // startWaiting records the first incarnation of a restartable job, without a node.
 func (t *txn) startWaiting(start *jobstate.Stored) Refusal {
 	j := jobstate.Job{ID: start.ID, Incarnation: 1, Home: start.Home, State: jobstate.Waiting, Spec: start.Spec}

@@ -114,3 +114,11 @@ func TestObjectsHoldExclusively(t *testing.T) {
 	r.must(byDaemon(ObjectChange{Object: db, Delete: true}))
 	r.must(byDaemon(ObjectChange{Object: web}))
 }
+
+func TestOwnersCannotBeRemoved(t *testing.T) {
+	r, web := objectStory(t)
+	defer r.close()
+	r.refuse(Command{DropUser: "ana"}, errs.NotEmpty, `service "web"`)
+	r.must(byDaemon(ObjectChange{Object: web, Delete: true}))
+	r.must(Command{DropUser: "ana"})
+}

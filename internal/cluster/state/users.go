@@ -115,6 +115,9 @@ func (t *txn) dropUser(name string) Refusal {
 	if u == nil {
 		return no(errs.NotFound, "no user %s", shown(name))
 	}
+	if r := t.ownsNoObjects(u); r.refused() {
+		return r
+	}
 	t.count.Revision++
 	t.count.Users--
 	t.delete(t.nameKey(name))
