@@ -58,6 +58,7 @@ func TestServiceNetwork(t *testing.T) {
 	onMachine(t, `cp "$(which sleep)" "$1/bin"; tar cf "$2" -C "$1" .`, smallRoot(t), image)
 	early := c.must("n2", "cd /; PATH=$PATH:/bin UNUM run --detach --on n2 --root "+image+
 		` sh -c 'while sleep 0.5; do case $(cat /etc/hosts) in *web.unum*printer* | *printer*web.unum*) exit; esac; done; exit 1'`)
+	r.await("n1", "echo x | UNUM secret set first") // until all nodes have declared their rule version
 	c.must("n1", "cd /; UNUM service create web --port 8080:80 --health / --address "+r.addr+" -- "+nodeServer)
 	c.must("n2", "cd /; UNUM run --on n2 sh -c 'echo 192.0.2.1 printer >>/etc/hosts' && timeout 60 UNUM wait "+early)
 	for _, n := range []string{"n1", "n2", "n3"} {

@@ -201,6 +201,8 @@ func (c *cluster) servicesRefuse() {
 	for command, want := range map[string]string{
 		"create x --port 80 -- sleep 99":                       "only an administrator",
 		"create x --port 8081 --address 192.0.2.1 -- sleep 99": "only an administrator",
+		"create x --port 8081:22 --host-network -- sleep 99":   "only an administrator",
+		"create x --port 8081:8080 --host-network -- sleep 99": "web",
 		"create x --user root -- sleep 99":                     "only an administrator",
 		"create x --port 8080 -- sleep 99":                     "web",
 		"create x -- ./no-such-program":                        "no-such-program",
@@ -213,6 +215,8 @@ func (c *cluster) servicesRefuse() {
 		c.qFails("n2", asUser(4001)+"unum service "+command, 125, want)
 	}
 	c.qWant("n2", "(unum service list --json; "+asUser(4001)+"unum service list --json) | grep -c service-web", "1")
+	c.q("n2", asUser(4001)+"unum service create taken --replicas 0 -- true")
+	c.qFails("n2", `echo 'service.taken.command = ["sleep", "99"]' | unum apply -`, 125, "another user")
 }
 
 func (c *cluster) servicesUpdate() {

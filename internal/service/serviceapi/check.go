@@ -156,6 +156,9 @@ func privileged(was, v *servicestate.Version, owner uint32) string {
 		if p.Public < firstUserPort && !hasPublic(was.Ports, p.Public) {
 			return fmt.Sprint("use a public port below ", firstUserPort)
 		}
+		if v.HostNetwork && p.Target < firstUserPort && !(was.HostNetwork && slices.Contains(was.Ports, p)) {
+			return fmt.Sprint("use a port of the host's network below ", firstUserPort)
+		}
 	}
 	switch {
 	case v.Address != "" && v.Address != was.Address:

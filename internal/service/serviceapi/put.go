@@ -99,6 +99,10 @@ func (sv *Server) predecessor(ctx context.Context, req *api.PutServiceRequest) (
 		return nil, errRemoving(s)
 	case req.Mode == api.PutServiceRequest_CREATE:
 		return nil, errs.E(errs.Exists, "", "", "service %q exists", s.Name).WithRemedy("unum service update %s", s.Name)
+	case req.Mode != api.PutServiceRequest_UPDATE && s.Owner != 0 && s.Owner != api.Peer(ctx).UID:
+		// Whoever took the name first would own the administrator's service, with its variables, output and ports.
+		return nil, errs.E(errs.Exists, "", "", "service %q belongs to another user", s.Name).
+			WithRemedy("choose another name, or change that user's service with unum service update %s", s.Name)
 	case req.FromVersion != 0 && req.FromVersion != s.Current.Number:
 		return nil, errs.E(errs.Busy, "", "", "service %q has changed to version %d meanwhile", s.Name, s.Current.Number)
 	}

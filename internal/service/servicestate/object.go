@@ -26,6 +26,9 @@ func (s *Service) Object() state.Object {
 	for _, v := range s.Active() {
 		for _, p := range v.Ports {
 			holds = append(holds, fmt.Sprint("port ", p.Public))
+			if v.HostNetwork { // the proxy would otherwise reach another service, or itself
+				holds = append(holds, fmt.Sprint("port ", p.Target))
+			}
 		}
 		if v.Address != "" {
 			holds = append(holds, "address "+v.Address)

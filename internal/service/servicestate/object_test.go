@@ -32,7 +32,7 @@ func TestGolden(t *testing.T) {
 
 func TestPortsAreHeldWhileARollbackMayNeedThem(t *testing.T) {
 	s := sample.Clone()
-	for _, want := range []string{"port 80,port 81,port 82", "port 80"} {
+	for _, want := range []string{"port 80,port 8000,port 81,port 82", "port 80,port 8000"} {
 		if got := strings.Join(s.Object().Holds, ","); got != "address 192.0.2.1,disk d,"+want {
 			t.Errorf("holds %s, want %s", got, want)
 		}
