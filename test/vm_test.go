@@ -3,7 +3,6 @@ package test
 import (
 	"fmt"
 	"regexp"
-	"strings"
 	"testing"
 )
 
@@ -125,5 +124,5 @@ func TestVirtualMachineEnds(t *testing.T) {
 		t.Errorf("the guest has not outlived its node's shutdown: %+v", m)
 	}
 	c.must("n1", "UNUM vm stop box")
-	t.Log(strings.TrimSpace(c.must("n1", "UNUM usage; UNUM ps --all")))
+	g.prints("n1", "UNUM usage", true, `root +[4-9] `) // one job for each start
 }
