@@ -53,7 +53,8 @@ lint:
 	$(GO) vet ./...
 	$(GO) vet -tags=grpcnotrace ./cmd/unum
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
-	shellcheck $(SCRIPTS)
+	shellcheck $(SCRIPTS) examples/*/*.sh
+	/usr/bin/mypy --strict --cache-dir /dev/null examples
 	scripts/lint-js
 
 # Every timeout, size and bound in the code, with its comment.

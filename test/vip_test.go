@@ -16,7 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/vip/claim"
 )
 
-// floating is a lab of three whose share "floats" has a floating address.
+// floating is a lab of three with a floating address.
 type floating struct {
 	*cluster
 	addr string
@@ -41,10 +41,9 @@ func (c *cluster) labNodes() []labNode {
 	return s.Nodes
 }
 
-// upFloating also starts to sample all nodes, and fails the test if two have the address at once.
-func upFloating(t *testing.T) floating {
-	c := up(t, 3)
-	a := c.labNodes()[0].Addr.As4()
+// watchAddress chooses a free address, samples all nodes, and fails the test if two have it at once.
+func watchAddress(c *cluster) floating {
+	t, a := c.t, c.labNodes()[0].Addr.As4()
 	a[3] = 241
 	f := floating{c, netip.AddrFrom4(a).String()}
 	var sampler sync.WaitGroup
@@ -58,7 +57,13 @@ func upFloating(t *testing.T) floating {
 			}
 		}
 	})
-	c.must("n1", "install -d -o nobody /unum/floats && UNUM share add floats /unum/floats --webdav --address "+f.addr)
+	return f
+}
+
+// upFloating gives the address to the share "floats".
+func upFloating(t *testing.T) floating {
+	f := watchAddress(up(t, 3))
+	f.must("n1", "install -d -o nobody /unum/floats && UNUM share add floats /unum/floats --webdav --address "+f.addr)
 	return f
 }
 
