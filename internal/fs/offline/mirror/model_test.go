@@ -169,7 +169,7 @@ func TestRandomWorkDuringReintegration(t *testing.T) {
 			before, after := tree.Contents(), sides[i].tree().Contents()
 			maps.DeleteFunc(owed, func(data string, _ int) bool { return after[data] < before[data] })
 			for data := range after {
-				if before[data] == 0 {
+				if strings.HasSuffix(data, op.Data) { // anything else that is new has come from a parallel fetch
 					owed[data] = 1
 				}
 			}
