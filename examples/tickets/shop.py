@@ -27,14 +27,15 @@ for _ in range(8):
 
 
 @contextmanager
-def transaction() -> Iterator[Any]:
-    """Yields a cursor, and commits afterwards."""
+def database() -> Iterator[Any]:
+    """Yields a cursor that commits each statement."""
     db = pool.get()
     try:
         if db is None or db.closed:
             db = psycopg2.connect(host="tickets-db.unum", port=15432, dbname="postgres", user="shop",
                                   password=PASSWORD, connect_timeout=5)
-        with db, closing(db.cursor()) as cursor:
+            db.autocommit = True
+        with closing(db.cursor()) as cursor:
             yield cursor
     finally:
         pool.put(db)
@@ -42,9 +43,10 @@ def transaction() -> Iterator[Any]:
 
 def buy(order: str) -> int | None:
     """Returns the order's seat, or None if the show is sold out. A repeated order gets the same seat."""
-    with transaction() as cursor:
+    with database() as cursor:
         # One statement takes the lock, sells and commits, so a replica that dies cannot keep the lock.
-        cursor.execute("SELECT sell(%s, %s); COMMIT; SELECT seat FROM sales WHERE order_id = %s", (order, SEATS, order))
+        cursor.execute("SELECT sell(%s, %s)", (order, SEATS))
+        cursor.execute("SELECT seat FROM sales WHERE order_id = %s", (order,))
         row = cursor.fetchone()
     return int(row[0]) if row else None
 
@@ -65,13 +67,13 @@ class Shop(BaseHTTPRequestHandler):
         if request == "GET /health":  # without the database, whose outage a restart of the shop would not mend
             self.answer(200, "ok\n")
         elif request == "GET /":
-            with transaction() as cursor:
+            with database() as cursor:
                 cursor.execute("SELECT count(*) FROM sales")
                 free = SEATS - cursor.fetchone()[0]
             node = html.escape(os.environ["UNUM_NODE"])
             self.answer(200, PAGE.format(free=free, node=node, order=uuid.uuid4()), "text/html")
         elif request == "GET /sales":
-            with transaction() as cursor:
+            with database() as cursor:
                 cursor.execute("SELECT order_id, seat FROM sales")
                 sales = dict(cursor.fetchall())
             self.answer(200, json.dumps(sales), "application/json")
