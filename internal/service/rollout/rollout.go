@@ -146,8 +146,11 @@ func (p *Planner) judge(s step) (stable bool) {
 	for i := range s.Replicas {
 		r := &s.Replicas[i]
 		o := s.in.Replicas[r.Job]
-		if r.Retiring || o.Condition == Unknown {
+		if r.Retiring || o.Condition == Unknown && r.Ready {
 			continue
+		}
+		if o.Condition == Unknown { // a new replica must show its health in time
+			o.Condition = Unhealthy
 		}
 		t := cmp.Or(p.replicas[r.Job], new(timer[Condition]))
 		p.replicas[r.Job] = t

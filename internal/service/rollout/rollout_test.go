@@ -123,8 +123,8 @@ func TestAnyHistoryIsSafeAndConverges(t *testing.T) {
 				if len(w.s.Replicas) == 0 {
 					return
 				}
-				// Only good versions: a fault would suspend the behaviour of the others.
-				if r := rapid.SampledFrom(w.s.Replicas).Draw(t, "replica"); w.in.Replicas[r.Job].Condition < Ended && w.s.VersionOf(&r).Health == "good" {
+				// A fault would put off a crash until that version has proven itself.
+				if r := rapid.SampledFrom(w.s.Replicas).Draw(t, "replica"); w.in.Replicas[r.Job].Condition < Ended && w.s.VersionOf(&r).Health != "crash" {
 					w.in.Replicas[r.Job] = rapid.SampledFrom(faults).Draw(t, "fault")
 				}
 			},
@@ -149,6 +149,15 @@ func TestAFailedUpdateLeavesTheOldReplicas(t *testing.T) {
 			t.Errorf("%s: %+v", behaviour, w.s)
 		}
 	}
+}
+
+func TestAnUpdateFailsOnASilentNode(t *testing.T) {
+	w := newWorld(t, 2, "good")
+	w.wantSettled(1)
+	w.update("unplaceable") // keeps its condition
+	w.decide()
+	w.in.Replicas[3] = Observation{Condition: Unknown}
+	w.wantSettled(1)
 }
 
 func TestFewReplicasWaitForANode(t *testing.T) {
