@@ -26,7 +26,7 @@ func TestFlagsAgreeOnUnits(t *testing.T) {
 			if seen[kind]++; spellings[kind] == nil && kind != "bool" && !others[f.Name] && (kind == "duration" || suspect.MatchString(f.Name+" "+f.Usage)) {
 				t.Errorf("%s has the type %s; a size or duration must use package units", name, kind)
 			}
-			if c.Name() == "submit" { // it parses its flags after the script's directives; see TestUnitsAgree in its package
+			if c.Name() == "submit" || c.CommandPath() == "unum schedule add" { // package submit parses their flags later; see its TestUnitsAgree
 				return
 			}
 			for text, want := range spellings[kind] {

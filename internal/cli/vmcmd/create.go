@@ -35,7 +35,8 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 	disk := f.String("disk", "", "the image `FILE` to boot from")
 	format := f.String("format", "", "the disk's format, raw or qcow2 (default: detected once, now)")
 	cpus := f.Uint32("cpus", 1, "the number `N` of virtual processors")
-	memory := f.String("mem", "1G", "the `SIZE` of the guest's memory")
+	memory := units.Size(1 << 30)
+	f.Var(&memory, "mem", "the guest's memory")
 	keyFiles := f.StringArray("ssh-key", nil, "a `FILE` of public keys for the guest's default user (repeatable)")
 	ports := f.StringArray("port", nil, "lead `PUBLIC:PORT` from every node to the guest (repeatable)")
 	address := f.String("net", "", "give the guest its own `IP` address on the LAN, which keeps its connections through moves (administrators)")
@@ -43,14 +44,11 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 	f.Var(units.DurationFlag(&grace, vmapi.DefaultGrace), "grace", "how long the guest may take to shut down")
 	asJSON := f.Bool("json", false, "as JSON")
 	cmd.RunE = run(func(cmd *cobra.Command, vms api.VMsClient, name string) (err error) {
-		req := &api.CreateVMRequest{Name: name, Format: api.Text(*format), Cpus: *cpus, Lan: f.Changed("net"), Grace: durationpb.New(grace)}
+		req := &api.CreateVMRequest{Name: name, Format: api.Text(*format), Cpus: *cpus, Memory: uint64(memory), Lan: f.Changed("net"), Grace: durationpb.New(grace)}
 		if req.Lan && *address == "" {
 			return errs.E(errs.Invalid, "", "--net", "want --net=IP, or --net alone for an address of the pool")
 		} else if *address != fromPool {
 			req.Address = api.Text(*address)
-		}
-		if req.Memory, err = units.ParsePositiveSize(*memory); err != nil {
-			return errs.Wrap(err, "", "--mem")
 		}
 		if req.Ports, err = servicecmd.ParsePorts(*ports); err != nil {
 			return err
