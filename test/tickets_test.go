@@ -85,7 +85,7 @@ func TestTicketShop(t *testing.T) {
 	}
 	sells := func() {
 		before := cr.sold()
-		until(t, "the shop sells", hangLimit, func() bool { return cr.sold() > before+3*buyers })
+		until(t, "the shop sells", time.Minute, func() bool { return cr.sold() > before+3*buyers })
 	}
 	sells()
 	minute := time.Tick(time.Minute)
