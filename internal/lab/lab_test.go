@@ -334,7 +334,7 @@ func TestNodesAreMachines(t *testing.T) {
 echo $(cat job/cgroup.procs */job/cgroup.procs 2>/dev/null | wc -l) | grep -qv '^0$' && echo made`, "made")
 	// What a node leaves in /run and on its disk is its own.
 	want(t, l, "n1", "echo x > /run/x; echo x > /var/lib/unum/x; sync; echo ok", "ok")
-	want(t, l, "n2", "ls /run /var/lib/unum", "/run:\nlock\n\n/var/lib/unum:\nlost+found")
+	want(t, l, "n2", "ls /run /var/lib/unum", "/run:\nlock\nunum-lab-suspend\n\n/var/lib/unum:\nlost+found")
 	for _, a := range []string{"n1", "n2", "n3"} {
 		for _, b := range []string{"n1", "n2", "n3"} {
 			if !reaches(t, l, a, b) {
