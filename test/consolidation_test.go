@@ -80,7 +80,7 @@ func TestConsolidationFaults(t *testing.T) {
 	}
 	for name, test := range map[string]func(powerLab){
 		"obstacles": powerLab.obstacles, "packing": powerLab.packing, "demand": powerLab.demand, "failures": powerLab.failures,
-		"command": powerLab.wakeCommand, "address": powerLab.address, "replicas": powerLab.replicas,
+		"command": powerLab.wakeCommand, "replicas": powerLab.replicas,
 	} {
 		t.Run(name, func(t *testing.T) { test(upPowerLab(t)) })
 	}
@@ -193,16 +193,6 @@ func (c powerLab) wakeCommand() {
 	c.qUntil("n3", "cat /run/woken", "n5 n5")
 	c.lab("wake", "n5")
 	c.qUntil("n1", "cat result", "n5 is awake")
-}
-
-func (c powerLab) address() {
-	const holds = "ip -o addr | grep -c 10.254.254.9/"
-	c.must("n4", "ip addr add 10.254.254.4/24 dev eth0 && UNUM share add files /unum/q --webdav --address 10.254.254.9")
-	c.qUntil("n4", holds, "1")
-	c.must("n2", "ip addr add 10.254.254.2/24 dev eth0")
-	c.says("n4", "load is low")
-	c.q("n1", "unum power sleep n4") // refused unless n4 has deleted its claim
-	c.qUntil("n2", holds, "1")
 }
 
 func (c powerLab) replicas() {

@@ -29,6 +29,3 @@ func (n *Node) allVoters() (voters []ids.Node) {
 	slices.Sort(voters)
 	return slices.Compact(voters)
 }
-
-// resting reports whether this node is going to sleep, or has not returned to work yet.
-func (n *Node) resting() bool { return n.catalog.Resting(n.id) }

@@ -20,7 +20,7 @@ func (n *Node) openShares(*cleanup) error {
 	short, _, _ := strings.Cut(cfg.Hostname, ".")
 	n.tls = &pki.ServerCerts{CA: ca, Now: cfg.Clock.Wall, CertFile: cfg.Gateways.TLSCert, KeyFile: cfg.Gateways.TLSKey,
 		Hosts: append([]string{cfg.Hostname, short, short + ".local", host, "localhost"}, cfg.Gateways.TLSNames...)}
-	n.svc.floating = vip.New(vip.Config{Self: n.id, State: n.state, RPC: n.ep, Log: n.part("vip"), Abstain: n.resting})
+	n.svc.floating = vip.New(vip.Config{Self: n.id, State: n.state, RPC: n.ep, Log: n.part("vip")})
 	n.shares = shares.New(shares.Config{
 		Self: n.id, Mount: cfg.Mount, Settings: cfg.Gateways, Secret: f.key, Certs: n.tls, Log: n.part("shares"), Clock: cfg.Clock,
 		RPC: n.ep, State: n.state, Catalog: n.catalog, Tracker: n.tracker, Callers: n.callers, Accounts: f.accounts, People: f.people,

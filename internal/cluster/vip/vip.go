@@ -22,8 +22,6 @@ type Config struct {
 	State *stateclient.Client // with a replica
 	RPC   *rpc.Endpoint
 	Log   *slog.Logger
-	// Abstain reports whether this node leaves all addresses to others for now. Nil: it never does.
-	Abstain func() bool
 }
 
 // A Manager competes for floating addresses on behalf of one storage node.
@@ -69,14 +67,14 @@ func (m *Manager) Hold(ctx context.Context, addr netip.Addr, serve func(ctx cont
 	pause := backoff.New(firstPause, longestPause)
 	for ctx.Err() == nil {
 		ifi, err := carrier(addr)
-		if err != nil || m.abstains() {
+		if err != nil {
 			log.Debug("not competing for a floating address", "err", err)
 			clock.Sleep(ctx, carrierEvery)
 			continue
 		}
 		c := &contest{Manager: m, log: log, addr: addr, ifi: ifi, serve: serve, rules: claim.New(m.cfg.Self)}
 		began := time.Now()
-		if err := c.runUntilAbstaining(ctx); err != nil {
+		if err := c.run(ctx); err != nil {
 			log.Warn("cannot hold a floating address", "err", err)
 			if time.Since(began) > longestPause {
 				pause.Reset()

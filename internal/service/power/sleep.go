@@ -11,7 +11,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
-	"github.com/unum-os/unum/internal/cluster/vip"
 	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/job/proto"
 	rules "github.com/unum-os/unum/internal/sched/power"
@@ -246,9 +245,6 @@ func (s *Service) release(ctx context.Context) string {
 		return "it cannot flush its writes: " + errs.Line(err)
 	}
 	s.cfg.Files.ReleaseLeases(ctx)
-	if holds, err := vip.HoldsAny(s.cfg.State.View(), s.cfg.Self); holds || err != nil {
-		return "it holds a floating address"
-	}
 	if tasks, err := s.tasks(); len(tasks)+len(s.cfg.Manager.Jobs()) > 0 || err != nil {
 		return "it has jobs"
 	}
