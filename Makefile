@@ -54,7 +54,7 @@ lint:
 	$(GO) vet -tags=grpcnotrace ./cmd/unum
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
 	shellcheck $(SCRIPTS) examples/*/*.sh
-	/usr/bin/mypy --strict --cache-dir /dev/null examples
+	/usr/bin/mypy --strict --cache-dir /dev/null examples bench/*/*.py
 	scripts/lint-js
 
 # Every timeout, size and bound in the code, with its comment.

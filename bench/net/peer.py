@@ -14,7 +14,7 @@ import time
 PORT, INTERVAL = 7000, 0.005
 
 
-def serve():
+def serve() -> None:
     listener = socket.create_server(("", PORT))
     print("ready", flush=True)
     conn, _ = listener.accept()
@@ -23,23 +23,23 @@ def serve():
         conn.sendall(data)
 
 
-def measure(unum, job, address, moves):
+def measure(unum: str, job: str, address: str, moves: str) -> None:
     conn = socket.create_connection((address, PORT))
     conn.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    answers = []
+    answers: list[float] = []
 
-    def send():  # at a fixed rate, whether or not answers come
+    def send() -> None:  # at a fixed rate, whether or not answers come
         began = time.monotonic()
         for n in range(sys.maxsize):
             time.sleep(max(0, began + n * INTERVAL - time.monotonic()))
             conn.sendall(b"%d\n" % n)
 
-    def receive():
+    def receive() -> None:
         for n, line in enumerate(conn.makefile()):
             assert int(line) == n, "the stream is damaged"
             answers.append(time.monotonic())
 
-    def flow():
+    def flow() -> None:
         enough, limit = len(answers) + 200, time.monotonic() + 60
         while len(answers) < enough:
             assert time.monotonic() < limit, "the connection is lost"
@@ -61,4 +61,7 @@ def measure(unum, job, address, moves):
         print(f"{name}: median {statistics.median(ms):.0f} ms, {min(ms):.0f} to {max(ms):.0f} ms in {moves} moves")
 
 
-{"serve": serve, "measure": measure}[sys.argv[1]](*sys.argv[2:])
+if sys.argv[1] == "serve":
+    serve()
+else:
+    measure(*sys.argv[2:])
