@@ -62,7 +62,11 @@ func wasmJobs(c images) {
 	c.fails("$zora run --timeout 100ms spin.wasm", 124, "")
 	c.fails("$zora run --checkpoint-every 1m spin.wasm", 125, "cannot be checkpointed")
 	c.says("{ $zora run yes.wasm; echo $? > ../code; } | head -c 1 > /dev/null; cat ../code", "141\n")
-	c.fails("cp /bin/echo native.wasm; $zora run ./native.wasm", 126, "not a WebAssembly module")
+	c.says("cp /bin/echo native.wasm; $zora run ./native.wasm native", "native\n")
+	c.says(`mkdir ../root; cp -L --parents /bin/sh $(ldd /bin/sh | grep -o '/[^ ]* ') ../root; printf '#!/bin/sh\necho script\n' > script.wasm; chmod 755 script.wasm
+		$zora run ./script.wasm; $zora run --root ../root ./script.wasm`, "script\nscript\n")
+	c.fails("$zora run --root ../root ./cat.wasm", 125, "sees only its working directory")
+	c.fails("chmod 644 script.wasm; $zora run ./script.wasm", 126, "not a WebAssembly module")
 	c.says("cd /unum; ln -s @/nodes/n1/status in; $zora run w/wasm/show.wasm > /dev/null; echo $?; rm in", "32\n") // ELOOP
 	c.says("echo hidden | $zora secret set in > /dev/null; $zora submit --wait --secret in --out ../secret.out secret.wasm > /dev/null; head -c 6 ../secret.out", "hidden")
 	c.says("$zora submit --wait --out ../wasm.out show.wasm > /dev/null; cat ../wasm.out", "text\n")

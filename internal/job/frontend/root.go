@@ -43,7 +43,7 @@ func ResolveRoot(ctx context.Context, a *jobapi.Ask) error {
 		resolveWasm(a)
 		return nil
 	}
-	if namesModule(&a.Program) {
+	if m := findModule(&a.Program); m != "" && strings.HasPrefix(fromCwd(&a.Program, m), jobapi.Tree) { // other paths differ in the root
 		return errs.E(errs.NotSupported, "", what, "a WebAssembly module sees only its working directory").WithRemedy("--root here")
 	}
 	// What is typed inside the job has its root anyway, and may not find the path.

@@ -1,6 +1,7 @@
 package frontend
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -9,34 +10,62 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
-// IsModule reports whether a command runs as WebAssembly. Only the name counts: a module can rewrite its own file, and
-// must not thereby run as a native program the next time.
-func IsModule(command string) bool { return strings.HasSuffix(command, ".wasm") }
+// IsModule reports whether a file runs as WebAssembly. A native program with such a name must be executable, because
+// a module can write any other file (see package wasi).
+func IsModule(path string) bool {
+	if !strings.HasSuffix(path, jobapi.WasmSuffix) {
+		return false
+	}
+	st, err := os.Stat(path)
+	return err == nil && st.Mode().IsRegular() && (st.Mode()&0o111 == 0 || st.Size() == 0 || hasWasmMagic(path))
+}
 
-func namesModule(p *jobapi.Program) bool { return len(p.Argv) > 0 && IsModule(string(p.Argv[0])) }
+func hasWasmMagic(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	var head [4]byte
+	_, err = io.ReadFull(f, head[:])
+	return err == nil && string(head[:]) == "\x00asm"
+}
 
 // resolveWasm makes a command that names a WebAssembly module a job of that driver.
 func resolveWasm(a *jobapi.Ask) {
-	if p := &a.Program; namesModule(p) {
-		p.Argv, p.Path, p.Size = slices.Concat([][]byte{[]byte(jobapi.WasmName), []byte(findModule(p))}, p.Argv[1:]), nil, 0
+	p := &a.Program
+	if module := findModule(p); module != "" {
+		p.Argv, p.Path, p.Size = slices.Concat([][]byte{[]byte(jobapi.WasmName), []byte(module)}, p.Argv[1:]), nil, 0
 		p.Env = withVariables(portable(p.Env), a.SetEnv)
 	}
 }
 
-// findModule looks for the command in PATH. Otherwise it is in the working directory, at least when the job starts.
+// findModule looks for the command in PATH and then in the working directory, and prefers an executable file. It
+// returns "" for a native program, and for a missing one, which the job's node may have.
 func findModule(p *jobapi.Program) string {
-	for _, path := range p.Files() {
-		full := path
-		if !filepath.IsAbs(path) {
-			full = string(p.Cwd) + "/" + path
-		}
-		if st, err := os.Stat(full); err == nil && st.Mode().IsRegular() {
+	if len(p.Argv) == 0 || !strings.HasSuffix(string(p.Argv[0]), jobapi.WasmSuffix) {
+		return ""
+	}
+	paths := p.Files()
+	if i := slices.IndexFunc(paths, func(path string) bool {
+		st, err := os.Stat(fromCwd(p, path))
+		return err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0
+	}); i >= 0 {
+		paths = paths[i : i+1]
+	} else if name := string(p.Argv[0]); !strings.Contains(name, "/") {
+		paths = append(paths, "./"+name)
+	}
+	for _, path := range paths {
+		if IsModule(fromCwd(p, path)) {
 			return path
 		}
 	}
-	name := string(p.Argv[0])
-	if strings.Contains(name, "/") {
-		return name
+	return ""
+}
+
+func fromCwd(p *jobapi.Program, path string) string {
+	if filepath.IsAbs(path) {
+		return path
 	}
-	return "./" + name
+	return string(p.Cwd) + "/" + path
 }

@@ -5,26 +5,32 @@ import (
 	"os"
 	"testing"
 
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
-func TestModuleNeverRunsNatively(t *testing.T) {
+func TestModuleOrNativeProgram(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.WriteFile(dir+"/script.wasm", []byte("#!/bin/sh\n"), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	ask := func(command, root string) *jobapi.Ask {
-		return &jobapi.Ask{Root: root, Program: jobapi.Program{Argv: [][]byte{[]byte(command)}, Cwd: []byte(dir)}}
-	}
-	for command, want := range map[string]string{"./script.wasm": "unum-wasm ./script.wasm", "later.wasm": "unum-wasm ./later.wasm", "true": "true"} {
-		a := ask(command, "")
-		err := ResolveRoot(t.Context(), a)
-		if got := bytes.Join(a.Program.Argv, []byte(" ")); err != nil || string(got) != want {
-			t.Errorf("%s: %q, %v; want %q", command, got, err, want)
+	for _, c := range []struct {
+		name, text string
+		mode       os.FileMode
+		want       string
+	}{
+		{"./script.wasm", "#!/bin/sh\n", 0o755, "./script.wasm"},
+		{"./elf.wasm", "\x7fELF", 0o700, "./elf.wasm"},
+		{"./missing.wasm", "", 0, "./missing.wasm"},
+		{"./text.wasm", "#!/bin/sh\n", 0o644, "unum-wasm ./text.wasm"},
+		{"./built.wasm", "\x00asm", 0o755, "unum-wasm ./built.wasm"},
+		{"plain.wasm", "\x00asm", 0o644, "unum-wasm ./plain.wasm"},
+	} {
+		if c.mode != 0 {
+			if err := os.WriteFile(dir+"/"+c.name, []byte(c.text), c.mode); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	if err := ResolveRoot(t.Context(), ask("./script.wasm", dir)); !errs.Has(err, errs.NotSupported) {
-		t.Errorf("with a root: %v", err)
+		a := &jobapi.Ask{Program: jobapi.Program{Argv: [][]byte{[]byte(c.name)}, Cwd: []byte(dir)}}
+		err := ResolveRoot(t.Context(), a)
+		if got := bytes.Join(a.Program.Argv, []byte(" ")); err != nil || string(got) != c.want {
+			t.Errorf("%s: %q, %v; want %q", c.name, got, err, c.want)
+		}
 	}
 }

@@ -5,6 +5,8 @@ const (
 	WasmName = "unum-wasm"
 	// WasmArg is the hidden first argument that makes the core run a module.
 	WasmArg = "__wasm"
+	// WasmSuffix ends the name of every module.
+	WasmSuffix = ".wasm"
 	// WasmDriver is the name of the driver of such jobs.
 	WasmDriver = "wasm"
 )

@@ -1,6 +1,7 @@
 package wasi
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"path"
@@ -13,6 +14,7 @@ import (
 	"github.com/tetratelabs/wazero/sys"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 
@@ -30,6 +32,14 @@ type dirFS struct {
 const statusDir = "@"
 
 func hasElement(path, name string) bool { return slices.Contains(strings.Split(path, "/"), name) }
+
+// isProgram reports whether a file can run natively. A module may neither write such a file nor give it a module's
+// name, or the same command would run without a sandbox the next time. WASI cannot set an execute bit.
+func isProgram(mode fs.FileMode) bool { return mode.IsRegular() && mode&0o111 != 0 }
+
+func namesModule(name string) bool {
+	return strings.HasSuffix(strings.TrimRight(name, "/"), jobapi.WasmSuffix)
+}
 
 func openDir(dir string, readOnly bool) (*dirFS, error) {
 	root, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -143,6 +153,12 @@ func (d *dirFS) OpenFile(name string, flag wfs.Oflag, _ fs.FileMode) (wfs.File, 
 	if errno != 0 {
 		return nil, errno
 	}
+	if flag&(wfs.O_RDWR|wfs.O_WRONLY|wfs.O_TRUNC) != 0 {
+		if st, errno := d.fds.Stat(strconv.Itoa(fd)); errno != 0 || isProgram(st.Mode) {
+			unix.Close(fd)
+			return nil, cmp.Or(errno, wfs.EPERM)
+		}
+	}
 	f, errno := d.fds.OpenFile(strconv.Itoa(fd), flag&^(wfs.O_CREAT|wfs.O_EXCL|wfs.O_NOFOLLOW), 0)
 	if errno != 0 {
 		unix.Close(fd)
@@ -170,6 +186,11 @@ func (d *dirFS) Mkdir(name string, _ fs.FileMode) wfs.Errno {
 
 func (d *dirFS) both(from, to string, f func(from, to string) wfs.Errno) wfs.Errno {
 	return d.change(from, func(from string) wfs.Errno {
+		if namesModule(to) {
+			if st, errno := d.fds.Lstat(from); errno != 0 || isProgram(st.Mode) || st.Mode&fs.ModeSymlink != 0 {
+				return cmp.Or(errno, wfs.EPERM)
+			}
+		}
 		return d.change(to, func(to string) wfs.Errno { return f(from, to) })
 	})
 }
@@ -180,7 +201,7 @@ func (d *dirFS) Link(from, to string) wfs.Errno   { return d.both(from, to, d.fd
 // Symlink creates only links that lead downwards, wherever they are moved. Other programs follow them without limits,
 // as the queue does for the next task's output.
 func (d *dirFS) Symlink(target, name string) wfs.Errno {
-	if path.IsAbs(target) || hasElement(target, "..") || hasElement(target, statusDir) {
+	if path.IsAbs(target) || hasElement(target, "..") || hasElement(target, statusDir) || namesModule(name) {
 		return wfs.EPERM
 	}
 	return d.change(name, func(name string) wfs.Errno { return d.fds.Symlink(target, name) })

@@ -113,7 +113,7 @@ func readModule(path string) ([]byte, error) {
 	switch _, err = io.ReadFull(f, b); {
 	case err != nil:
 	case !bytes.HasPrefix(b, []byte("\x00asm")):
-		err = errors.New("it is not a WebAssembly module; to run it natively, without a sandbox, put env before it")
+		err = errors.New("it is not a WebAssembly module, nor an executable file")
 	case len(b) >= 8 && b[6] == 1:
 		err = errors.New("it is a WebAssembly component; compile it for WASI preview 1 (wasip1)")
 	}

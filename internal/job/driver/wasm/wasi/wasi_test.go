@@ -108,3 +108,21 @@ func TestCache(t *testing.T) {
 		t.Error("wrong about where modules may write")
 	}
 }
+
+func TestModuleCannotBecomeNative(t *testing.T) {
+	dir := t.TempDir()
+	check(t, os.WriteFile(dir+"/tool", []byte("text"), 0o700), os.Symlink("tool", dir+"/link"))
+	d, err := openDir(dir, false)
+	check(t, err)
+	for i, errno := range []wfs.Errno{opens(d, "tool", wfs.O_WRONLY), opens(d, "tool", wfs.O_TRUNC), opens(d, "link", wfs.O_RDWR|wfs.O_CREAT),
+		d.Link("tool", "a.wasm"), d.Link("link", "b.wasm"), d.Symlink("tool", "c.wasm/"), d.Rename("link", "d.wasm"), d.Rename("tool", "e.wasm")} {
+		if errno != wfs.EPERM {
+			t.Errorf("forbidden call %d: %v", i, errno)
+		}
+	}
+	for i, errno := range []wfs.Errno{opens(d, "tool", 0), d.Rename("tool", "other"), opens(d, "new", wfs.O_CREAT|wfs.O_WRONLY), d.Rename("new", "new.wasm")} {
+		if errno != 0 {
+			t.Errorf("allowed call %d: %v", i, errno)
+		}
+	}
+}
