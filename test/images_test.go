@@ -92,6 +92,11 @@ func imagesRun(c images) {
 	c.fails("$zora run --image $app 'rm -f /etc/ld.so.preload'", 1, "not permitted")
 	c.says("$zora submit --wait --out queued.out -e B=queued --image $app > /dev/null; cat queued.out", "4711 unum /srv /srv a queued\n")
 	c.says("echo hush | unum secret set word; unum submit --wait --out secret.out --secret word --image $app 'id -u; cat /run/secrets/word' > /dev/null; cat secret.out", "4833\nhush\n")
+	// The layer would cover the mode of another user's directory in an image.
+	c.says(`mkdir -p outside/closed /unum/.roots/4711/inside; python3 -c 'import ctypes
+c = ctypes.CDLL(None, use_errno=True); store = b"/unum/.roots/4711/"; open("file", "w")
+for a, b, exchange in (b"outside", store + b"new", 0), (store + b"inside", b"new", 0), (b"file", store + b"inside", 2):
+	print(c.renameat2(-100, a, -100, b, exchange) and ctypes.get_errno())'; rmdir /unum/.roots/4711/inside`, "18\n18\n18\n") // EXDEV
 	c.push("app:root", v1.Config{User: "0"})
 	c.says("$zora run --image $reg/app:root sh -c 'id -u; pwd'", "4711\n/unum/w\n")
 	c.fails("$zora run --image $reg/app:root", 125, "names no command")
@@ -113,6 +118,12 @@ func imagesMove(c images) {
 			{ unum migrate $j n2; unum checkpoint $j; unum kill -KILL $j; unum wait $j || :; } > /dev/null
 			j=$(unum restore $j --on n1); unum kill -USR1 $j; unum wait $j; unum logs $j`,
 			"ready\n"+uid+" hard kept old soft old/g image before after new image top tmp shm 2 640 "+uid+"\n")
+	}
+	// CRIU ignores the image's settings for root too, and does not start if the job could give it others.
+	c.push("app:root", v1.Config{User: "0"})
+	for change, want := range map[string]string{":": "moved", "echo /top > /etc/ld.so.preload": "changed /etc/ld.so.preload", "chmod 777 /etc": "opened /etc"} {
+		c.says("j=$(unum run --on n1 --detach --image $reg/app:root sh -c '"+change+"; echo ready; exec sleep 1000'); "+untilLogged("ready")+
+			"out=$(unum migrate $j n2 2>&1 && echo moved); case $out in *'"+want+"'*) ;; *) echo $out; esac; unum kill $j; unum wait $j; echo $?", "143\n")
 	}
 }
 
@@ -137,7 +148,7 @@ func imageService(c images) {
 		$zora service remove web > /dev/null; until $zora image prune | grep -q removed; do sleep 0.05; done; $zora image list | grep -c linux/`, "1\n1\n1\n")
 }
 
-// imagesOfServers runs nginx and PostgreSQL, laid out as in their official images, and moves nginx.
+// imagesOfServers runs nginx and PostgreSQL, laid out as in their official images, and moves them.
 func imagesOfServers(c images) {
 	if os.Getenv("UNUM_TORTURE") == "" {
 		return
@@ -164,6 +175,6 @@ END`))
 	psql := bin + "/psql -qAt -h 127.0.0.1 -U postgres -c "
 	for _, unum := range []string{"unum", "$zora"} {
 		c.says("set -e; j=$("+unum+" run --on n1 --detach --image $reg/postgres:1); "+untilLogged("ready to accept")+psql+"'create table t as select 42'; "+
-			psql+"'table t'; "+stop, "42\n")
+			"unum migrate $j n2 > /dev/null; unum run --on n2 "+psql+"'table t'; "+stop, "42\n")
 	}
 }

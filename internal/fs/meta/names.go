@@ -362,6 +362,8 @@ func (t *txn) rename(op *Op) (ids.Inode, refusal) {
 		return n.Attr.Ino, done // two names of one inode: nothing happens
 	case n.isDir() && from != to && t.below(op.ToParent, n.Attr.Ino):
 		return 0, no(errs.Loop, "directory %d cannot move below itself", n.Attr.Ino)
+	case (n.isDir() || exchange && old.isDir()) && t.crossesImages(op.Parent, op.ToParent):
+		return 0, no(errs.CrossVolume, "a directory cannot move into or out of %s", ImagesName)
 	}
 	if exchange {
 		return t.exchange(op, n, old, from, to)

@@ -360,7 +360,7 @@ const MaxReserved = 1 << 16
 // Rules are today's: whatever makes an operation do something else than before adds
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
-// the first release; 2 add lock domains, atomic commands and the users of client nodes.
+// the first release; 2 add lock domains, atomic commands, the users of client nodes and the boundary of ImagesName.
 const Rules = 2
 
 // Reach says where the leases of one session can be, that of the leader's own

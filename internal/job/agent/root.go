@@ -72,7 +72,7 @@ func (r *run) chooseRoot() error {
 	return nil
 }
 
-// imagesName is the directory in the tree's root in which each user has one for images.
+// imagesName is the directory in the tree's root in which each user has one for images. It is meta.ImagesName.
 const imagesName = ".roots"
 
 // serveImages answers with the caller's.

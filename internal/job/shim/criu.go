@@ -70,6 +70,9 @@ func (s *shim) startTool(t *Tool, files []*os.File, restore bool) (_ *tool, err 
 		args = append(args, area+"="+dir)
 	}
 	if s.spec.Root != nil && s.spec.Root.Layered {
+		if err := checkToolSettings(fdPath(int(s.procs.dir.Fd()), fmt.Sprintf("1/task/%d/root", s.thread))); err != nil {
+			return nil, err
+		}
 		args = append(args, inImage)
 	}
 	args = append(args, "--")

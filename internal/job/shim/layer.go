@@ -29,6 +29,10 @@ func fdPath(dir int, name string) string { return "/proc/self/fd/" + strconv.Ito
 
 // mountLayer mounts the overlay in top, and returns it with its names. It gives root's job the image's user.
 func (sp *Spec) mountLayer(top int) (*os.File, []string, error) {
+	// The file system keeps other users' directories out of the stores, but a user could have prepared a whole tree.
+	if stores := filepath.Dir(filepath.Dir(sp.Root.Dir)); !protected(stores, unix.S_IFDIR) {
+		return nil, nil, fmt.Errorf("%s must be a directory that only root can change", stores)
+	}
 	lower, owner := -1, sp.Who()
 	reader := owner
 	if filepath.Base(filepath.Dir(sp.Root.Dir)) == "0" { // the home has checked that root chose it, for a service of another user
@@ -106,9 +110,7 @@ func (sp *Spec) fillLayer(upper string, owner uint32) (err error) {
 	err = errors.Join(err, unix.Setxattr(upper+"/run/secrets", "trusted.overlay.opaque", []byte("y"), 0))
 	mkdir("/etc", owner != 0)
 	files := map[string]string{"hosts": "", "resolv.conf": ""} // mount points, which the image must not redirect
-	if sp.UID != 0 {
-		maps.Copy(files, toolSettings())
-	}
+	maps.Copy(files, toolSettings())
 	for name, text := range files {
 		path := upper + "/etc/" + name
 		err = errors.Join(err, os.WriteFile(path, []byte(text), 0o644), os.Chmod(path, 0o644))

@@ -2,10 +2,13 @@ package shim
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -22,6 +25,40 @@ func toolSettings() map[string]string {
 		nss += db + ": files\n"
 	}
 	return map[string]string{"ld.so.preload": "", "criu": "", "gnutls": "", "nsswitch.conf": nss}
+}
+
+// protected reports whether path is of that type, and only root can change it or, in a directory, root's entries.
+func protected(path string, kind uint32) bool {
+	var st unix.Stat_t
+	return unix.Lstat(path, &st) == nil && st.Mode&unix.S_IFMT == kind && st.Uid == 0 &&
+		(st.Mode&0o022 == 0 || kind == unix.S_IFDIR && st.Mode&unix.S_ISVTX != 0)
+}
+
+// checkToolSettings refuses a job's root in which CRIU could find other settings than toolSettings. An entry point
+// that starts as root can change them, or give them to the user that it becomes.
+func checkToolSettings(root string) error {
+	for _, dir := range []string{"/etc", filepath.Dir(jobapi.CRIUCache)} {
+		if !protected(root+dir, unix.S_IFDIR) {
+			return fmt.Errorf("the job has opened %s to other users, and CRIU would read settings there as root", dir)
+		}
+	}
+	for name, text := range toolSettings() {
+		if path := root + "/etc/" + name; !protected(path, unix.S_IFREG) || !hasText(path, text) {
+			return fmt.Errorf("the job has changed /etc/%s, which CRIU would read as root", name)
+		}
+	}
+	if _, err := os.Stat(jobapi.CRIUCache); err != nil { // to examine the kernel, CRIU uses libraries with further settings
+		return fmt.Errorf("the node lacks CRIU's cache, which needs a tmpfs at /run: %w", err)
+	}
+	return nil
+}
+
+func hasText(path, text string) bool {
+	if st, err := os.Stat(path); err != nil || st.Size() != int64(len(text)) {
+		return false
+	}
+	b, err := os.ReadFile(path)
+	return err == nil && string(b) == text
 }
 
 // SelfContained reports whether a command starts CRIU with its own loader and libraries.

@@ -49,6 +49,9 @@ func Find() (Tool, error) {
 // copyIn is how a copy that install.sh has made is started. No script does that for us:
 // a shell gives its rights up where the real user is not the effective one.
 func copyIn(dir string) []string {
+	if real, err := filepath.EvalSymlinks(dir); err == nil { // in a job's root, an absolute link would lead to the job's files
+		dir = real
+	}
 	return []string{dir + "/lib/ld.so", "--library-path", dir + "/lib", dir + "/criu"}
 }
 

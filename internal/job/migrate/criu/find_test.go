@@ -97,3 +97,13 @@ func TestFindHasAnEnd(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestPrivateCopyIsNamedWithoutLinks(t *testing.T) {
+	link := t.TempDir() + "/link"
+	if err := os.Symlink("/usr", link); err != nil {
+		t.Fatal(err)
+	}
+	if argv := copyIn(link); argv[0] != "/usr/lib/ld.so" {
+		t.Error(argv)
+	}
+}
