@@ -1,8 +1,10 @@
 package test
 
 import (
+	"bufio"
 	"fmt"
 	"regexp"
+	"strings"
 	"testing"
 )
 
@@ -125,4 +127,36 @@ func TestVirtualMachineEnds(t *testing.T) {
 	}
 	c.must("n1", "UNUM vm stop box")
 	g.prints("n1", "UNUM usage", true, `root +[4-9] `) // one job for each start
+}
+
+// TestVirtualMachineRivals creates one name twice at once, and then types into a guest whose node is lost.
+func TestVirtualMachineRivals(t *testing.T) {
+	c := upForVMTorture(t)
+	g := c.guestDisk("tiny", "box")
+	own := strings.Fields(c.must("n1", "getent hosts n1"))[0]
+	subnet := own[:strings.LastIndex(own, ".")]
+	create := func(name, disk, host string) string {
+		return fmt.Sprintf("UNUM vm create %s --mem 64M --disk /unum/%s.img --net=%s.%s", name, disk, subnet, host)
+	}
+	c.must("n1", "cp /unum/box.img /unum/free.img")
+	g.prints("n1", "for h in 210 211; do { "+create("box", "box", "$h")+" && echo $h > /run/won || echo $h > /run/lost; } & done; wait; cat /run/won /run/lost", true, "21.\n21.\n$")
+	g.prints("n1", "UNUM run --net="+subnet+".$(cat /run/won) true", false, "virtual machine box uses it")
+	c.must("n1", create("other", "free", "$(cat /run/lost)")+" && UNUM vm remove --force other && UNUM run --net="+subnet+".$(cat /run/lost) true")
+
+	g.placeOn("n2")
+	g.writes("n1")
+	g.prints("n1", "printf XYZ | UNUM vm console box", true, "XYZ")
+	cmd, in, pipe, errOut := c.caller("exec UNUM vm console box")
+	out := bufio.NewReader(pipe)
+	fmt.Fprint(in, "Q")
+	if _, err := out.ReadString('Q'); err != nil {
+		t.Fatal(err)
+	}
+	c.lab("kill", "n2")
+	fmt.Fprint(in, "R")
+	in.Close()
+	if rest, _ := out.ReadString(0); cmd.Wait() == nil && !strings.Contains(rest, "R") {
+		t.Error("the console reports success for lost input")
+	}
+	t.Log(errOut)
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
 )
@@ -22,6 +23,8 @@ const escapeKey = 0x1d
 const (
 	// quietFor is how long the guest must be silent after the end of input, until the console disconnects.
 	quietFor = 2 * time.Second
+	// deliveryLimit is how long piped input may wait while the guest takes none of it.
+	deliveryLimit = 30 * time.Second
 	// inputChunk bounds one read of input, in bytes.
 	inputChunk = 4 << 10
 	// maxUnsent bounds the reads that wait for the guest. The escape key works until they are full.
@@ -55,26 +58,34 @@ func console(cmd *cobra.Command, vms api.VMsClient, name string) error {
 		defer term.Restore(0, saved)
 	}
 	var heard atomic.Bool
+	var pending backlog
 	if err == nil {
 		input := make(chan []byte, maxUnsent)
-		go readInput(input, terminal, leave)
+		go readInput(input, &pending, terminal, leave)
+		if !terminal {
+			go pending.watch(ctx, leave)
+		}
 		go func() {
 			for data := range input {
 				if stream.Send(&api.VMInput{Data: data}) != nil {
 					return
 				}
 			}
-			for heard.Store(true); heard.Swap(false) && clock.Sleep(ctx, quietFor); {
+			for heard.Store(true); (pending.any() || heard.Swap(false)) && clock.Sleep(ctx, quietFor); {
 			}
 			leave()
 		}()
 	}
-	for ; err == nil; out, err = stream.Recv() {
+	for first := out; err == nil; out, err = stream.Recv() {
 		if heard.Store(true); out.Node != 0 && terminal {
 			cmd.PrintErrf("\r\n[connected to %s on %v; Ctrl-] disconnects]\r\n", name, ids.Node(out.Node))
 		}
 		if _, err := cmd.OutOrStdout().Write(out.Data); err != nil {
 			return err
+		}
+		pending.delivered.Add(int64(out.Delivered))
+		if !terminal && (out.Discarded || out != first && out.Node != 0 && pending.any()) {
+			return errUndelivered
 		}
 	}
 	if err == io.EOF {
@@ -82,11 +93,32 @@ func console(cmd *cobra.Command, vms api.VMsClient, name string) error {
 	} else if ctx.Err() == nil || cmd.Context().Err() != nil {
 		return err
 	}
+	if !terminal && pending.any() {
+		return errUndelivered
+	}
 	return nil
 }
 
+var errUndelivered = errs.E(errs.IO, "", "", "some input may not have reached the guest, which has stopped, moved, lost its node or does not read its console").WithRemedy("unum vm list")
+
+// backlog counts bytes of input.
+type backlog struct{ read, delivered atomic.Int64 }
+
+func (b *backlog) any() bool { return b.delivered.Load() < b.read.Load() }
+
+// watch calls stalled when input has waited for deliveryLimit without progress.
+func (b *backlog) watch(ctx context.Context, stalled func()) {
+	for seen, since := int64(0), time.Now(); clock.Sleep(ctx, quietFor); {
+		if now := b.delivered.Load(); now != seen || !b.any() {
+			seen, since = now, time.Now()
+		} else if time.Since(since) >= deliveryLimit {
+			stalled()
+		}
+	}
+}
+
 // readInput reads stdin to its end, or on a terminal up to the escape key.
-func readInput(input chan<- []byte, terminal bool, escape func()) {
+func readInput(input chan<- []byte, pending *backlog, terminal bool, escape func()) {
 	defer close(input)
 	buf := make([]byte, inputChunk)
 	for {
@@ -98,6 +130,7 @@ func readInput(input chan<- []byte, terminal bool, escape func()) {
 			escape()
 			return
 		}
+		pending.read.Add(int64(n))
 		input <- bytes.Clone(buf[:n])
 	}
 }

@@ -576,7 +576,9 @@ func (x *VMInput) GetData() []byte {
 type VMOutput struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"` // set instead of data: the console is now connected there
+	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`           // set instead of data: the console is now connected there
+	Delivered     uint32                 `protobuf:"varint,3,opt,name=delivered,proto3" json:"delivered,omitempty"` // the serial port has taken this many more bytes of input
+	Discarded     bool                   `protobuf:"varint,4,opt,name=discarded,proto3" json:"discarded,omitempty"` // QEMU has exited with unread input, which delivered may have counted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -623,6 +625,20 @@ func (x *VMOutput) GetNode() uint64 {
 		return x.Node
 	}
 	return 0
+}
+
+func (x *VMOutput) GetDelivered() uint32 {
+	if x != nil {
+		return x.Delivered
+	}
+	return 0
+}
+
+func (x *VMOutput) GetDiscarded() bool {
+	if x != nil {
+		return x.Discarded
+	}
+	return false
 }
 
 var File_vms_proto protoreflect.FileDescriptor
@@ -672,10 +688,12 @@ const file_vms_proto_rawDesc = "" +
 	"\x06forced\x18\x01 \x01(\bR\x06forced\"1\n" +
 	"\aVMInput\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"2\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"n\n" +
 	"\bVMOutput\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\x04R\x04node2\xc8\x02\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x1c\n" +
+	"\tdelivered\x18\x03 \x01(\rR\tdelivered\x12\x1c\n" +
+	"\tdiscarded\x18\x04 \x01(\bR\tdiscarded2\xc8\x02\n" +
 	"\x03VMs\x12/\n" +
 	"\x06Create\x12\x18.unum.v1.CreateVMRequest\x1a\v.unum.v1.VM\x129\n" +
 	"\x04List\x12\x17.unum.v1.ListVMsRequest\x1a\x18.unum.v1.ListVMsResponse\x12-\n" +

@@ -35,6 +35,6 @@ type Live interface {
 type Machine interface {
 	// Accelerator returns "kvm" or "emulated", or "" until the guest runs.
 	Accelerator() string
-	// Console connects to the guest's serial port, and closes the previous connection.
+	// Console connects to the guest's serial port, and closes the previous connection. The result is a Unix socket.
 	Console() (net.Conn, error)
 }

@@ -84,6 +84,10 @@ type record struct {
 	revision uint64
 }
 
+// sharedWith reports whether h may use the claim as its own. Two attempts to create a virtual machine have the same
+// name but never share a claim, because the one that fails releases its own.
+func (r record) sharedWith(h Holder) bool { return r.Holder == h && h.Service == "" }
+
 // Claim is an assigned address.
 type Claim struct {
 	Prefix   netip.Prefix // the address, with the length of its subnet
@@ -136,7 +140,7 @@ func (a *Allocator) choices(h Holder, named string) (addrs []netip.Addr, all map
 		return nil, nil, err
 	}
 	for addr, r := range all {
-		if r.Holder == h && (named == "" || named == addr.String()) {
+		if r.sharedWith(h) && (named == "" || named == addr.String()) {
 			addrs = append(addrs, addr)
 		}
 	}
@@ -157,7 +161,7 @@ func (a *Allocator) choices(h Holder, named string) (addrs []netip.Addr, all map
 	return nil, nil, err
 }
 
-// Claim assigns the named address, or with "" one of the pool. A holder that has one gets it again. Class Exists:
+// Claim assigns the named address, or with "" one of the pool. A job that has one gets it again. Class Exists:
 // the address is in use; Busy: all of the pool's are; NotFound: see Fits.
 func (a *Allocator) Claim(ctx context.Context, h Holder, named string) (Claim, error) {
 	if err := a.cfg.State.Sync(ctx); err != nil {
@@ -179,7 +183,7 @@ func (a *Allocator) Claim(ctx context.Context, h Holder, named string) (Claim, e
 // take replaces the claim was, which may be zero. Even its own holder rewrites it, so that a late Release fails.
 func (a *Allocator) take(ctx context.Context, h Holder, addr netip.Addr, was record) (Claim, error) {
 	up, err := jobnet.UplinkFor(addr)
-	if err == nil && was.Holder != h {
+	if err == nil && !was.sharedWith(h) {
 		if err = a.checkFree(ctx, addr, was); err == nil {
 			err = up.Probe(ctx, addr)
 		}
@@ -294,13 +298,14 @@ func (a *Allocator) Release(ctx context.Context, addr string, revision uint64) e
 	return err
 }
 
-// ReleaseService frees the addresses of a virtual machine that is gone.
-func (a *Allocator) ReleaseService(ctx context.Context, name string) error {
+// OfService returns the revisions of a virtual machine's claims, by address.
+func (a *Allocator) OfService(name string) (map[string]uint64, error) {
 	all, err := claims(a.cfg.State.View())
+	own := map[string]uint64{}
 	for addr, r := range all {
 		if r.Holder == (Holder{Service: name}) {
-			err = cmp.Or(err, a.Release(ctx, addr.String(), r.revision))
+			own[addr.String()] = r.revision
 		}
 	}
-	return err
+	return own, err
 }

@@ -3,11 +3,13 @@ package vmapi
 import (
 	"context"
 	"errors"
-	"io"
 	"net"
 	"slices"
+	"sync"
+	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -25,6 +27,9 @@ const streamConsole = "vm.console"
 // consoleChunk bounds the output in one message, in bytes.
 const consoleChunk = 16 << 10
 
+// takenEvery is the pause between two checks whether QEMU has read the input.
+const takenEvery = 20 * time.Millisecond
+
 type consoleHello struct {
 	Job ids.Job `cbor:"1,keyasint"`
 	UID uint32  `cbor:"2,keyasint"`
@@ -33,6 +38,9 @@ type consoleHello struct {
 type consoleOutput struct {
 	Data     []byte `cbor:"1,keyasint,omitempty"`
 	Replaced bool   `cbor:"2,keyasint,omitempty"` // another console has connected
+	// Delivered and Discarded are those of api.VMOutput.
+	Delivered uint32 `cbor:"3,keyasint,omitempty"`
+	Discarded bool   `cbor:"4,keyasint,omitempty"`
 }
 
 type consoleStream = grpc.BidiStreamingServer[api.VMInput, api.VMOutput]
@@ -59,16 +67,51 @@ func (sv *Server) serveConsole(ctx context.Context, _ ids.Node, conn net.Conn) {
 	defer serial.Close()
 	interrupt := func() { serial.SetDeadline(time.Unix(1, 0)) }
 	defer context.AfterFunc(ctx, interrupt)()
-	go func() {
-		io.Copy(serial, conn)
-		interrupt()
-	}()
-	for buf, n := make([]byte, consoleChunk), 0; t.Send(consoleOutput{Data: buf[:n]}) == nil; {
+	var sending sync.Mutex
+	send := func(out consoleOutput) bool {
+		sending.Lock()
+		defer sending.Unlock()
+		return t.Send(out) == nil
+	}
+	feeding, stop := context.WithCancel(ctx)
+	defer stop()
+	var feeder sync.WaitGroup
+	feeder.Go(func() {
+		defer interrupt()
+		for buf := make([]byte, consoleChunk); ; {
+			n, err := conn.Read(buf)
+			if err != nil || !deliver(feeding, serial, buf[:n]) || !send(consoleOutput{Delivered: uint32(n)}) {
+				return
+			}
+		}
+	})
+	for buf, n := make([]byte, consoleChunk), 0; send(consoleOutput{Data: buf[:n]}); {
 		if n, err = serial.Read(buf); err != nil {
-			t.Send(consoleOutput{Replaced: errors.Is(err, net.ErrClosed)})
+			stop()
+			conn.SetReadDeadline(time.Unix(1, 0))
+			feeder.Wait() // it confirms the input that has powered the guest off
+			send(consoleOutput{Replaced: errors.Is(err, net.ErrClosed), Discarded: errors.Is(err, syscall.ECONNRESET)})
 			return
 		}
 	}
+}
+
+// deliver writes input and waits until QEMU has read it, which QEMU does only as fast as the guest.
+func deliver(ctx context.Context, serial net.Conn, input []byte) bool {
+	raw, err := serial.(syscall.Conn).SyscallConn()
+	if err == nil {
+		_, err = serial.Write(input)
+	}
+	for waiting := true; err == nil && waiting; {
+		waiting = clock.Sleep(ctx, takenEvery)
+		var unread int
+		if raw.Control(func(fd uintptr) { unread, err = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ) }) != nil {
+			return false
+		} else if unread == 0 {
+			return err == nil
+		}
+	}
+	return false
 }
 
 // Console implements api.VMsServer.
@@ -151,7 +194,7 @@ func (sv *Server) relayConsole(stream consoleStream, input <-chan []byte, node i
 		} else if out.Replaced {
 			return errs.E(errs.Busy, "", "", "another console has taken over")
 		}
-		err = stream.Send(&api.VMOutput{Data: out.Data})
+		err = stream.Send(&api.VMOutput{Data: out.Data, Delivered: out.Delivered, Discarded: out.Discarded})
 	}
 	return err
 }

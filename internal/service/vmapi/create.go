@@ -77,11 +77,12 @@ func (sv *Server) record(ctx context.Context, req *api.CreateVMRequest) (_ *serv
 	}
 	v.Holds = []string{fmt.Sprintf("the disk (inode %d)", m.Disk.Inode)}
 	if req.Lan || req.Address != "" {
-		if err := sv.claimAddress(ctx, req, m.Seed); err != nil {
+		revision, err := sv.claimAddress(ctx, req, m.Seed)
+		if err != nil {
 			return nil, err
 		}
-		defer sv.releaseAddress(ctx, req.Name) // unless the machine exists by then
-		v.Holds = append(v.Holds, "address "+m.Address().String())
+		defer sv.releaseAddress(ctx, req.Name, m.Address().String(), revision) // unless the machine has it by then
+		v.Holds = append(v.Holds, addressHold(m.Address().String()))
 	}
 	l, err := sv.launch(ctx, req.Name, &m)
 	if err != nil {
@@ -142,21 +143,23 @@ func (sv *Server) inspectDisk(ctx context.Context, path, format string) (d vm.Di
 	return d, cmp.Or(err, f.Sync(ctx))
 }
 
+func addressHold(addr string) string { return "address " + addr }
+
 // claimAddress gives the guest an address on the LAN.
-func (sv *Server) claimAddress(ctx context.Context, req *api.CreateVMRequest, seed *vm.Seed) error {
+func (sv *Server) claimAddress(ctx context.Context, req *api.CreateVMRequest, seed *vm.Seed) (revision uint64, _ error) {
 	if len(req.Ports) > 0 {
-		return errs.E(errs.Invalid, "", "", "give --net or --port, not both: with --net, all of the guest's ports are open at its own address")
+		return 0, errs.E(errs.Invalid, "", "", "give --net or --port, not both: with --net, all of the guest's ports are open at its own address")
 	}
 	if err := sv.cfg.Callers.RequireAdmin(ctx, "connect a guest to the LAN"); errs.Has(err, errs.Permission) {
-		return errs.E(errs.Permission, "", "", "only an administrator may use --net, because a guest on the LAN can take any address").WithRemedy("--port")
+		return 0, errs.E(errs.Permission, "", "", "only an administrator may use --net, because a guest on the LAN can take any address").WithRemedy("--port")
 	} else if err != nil {
-		return err
+		return 0, err
 	}
 	c, err := sv.cfg.Addresses.Claim(ctx, ipam.Holder{Service: req.Name}, req.Address)
 	if seed.Address, seed.Nameservers = c.Prefix.String(), nameservers(); c.Gateway.IsValid() {
 		seed.Gateway = c.Gateway.String()
 	}
-	return err
+	return c.Revision, err
 }
 
 // nameservers returns those of this node that a guest can reach.
@@ -172,14 +175,14 @@ func nameservers() (servers []string) {
 	return servers
 }
 
-// releaseAddress frees the address of a machine that does not exist. After a failure, the next claim takes it over.
-func (sv *Server) releaseAddress(ctx context.Context, name string) {
+// releaseAddress frees one claim, unless the named machine has that address. After a failure, a later claim takes it over.
+func (sv *Server) releaseAddress(ctx context.Context, name, addr string, revision uint64) {
 	if !sv.sync(ctx) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
 	defer cancel()
-	if _, err := servicestate.Get(sv.cfg.State.View(), name); errs.Has(err, errs.NotFound) {
-		_ = sv.cfg.Addresses.ReleaseService(ctx, name)
+	if s, err := servicestate.Get(sv.cfg.State.View(), name); errs.Has(err, errs.NotFound) || err == nil && !slices.Contains(s.Current.Holds, addressHold(addr)) {
+		_ = sv.cfg.Addresses.Release(ctx, addr, revision)
 	}
 }

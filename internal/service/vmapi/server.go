@@ -112,9 +112,15 @@ func (sv *Server) Stop(ctx context.Context, req *api.StopVMRequest) (*api.StopVM
 
 // Remove implements api.VMsServer.
 func (sv *Server) Remove(ctx context.Context, req *api.StopVMRequest) (*api.StopVMResponse, error) {
-	resp, err := sv.stop(ctx, req, "remove virtual machine", func(s *servicestate.Service) { s.Removing = true })
+	var claims map[string]uint64
+	resp, err := sv.stop(ctx, req, "remove virtual machine", func(s *servicestate.Service) {
+		s.Removing = true
+		claims, _ = sv.cfg.Addresses.OfService(req.Name) // later ones belong to the next machine of that name
+	})
 	if err == nil {
-		sv.releaseAddress(ctx, req.Name)
+		for addr, revision := range claims {
+			sv.releaseAddress(ctx, req.Name, addr, revision)
+		}
 	}
 	return resp, err
 }
