@@ -93,9 +93,9 @@ func imagesRun(c images) {
 	c.says("$zora submit --wait --out queued.out -e B=queued --image $app > /dev/null; cat queued.out", "4711 unum /srv /srv a queued\n")
 	c.says("echo hush | unum secret set word; unum submit --wait --out secret.out --secret word --image $app 'id -u; cat /run/secrets/word' > /dev/null; cat secret.out", "4833\nhush\n")
 	// The layer would cover the mode of another user's directory in an image.
-	c.says(`mkdir -p outside/closed /unum/.roots/4711/inside; python3 -c 'import ctypes
+	c.says(`mkdir -p parent/closed /unum/.roots/4711/inside; python3 -c 'import ctypes
 c = ctypes.CDLL(None, use_errno=True); store = b"/unum/.roots/4711/"; open("file", "w")
-for a, b, exchange in (b"outside", store + b"new", 0), (store + b"inside", b"new", 0), (b"file", store + b"inside", 2):
+for a, b, exchange in (b"parent", store + b"new", 0), (store + b"inside", b"new", 0), (b"file", store + b"inside", 2):
 	print(c.renameat2(-100, a, -100, b, exchange) and ctypes.get_errno())'; rmdir /unum/.roots/4711/inside`, "18\n18\n18\n") // EXDEV
 	c.push("app:root", v1.Config{User: "0"})
 	c.says("$zora run --image $reg/app:root sh -c 'id -u; pwd'", "4711\n/unum/w\n")

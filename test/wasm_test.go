@@ -68,7 +68,7 @@ func wasmJobs(c images) {
 	c.fails("$zora run --root ../root ./cat.wasm", 125, "sees only its working directory")
 	c.fails("chmod 644 script.wasm; $zora run ./script.wasm", 126, "not a WebAssembly module")
 	c.says("cd /unum; ln -s @/nodes/n1/status in; $zora run w/wasm/show.wasm > /dev/null; echo $?; rm in", "32\n") // ELOOP
-	c.says("echo hidden | $zora secret set in > /dev/null; $zora submit --wait --secret in --out ../secret.out secret.wasm > /dev/null; head -c 6 ../secret.out", "hidden")
+	c.says("echo hidden | $zora secret set in > /dev/null; $zora submit --wait --secret in --out ../wasm-secret.out secret.wasm > /dev/null; head -c 6 ../wasm-secret.out", "hidden")
 	c.says("$zora submit --wait --out ../wasm.out show.wasm > /dev/null; cat ../wasm.out", "text\n")
 	c.says(`j=$($zora run --detach --restart --not-on n1 spin.wasm); `+untilLogged("text")+
 		`{ unum migrate $j n1; unum checkpoint $j; } 2>&1 | grep -c 'neither migration nor checkpoints'; unum kill -USR1 $j; unum wait $j; echo $?`, "2\n138\n")
