@@ -160,6 +160,7 @@ func TestServices(t *testing.T) {
 	c := serviceLab(t)
 	c.step("apply", (*cluster).servicesApply) // leaves web on port 8080, and single
 	c.step("refusals", (*cluster).servicesRefuse)
+	c.step("bad files", (*cluster).servicesRefuseFiles)
 	c.step("update", (*cluster).servicesUpdate)
 	c.step("node loss", (*cluster).servicesLoseNode)
 }
@@ -192,6 +193,10 @@ EOF`)
 	c.q("n1", "unum apply --detach app.toml")
 	c.qFails("n2", "cd /; umask 077; V=other TZ=Asia/Tokyo LANG=de PATH=$PATH:/x unum apply /unum/q/app.toml", 0, "service web: no change", "service single: no change",
 		"schedule yearly: no change", "2 of 2 replicas healthy")
+	c.qWant("n1", "sed 's/@yearly/@daily/; s/true/false/; s/10M/20M/' app.toml | unum apply --dry-run - | grep -A9 ^schedule", `schedule yearly: update
+  command: ["true"] -> ["false"]
+  mem: change
+  when: "@yearly" -> "@daily"`)
 	web := c.awaitSpread("n3", "web", 2, "")
 	c.qWant("n3", "unum service logs web | grep -c ' | serving one'", "2")
 	c.qFails("n1", fmt.Sprint("unum migrate --to cheapest ", web.Replicas[0].Job), 1, "replica of service web")
@@ -206,6 +211,8 @@ func (c *cluster) servicesRefuse() {
 		"create x --user root -- sleep 99":                     "only an administrator",
 		"create x --port 8080 -- sleep 99":                     "web",
 		"create x -- ./no-such-program":                        "no-such-program",
+		"create x --mem 512 -- sleep 99":                       "512MiB",
+		"update web --replicas 3":                              "unum service scale",
 		"create x sleep 99":                                    "-- before its command",
 		"create n2 -- sleep 99":                                "reserved for a node",
 		"update web -e V=two":                                  "another user",
@@ -219,11 +226,26 @@ func (c *cluster) servicesRefuse() {
 	c.qFails("n2", `echo 'service.taken.command = ["sleep", "99"]' | unum apply -`, 125, "another user")
 }
 
+func (c *cluster) servicesRefuseFiles() {
+	for b, want := range map[string]string{
+		`command = ["nodee"]`:                "nodee",
+		`command = ["sleep 99"]`:             "sleep 99",
+		`command = ["true"], dir = "nope"`:   "nope",
+		`command = ["true"], mem = "512"`:    "512MiB",
+		`command = ["true"], mem = "90000G"`: "the largest node",
+	} {
+		apply := `printf '%s\n' 'service.a.command = ["sleep", "99"]' 'service.b = {` + b + `}' | unum apply -`
+		// The check lets a service pass while a node is slow to answer.
+		c.qUntil("n1", apply+" --dry-run >/dev/null 2>refusal || { echo $?; grep -c 'service.b: .*"+want+"' refusal; }", "125\n1")
+	}
+}
+
 func (c *cluster) servicesUpdate() {
 	c.underLoad("n3", "one two", func() {
 		c.q("n2", "unum service update --detach single; unum service update web -e V=two")
 		c.qFails("n1", "unum service update web -e V=crash", 1, "exited with code 3", "| cannot read the settings", "rolled back to version 2")
 	})
+	c.awaitService("n1", "web", "able to return to version 1", func(s view.ServiceJSON) bool { return s.PreviousVersion == 1 })
 }
 
 func (c *cluster) servicesLoseNode() {

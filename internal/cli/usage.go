@@ -86,8 +86,20 @@ var wanted = map[string]string{
 	"uint32": "a whole number from 0 to 4294967295", "uint64": "a whole number, 0 or more", "uintSlice": "whole numbers, as in 27,100",
 }
 
+// insteadOfFlag has the commands for flags that people know from other tools, by command and flag.
+var insteadOfFlag = map[[2]string]string{
+	{"unum apply", "f"}:                 "unum apply FILE",
+	{"unum apply", "file"}:              "unum apply FILE",
+	{"unum service update", "replicas"}: "unum service scale NAME REPLICAS",
+}
+
 // misset says what is wrong with a flag.
 func misset(c *cobra.Command, err error) error {
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
+		if line := insteadOfFlag[[2]string{c.CommandPath(), unknown.GetSpecifiedName()}]; line != "" {
+			return refuse(c, "%w", err).WithRemedy("%s", line)
+		}
+	}
 	var bad *pflag.InvalidValueError
 	if errors.As(err, &bad) {
 		if want := wanted[bad.GetFlag().Value.Type()]; want != "" {

@@ -15,7 +15,7 @@ func (n *Node) openServices(*cleanup) error {
 	})
 	s.api = serviceapi.New(serviceapi.Config{
 		Self: n.id, State: n.state, Callers: n.callers, Controller: s.controller, Home: j.home, Network: s.proxy,
-		People: n.fs.people.Map, Resolve: n.catalog.ByName, Secure: jobFiles{n.fs.tree, &n.fs}.Secure,
+		MostMemory: j.scheduler.MostMemory, People: n.fs.people.Map, Resolve: n.catalog.ByName, Secure: jobFiles{n.fs.tree, &n.fs}.Secure,
 	})
 	api.RegisterServicesServer(n.calls, s.api)
 	n.openVMs()

@@ -60,7 +60,7 @@ func userOf(cmd *cobra.Command) (string, error) {
 func setCommand(ask Ask) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Create or change a secret", Args: cobra.MinimumNArgs(1),
+		Use: "set NAME", Short: "Create or change a secret", Args: cobra.MinimumNArgs(1), SuggestFor: []string{"create", "add"},
 		Long: `Create or change a secret of up to 64 KiB. On a terminal, the command asks twice for one line and does
 not show it. Otherwise it stores standard input or --file exactly, including any final newline.
 Running jobs and replicas keep the value with which they started.`,

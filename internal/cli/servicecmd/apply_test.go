@@ -51,6 +51,7 @@ var badFiles = map[string]string{
 	shop + "cpus =\u00a01":                  "no-break space",
 	shop + "replicas = -1":                  "f:13: service.db.replicas: -1 is out of range",
 	shop + "replicas = '2'":                 "f:13: service.db.replicas: want a whole number",
+	shop + "[schedule.x]\ntz = 'Mars'":      "f:14: schedule.x.tz: unknown time zone",
 	shop + "grace = 10":                     "f:13: service.db.grace: want a time",
 	shop + "env.V = 1.10":                   "f:13: service.db.env.V: want a string",
 	shop + "ports = ['70000']":              "f:13: service.db.ports: invalid port",

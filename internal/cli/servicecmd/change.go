@@ -36,6 +36,7 @@ listen on. The command must stay in the foreground. A service that fails remains
 
 func updateCommand(exit Exit) *cobra.Command {
 	cmd := &cobra.Command{Use: "update NAME [flags] [-- COMMAND [ARG...]]", Short: "Replace the replicas with a new version", Args: cobra.MinimumNArgs(1),
+		SuggestFor: []string{"restart"},
 		Long: `Replace the replicas one by one. An old replica stops only when its successor is healthy, except that a
 single replica stops first. If a new replica fails, the service returns to the version that last worked.
 

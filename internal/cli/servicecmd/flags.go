@@ -46,7 +46,7 @@ func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
 	f.StringSliceVar(&s.secrets, "secret", nil, "provide the secret `NAME` as a file in /run/secrets; repeatable")
 	f.StringSliceVar(&s.labels, "label", nil, "run only on nodes with the label `KEY=VALUE`; repeatable")
 	f.Float64Var(&s.cpus, "cpus", 0, "CPUs that a replica keeps busy")
-	f.Var(&s.memory, "mem", "memory that a replica needs")
+	f.Var(&s.memory, "mem", "free memory that a replica needs to start, as in 512MiB; it is not reserved")
 	f.BoolVar(&s.limit, "limit", false, "enforce --cpus and --mem")
 	f.BoolVar(&s.hostNetwork, "host-network", false, "use the node's network instead of a private one; with ports, a node then runs at most one replica")
 	if update {

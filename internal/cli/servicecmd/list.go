@@ -21,6 +21,7 @@ import (
 
 func listCommand(exit Exit) *cobra.Command {
 	cmd := &cobra.Command{Use: "list [NAME]", Short: "List the services, or show the replicas of one", Args: cobra.MaximumNArgs(1),
+		SuggestFor: []string{"status", "show", "inspect"},
 		Long: `List the services. With a name, also show that service's settings, its replicas with their nodes and health,
 why it waits, and its last failure with the end of that replica's output.`,
 		Example: "  unum service list\n  unum service list web --json"}

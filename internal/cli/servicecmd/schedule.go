@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/service/schedule"
 	"github.com/unum-os/unum/internal/service/serviceapi"
 )
 
@@ -30,7 +31,7 @@ func parseSchedule(table value, dir string) *scheduleItem {
 	asFlag := func(v value) { flag(v.key(), v.text()) }
 	table.fields("[schedule.NAME]", map[string]func(value){
 		"when":     func(v value) { spec.When = v.text() },
-		"tz":       func(v value) { spec.TZ = v.text() },
+		"tz":       func(v value) { spec.TZ = v.zone() },
 		"command":  func(v value) { spec.Command = v.words(commandExample) },
 		"dir":      func(v value) { spec.Dir = v.text() },
 		"snapshot": func(v value) { spec.Snapshot = v.text() },
@@ -50,6 +51,12 @@ func parseSchedule(table value, dir string) *scheduleItem {
 		spec.Dir = string(abs)
 	}
 	return &scheduleItem{value: table, spec: spec}
+}
+
+func (v value) zone() string {
+	_, err := schedule.LoadZone(v.text())
+	v.check(err)
+	return v.text()
 }
 
 func (s *scheduleItem) plan(in *invocation, dryRun bool) (err error) {

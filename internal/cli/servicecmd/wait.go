@@ -89,10 +89,15 @@ func (in *invocation) watch(name string, done func(*api.Service) bool) (*api.Ser
 		if err == nil {
 			patience = max(patience, stallMargin+s.Spec.HealthTimeout.AsDuration()+2*s.Spec.Grace.AsDuration())
 		}
+		for _, r := range s.GetReplicas() { // first, because this is why an old one stops
+			if r.State == "healthy" && r.Version == s.Version {
+				show(replicaName(r.Job, r.Node, r.Version)+" is healthy", "")
+			}
+		}
 		for _, r := range s.GetReplicas() {
 			if event := replicaName(r.Job, r.Node, r.Version) + " is " + r.State; r.State == "waiting" && r.Why != "" {
 				show(event, r.Why)
-			} else if r.State != "waiting" && (r.State != "healthy" || r.Version == s.Version) {
+			} else if r.State != "waiting" && r.State != "healthy" {
 				show(event, "")
 			}
 		}

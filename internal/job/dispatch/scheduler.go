@@ -130,6 +130,21 @@ func (sc *Scheduler) Reclaimed(n ids.Node) bool {
 	return slices.ContainsFunc(sc.cfg.Loads.Snapshot(clock.Now()), func(l policy.Load) bool { return l.Node == n && l.Reclaimed })
 }
 
+// MostMemory returns the memory of the largest node. It is unknown while a node that runs jobs reports no load.
+func (sc *Scheduler) MostMemory() (bytes uint64, known bool) {
+	sizes := map[ids.Node]uint64{}
+	for _, l := range sc.cfg.Loads.Snapshot(clock.Now()) {
+		sizes[l.Node] = l.MemTotal
+	}
+	for _, m := range sc.cfg.Cluster.Members() {
+		if m.Role == state.RoleStore && sizes[m.ID] == 0 {
+			return 0, false
+		}
+		bytes = max(bytes, sizes[m.ID])
+	}
+	return bytes, bytes > 0
+}
+
 // Candidates returns the loads of the nodes that may be given anybody's jobs.
 func (sc *Scheduler) Candidates(now clock.Instant) []policy.Load {
 	return slices.DeleteFunc(sc.OwnCandidates(now), func(l policy.Load) bool { return l.Reclaimed })

@@ -176,6 +176,8 @@ func (s step) judgeReplica(r *servicestate.Replica, o Observation, lasted time.D
 		r.Ready = r.Ready || lasted >= MinHealthy
 	case o.Condition >= Ended && o.Clean && s.VM: // the guest has powered off
 		r.Retiring, s.Wanted = true, 0
+	case o.Condition >= Ended && o.Clean && !r.Ready:
+		s.fail(r, o.Why+"; a service's command must stay in the foreground")
 	case o.Condition >= Ended:
 		s.fail(r, o.Why)
 	case lasted < limit:

@@ -97,7 +97,7 @@ func (w *world) run(seconds int) {
 
 func (w *world) wantSettled(version uint64) {
 	w.t.Helper()
-	if w.run(300); !Settled(w.s) || w.serving() != w.s.Wanted || w.s.Current.Number != version || len(w.s.Older) > 0 {
+	if w.run(300); !Settled(w.s) || w.serving() != w.s.Wanted || w.s.Current.Number != version || len(w.s.Older) > 0 || w.s.Earlier != nil {
 		w.t.Fatalf("not settled at version %d: %+v", version, w.s)
 	}
 }
@@ -149,6 +149,20 @@ func TestAFailedUpdateLeavesTheOldReplicas(t *testing.T) {
 			t.Errorf("%s: %+v", behaviour, w.s)
 		}
 	}
+}
+
+func TestFailedUpdatesKeepTheRollbackTarget(t *testing.T) {
+	w := newWorld(t, 2, "good")
+	w.wantSettled(1)
+	w.update("good")
+	w.wantSettled(2)
+	w.update("crash")
+	w.wantSettled(2)
+	w.update("good") // interrupted by the next
+	w.update("sick")
+	w.wantSettled(2)
+	Rollback(w.s)
+	w.wantSettled(1)
 }
 
 func TestAnUpdateFailsOnASilentNode(t *testing.T) {

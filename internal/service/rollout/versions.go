@@ -13,7 +13,9 @@ func Update(s *servicestate.Service, v servicestate.Version) {
 	case was.Number == 0:
 	case s.Previous == nil:
 		s.Previous = &was
-	case was.Proven, s.Previous.Failed:
+	case was.Proven:
+		s.Earlier, s.Previous = s.Previous, &was
+	case s.Previous.Failed:
 		s.Older, s.Previous = append(s.Older, *s.Previous), &was
 	default:
 		s.Older = append(s.Older, was)
@@ -35,7 +37,7 @@ func Rollback(s *servicestate.Service) bool {
 	if s.Current.Failed = false; was.Proven {
 		s.Previous, s.Current.Proven = &was, false
 	} else {
-		s.Previous, s.Older = nil, append(s.Older, was)
+		s.Previous, s.Earlier, s.Older = s.Earlier, nil, append(s.Older, was)
 	}
 	prune(s)
 	return true
@@ -43,6 +45,9 @@ func Rollback(s *servicestate.Service) bool {
 
 // prune drops what nobody needs of older versions.
 func prune(s *servicestate.Service) {
+	if s.Earlier != nil && s.Current.Proven {
+		s.Earlier, s.Older = nil, append(s.Older, *s.Earlier)
+	}
 	s.Older = slices.DeleteFunc(s.Older, func(v servicestate.Version) bool { return !s.Runs(v.Number) })
 	for i := range s.Older {
 		s.Older[i].Launch, s.Older[i].Spec = nil, servicestate.Spec{}

@@ -1,15 +1,11 @@
 package schedule
 
 import (
-	"bytes"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"path"
-	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -36,7 +32,9 @@ func (s *Server) Add(ctx context.Context, req *api.AddScheduleRequest) (resp *ap
 			if !req.Replace {
 				return errs.E(errs.Exists, "", "", "you already have a schedule %s", owned.Name(c.Object)).WithRemedy("--replace, or another --name")
 			}
-			resp.Changed = e.inherit(decode(c.Object))
+			old := decode(c.Object)
+			e.inherit(old)
+			resp.Changed = differences(&old, &e)
 		}
 		if c.Object, resp.Schedule = e.encode(), s.show(e); len(c.Object.Value) > maxRecord {
 			return errs.E(errs.TooLarge, "", "", "the command and its environment exceed %d KiB", maxRecord>>10)
@@ -66,7 +64,7 @@ func (s *Server) build(ctx context.Context, req *api.AddScheduleRequest) (e entr
 		err = s.checkSnapshots(ctx, req)
 	case req.Job != nil && req.Volume == "" && req.Keep == 0:
 		req.Job.Name = owned.Name(e.object)
-		if e.Digest, err = digest(req.Job); err == nil {
+		if e.Digests, err = digests(req.Job); err == nil {
 			e.Job, err = s.cfg.Prepare(ctx, req.Job)
 		}
 	default:
@@ -115,17 +113,8 @@ func (s *Server) checkSnapshots(ctx context.Context, req *api.AddScheduleRequest
 	return err
 }
 
-// digest identifies a job, apart from what differs between machines or attempts.
-func digest(job *api.SubmitRequest) ([]byte, error) {
-	job = proto.CloneOf(job)
-	job.Token, job.Rlimits, job.TestOnly = nil, nil, false
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(job)
-	sum := sha256.Sum256(b)
-	return sum[:], err
-}
-
-// inherit takes over the history of the schedule that e replaces, and returns what differs.
-func (e *entry) inherit(old entry) (changed []string) {
+// inherit takes over the history of the schedule that e replaces.
+func (e *entry) inherit(old entry) {
 	e.Progress.Used = old.Progress.Used // both expressions may have a time that has just run
 	if e.When == old.When && e.Zone == old.Zone {
 		e.Progress = old.Progress
@@ -133,14 +122,6 @@ func (e *entry) inherit(old entry) (changed []string) {
 	if e.Volume == old.Volume {
 		e.Requested, e.Last, e.Skipped, e.Problem, e.Made = old.Requested, old.Last, old.Skipped, old.Problem, old.Made
 	}
-	for part, same := range map[string]bool{"when": e.When == old.When, "tz": e.Zone == old.Zone,
-		"job": bytes.Equal(e.Digest, old.Digest), "snapshot": e.Volume == old.Volume, "keep": e.Keep == old.Keep} {
-		if !same {
-			changed = append(changed, part)
-		}
-	}
-	slices.Sort(changed)
-	return changed
 }
 
 func (s *Server) show(e entry) *api.Schedule {

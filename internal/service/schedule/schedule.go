@@ -80,10 +80,19 @@ func (e *entry) encode() state.Object {
 	return o
 }
 
-func parse(when, zone string) (*cron.Expr, error) {
+// LoadZone returns the time zone of that name, if a schedule may use it.
+func LoadZone(zone string) (*time.Location, error) {
 	loc, err := time.LoadLocation(zone)
 	if err != nil || zone == "" || zone == "Local" || zone == "localtime" { // those differ between nodes
-		return nil, errs.E(errs.Invalid, "", "", "unknown time zone %.80q", zone).WithRemedy("--tz with a name such as Europe/Berlin or UTC")
+		return nil, errs.E(errs.Invalid, "", "", "unknown time zone %.80q: want a name such as Europe/Berlin or UTC", zone)
+	}
+	return loc, nil
+}
+
+func parse(when, zone string) (*cron.Expr, error) {
+	loc, err := LoadZone(zone)
+	if err != nil {
+		return nil, err
 	}
 	return cron.Parse(when, loc)
 }

@@ -14,10 +14,10 @@ type Schedule struct {
 	Zone string `cbor:"2,keyasint"`
 	User string `cbor:"3,keyasint,omitempty"` // the owner's name, because a UID can be reused
 
-	Job    *queuestate.Submit `cbor:"4,keyasint,omitempty"`
-	Digest []byte             `cbor:"5,keyasint,omitempty"` // of the request for Job, to recognize a change
-	Volume string             `cbor:"6,keyasint,omitempty"`
-	Keep   uint32             `cbor:"7,keyasint,omitempty"`
+	Job     *queuestate.Submit `cbor:"4,keyasint,omitempty"`
+	Digests map[string][]byte  `cbor:"5,keyasint,omitempty"` // of each setting of Job, to recognize a change
+	Volume  string             `cbor:"6,keyasint,omitempty"`
+	Keep    uint32             `cbor:"7,keyasint,omitempty"`
 
 	Progress  Progress   `cbor:"8,keyasint"`
 	Requested bool       `cbor:"9,keyasint,omitempty"` // a user wants an extra run

@@ -75,7 +75,7 @@ func TestExpire(t *testing.T) {
 	}
 }
 
-var sample = Schedule{When: "@daily", Zone: "UTC", User: "ana", Job: &queuestate.Submit{Launch: []byte{1}}, Digest: []byte{2}, Volume: "home", Keep: 3,
+var sample = Schedule{When: "@daily", Zone: "UTC", User: "ana", Job: &queuestate.Submit{Launch: []byte{1}}, Digests: map[string][]byte{"env": {2}}, Volume: "home", Keep: 3,
 	Progress: Progress{4, 5, []Span{{6, 7}}}, Requested: true, Last: Run{8, Failed, [16]byte{9}, 10, Snapshot{"s", 11}}, Skipped: 12, Problem: "p", Made: []Snapshot{{"m", 13}}}
 
 func TestGolden(t *testing.T) {

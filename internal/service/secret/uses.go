@@ -32,6 +32,14 @@ func (d dependents) add(owner uint32, name string, launch []byte) error {
 	return err
 }
 
+// addService includes the versions to which a rollback could return.
+func (d dependents) addService(owner uint32, name string, s *servicestate.Service) (err error) {
+	for _, version := range s.Versions() {
+		err = errors.Join(err, d.add(owner, name, version.Launch))
+	}
+	return err
+}
+
 func findUses(v state.View) (uses, error) {
 	u := uses{dependents{}, dependents{}}
 	services, err := v.Objects(state.ServiceObject)
@@ -40,9 +48,7 @@ func findUses(v state.View) (uses, error) {
 		if err := wire.Unmarshal(o.Value, &s); err != nil {
 			return u, err
 		}
-		for _, version := range s.Active() {
-			err = errors.Join(err, u.services.add(o.Owner, o.Name, version.Launch))
-		}
+		err = errors.Join(err, u.services.addService(o.Owner, o.Name, &s))
 	}
 	if err != nil {
 		return u, err

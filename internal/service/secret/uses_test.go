@@ -1,6 +1,8 @@
 package secret
 
 import (
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/wire"
@@ -10,15 +12,19 @@ import (
 )
 
 func TestUsesDuringARollback(t *testing.T) {
-	s := &servicestate.Service{Replicas: []servicestate.Replica{{Version: 2}}}
-	for _, name := range []string{"old", "new"} {
+	s := &servicestate.Service{Replicas: []servicestate.Replica{{Version: 4}}}
+	for _, name := range []string{"v1", "v2", "v3", "v4"} {
+		s.Current.Proven = true
 		rollout.Update(s, servicestate.Version{Launch: wire.MustMarshal(proto.Launch{Secrets: []string{name}})})
 	}
-	rollout.Rollback(s)
-	d := dependents{}
-	for _, v := range s.Active() {
-		if err := d.add(7, "web", v.Launch); err != nil || len(d["7/old"]) != 1 {
-			t.Errorf("version %d: %v, %v", v.Number, d, err)
+	want := func(keys ...string) {
+		t.Helper()
+		d := dependents{}
+		if err := d.addService(7, "web", s); err != nil || !slices.Equal(slices.Sorted(maps.Keys(d)), keys) {
+			t.Errorf("got %v, %v; want %v", d, err, keys)
 		}
 	}
+	want("7/v2", "7/v3", "7/v4")
+	rollout.Rollback(s)
+	want("7/v2", "7/v3")
 }

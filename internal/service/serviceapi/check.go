@@ -22,12 +22,14 @@ import (
 const (
 	// maxReplicas bounds the replicas that a service may want.
 	maxReplicas = 200
+	// minMemory is the least memory that a version may state, in bytes. Less means that the unit was forgotten.
+	minMemory = 1 << 20
 	// maxPorts bounds the ports of a version.
 	maxPorts = 16
 	// firstUserPort is the lowest public port that needs no administrator.
 	firstUserPort = 1024
-	// maxVersion bounds an encoded version in bytes, so that two fit into a record with room for the controller's part.
-	maxVersion = state.MaxObject / 3
+	// maxVersion bounds an encoded version in bytes, so that three fit into a record with room for the controller's part.
+	maxVersion = state.MaxObject / 4
 	// maxOlder bounds the interrupted versions that may still have replicas when another update begins.
 	maxOlder = 8
 	// maxPeriod bounds the grace period and the health timeout.

@@ -72,19 +72,35 @@ func (sv *Server) put(ctx context.Context, req *api.PutServiceRequest) (*api.Ser
 		resp.Differences = append(resp.Differences, fmt.Sprintf("replicas: %d -> %d", was.Wanted, s.Wanted))
 	}
 	resp.Version = s.Current.Number
-	if err := sv.check(ctx, was, s); err != nil || req.DryRun || !updated && s.Wanted == was.Wanted {
+	if err := sv.check(ctx, was, s); err != nil || !updated && s.Wanted == was.Wanted {
 		return resp, err
+	}
+	if updated && s.Wanted > 0 {
+		if err := sv.checkPlacement(ctx, req, l); err != nil {
+			return nil, err
+		}
+	}
+	if req.DryRun {
+		return resp, nil
 	}
 	if err := sv.cfg.Secure(ctx, clock.Now()); err != nil { // the program must outlive this node
 		return nil, errs.Wrap(err, "flush the service's files", "")
 	}
-	if updated && s.Wanted > 0 {
-		// A mistyped command is refused before it stops a replica. A lack of room may pass.
-		if _, _, err := sv.cfg.Home.Choose(ctx, agent.Candidate{Launch: *l, Home: v.Home}); errs.Has(err, errs.NotFound) {
-			return nil, err
-		}
-	}
 	return resp, sv.store(ctx, act, s)
+}
+
+// checkPlacement refuses a mistyped command, directory or size before it stops a replica. A lack of room may pass.
+func (sv *Server) checkPlacement(ctx context.Context, req *api.PutServiceRequest, l *proto.Launch) error {
+	if most, known := sv.cfg.MostMemory(); known && l.Memory > most {
+		return errs.E(errs.NoSpace, "", "", "a replica needs %d MiB of memory, but the largest node has %d MiB", l.Memory>>20, most>>20)
+	}
+	if req.Program == nil && req.Spec.Image != "" { // a dry run has not pulled it
+		return nil
+	}
+	if _, _, err := sv.cfg.Home.Choose(ctx, agent.Candidate{Launch: *l, Home: sv.cfg.Self}); errs.Has(err, errs.NotFound) {
+		return err
+	}
+	return nil
 }
 
 // predecessor returns the record that a request changes. That of a new service has only its name and owner.

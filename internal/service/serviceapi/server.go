@@ -47,6 +47,8 @@ type Config struct {
 	Home       *agent.Home
 	Network    Network
 
+	// MostMemory returns the memory of the largest node, if that is known.
+	MostMemory func() (bytes uint64, known bool)
 	// People returns this node's translation of user IDs.
 	People func() idmap.Map
 	// Resolve finds a node by its name.

@@ -58,6 +58,8 @@ func fromAPI(p *api.ServiceSpec) (v servicestate.Version, err error) {
 		return v, invalid("the working directory must be an absolute path")
 	case !(p.Cpus >= 0 && p.Cpus < jobapi.MaxCPUs):
 		return v, invalid("invalid number of CPUs %v", p.Cpus)
+	case p.Memory > 0 && p.Memory < minMemory:
+		return v, invalid("%d bytes of memory are too few for a replica: want at least 1MiB, with a unit as in 512MiB", p.Memory)
 	case p.Limit && p.Cpus == 0 && p.Memory == 0:
 		return v, invalid("a limit needs CPUs, memory or both")
 	}

@@ -18,7 +18,8 @@ type Service struct {
 	VM       bool      `cbor:"1,keyasint,omitempty"`
 	Wanted   uint32    `cbor:"2,keyasint"` // replicas
 	Current  Version   `cbor:"3,keyasint"`
-	Previous *Version  `cbor:"4,keyasint,omitempty"` // what a rollback returns to
+	Previous *Version  `cbor:"4,keyasint,omitempty"`  // what a rollback returns to
+	Earlier  *Version  `cbor:"12,keyasint,omitempty"` // during an update: what becomes Previous again if it fails
 	Replicas []Replica `cbor:"5,keyasint,omitempty"`
 	Older    []Version `cbor:"6,keyasint,omitempty"` // other versions that still have replicas, without Launch and Spec
 	Latest   uint64    `cbor:"7,keyasint,omitempty"` // the highest version number so far
@@ -99,7 +100,7 @@ type Failure struct {
 
 // VersionOf returns the version that a replica runs, or nil if the record no longer has it.
 func (s *Service) VersionOf(r *Replica) *Version {
-	for _, v := range s.versions() {
+	for _, v := range s.Versions() {
 		if v.Number == r.Version {
 			return v
 		}
@@ -107,10 +108,14 @@ func (s *Service) VersionOf(r *Replica) *Version {
 	return nil
 }
 
-func (s *Service) versions() []*Version {
+// Versions returns all versions in the record, the current one first.
+func (s *Service) Versions() []*Version {
 	all := []*Version{&s.Current}
 	if s.Previous != nil {
 		all = append(all, s.Previous)
+	}
+	if s.Earlier != nil {
+		all = append(all, s.Earlier)
 	}
 	for i := range s.Older {
 		all = append(all, &s.Older[i])
@@ -126,7 +131,7 @@ func (s *Service) Runs(version uint64) bool {
 // Active returns the versions whose ports and addresses the service holds: the current one first, those with
 // replicas, and the one to which a failure would roll back.
 func (s *Service) Active() []*Version {
-	return slices.DeleteFunc(s.versions(), func(v *Version) bool {
+	return slices.DeleteFunc(s.Versions(), func(v *Version) bool {
 		return v != &s.Current && !s.Runs(v.Number) && (v != s.Previous || s.Current.Proven)
 	})
 }
@@ -137,6 +142,9 @@ func (s *Service) Clone() *Service {
 	c.Replicas, c.Older = slices.Clone(s.Replicas), slices.Clone(s.Older)
 	if s.Previous != nil {
 		c.Previous = new(*s.Previous)
+	}
+	if s.Earlier != nil {
+		c.Earlier = new(*s.Earlier)
 	}
 	return &c
 }
