@@ -139,6 +139,7 @@ func (m *Manager) fits(l proto.Launch, home ids.Node) *proto.Ending {
 	}
 	spec := specOf(&l)
 	spec.Remote, spec.Root = l.TypedOn(home) != m.cfg.Self, treeRoot(l.Root)
+	spec.Remote = spec.Remote || l.Replica != nil // its directory is only a setting, so even its home may lack it
 	if refused, ok := errors.AsType[*driver.StartError](m.drivers[l.Driver].Check(l.Job, spec)); ok {
 		return m.explain(&l, home, refused)
 	}
