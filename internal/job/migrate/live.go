@@ -257,6 +257,9 @@ func (a *arrival) arriveLive(ctx context.Context) error {
 	if clock.Now() >= a.j.Resuming(0) { // another node may have restarted the job
 		return errs.E(errs.Unavailable, "", "", "node %v lost its session with the shared file system", m.cfg.Self)
 	}
+	if _, err := live.Halted(ctx); err != nil { // the last moment at which the source can take the job back
+		return err
+	}
 	a.spent = true
 	return live.Resume(ctx)
 }
