@@ -319,8 +319,18 @@ func (m *Manager) jobDir(id ids.Job) string { return jobdir.Path(m.cfg.Dir, id) 
 func (m *Manager) NodeDead(ctx context.Context, n ids.Node) error { return m.markLost(ctx, n, true) }
 
 // NodeSilent is NodeDead for a node whose daemon may only be restarting. It spares the queue's tasks, which would lose
-// their work.
-func (m *Manager) NodeSilent(ctx context.Context, n ids.Node) error { return m.markLost(ctx, n, false) }
+// their work. It spares all jobs if the node answers: one that returns from a partition spreads false deaths by gossip.
+func (m *Manager) NodeSilent(ctx context.Context, n ids.Node) error {
+	probe, cancel := context.WithTimeout(ctx, silenceProbe)
+	defer cancel()
+	if _, err := m.cfg.RPC.Call(probe, n, proto.MethodList, proto.ListReq{Job: ^ids.Job(0)}, nil, nil); err == nil { // no job has that ID
+		return nil
+	}
+	return m.markLost(ctx, n, false)
+}
+
+// silenceProbe is how long NodeSilent waits for that answer.
+const silenceProbe = 500 * time.Millisecond
 
 func (m *Manager) markLost(ctx context.Context, n ids.Node, tasks bool) error {
 	rs, err := m.cfg.Registry.List(ctx)
