@@ -52,6 +52,20 @@ func newCrasher(mem *vfs.MemFS, k int64) (*crasher, vfs.FS) {
 	}))
 }
 
+// start starts a node on the crasher's disk. A node that loses power while it starts must send nothing:
+// it would vote and acknowledge entries, and come back with a disk that knows of neither.
+func (c *crasher) start(t testing.TB, n *network, id ids.Node, fs vfs.FS, prepare func(*Host)) *node {
+	t.Helper()
+	return start(t, n, id, fs, func(h *Host) {
+		dead := h.cfg.Transport.(endpoint).dead
+		c.dead.Store(dead)
+		if c.n.Load() >= c.k {
+			dead.Store(true)
+		}
+		prepare(h)
+	})
+}
+
 // disordered reports whether a database's marker survived that names a manifest
 // made before it, in the same directory, which did not. The file systems that
 // this runs on keep the order of a directory's changes; the engine needs it.
@@ -255,8 +269,7 @@ func TestCrashUnderLoad(t *testing.T) {
 	var mu sync.Mutex // of nodes
 	begin := func(i int, mem *vfs.MemFS, prepare func(*Host)) {
 		c, fs := newCrasher(mem, 1+rng.Int64N(400))
-		nd := start(t, n, ids.Node(i+1), fs, prepare)
-		c.dead.Store(nd.dead)
+		nd := c.start(t, n, ids.Node(i+1), fs, prepare)
 		mu.Lock()
 		nodes[i], crashers[i] = nd, c
 		mu.Unlock()
@@ -324,7 +337,9 @@ func TestCrashUnderLoad(t *testing.T) {
 		})
 	}
 	for _, c := range crashers { // no more crashes
-		c.n.Store(1 << 40)
+		if c.n.Swap(1<<40) >= c.k {
+			<-c.crashed // its disk may still be being copied
+		}
 	}
 	cancel()
 	wg.Wait()
@@ -378,11 +393,7 @@ func TestCrashDuringInstall(t *testing.T) {
 			}
 			open(t, h)
 		}
-		nd := start(t, n, id, fs, join)
-		c.dead.Store(nd.dead)
-		if c.done() { // before it was told whom to mark dead
-			nd.dead.Store(true)
-		}
+		nd := c.start(t, n, id, fs, join)
 		if err := g.AddLearner(ctx, id); err != nil {
 			t.Fatal(err)
 		}

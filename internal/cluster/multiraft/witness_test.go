@@ -572,11 +572,8 @@ func TestWitnessCrashAtEveryWrite(t *testing.T) {
 			return start(t, n, id, fs, func(h *Host) { bootstrap(t, h, 1, 2, 3) })
 		}
 		c, fs := newCrasher(vfs.NewCrashableMem(), k)
-		nodes := []*node{begin(1, vfs.NewCrashableMem()), begin(2, vfs.NewCrashableMem()), begin(3, fs)}
-		c.dead.Store(nodes[2].dead)
-		if c.done() { // before it was told whom to mark dead
-			nodes[2].dead.Store(true)
-		}
+		nodes := []*node{begin(1, vfs.NewCrashableMem()), begin(2, vfs.NewCrashableMem()),
+			c.start(t, n, 3, fs, func(h *Host) { bootstrap(t, h, 1, 2, 3) })}
 		ctx, cancel := context.WithCancel(testCtx(t))
 		go func() {
 			select {
@@ -675,11 +672,7 @@ func TestWitnessCrashDuringInstall(t *testing.T) {
 		n.witness[id] = true
 		n.mu.Unlock()
 		c, fs := newCrasher(vfs.NewCrashableMem(), k)
-		nd := start(t, n, id, fs, join)
-		c.dead.Store(nd.dead)
-		if c.done() {
-			nd.dead.Store(true)
-		}
+		nd := c.start(t, n, id, fs, join)
 		if err := g.AddLearner(ctx, id); err != nil {
 			t.Fatal(err)
 		}
