@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	files        = 5000
-	syncedWrites = 500
-	transactions = 200
-	largeMiB     = 512
+	files        = 2000
+	syncedWrites = 200
+	transactions = 100
+	largeMiB     = 256
 )
 
 // The system calls are made directly: package os asks more of the kernel for each file.
@@ -98,6 +98,7 @@ func noise(size, seed int) []byte {
 func createAll(dir string, size, seed int) error {
 	b := noise(size, seed)
 	return each(dir, func(path string) error {
+		copy(b, path) // equal contents would be stored once
 		return with(path, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, func(fd int) error { return write(fd, b) })
 	})
 }
@@ -128,16 +129,9 @@ func deleteAll(dir string) error {
 	return each(dir, func(path string) error { return unix.Unlink(path + "r") })
 }
 
-// makeSynced makes the file whose blocks writeSynced writes anew.
-func makeSynced(dir string) error {
-	return with(filepath.Join(dir, "synced"), unix.O_CREAT|unix.O_TRUNC|unix.O_WRONLY, func(fd int) error {
-		return write(fd, noise(syncedWrites*4096, 0))
-	})
-}
-
 func writeSynced(dir string) error {
 	b := noise(4096, 1)
-	return with(filepath.Join(dir, "synced"), unix.O_WRONLY, func(fd int) error {
+	return with(filepath.Join(dir, "synced"), unix.O_CREAT|unix.O_WRONLY, func(fd int) error {
 		for range syncedWrites {
 			if err := write(fd, b); err != nil {
 				return err
@@ -171,8 +165,7 @@ func readLarge(dir string) error {
 	return with(filepath.Join(dir, "large"), unix.O_RDONLY, func(fd int) error { return read(fd, b, largeMiB<<20) })
 }
 
-// settle returns when nothing that was done on dir's file system is left to be
-// written: /unum ships all when a file is synced, ext4 when it is told.
+// settle flushes dir's file system. /unum needs the fsync, and ext4 the syncfs.
 func settle(dir string) error {
 	return with(filepath.Join(dir, "settled"), unix.O_CREAT|unix.O_TRUNC|unix.O_WRONLY, func(fd int) error {
 		if err := write(fd, []byte("x")); err != nil {

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	sourceFiles = 4000
-	sourceDirs  = 300
+	sourceFiles = 2000
+	sourceDirs  = 150
 )
 
 // makeInput makes the same files each time: text of up to 8 KB, in 20 directories

@@ -1,16 +1,12 @@
-// Command files times what programs do with files on /unum, beside the same on ext4 and on bench/floor.
-// bench/files/run makes the lab for it and calls it so:
+// Command files times file workloads for bench/files/run and bench/client/run.
 //
-//	files input DIR                        makes what is copied: a source tree, its archive, its repository
-//	files turns DIR TIME EXT4 UNUM FLOOR   all workloads, three times if that fits into TIME
-//	files cold EXT4 UNUM                   reads the large files that turns left, once
-//	files table                            the table
+//	files input INPUT               creates a source tree, its archive and its repository
+//	files GROUP INPUT SIDE DIR      runs one group of workloads in DIR; see groups
+//	files table                     compares /unum with the other file systems
+//	files compare                   compares a client with a storage node
 //
-// Turns and cold print a line for each time taken: workload, file system, seconds.
-// The table is made of such lines. bench/client/run uses these:
-//
-//	files warm DIR SIDE UNUM               one turn of warm work
-//	files compare                          the table of a client against a storage node
+// A group prints one line for each measurement: workload, side and value, usually in seconds.
+// The tables read such lines.
 package main
 
 import (
@@ -19,7 +15,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 )
@@ -35,20 +30,10 @@ func run(args []string) error {
 	switch {
 	case len(args) == 2 && args[0] == "input":
 		return makeInput(args[1])
-	case len(args) == 6 && args[0] == "turns":
-		limit, err := time.ParseDuration(args[2])
-		if err != nil {
-			return err
-		}
-		b := bench{input: args[1], sides: []side{{"ext4", args[3]}, {"unum", args[4]}, {"floor", args[5]}}}
-		return b.turns(limit)
-	case len(args) == 3 && args[0] == "cold":
-		b := bench{sides: []side{{"ext4", args[1]}, {"unum", args[2]}}}
-		b.time("read-cold", readLarge)
+	case len(args) == 4 && groups[args[0]] != nil:
+		b := bench{input: args[1], side: args[2], dir: args[3], seed: int(time.Now().UnixNano())}
+		groups[args[0]](&b)
 		return b.err
-	case len(args) == 4 && args[0] == "warm":
-		b := bench{input: args[1], sides: []side{{args[2], args[3]}}}
-		return b.warm()
 	case len(args) == 1 && args[0] == "compare":
 		return compare(os.Stdin, os.Stdout)
 	case len(args) == 1 && args[0] == "table":
@@ -57,115 +42,66 @@ func run(args []string) error {
 	return errors.New("bench/files/run calls this")
 }
 
-// side is one of the directories that are compared.
-type side struct{ name, dir string }
-
+// bench runs workloads on one file system.
 type bench struct {
-	input string
-	sides []side
-	turn  int
-	err   error // the first; nothing is done after it
+	input, side, dir string
+	seed             int   // of file contents; equal contents would be stored once
+	err              error // the first; nothing runs after it
 }
 
-// turns stops early when one more turn, as long as the longest, would end after limit.
-func (b *bench) turns(limit time.Duration) error {
+// step is a piece of work in the benchmark's directory.
+type step func(dir string) error
+
+// in runs do in a subdirectory.
+func in(sub string, do step) step {
+	return func(dir string) error { return do(filepath.Join(dir, sub)) }
+}
+
+func (b *bench) sh(command ...string) step {
+	return func(dir string) error { return b.command(dir, "", command...) }
+}
+
+func (b *bench) create(size int) step {
+	return func(dir string) error { return createAll(dir, size, b.seed) }
+}
+
+func (b *bench) untimed(do step) {
+	if b.err == nil {
+		b.err = do(b.dir)
+	}
+}
+
+func (b *bench) report(workload string, value float64) {
+	if b.err == nil {
+		fmt.Println(workload, b.side, value)
+	}
+}
+
+// next times do without a pause after the previous step.
+func (b *bench) next(workload string, do step) {
 	began := time.Now()
-	var longest time.Duration
-	for b.turn = range 3 {
-		t := time.Now()
-		if t.Sub(began)+longest > limit {
-			fmt.Fprintf(os.Stderr, "files: there is time for %d turns only\n", b.turn)
-			break
-		}
-		b.all()
-		longest = max(longest, time.Since(t))
-	}
-	return b.err
+	b.untimed(do)
+	b.report(workload, time.Since(began).Seconds())
 }
 
-// all is one turn. What is looked at after the rest was not touched meanwhile, so
-// each of the three has files of its own.
-func (b *bench) all() {
-	in := func(name string) string { return filepath.Join(b.input, name) }
-	sh := func(dir string, command ...string) func(string) error {
-		return func(d string) error { return b.command(filepath.Join(d, dir), "", command...) }
-	}
-	many := func(do func(dir string) error) func(string) error {
-		return func(d string) error { return do(filepath.Join(d, "many")) }
-	}
-	b.untimed(sh("", "mkdir", "many", "listed", "read", "copy", "tar"))
-	b.untimed(func(d string) error { return createAll(filepath.Join(d, "listed"), 1024, b.turn) })
-	b.untimed(func(d string) error { return createAll(filepath.Join(d, "read"), 4096, b.turn) })
-	b.time("create", many(func(d string) error { return createAll(d, 1024, b.turn) }))
-	b.time("clone", sh("", "git", "clone", "-q", in("source.git"), "clone"))
-
-	list, status := sh("listed", "ls", "-lR"), sh("clone", "git", "status", "--porcelain")
-	b.again("stat", many(statAll))
-	b.again("list", list)
-	b.again("status", status)
-	b.again("read", func(d string) error { return readAll(filepath.Join(d, "read")) })
-	time.Sleep(10 * time.Second)
-	b.time("stat-rested", many(statAll))
-	b.time("list-rested", list)
-	b.time("status-rested", status)
-
-	b.time("rename", many(renameAll))
-	b.time("delete", many(deleteAll))
-	b.time("copy", sh("copy", "cp", "-r", in("source"), "."))
-	b.untimed(sh("copy/source", "git", "init", "-q"))
-	b.time("commit", sh("copy/source", "sh", "-c", "git add -A && git commit -q -m all"))
-	b.time("tar", sh("tar", "tar", "xf", in("source.tar")))
-	b.untimed(sh("", "rm", "-r", "many", "listed", "read", "copy", "tar", "clone"))
-
-	defer func(all []side) { b.sides = all }(b.sides)
-	b.sides = b.sides[:2] // the floor has no disk
-	b.untimed(makeSynced)
-	b.time("synced", writeSynced)
-	b.time("sqlite", b.transactions)
-	b.untimed(sh("", "rm", "-f", "synced", "sqlite", "large"))
-	b.time("write", func(d string) error { return writeLarge(d, b.turn) })
-	b.again("read-large", readLarge)
+// rest flushes earlier work and leaves the other nodes time to apply it.
+func (b *bench) rest() {
+	b.untimed(settle)
+	time.Sleep(200 * time.Millisecond)
 }
 
-// order is the sides, the one that begins being another in each turn.
-func (b *bench) order() []side {
-	first := b.turn % len(b.sides)
-	return slices.Concat(b.sides[first:], b.sides[:first])
+// time times do on an idle file system.
+func (b *bench) time(workload string, do step) {
+	b.rest()
+	b.next(workload, do)
 }
 
-func (b *bench) untimed(do func(dir string) error) {
-	for _, s := range b.order() {
-		if b.err == nil {
-			b.err = do(s.dir)
-		}
-	}
-}
-
-// time prints how long do takes on each side.
-func (b *bench) time(workload string, do func(dir string) error) { b.last(workload, 1, do) }
-
-// again is time for what was done twice just before.
-func (b *bench) again(workload string, do func(dir string) error) { b.last(workload, 3, do) }
-
-// last prints how long the last of so many takes, on each side. They begin when
-// nothing that was done before is left to be written, on any side.
-func (b *bench) last(workload string, times int, do func(dir string) error) {
-	for _, s := range b.order() {
-		b.untimed(settle)
-		if b.err != nil {
-			return
-		}
-		time.Sleep(300 * time.Millisecond) // the other nodes apply it
-		var t time.Time
-		for range times {
-			t = time.Now()
-			if err := do(s.dir); err != nil {
-				b.err = fmt.Errorf("%s: %w", workload, err)
-				return
-			}
-		}
-		fmt.Println(workload, s.name, time.Since(t).Seconds())
-	}
+// again times the third of three runs.
+func (b *bench) again(workload string, do step) {
+	b.rest()
+	b.untimed(do)
+	b.untimed(do)
+	b.next(workload, do)
 }
 
 // command runs one in dir, with no settings of git but those of the input.

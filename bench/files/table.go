@@ -4,122 +4,168 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"text/tabwriter"
+	"strings"
 )
 
-// row is a line of the table. Without an amount it shows the time taken, else how
-// much of the amount was done in a second.
+// columns are the sides of the table. Unum has three nodes, except for "single".
+var columns = []struct{ side, title string }{
+	{"ext4", "ext4"}, {"floor", "Floor"}, {"moosefs", "MooseFS"}, {"gluster", "GlusterFS"},
+	{"release", "0502f17"}, {"unum", "`/unum`"}, {"single", "One node"},
+}
+
+// goal is the least speed of a side relative to the fastest of its baselines, or else the most that it may measure.
+type goal struct {
+	side      string
+	baselines []string
+	format    string // of the relative speed
+	limit     float64
+}
+
+func ofExt4(least float64) goal { return goal{"unum", []string{"ext4"}, "%.2f of ext4", least} }
+
+func ofRivals(least float64) goal {
+	return goal{"unum", []string{"moosefs", "gluster"}, "%.2f of the faster rival", least}
+}
+
+func ofRelease(least float64) goal {
+	return goal{"unum", []string{"release"}, "%.2f of 0502f17", least}
+}
+
+func atMost(limit float64) []goal { return []goal{{side: "unum", limit: limit}} }
+
+var nameGoals = []goal{ofRelease(1.3), {"single", []string{"floor"}, "one node %.2f of the floor", 0.8}}
+
+// row is a line of the table. Lower values are better in every row.
 type row struct {
 	key, title string
-	amount     float64
-	unit       string
-	least      float64 // the speed, ext4 being 1
-	most       float64 // seconds, where there is nothing to compare with
-	goal       string  // what most means
+	show       func(float64) string
+	goals      []goal
 }
 
 var rows = []row{
-	{key: "stat", title: "stat 5,000 files, again within a second", amount: files, unit: "/s", least: 0.7},
-	{key: "list", title: "`ls -lR` of them, again within a second", least: 0.7},
-	{key: "status", title: "`git status` of 4,000 files, again within a second", least: 0.7},
-	{key: "stat-rested", title: "stat 5,000 files, after ten seconds of rest", amount: files, unit: "/s", least: 0.2},
-	{key: "list-rested", title: "`ls -lR` of them, after ten seconds of rest", least: 0.2},
-	{key: "status-rested", title: "`git status`, after ten seconds of rest", least: 0.2},
-	{key: "read", title: "open and read 4 KiB, warm", amount: files, unit: "/s", least: 0.2},
-	{key: "create", title: "create and write 5,000 files of 1 KiB", amount: files, unit: "/s", least: 0.25},
-	{key: "rename", title: "rename them", amount: files, unit: "/s", least: 0.25},
-	{key: "delete", title: "delete them", amount: files, unit: "/s", least: 0.25},
-	{key: "copy", title: "`cp -r` of a source tree, 4,000 files", least: 0.25},
-	{key: "tar", title: "`tar x` of it", least: 0.25},
-	{key: "clone", title: "`git clone` of it", least: 0.25},
-	{key: "commit", title: "`git add` and `commit` of it", least: 0.25},
-	{key: "synced", title: "4 KiB written in place and synced, one after the other", amount: syncedWrites, unit: "/s", least: 0.15},
-	{key: "sqlite", title: "sqlite, transactions of one row", amount: transactions, unit: "/s", least: 0.15},
-	{key: "write", title: "write 512 MiB in sequence, fsync", amount: largeMiB * 1.048576, unit: " MB/s", least: 0.12},
-	{key: "read-large", title: "read 512 MiB, warm", amount: largeMiB * 1.048576, unit: " MB/s", least: 0.5},
-	{key: "read-cold", title: "read them, all caches dropped", amount: largeMiB * 1.048576, unit: " MB/s", least: 0.4},
-	{key: "together", title: "three nodes create in one directory, together", amount: 1, unit: "/s", most: 1. / 1000, goal: "1,000/s"},
-	{key: "seen", title: "closed on n1, then read on n2", most: 0.003, goal: "at most 3 ms"},
+	{"create", "Create a file of 1 KiB", per(files), nameGoals},
+	{"rename", "Rename a file", per(files), nameGoals},
+	{"delete", "Delete a file", per(files), nameGoals},
+	{"copy", "`cp -r`", per(1), nameGoals},
+	{"tar", "`tar x`", per(1), nameGoals},
+	{"clone", "`git clone`", per(1), nameGoals},
+	{"delete-seen", "Delete a file that another node has listed", per(files), []goal{{"unum", []string{"moosefs"}, "%.2f of MooseFS", 1}}},
+	{"stat-fresh", "stat soon after creating", per(files), []goal{ofRivals(1)}},
+	{"status-fresh", "First `git status` after a clone", per(1), []goal{ofRivals(1.5)}},
+	{"stat", "stat, repeated", per(files), []goal{ofExt4(0.7)}},
+	{"requests", "FUSE requests for each repeated stat", as("%.2f"), atMost(0.01)},
+	{"list", "`ls -lR`, repeated", per(1), []goal{ofExt4(0.7)}},
+	{"status", "`git status`, repeated", per(1), []goal{ofExt4(0.7)}},
+	{"list-idle", "`ls -lR` after ten idle seconds", per(1), []goal{ofRelease(1.5)}},
+	{"status-idle", "`git status` after ten idle seconds", per(1), []goal{ofRelease(1.5)}},
+	{"read", "Open and read 4 KiB, warm", per(files), []goal{ofExt4(0.2)}},
+	{"synced", "Write 4 KiB and sync", per(syncedWrites), []goal{ofRivals(1)}},
+	{"sqlite", "SQLite transaction of one row", per(transactions), []goal{ofRivals(1.2)}},
+	{"write", "Write 256 MiB and sync", per(1), []goal{ofExt4(0.12)}},
+	{"read-fresh", "Read 256 MiB just written", per(1), []goal{ofRivals(1)}},
+	{"read-large", "Read 256 MiB again", per(1), []goal{ofExt4(0.5)}},
+	{"read-cold", "Read 256 MiB, all caches dropped", per(1), []goal{ofExt4(0.5)}},
+	{"together", "Create a file, three nodes in one directory", per(1), atMost(0.001)},
+	{"seen", "Close on one node, read on another", per(1), atMost(0.003)},
+	{"memory", "A lone daemon's peak memory, 200,000 new files", as("%.0f MiB"), atMost(300)},
+	{"memory-million", "The same for a million", as("%.0f MiB"), atMost(300)},
+	{"cpu", "Its CPU time, 200,000 new files", per(1), nil},
+	{"cpu-growth", "The same, relative to the first 20,000", as("%.1f"), atMost(11)},
 }
 
-// show is what the table says of a time.
-func (r row) show(seconds float64) string {
-	if r.amount > 0 {
-		rate := int(r.amount/seconds + 0.5)
-		if rate < 1000 {
-			return fmt.Sprint(rate, r.unit)
+func as(format string) func(float64) string {
+	return func(v float64) string { return fmt.Sprintf(format, v) }
+}
+
+// per shows the time for one of n operations.
+func per(n float64) func(float64) string {
+	return func(seconds float64) string {
+		switch t := seconds / n; {
+		case t < 999e-6:
+			return fmt.Sprintf("%.3g µs", t*1e6)
+		case t < 0.999:
+			return fmt.Sprintf("%.3g ms", t*1e3)
+		default:
+			return fmt.Sprintf("%.3g s", t)
 		}
-		return fmt.Sprintf("%d,%03d%s", rate/1000, rate%1000, r.unit)
 	}
-	if seconds < 0.01 {
-		return fmt.Sprintf("%.1f ms", seconds*1000)
-	}
-	if seconds < 1 {
-		return fmt.Sprintf("%.0f ms", seconds*1000)
-	}
-	return fmt.Sprintf("%.2f s", seconds)
 }
 
-// readTimes reads the lines that the other calls printed, by workload and side.
-func readTimes(from io.Reader) (map[[2]string][]float64, error) {
-	times := map[[2]string][]float64{}
+// samples holds the measurements by workload and side.
+type samples map[[2]string][]float64
+
+// readSamples reads the lines that the groups printed.
+func readSamples(from io.Reader) (samples, error) {
+	all := samples{}
 	for {
-		var key, side string
-		var seconds float64
-		if _, err := fmt.Fscanln(from, &key, &side, &seconds); err == io.EOF {
-			return times, nil
+		var key [2]string
+		var value float64
+		if _, err := fmt.Fscanln(from, &key[0], &key[1], &value); err == io.EOF {
+			return all, nil
 		} else if err != nil {
 			return nil, err
 		}
-		times[[2]string{key, side}] = append(times[[2]string{key, side}], seconds)
+		all[key] = append(all[key], value)
 	}
 }
 
-// table makes it from those lines.
+func (s samples) has(workload, side string) bool { return len(s[[2]string{workload, side}]) > 0 }
+
+// median is 0 without measurements.
+func (s samples) median(workload, side string) float64 {
+	values := slices.Sorted(slices.Values(s[[2]string{workload, side}]))
+	if len(values) == 0 {
+		return 0
+	}
+	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
+}
+
+// judge describes the result for a goal, in bold if it is missed.
+func (s samples) judge(r row, g goal) string {
+	var baselines []float64
+	for _, side := range g.baselines {
+		baselines = append(baselines, s.median(r.key, side))
+	}
+	if !s.has(r.key, g.side) || slices.Contains(baselines, 0) {
+		return "not measured"
+	}
+	own := s.median(r.key, g.side)
+	text, met := "(at most "+r.show(g.limit)+")", own <= g.limit
+	if len(baselines) > 0 {
+		speed := slices.Min(baselines) / own
+		text, met = fmt.Sprintf(g.format+" (%g)", speed, g.limit), speed >= g.limit
+	}
+	if !met {
+		return "**" + text + "**"
+	}
+	return text
+}
+
+// table prints the medians as a Markdown table.
 func table(from io.Reader, to io.Writer) error {
-	times, err := readTimes(from)
+	all, err := readSamples(from)
 	if err != nil {
 		return err
 	}
-	w := tabwriter.NewWriter(to, 0, 0, 1, ' ', 0)
-	fmt.Fprint(w, "| workload\t| ext4\t| /unum\t| speed\t| FUSE at best\t| at least\t| \t|\n|---\t|---\t|---\t|---\t|---\t|---\t|---\t|\n")
+	out := "|Workload|"
+	for _, c := range columns {
+		out += c.title + "|"
+	}
+	out += "Speed (goal); bold if missed|\n" + strings.Repeat("|---", len(columns)+2) + "|\n"
 	for _, r := range rows {
-		ext4, unum := median(times[[2]string{r.key, "ext4"}]), median(times[[2]string{r.key, "unum"}])
-		first, second, speed, goal, mark := "", "", "", r.goal, ""
-		if unum > 0 {
-			second = r.show(unum)
-		}
-		if ext4 > 0 {
-			first = r.show(ext4)
-		}
-		best := ""
-		if floor := median(times[[2]string{r.key, "floor"}]); floor > 0 {
-			best = fmt.Sprintf("%.2f", ext4/floor)
-		}
-		if r.least > 0 {
-			goal = fmt.Sprint(r.least)
-		}
-		switch {
-		case unum == 0 || r.least > 0 && ext4 == 0:
-			mark = "not measured"
-		case r.least > 0:
-			speed = fmt.Sprintf("%.2f", ext4/unum)
-			if ext4/unum < r.least {
-				mark = "missed"
+		out += "|" + r.title + "|"
+		for _, c := range columns {
+			if all.has(r.key, c.side) {
+				out += r.show(all.median(r.key, c.side))
 			}
-		case unum > r.most:
-			mark = "missed"
+			out += "|"
 		}
-		fmt.Fprintf(w, "| %s\t| %s\t| %s\t| %s\t| %s\t| %s\t| %s\t|\n", r.title, first, second, speed, best, goal, mark)
+		var results []string
+		for _, g := range r.goals {
+			results = append(results, all.judge(r, g))
+		}
+		out += strings.Join(results, "; ") + "|\n"
 	}
-	return w.Flush()
-}
-
-// median is 0 of nothing.
-func median(times []float64) float64 {
-	if len(times) == 0 {
-		return 0
-	}
-	slices.Sort(times)
-	return times[len(times)/2]
+	_, err = io.WriteString(to, out)
+	return err
 }

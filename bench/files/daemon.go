@@ -1,0 +1,86 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// number returns the number after a label at the start of a line.
+func (b *bench) number(text []byte, label string) float64 {
+	m := regexp.MustCompile(`(?m)^` + label + `\s+(\S+)`).FindSubmatch(text)
+	if m == nil {
+		b.err = errors.Join(b.err, fmt.Errorf("the daemon does not report %s", label))
+		return 0
+	}
+	n, err := strconv.ParseFloat(string(m[1]), 64)
+	b.err = errors.Join(b.err, err)
+	return n
+}
+
+// metric returns a metric of this lab node's daemon.
+func (b *bench) metric(name string) float64 {
+	var text []byte
+	r, err := http.Get("http://127.0.0.1:7401/metrics")
+	if err == nil {
+		defer r.Body.Close()
+		text, err = io.ReadAll(r.Body)
+	}
+	b.err = errors.Join(b.err, err)
+	return b.number(text, name)
+}
+
+// peakMiB returns the largest peak resident size among this lab node's Unum processes.
+func (b *bench) peakMiB() (peak float64) {
+	paths, _ := filepath.Glob("/proc/[0-9]*/status") // the pattern is valid
+	for _, p := range paths {
+		if text, err := os.ReadFile(p); err == nil && strings.HasPrefix(string(text), "Name:\tunum") {
+			peak = max(peak, b.number(text, "VmHWM:")/1024)
+		}
+	}
+	if peak == 0 {
+		b.err = errors.Join(b.err, errors.New("no daemon is running"))
+	}
+	return peak
+}
+
+// requests counts the FUSE requests of a repeated stat.
+func (b *bench) requests() {
+	const total = "unum_fusefs_requests_total"
+	b.untimed(in("listed", statAll))
+	before := b.metric(total)
+	b.untimed(in("listed", statAll))
+	b.report("requests", (b.metric(total)-before)/files)
+}
+
+// grow creates files under a new daemon, and reports its memory and how its CPU time grows.
+func (b *bench) grow(total int) {
+	cpu := func() float64 {
+		b.rest()
+		return b.metric("process_cpu_seconds_total")
+	}
+	b.untimed(func(d string) error { return os.MkdirAll(d, 0o755) })
+	began := cpu()
+	var tenth float64
+	for n := files; n <= total; n += files {
+		b.untimed(in(strconv.Itoa(n), func(d string) error { return errors.Join(os.Mkdir(d, 0o755), createAll(d, 1024, b.seed)) }))
+		switch n {
+		case 20_000:
+			tenth = cpu() - began
+		case 200_000:
+			used := cpu() - began
+			b.report("cpu", used)
+			b.report("cpu-growth", used/tenth)
+			b.report("memory", b.peakMiB())
+		case 1_000_000:
+			b.rest()
+			b.report("memory-million", b.peakMiB())
+		}
+	}
+}

@@ -1,0 +1,33 @@
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestTable(t *testing.T) {
+	var out strings.Builder
+	err := table(strings.NewReader(`synced unum 0.2
+synced unum 9
+synced unum 0.4
+synced moosefs 0.8
+synced gluster 0.2
+sqlite unum 1
+sqlite moosefs 2
+requests unum 0
+memory unum 301
+`), &out)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{
+		"|Write 4 KiB and sync|||4 ms|1 ms||2 ms||**0.50 of the faster rival (1)**|",
+		"|SQLite transaction of one row|||20 ms|||10 ms||not measured|",
+		"|0.00||(at most 0.01)|",
+		"|301 MiB||**(at most 300 MiB)**|",
+	} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no %q in\n%s", want, out.String())
+		}
+	}
+}
