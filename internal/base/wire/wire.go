@@ -57,11 +57,16 @@ func init() {
 }
 
 // Marshal encodes v deterministically: equal values give equal bytes.
-func Marshal(v any) ([]byte, error) { return enc.Marshal(v) }
+func Marshal(v any) ([]byte, error) {
+	if b := marshalPlain(v); b != nil {
+		return b, nil
+	}
+	return enc.Marshal(v)
+}
 
 // MustMarshal is Marshal for types of our own, which always encode.
 func MustMarshal(v any) []byte {
-	b, err := enc.Marshal(v)
+	b, err := Marshal(v)
 	if err != nil {
 		panic(err)
 	}
@@ -70,10 +75,15 @@ func MustMarshal(v any) []byte {
 
 // Heads of CBOR items.
 const (
-	majorUint  = 0 << 5
-	majorBytes = 2 << 5
-	majorMap   = 5 << 5
-	null       = 0xf6
+	majorUint     = 0 << 5
+	majorNegative = 1 << 5
+	majorBytes    = 2 << 5
+	majorText     = 3 << 5
+	majorArray    = 4 << 5
+	majorMap      = 5 << 5
+	itemFalse     = 0xf4
+	itemTrue      = 0xf5
+	null          = 0xf6
 )
 
 // AppendUint, AppendBytes and AppendMap append what Marshal gives for a number, for
@@ -108,6 +118,9 @@ func appendHead(b []byte, major byte, n uint64) []byte {
 
 // Unmarshal decodes one item into v and refuses anything after it.
 func Unmarshal(b []byte, v any) error {
+	if unmarshalPlain(b, v) {
+		return nil
+	}
 	if err := dec.Unmarshal(b, v); err != nil {
 		return &errs.Error{Op: "decode", Class: errs.Corrupt, Err: err}
 	}
