@@ -26,6 +26,9 @@ type Batch struct {
 
 // AddName appends a name change, and reports whether it is the first since the last cut.
 func (j *Journal) AddName(op *meta.Op) (first bool) {
+	if len(j.names) == cap(j.names) { // append grows by only a quarter, and operations are large
+		j.names = slices.Grow(j.names, len(j.names)+1)
+	}
 	j.names = append(j.names, *op)
 	return len(j.names) == 1
 }

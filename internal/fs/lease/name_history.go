@@ -27,8 +27,12 @@ func (t *Trail) Note(dir ids.Inode, version uint64, name, other string) {
 	if _, noted := t.at(dir, version); noted {
 		return
 	}
-	if t.steps == nil || len(t.steps) == trailSteps {
-		t.steps, t.before = map[step][2]string{}, t.steps
+	if len(t.steps) == trailSteps {
+		clear(t.before)
+		t.steps, t.before = t.before, t.steps
+	}
+	if t.steps == nil {
+		t.steps = map[step][2]string{}
 	}
 	t.steps[step{dir, version}] = [2]string{name, other}
 }

@@ -190,6 +190,9 @@ func (t *Table) Acquire(now clock.Instant, s ids.Session, ino ids.Inode, m Mode,
 	if g := in.holder(s); g != nil && g.mode >= m && (!g.recalled || len(in.queue) == 0) {
 		return []Effect{t.grant(in, s, m, ticket)}
 	}
+	if len(in.holders)+len(in.queue)+in.claims == 0 { // as for every new file
+		return []Effect{t.grant(in, s, m, ticket)}
+	}
 	if m == Read && in.closedToReaders() {
 		return []Effect{{Kind: NotNow, Ticket: ticket, Session: s, Ino: ino, Mode: m}}
 	}

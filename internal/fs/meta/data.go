@@ -185,7 +185,7 @@ func (t *txn) punch(op *Op) refusal {
 }
 
 func (t *txn) putExtent(n *node, e *Extent) {
-	t.save(t.Key(tagExtent, uint64(n.Attr.Ino), e.Off), *e)
+	t.save(t.Key(tagExtent, uint64(n.Attr.Ino), e.Off), e)
 	t.alloc(n, int64(e.Len))
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/kv"
 )
 
 // Window is how far a command's Seq may run ahead of what is acknowledged: it
@@ -66,7 +67,9 @@ func (m *Machine) Installed() {
 // ApplyTo does one command at index; b is an indexed batch, all reads and
 // writes go through it. It always returns a *Results.
 func (m *Machine) ApplyTo(b *pebble.Batch, space Space, index uint64, cmd []byte) *Results {
-	t := &txn{store: newStore(b, b, space), index: index, nodes: map[ids.Inode]*node{}, most: stepKeys, room: maxKept}
+	r := kv.NewBatchReader(b, space.Key())
+	defer r.Close()
+	t := &txn{store: newStore(r, b, space), index: index, nodes: map[ids.Inode]*node{}, most: stepKeys, room: maxKept}
 	if m.few > 0 {
 		t.most = m.few
 	}
@@ -346,12 +349,15 @@ func (r refusal) refused() bool { return r.class != 0 }
 // done means the operation was carried out.
 var done refusal
 
+// unknownOp stands for a refusal whose message is formatted only when it is needed.
+var unknownOp = refusal{class: errs.Invalid}
+
 // do carries one operation out. Each case checks everything first and changes
 // the state only when nothing can refuse it any more.
 func (t *txn) do(op *Op) Result {
 	t.begin(op.Time)
 	var ino ids.Inode
-	r := no(errs.Invalid, "operation %d is not known", op.Kind)
+	r := unknownOp
 	if op.Time > maxTime || op.Time < -maxTime {
 		r = no(errs.Invalid, "time %d", op.Time)
 	} else {
@@ -397,6 +403,9 @@ func (t *txn) do(op *Op) Result {
 				ino, r = op.Ino, t.setLock(op)
 			}
 		}
+	}
+	if r == unknownOp {
+		r = no(errs.Invalid, "operation %d is not known", op.Kind)
 	}
 	if r.refused() {
 		return Result{Err: uint8(r.class), Why: r.why, Lock: r.lock}

@@ -1,7 +1,7 @@
 package meta
 
 import (
-	"sort"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -17,8 +17,7 @@ func (t *txn) remove(n *node) {
 	}
 	if n.Attr.Alloc > 0 {
 		if !buried {
-			lo := t.Key(tagExtent, ino)
-			t.clear(lo, kv.After(lo))
+			t.clearExtents(n)
 		}
 		bytes := n.Attr.Alloc
 		t.alloc(n, -int64(bytes))
@@ -37,11 +36,24 @@ func (t *txn) remove(n *node) {
 	t.gone = append(t.gone, n.Attr.Ino)
 }
 
+// clearExtents deletes a file's extents. Most small files have only one, which is found without a scan.
+func (t *txn) clearExtents(n *node) {
+	if _, dry := t.Writer.(scratchWriter); !dry && n.Attr.Alloc <= ids.MaxBlock {
+		var e Extent
+		if key := t.Key(tagExtent, uint64(n.Attr.Ino), 0); t.Load(key, &e) && uint64(e.Len) == n.Attr.Alloc {
+			t.delete(key)
+			return
+		}
+	}
+	lo := t.Key(tagExtent, uint64(n.Attr.Ino))
+	t.clear(lo, kv.After(lo))
+}
+
 // orphan deals with n, whose last name went: the sessions of keep that are open
 // keep it; without any it ceases to exist.
 func (t *txn) orphan(n *node, keep []ids.Session) {
 	keep = append([]ids.Session(nil), keep...)
-	sort.Slice(keep, func(i, j int) bool { return keep[i] < keep[j] })
+	slices.Sort(keep)
 	kept := false
 	for i, id := range keep {
 		if i > 0 && keep[i-1] == id {

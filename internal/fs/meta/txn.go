@@ -57,7 +57,7 @@ type txn struct {
 
 func (t *txn) begin(time int64) {
 	t.op++
-	t.time, t.touched, t.gone = time, nil, nil
+	t.time, t.touched, t.gone = time, t.touched[:0], nil
 }
 
 // node returns an inode that exists, or nil.
@@ -201,7 +201,7 @@ func (t *txn) flush() {
 		if key := t.Key(tagInode, uint64(n.Attr.Ino)); n.gone {
 			t.delete(key)
 		} else {
-			t.save(key, n.inode)
+			t.save(key, &n.inode)
 		}
 	}
 	if t.count != nil {
