@@ -3,9 +3,11 @@ package test
 import (
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 )
 
 // Volumes on three nodes: each is written and read everywhere, goes on when the node
@@ -60,6 +62,16 @@ func TestVolumes(t *testing.T) {
 		t.Errorf("inode numbers that old programs cannot take: %s", got)
 	}
 
+	// reliability waits until volume a survives so many lost nodes, with the repair speed from that source.
+	reliability := func(node string, survives int, source string) {
+		t.Helper()
+		want := regexp.MustCompile(fmt.Sprintf(`3 copies .* data loss .* %d disk.*\n.* outage .* %d disk(?s:.*)what if 2\+1(?s:.*)\(%s\)`, survives, survives-1, source))
+		until(t, "unum reliability matches "+want.String(), time.Minute, func() bool {
+			return want.MatchString(c.must(node, "UNUM reliability a --what-if 2+1"))
+		})
+	}
+	reliability("n2", 2, "assumed")
+
 	// The leader of one dies while it makes another volume.
 	lead := list("n1")[1].Leader
 	rest := []string{}
@@ -73,11 +85,15 @@ func TestVolumes(t *testing.T) {
 	write(1, rest...)
 	whole(2, rest...)
 	c.must(rest[0], "UNUM volume create half && echo 1 > /unum/half/f && rm /unum/half/f")
+	reliability(rest[0], 1, "assumed")
+	c.must(rest[0], "head -c 48M /dev/urandom > /unum/a/missed && sync /unum/a/missed")
 	c.lab("start", lead)
+	reliability(rest[0], 2, "measured")
 	c.must(lead, "(UNUM volume delete half >/dev/null 2>&1 &) ; sleep 0.01")
 	c.lab("kill", all...)
 	c.lab("start", all...)
 	whole(0, all...)
+	reliability("n1", 2, "measured")
 	if out, code := c.sh("n2", "UNUM volume delete half"); code != 0 && !strings.Contains(out, "no such volume") {
 		t.Fatalf("delete: %d %s", code, out)
 	}

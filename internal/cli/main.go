@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/imagecmd"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
 	"github.com/unum-os/unum/internal/cli/powercmd"
+	"github.com/unum-os/unum/internal/cli/reliabilitycmd"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/cli/servicecmd"
@@ -99,7 +100,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)))...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
 		balanceCommand(), powercmd.Command(nodeNames), policyCommand(), simCommand())...)
-	group("files", "Manage files and volumes", volumeCommand(), dfCommand(), duCommand(), fsckCommand(), lostCommand())
+	group("files", "Manage files and volumes", volumeCommand(), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(asksLong), lostCommand())
 	group("offline", "Work without a network", offlinecmd.Commands(exit)...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())

@@ -32,6 +32,7 @@ import (
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/fsck"
+	"github.com/unum-os/unum/internal/node/reliabilityapi"
 	"github.com/unum-os/unum/internal/node/usermount"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
@@ -58,6 +59,7 @@ type fileParts struct {
 	sessions    *sessionfs.Tree
 	volumes     *volumes.Service
 	checker     *fsck.Checker
+	reliability *reliabilityapi.Service
 
 	people   *idmapfs.Ledger
 	accounts *access.Accounts

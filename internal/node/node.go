@@ -161,7 +161,7 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	if d.Role == state.RoleStore {
-		for _, open := range []func(*cleanup) error{n.openFiles, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, n.openReliability, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -359,7 +359,7 @@ func (n *Node) parts() []part {
 	f, j := &n.fs, &n.job
 	return append(ps, []part{
 		{"blocks", f.blocks.Run}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
-		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.gc.Compact},
+		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.gc.Compact}, {"repair speed", f.reliability.Run},
 		{"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
 		{"control", n.ctl.Run}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"views", f.views.Run},

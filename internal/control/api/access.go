@@ -41,6 +41,8 @@ var access = map[string]rule{
 	Power_Sleep_FullMethodName:  everyone,
 	Power_Wake_FullMethodName:   everyone,
 
+	Reliability_Facts_FullMethodName: everyone,
+
 	Record_Get_FullMethodName:    everyone, // of these and of Users the record judges who may do what
 	Record_Put_FullMethodName:    everyone,
 	Record_Delete_FullMethodName: everyone,

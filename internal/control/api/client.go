@@ -23,18 +23,20 @@ type Client struct {
 	Services ServicesClient
 	VMs      VMsClient
 
-	Node    NodeClient
-	Jobs    JobsClient
-	Images  ImagesClient
-	Record  RecordClient
-	Power   PowerClient
-	Users   UsersClient
-	Lost    LostClient
-	Queue   QueueClient
-	Volumes VolumesClient
-	Shares  SharesClient
-	Console ConsoleClient
-	Offline OfflineClient
+	Node   NodeClient
+	Jobs   JobsClient
+	Images ImagesClient
+	Record RecordClient
+	Power  PowerClient
+
+	Reliability ReliabilityClient
+	Users       UsersClient
+	Lost        LostClient
+	Queue       QueueClient
+	Volumes     VolumesClient
+	Shares      SharesClient
+	Console     ConsoleClient
+	Offline     OfflineClient
 
 	Secrets   SecretsClient
 	Schedules SchedulesClient
@@ -77,6 +79,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
+	c.Reliability = NewReliabilityClient(c.cc)
 	c.Power = NewPowerClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
 	c.VMs = NewVMsClient(c.cc)

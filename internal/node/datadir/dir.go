@@ -168,7 +168,7 @@ func (dir Dir) purge() error {
 		return err
 	}
 	var failed error
-	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, FileHosts, logcopy.DirName} {
+	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, FileHosts, FileRepairSpeed, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(dir.FS, dir.Path)); failed != nil {

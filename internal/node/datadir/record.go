@@ -15,11 +15,13 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 )
 
-// Records are small files of a client node, which it can do without: recordMagic, a CBOR value, and the CRC-32
+// Records are small files that a node can do without: recordMagic, a CBOR value, and the CRC-32
 // of both.
 const (
 	FileCatalog = "catalog"            // the members, volumes and settings, as last fetched
 	FileOwner   = DirLogins + "/owner" // whom the mount belongs to
+
+	FileRepairSpeed = "repair-speed" // as a storage node has measured it
 )
 
 // recordMagic ends with the version.

@@ -1,0 +1,12 @@
+package placement
+
+import "github.com/unum-os/unum/internal/base/ids"
+
+// Sets returns the first width nodes of every placement group, or all nodes if there are fewer.
+func (m *Map) Sets(width int) [][]ids.Node {
+	sets := make([][]ids.Node, groups)
+	for g := range sets {
+		sets[g] = m.named(m.keepers(g, min(width, len(m.nodes))))
+	}
+	return sets
+}
