@@ -21,6 +21,8 @@ type plan struct {
 	typ    reflect.Type
 	elem   *plan   // of a slice or pointer
 	fields []field // of a struct, by key
+	// others are optional fields of the outermost struct that are not plain. The plan applies while they are nil.
+	others []field
 }
 
 type planKind uint8
@@ -117,14 +119,17 @@ func (p *plan) addFields(t reflect.Type, base uintptr, depth int) bool {
 		tag, omitEmpty := strings.CutSuffix(tag, ",omitempty")
 		tag, keyed := strings.CutSuffix(tag, ",keyasint")
 		key, err := strconv.ParseUint(tag, 10, 16)
-		if !keyed || err != nil || !f.IsExported() || slices.ContainsFunc(p.fields, func(f field) bool { return f.key == key }) {
+		if !keyed || err != nil || !f.IsExported() || slices.ContainsFunc(slices.Concat(p.fields, p.others), func(f field) bool { return f.key == key }) {
 			return false
 		}
-		of := newPlan(f.Type, depth+1)
-		if of == nil {
+		switch of, k := newPlan(f.Type, depth+1), f.Type.Kind(); {
+		case of != nil:
+			p.fields = append(p.fields, field{*of, key, base + f.Offset, omitEmpty})
+		case depth == 0 && omitEmpty && f.Type.Name() == "" && (k == reflect.Pointer || k == reflect.Slice):
+			p.others = append(p.others, field{key: key, offset: base + f.Offset})
+		default:
 			return false
 		}
-		p.fields = append(p.fields, field{*of, key, base + f.Offset, omitEmpty})
 	}
 	return true
 }

@@ -31,9 +31,15 @@ func marshalPlain(v any) []byte {
 		addressable.Set(rv)
 		rv = addressable
 	}
+	at := unsafe.Pointer(rv.UnsafeAddr())
+	for i := range p.others {
+		if *(*unsafe.Pointer)(unsafe.Add(at, p.others[i].offset)) != nil { // a slice also begins with its pointer
+			return nil
+		}
+	}
 	buf := scratch.Get().(*[]byte)
 	defer scratch.Put(buf)
-	*buf = p.encode((*buf)[:0], unsafe.Pointer(rv.UnsafeAddr()))
+	*buf = p.encode((*buf)[:0], at)
 	return bytes.Clone(*buf)
 }
 

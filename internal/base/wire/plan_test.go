@@ -169,6 +169,24 @@ func TestOtherTypesHaveNoPlan(t *testing.T) {
 	}
 }
 
+func TestOptionalFieldsOfOtherTypes(t *testing.T) {
+	type mixed struct {
+		N      int              `cbor:"1,keyasint"`
+		Raw    *cbor.RawMessage `cbor:"2,keyasint,omitempty"`
+		Floats []float64        `cbor:"3,keyasint,omitempty"`
+	}
+	for i, v := range []mixed{{N: 1}, {Raw: &cbor.RawMessage{1}}, {Floats: []float64{0.5}}} {
+		want, _ := enc.Marshal(v)
+		var back mixed
+		if err := Unmarshal(want, &back); err != nil || !reflect.DeepEqual(back, v) || !bytes.Equal(MustMarshal(v), want) {
+			t.Errorf("%+v became %x and %+v, %v", v, MustMarshal(v), back, err)
+		}
+		if plain := marshalPlain(v) != nil; plain != (i == 0) {
+			t.Errorf("%+v: plain is %v", v, plain)
+		}
+	}
+}
+
 func TestUnmarshalKeepsDefaults(t *testing.T) {
 	v := sparse{N: 7}
 	if err := Unmarshal(MustMarshal(Embedded{1}), &v); err != nil || v.N != 7 {
