@@ -14,14 +14,13 @@ import (
 // request is a kernel request in progress. It is both the context and the vfs.Origin of the calls to the Tree.
 type request struct {
 	head
-	context.Context // comes of the mount's
-	cancel          context.CancelFunc
-	mount           *Mount      // nil in tests
-	turn            uint64      // of the worker that carries it out
-	timer           *time.Timer // cancels it when patience ends; guarded by requestTable.mu
-	killable        atomic.Bool // patience never ends
-	own             bool        // it comes of Refresh
-	before          lookups     // of the same thread, just before
+	lazyContext             // derived from the mount's
+	mount       *Mount      // nil in tests
+	turn        uint64      // of the worker that carries it out
+	timer       *time.Timer // cancels it when patience ends; guarded by requestTable.mu
+	killable    atomic.Bool // patience never ends
+	own         bool        // it comes of Refresh
+	before      lookups     // of the same thread, just before
 
 	memory *Memory
 	slot   *Slot    // what is noted of it; nil: nothing
@@ -42,7 +41,7 @@ func (r *request) forTree() vfs.Request {
 // Done hands over the listener's role, because its caller is about to wait.
 func (r *request) Done() <-chan struct{} {
 	r.Waits()
-	return r.Context.Done()
+	return r.lazyContext.Done()
 }
 
 func (r *request) Waits() {

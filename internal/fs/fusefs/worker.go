@@ -2,7 +2,6 @@ package fusefs
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"log"
 	"log/slog"
@@ -20,6 +19,7 @@ const (
 	opLookup      = 1
 	opForget      = 2
 	opGetattr     = 3
+	opUnlink      = 10
 	opRead        = 15
 	opWrite       = 16
 	opRelease     = 18
@@ -31,6 +31,7 @@ const (
 	opReleasedir  = 29
 	opSetlk       = 32
 	opSetlkw      = 33
+	opCreate      = 35
 	opInterrupt   = 36
 	opDestroy     = 38
 	opIoctl       = 39
@@ -178,7 +179,7 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 
 	own := m.own.has(h.pid)
 	r := &request{head: h, mount: m, turn: w.turn, own: own, memory: m.memory(), slot: noted, begun: noted != nil}
-	r.Context, r.cancel = context.WithCancel(m.ctx)
+	r.Context = m.ctx
 	m.requests.enter(r)
 	defer m.requests.leave(r)
 	if !own && !exempt(h.op, b) { // a request that is being carried out waits for our own
@@ -225,6 +226,9 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 }
 
 func (w *worker) decode(in, out []byte) (int, fuse.Status) {
+	if n, handled := w.handleFrequent(in, out); handled {
+		return n, fuse.OK
+	}
 	w.in1[0], w.out1[0] = in, out
 	n, st := w.decoder.HandleRequest(w.in1[:], w.out1[:])
 	w.in1[0], w.out1[0] = nil, nil
