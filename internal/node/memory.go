@@ -3,8 +3,10 @@ package node
 import (
 	"context"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -15,6 +17,10 @@ const (
 	// that are caches without pointers, which cost the collector nothing: with the usual 100 they
 	// would take their place twice.
 	garbagePercent = 50
+	// A small heap may have garbageRoom bytes of garbage instead, up to garbageMost percent. Otherwise it would be
+	// collected many times a second.
+	garbageRoom = 64 << 20
+	garbageMost = 200
 	// trimEvery is how often there is looked for memory that was needed for a while only: trimFrom
 	// bytes at least are given back, when less than trimBusy were used since.
 	trimEvery = 10 * time.Second
@@ -26,7 +32,9 @@ const (
 // it for minutes.
 func trim(ctx context.Context) error {
 	if os.Getenv("GOGC") == "" {
-		defer debug.SetGCPercent(debug.SetGCPercent(garbagePercent))
+		var wg sync.WaitGroup
+		wg.Go(func() { paceCollector(ctx) })
+		defer wg.Wait()
 	}
 	m := []metrics.Sample{{Name: "/memory/classes/heap/free:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}}
 	for before := uint64(0); ; {
@@ -40,5 +48,26 @@ func trim(ctx context.Context) error {
 			debug.FreeOSMemory()
 		}
 		before = used
+	}
+}
+
+// paceCollector adapts the allowance for garbage to the live heap after each collection, until ctx ends.
+func paceCollector(ctx context.Context) {
+	defer debug.SetGCPercent(debug.SetGCPercent(garbagePercent))
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	for percent := garbagePercent; ; {
+		collected := make(chan struct{})
+		runtime.AddCleanup(new(*int), func(c chan struct{}) { close(c) }, collected)
+		select {
+		case <-ctx.Done():
+			return
+		case <-collected:
+		}
+		metrics.Read(live)
+		tenths := 10 * garbageRoom / max(live[0].Value.Uint64(), 1) // coarse, because each change stops the world
+		if next := int(min(max(10*tenths, garbagePercent), garbageMost)); next != percent {
+			percent = next
+			debug.SetGCPercent(percent)
+		}
 	}
 }

@@ -18,11 +18,11 @@ import (
 // Sizes of the databases: an idle node should stay under 50 MB in all, and both
 // databases live in the Go heap.
 const (
-	memtableBytes = 16 << 20 // bytes of a memtable of each database, grown into; up to four may wait for their flush
+	memtableBytes = 8 << 20 // bytes of a memtable of each database, grown into; up to four may wait for their flush
 	// cacheBytes is for blocks read, of both databases together, and for their memtables: these take their
 	// place from it, two each, since the one that was flushed is kept to be used again. With less no
 	// block would be cached once they have grown.
-	cacheBytes   = 4*memtableBytes + 12<<20
+	cacheBytes   = 4*memtableBytes + 16<<20
 	maxOpenFiles = 256 // files that each database keeps open
 )
 
@@ -36,6 +36,8 @@ func openDB(fsys vfs.FS, dir string, cache *pebble.Cache, cleaner pebble.Cleaner
 		FormatMajorVersion:          pebble.FormatNewest,
 		MemTableSize:                memtableBytes,
 		MemTableStopWritesThreshold: 4,
+		L0CompactionThreshold:       8, // twice the defaults, because memtables are small
+		L0StopWritesThreshold:       24,
 		MaxOpenFiles:                maxOpenFiles,
 		Logger:                      dbLogger{log, fatal},
 		EventListener: &pebble.EventListener{
