@@ -1,6 +1,7 @@
 package client
 
 import (
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -47,6 +48,10 @@ type backlog struct {
 	limit atomic.Int64 // of bytes, above which writers flush
 	cost  atomic.Int64 // the size of the pending changes in a log entry, without content
 
+	// namesDue asks for the flush of the oldest pending name change. With a timer for each batch, those of flushed
+	// batches would cut the later ones ever smaller.
+	namesDue *time.Timer
+
 	reserving atomic.Bool // more inode numbers are being reserved in the background
 	numbering sync.Mutex  // serializes reservations
 
@@ -57,6 +62,8 @@ type backlog struct {
 
 func newBacklog(cfg *Config, sess *session.Session, inodes *inodeTable) *backlog {
 	bl := &backlog{cfg: cfg, sess: sess, inodes: inodes, turn: make(chan struct{}, 1), urgent: make(chan struct{}, 1), log: cfg.Memory.Log(uint64(cfg.Group))}
+	bl.namesDue = time.AfterFunc(math.MaxInt64, bl.hurry)
+	bl.namesDue.Stop()
 	bl.limit.Store(cfg.minBacklog())
 	return bl
 }
@@ -142,7 +149,7 @@ func (bl *backlog) addName(req vfs.Request, op *meta.Op, ins []*inode, child *in
 	case bl.cost.Load() > maxRecord/2:
 		bl.hurry()
 	case first:
-		time.AfterFunc(flushNamesAfter, bl.hurry)
+		bl.namesDue.Reset(flushNamesAfter)
 	}
 	return true
 }
@@ -220,6 +227,12 @@ func (bl *backlog) takeBatch() (b batch) {
 	b.End = bl.log.Cut()
 	bl.mu.Lock()
 	names, files := bl.journal.Cut()
+	if len(names) > 0 {
+		select {
+		case <-bl.urgent: // this flush serves the request
+		default:
+		}
+	}
 	bl.cost.Add(-int64(journal.TotalCost(names)))
 	bl.mu.Unlock()
 	b.Names, b.inodes = names, bl.inodes.resolve(names, files)

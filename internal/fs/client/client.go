@@ -39,6 +39,8 @@ type Kernel interface {
 	// InvalidateInode drops an inode's attributes and, unless off is -1, length bytes of its pages from off
 	// (0 means all). It reports whether the kernel knew the inode.
 	InvalidateInode(ino ids.Inode, off, length int64) (known bool, err error)
+	// Prune asks the kernel to forget the inodes, unless programs use them.
+	Prune(inos []ids.Inode) error
 	// Visit makes the kernel look a name up.
 	Visit(dir ids.Inode, name string) error
 	// Warm makes the kernel list a directory, with attributes.
@@ -144,7 +146,7 @@ func New(config Config) *Client {
 	}
 	sess := session.New(session.Config{Group: cfg.Group, Peers: cfg.Peers, Members: cfg.Members, Storing: cfg.Storing, Rests: cfg.Rests, Slot: cfg.slot, Log: cfg.Log})
 	c.sess = sess
-	c.inodes = &inodeTable{cfg: cfg, byNumber: map[ids.Inode]*inode{}, asleep: map[ids.Inode]*fusefs.Slot{}}
+	c.inodes = newInodeTable(cfg)
 	c.handles = &handleTable{cfg: cfg, byNumber: map[uint64]*handle{}}
 	c.backlog = newBacklog(cfg, sess, c.inodes)
 	c.kernel = &kernelCache{cfg: cfg, sess: sess, inodes: c.inodes}
@@ -157,7 +159,7 @@ func New(config Config) *Client {
 	c.writer = &fileWriter{cfg: cfg, sess: sess, backlog: c.backlog, kernel: c.kernel, content: c.content, flusher: c.flusher, leases: c.leases, recovery: c.recovery}
 	c.namespace = &namespace{sess: sess, inodes: c.inodes, backlog: c.backlog, kernel: c.kernel, flusher: c.flusher, leases: c.leases,
 		names: c.names, recovery: c.recovery, writer: c.writer}
-	c.sweeper = &sweeper{sess: sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel, flusher: c.flusher, leases: c.leases}
+	c.sweeper = &sweeper{sess: sess, inodes: c.inodes, handles: c.handles, backlog: c.backlog, kernel: c.kernel, leases: c.leases}
 	c.locks = &locks.Client{Session: sess, Cache: lockCache{c}, Memory: cfg.Memory, Limited: cfg.User != nil, SlotKind: slotLock, Log: cfg.Log}
 	sess.SetHooks(session.Hooks{
 		Opened: c.leases.reportOpen, Expired: c.recovery.dropAllPages, Lost: c.recovery.recover,

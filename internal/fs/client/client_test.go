@@ -553,6 +553,7 @@ func (k kern) ExpireName(ids.Inode, string) error                      { return 
 func (k kern) ExpiresAbsences() bool                                   { return true }
 func (k kern) Warm(ids.Inode) error                                    { return nil }
 func (k kern) ExpiresNames() bool                                      { return false }
+func (k kern) Prune([]ids.Inode) error                                 { return nil }
 func (k kern) Visit(ids.Inode, string) error                           { return nil }
 func (k kern) CopiesPages() bool                                       { return false }
 func (k kern) Ending() bool                                            { return false }

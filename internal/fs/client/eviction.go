@@ -20,15 +20,18 @@ type sweeper struct {
 	handles *handleTable
 	backlog *backlog
 	kernel  *kernelCache
-	flusher *flusher
 	leases  *leaseHolder
+
+	// Used only by run.
+	contents int       // bytes of inline content after the last sweep
+	pruned   []newFile // see evictNew
 }
 
 const (
 	// keepInodes is how many idle inodes the cache keeps.
 	keepInodes = 100_000
 	// idleFor is how long an inode is unused before its lease is released, and idleForFull the same above
-	// keepInodes. Both exceed opctx.Limit, so that no late reply can reinstall a released lease.
+	// keepInodes.
 	idleFor     = 5 * time.Minute
 	idleForFull = 25 * time.Second
 	// sweepEvery is the interval between sweeps.
@@ -37,59 +40,111 @@ const (
 	// which they stay. The kernel has its own pages of what was read.
 	contentsUpTo = 16 << 20
 	contentIdle  = 10 * time.Second
-	// sweepsKept is for how many sweeps an inode stays after the table has returned it. Evicting it earlier could
-	// leave two requests with different copies. No operation takes longer (opctx.Limit), and sweeps do not count
-	// while an operation waits for slow disks.
-	sweepsKept = 4
+	// keepNames is how many directory entries the cache keeps. Above it, directories are released after namesIdle.
+	keepNames = 150_000
+	namesIdle = 10 * time.Second
+	// sweepsKept is for how many sweeps an inode stays after the table has returned it, even without a lease.
+	sweepsKept = 2
 	// releasesAtOnce is how many idle leases are given back with one message.
 	releasesAtOnce = 1024
 )
 
 // run releases idle leases and drops unused inodes until ctx ends.
 func (sw *sweeper) run(ctx context.Context) {
-	for contents := 0; ; {
-		clock.Sleep(ctx, sweepEvery)
+	timer := time.NewTimer(sweepEvery)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-sw.inodes.created.due:
+			sw.evictNew(ctx)
+		case <-timer.C:
+			sw.sweepAll(ctx, keepNames)
+			timer.Reset(sweepEvery)
+		}
+	}
+}
+
+// sweepAll is one periodic sweep. It releases idle directories while more than mostNames entries are cached.
+func (sw *sweeper) sweepAll(ctx context.Context, mostNames int) {
+	all := sw.inodes.beginSweep()
+	out := evictions{sweeper: sw, prune: len(all) > keepInodes}
+	much, names := sw.contents > contentsUpTo, 0
+	sw.contents = 0
+	for _, in := range all {
+		sw.contents += in.thin(much)
+		names += in.cachedNames()
+	}
+	for _, in := range all {
 		if ctx.Err() != nil {
 			return
 		}
-		idle, all := idleFor, sw.inodes.beginSweep(!sw.flusher.progress.TakeSlow())
-		if len(all) > keepInodes {
+		idle, own := idleFor, in.cachedNames()
+		switch {
+		case own > 0 && names > mostNames:
+			idle = namesIdle
+		case len(all) > keepInodes:
 			idle = idleForFull
 		}
-		var given []server.Held
-		var drop []*inode
-		s, _ := sw.sess.Current()
-		flush := func() {
-			if len(given) > 0 {
-				sw.sess.Release(s, given...)
-			}
-			for _, in := range drop {
-				sw.inodes.drop(in)
-			}
-			given, drop = given[:0], drop[:0]
+		if out.try(ctx, in, idle) {
+			names -= own
 		}
-		before := contents
-		contents = 0
-		for _, in := range all {
-			if ctx.Err() != nil {
-				return
-			}
-			contents += in.thin(before > contentsUpTo)
-			if now, _ := sw.sess.Current(); now != s || len(drop) == releasesAtOnce {
-				flush()
-				s = now
-			}
-			h, ok := sw.sweep(ctx, in, idle)
-			if h.Seq != 0 {
-				given = append(given, h)
-			}
-			if ok {
-				drop = append(drop, in)
-			}
-		}
-		flush()
-		sw.rest()
 	}
+	out.finish()
+	sw.rest()
+}
+
+// cachedNames returns the number of a directory's cached entries.
+func (in *inode) cachedNames() int {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if f := in.names.former; f != nil {
+		return len(in.names.entries) + len(f.entries)
+	}
+	return len(in.names.entries)
+}
+
+// evictions releases leases in batches, and then drops their inodes.
+type evictions struct {
+	*sweeper
+	early bool // see inodeTable.drop
+	prune bool // the kernel is asked to forget them too
+
+	under session.State
+	given []server.Held
+	drop  []*inode
+}
+
+// try adds an inode if it has been idle for long enough, and reports whether it did.
+func (e *evictions) try(ctx context.Context, in *inode, idle time.Duration) bool {
+	if now, _ := e.sess.Current(); now != e.under || len(e.drop) == releasesAtOnce {
+		e.finish()
+		e.under = now
+	}
+	h, ok := e.sweep(ctx, in, idle)
+	if h.Seq != 0 {
+		e.given = append(e.given, h)
+	}
+	if ok {
+		e.drop = append(e.drop, in)
+	}
+	return ok
+}
+
+// finish completes the current batch.
+func (e *evictions) finish() {
+	if len(e.given) > 0 {
+		e.sess.Release(e.under, e.given...)
+	}
+	var inos []ids.Inode
+	for _, in := range e.drop {
+		if e.inodes.drop(in, e.early); e.prune {
+			inos = append(inos, in.ino)
+		}
+	}
+	e.kernel.prune(inos)
+	e.given, e.drop = e.given[:0], e.drop[:0]
 }
 
 // thin drops an idle file's cached content if the cache is over its limit, and returns the bytes that remain.
@@ -147,7 +202,7 @@ func (in *inode) maySleep() bool {
 	case 0, syscall.S_IFDIR: // a program's working directory may be removed by another
 		return false
 	}
-	return in.slot != nil && !in.hold.Pages.Paged() && !in.hold.Pages.Mapped() && !in.dead && in.changes.Late == nil && in.locks.Unused() &&
+	return in.slot != nil && in.kernel.transient == 0 && !in.hold.Pages.Paged() && !in.hold.Pages.Mapped() && !in.dead && in.changes.Late == nil && in.locks.Unused() &&
 		(in.kernel.appended == 0 || clock.Now().Sub(in.kernel.appended) > appendedFor)
 }
 

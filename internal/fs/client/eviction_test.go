@@ -19,7 +19,7 @@ func (c *Client) tidy(w *world, in *inode) {
 		c.inodes.mu.Lock()
 		c.inodes.sweeps += sweepsKept
 		c.inodes.mu.Unlock()
-		c.inodes.drop(in)
+		c.inodes.drop(in, false)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestIdleFilesSleep(t *testing.T) {
 		t.Fatal("it has not been forgotten")
 	}
 	in := c.inodes.get(ino) // a request is about to use it
-	if c.inodes.drop(in); c.sleeps(ino) {
+	if c.inodes.drop(in, false); c.sleeps(ino) {
 		t.Error("it sleeps again at once")
 	}
 	e, err := c.Lookup(w.ctx, who, ids.RootInode, "f")

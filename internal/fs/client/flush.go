@@ -195,8 +195,8 @@ func (fl *flusher) store(ctx context.Context, s session.State, put func(context.
 	}
 }
 
-// pack turns files of a batch into operations and stores their larger pieces as blocks.
-func (fl *flusher) pack(ctx context.Context, s session.State, from *batch, files []*journal.File) ([]meta.Op, error) {
+// packFiles turns files of a batch into operations and stores their larger pieces as blocks.
+func (fl *flusher) packFiles(ctx context.Context, s session.State, from *batch, files []*journal.File) error {
 	for _, f := range files {
 		f.Ops = nil // left by a failed attempt
 	}
@@ -232,7 +232,15 @@ func (fl *flusher) pack(ctx context.Context, s session.State, from *batch, files
 	wg.Wait()
 	close(errc)
 	if err := <-errc; err != nil {
-		return nil, errs.Wrap(err, "store blocks", "")
+		return errs.Wrap(err, "store blocks", "")
+	}
+	return nil
+}
+
+// pack is packFiles that also returns all operations.
+func (fl *flusher) pack(ctx context.Context, s session.State, from *batch, files []*journal.File) ([]meta.Op, error) {
+	if err := fl.packFiles(ctx, s, from, files); err != nil {
+		return nil, err
 	}
 	var ops []meta.Op
 	for _, f := range files {

@@ -33,7 +33,9 @@ type nameFlush struct {
 }
 
 func newNameFlush(s session.State, b batch, slot *fusefs.Slot) *nameFlush {
-	b.Names = slices.Clone(b.Names) // judgeRemoved changes them
+	if slices.ContainsFunc(b.Names, journal.Unnames) {
+		b.Names = slices.Clone(b.Names) // judgeRemoved changes them
+	}
 	return &nameFlush{batch: b, under: s, slot: slot, seq: session.Sequence{Saved: &slot[flushSeq]}}
 }
 
@@ -53,8 +55,11 @@ func (fl *flusher) flushNames(ctx context.Context, req vfs.Request, s session.St
 func (fl *flusher) packNames(ctx context.Context, nf *nameFlush) error {
 	fl.judgeRemoved(nf.under, nf.Names)
 	files := nf.Lasting()
-	if _, err := fl.pack(ctx, nf.under, &nf.batch, files); err != nil {
+	if err := fl.packFiles(ctx, nf.under, &nf.batch, files); err != nil {
 		return err
+	}
+	if fl.cfg.User == nil { // the leader limits the times of an untrusted node's operations, but not its mtimes
+		journal.MergeTimes(files)
 	}
 	nf.ops = journal.Arrange(nf.Names, files) // without access times, which might not fit into the log entry
 	nf.parts = journal.Records(nf.ops)
@@ -141,7 +146,7 @@ func (fl *flusher) forgetUnanswered(nf *nameFlush) {
 // refused.
 func (fl *flusher) namesCommitted(s session.State, nf *nameFlush) (err error) {
 	after := make(map[ids.Inode]*meta.Attr, len(nf.Files))
-	seqs := map[ids.Inode]uint64{}
+	seqs := make(map[ids.Inode]uint64, len(nf.born))
 	var gone []ids.Inode
 	for i := range nf.ops {
 		if op := &nf.ops[i]; op.Kind == meta.OpCreate && len(nf.born) > 0 {

@@ -63,8 +63,10 @@ func TestGrownFileIsFolded(t *testing.T) {
 		"forgotten": func(ino ids.Inode, fh uint64, _ []byte) uint64 {
 			a.Release(ino, fh, 0, false)
 			a.Forget(ino, 1)
-			in := a.inodes.get(ino)
-			w.until(func() bool { a.tidy(w, in); return a.inodes.get(ino) != in })
+			w.evictNow(a, ino)
+			a.inodes.mu.Lock()
+			delete(a.inodes.evicted, ino) // as after a garbage collection
+			a.inodes.mu.Unlock()
 			return w.open(a, ino)
 		},
 	} {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -23,7 +22,7 @@ type inode struct {
 	pins int // guarded by inodeTable.mu
 	had  int // the sweep in which the table last returned it; likewise
 
-	mu   sync.Mutex
+	mu   inodeLock
 	wake chan struct{} // closed by changed
 	used clock.Instant
 	slot *fusefs.Slot // while the kernel knows the inode
@@ -33,6 +32,7 @@ type inode struct {
 	name   string
 
 	hold      inodestate.Inode // the lease, its users and the kernel's pages
+	floor     grantFloor       // the table's, when the inode entered it
 	revoked   clock.Instant    // when the latest revocation or invalidation began
 	contended clock.Instant    // until then the leader changes its names, because several nodes do
 

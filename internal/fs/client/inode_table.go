@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"weak"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -20,29 +21,42 @@ import (
 // The kernel remembers millions of files, and this process must know which. A file of which nothing else
 // is cached is therefore asleep: only its slot remains, with the number of lookups.
 type inodeTable struct {
-	cfg *Config
+	cfg     *Config
+	created newFiles
 
 	mu       sync.Mutex
 	byNumber map[ids.Inode]*inode
 	asleep   map[ids.Inode]*fusefs.Slot
-	sweeps   int // that have begun and count
+	evicted  map[ids.Inode]weak.Pointer[inode] // see inodeLock
+	floor    grantFloor
+	sweeps   int // that have begun
 }
 
-// drop evicts an unused inode, or puts it to sleep if the kernel knows it.
-func (it *inodeTable) drop(in *inode) {
+func newInodeTable(cfg *Config) *inodeTable {
+	return &inodeTable{cfg: cfg, created: newFiles{due: make(chan struct{}, 1), keep: keepNew},
+		byNumber: map[ids.Inode]*inode{}, asleep: map[ids.Inode]*fusefs.Slot{}, evicted: map[ids.Inode]weak.Pointer[inode]{}}
+}
+
+// drop evicts an unused inode, or puts it to sleep if the kernel knows it. With early, it ignores sweepsKept.
+func (it *inodeTable) drop(in *inode, early bool) {
 	it.mu.Lock()
 	defer it.mu.Unlock()
-	if in.pins > 0 || it.sweeps-in.had < sweepsKept || it.byNumber[in.ino] != in || !in.mu.TryLock() { // Lock would violate the lock order; retry in the next sweep
+	if in.pins > 0 || it.byNumber[in.ino] != in || !in.mu.TryLock() { // Lock would violate the lock order; retry in the next sweep
 		return
 	}
 	defer in.mu.Unlock()
-	if !in.mayDrop() || in.kernel.lookups > 0 && !in.maySleep() {
+	if !early && !in.dead && it.sweeps-in.had < sweepsKept || !in.mayDrop() || in.kernel.lookups > 0 && !in.maySleep() {
 		return
 	}
 	if in.kernel.lookups > 0 {
 		it.asleep[in.ino] = in.slot
 	}
 	delete(it.byNumber, in.ino)
+	it.floor.raise(in.hold.Epoch(), in.hold.Through())
+	it.evicted[in.ino] = weak.Make(in)
+	in.mu.evictedFrom, in.mu.ino = it, in.ino
+	in.hold.NewLeader() // a takeover would not reach it
+	in.slot, in.kernel.lookups = nil, 0
 }
 
 // getLocked is get for a caller that holds it.mu.
@@ -52,7 +66,11 @@ func (it *inodeTable) getLocked(ino ids.Inode) *inode {
 		in.had = it.sweeps
 		return in
 	}
-	in = &inode{ino: ino, used: clock.Now(), had: it.sweeps}
+	if in = it.evicted[ino].Value(); in == nil {
+		in = &inode{ino: ino}
+	}
+	delete(it.evicted, ino)
+	in.used, in.had, in.floor = clock.Now(), it.sweeps, it.floor // whoever has locked an evicted inode waits for it.mu
 	if s := it.asleep[ino]; s != nil {
 		delete(it.asleep, ino)
 		in.slot, in.kernel.lookups = s, s[inodeLookups].Load()
@@ -194,6 +212,7 @@ func (it *inodeTable) path(in *inode) string {
 
 // add inserts an inode that was created locally.
 func (it *inodeTable) add(in *inode) {
+	it.created.add(newFile{in.ino, in.used})
 	it.mu.Lock()
 	defer it.mu.Unlock()
 	it.byNumber[in.ino] = in
@@ -206,13 +225,12 @@ func (it *inodeTable) all() []*inode {
 	return slices.Collect(maps.Values(it.byNumber))
 }
 
-// beginSweep is all for the sweeper. If the sweep counts, it ages the inodes.
-func (it *inodeTable) beginSweep(counts bool) []*inode {
+// beginSweep is all for the sweeper. It ages the inodes.
+func (it *inodeTable) beginSweep() []*inode {
 	it.mu.Lock()
 	defer it.mu.Unlock()
-	if counts {
-		it.sweeps++
-	}
+	it.sweeps++
+	maps.DeleteFunc(it.evicted, func(_ ids.Inode, p weak.Pointer[inode]) bool { return p.Value() == nil })
 	return slices.Collect(maps.Values(it.byNumber))
 }
 

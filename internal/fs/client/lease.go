@@ -71,6 +71,9 @@ func (lh *leaseHolder) install(in *inode, g server.Grant, attr *meta.Attr, s ses
 		return false
 	}
 	in.enterEpoch(s.Epoch)
+	if in.floor.refuses(s.Epoch, g.Seq) {
+		return in.hold.Has(g.Mode)
+	}
 	out := in.hold.Grant(g.Mode, g.Seq)
 	switch out {
 	case inodestate.Late:
@@ -245,6 +248,9 @@ func (lh *leaseHolder) askLease(ctx context.Context, in *inode, q server.Acquire
 	})
 	in.mu.Lock()
 	in.hold.Answered()
+	if now, _ := lh.sess.Current(); err == nil && now == s {
+		in.floor.admit(r.Grant.Seq)
+	}
 	in.changed()
 	return r, s, err
 }

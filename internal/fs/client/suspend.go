@@ -19,7 +19,7 @@ func (t *Tree) ReleaseLeases(ctx context.Context) {
 	}
 }
 
-// releaseAll keeps the inodes in the table, where they reject late replies with the released grants.
+// releaseAll keeps the inodes in the table.
 func (sw *sweeper) releaseAll(ctx context.Context) {
 	for inodes := range slices.Chunk(sw.inodes.all(), releasesAtOnce) {
 		s, _ := sw.sess.Current()

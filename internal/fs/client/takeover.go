@@ -30,8 +30,10 @@ func (lh *leaseHolder) onTakeover(ctx context.Context, from ids.Node, req []byte
 				in.hold.NewLeader()
 				in.save()
 			}
+			in.floor.seq = 0
 			in.mu.Unlock()
 		}
+		lh.inodes.newLeader() // last, because an eviction before the reset above raises the floor
 	}
 	slices.SortFunc(all, func(a, b numberedInode) int { return cmp.Compare(a.ino, b.ino) })
 	// No lease is granted here until the last one has been reported. A lease that is released meanwhile is either

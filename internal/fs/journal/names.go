@@ -2,6 +2,7 @@ package journal
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -11,6 +12,9 @@ import (
 // Transient returns the inodes that changes of names make and remove again, with nobody to keep
 // them. No other node can ever see these: what was written to them need not be shipped.
 func Transient(names []meta.Op) map[ids.Inode]bool {
+	if !slices.ContainsFunc(names, Unnames) {
+		return nil
+	}
 	links, gone := map[ids.Inode]int{}, map[ids.Inode]bool{}
 	unname := func(op *meta.Op, ino ids.Inode) {
 		if links[ino] == 0 { // not made here
@@ -33,12 +37,15 @@ func Transient(names []meta.Op) map[ids.Inode]bool {
 	return gone
 }
 
+// Unnames reports whether a change takes a name from an inode.
+func Unnames(op meta.Op) bool { return op.Unnames() != 0 }
+
 // Arrange puts changes of names, and the operations of files that are shipped with them, in
 // the order of a log record: one on a new file comes after its creation. Attributes are set
 // before a later change of names has moved the file's ctime, or after all of them, so that
 // this is what programs here have seen.
 func Arrange(names []meta.Op, files []*File) []meta.Op {
-	made := map[ids.Inode][]meta.Op{}
+	made := make(map[ids.Inode][]meta.Op, len(files))
 	for i := range names {
 		if names[i].Kind == meta.OpCreate {
 			made[names[i].Ino] = nil
@@ -76,6 +83,17 @@ func Arrange(names []meta.Op, files []*File) []meta.Op {
 		ops = append(ops, *op)
 	}
 	return ops
+}
+
+// MergeTimes saves an operation for each packed file that was only created and written: the write sets the times.
+func MergeTimes(files []*File) {
+	for _, f := range files {
+		a, ops := &f.Attr, f.Ops
+		if len(ops) == 2 && ops[0].Kind == meta.OpWrite && ops[1].Kind == meta.OpSetAttr && ops[1].Mask == meta.SetMtime &&
+			f.Named == a.Btime && a.Ctime > a.Btime && a.Mtime == a.Ctime {
+			ops[0].Time, f.Ops = a.Ctime, ops[:1]
+		}
+	}
 }
 
 // namesDescribed is how many name changes Describe lists individually.

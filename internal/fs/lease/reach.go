@@ -68,7 +68,7 @@ func (r Reach) Names(dir ids.Inode) bool {
 // WithDirs returns r with directories that the session has leases for writing on.
 func (r Reach) WithDirs(dirs ...ids.Inode) Reach {
 	for _, d := range dirs {
-		if i, ok := slices.BinarySearch(r.Dirs, d); !ok && !r.Many {
+		if i, ok := slices.BinarySearch(r.Dirs, d); !ok && !r.Many && len(r.Dirs) <= MaxRanges {
 			r.Dirs = slices.Insert(slices.Clone(r.Dirs), i, d)
 		}
 	}

@@ -196,3 +196,14 @@ func (t *Tree) Replied(op vfs.Op, ino ids.Inode) {
 		t.below.Replied(op, v.mirror.RemoteOf(ino))
 	}
 }
+
+// Prune implements client.Kernel.
+func (k kernel) Prune(inos []ids.Inode) error {
+	var shown []ids.Inode
+	for _, ino := range inos {
+		if id, ok := k.id(ino); ok {
+			shown = append(shown, id)
+		}
+	}
+	return k.Kernel.Prune(shown)
+}

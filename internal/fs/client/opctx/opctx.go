@@ -71,14 +71,10 @@ func Err(ctx context.Context, why string) error {
 // Progress counts the steps of slow work that operations wait for, such as the blocks of a flush.
 type Progress struct {
 	steps atomic.Uint64
-	slow  atomic.Bool
 }
 
 // Step counts one step.
 func (p *Progress) Step() { p.steps.Add(1) }
-
-// TakeSlow reports whether an operation has been extended after a long wait since the last call.
-func (p *Progress) TakeSlow() bool { return p.slow.Swap(false) }
 
 // Extend restarts the time limit of ctx's operation at every step, until end is called.
 func (p *Progress) Extend(ctx context.Context) (end func()) {
@@ -122,7 +118,6 @@ type operation struct {
 
 	mu    sync.Mutex
 	left  time.Duration
-	spent time.Duration
 	last  time.Time
 	timer *time.Timer // nil before the first wait and after stop
 	over  bool
@@ -201,12 +196,8 @@ func (o *operation) tick() {
 		return
 	}
 	did, now := Ran(o.last)
-	o.spent += did
 	if p := o.progress; p != nil && p.steps.Load() != o.seen {
 		o.seen, o.left, did = p.steps.Load(), Limit, 0
-		if o.spent > Limit/4 {
-			p.slow.Store(true)
-		}
 	}
 	if o.left, o.last = o.left-did, now; o.left <= 0 {
 		o.running.Load().cancel(context.DeadlineExceeded)
