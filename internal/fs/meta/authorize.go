@@ -51,7 +51,7 @@ func (z *Authorizer) Check(op *Op) error {
 	if op.Volume != 0 {
 		return NotPermitted("a client node cannot mount or unmount volumes")
 	}
-	if (op.Kind == OpCreate || op.Kind == OpLink) && reserved(op.Parent, op.Name) || reserved(op.ToParent, op.ToName) {
+	if (op.Kind == OpCreate || op.Kind == OpLink) && Reserved(op.Parent, op.Name) || Reserved(op.ToParent, op.ToName) {
 		return NotPermitted("the name is reserved here")
 	}
 	switch op.Kind {
@@ -76,7 +76,8 @@ func (z *Authorizer) Check(op *Op) error {
 	return NotPermitted(fmt.Sprintf("a client node cannot use operation %d", op.Kind))
 }
 
-func reserved(dir ids.Inode, name string) bool {
+// Reserved reports whether mounts give a name a meaning of their own.
+func Reserved(dir ids.Inode, name string) bool {
 	return name == ProcName && dir == ids.RootInode || name == SnapshotsName && dir == dir.Volume().Root()
 }
 

@@ -129,7 +129,7 @@ func rootInode(v ids.Volume) inode {
 func (s *store) inode(ino ids.Inode) (inode, bool) {
 	var n inode
 	if s.Load(s.Key(tagInode, uint64(ino)), &n) {
-		return n, s.Overlay == nil || s.then().has(&n)
+		return n, s.then() == nil || s.then().has(&n)
 	}
 	if ino == s.volume.Root() {
 		return rootInode(s.volume), true

@@ -1,0 +1,137 @@
+package txfs
+
+import (
+	"maps"
+	"path"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// The kinds of Change.
+const (
+	Added    = "added"
+	Modified = "modified"
+	Deleted  = "deleted"
+	Renamed  = "renamed"
+)
+
+// Change is a difference between the base and the view. Paths start at the file system's root.
+type Change struct{ Kind, Path, From string }
+
+// places has one name for each inode that the transaction has met.
+type places map[ids.Inode]place
+
+// path returns the path of a name in a directory, or of the directory if name is empty. It shortens paths that
+// no system call would accept.
+func (v *View) path(known places, at place) string {
+	names := []string{at.name}
+	for ino, size := at.dir, 0; ino != ids.RootInode; {
+		if vol := v.volumes[ino.Volume()]; vol != nil && ino == vol.id.Root() {
+			ino = vol.entry
+		}
+		p, ok := known[ino]
+		if !ok || size > unix.PathMax {
+			names = append(names, "...")
+			break
+		}
+		ino, names, size = p.dir, append(names, p.name), size+len(p.name)+1
+	}
+	names = append(names, "/")
+	slices.Reverse(names)
+	return path.Join(names...)
+}
+
+func (v *View) basePlaces() places {
+	known := places{}
+	for _, vol := range v.volumes {
+		for at, ino := range vol.names {
+			if ino != 0 {
+				known[ino] = at
+			}
+		}
+	}
+	return known
+}
+
+// Path returns where an inode of the read set is in the base, followed by name.
+func (v *View) Path(ino ids.Inode, name string) string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.path(v.basePlaces(), place{ino, name})
+}
+
+// Refused returns a path that a program has asked for although views omit it, or "".
+func (v *View) Refused() string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.refused.dir == 0 {
+		return ""
+	}
+	return v.path(v.basePlaces(), v.refused)
+}
+
+// Changes lists the net changes after Freeze, directory by directory. A deleted name has its path in the base.
+func (v *View) Changes(emit func(Change) error) error {
+	before, after := v.basePlaces(), places{}
+	now := map[place]ids.Inode{}  // all names that were read or changed
+	left := map[ids.Inode]place{} // a name that an inode has lost
+	for _, vol := range v.volumes {
+		maps.Copy(now, vol.names)
+		for op := range vol.logged {
+			if op.Dirs() != nil {
+				now[place{op.Parent, op.Name}] = 0
+			}
+			if op.Kind == meta.OpRename {
+				now[place{op.ToParent, op.ToName}] = 0
+			}
+		}
+	}
+	order := slices.SortedFunc(maps.Keys(now), place.compare)
+	arrived := map[ids.Inode]place{} // a name that an inode has gained
+	for _, at := range order {
+		vol := v.volumes[at.dir.Volume()]
+		a, err := vol.draft.Lookup(at.dir, at.name)
+		if err != nil && !errs.Has(err, errs.NotFound) {
+			return err
+		}
+		if now[at], after[a.Ino] = a.Ino, at; vol.names[at] != a.Ino {
+			left[vol.names[at]], arrived[a.Ino] = at, at
+		}
+	}
+	err := v.Err()
+	report := func(c Change) {
+		if err == nil {
+			err = emit(c)
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(v.volumes)) {
+		if v.volumes[id].edits[id.Root()] != 0 {
+			report(Change{Kind: Modified, Path: v.path(after, place{dir: id.Root()})})
+		}
+	}
+	for _, at := range order {
+		vol := v.volumes[at.dir.Volume()]
+		was, is := vol.names[at], now[at]
+		vacant := was == 0 || left[was] == at && arrived[was].dir != 0
+		renamed := is != 0 && arrived[is] == at && left[is].dir != 0
+		if was != is && !vacant && (is == 0 || renamed) {
+			report(Change{Kind: Deleted, Path: v.path(before, at)})
+		}
+		if renamed {
+			report(Change{Renamed, v.path(after, at), v.path(before, left[is])})
+		}
+		switch same := renamed || was == is; {
+		case is == 0 || same && vol.edits[is] == 0:
+		case same || !vacant:
+			report(Change{Kind: Modified, Path: v.path(after, at)})
+		default:
+			report(Change{Kind: Added, Path: v.path(after, at)})
+		}
+	}
+	return err
+}
