@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/cli/secretcmd"
 	"github.com/unum-os/unum/internal/cli/servicecmd"
+	"github.com/unum-os/unum/internal/cli/txcmd"
 	"github.com/unum-os/unum/internal/cli/vmcmd"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
@@ -100,7 +101,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)))...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
 		balanceCommand(), powercmd.Command(nodeNames), policyCommand(), simCommand())...)
-	group("files", "Manage files and volumes", volumeCommand(), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(asksLong), lostCommand())
+	group("files", "Manage files and volumes", volumeCommand(), txcmd.Command(exit), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(asksLong), lostCommand())
 	group("offline", "Work without a network", offlinecmd.Commands(exit)...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())

@@ -110,6 +110,8 @@ type Local struct {
 	Net        *Network `cbor:"80,keyasint,omitempty"` // nil: it uses its node's network
 	HasSecrets bool     `cbor:"110,keyasint,omitempty"`
 
+	InTransaction bool `cbor:"140,keyasint,omitempty"`
+
 	// Checkpoints.
 	Every   int64    `cbor:"33,keyasint,omitempty"` // interval in nanoseconds; 0: only on request
 	Saves   uint64   `cbor:"37,keyasint,omitempty"` // number of the latest

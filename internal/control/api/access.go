@@ -103,6 +103,9 @@ var access = map[string]rule{
 
 	Images_Uses_FullMethodName: everyone, // of the caller's own images
 
+	Transactions_Run_FullMethodName:    everyone, // the kernel checks permissions in the view
+	Transactions_Status_FullMethodName: everyone,
+
 	Lost_List_FullMethodName: everyone, // each sees his own
 	Lost_Read_FullMethodName: everyone,
 	Lost_Drop_FullMethodName: everyone,

@@ -41,6 +41,8 @@ type Client struct {
 	Secrets   SecretsClient
 	Schedules SchedulesClient
 
+	Transactions TransactionsClient
+
 	cc   *grpc.ClientConn
 	dial func(context.Context) (net.Conn, error)
 
@@ -86,6 +88,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	c.Images = NewImagesClient(c.cc)
 	c.Volumes, c.Offline = NewVolumesClient(c.cc), NewOfflineClient(c.cc)
 	c.Shares, c.Console = NewSharesClient(c.cc), NewConsoleClient(c.cc)
+	c.Transactions = NewTransactionsClient(c.cc)
 	return c, nil
 }
 

@@ -70,6 +70,9 @@ type Handler func(ctx context.Context, c *Conn, req []byte) error
 
 // Server answers requests on the socket.
 type Server struct {
+	// Admit, if set before Run, may refuse a connection.
+	Admit func(Cred) error
+
 	cfg      Config
 	handlers map[string]Handler
 	http2    func(ctx context.Context, l net.Listener) error // nil: frames only
@@ -224,6 +227,12 @@ func (s *Server) serve(ctx context.Context, h *hall, nc *net.UnixConn) {
 		return
 	}
 	defer s.leave(peer.UID)
+	if s.Admit != nil {
+		if err := s.Admit(peer); err != nil {
+			c.finish(err)
+			return
+		}
+	}
 	nc.SetReadDeadline(time.Now().Add(s.cfg.First))
 	if h != nil {
 		stop := context.AfterFunc(ctx, func() { nc.Close() })

@@ -128,6 +128,8 @@ func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ri
 	} else if a.Again != nil {
 		r.l.Job, r.begun = ids.Job(a.Again.Job), true
 		ev, _ = r.on(ctx, ids.Node(a.Again.Node))
+	} else if err := r.pinTransaction(); err != nil {
+		ev = failed(err)
 	} else if err := r.chooseRoot(); err != nil {
 		ev = failed(err)
 	} else if err := r.chooseNetwork(ctx, peer); err != nil {

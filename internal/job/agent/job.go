@@ -83,7 +83,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 		Local: jobstate.Local{Net: l.Net, Parent: l.Parent, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Limits: l.Limits, Replica: l.Replica},
 	})
 	j.task = m.drivers[l.Driver].NewTask(l.Job, j.dir)
-	j.rec.Local.HasSecrets = len(l.Secrets) > 0
+	j.rec.Local.HasSecrets, j.rec.Local.InTransaction = len(l.Secrets) > 0, l.Transaction != ""
 	return j
 }
 
@@ -127,6 +127,7 @@ func (j *job) conclude(exit driver.Exit, flush bool) {
 	if flush && (status != nil || !j.m.stopping()) { // the last node to stop has no majority to wait for
 		unflushed = j.m.flush(context.Background(), j.from)
 	}
+	inputRead := j.l.Transaction != "" && j.inputRead()
 	var unlaunched *proto.Ending
 	if status != nil {
 		unlaunched = j.closeLog(status.Code)
@@ -143,6 +144,8 @@ func (j *job) conclude(exit driver.Exit, flush bool) {
 		e = j.overMemory(exit)
 	case unlaunched != nil:
 		e = unlaunched
+	case status != nil && status.Stragglers:
+		e = proto.Killed("the command left background processes running, whose work may be incomplete")
 	case status != nil:
 		e = &proto.Ending{State: jobstate.Exited, Code: status.Code, Signal: status.Signal, Text: left, Taken: status.Taken, Peak: status.Peak}
 		if exit.Starved {
@@ -163,6 +166,9 @@ func (j *job) conclude(exit driver.Exit, flush bool) {
 		if unflushed != nil {
 			e = j.restart.unflushed(e, j.m.cfg.Self, unflushed)
 		}
+	}
+	if j.l.Transaction != "" {
+		j.m.cfg.Transactions.Exited(j.l.Transaction, e.State == jobstate.Exited && e.Code == 0 && e.Signal == 0 && !exit.Starved, inputRead)
 	}
 	j.finish(e)
 }

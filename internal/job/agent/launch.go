@@ -19,7 +19,7 @@ import (
 
 // start starts the job's program. It returns nil, or how the attempt ended; nothing is left running then.
 // The changes that a detached job makes to files are recorded in the undo logs.
-func (j *job) start(undo ...ids.Inode) *proto.Ending {
+func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 	m, began := j.m, time.Now()
 	spec := specOf(&j.l)
 	if err := j.addSecrets(spec); err != nil {
@@ -33,6 +33,17 @@ func (j *job) start(undo ...ids.Inode) *proto.Ending {
 	j.supervisor.connect(set)
 	if err := j.startNetwork(); err != nil {
 		return j.startFailed(err)
+	}
+	if err := j.enterTransaction(spec); err != nil {
+		return j.startFailed(err)
+	}
+	if spec.View != nil {
+		defer spec.View.Close()
+		defer func() {
+			if end != nil {
+				m.cfg.Transactions.Exited(j.l.Transaction, false, false)
+			}
+		}()
 	}
 	spec.Check, spec.Remote, spec.Lease = !j.l.Pinned && !j.l.Blind, j.l.TypedOn(j.home) != m.cfg.Self, j.leasedUntil()
 	spec.Program.Env = j.environment()

@@ -35,6 +35,9 @@ import (
 
 // ManagerConfig is what NewManager needs.
 type ManagerConfig struct {
+	// Transactions has the views of unum tx. Nil: there are none.
+	Transactions Transactions
+
 	Self     ids.Node
 	RPC      proto.RPC
 	Registry proto.Registry

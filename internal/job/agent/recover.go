@@ -200,6 +200,8 @@ func (m *Manager) reattach(ctx context.Context, c *socket.Conn, req []byte) erro
 	j.recoverNetwork()
 	if m.remounted() {
 		j.kill(m.killed(m.mountLost()))
+	} else if mt.Record.Local.InTransaction {
+		j.kill(m.killed("its transaction ended with the previous daemon"))
 	}
 	m.cfg.Registry.Put(j.record()) // the earlier daemon may have had no time for that
 	go func() {

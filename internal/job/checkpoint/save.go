@@ -380,6 +380,8 @@ func (m *Service) beginSave(wait context.Context, j Job) (ctx context.Context, d
 		err = errs.E(errs.NotSupported, "", "", "a virtual machine has no checkpoints")
 	case j.Task() == nil:
 		err = migrate.ErrDriver
+	case r.Local.InTransaction:
+		err = migrate.ErrTransaction
 	case r.Local.HasSecrets:
 		err = migrate.ErrSecrets
 	case !r.Spec.Detached:

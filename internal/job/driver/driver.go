@@ -93,6 +93,9 @@ type Spec struct {
 	Incoming []byte     // from Live.Describe: the task does not run, but waits for Receive
 	Files    []*os.File // a process inherits them, from shim.FirstFile on; the caller closes them
 
+	// View is a detached mount that replaces the one at its Name for the task; the caller closes it.
+	View *os.File
+
 	// Lease is when the task must die unless it is renewed, even if the daemon hangs or is gone; 0: never.
 	Lease clock.Instant
 	// Secrets are files for the task alone, by name. They must not reach a disk.
@@ -155,6 +158,7 @@ type Status struct {
 	CPU          int64  // nanoseconds
 	Peak         int64  // bytes of memory
 	Taken        *int64 // bytes of input read, if known
+	Stragglers   bool   // it had a Spec.View and succeeded, but other processes had to be killed
 }
 
 // Handle identifies a task across daemon restarts. The agent stores it with the job. Start times are in

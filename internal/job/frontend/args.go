@@ -200,6 +200,11 @@ func parse(args []string) (o options, help bool, err error) {
 			if has && val == "" || !has && len(args) > 0 && net.ParseIP(args[0]) != nil {
 				err = fmt.Errorf("--net: want --net=IP, or --net alone for an address of the pool")
 			}
+		case "--transaction": // for unum tx
+			if o.ask.Transaction, err = value(); err == nil && o.ask.Transaction == "" {
+				err = fmt.Errorf("--transaction needs a value")
+			}
+			o.ask.Root = jobapi.RootHere
 		case "--name":
 			o.ask.Name, err = value()
 		case "--timeout":

@@ -215,6 +215,8 @@ type Ask struct {
 	Stops bool `cbor:"40,keyasint,omitempty"`
 	// Limit enforces CPUs and Memory.
 	Limit bool `cbor:"41,keyasint,omitempty"`
+	// Transaction is the ID of the caller's open transaction, in whose view the command runs.
+	Transaction string `cbor:"42,keyasint,omitempty"`
 }
 
 // MaxCPUs bounds Ask.CPUs, exclusively.

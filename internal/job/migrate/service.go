@@ -208,10 +208,16 @@ var ErrSuspended = errs.E(errs.NotSupported, "", "", "it is frozen by the queue 
 // ErrSecrets says that a job is never dumped. A checkpoint would take its secrets into snapshots and backups.
 var ErrSecrets = errs.E(errs.NotSupported, "", "", "it has secrets, which must not leave its node's memory")
 
-// immobile returns why the queue, a service, a suspension or its secrets do not let a job migrate, or nil.
+// ErrTransaction says that a job belongs to unum tx.
+var ErrTransaction = errs.E(errs.NotSupported, "", "", "it runs in a transaction, which exists only on its node")
+
+// immobile returns why the queue, a service, a transaction, a suspension or its secrets do not let a job migrate, or nil.
 func immobile(j Source) error {
 	if j.Record().Local.HasSecrets {
 		return ErrSecrets
+	}
+	if j.Record().Local.InTransaction {
+		return ErrTransaction
 	}
 	if b := j.Batch(); b != nil && b.Immobile != "" {
 		return errs.E(errs.NotSupported, "", "", "%s", b.Immobile)

@@ -50,6 +50,8 @@ type Launch struct {
 	Net     *jobstate.Network `cbor:"80,keyasint,omitempty"`  // nil: it uses its node's network
 	Secrets []string          `cbor:"110,keyasint,omitempty"` // names of secrets of its user, or of its service's owner
 
+	Transaction string `cbor:"120,keyasint,omitempty"` // as in jobapi.Ask
+
 	Root *jobstate.Root `cbor:"30,keyasint,omitempty"`
 	// Like, with a Root of the home's: that is for a node only whose own files are not so.
 	Like *jobapi.Likeness `cbor:"31,keyasint,omitempty"`

@@ -102,6 +102,9 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	}
 	err := setup()
 	if err == nil {
+		r.fds, err = s.spec.mountView(r.fds)
+	}
+	if err == nil {
 		if err := s.spec.enter(); err != nil {
 			s.fail(&Failed{Step: StepRoot, Errno: int(errno(err)), Text: err.Error()})
 		}
@@ -604,6 +607,7 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	if s.dir >= 0 {
 		leave(s.dir, e)
 	}
+	e.Stragglers = s.spec.View != "" && ws == 0 && !awaitStragglers()
 	// What the program leaves behind ends with it, before anybody hears of its end.
 	unix.Kill(-1, unix.SIGKILL)
 	for {

@@ -69,6 +69,8 @@ type Spec struct {
 
 	Files int `cbor:"90,keyasint,omitempty"` // the program inherits so many descriptors, the last that come with the spec
 
+	View string `cbor:"140,keyasint,omitempty"` // where to attach the mount that is the first descriptor of the spec
+
 	Job      uint64 `cbor:"13,keyasint,omitempty"` // its number, for who comes through the door
 	Arrives  bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count
 	Terminal int    `cbor:"17,keyasint,omitempty"` // with Arrives: the number of its terminal, if it has one
@@ -136,6 +138,8 @@ type Exited struct {
 	End    int64  `cbor:"4,keyasint,omitempty"` // Unix nanoseconds
 	Taken  *int64 `cbor:"5,keyasint,omitempty"` // bytes of its input that it has read, if that Rewinds
 	Peak   int64  `cbor:"6,keyasint,omitempty"` // bytes of memory that it has had at most
+
+	Stragglers bool `cbor:"7,keyasint,omitempty"` // see awaitStragglers
 }
 
 // Write sends one message on the link.

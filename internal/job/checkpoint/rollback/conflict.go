@@ -127,6 +127,19 @@ func (t *Tree) used(ctx context.Context, req vfs.Request, j *job, ino ids.Inode,
 	})
 }
 
+// Used records a conflict on the logs that mark an inode in a transaction's view. xattr reads that view.
+func (t *Tree) Used(ctx context.Context, ino ids.Inode, xattr func(ids.Inode, string) ([]byte, error)) error {
+	mark, err := xattr(ino, markName)
+	if errs.Has(err, errs.NoData) {
+		return nil
+	}
+	logs := t.untold(mark, nil)
+	if err != nil || len(logs) == 0 {
+		return err
+	}
+	return t.tell(ctx, logs, fmt.Sprintf("%s was used by a transaction on node %v", t.shown(t.lastPath(ino), ino), t.cfg.Self))
+}
+
 // unmarked reports whether it is known that no log is to be told of what j, which may be nil, does to an inode.
 func (t *Tree) unmarked(ino ids.Inode, j *job) bool {
 	mark, known := t.client.KnownTag(ino, markName)

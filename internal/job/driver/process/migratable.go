@@ -92,7 +92,7 @@ func (t *task) Expect(spec *driver.Spec, terminal int) error {
 	t.deferred = jobstate.Limits{MilliCPUs: spec.Limits.MilliCPUs, Urgent: spec.Limits.Urgent}
 	s := t.shimSpec(spec)
 	s.Arrives, s.Terminal = true, terminal
-	return t.give(t.link, s)
+	return t.give(t.link, s, &driver.Spec{})
 }
 
 func (t *task) Restored(program int, cpu time.Duration) {

@@ -121,7 +121,7 @@ func (t *task) Start(spec *driver.Spec) (driver.Started, error) {
 		}
 		s.Deadline = t.extend(spec.Lease)
 		link.SetDeadline(time.Now().Add(driver.StartTimeout))
-		err = t.give(link, s, spec.Files...)
+		err = t.give(link, s, spec)
 		t.connect()
 	} else {
 		t.sending.Lock()
@@ -163,7 +163,7 @@ func (t *task) shimSpec(spec *driver.Spec) *shim.Spec {
 }
 
 // give sends the shim its first spec, with the directory of a detached job.
-func (t *task) give(link *net.UnixConn, s *shim.Spec, inherited ...*os.File) error {
+func (t *task) give(link *net.UnixConn, s *shim.Spec, spec *driver.Spec) error {
 	t.noteBaseline()
 	var files []*os.File
 	if t.dir != "" {
@@ -175,8 +175,11 @@ func (t *task) give(link *net.UnixConn, s *shim.Spec, inherited ...*os.File) err
 		defer dir.Close()
 		files = append(files, dir)
 	}
-	s.Files = len(inherited)
-	return shim.Give(link, shim.ToShim{Spec: s}, append(files, inherited...))
+	if spec.View != nil {
+		s.View, files = spec.View.Name(), append([]*os.File{spec.View}, files...)
+	}
+	s.Files = len(spec.Files)
+	return shim.Give(link, shim.ToShim{Spec: s}, append(files, spec.Files...))
 }
 
 // connect opens the link to renewals, now that the spec has been sent.
@@ -297,7 +300,7 @@ func (t *task) Wait(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.
 }
 
 func status(x *shim.Exited) *driver.Status {
-	return &driver.Status{Code: x.Code, Signal: x.Signal, CPU: x.CPU, Peak: x.Peak, Taken: x.Taken}
+	return &driver.Status{Code: x.Code, Signal: x.Signal, CPU: x.CPU, Peak: x.Peak, Taken: x.Taken, Stragglers: x.Stragglers}
 }
 
 func (t *task) Reap(giveUp <-chan struct{}) time.Duration {

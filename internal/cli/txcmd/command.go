@@ -1,0 +1,253 @@
+// Package txcmd implements the subcommand tx. It holds a transaction through the control API, and runs the command
+// with a child process, unum run, which handles terminals and streams.
+package txcmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/backoff"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/sys/signals"
+)
+
+const (
+	// The random pause before a retry is at most firstPause at first, and that bound doubles up to longestPause.
+	firstPause   = 100 * time.Millisecond
+	longestPause = 3 * time.Second
+)
+
+type options struct {
+	retries      uint
+	dryRun, json bool
+	status       string
+}
+
+// Command returns the subcommand. exit makes an error of an exit code.
+func Command(exit func(int) error) *cobra.Command {
+	var o options
+	cmd := &cobra.Command{Use: "tx [flags] [--] COMMAND [ARG...]", Short: "Run a command whose changes to /unum are all or nothing",
+		Long: `Run a command on this node with a private, consistent view of /unum. If it exits with 0, all
+its changes there become visible and durable at once. Otherwise none does. If something that
+it read or wrote has changed meanwhile, that is a conflict, and nothing changes either.
+
+Files outside /unum are not part of the transaction, nor are those that your shell opens for
+a redirection: write unum tx -- sh -c 'COMMAND >FILE'.
+
+Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (see --status);
+125 if Unum refused or failed; otherwise the command's own.`,
+		Example: `  unum tx -- sed -i s/alpha/beta/ /unum/site/*.conf
+  unum tx --dry-run -- rsync -a --delete build/ /unum/www/
+  unum tx --retry 5 -- sh -c 'cd /unum; echo $(($(cat count) + 1)) >count'`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if cmd.Flags().Changed("status") {
+				return cobra.NoArgs(cmd, args)
+			}
+			return cobra.MinimumNArgs(1)(cmd, args)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			c, err := api.Dial(cmd.Context(), socket.Path())
+			if err != nil {
+				return err
+			}
+			defer c.Close()
+			if len(args) == 0 {
+				code, err := o.showStatus(cmd.Context(), c.Transactions)
+				if err != nil {
+					return err
+				}
+				return exit(code)
+			}
+			r := o.run(cmd.Context(), c.Transactions, args)
+			if err := r.print(&o); err != nil && r.Outcome == dryRun { // otherwise the exit code must tell the outcome
+				return err
+			}
+			if r.signal == syscall.SIGINT || r.signal == syscall.SIGQUIT {
+				frontend.Raise(r.signal, false)
+			}
+			return exit(r.Code)
+		}}
+	f := cmd.Flags()
+	f.SetInterspersed(false)
+	f.UintVar(&o.retries, "retry", 0, "after a conflict, run the command again, up to `N` times")
+	f.BoolVar(&o.dryRun, "dry-run", false, "run the command, list its changes to /unum, and discard them")
+	f.BoolVar(&o.json, "json", false, "print the outcome as JSON; the command's output goes to stderr")
+	f.StringVar(&o.status, "status", "", "run nothing, and tell whether the transaction `ID` has committed")
+	return cmd
+}
+
+// run makes attempts until one ends without a conflict.
+func (o *options) run(ctx context.Context, c api.TransactionsClient, command []string) *result {
+	ctx, sigs := signals.Take(ctx, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2)
+	offset, unseekable := unix.Seek(0, 0, io.SeekCurrent)
+	_, noTerminal := unix.IoctlGetTermios(0, unix.TCGETS)
+	pause := backoff.New(firstPause, longestPause)
+	for n := uint(1); ; n++ {
+		a := attempt{options: o, signals: sigs, result: result{Attempts: n}}
+		a.run(ctx, c, command)
+		r := &a.result
+		if r.Outcome != conflict || n > o.retries {
+			return r
+		}
+		rewound := !r.inputRead || noTerminal == nil
+		if rewound && unseekable == nil {
+			_, err := unix.Seek(0, offset, io.SeekStart)
+			rewound = err == nil
+		}
+		if !rewound {
+			r.Warning = "the command is not retried, because it has consumed its standard input; redirect that from a file"
+			return r
+		}
+		say("%s; retry %d of %d", r.conflict(), n, o.retries)
+		select {
+		case <-time.After(rand.N(pause.Next())):
+		case s := <-sigs:
+			r.interrupt(s)
+			return r
+		}
+	}
+}
+
+// attempt is one transaction.
+type attempt struct {
+	*options
+	result
+	signals <-chan os.Signal
+	stream  api.Transactions_RunClient
+	cancel  context.CancelFunc // ends the stream
+}
+
+func (a *attempt) run(ctx context.Context, c api.TransactionsClient, command []string) {
+	ctx, a.cancel = context.WithCancel(ctx)
+	defer a.cancel()
+	var resp *api.TransactionResponse
+	var err error
+	if a.stream, err = c.Run(ctx); err == nil {
+		resp, err = a.step(api.TransactionRequest_BEGIN)
+	}
+	if err == nil && a.signal == 0 {
+		a.ID = resp.Id
+		err = a.execute(command)
+	}
+	if a.signal != 0 {
+		return
+	}
+	if err != nil {
+		a.fail(err.Error())
+		return
+	}
+	step := api.TransactionRequest_COMMIT
+	if a.Code != 0 {
+		step = api.TransactionRequest_ABORT
+	} else if a.dryRun {
+		step, a.Changes = api.TransactionRequest_DRY_RUN, []change{}
+	}
+	resp, err = a.step(step)
+	switch {
+	case err == nil:
+		a.conclude(resp, step)
+	case step == api.TransactionRequest_COMMIT:
+		a.conclude(&api.TransactionResponse{Outcome: api.TransactionResponse_UNKNOWN, Reason: errs.Line(err)}, step)
+	case a.signal == 0:
+		a.fail(errs.Line(err))
+	}
+}
+
+// step sends a request and returns its last response. A signal cancels it.
+func (a *attempt) step(step api.TransactionRequest_Step) (resp *api.TransactionResponse, err error) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = a.stream.Send(&api.TransactionRequest{Step: step}) // Recv reports why
+		for {
+			if resp, err = a.stream.Recv(); len(resp.GetChanges()) == 0 {
+				return
+			}
+			for _, c := range resp.Changes {
+				a.Changes = append(a.Changes, change{c.Kind, string(c.Path), string(c.From)})
+			}
+		}
+	}()
+	select {
+	case <-done:
+	case s := <-a.signals:
+		a.cancel()
+		<-done
+		a.interrupt(s)
+	}
+	return resp, err
+}
+
+// execute runs the command and sets the exit code. A terminating signal aborts even if the command then succeeds.
+func (a *attempt) execute(command []string) error {
+	files := []*os.File{os.Stdin, os.Stdout, os.Stderr}
+	if a.json {
+		files[1] = os.Stderr
+	}
+	args := append([]string{"unum", "run", "--transaction", a.ID, "--env", "UNUM_TX=" + a.ID, "--"}, command...)
+	child, err := os.StartProcess(frontend.Program, args, &os.ProcAttr{Files: files})
+	if err != nil {
+		return err
+	}
+	var state *os.ProcessState
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		state, err = child.Wait()
+	}()
+	for running := true; running || len(a.signals) > 0; {
+		select {
+		case s := <-a.signals:
+			if s != syscall.SIGUSR1 && s != syscall.SIGUSR2 {
+				a.interrupt(s)
+			}
+			_ = child.Signal(s) // it may have exited
+		case <-done:
+			running = false
+		}
+	}
+	if err != nil || a.signal != 0 {
+		return err
+	}
+	if ws := state.Sys().(syscall.WaitStatus); ws.Signaled() {
+		a.interrupt(ws.Signal())
+	} else {
+		a.Code = ws.ExitStatus()
+	}
+	return nil
+}
+
+// showStatus prints the outcome of an earlier transaction, and returns the exit code.
+func (o *options) showStatus(ctx context.Context, c api.TransactionsClient) (int, error) {
+	resp, err := c.Status(ctx, &api.TransactionStatusRequest{Id: api.Text(o.status)})
+	if err != nil {
+		return jobapi.CodeFailed, err
+	}
+	r := result{ID: o.status, Outcome: unknown, Code: codeUnknown, Reason: resp.Reason}
+	switch resp.Outcome {
+	case api.TransactionResponse_COMMITTED:
+		r.Outcome, r.Code = committed, 0
+	case api.TransactionResponse_ABORTED:
+		r.Outcome, r.Code = aborted, 1
+	}
+	if o.json {
+		return r.Code, r.printJSON()
+	}
+	if r.Reason != "" {
+		say("%s", r.Reason)
+	}
+	_, err = fmt.Println(r.Outcome)
+	return r.Code, err
+}

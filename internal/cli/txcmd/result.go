@@ -1,0 +1,120 @@
+package txcmd
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/job/jobapi"
+)
+
+const (
+	codeUnknown  = 122 // exit code: the transaction may have committed
+	codeConflict = 123 // exit code: nothing has changed, and another attempt may succeed
+)
+
+// The outcomes.
+const (
+	committed = "committed"
+	aborted   = "aborted" // by the command's failure, or a signal
+	conflict  = "conflict"
+	failed    = "failed"
+	unknown   = "unknown"
+	dryRun    = "dry-run"
+)
+
+// result is the output of --json.
+type result struct {
+	ID       string   `json:"id,omitempty"`
+	Outcome  string   `json:"outcome"`
+	Code     int      `json:"exit_code"`
+	Attempts uint     `json:"attempts,omitempty"`
+	Path     string   `json:"path,omitempty"`
+	Reason   string   `json:"reason,omitempty"`
+	Warning  string   `json:"warning,omitempty"`
+	Changes  []change `json:"changes,omitzero"`
+
+	signal    syscall.Signal // that aborted the transaction
+	inputRead bool
+}
+
+type change struct {
+	Kind string `json:"kind"`
+	Path string `json:"path"`
+	From string `json:"from,omitempty"`
+}
+
+func (r *result) fail(reason string) {
+	r.Outcome, r.Code, r.Reason, r.Changes = failed, jobapi.CodeFailed, reason, nil
+}
+
+func (r *result) interrupt(s os.Signal) {
+	r.signal = s.(syscall.Signal)
+	r.Outcome, r.Code, r.Reason = aborted, jobapi.CodeSignal+int(r.signal), "signal: "+s.String()
+}
+
+// conclude takes the daemon's answer to the last step.
+func (r *result) conclude(resp *api.TransactionResponse, step api.TransactionRequest_Step) {
+	r.Path, r.Reason, r.Warning, r.inputRead, r.signal = string(resp.Path), resp.Reason, resp.Warning, resp.InputRead, 0
+	switch resp.Outcome {
+	case api.TransactionResponse_COMMITTED:
+		r.Outcome, r.Code = committed, 0
+	case api.TransactionResponse_CONFLICT:
+		r.Outcome, r.Code = conflict, codeConflict
+	case api.TransactionResponse_FAILED:
+		r.fail(resp.Reason)
+	case api.TransactionResponse_ABORTED:
+		if r.Outcome = dryRun; step != api.TransactionRequest_DRY_RUN {
+			r.Outcome, r.Reason = aborted, fmt.Sprintf("the command exited with code %d", r.Code)
+		}
+	default:
+		r.Outcome, r.Code = unknown, codeUnknown
+	}
+}
+
+func (r *result) conflict() string {
+	return printable.String(fmt.Sprintf("conflict on %s: %s", r.Path, r.Reason))
+}
+
+func say(format string, args ...any) { fmt.Fprintf(os.Stderr, "unum: tx: "+format+"\n", args...) }
+
+func (r *result) print(o *options) error {
+	if r.Outcome != dryRun {
+		signal.Ignore(syscall.SIGPIPE) // a missing reader must not change the exit code
+	}
+	if o.json {
+		return r.printJSON()
+	}
+	if r.Warning != "" {
+		say("%s", printable.String(r.Warning))
+	}
+	switch r.Outcome {
+	case conflict:
+		say("nothing was changed: %s", r.conflict())
+	case aborted, failed:
+		say("nothing was changed: %s", r.Reason)
+	case unknown:
+		say("it is unknown whether the transaction has committed: %s\ntry: unum tx --status %s", r.Reason, r.ID)
+	case dryRun:
+		w := bufio.NewWriter(os.Stdout)
+		for _, c := range r.Changes {
+			if c.From != "" {
+				c.Path = c.From + " -> " + c.Path
+			}
+			fmt.Fprintf(w, "%-8s %s\n", c.Kind, printable.String(c.Path))
+		}
+		return w.Flush()
+	}
+	return nil
+}
+
+func (r *result) printJSON() error {
+	e := json.NewEncoder(os.Stdout)
+	e.SetIndent("", "  ")
+	return e.Encode(r)
+}

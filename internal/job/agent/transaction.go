@@ -1,0 +1,68 @@
+package agent
+
+import (
+	"os"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/job/driver"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/ringbuf"
+)
+
+// Transactions connects jobs with the open transactions of this node.
+type Transactions interface {
+	// Enter makes a sandbox the only job of a local user's transaction. It returns a driver.Spec.View, and a
+	// channel that is closed when the transaction can no longer commit.
+	Enter(id string, uid uint32, sandbox int) (view *os.File, aborted <-chan struct{}, err error)
+	// Exited says that all processes of that job have ended. It must not block.
+	Exited(id string, succeeded, inputRead bool)
+}
+
+// pinTransaction keeps the command of a transaction on this node.
+func (r *run) pinTransaction() error {
+	switch a := r.ask; {
+	case a.Transaction == "":
+		return nil
+	case a.Detach || a.On != "" || a.Root != jobapi.RootHere || r.l.Client != 0:
+		return errs.E(errs.Invalid, "", "", "the command of a transaction runs attached, on the node that holds the transaction, with that node's files")
+	case r.h.cfg.Here.rootOf(r.l.Parent, r.l.UID) != nil:
+		return errs.E(errs.NotSupported, "", "", "a job with another root file system cannot start a transaction").WithRemedy("start the job with --root here")
+	}
+	r.ask.On, r.l.Pinned, r.l.Transaction = r.h.cfg.Self.String(), true, r.ask.Transaction
+	return nil
+}
+
+// enterTransaction gives the job the view of its transaction, if it has one, and ends it with that.
+func (j *job) enterTransaction(spec *driver.Spec) error {
+	if j.l.Transaction == "" {
+		return nil
+	}
+	if j.m.cfg.Transactions == nil {
+		return errs.E(errs.NotSupported, "", "", "it has no transactions")
+	}
+	view, aborted, err := j.m.cfg.Transactions.Enter(j.l.Transaction, j.l.As.Home.UID, j.task.PID())
+	if err != nil {
+		return err
+	}
+	spec.View = view
+	go func() {
+		select {
+		case <-aborted:
+			if !closed(j.over) {
+				j.kill(j.m.killed("its transaction was aborted"))
+			}
+		case <-j.left:
+		}
+	}()
+	return nil
+}
+
+// inputRead reports whether the program may have consumed input that its caller cannot rewind.
+func (j *job) inputRead() bool {
+	p := &j.l.Program
+	read := p.Stdio[0] == jobapi.Pipe && !p.Rewinds
+	if a, attached := j.supervisor.(*attachment); attached && read && p.Peeks {
+		a.streams(func(s *ringbuf.Set) { read = s.Rings[0].Used() > 0 })
+	}
+	return read
+}

@@ -1,0 +1,184 @@
+package txserver
+
+import (
+	"context"
+	"errors"
+	"path"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/tx/txfs"
+)
+
+const (
+	// maxAge bounds the time from a transaction's beginning to its commit.
+	maxAge = 12 * time.Hour
+	// changesPerMessage keeps a response with the longest paths below api.MaxResponse.
+	changesPerMessage = 256
+)
+
+// Run holds one transaction.
+func (s *Server) Run(stream api.Transactions_RunServer) error {
+	if req, err := stream.Recv(); err != nil {
+		return err
+	} else if req.Step != api.TransactionRequest_BEGIN {
+		return errs.E(errs.Invalid, "", "", "the first step must be BEGIN")
+	}
+	resp, err := s.hold(stream)
+	if err != nil {
+		return err
+	}
+	return stream.Send(resp) // the caller's next transaction finds this one's place free
+}
+
+// hold opens a transaction, and returns the last response when it has released everything.
+func (s *Server) hold(stream api.Transactions_RunServer) (*api.TransactionResponse, error) {
+	t, err := s.add(api.LocalPeer(stream.Context()).UID)
+	if err != nil {
+		return nil, err
+	}
+	defer s.remove(t)
+	txn, err := s.cfg.Engine.Begin(stream.Context())
+	if err != nil {
+		return nil, err
+	}
+	defer txn.Close()
+	ctx, cancel := context.WithTimeoutCause(stream.Context(), maxAge, errs.E(errs.Timeout, "", "", "the transaction has run for %v, which is the limit", maxAge))
+	defer cancel()
+	cfg := s.cfg.View
+	cfg.Source, cfg.Memory = txn, func(bytes int) error { return s.resize(t, bytes) }
+	view := txfs.New(ctx, cfg)
+	mount, err := fusefs.ServeDetached(fusefs.Config{Dir: s.cfg.Mount, Tree: s.cfg.Local(view), Log: s.cfg.Log, MaxRequests: maxRequests})
+	if err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	t.id, t.view, t.mount = txn.ID(), view, mount
+	s.mu.Unlock()
+	defer s.unmount(t)
+	if err := stream.Send(&api.TransactionResponse{Id: txn.ID()}); err != nil {
+		return nil, err
+	}
+	return s.conclude(stream, t, txn, awaitStep(ctx, stream)), nil
+}
+
+// exitLimit is how long the job of an aborted transaction may take to die.
+const exitLimit = 2 * time.Second
+
+// unmount ends a transaction's job and then its mount. The job must not go on with errors in place of its files.
+func (s *Server) unmount(t *transaction) {
+	t.view.Close()
+	s.mu.Lock()
+	running, exited := t.sandbox != 0, t.exited
+	t.entered = true
+	s.mu.Unlock()
+	if running {
+		select {
+		case <-exited:
+		case <-time.After(exitLimit):
+		}
+	}
+	if err := t.mount.Close(); err != nil {
+		s.cfg.Log.Warn("cannot release a transaction's mount", "err", err)
+	}
+}
+
+// awaitStep returns the caller's second step, or ABORT if there is none.
+func awaitStep(ctx context.Context, stream api.Transactions_RunServer) api.TransactionRequest_Step {
+	got := make(chan *api.TransactionRequest, 1)
+	go func() { req, _ := stream.Recv(); got <- req }() // ends with the call
+	select {
+	case req := <-got:
+		if step := req.GetStep(); step == api.TransactionRequest_COMMIT || step == api.TransactionRequest_DRY_RUN {
+			return step
+		}
+	case <-ctx.Done():
+	}
+	return api.TransactionRequest_ABORT
+}
+
+// conclude takes the last step.
+func (s *Server) conclude(stream api.Transactions_RunServer, t *transaction, txn Tx, step api.TransactionRequest_Step) *api.TransactionResponse {
+	s.mu.Lock()
+	resp := &api.TransactionResponse{Id: t.id, Outcome: api.TransactionResponse_ABORTED, InputRead: t.inputRead}
+	succeeded := t.succeeded
+	s.mu.Unlock()
+	if p := t.view.Refused(); p != "" {
+		resp.Warning = api.Text(s.shown(p) + " is not available inside a transaction")
+	}
+	err := t.view.Err()
+	switch {
+	case err != nil, step == api.TransactionRequest_ABORT:
+	case !succeeded:
+		err = errs.E(errs.Invalid, "", "", "the command has not succeeded, or one of its processes ran out of memory")
+	case step == api.TransactionRequest_DRY_RUN:
+		err = s.sendChanges(stream, t.view)
+	default:
+		resp.Outcome, err = api.TransactionResponse_COMMITTED, commit(stream.Context(), t.view, txn)
+	}
+	if err == nil {
+		return resp
+	}
+	resp.Outcome, resp.Reason = api.TransactionResponse_FAILED, api.Text(err.Error())
+	if errors.Is(err, ErrUnknown) {
+		resp.Outcome = api.TransactionResponse_UNKNOWN
+	} else if c, is := errors.AsType[*Conflict](err); is {
+		resp.Outcome, resp.Path = api.TransactionResponse_CONFLICT, []byte(s.shown(t.view.Path(c.Ino, c.Name)))
+	}
+	return resp
+}
+
+func commit(ctx context.Context, view *txfs.View, txn Tx) error {
+	if err := view.Freeze(); err != nil {
+		return err
+	}
+	parts, err := view.Parts()
+	if err != nil {
+		return err
+	}
+	return txn.Commit(ctx, parts)
+}
+
+func (s *Server) sendChanges(stream api.Transactions_RunServer, view *txfs.View) error {
+	if err := view.Freeze(); err != nil {
+		return err
+	}
+	var batch []*api.TransactionChange
+	send := func(least int) (err error) {
+		if len(batch) >= least {
+			batch, err = nil, stream.Send(&api.TransactionResponse{Changes: batch})
+		}
+		return err
+	}
+	if err := view.Changes(func(c txfs.Change) error {
+		batch = append(batch, &api.TransactionChange{Kind: c.Kind, Path: []byte(s.shown(c.Path)), From: []byte(s.shown(c.From))})
+		return send(changesPerMessage)
+	}); err != nil {
+		return err
+	}
+	return send(1)
+}
+
+// shown returns a view's path as programs see it. An empty path stays empty.
+func (s *Server) shown(p string) string {
+	if p == "" {
+		return ""
+	}
+	return path.Join(s.cfg.Mount, p)
+}
+
+// Status reports the outcome of an earlier transaction.
+func (s *Server) Status(ctx context.Context, req *api.TransactionStatusRequest) (*api.TransactionResponse, error) {
+	resp := &api.TransactionResponse{Id: req.Id, Outcome: api.TransactionResponse_ABORTED}
+	switch committed, err := s.cfg.Engine.Committed(ctx, req.Id); {
+	case errs.Has(err, errs.Invalid):
+		return nil, err
+	case err != nil:
+		resp.Outcome, resp.Reason = api.TransactionResponse_UNKNOWN, api.Text(errs.Line(err))
+	case committed:
+		resp.Outcome = api.TransactionResponse_COMMITTED
+	}
+	return resp, nil
+}

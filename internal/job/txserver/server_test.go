@@ -1,0 +1,37 @@
+package txserver
+
+import (
+	"testing"
+)
+
+func TestLimits(t *testing.T) {
+	s := New(Config{})
+	add := func(uid uint32, want bool) *transaction {
+		t.Helper()
+		x, err := s.add(uid)
+		if (err == nil) != want {
+			t.Fatalf("user %d, with %d open: %v", uid, len(s.open), err)
+		}
+		return x
+	}
+	a, b, other, third := add(1, true), add(1, true), add(2, true), add(3, true)
+	for i, step := range []struct {
+		x     *transaction
+		bytes int
+		fits  bool
+	}{{a, maxMemoryByUser, true}, {b, 1, false}, {a, maxMemoryByUser, true}, {other, maxMemory - maxMemoryByUser, true}, {third, 1, false}, {a, 1, true}, {third, 1, true}} {
+		if err := s.resize(step.x, step.bytes); (err == nil) != step.fits {
+			t.Errorf("step %d: %v", i, err)
+		}
+	}
+	for range maxOpenByUser - 2 {
+		add(1, true)
+	}
+	add(1, false)
+	for len(s.open) < maxOpen {
+		add(2, true)
+	}
+	add(4, false)
+	s.remove(a)
+	add(1, true)
+}
