@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -14,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/node"
 	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/node/doctor"
+	"github.com/unum-os/unum/internal/node/health"
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
@@ -28,6 +31,7 @@ func examine(ctx context.Context, file string) []doctor.Finding {
 		l = &config.Loaded{Settings: d}
 	}
 	m.Dir, m.Addr, m.JobSubnet = l.Dir, l.Addr, l.JobSubnet
+	m.Disks = slices.DeleteFunc(l.Disks.Add, func(p string) bool { return slices.Contains(l.Disks.Retire, p) })
 	pid, runs, err := daemon.Running(pidPath())
 	switch {
 	case err != nil:
@@ -53,6 +57,12 @@ func askDaemon(ctx context.Context, m *doctor.Machine) {
 	}
 	m.DaemonAddr, m.People = st.Addr, peopleDiffer(st, func(string) bool { return true })
 	m.Mount = st.Mount
+	m.FailedDisks = map[string]string{}
+	for _, c := range st.Conditions {
+		if path, own := strings.CutPrefix(c.Subject, ids.Node(st.Node).String()+":"); own && c.Code == string(health.DiskFailed) {
+			m.FailedDisks[path] = c.Text
+		}
+	}
 	m.Clocks = map[string]time.Duration{}
 	for _, p := range st.Members {
 		m.Client = m.Client || p.Id == st.Node && p.Role == "client"

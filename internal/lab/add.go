@@ -177,7 +177,7 @@ func (s *state) makeDisks(ctx context.Context, nodes []*nodeState) error {
 		wg.Go(func() {
 			slot <- struct{}{}
 			defer func() { <-slot }()
-			failed[i] = s.makeDisk(ctx, n.Name)
+			failed[i] = s.makeDisk(ctx, n)
 		})
 	}
 	wg.Wait()

@@ -30,6 +30,7 @@ type initSpec struct {
 	// The rest is for nodes.
 	Image   string
 	DataDir string
+	Extra   []extraDisk
 	Mount   string
 	Hosts   string // file to show as /etc/hosts
 	Addr    string // address/bits of eth0
@@ -212,7 +213,7 @@ func (s *state) boot(ctx context.Context, nodes []*nodeState, before func() erro
 		}
 		sock.SetUnlinkOnClose(false)
 		b, err := s.spawn(initSpec{
-			Lab: s.Name, Member: n.Name, Cgroups: cg, Image: s.image(n.Name), DataDir: s.DataDir, Mount: s.Mount,
+			Lab: s.Name, Member: n.Name, Cgroups: cg, Image: s.image(n.Name), DataDir: s.DataDir, Extra: s.extraDisks(n), Mount: s.Mount,
 			Hosts: s.hostsFile(n), Addr: fmt.Sprintf("%s/%d", n.Addr, s.Subnet.Bits()), Neighbours: others,
 			Root: n.Root, Program: s.program,
 		}, unix.CLONE_NEWPID|unix.CLONE_NEWNS|unix.CLONE_NEWNET|unix.CLONE_NEWUTS|unix.CLONE_NEWIPC, sock)

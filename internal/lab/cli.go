@@ -122,7 +122,7 @@ processes are killed. No program receives a signal beforehand.`,
 			}),
 		},
 		startCommand(open), restartCommand(open),
-		statusCommand(open), logsCommand(open), addCommand(open), wipeCommand(open), connectCommand(open), loginCommand(open),
+		statusCommand(open), logsCommand(open), addCommand(open), wipeCommand(open), failDiskCommand(open), connectCommand(open), loginCommand(open),
 	)
 	root.AddCommand(faultCommands(open)...)
 	root.AddCommand(suspendCommands(open)...)
@@ -213,6 +213,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 	c.Flags().BoolVar(&cfg.Witness, "witness", false, "add a witness, numbered after the nodes that run jobs")
 	c.Flags().IntVar(&cfg.Clients, "clients", 0, "number of clients, numbered last")
 	c.Flags().StringVar(&cfg.Dir, "dir", "", "directory for disks, logs and state (default "+defaultBase+"/NAME)")
+	c.Flags().IntVar(&cfg.ExtraDisks, "extra-disks", 0, "number of extra data disks of each storage node, mounted at /run/disks/1 and so on")
 	c.Flags().Var(&size, "disk-size", "size of each node's disk; only written data takes up space")
 	c.Flags().StringVar(&cfg.Lend, "lend", "", "make "+workstation+" a workstation that lends itself by this `RULE`, such as idle=30s")
 	c.Flags().StringVar(&cfg.Resources, "resources", "", "what each node offers to the queue, as a `LIST` such as cpus=8,mem=2GiB,gpu=2")

@@ -24,11 +24,21 @@ const (
 
 func (s *state) image(node string) string { return filepath.Join(s.Dir, node, "disk.img") }
 
-// makeDisk makes node's sparse image and a file system in it. Tables are
+// makeDisk makes all of a node's disks.
+func (s *state) makeDisk(ctx context.Context, n *nodeState) error {
+	for _, d := range s.extraDisks(n) { // first: the main image shows that all are complete
+		if err := s.makeImage(ctx, n.Name, d.Image); err != nil {
+			return err
+		}
+	}
+	return s.makeImage(ctx, n.Name, s.image(n.Name))
+}
+
+// makeImage makes a sparse image and a file system in it. Tables are
 // initialised lazily and the journal is small: both are time before first use.
-func (s *state) makeDisk(ctx context.Context, node string) error {
+func (s *state) makeImage(ctx context.Context, node, image string) error {
 	// Under another name until it is whole: an image that is there can be mounted.
-	img := s.image(node) + ".new"
+	img := image + ".new"
 	if err := os.MkdirAll(filepath.Dir(img), 0o755); err != nil {
 		return errs.Wrap(err, "lab: make disk", img)
 	}
@@ -44,7 +54,7 @@ func (s *state) makeDisk(ctx context.Context, node string) error {
 	_, err = tool(ctx, "", "mkfs.ext4", "-q", "-F", "-b", "4096", "-m", "0", "-J", fmt.Sprintf("size=%d", journal),
 		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard", img)
 	if err == nil {
-		err = os.Rename(img, s.image(node))
+		err = os.Rename(img, image)
 	}
 	return errs.Wrap(err, "lab: make disk of", node)
 }
@@ -188,7 +198,16 @@ func (s *state) cutDiskPower(n *nodeState) error {
 	if !n.Ready {
 		return nil // nothing has run on it yet; its disk may not be mounted
 	}
-	path := fmt.Sprintf("/proc/%d/root%s", n.Proc.Pid, s.DataDir)
+	err := shutDownDisk(n, s.DataDir)
+	for _, dir := range s.extraDirs(n) {
+		_ = shutDownDisk(n, dir) // it may have failed or been unmounted
+	}
+	return err
+}
+
+// shutDownDisk shuts down the file system that a node has mounted at dir.
+func shutDownDisk(n *nodeState, dir string) error {
+	path := fmt.Sprintf("/proc/%d/root%s", n.Proc.Pid, dir)
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		if !n.Proc.alive() {
@@ -207,7 +226,7 @@ func (s *state) cutDiskPower(n *nodeState) error {
 	}
 	// Never the machine's own disk: 7 is the loop devices' major number.
 	if st.Type != unix.EXT4_SUPER_MAGIC || unix.Major(dirSt.Dev) != 7 || dirSt.Dev == rootSt.Dev {
-		return errs.E(errs.Invalid, "lab kill", n.Name, "%s is no longer the node's own disk", s.DataDir)
+		return errs.E(errs.Invalid, "lab kill", n.Name, "%s is no longer the node's own disk", dir)
 	}
 	flag := uint32(shutdownNoLogFlush)
 	if _, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), ext4Shutdown, uintptr(unsafe.Pointer(&flag))); e != 0 {

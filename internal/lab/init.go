@@ -188,6 +188,9 @@ func setUpNode(spec initSpec) error {
 	if err := unix.Mount("tmpfs", "/run", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755"); err != nil {
 		return fmt.Errorf("/run: %w", err)
 	}
+	if err := mountExtraDisks(spec.Extra); err != nil {
+		return err
+	}
 	if err := ownUpdatedb(); err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/sched/lend"
+	"github.com/unum-os/unum/internal/store/disks"
 )
 
 // Defaults, and why.
@@ -63,6 +64,7 @@ type Node struct {
 	Token   string     // join token; set for fresh nodes other than the first
 
 	Resources string // as in Config
+	Disks     string // its setting "disks"
 	Lend      string // its setting "lend"; empty: always
 }
 
@@ -100,6 +102,8 @@ type Config struct {
 	Timeout  time.Duration // for the whole of Up
 	Keep     bool          // leave what was made standing when Up fails
 	Progress io.Writer     // one line per step; nil for none
+
+	ExtraDisks int // of each storage node, of DiskSize each
 
 	Roots map[string]string // by node: the directory that it sees as /, and never changes
 
@@ -151,6 +155,9 @@ func (c *Config) fill() error {
 	}
 	if _, err := config.ParseResources(c.Resources); err != nil {
 		return errs.E(errs.Invalid, "lab up", c.Name, "--resources: %v", err)
+	}
+	if c.ExtraDisks < 0 || c.ExtraDisks > disks.MaxExtra {
+		return errs.E(errs.Invalid, "lab up", c.Name, "%d extra disks: want 0 to %d", c.ExtraDisks, disks.MaxExtra)
 	}
 	if c.DiskSize == 0 {
 		c.DiskSize = DefaultDiskSize
@@ -246,7 +253,7 @@ func (s *state) node(name string) (*nodeState, error) {
 
 func (s *state) info(n *nodeState) Node {
 	return Node{
-		Name: n.Name, Kind: n.Kind, Index: n.Index, Addr: n.Addr, DataDir: s.DataDir, Mount: s.Mount,
+		Name: n.Name, Kind: n.Kind, Index: n.Index, Addr: n.Addr, DataDir: s.DataDir, Disks: strings.Join(s.extraDirs(n), ","), Mount: s.Mount,
 		MAC:   macString(s.mac(n.Index)),
 		First: n.Kind == Store && s.founder() == n, Fresh: n.Fresh, Resources: s.Resources, Lend: map[string]string{workstation: s.Lend}[n.Name],
 	}

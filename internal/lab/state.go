@@ -53,23 +53,24 @@ type cut struct {
 
 // state is state.json in the lab's directory.
 type state struct {
-	Version  int
-	Name     string
-	Dir      string
-	Creator  procID
-	Complete bool // Up has ended well
-	DataDir  string
-	Mount    string
-	DiskSize int64
-	Subnet   netip.Prefix
-	Loops    []string // loop devices there were before the first of the labs that stand
-	Switch   procID
-	Nodes    []*nodeState
-	Cuts     []cut
-	Links    map[string]Link   `json:",omitempty"` // what is wrong with a node's cable
-	Relays   map[string]procID `json:",omitempty"`
-	Paused   map[string]string `json:",omitempty"` // pausedNode or pausedDaemon
-	Clocks   map[string]Clock  `json:",omitempty"`
+	Version    int
+	Name       string
+	Dir        string
+	Creator    procID
+	Complete   bool // Up has ended well
+	DataDir    string
+	Mount      string
+	DiskSize   int64
+	ExtraDisks int
+	Subnet     netip.Prefix
+	Loops      []string // loop devices there were before the first of the labs that stand
+	Switch     procID
+	Nodes      []*nodeState
+	Cuts       []cut
+	Links      map[string]Link   `json:",omitempty"` // what is wrong with a node's cable
+	Relays     map[string]procID `json:",omitempty"`
+	Paused     map[string]string `json:",omitempty"` // pausedNode or pausedDaemon
+	Clocks     map[string]Clock  `json:",omitempty"`
 
 	Resources string `json:",omitempty"` // as in Config
 	Lend      string `json:",omitempty"` // as in Config

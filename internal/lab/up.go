@@ -99,7 +99,7 @@ func (l *Lab) build(ctx context.Context, cfg *Config) (*state, error) {
 	}
 	s := &state{
 		Version: plainVersion, Name: cfg.Name, Dir: cfg.Dir, Creator: self, program: cfg.Program,
-		DataDir: cfg.DataDir, Mount: cfg.Mount, DiskSize: cfg.DiskSize, Resources: cfg.Resources, Lend: cfg.Lend, Subnet: subnet, Loops: loopsBefore(cfg.Name),
+		DataDir: cfg.DataDir, Mount: cfg.Mount, DiskSize: cfg.DiskSize, ExtraDisks: cfg.ExtraDisks, Resources: cfg.Resources, Lend: cfg.Lend, Subnet: subnet, Loops: loopsBefore(cfg.Name),
 	}
 	if err := s.save(); err != nil {
 		return s, err
@@ -164,6 +164,9 @@ func (l *Lab) startDaemon(ctx context.Context, n Node) error {
 	argv := l.hooks.Daemon(n)
 	if n.Resources != "" {
 		argv = append(argv, "--resources", n.Resources)
+	}
+	if n.Disks != "" {
+		argv = append(argv, "--disks", n.Disks)
 	}
 	if n.Lend != "" {
 		argv = append(argv, "--lend", n.Lend)

@@ -48,6 +48,8 @@ type Config struct {
 	JobOutput int64
 	// JobSubnet has the addresses of private job networks; zero: the default.
 	JobSubnet netip.Prefix
+	// Disks are the extra data disks to add and to retire.
+	Disks settings.Disks
 	// CacheSize is the limit of the disk cache in bytes.
 	CacheSize int64
 	// Resources overrides or adds to the capacity that the node detects.

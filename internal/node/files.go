@@ -37,7 +37,7 @@ import (
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/diskcache"
-	"github.com/unum-os/unum/internal/store/segment"
+	"github.com/unum-os/unum/internal/store/disks"
 )
 
 // fileParts are the parts of the file system. Only storage nodes have them, except for layout, cache, lost and user.
@@ -45,7 +45,7 @@ type fileParts struct {
 	key      [32]byte // names the blocks
 	layout   *volumes.Layout
 	cache    *diskcache.Cache
-	segments *segment.Store
+	segments *disks.Set
 	blocks   *block.Client
 	space    *volumes.Space
 	gc       *volumes.Collector
@@ -84,8 +84,8 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	if err := dir.AdoptKeptBlocks(); err != nil {
 		return err
 	}
-	if f.segments, err = segment.Open(segment.Config{Dir: dir.Join(datadir.DirBlocks), FS: cfg.FS, Log: n.part("segment")}); err != nil {
-		return dir.DamagedBlocks(err)
+	if f.segments, err = n.openDisks(); err != nil {
+		return err
 	}
 	undo.add(f.segments.Close)
 	f.blocks = block.New(block.Config{Self: n.id, RPC: n.ep, Local: f.segments, DiskCache: f.cache, Key: f.key, Log: n.part("block"),

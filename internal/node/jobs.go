@@ -92,6 +92,7 @@ func (n *Node) runMeter(ctx context.Context) error {
 	return n.job.meter.Run(ctx, func(l policy.Load) {
 		l.Stored = n.fs.space.Stored()
 		l.DiskUsed -= min(l.DiskUsed, uint64(n.fs.cache.Size())) // it yields, so it must not affect placement
+		n.addDisks(&l)
 		n.job.balancer.AddAges(&l)
 		n.job.scheduler.Publish(l)
 	})

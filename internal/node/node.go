@@ -26,6 +26,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/job/dispatch"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/apiserver"
 	"github.com/unum-os/unum/internal/node/catalog"
@@ -166,6 +167,9 @@ func (n *Node) open(undo *cleanup) error {
 				return err
 			}
 		}
+	}
+	if d.Role == state.RoleWitness {
+		dispatch.CollectLoads(n.gossip, n.tracker.Loads(), n.cfg.Log) // for the health of the others' disks
 	}
 	n.shutdown = members.NewShutdown(members.ShutdownConfig{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker,
@@ -358,7 +362,7 @@ func (n *Node) parts() []part {
 	}
 	f, j := &n.fs, &n.job
 	return append(ps, []part{
-		{"blocks", f.blocks.Run}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
+		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.gc.Compact}, {"repair speed", f.reliability.Run},
 		{"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},

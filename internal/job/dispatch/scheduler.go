@@ -52,16 +52,20 @@ type Scheduler struct {
 
 // NewScheduler creates the Scheduler and registers its handlers.
 func NewScheduler(cfg SchedulerConfig) *Scheduler {
-	sc := &Scheduler{cfg: cfg, Processor: runtime.GOARCH}
-	cfg.Gossip.OnBroadcast(TopicLoad, func(from ids.Node, b []byte) {
+	CollectLoads(cfg.Gossip, cfg.Loads, cfg.Log)
+	return &Scheduler{cfg: cfg, Processor: runtime.GOARCH}
+}
+
+// CollectLoads puts the other nodes' load reports into a table.
+func CollectLoads(members *gossip.Members, loads *load.Table, log *slog.Logger) {
+	members.OnBroadcast(TopicLoad, func(from ids.Node, b []byte) {
 		var l policy.Load
 		if err := wire.Unmarshal(b, &l); err != nil || l.Node != from {
-			cfg.Log.Warn("malformed load report", "from", from.String())
+			log.Warn("malformed load report", "from", from.String())
 			return
 		}
-		cfg.Loads.Put(clock.Now(), l)
+		loads.Put(clock.Now(), l)
 	})
-	return sc
 }
 
 // TopicLoad is the gossip topic of a node's policy.Load.

@@ -48,6 +48,7 @@ type Settings struct {
 	Resources queuestate.Amount // what overrides or adds to the detected capacity
 	Lend      lend.Rule
 	Power     Power
+	Disks     Disks
 
 	ConsoleAddr string // host:port; empty: none
 	Gateways    Gateways
@@ -148,6 +149,10 @@ func keys() []key {
 		{"cache-size", "SIZE", "disk space for cached contents of the shared file system; less is used when the disk is nearly full", kindText,
 			func(s *Settings) string { return s.CacheSize.String() },
 			func(s *Settings, v string) error { return s.CacheSize.Set(v) }},
+		disksKey("disks", "mount points of extra data disks; the node uses them until they are retired",
+			func(s *Settings) *[]string { return &s.Disks.Add }),
+		disksKey("retire-disks", "extra data disks to give up, after copying their blocks to the node's other disks",
+			func(s *Settings) *[]string { return &s.Disks.Retire }),
 		{"resources", "NAME=AMOUNT,...", "what this node offers to the queue, such as cpus=8,mem=32GiB,gpu=2,matlab=3; CPUs, memory and GPUs are detected unless given", kindList,
 			func(s *Settings) string { return formatResources(s.Resources) },
 			func(s *Settings, v string) (err error) { s.Resources, err = ParseResources(v); return err }},

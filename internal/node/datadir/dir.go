@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
 	"github.com/unum-os/unum/internal/job/logs/logcopy"
 	"github.com/unum-os/unum/internal/job/shim"
+	"github.com/unum-os/unum/internal/store/disks"
 )
 
 // Dir is a data directory. It need not exist.
@@ -167,7 +168,7 @@ func (dir Dir) purge() error {
 	if err := dir.keepUnpublished(); err != nil {
 		return err
 	}
-	var failed error
+	failed := disks.Wipe(dir.FS, dir.Path, dir.Log)
 	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, FileHosts, FileRepairSpeed, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}

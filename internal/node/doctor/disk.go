@@ -1,14 +1,18 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/store/disks"
 )
 
 // What a node needs of its disk: below the first it refuses writes at once (96
@@ -112,4 +116,25 @@ func measure(ctx context.Context, dir string) ([]time.Duration, error) {
 		}
 	}
 	return took, ctx.Err()
+}
+
+// extraDisks checks the extra data disks. It does not touch failed ones, which may hang.
+func (m *Machine) extraDisks(context.Context) (out []Finding) {
+	paths := slices.AppendSeq(slices.Clone(m.Disks), maps.Keys(m.FailedDisks))
+	slices.Sort(paths)
+	for _, path := range slices.Compact(paths) {
+		f := Finding{Code: "extra-disk", Severity: Wanted, Effect: "the node cannot keep blocks safely there", Remedy: "mount a working local disk there, and restart the node"}
+		var st unix.Statfs_t
+		if text, failed := m.FailedDisks[path]; failed {
+			f.Text = text
+		} else if err := cmp.Or(disks.CheckMounted(path), unix.Statfs(path, &st)); err != nil {
+			f.Text = fmt.Sprintf("%s: %v", path, err)
+		} else if kind := cmp.Or(memory[int64(st.Type)], network[int64(st.Type)]); kind != "" {
+			f.Text = kind + " below " + path
+		} else {
+			f.OK, f.Text = true, fmt.Sprintf("%.1f GiB are free on %s", float64(st.Bavail)*float64(st.Bsize)/(1<<30), path)
+		}
+		out = append(out, f)
+	}
+	return out
 }

@@ -63,6 +63,10 @@ type Machine struct {
 	Addr   string // the setting: host:port, or empty
 	Port   int    // the port if Addr has none
 
+	Disks []string // mount points of the extra data disks
+	// FailedDisks are the daemon's sentences about the disks that it has taken out, by mount point.
+	FailedDisks map[string]string
+
 	JobSubnet netip.Prefix // the setting; zero: its default
 
 	Pid    int   // of the daemon that runs here; 0: none
@@ -90,7 +94,7 @@ func (m *Machine) Examine(ctx context.Context) []Finding {
 	var out []Finding
 	for _, check := range []func(context.Context) []Finding{
 		one(m.settings), one(m.root), one(m.kernel), m.kernelFeatures, one(m.processor), one(m.fuse), one(m.timeout), one(m.passthrough), one(m.namespaces), one(m.cgroups), m.criuAdvice, m.clock,
-		one(m.directory), m.disk, one(m.port), m.networks, one(m.files), one(m.updatedb), m.tools, m.people, m.device, m.service, one(m.daemon),
+		one(m.directory), m.disk, m.extraDisks, one(m.port), m.networks, one(m.files), one(m.updatedb), m.tools, m.people, m.device, m.service, one(m.daemon),
 	} {
 		for _, f := range check(ctx) {
 			if f.OK {

@@ -368,9 +368,7 @@ func (d *decision) members() {
 			d.say(MemberDead, m.ID.String(), remedy, "%s is %s", m.name(), m.silence())
 			continue
 		}
-		if !m.Witness && m.Disk > 0 && m.Free < min(SpaceLeft, max(m.Disk/20, LeastLeft)) {
-			d.say(DiskLow, m.ID.String(), "", "%s has %d MiB free on its data disk, out of %d MiB", m.name(), m.Free>>20, m.Disk>>20)
-		}
+		d.disks(m)
 	}
 }
 

@@ -47,6 +47,8 @@ const (
 	BlocksMissing   Code = "blocks-missing"
 	ChangesLost     Code = "changes-lost"
 	Unpublished     Code = "files-unpublished"
+	DiskFailed      Code = "disk-failed"
+	DiskRetiring    Code = "disk-retiring"
 	DiskLow         Code = "disk-low"
 	ReserveUsed     Code = "reserve-used"
 	NoAuthority     Code = "no-authority"
@@ -99,6 +101,8 @@ var table = []Kind{
 	{BlocksMissing, Warning, "this node lacks copies of blocks that it should have; until it has them, it reads from other nodes", "wait: they are being fetched; if the number does not fall, start the other storage nodes"},
 	{ChangesLost, Warning, "changes made by programs on this node are not in the shared file system: the node was cut off before it could flush them, and has set them aside", "unum lost list on this node, then unum lost restore ID or unum lost drop ID"},
 	{Unpublished, Warning, "files of session volumes could not be published, and did not fit among the lost changes", "as root on this node, move each file to where it belongs, or remove it"},
+	{DiskFailed, Warning, "an extra data disk was taken out: its blocks are fetched again from other nodes", "mount the disk or an empty replacement at that path, or add the path to the setting retire-disks; then restart that node"},
+	{DiskRetiring, Warning, "a disk in the setting retire-disks is not retired yet, or is unknown", "keep the disk mounted until this warning ends; if the node's other disks are full, add one or remove files"},
 	{DiskLow, Warning, "little space is left on a node's disk: writes to the shared file system are refused below 96 MiB", "free space there, or use a larger disk. Removing files from the shared file system frees their space within two minutes, unless a snapshot contains them (unum volume snapshots)"},
 	{ReserveUsed, Warning, "the disk was full, and the space reserved for the Raft logs is in use", "free space on the disk: the daemon stops when its logs cannot be written"},
 	{NoAuthority, Warning, "this voter cannot sign certificates: its copy of the certificate authority's key is missing, damaged or no longer private", "check that it can reach the other voters, from which it fetches the key; if no node has it, restore identity/ca.key from a backup"},

@@ -206,6 +206,9 @@ func TestDecide(t *testing.T) {
 		{"changes held", func(in *Input) { in.Lost, in.LostHeld = 2, 1 }, []string{"changes-lost n1;1 of them in memory only;"}},
 		{"changes dropped", func(in *Input) { in.LostGone = 5000 }, []string{"changes-lost n1;5 KiB more were dropped;"}},
 		{"a disk is low", func(in *Input) { in.Members[1].Free = SpaceLeft - 1 }, []string{"disk-low n2;n2 (b) has 1023 MiB free;"}},
+		{"only the metadata disk is low", func(in *Input) { in.Members[1].PrimaryDisk = 1 << 30 }, []string{"disk-low n2;disk of its data directory;"}},
+		{"a disk has failed", func(in *Input) { in.Members[1].DiskProblems = []DiskProblem{{"/d", true, "why"}} }, []string{"disk-failed n2:/d;disk /d of n2 (b) has failed: why;replacement"}},
+		{"a disk is retiring", func(in *Input) { in.Members[1].DiskProblems = []DiskProblem{{"/d", false, "why"}} }, []string{"disk-retiring n2:/d;retire disk /d: why;mounted"}},
 		{"a small disk is not low", func(in *Input) { in.Members[1].Disk, in.Members[1].Free = 1<<30, 200<<20 }, nil},
 		{"a small disk is low", func(in *Input) { in.Members[1].Disk, in.Members[1].Free = 1<<30, 100<<20 }, []string{"disk-low n2;;unum volume snapshots"}},
 		{"a disk that is not known", func(in *Input) { in.Members[1].Disk, in.Members[1].Free = 0, 0 }, nil},
@@ -303,7 +306,7 @@ func TestTableIsWhole(t *testing.T) {
 		}
 		return string(b)
 	}
-	doc, decide, tests := read(filepath.FromSlash("../../../docs/reference/health.md")), read("decide.go")+read("client.go")+read("services.go")+read("service_network.go"), read("health_test.go")
+	doc, decide, tests := read(filepath.FromSlash("../../../docs/reference/health.md")), read("decide.go")+read("disks.go")+read("client.go")+read("services.go")+read("service_network.go"), read("health_test.go")
 	consts := regexp.MustCompile(`(?m)^\t(\w+)\s+Code = "([a-z-]+)"$`).FindAllStringSubmatch(read("health.go"), -1)
 	if len(consts) != len(table) || len(consts) == 0 {
 		t.Fatalf("%d codes, %d in the table", len(consts), len(table))

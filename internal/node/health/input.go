@@ -33,6 +33,9 @@ type Member struct {
 	Successor ids.Node
 	Free      uint64 // bytes on its disk, as it says
 	Disk      uint64 // size of it; 0: unknown
+	// PrimaryFree and PrimaryDisk are the data directory's part of these, if the member has several disks.
+	PrimaryFree, PrimaryDisk uint64
+	DiskProblems             []DiskProblem
 	// PowerFailure completes a sentence about a member that did not suspend or wake.
 	PowerFailure string
 }

@@ -40,7 +40,7 @@ import (
 	"github.com/unum-os/unum/internal/service/names"
 	"github.com/unum-os/unum/internal/service/proxy"
 	"github.com/unum-os/unum/internal/store/block"
-	"github.com/unum-os/unum/internal/store/segment"
+	"github.com/unum-os/unum/internal/store/disks"
 )
 
 // Config holds the dependencies of a Monitor.
@@ -72,7 +72,7 @@ type Config struct {
 	Lost      *lostfound.Store   // nil on a witness
 
 	// These are nil unless this is a storage node.
-	Segments *segment.Store
+	Segments *disks.Set
 	Blocks   *block.Client
 	Files    *client.Tree
 	FUSE     *fusefs.Mount
@@ -136,6 +136,10 @@ func (mo *Monitor) Conditions() []health.Condition {
 		for _, l := range loads {
 			if l.Node == m.ID {
 				x.Disk, x.Free = l.DiskTotal, l.DiskTotal-min(l.DiskUsed, l.DiskTotal)
+				x.PrimaryDisk, x.PrimaryFree = l.Disks.PrimaryTotal, l.Disks.PrimaryFree
+				for _, p := range l.Disks.Problems {
+					x.DiskProblems = append(x.DiskProblems, health.DiskProblem(p))
+				}
 			}
 		}
 		in.Members = append(in.Members, x)

@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -78,7 +79,12 @@ func Open(dir string) (_ *Dir, err error) {
 		return nil, read(datadir.DirGroups, err)
 	}
 	o.open = append(o.open, o.host)
-	if o.blocks.segs, err = segment.Open(segment.Config{Dir: c.Join(datadir.DirBlocks), FS: c.FS}); err != nil {
+	primary, err := segment.Open(segment.Config{Dir: c.Join(datadir.DirBlocks), FS: c.FS})
+	if err != nil {
+		return nil, err
+	}
+	owner := disks.Owner{Cluster: d.Cluster, Node: d.Node}
+	if o.blocks.segs, err = disks.Open(primary, disks.Config{Dir: dir, Owner: owner, Rescue: true, FS: c.FS, Log: c.Log}); err != nil {
 		return nil, err
 	}
 	o.open = append(o.open, o.blocks.segs)
@@ -153,7 +159,7 @@ func (o *Dir) Export(ctx context.Context, w io.Writer, name, snapshot string, om
 
 // localBlocks reads blocks from one node's disk alone.
 type localBlocks struct {
-	segs *segment.Store
+	segs *disks.Set
 	key  [32]byte
 }
 

@@ -24,6 +24,7 @@ import (
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/node/volumes"
 	"github.com/unum-os/unum/internal/store/block"
+	"github.com/unum-os/unum/internal/store/disks"
 )
 
 // Config holds the dependencies of a Service.
@@ -37,6 +38,7 @@ type Config struct {
 	Layout   *volumes.Layout
 	Volumes  *volumes.Service
 	Blocks   *block.Client
+	Disks    *disks.Set
 }
 
 // Service implements the Reliability service of the control API.
@@ -70,7 +72,8 @@ type report struct {
 func (sv *Service) serveReport(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
 	lost, _ := sv.cfg.Blocks.LostFor()
 	r := report{Placement: sv.cfg.Layout.Current().Sum, Behind: sv.cfg.Blocks.Behind(), Lost: lost > 0, Repair: *sv.measured.Load()}
-	r.Disks = 1
+	extra := sv.cfg.Disks.Extra()
+	r.Disks, r.LargestDisk = uint32(1+extra.Count), extra.Largest
 	return r, nil, nil
 }
 

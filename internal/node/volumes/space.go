@@ -17,8 +17,8 @@ import (
 	"github.com/unum-os/unum/internal/node/replicas"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/diskcache"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/placement"
-	"github.com/unum-os/unum/internal/store/segment"
 )
 
 // SpaceConfig holds the dependencies of a Space.
@@ -29,7 +29,7 @@ type SpaceConfig struct {
 	Replicas *replicas.Set
 	Tracker  *members.Tracker
 	Layout   *Layout
-	Segments *segment.Store
+	Segments *disks.Set
 	Blocks   *block.Client
 	Cache    *diskcache.Cache            // its space counts as free
 	Flush    func(context.Context) error // flushes this node's pending changes

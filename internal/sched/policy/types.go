@@ -87,6 +87,22 @@ type Load struct {
 
 	// Reclaimed says that the machine's owner is using it, so it runs only jobs that were started on it.
 	Reclaimed bool `cbor:"21,keyasint,omitempty" json:"reclaimed,omitempty"`
+
+	Disks Disks `cbor:"22,keyasint,omitzero" json:"-"`
+}
+
+// Disks is what a node with extra data disks reports for health conditions. No price depends on it.
+type Disks struct {
+	PrimaryTotal uint64        `cbor:"1,keyasint,omitempty"` // bytes of the data directory's disk
+	PrimaryFree  uint64        `cbor:"2,keyasint,omitempty"`
+	Problems     []DiskProblem `cbor:"3,keyasint,omitempty"`
+}
+
+// DiskProblem describes a disk that has failed, or else is retiring.
+type DiskProblem struct {
+	Path   string `cbor:"1,keyasint"`
+	Failed bool   `cbor:"2,keyasint,omitempty"`
+	Detail string `cbor:"3,keyasint,omitempty"`
 }
 
 // Count is a resource with a name of which a node has some and a job needs some:

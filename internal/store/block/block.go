@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/diskcache"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -27,8 +28,8 @@ type RPC interface {
 type Config struct {
 	Self  ids.Node
 	RPC   RPC
-	Local *segment.Store // this node's store; nil: it stores nothing
-	Key   [32]byte       // of all volumes
+	Local *disks.Set // this node's store; nil: it stores nothing
+	Key   [32]byte   // of all volumes
 
 	// Placement says which nodes keep a block, dead or alive: another map when that
 	// changes. Alive says whether a node is believed to be. Neither may block.

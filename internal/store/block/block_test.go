@@ -21,6 +21,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -129,7 +130,7 @@ func newCluster(t *testing.T, n int) *cluster {
 
 func (c *cluster) client(tn *testNode) *Client {
 	return New(Config{
-		Self: tn.id, RPC: endpoint{c, tn.id}, Local: tn.store, Key: [32]byte{42},
+		Self: tn.id, RPC: endpoint{c, tn.id}, Local: disks.Single(tn.store), Key: [32]byte{42},
 		Placement: c.placement,
 		Leaving: func() bool {
 			c.mu.Lock()
@@ -787,7 +788,7 @@ func FuzzServe(f *testing.F) {
 	}
 	f.Cleanup(func() { store.Close() })
 	c := &cluster{handlers: map[ids.Node]map[string]handler{}}
-	New(Config{Self: 1, RPC: endpoint{c, 1}, Local: store, Placement: c.placement, Alive: func(ids.Node) bool { return false }})
+	New(Config{Self: 1, RPC: endpoint{c, 1}, Local: disks.Single(store), Placement: c.placement, Alive: func(ids.Node) bool { return false }})
 	f.Fuzz(func(t *testing.T, req, data []byte) {
 		for method, h := range c.handlers[1] {
 			if _, out, err := h(t.Context(), 2, req, data); err == nil && method == MethodHas && len(out) != (len(data)/32+7)/8 {

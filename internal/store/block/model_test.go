@@ -25,6 +25,7 @@ import (
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -180,7 +181,7 @@ func (m *model) boot(d *disk.Mem) {
 	}
 	place := placement.NewMap(placement.Table{Copies: 1, Nodes: []placement.Node{{ID: 1, Weight: 1}}})
 	m.client = New(Config{
-		Self: 1, RPC: endpoint{&cluster{handlers: map[ids.Node]map[string]handler{}}, 1}, Local: m.store, Key: [32]byte{42},
+		Self: 1, RPC: endpoint{&cluster{handlers: map[ids.Node]map[string]handler{}}, 1}, Local: disks.Single(m.store), Key: [32]byte{42},
 		Placement: func() *placement.Map { return place },
 		Alive:     func(ids.Node) bool { return true },
 		Packed:    func(ids.Volume) bool { return m.ops%2 == 0 },

@@ -31,7 +31,7 @@ const (
 
 // scrubbed is what outlives the process.
 type scrubbed struct {
-	Next    uint32    `json:"next"`    // the segment that is to be read, or the first one after it
+	Next    uint64    `json:"next"`    // the segment that is to be read, or the first one after it
 	Read    time.Time `json:"read"`    // when the one before was
 	Ended   time.Time `json:"ended"`   // when all had been read; zero: not yet
 	Damaged uint64    `json:"damaged"` // places, ever
@@ -98,7 +98,7 @@ func (c *Client) scrubs(ctx context.Context) {
 }
 
 // scrub verifies one segment, and has what is damaged fetched from the others.
-func (c *Client) scrub(ctx context.Context, num uint32) error {
+func (c *Client) scrub(ctx context.Context, num uint64) error {
 	last := time.Now()
 	pace := func(bytes int64, err error) error {
 		wait := max(time.Duration(bytes)*time.Second/scrubRate, scrubPart*time.Since(last))

@@ -6,8 +6,14 @@ import (
 	"github.com/unum-os/unum/internal/base/metric"
 )
 
-// Collectors returns what the store counts.
-func (s *Store) Collectors() []prometheus.Collector {
+// Counter is a store, or several.
+type Counter interface {
+	Stats() Stats
+	Free() (int64, error)
+}
+
+// Collectors returns the metrics of s.
+func Collectors(s Counter) []prometheus.Collector {
 	of := func(f func(Stats) float64) func() float64 { return func() float64 { return f(s.Stats()) } }
 	return []prometheus.Collector{
 		metric.Gauge("unum_segment_blocks", "Blocks in the store.", of(func(t Stats) float64 { return float64(t.Blocks) })),

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -187,6 +189,13 @@ func (s *Store) Has(name Name) bool {
 	defer s.mu.RUnlock()
 	_, ok := s.index[name]
 	return ok
+}
+
+// Names lists all blocks.
+func (s *Store) Names() []Name {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return slices.Collect(maps.Keys(s.index))
 }
 
 // Get returns the block's bytes, in buf if they fit into its capacity, else in a

@@ -1,0 +1,325 @@
+package disks
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// machine has the file systems /data, /a and /b in memory, and is the Repairer of its Set.
+type machine struct {
+	*disk.Failing
+	t       *testing.T
+	cfg     Config
+	set     *Set
+	stop    func()
+	devices map[string]uint64
+	free    sync.Map // file system to bytes
+
+	rechecks, asked atomic.Int32
+	whole           atomic.Bool
+}
+
+func (m *machine) Recheck()    { m.rechecks.Add(1) }
+func (m *machine) Whole() bool { m.asked.Add(1); return m.whole.Load() }
+
+func top(path string) string { return "/" + strings.Split(filepath.Clean(path), "/")[1] }
+
+func (m *machine) GetDiskUsage(path string) (vfs.DiskUsage, error) {
+	free, _ := m.free.LoadOrStore(top(path), 100<<30)
+	return vfs.DiskUsage{TotalBytes: 1 << 40, AvailBytes: uint64(free.(int))}, nil
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func newMachine(t *testing.T, add ...string) *machine {
+	m := &machine{Failing: disk.NewFailing(disk.NewMem(), disk.Fault{}), t: t, stop: func() {}, devices: map[string]uint64{"/data": 1, "/a": 2, "/b": 3}}
+	m.cfg = Config{Dir: "/data", Owner: Owner{"c", 1}, Add: add, Reserve: 96 << 20, FS: m, Log: slog.New(slog.DiscardHandler),
+		probeEvery: 5 * time.Millisecond, device: func(p string) (uint64, error) { return m.devices[top(p)], nil }}
+	t.Cleanup(func() { m.stop() })
+	return m
+}
+
+// restart opens and runs the Set, after stopping the last one.
+func (m *machine) restart() error {
+	m.stop()
+	primary, err := segment.Open(segment.Config{Dir: "/data/blocks", FS: m})
+	must(m.t, err)
+	s, err := Open(primary, m.cfg)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = s.Run(ctx, m) })
+	m.set, m.stop = s, sync.OnceFunc(func() { cancel(); wg.Wait(); must(m.t, s.Close()) })
+	return nil
+}
+
+// fault applies f to /a alone.
+func (m *machine) fault(f disk.Fault) {
+	f.At, f.Spare = 1, func(_ disk.Kind, p string) bool { return top(p) != "/a" }
+	m.Set(f)
+}
+
+func (m *machine) exists(path string) bool {
+	is, err := disk.Exists(m, path)
+	must(m.t, err)
+	return is
+}
+
+func (m *machine) awaitProblem(text string) {
+	m.t.Helper()
+	testenv.Await(m.t, text, func() bool { return strings.Contains(fmt.Sprint(m.set.Problems()), text) })
+}
+
+func (m *machine) on(path string) int {
+	return m.set.members[slices.IndexFunc(m.set.members, func(d *member) bool { return d.path == path })].store.Stats().Blocks
+}
+
+const blocks = 200
+
+func block(i int) (segment.Name, []byte) {
+	data := bytes.Repeat(fmt.Append(nil, i, " "), 2000)
+	return sha256.Sum256(data), data
+}
+
+func (m *machine) fill() {
+	m.t.Helper()
+	for i := range blocks {
+		must(m.t, m.set.PutPacked(block(i)))
+	}
+}
+
+// expect checks that all ways of asking agree on which blocks there are.
+func (m *machine) expect(want int) {
+	m.t.Helper()
+	s, got := m.set, 0
+	for i := range blocks {
+		name, data := block(i)
+		read, err := s.Get(name, nil)
+		has := err == nil
+		if has != bytes.Equal(read, data) || has != s.Has(name) || has != s.Claim(name) || has != (s.Size(name) > 0) {
+			m.t.Fatalf("the answers about block %d differ; Get: %v", i, err)
+		}
+		if has {
+			got++
+		}
+	}
+	if got != want {
+		m.t.Fatalf("%d blocks, want %d", got, want)
+	}
+}
+
+func filled(t *testing.T, add ...string) *machine {
+	m := newMachine(t, add...)
+	must(t, m.restart())
+	m.fill()
+	return m
+}
+
+func TestSingleDiskStoresNothingMore(t *testing.T) {
+	m := filled(t)
+	m.expect(blocks)
+	if names, _ := m.List("/data"); !slices.Equal(names, []string{"blocks"}) {
+		t.Errorf("the data directory has %v", names)
+	}
+}
+
+func TestSpreadsByFreeSpace(t *testing.T) {
+	m := newMachine(t, "/a", "/b")
+	m.free.Store("/data", 1<<30) // within its headroom
+	m.free.Store("/b", 500<<30)
+	must(t, m.restart())
+	m.fill()
+	if a := m.on("/a"); m.on("/data") != 0 || a < 5 || a > 70 {
+		t.Errorf("%d, %d and %d blocks, want 0, about 33 and the rest", m.on("/data"), a, m.on("/b"))
+	}
+	if free, _ := m.set.Free(); free < 600<<30 {
+		t.Errorf("%d bytes are free", free)
+	}
+	m.free.Store("/data", 90<<20)
+	if free, _ := m.set.Free(); free > m.cfg.Reserve || m.set.Extra().Free != 0 {
+		t.Errorf("%d bytes are free without room for metadata", free)
+	}
+}
+
+func TestFullDiskStaysIn(t *testing.T) {
+	m := newMachine(t, "/a")
+	must(t, m.restart())
+	m.fault(disk.Fault{Kinds: disk.OpCreate, Err: syscall.ENOSPC})
+	m.fill()
+	m.expect(blocks)
+	if p := m.set.Problems(); p != nil {
+		t.Error(p)
+	}
+}
+
+func TestFailureCostsOneDisk(t *testing.T) {
+	for cause, fail := range map[string]func(*machine){
+		"input/output":      func(m *machine) { m.fault(disk.Fault{Err: syscall.EIO}) },
+		"read-only":         func(m *machine) { m.fault(disk.Fault{Err: syscall.EROFS}) },
+		"no longer mounted": func(m *machine) { must(m.t, m.Remove("/a/unum/disk.json")) },
+	} {
+		t.Run(cause, func(t *testing.T) {
+			m := filled(t, "/a", "/b")
+			lost := m.on("/a")
+			fail(m)
+			m.awaitProblem(cause)
+			m.expect(blocks - lost)
+			testenv.Await(t, "repair is told", func() bool { return m.rechecks.Load() == 1 })
+			m.fill()
+			m.expect(blocks)
+		})
+	}
+}
+
+func TestHangingDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMachine(t, "/a")
+		m.cfg.probeEvery = time.Hour
+		must(t, m.restart())
+		hang := make(chan struct{})
+		defer close(hang)
+		m.fault(disk.Fault{Kinds: disk.OpSync, Do: func() { <-hang }})
+		m.fill()
+		m.expect(blocks)
+		m.awaitProblem("/a true it did not respond")
+		m.stop()
+
+		m = filled(t, "/a")
+		m.stop()
+		m.cfg.probeEvery = time.Hour
+		m.fault(disk.Fault{Kinds: disk.OpRead, Do: func() { <-hang }})
+		must(t, m.restart())
+		m.awaitProblem("/a true it did not respond")
+	})
+}
+
+func TestMissingDiskReturns(t *testing.T) {
+	m := filled(t, "/a", "/b")
+	lost := m.on("/a")
+	m.cfg.Add, m.devices["/a"] = nil, 0 // the manifest remembers both
+	must(t, m.restart())
+	m.awaitProblem("/a true no separate file system")
+	m.expect(blocks - lost)
+	m.fill()
+	m.devices["/a"] = 2
+	must(t, m.restart())
+	if n, _ := m.set.Sweep().Drop(func(segment.Name) bool { return true }); n != lost {
+		t.Errorf("%d second copies dropped, want %d", n, lost)
+	}
+	m.expect(blocks)
+}
+
+func TestScrubAndSweepCoverAllDisks(t *testing.T) {
+	m, seen := filled(t, "/a", "/b"), 0
+	for _, n := range m.set.Numbers() {
+		_, err := m.set.Verify(t.Context(), n, segment.Verifier{Is: func(segment.Name, []byte) bool { seen++; return true }, Pace: func(int64, error) error { return nil }})
+		must(t, err)
+	}
+	if seen != blocks {
+		t.Errorf("%d blocks scrubbed", seen)
+	}
+	w := m.set.Sweep()
+	for i := range 30 {
+		must(t, m.set.Put(block(i)))
+	}
+	w.Drop(func(segment.Name) bool { return false })
+	m.expect(30)
+}
+
+func TestRefusals(t *testing.T) {
+	file := func(name string, v any) func(*machine) {
+		return func(m *machine) {
+			must(t, m.MkdirAll("/b/unum", 0o700))
+			must(t, writeJSON(m, "/b/unum/"+name, v))
+		}
+	}
+	path := func(p string) func(*machine) { return func(m *machine) { m.cfg.Add[1] = p } }
+	for cause, change := range map[string]func(*machine){
+		"not an absolute":           path("b"),
+		"given twice":               path("/a"),
+		"/a/x are nested":           path("/a/x"),
+		"/data are nested":          path("/data/x"),
+		"no separate file system":   path("/c"),
+		"same file system as /a":    func(m *machine) { m.devices["/b"] = 2 },
+		"same file system as /data": func(m *machine) { m.devices["/b"] = 1 },
+		"node n2":                   file(fileMarker, Owner{"c", 2}),
+		"another cluster":           file(fileMarker, Owner{"d", 1}),
+		"cannot unmarshal":          file(fileMarker, 7),
+		"other files":               file("node.json", 7),
+	} {
+		m := newMachine(t, "/a", "/b")
+		change(m)
+		if err := m.restart(); err == nil || !strings.Contains(err.Error(), cause) || m.exists("/a/unum") {
+			t.Errorf("want %q and no change, got %v", cause, err)
+		}
+	}
+}
+
+func TestSuccessorKeepsDisksAndWipesItsOwn(t *testing.T) {
+	m := filled(t, "/a", "/b")
+	m.cfg.Owner.Node = 5
+	must(t, m.restart())
+	m.expect(blocks)
+	m.stop()
+	must(t, writeJSON(m, "/b/unum/disk.json", Owner{"c", 9}))
+	must(t, Wipe(m, "/data", m.cfg.Log))
+	if m.exists("/a/unum") || m.exists("/data/disks.json") || !m.exists("/b/unum/blocks") {
+		t.Error("Wipe must erase this node's disks and no other")
+	}
+}
+
+func TestRetireWaitsForRoom(t *testing.T) {
+	m := filled(t, "/a")
+	stored := m.set.Stats().Bytes
+	m.cfg.Retire = []string{"/a"}
+	m.free.Store("/data", 150<<20)
+	must(t, m.restart())
+	m.awaitProblem("other disks are full")
+	m.expect(blocks)
+	m.free.Store("/data", 10<<30)
+	m.awaitProblem("[]")
+	must(t, m.restart())
+	m.expect(blocks)
+	m.awaitProblem("no such disk")
+	if m.exists("/a/unum/blocks") || m.set.Stats().Bytes != stored {
+		t.Errorf("the disk was not erased, or %d bytes became %d", stored, m.set.Stats().Bytes)
+	}
+}
+
+func TestRetireFailedDiskWaitsForRepair(t *testing.T) {
+	m := filled(t, "/a")
+	m.cfg.Retire, m.devices["/a"] = []string{"/a"}, 0
+	must(t, m.restart())
+	testenv.Await(t, "repair is asked twice", func() bool { return m.asked.Load() > 1 })
+	m.awaitProblem("/a true")
+	m.whole.Store(true)
+	m.awaitProblem("[]")
+	if !m.exists("/a/unum/blocks") {
+		t.Error("the failed disk was erased")
+	}
+}

@@ -1,0 +1,82 @@
+package disks
+
+import (
+	"context"
+	"errors"
+
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// Sweep is a segment.Sweep of all disks.
+type Sweep struct {
+	set    *Set
+	sweeps []*segment.Sweep // by member
+}
+
+// Sweep begins a sweep.
+func (s *Set) Sweep() *Sweep {
+	w := &Sweep{s, make([]*segment.Sweep, len(s.members))}
+	for i, m := range s.members {
+		if m.working() {
+			w.sweeps[i] = m.store.Sweep()
+		}
+	}
+	return w
+}
+
+// Drop ends the sweep. It also drops second copies of needed blocks.
+func (w *Sweep) Drop(needed func(segment.Name) bool) (blocks int, bytes int64) {
+	s := w.set
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, m := range s.members {
+		if m.working() {
+			n, size := w.sweeps[i].Drop(func(name segment.Name) bool { return needed(name) && !s.duplicate(i, name) })
+			blocks, bytes = blocks+n, bytes+size
+		}
+	}
+	return blocks, bytes
+}
+
+// Clean frees the space of dropped blocks on all disks, and returns how many bytes that was.
+func (s *Set) Clean(ctx context.Context) (int64, error) {
+	freed, failed := s.primary.Clean(ctx)
+	for _, m := range s.members[1:] {
+		if !m.writable() {
+			continue
+		}
+		n, err := call(m, 0, func() (int64, error) {
+			n, err := m.store.Clean(ctx)
+			return n, errors.Join(err, m.measure(s.cfg.FS))
+		})
+		freed += n
+		if err != nil && m.working() {
+			failed = errors.Join(failed, err)
+		}
+	}
+	return freed, failed
+}
+
+// Numbers identifies all segments, in ascending order. The upper half of a number is the disk.
+func (s *Set) Numbers() (out []uint64) {
+	for i, m := range s.members {
+		if m.working() {
+			for _, n := range m.store.Numbers() {
+				out = append(out, uint64(i)<<32|uint64(n))
+			}
+		}
+	}
+	return out
+}
+
+// Verify scrubs one of the segments that Numbers returned.
+func (s *Set) Verify(ctx context.Context, num uint64, v segment.Verifier) (segment.Verified, error) {
+	m := s.members[num>>32]
+	return call(m, 0, func() (segment.Verified, error) { return m.store.Verify(ctx, uint32(num), v) })
+}
+
+// Note returns what SetNote has saved.
+func (s *Set) Note() []byte { return s.primary.Note() }
+
+// SetNote saves the scrub's position on the primary disk.
+func (s *Set) SetNote(b []byte) error { return s.primary.SetNote(b) }

@@ -1,0 +1,276 @@
+package disks
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// Config describes a node's extra disks. Paths are clean.
+type Config struct {
+	Dir    string // the data directory
+	Mount  string // of the shared file system, which cannot hold a disk; may be empty
+	Owner  Owner
+	Add    []string // used in addition to those of the manifest
+	Retire []string // emptied and forgotten; overrides Add
+	// Reserve is the free space of the primary disk below which the others' does not count, so that writers stop
+	// before the metadata has no room.
+	Reserve int64
+	// Rescue opens disks wherever they lie, without testing them. FS must keep changes from them.
+	Rescue bool
+	FS     disk.FS
+	Log    *slog.Logger
+
+	// Tests replace these.
+	device                func(string) (uint64, error)
+	probeEvery, hangAfter time.Duration
+}
+
+// Single returns the Set of one store, or nil for nil.
+func Single(primary *segment.Store) *Set {
+	if primary == nil {
+		return nil
+	}
+	m := newMember("")
+	m.primary, m.store = true, primary
+	return &Set{primary: primary, members: []*member{m}}
+}
+
+// Open adds the extra disks to the primary disk's store. The Set owns that store, and closes it if Open fails.
+func Open(primary *segment.Store, cfg Config) (*Set, error) {
+	if cfg.device == nil {
+		cfg.device = deviceOf
+	}
+	cfg.probeEvery, cfg.hangAfter = cmp.Or(cfg.probeEvery, probeEvery), cmp.Or(cfg.hangAfter, hangAfter)
+	s := Single(primary)
+	s.cfg, s.members[0].path = cfg, cfg.Dir
+	if err := s.open(); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+func (s *Set) open() (err error) {
+	if s.known, err = readManifest(s.cfg.FS, s.cfg.Dir); err != nil {
+		return err
+	}
+	if err := s.list(); err != nil || s.single() {
+		return err
+	}
+	if !s.cfg.Rescue {
+		if err := s.checkDevices(); err != nil {
+			return err
+		}
+	}
+	s.eachExtra(func(m *member) error { return m.do(s.cfg.hangAfter, func() error { return s.checkOwner(m) }) })
+	if err := s.refusal(); err != nil { // before any disk is written to
+		return err
+	}
+	s.eachExtra(s.openStore)
+	if err := s.refusal(); err != nil {
+		return err
+	}
+	// Retiring disks come last, so that reads and claims prefer the copies that stay.
+	var staying, retiring []*member
+	before := maps.Clone(s.known)
+	for _, m := range s.members {
+		if !m.primary && m.working() {
+			s.known[m.path] = s.cfg.Owner
+		}
+		if m.retiring {
+			retiring = append(retiring, m)
+		} else {
+			staying = append(staying, m)
+		}
+	}
+	s.members = append(staying, retiring...)
+	if maps.Equal(before, s.known) {
+		return nil
+	}
+	return s.saveManifest()
+}
+
+func (s *Set) saveManifest() error {
+	path := filepath.Join(s.cfg.Dir, fileManifest)
+	return errs.Wrap(writeJSON(s.cfg.FS, path, s.known), "save", path)
+}
+
+// list creates the members: first those of the manifest, so that a conflict is blamed on the new disk.
+func (s *Set) list() error {
+	paths := slices.Sorted(maps.Keys(s.known))
+	for _, p := range s.cfg.Retire {
+		// A misspelt path must not look like a disk that has been retired.
+		if !slices.Contains(paths, p) {
+			s.unknown = append(s.unknown, p)
+		}
+	}
+	for _, p := range s.cfg.Add {
+		if _, known := s.known[p]; known || slices.Contains(s.cfg.Retire, p) {
+			continue
+		}
+		for _, own := range []string{s.cfg.Dir, s.cfg.Mount} {
+			if own != "" && nested(p, own) {
+				return errs.E(errs.Invalid, "add disk", p, "it and %s are nested", own)
+			}
+		}
+		paths = append(paths, p)
+	}
+	if err := CheckPaths(paths); err != nil {
+		return errs.E(errs.Invalid, "add disks", "", "%v", err)
+	}
+	for _, p := range paths {
+		m := newMember(p)
+		m.retiring, m.recorded = slices.Contains(s.cfg.Retire, p), s.known[p]
+		s.members = append(s.members, m)
+	}
+	return nil
+}
+
+// eachExtra runs f for all working extra disks at once, and takes out those for which it fails.
+func (s *Set) eachExtra(f func(*member) error) {
+	var wg sync.WaitGroup
+	for _, m := range s.members[1:] {
+		if m.working() {
+			wg.Go(func() {
+				if err := f(m); err != nil {
+					m.takeOut(err)
+				}
+			})
+		}
+	}
+	wg.Wait()
+}
+
+// refusal returns an error if a new disk is unusable.
+func (s *Set) refusal() error {
+	for _, m := range s.members[1:] {
+		if _, known := s.known[m.path]; !known && !m.working() {
+			return errs.E(errs.Invalid, "add disk", m.path, "%v", context.Cause(m.life)).
+				WithRemedy("mount an unused disk there, or remove the path from the setting disks; then sudo unum up -d")
+		}
+	}
+	return nil
+}
+
+// checkDevices takes out the disks that are not file systems of their own.
+func (s *Set) checkDevices() error {
+	dev, err := s.cfg.device(s.cfg.Dir)
+	if err != nil {
+		return errs.Wrap(err, "stat", s.cfg.Dir)
+	}
+	seen := map[uint64]string{dev: s.cfg.Dir}
+	for _, m := range s.members[1:] {
+		dev, err := call(m, s.cfg.hangAfter, func() (uint64, error) { return mounted(s.cfg.device, m.path) })
+		switch {
+		case err != nil:
+			m.takeOut(err)
+		case seen[dev] != "":
+			m.takeOut(fmt.Errorf("it is the same file system as %s", seen[dev]))
+		default:
+			seen[dev] = m.path
+		}
+	}
+	return nil
+}
+
+// checkOwner accepts an unused disk, this node's, and that of the node which it replaced in the same data directory.
+func (s *Set) checkOwner(m *member) error {
+	found, err := readMarker(s.cfg.FS, m.path)
+	switch {
+	case err != nil:
+		return err
+	case found == Owner{}:
+		return s.checkUnmarked(m)
+	case found.Cluster != s.cfg.Owner.Cluster:
+		return fmt.Errorf("it belongs to another cluster, %q", found.Cluster)
+	case found != s.cfg.Owner && found != m.recorded:
+		return fmt.Errorf("it belongs to node %v", found.Node)
+	}
+	return nil
+}
+
+// checkUnmarked refuses a directory with other files, such as a data directory, which erase would delete.
+func (s *Set) checkUnmarked(m *member) error {
+	if m.retiring {
+		return errors.New("its marker is gone")
+	}
+	dir := filepath.Join(m.path, dirOwn)
+	if exists, err := disk.Exists(s.cfg.FS, dir); !exists {
+		return err
+	}
+	names, err := s.cfg.FS.List(dir)
+	for _, name := range names {
+		if name != dirBlocks && name != fileProbe && name != fileMarker+".new" {
+			return fmt.Errorf("%s already holds other files, such as %q", dir, name)
+		}
+	}
+	return err
+}
+
+// mark makes the disk this node's.
+func (s *Set) mark(m *member) error {
+	d, dir := s.cfg.FS, filepath.Join(m.path, dirOwn)
+	if found, err := readMarker(d, m.path); err != nil || found == s.cfg.Owner {
+		return err
+	}
+	if err := d.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	if err := disk.SyncDir(d, m.path); err != nil {
+		return err
+	}
+	return writeJSON(d, filepath.Join(dir, fileMarker), s.cfg.Owner)
+}
+
+// openStore opens a disk's store. That can take any time, so probes decide whether the disk hangs.
+func (s *Set) openStore(m *member) error {
+	if err := m.do(s.cfg.hangAfter, func() error { return s.mark(m) }); err != nil {
+		return err
+	}
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		m.store, err = call(m, 0, func() (*segment.Store, error) {
+			return segment.Open(segment.Config{Dir: filepath.Join(m.path, dirOwn, dirBlocks), FS: s.cfg.FS, Log: s.cfg.Log})
+		})
+		done <- err
+	}()
+	for {
+		if !s.cfg.Rescue {
+			s.probe(m)
+		}
+		select {
+		case err := <-done:
+			if err != nil {
+				return err
+			}
+			return m.do(s.cfg.hangAfter, func() error { return m.measure(s.cfg.FS) })
+		case <-time.After(s.cfg.probeEvery):
+		}
+	}
+}
+
+// Close closes the stores. It does not wait for disks that are out.
+func (s *Set) Close() error {
+	s.eachExtra(func(m *member) error {
+		if m.store == nil {
+			return nil
+		}
+		return m.do(s.cfg.hangAfter, m.store.Close)
+	})
+	for _, m := range s.members[1:] {
+		m.release()
+	}
+	return s.primary.Close()
+}

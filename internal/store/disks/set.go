@@ -1,0 +1,223 @@
+package disks
+
+import (
+	"bytes"
+	"cmp"
+	"hash/maphash"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// The primary disk's headroom is a quarter of its size. Blocks go there only when all other disks are full.
+const (
+	minHeadroom = 256 << 20 // bytes; more than disk-low asks of a small disk
+	maxHeadroom = 2 << 30   // bytes; twice what disk-low asks of a large disk
+)
+
+// Set is a node's block store. Its methods are those of segment.Store, and may be called concurrently.
+type Set struct {
+	cfg     Config
+	primary *segment.Store
+	members []*member // the primary disk first; fixed after Open
+	unknown []string  // paths of Config.Retire that are not in the manifest
+
+	retirements atomic.Uint64
+
+	mu    sync.Mutex // held while blocks are dropped or a disk is retired
+	known manifest
+}
+
+// buffers hold blocks for calls that may be abandoned. They are reused only after a success.
+var buffers = sync.Pool{New: func() any { return new([segment.MaxData]byte) }}
+
+var seed = maphash.MakeSeed()
+
+func (s *Set) single() bool { return len(s.members) == 1 }
+
+// Has reports whether a working disk has the block.
+func (s *Set) Has(name segment.Name) bool {
+	return slices.ContainsFunc(s.members, func(m *member) bool { return m.has(name) })
+}
+
+// Claim is Has, and keeps the block from the sweep under way.
+func (s *Set) Claim(name segment.Name) bool {
+	return slices.ContainsFunc(s.members, func(m *member) bool { return m.working() && m.store.Claim(name) })
+}
+
+// Size returns the stored length of a block, or 0.
+func (s *Set) Size(name segment.Name) uint32 {
+	for _, m := range s.members {
+		if m.working() {
+			if n := m.store.Size(name); n > 0 {
+				return n
+			}
+		}
+	}
+	return 0
+}
+
+// Forget drops a block that the caller has found to be wrong.
+func (s *Set) Forget(name segment.Name) {
+	for _, m := range s.members {
+		if m.working() {
+			m.store.Forget(name)
+		}
+	}
+}
+
+// Get returns a block, in buf if it fits.
+func (s *Set) Get(name segment.Name, buf []byte) ([]byte, error) {
+	return s.read(name, func(m *member) ([]byte, error) { return s.get(m, (*segment.Store).Get, name, buf) })
+}
+
+// GetUnverified is Get without the checksum.
+func (s *Set) GetUnverified(name segment.Name, buf []byte) ([]byte, error) {
+	return s.read(name, func(m *member) ([]byte, error) { return s.get(m, (*segment.Store).GetUnverified, name, buf) })
+}
+
+// Check verifies a block, bypassing the page cache.
+func (s *Set) Check(name segment.Name, is func(segment.Name, []byte) bool) error {
+	_, err := s.read(name, func(m *member) ([]byte, error) {
+		return nil, m.do(s.cfg.hangAfter, func() error { return m.store.Check(name, is) })
+	})
+	return err
+}
+
+// read tries f on each disk that has the block.
+func (s *Set) read(name segment.Name, f func(*member) ([]byte, error)) ([]byte, error) {
+	if s.single() {
+		return f(s.members[0])
+	}
+	before := s.retirements.Load()
+	var failed error
+	for _, m := range s.members {
+		if !m.has(name) {
+			continue
+		}
+		data, err := f(m)
+		if err == nil {
+			return data, nil
+		}
+		failed = err
+		select {
+		case m.suspect <- struct{}{}:
+		default:
+		}
+	}
+	switch {
+	case s.retirements.Load() != before: // the block may have moved to a disk that was already asked
+		return s.read(name, f)
+	case failed != nil:
+		return nil, failed
+	}
+	return f(s.members[0]) // for its error
+}
+
+func (s *Set) get(m *member, get func(*segment.Store, segment.Name, []byte) ([]byte, error), name segment.Name, buf []byte) ([]byte, error) {
+	if m.primary {
+		return get(m.store, name, buf)
+	}
+	own := buffers.Get().(*[segment.MaxData]byte)
+	data, err := call(m, s.cfg.hangAfter, func() ([]byte, error) { return get(m.store, name, own[:]) })
+	if err != nil {
+		return nil, err
+	}
+	defer buffers.Put(own)
+	return append(buf[:0], data...), nil
+}
+
+// Put stores a block durably on one disk. It fails only if no disk takes it.
+func (s *Set) Put(name segment.Name, data []byte) error {
+	return s.write((*segment.Store).Put, name, data)
+}
+
+// PutPacked is Put with compression.
+func (s *Set) PutPacked(name segment.Name, data []byte) error {
+	return s.write((*segment.Store).PutPacked, name, data)
+}
+
+type putFunc func(*segment.Store, segment.Name, []byte) error
+
+func (s *Set) write(put putFunc, name segment.Name, data []byte) error {
+	if s.single() {
+		return put(s.primary, name, data)
+	}
+	var failed error
+	for _, m := range s.order(name) {
+		if m.primary {
+			if failed = put(m.store, name, data); failed == nil {
+				return nil
+			}
+		} else if s.putExtra(m, put, name, data) == nil {
+			return nil
+		}
+	}
+	return failed
+}
+
+func (s *Set) putExtra(m *member, put putFunc, name segment.Name, data []byte) error {
+	own := buffers.Get().(*[segment.MaxData]byte)
+	copied := append(own[:0], data...)
+	err := m.do(s.cfg.hangAfter, func() error {
+		if err := put(m.store, name, copied); err != nil {
+			return err
+		}
+		return m.measure(s.cfg.FS)
+	})
+	if err == nil {
+		buffers.Put(own)
+	} else if broken(err) {
+		m.takeOut(err)
+	}
+	return err
+}
+
+// order ranks the disks for a block: one that has it, then by rendezvous hashing weighted by free space.
+// Concurrent puts of a block therefore nearly always choose the same disk.
+func (s *Set) order(name segment.Name) []*member {
+	type key struct {
+		name segment.Name
+		disk int
+	}
+	var out []*member
+	score := map[*member]float64{}
+	for i, m := range s.members {
+		if !m.writable() {
+			continue
+		}
+		free := m.free.Load()
+		if m.primary {
+			_ = m.measure(s.cfg.FS) // the put reports a failure
+			free = m.free.Load() - min(max(m.size.Load()/4, minHeadroom), maxHeadroom)
+		}
+		uniform := (float64(maphash.Comparable(seed, key{name, i})>>12) + 0.5) / (1 << 52)
+		score[m] = float64(free) / -math.Log(uniform)
+		if m.store.Has(name) {
+			score[m] = math.Inf(1)
+		}
+		out = append(out, m)
+	}
+	slices.SortFunc(out, func(a, b *member) int { return cmp.Compare(score[b], score[a]) })
+	return out
+}
+
+// duplicate reports whether an earlier disk has an intact copy of disk i's block, as after a failed disk returns.
+func (s *Set) duplicate(i int, name segment.Name) bool {
+	for _, m := range s.members[:i] {
+		if m.retiring || !m.has(name) {
+			continue
+		}
+		kept, err := s.get(m, (*segment.Store).Get, name, nil)
+		if err != nil {
+			continue
+		}
+		if own, err := s.get(s.members[i], (*segment.Store).Get, name, nil); err == nil && bytes.Equal(kept, own) {
+			return true
+		}
+	}
+	return false
+}

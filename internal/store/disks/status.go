@@ -1,0 +1,108 @@
+package disks
+
+import (
+	"context"
+	"errors"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+// Problem describes an extra disk that takes no blocks.
+type Problem struct {
+	Path   string
+	Failed bool   // otherwise it was asked to retire
+	Detail string // the cause, or the state of retiring
+}
+
+// Problems lists the failed and the retiring disks.
+func (s *Set) Problems() (out []Problem) {
+	for _, m := range s.members[1:] {
+		switch cause, stalled := context.Cause(m.life), m.stalled.Load(); {
+		case m.retired.Load():
+		case cause != nil && !errors.Is(cause, errDrained):
+			out = append(out, Problem{m.path, true, errs.Line(cause)})
+		case stalled != nil:
+			out = append(out, Problem{m.path, false, errs.Line(*stalled)})
+		case m.retiring:
+			out = append(out, Problem{m.path, false, "its blocks are being copied"})
+		}
+	}
+	for _, path := range s.unknown {
+		out = append(out, Problem{path, false, "the node has no such disk; correct the setting or remove it"})
+	}
+	return out
+}
+
+// Free returns the bytes that may still be put.
+func (s *Set) Free() (int64, error) {
+	free, err := s.primary.Free()
+	if err != nil || free <= s.cfg.Reserve {
+		return free, err
+	}
+	for _, m := range s.members[1:] {
+		if m.writable() {
+			free += m.free.Load()
+		}
+	}
+	return free, nil
+}
+
+// Extra sums up the working extra disks.
+type Extra struct {
+	Count         int
+	Size, Largest uint64
+	Free          uint64 // their part of Set.Free
+}
+
+// Extra returns what the extra disks add to the primary one.
+func (s *Set) Extra() (e Extra) {
+	for _, m := range s.members[1:] {
+		if m.working() {
+			size := uint64(m.size.Load())
+			e.Count, e.Size, e.Largest = e.Count+1, e.Size+size, max(e.Largest, size)
+		}
+		if m.writable() {
+			e.Free += uint64(m.free.Load())
+		}
+	}
+	if e.Free > 0 {
+		if free, err := s.primary.Free(); err != nil || free <= s.cfg.Reserve {
+			e.Free = 0
+		}
+	}
+	return e
+}
+
+// Stats sums the stores' counts. Disks that are out still add to the counters, which must not fall.
+func (s *Set) Stats() segment.Stats {
+	sum := s.primary.Stats()
+	for _, m := range s.members[1:] {
+		if m.store == nil {
+			continue
+		}
+		st := m.store.Stats()
+		sum.Moved += st.Moved
+		sum.Puts += st.Puts
+		sum.Syncs += st.Syncs
+		sum.Damaged += st.Damaged
+		sum.Recovery = max(sum.Recovery, st.Recovery)
+		if m.working() {
+			sum.Blocks += st.Blocks
+			sum.Bytes += st.Bytes
+			sum.Disk += st.Disk
+			sum.Live += st.Live
+			sum.Segments += st.Segments
+		}
+	}
+	return sum
+}
+
+// Collectors returns the metrics of the whole set.
+func (s *Set) Collectors() []prometheus.Collector {
+	return append(segment.Collectors(s),
+		metric.Gauge("unum_disk_working", "Data disks that work, including that of the data directory.", func() float64 { return float64(1 + s.Extra().Count) }))
+}
