@@ -26,6 +26,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/sessionfs"
 	"github.com/unum-os/unum/internal/fs/snapshot"
+	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/gateway/procfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 	"github.com/unum-os/unum/internal/job/checkpoint/rollback"
@@ -50,6 +51,7 @@ type fileParts struct {
 	space    *volumes.Space
 	gc       *volumes.Collector
 	servers  *server.Servers
+	tx       *tx.Manager
 
 	lost        *lostfound.Store
 	lostChanges *volumes.LostChanges
@@ -115,6 +117,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	f.servers.FoldAfter = cfg.fold
 	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
 	n.replicaAdded(n.replicas.Root())
+	f.tx = f.space.Transactions(n.part("tx"))
 	if f.lost, err = lostfound.Open(cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound")); err != nil {
 		return err
 	}

@@ -330,7 +330,9 @@ func (n *Node) dropCaches(g ids.Group) {
 		return
 	}
 	if v, is := g.Volume(); is {
-		n.fs.tree.Abandon(v, "the cluster was recovered after the loss of its majority")
+		const why = "the cluster was recovered after the loss of its majority"
+		n.fs.tree.Abandon(v, why)
+		n.fs.tx.Interrupt(why)
 	} else {
 		n.job.registry.SetRange(0, 0) // the recovered state may lack the grant
 	}
@@ -364,7 +366,7 @@ func (n *Node) parts() []part {
 	return append(ps, []part{
 		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.gc.Compact}, {"repair speed", f.reliability.Run},
-		{"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
+		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
 		{"control", n.ctl.Run}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"views", f.views.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
@@ -478,7 +480,7 @@ func (n *Node) newMetrics() (*metric.Server, error) {
 	}
 	if n.file.Role == state.RoleStore {
 		cs = slices.Concat(cs, n.fs.segments.Collectors(), n.fs.blocks.Collectors(), n.fs.servers.Collectors(), n.fs.tree.Collectors(), n.fs.mount.Collectors(), n.job.manager.Collectors(),
-			n.shares.Collectors(), n.svc.proxy.Collectors(), n.svc.controller.Collectors(), n.svc.power.Collectors())
+			n.fs.tx.Collectors(), n.shares.Collectors(), n.svc.proxy.Collectors(), n.svc.controller.Collectors(), n.svc.power.Collectors())
 	}
 	if n.file.Role != state.RoleWitness {
 		cs = append(cs, n.fs.cache.Collectors()...)

@@ -30,8 +30,8 @@ type family struct {
 // Close does nothing, because the iterator owns the value that Get has returned.
 func (*family) Close() error { return nil }
 
-// NewBatchReader returns a reader for a state machine's keys, which the caller closes.
-func NewBatchReader(b *pebble.Batch, prefix []byte) *BatchReader {
+// NewBatchReader returns a reader for a state machine's keys, which the caller closes. b may also be a snapshot.
+func NewBatchReader(b pebble.Reader, prefix []byte) *BatchReader {
 	return &BatchReader{Reader: b, prefix: prefix}
 }
 

@@ -83,6 +83,7 @@ func (v View) check(atOnce int, found func(Flaw), more func(keys int) bool) erro
 		return nil
 	}
 	n := v.s.counters()
+	c.transactions(&n)
 	if n.Inodes != inodes {
 		c.say(0, "records %d files and directories, but has %d", n.Inodes, inodes)
 	}

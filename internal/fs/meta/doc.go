@@ -29,6 +29,12 @@
 //	'd' session seq        Results of a command, until acknowledged (CBOR)
 //	'b' session            inode numbers and fence for atomic commands (CBOR)
 //	't' node               the Number of the node's last numbered atomic command (CBOR)
+//	'u' tx                 TxRecord (CBOR); tx is the three numbers of a TxID
+//	'w' tx 0 seq           a chunk of its operations: []Op (CBOR)
+//	'w' tx 1 ino           it holds this inode while it is prepared
+//	'w' tx 2 block         the size of a block that it has stored (CBOR)
+//	'j' tx                 TxOutcome (CBOR)
+//	'f' slot               ring of the TxIDs that have an outcome (CBOR)
 //	'o' ino session        keeper of an orphan
 //	'p' session ino        the same, indexed by session
 //	'l' ino                []Lock, sorted (CBOR)
@@ -67,6 +73,8 @@
 //   - A snapshot contains the inodes that had a name when it was taken, so no orphans.
 //   - WalkBlocks reports every block of the live volume and its snapshots. A block that it has
 //     stopped reporting reappears only if it is written again.
+//   - While a transaction is prepared, no session changes its inodes or retires the volume, and no
+//     snapshot is taken.
 //   - Without snapshots, the state holds no snapshot data.
 //   - Each operation that changes an inode increments its Version and advances its Ctime. A data
 //     change sets Mtime to that Ctime, so Mtime also advances unless a program had set it in the

@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -109,14 +110,14 @@ func DecodeCommand(b []byte) (*Command, error) {
 	}
 	kinds := 0
 	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0 || c.Atomic, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
-		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil} {
+		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil, c.Tx != nil} {
 		if is {
 			kinds++
 		}
 	}
 	switch {
 	case kinds != 1:
-		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate, domain; want one", kinds)
+		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate, domain, transaction; want one", kinds)
 	case c.Open != nil && c.Open.Node == 0:
 		return nil, errs.E(errs.Invalid, "command", "", "session of no node")
 	case c.Rules > Rules:
@@ -130,7 +131,7 @@ func DecodeCommand(b []byte) (*Command, error) {
 	case c.Snapshot != nil && (c.Snapshot.Time > maxTime || c.Snapshot.Time < -maxTime):
 		return nil, errs.E(errs.Invalid, "command", "", "time %d", c.Snapshot.Time)
 	}
-	if err := c.checkAtomic(); err != nil {
+	if err := cmp.Or(c.checkAtomic(), c.checkTx()); err != nil {
 		return nil, err
 	}
 	for i := range c.Fold {
@@ -190,6 +191,13 @@ func (t *txn) command(cmd []byte) *Results {
 			n.Collections++
 		}
 		res = &Results{}
+	case c.Tx != nil:
+		t.rules = c.Rules
+		if res = t.judgeBlocks(c); res == nil {
+			res = t.txStep(c.Tx)
+		}
+	case c.Snapshot != nil && t.known().Prepared != nil:
+		res = committing()
 	case c.Snapshot != nil:
 		res = t.takeSnapshot(c.Snapshot)
 	case c.DropSnapshot != "":
@@ -235,7 +243,7 @@ func (t *txn) batch(c *Command) *Results {
 	}
 	var res Results
 	if c.Seq == 0 { // not remembered: its operations may be done twice
-		if r := t.judgeBlocks(c); r != nil {
+		if r := cmp.Or(t.judgeBlocks(c), t.checkHolds(c)); r != nil {
 			return r
 		}
 		if r := t.keepAhead(c); r != nil {
@@ -258,7 +266,7 @@ func (t *txn) batch(c *Command) *Results {
 		r.Index = t.index
 		return r
 	}
-	if r := t.judgeBlocks(c); r != nil { // and not remembered: it can come again, with blocks that are stored anew
+	if r := cmp.Or(t.judgeBlocks(c), t.checkHolds(c)); r != nil { // and not remembered: it can come again, with blocks that are stored anew
 		return r
 	}
 	if r := t.keepAhead(c); r != nil { // likewise
@@ -282,7 +290,7 @@ func (t *txn) batch(c *Command) *Results {
 
 // judgeBlocks refuses a command that names blocks which may be gone.
 func (t *txn) judgeBlocks(c *Command) *Results {
-	names := len(c.Fold) > 0 || c.Relocate != nil || slices.ContainsFunc(c.Ops, func(op Op) bool {
+	names := len(c.Fold) > 0 || c.Relocate != nil || c.Tx != nil && c.Tx.Step == TxPin || slices.ContainsFunc(c.Ops, func(op Op) bool {
 		return slices.ContainsFunc(op.Extents, func(e Extent) bool { return e.Block != nil })
 	})
 	if !names {

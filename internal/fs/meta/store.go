@@ -33,6 +33,10 @@ const (
 	tagRetained = 'h'
 	tagAtomic   = 'b'
 	tagCommit   = 't'
+	tagTx       = 'u'
+	tagStaged   = 'w'
+	tagOutcome  = 'j'
+	tagDecided  = 'f'
 )
 
 // clearOneByOne is how many keys are deleted singly before a range tombstone is
@@ -103,6 +107,11 @@ type counters struct {
 	Remains uint64    `cbor:"9,keyasint,omitempty"` // how many inodes are to be taken apart
 
 	Relocations uint64 `cbor:"10,keyasint,omitempty"` // how many Relocate commands were applied
+
+	// As in TxCounts.
+	Prepared *TxID  `cbor:"11,keyasint,omitempty"`
+	Outcomes uint64 `cbor:"12,keyasint,omitempty"`
+	Commits  uint64 `cbor:"13,keyasint,omitempty"`
 }
 
 // session is the record of an open session.

@@ -267,7 +267,7 @@ func (r *Result) AttrOf(ino ids.Inode) *Attr {
 }
 
 // Command is one entry of a volume's log. Exactly one of Open, End, Ops, Barrier, Reach,
-// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate, Domain.
+// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate, Domain, Tx.
 type Command struct {
 	Open *OpenSession `cbor:"1,keyasint,omitempty"`
 	End  ids.Session  `cbor:"2,keyasint,omitempty"`
@@ -319,6 +319,8 @@ type Command struct {
 	Number uint64 `cbor:"22,keyasint,omitempty"`
 	// Fence aborts the session's atomic commands that have a lower Seq and arrive after this one.
 	Fence bool `cbor:"23,keyasint,omitempty"`
+	// Tx is a step of a transaction.
+	Tx *TxCommand `cbor:"24,keyasint,omitempty"`
 	// User limits Ops to this user's rights. The leader sets it for the sessions of client nodes.
 	User *User `cbor:"30,keyasint,omitempty"`
 }
@@ -360,7 +362,7 @@ const MaxReserved = 1 << 16
 // Rules are today's: whatever makes an operation do something else than before adds
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
-// the first release; 2 add lock domains, atomic commands, the users of client nodes and the boundary of ImagesName.
+// the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
 const Rules = 2
 
 // Reach says where the leases of one session can be, that of the leader's own

@@ -264,12 +264,15 @@ func (v View) Stat() (u Usage, err error) {
 // snapshots, those being dropped included, until it returns false. A block comes once
 // for each extent that names it; need is how many of its bytes that extent relies on:
 // it is at least so long. The view's reader has to give one moment: while a snapshot is
-// dropped, what names a block moves.
+// dropped, what names a block moves. The blocks of unfinished transactions come first.
 func (v View) WalkBlocks(fn func(name ids.BlockName, need uint32) bool) error {
+	if more, err := v.s.walkPins(fn); err != nil || !more {
+		return err
+	}
 	return v.WalkExtents(func(_ ids.Inode, e *Extent) bool { return fn(*e.Block, e.From+e.Len) })
 }
 
-// WalkExtents is WalkBlocks with the extents themselves and their files.
+// WalkExtents is WalkBlocks with the extents themselves and their files, and without transactions.
 func (v View) WalkExtents(fn func(ino ids.Inode, e *Extent) bool) (err error) {
 	defer kv.Catch(&err)
 	v.s.Overlay = nil

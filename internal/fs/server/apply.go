@@ -85,6 +85,9 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 		}
 		l.mu.Unlock()
 		held = nil
+		if err := l.awaitHold(ctx, inos...); err != nil {
+			return ApplyReply{}, err
+		}
 		again, err := s.resolve(l, q)
 		if err != nil {
 			return ApplyReply{}, err
@@ -202,7 +205,7 @@ func subset(a, b []ids.Inode) bool {
 func (l *leadership) claimFree(inos []ids.Inode, by ids.Session, held []lease.Held) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.barrier(Write, inos) != nil {
+	if l.barrier(Write, inos) != nil || l.held(inos...) {
 		return 0
 	}
 	l.ticket++
@@ -230,7 +233,7 @@ func (l *leadership) unclaim(ticket uint64) {
 // fills in which children its names lead to now.
 func (s *Server) resolve(l *leadership, q *ApplyRequest) ([]ids.Inode, error) {
 	if slices.ContainsFunc(q.Ops, func(op meta.Op) bool { return op.Kind == meta.OpSetXattr }) {
-		if err := s.cfg.State.xattrsFit(q.Ops); err != nil {
+		if err := s.cfg.State.xattrsFit(slices.Values(q.Ops)); err != nil {
 			return nil, err
 		}
 	}

@@ -62,7 +62,7 @@ func (l *leadership) leaseMany(ctx context.Context, s ids.Session, inos []ids.In
 	l.mu.Lock()
 	ss, now := l.sessions[s], clock.Now()
 	for _, ino := range inos {
-		if ss == nil || ss.away || l.namedBy(s, ino) || l.changes.Shared(now, s, ino) || l.barrier(Read, []ids.Inode{ino}) != nil {
+		if ss == nil || ss.away || l.held(ino) || l.namedBy(s, ino) || l.changes.Shared(now, s, ino) || l.barrier(Read, []ids.Inode{ino}) != nil {
 			continue
 		}
 		l.ticket++

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"iter"
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -37,12 +38,16 @@ func (s *Server) commit(ctx context.Context, l *leadership, q *ApplyRequest) (Ap
 	if err := meta.CheckAtomic(c.Guards, q.Ops); err != nil {
 		return ApplyReply{}, err
 	}
-	claim, err := l.claimMany(ctx, q.Session, commitInodes(c.Guards, q.Ops))
+	inos := commitInodes(c.Guards, q.Ops)
+	if err := l.awaitHold(ctx, inos...); err != nil {
+		return ApplyReply{}, err
+	}
+	claim, err := l.claimMany(ctx, q.Session, inos)
 	if err != nil {
 		return ApplyReply{}, err
 	}
 	defer func() { l.unclaim(claim) }()
-	if err := s.cfg.State.commitFits(q.Ops, c.Quota); err != nil {
+	if err := s.cfg.State.Fits(slices.Values(q.Ops), c.Quota); err != nil {
 		return ApplyReply{}, err
 	}
 	if err := l.created(ctx, q); err != nil {
@@ -118,8 +123,8 @@ func (l *leadership) claimMany(ctx context.Context, by ids.Session, inos []ids.I
 	return e.Ticket, err
 }
 
-// commitFits refuses operations that would exceed the quota, or the limit on an inode's extended attributes.
-func (s State) commitFits(ops []meta.Op, quota uint64) error {
+// Fits refuses operations that would exceed the quota, or the limit on an inode's extended attributes.
+func (s State) Fits(ops iter.Seq[meta.Op], quota uint64) error {
 	if err := s.xattrsFit(ops); err != nil || quota == 0 {
 		return err
 	}
@@ -136,11 +141,10 @@ func (s State) commitFits(ops []meta.Op, quota uint64) error {
 
 // growth returns an upper bound on the bytes that a commit adds to the volume's named files. Content that
 // it overwrites, truncates or removes is credited, so a file can be replaced in a full volume.
-func (s State) growth(ops []meta.Op) (uint64, error) {
+func (s State) growth(ops iter.Seq[meta.Op]) (uint64, error) {
 	var before, after uint64
 	files := map[ids.Inode]*meta.Attr{}
-	for i := range ops {
-		op := &ops[i]
+	for op := range ops {
 		ino := op.Ino
 		if op.Kind == meta.OpRename {
 			ino = op.ToIno

@@ -21,7 +21,8 @@
 //   - A quorum confirms each renewal after it arrives (Confirm). A session renewed by a deposed
 //     leader therefore ends at most Term after an instant that the successor knows (Replica.Sole).
 //   - Reads never queue behind a mutation that waits for recalls. They are answered from the
-//     applied state, without a lease.
+//     applied state, without a lease. The exception is a prepared transaction (tx_hold.go), whose
+//     coordinator therefore waits only briefly for recalls.
 //
 // Reads need no quorum round: a reply is used only within a session, and a new leader changes
 // nothing that a session may have been told while that session can still be alive.

@@ -149,6 +149,9 @@ func (l *leadership) grantIfFree(s ids.Session, ino ids.Inode, m Mode) Grant {
 // directory that others are changing: they do so in the log, and the applied state is an
 // answer at once.
 func (l *leadership) lease(ctx context.Context, s ids.Session, ino ids.Inode, m Mode) (Grant, error) {
+	if err := l.awaitHold(ctx, ino); err != nil {
+		return Grant{}, err
+	}
 	g, err := l.leaseOrNone(ctx, s, ino, m)
 	if err == nil && g.Mode == None {
 		err = l.upToDate(ctx, s, ino)

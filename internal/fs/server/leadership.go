@@ -24,6 +24,7 @@ type leadership struct {
 	end   context.CancelCauseFunc
 	ready chan struct{}
 	wg    sync.WaitGroup
+	tx    txState
 
 	mu       sync.Mutex
 	over     bool // requests start nothing more

@@ -24,7 +24,7 @@ import (
 // offer gives a lease with an answer, if nobody is in the way, nor may be. The caller
 // holds l.mu.
 func (l *leadership) offer(s ids.Session, ino ids.Inode, m Mode) Grant {
-	if ss := l.sessions[s]; l.barrier(m, []ids.Inode{ino}) != nil || ss == nil || ss.away {
+	if ss := l.sessions[s]; l.barrier(m, []ids.Inode{ino}) != nil || ss == nil || ss.away || l.held(ino) {
 		return Grant{Ino: ino}
 	}
 	return l.grantIfFree(s, ino, m)

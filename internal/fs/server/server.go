@@ -149,6 +149,10 @@ func Serve(p Peers, of func(ids.Group) *Server) {
 	handle(p, of, MethodCollect, (*Server).collect)
 	handle(p, of, MethodSnapshot, (*Server).snapshot)
 	handle(p, of, MethodDropSnapshot, (*Server).dropSnapshot)
+	handle(p, of, MethodTxFlush, (*Server).txFlush)
+	handle(p, of, MethodTxRecall, (*Server).txRecall)
+	handle(p, of, MethodTxPrepare, (*Server).txPrepare)
+	handle(p, of, MethodTxStep, (*Server).txStep)
 }
 
 // handle binds a typed method: the server is that of the group in the request.
@@ -163,7 +167,7 @@ func handle[Q any, R any](p Peers, of func(ids.Group) *Server, method string, f 
 		if s == nil {
 			return nil, nil, notServed(method, g)
 		}
-		r, err := f(s, ctx, from, &q)
+		r, err := isolated(ctx, s, &q, func() (R, error) { return f(s, ctx, from, &q) })
 		if err != nil {
 			return nil, nil, forClient(method, err)
 		}

@@ -33,7 +33,11 @@ func (s *Server) snapshot(ctx context.Context, _ ids.Node, q *SnapshotRequest) (
 	if r.Snapshot, err = s.taken(q); err == nil { // asked again
 		return r, nil
 	}
-	r.Without = l.settle(ctx)
+	r.Without = l.settle(ctx, true)
+	if err := l.takeTurn(ctx); err != nil {
+		return SnapshotReply{}, err
+	}
+	defer l.endTurn()
 	_, err = l.propose(ctx, &meta.Command{Snapshot: &meta.TakeSnapshot{Name: q.Name, Time: q.Time}})
 	if errs.Has(err, errs.Exists) { // perhaps since an earlier leader was asked
 		if t, terr := s.taken(q); terr == nil {
@@ -78,14 +82,17 @@ func (s *Server) serving(ctx context.Context) (*leadership, error) {
 }
 
 // settle has every client ship what is pending there, and returns the nodes that may not have:
-// they are silent, or too slow.
-func (l *leadership) settle(ctx context.Context) (without []ids.Node) {
+// they are silent, or too slow. It asks sessions that are away only with askAway.
+func (l *leadership) settle(ctx context.Context, askAway bool) (without []ids.Node) {
 	ctx, cancel := context.WithTimeout(ctx, settleLimit)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	l.mu.Lock()
 	for _, ss := range l.sessions {
+		if ss.away && !askAway {
+			continue
+		}
 		wg.Go(func() {
 			if !l.settleOne(ctx, ss) {
 				mu.Lock()

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -130,10 +131,10 @@ func (s State) xattrs(ino ids.Inode) (XattrsReply, error) {
 const maxXattrs = 1 << 20
 
 // xattrsFit refuses operations that would exceed maxXattrs.
-func (s State) xattrsFit(ops []meta.Op) error {
+func (s State) xattrsFit(ops iter.Seq[meta.Op]) error {
 	sizes, total := map[ids.Inode]map[string]int{}, map[ids.Inode]int{}
-	for i := range ops {
-		op, size := &ops[i], 0
+	for op := range ops {
+		size := 0
 		if op.Kind == meta.OpSetXattr {
 			size = len(op.Value)
 		} else if op.Kind != meta.OpRemoveXattr {

@@ -20,6 +20,9 @@ func (l *leadership) takeover() error {
 	if _, err := l.propose(l.ctx, &meta.Command{Barrier: true}); err != nil {
 		return err
 	}
+	if err := l.restoreHold(); err != nil {
+		return err
+	}
 	open, err := l.s.cfg.State.sessions()
 	if err != nil {
 		return err

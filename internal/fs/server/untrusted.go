@@ -218,7 +218,7 @@ func inSession[Q, R any](f clientMethod[Q, R]) clientMethod[Q, R] {
 		if err = cmp.Or(err, r.bind(c.Session)); err != nil {
 			return reply, err
 		}
-		return f(r, ctx, q)
+		return isolated(ctx, r.s, q, func() (R, error) { return f(r, ctx, q) })
 	}
 }
 

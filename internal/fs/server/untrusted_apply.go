@@ -292,7 +292,7 @@ func (r *request) admitGrowth(q *ApplyRequest) (settle func(), err error) {
 	if q.Commit != nil { // it has an exact check, and may replace all that the volume holds
 		q.Commit.Quota, allowance = quota, max(quota, minOverQuota)
 	}
-	more, err := r.s.cfg.State.growth(writes)
+	more, err := r.s.cfg.State.growth(slices.Values(writes))
 	if err = cmp.Or(err, r.admitBytes(free, size)); err != nil || more == 0 {
 		return func() {}, err
 	}

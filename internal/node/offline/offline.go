@@ -132,6 +132,17 @@ func (o *Dir) Export(ctx context.Context, w io.Writer, name, snapshot string, om
 		return err
 	}
 	defer st.Close()
+	root := st
+	if id != 0 {
+		if root, err = o.host.Replay(ids.RootGroup, &meta.Machine{}); err != nil {
+			root = st // it reads the root volume's applied state; damage there must not prevent this export
+		} else {
+			defer root.Close()
+		}
+	}
+	if err := meta.RollForward(st, multiraft.NewSpace(id.Group()), meta.NewView(root, multiraft.NewSpace(ids.RootGroup))); err != nil {
+		return err
+	}
 	view := meta.NewView(st, multiraft.NewSpace(id.Group()))
 	now := time.Now()
 	at := meta.Snapshot{Name: "export-" + now.Format("2006-01-02T15:04:05"), Time: now.UnixNano()}

@@ -1,0 +1,150 @@
+package meta
+
+import (
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/kv"
+)
+
+// TxCounts summarizes a volume's transactions.
+type TxCounts struct {
+	Prepared *TxID  // the one that holds inodes, or nil
+	Outcomes uint64 // ever recorded
+	Commits  uint64 // of prepared transactions
+}
+
+// TxCounts returns the summary.
+func (v View) TxCounts() (_ TxCounts, err error) {
+	defer kv.Catch(&err)
+	c := v.s.counters()
+	return TxCounts{c.Prepared, c.Outcomes, c.Commits}, nil
+}
+
+// Transactions lists the unfinished transactions.
+func (v View) Transactions() (_ []TxID, err error) {
+	defer kv.Catch(&err)
+	return v.s.transactions(), nil
+}
+
+func txIDOf(k []byte) TxID { return TxID{ids.Node(number(k, 0)), number(k, 1), number(k, 2)} }
+
+func (s *store) transactions() (all []TxID) {
+	lo := s.Key(tagTx)
+	s.Scan(lo, kv.After(lo), func(k, _ []byte) bool { all = append(all, txIDOf(k)); return true })
+	return all
+}
+
+// TxOutcome returns the outcome that this volume remembers.
+func (v View) TxOutcome(id TxID) (_ TxOutcome, err error) {
+	defer kv.Catch(&err)
+	return v.s.txOutcome(id), nil
+}
+
+// TxHolds returns a transaction's record, and TxRecord.Existing of its chunks.
+func (v View) TxHolds(id TxID) (_ TxRecord, inos []ids.Inode, err error) {
+	defer kv.Catch(&err)
+	lo := v.s.txKey(tagStaged, id, stagedHold)
+	v.s.Scan(lo, kv.After(lo), func(k, _ []byte) bool { inos = append(inos, ids.Inode(number(k, 4))); return true })
+	return v.s.txRecord(id), inos, nil
+}
+
+// TxNext returns a transaction's record and its first chunk that is not applied.
+func (v View) TxNext(id TxID) (_ TxRecord, _ []Op, err error) {
+	defer kv.Catch(&err)
+	rec := v.s.txRecord(id)
+	return rec, v.s.txChunk(id, &rec, rec.Applied), nil
+}
+
+// TxDryRun returns the first refusal among the operations of the prepared transaction.
+func (v View) TxDryRun(id TxID) (err error) {
+	defer kv.Catch(&err)
+	rec, count := v.s.txRecord(id), v.s.counters()
+	if !count.prepared(id) {
+		return errs.E(errs.Stale, "", "", "the cluster has ended the transaction, because its node did not respond")
+	}
+	count.Newest = 0 // snapshots refuse nothing
+	t := &txn{store: v.s, rules: Rules, nodes: map[ids.Inode]*node{}, count: &count}
+	changes := scratchWriter{values: map[string][]byte{}}
+	t.Reader, t.Writer = scratchReader{t.Reader, changes.values}, changes
+	for seq := range rec.Chunks {
+		for _, op := range v.s.txChunk(id, &rec, seq) {
+			if op.Kind == OpCreate && t.nodes[op.Ino] != nil {
+				return errs.E(errs.Invalid, "", "", "inode number %d is used twice", op.Ino)
+			}
+			op.Extents = nil // txStage has checked them
+			if r := t.doStaged(&op); r.Err != 0 {
+				return errs.E(errs.Class(r.Err), "", "", "%s", r.Why)
+			}
+		}
+	}
+	return nil
+}
+
+// RollForward applies the rest of a volume's committed transaction to a private copy of its state, for readers that
+// cannot wait for a leader. root is the root volume.
+func RollForward(b *pebble.Batch, space Space, root View) (err error) {
+	defer kv.Catch(&err)
+	for s := newStore(b, nil, space); ; {
+		id := s.counters().Prepared
+		if id == nil || s.txOutcome(*id) != TxCommitted && root.s.txOutcome(*id) != TxCommitted {
+			return nil
+		}
+		c := Command{Rules: Rules, Tx: &TxCommand{Step: TxApply, ID: *id, Seq: s.txRecord(*id).Applied}}
+		if r := new(Machine).ApplyTo(b, space, 0, wire.MustMarshal(c)); r.Err != 0 && !r.More {
+			return errs.E(errs.Class(r.Err), "finish transaction", id.String(), "%s", r.Why)
+		}
+	}
+}
+
+// walkPins is WalkBlocks for the blocks of unfinished transactions. It reports whether fn wants more.
+func (s store) walkPins(fn func(ids.BlockName, uint32) bool) (more bool, err error) {
+	defer kv.Catch(&err)
+	s.Overlay, more = nil, true
+	for _, id := range s.transactions() {
+		lo := s.txKey(tagStaged, id, stagedPin)
+		s.Scan(lo, kv.After(lo), func(k, v []byte) bool {
+			var name ids.BlockName
+			var size uint32
+			copy(name[:], k[len(lo)-len(s.Prefix)-1:])
+			s.Decode(k, v, &size)
+			more = more && fn(name, size)
+			return more
+		})
+	}
+	return more, nil
+}
+
+// transactions checks that each unfinished transaction can be finished, and that no other has left data behind.
+func (c *checker) transactions(n *counters) {
+	s, chunks := &c.s, map[TxID]uint64{}
+	all, lo := s.transactions(), s.Key(tagStaged)
+	s.Scan(lo, kv.After(lo), func(k, _ []byte) bool {
+		id := txIDOf(k)
+		count, seen := chunks[id]
+		if !seen && !slices.Contains(all, id) {
+			c.say(0, "stores data of transaction %v, which has ended", id)
+		}
+		if number(k, 3) == stagedChunk {
+			count++
+		}
+		chunks[id] = count
+		return c.next()
+	})
+	if n.Prepared != nil && !slices.Contains(all, *n.Prepared) {
+		c.say(0, "is held by transaction %v, which has ended", *n.Prepared)
+	}
+	for _, id := range all {
+		switch rec := s.txRecord(id); {
+		case c.stop:
+		case rec.Chunks != chunks[id]:
+			c.say(0, "records %d chunks of transaction %v, but has %d", rec.Chunks, id, chunks[id])
+		case rec.Applied > 0 && !n.prepared(id):
+			c.say(0, "shows a part of transaction %v", id)
+		}
+	}
+}

@@ -1,0 +1,222 @@
+package tx
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+const (
+	// MaxOps bounds a transaction's operations in one volume. A copied file takes two to five.
+	MaxOps = 4_000_000
+	// holdPatience is how long a transaction that holds inodes waits for leaders and recalls before it releases them and
+	// tries again. A recall may depend on a request that waits for those inodes, and must not cost its node the session.
+	holdPatience = 3 * time.Second
+	// patiencePerInode is added to it for each inode of the read set, times the attempt's number.
+	patiencePerInode = 20 * time.Microsecond
+	// maxAttempts bounds the preparations of one transaction.
+	maxAttempts = 10
+	// abortLimit is how long a coordinator tries to abort before it leaves that to the leaders.
+	abortLimit = 2 * time.Second
+)
+
+var errImpatient = errs.E(errs.Timeout, "", "", "other nodes have not released the transaction's files in time").WithRemedy("unum status")
+
+// Commit applies all operations durably if all guards hold. It changes nothing if it fails, unless the error is
+// ErrUnknown. Afterwards only the base is usable.
+func (t *Tx) Commit(ctx context.Context, parts []Part) error {
+	began := clock.Now()
+	err := t.do(ctx, func(ctx context.Context) error { return (&commit{Tx: t}).run(ctx, parts) })
+	t.end(errEnded)
+	outcome := "failed"
+	if _, conflict := errors.AsType[*Conflict](err); conflict {
+		outcome = "conflict"
+	} else if errors.Is(err, ErrUnknown) {
+		outcome = "unknown"
+	} else if err == nil {
+		outcome = "committed"
+	}
+	t.m.commits.WithLabelValues(outcome).Inc()
+	t.m.duration.Observe(clock.Now().Sub(began).Seconds())
+	return err
+}
+
+// commit is the state of one call of Commit.
+type commit struct {
+	*Tx
+	all     []*participant
+	writers []*participant // none, or the root volume and then the others that have operations
+	attempt uint32         // 0 before the first preparation
+}
+
+func volumesOf(ps []*participant) (volumes []ids.Volume) {
+	for _, p := range ps {
+		volumes = append(volumes, p.Volume)
+	}
+	return volumes
+}
+
+func (c *commit) run(ctx context.Context, parts []Part) error {
+	if err := c.stage(ctx, parts); err != nil {
+		return err
+	}
+	err := c.vote(ctx)
+	if err == nil {
+		return c.decide(ctx)
+	}
+	if c.attempt > 0 {
+		c.abort(ctx, volumesOf(c.writers))
+	}
+	if k, is := errors.AsType[*Conflict](err); is && k.locker != 0 { // a dead node's lock must not stop the next attempt too
+		v := k.Ino.Volume()
+		_ = c.m.call(ctx, v, server.MethodTxRecall, server.TxRecallRequest{Caller: caller(v), Locker: k.locker}, nil)
+	}
+	return err
+}
+
+func (c *commit) stage(ctx context.Context, parts []Part) error {
+	c.writers = []*participant{{t: c.Tx}}
+	for _, part := range parts {
+		if !slices.Contains(c.volumes, part.Volume) || slices.Contains(volumesOf(c.all), part.Volume) {
+			return errs.E(errs.Invalid, "commit", "", "volume %d is not in the base, or is given twice", part.Volume)
+		}
+		p := &participant{Part: part, t: c.Tx}
+		if err := p.stage(ctx); err != nil {
+			return err
+		}
+		if c.all = append(c.all, p); p.Volume == 0 {
+			c.writers[0] = p
+		} else if p.count > 0 {
+			c.writers = append(c.writers, p)
+		}
+	}
+	if len(c.writers) == 1 && c.writers[0].count == 0 {
+		c.writers = nil
+	}
+	return nil
+}
+
+// vote returns nil if the transaction is prepared and valid.
+func (c *commit) vote(ctx context.Context) error {
+	if len(c.writers) == 0 {
+		return c.validate(ctx, c.m.cut)
+	}
+	for {
+		if err := c.rehearse(ctx); err != nil {
+			return err
+		}
+		c.attempt++
+		if err := c.prepare(ctx); !errors.Is(err, errImpatient) || c.attempt == maxAttempts {
+			return err
+		}
+		if err := each(c.writers, func(p *participant) error {
+			_, err := c.m.step(ctx, p.Volume, meta.TxCommand{Step: meta.TxRelease, ID: c.id, Attempt: c.attempt})
+			return deletedIsConflict(p.Volume, err)
+		}); err != nil {
+			return err
+		}
+	}
+}
+
+// rehearse does the slow waiting, and finds most conflicts, while the transaction is in nobody's way.
+func (c *commit) rehearse(ctx context.Context) error {
+	if err := each(c.all, func(p *participant) error {
+		if err := p.recall(ctx, p.read, false); err != nil {
+			return err
+		}
+		return p.recall(ctx, p.written, true)
+	}); err != nil {
+		return err
+	}
+	snap, err := c.m.awaitApplied(ctx, volumesOf(c.all))
+	if err != nil {
+		return err
+	}
+	defer snap.Close()
+	return c.checkGuards(snap, false)
+}
+
+func (c *commit) checkGuards(snap *pebble.Snapshot, current bool) error {
+	for _, p := range c.all {
+		if err := p.checkGuards(snap, current); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepare holds the written inodes, and validates the transaction.
+func (c *commit) prepare(ctx context.Context) error {
+	if err := c.writers[0].send(ctx, meta.TxPrepare, c.attempt); err != nil {
+		return err
+	}
+	patience := holdPatience
+	for _, p := range c.all {
+		patience += time.Duration(len(p.read)*int(c.attempt)) * patiencePerInode
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, patience, errImpatient)
+	defer cancel()
+	if err := each(c.writers[1:], func(p *participant) error { return p.send(ctx, meta.TxPrepare, c.attempt) }); err != nil {
+		return err
+	}
+	return c.validate(ctx, c.m.tryCut)
+}
+
+// validate checks the transaction against every change that has returned on any node.
+func (c *commit) validate(ctx context.Context, cut func(context.Context, []ids.Volume) (*pebble.Snapshot, error)) error {
+	if err := each(c.all, func(p *participant) error { return p.recall(ctx, p.read, false) }); err != nil {
+		return err
+	}
+	snap, err := cut(ctx, volumesOf(c.all))
+	if err != nil {
+		return err
+	}
+	defer snap.Close()
+	if err := c.checkGuards(snap, true); err != nil {
+		return err
+	}
+	for _, p := range c.writers {
+		if err := p.checkOps(snap); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// decide commits in the root volume, and then in the others.
+func (c *commit) decide(ctx context.Context) error {
+	step := meta.TxCommand{Step: meta.TxCommit, ID: c.id, Attempt: c.attempt}
+	others := withoutRoot(volumesOf(c.writers))
+	switch r, err := c.m.step(ctx, 0, step); {
+	case err != nil:
+		return fmt.Errorf("%w: %w", ErrUnknown, err)
+	case r.Outcome == meta.TxAborted:
+		c.abort(ctx, others)
+		return errs.E(errs.Stale, "", "", "the cluster has ended the transaction, because its node did not respond")
+	case r.Outcome != meta.TxCommitted:
+		return ErrUnknown
+	}
+	// A volume that does not answer holds its inodes until its leader has applied the decision.
+	_ = each(others, func(v ids.Volume) error { _, err := c.m.step(ctx, v, step); return err })
+	return nil
+}
+
+// abort releases volumes sooner than their leaders would. The transaction must be unable to commit.
+func (t *Tx) abort(ctx context.Context, volumes []ids.Volume) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortLimit)
+	defer cancel()
+	_ = each(volumes, func(v ids.Volume) error {
+		_, err := t.m.step(ctx, v, meta.TxCommand{Step: meta.TxAbort, ID: t.id})
+		return err
+	})
+}

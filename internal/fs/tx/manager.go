@@ -1,0 +1,194 @@
+package tx
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/unum-os/unum/internal/base/backoff"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+const (
+	// callLimit is how long a volume may give no answer. It outlasts an election and a takeover.
+	callLimit = 30 * time.Second
+	// waitLimit bounds Begin and Commit, which may wait for the commits of others.
+	waitLimit = 30 * time.Minute
+	// retryFirst and retryMost bound the pauses between attempts.
+	retryFirst, retryMost = time.Millisecond, 200 * time.Millisecond
+)
+
+// Blocks is the cluster's block store.
+type Blocks interface {
+	Put(ctx context.Context, v ids.Volume, data []byte) (ids.BlockName, error)
+	Get(ctx context.Context, name ids.BlockName) ([]byte, error)
+}
+
+// Config is what New needs.
+type Config struct {
+	Self   ids.Node
+	Peers  server.Peers
+	Host   *multiraft.Host
+	Blocks Blocks
+	// Volumes lists all volumes, after a read barrier.
+	Volumes func(context.Context) ([]ids.Volume, error)
+	Deleted func(ids.Volume) bool
+	// Quota returns a volume's limit in bytes, or 0.
+	Quota func(ids.Volume) uint64
+	// Room fails unless the disks can take so many more bytes.
+	Room func(ctx context.Context, v ids.Volume, bytes uint64) error
+	Log  *slog.Logger
+}
+
+// Manager is a storage node's transaction coordinator.
+type Manager struct {
+	cfg  Config
+	open sync.Map // meta.TxID to *Tx
+
+	commits  *prometheus.CounterVec
+	duration prometheus.Histogram
+	resolved atomic.Uint64
+}
+
+// New returns a manager and registers its handler.
+func New(cfg Config) *Manager {
+	m := &Manager{cfg: cfg, duration: metric.Durations("unum_tx_commit_seconds", "Duration of the commits that this node coordinated."),
+		commits: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "unum_tx_commits_total", Help: "Commits that this node coordinated, by outcome."}, []string{"outcome"})}
+	for _, outcome := range []string{"committed", "conflict", "failed", "unknown"} {
+		m.commits.WithLabelValues(outcome)
+	}
+	cfg.Peers.Handle(MethodRunning, m.serveRunning)
+	return m
+}
+
+// Collectors returns the manager's metrics.
+func (m *Manager) Collectors() []prometheus.Collector {
+	return []prometheus.Collector{m.commits, m.duration,
+		metric.Counter("unum_tx_resolved_total", "Abandoned transactions that this node finished as a volume's leader.", &m.resolved),
+		metric.Gauge("unum_tx_open", "Open transactions on this node.", func() (n float64) {
+			for range m.open.Range {
+				n++
+			}
+			return n
+		})}
+}
+
+// Interrupt fails this node's open transactions.
+func (m *Manager) Interrupt(why string) {
+	for _, t := range m.open.Range {
+		t.(*Tx).end(errs.E(errs.Interrupted, "", "", "%s", why))
+	}
+}
+
+func view(r pebble.Reader, v ids.Volume) meta.View {
+	return meta.NewView(r, multiraft.NewSpace(v.Group()))
+}
+
+// local returns the changing state of the local replica.
+func (m *Manager) local(v ids.Volume) meta.View { return view(m.cfg.Host.State(), v) }
+
+func transient(err error) bool {
+	switch errs.ClassOf(err) {
+	case errs.NotLeader, errs.NoQuorum, errs.Unavailable, errs.Timeout, errs.Interrupted, errs.Busy:
+		return true
+	}
+	return false
+}
+
+// retry repeats f after transient errors, for callLimit since the last answer of class Busy.
+func retry(ctx context.Context, f func(context.Context) error) error {
+	for delay, answered := backoff.New(retryFirst, retryMost), clock.Awake(); ctx.Err() == nil; delay.Wait(ctx) {
+		attempt, cancel := context.WithTimeout(ctx, callLimit)
+		err := f(attempt)
+		if cancel(); errs.Has(err, errs.Busy) {
+			answered = clock.Awake()
+		}
+		if err == nil || ctx.Err() == nil && (!transient(err) || clock.Awake().Sub(answered) >= callLimit) {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// onReplica retries f with a volume's local replica. Class NotFound means that the volume was deleted.
+func (m *Manager) onReplica(ctx context.Context, v ids.Volume, f func(context.Context, *multiraft.Group) error) error {
+	return retry(ctx, func(ctx context.Context) error {
+		if m.cfg.Deleted(v) {
+			return errs.E(errs.NotFound, "", "", "volume %d no longer exists", v)
+		}
+		if g := m.cfg.Host.Group(v.Group()); g != nil {
+			return f(ctx, g)
+		}
+		return errs.E(errs.Unavailable, "", "", "this node has no replica of volume %d yet", v)
+	})
+}
+
+// barrier waits until a local replica has everything that was acknowledged, or its volume is deleted.
+func (m *Manager) barrier(ctx context.Context, v ids.Volume) error {
+	return unlessDeleted(m.onReplica(ctx, v, func(ctx context.Context, g *multiraft.Group) error { _, err := g.ReadIndex(ctx); return err }))
+}
+
+func unlessDeleted(err error) error {
+	if errs.Has(err, errs.NotFound) {
+		return nil
+	}
+	return err
+}
+
+// call sends an idempotent request to a volume's leader.
+func (m *Manager) call(ctx context.Context, v ids.Volume, method string, req, resp any) error {
+	return m.onReplica(ctx, v, func(ctx context.Context, g *multiraft.Group) error {
+		leader, _ := g.Leader()
+		if leader == 0 {
+			return errs.E(errs.NoQuorum, "", "", "volume %d has no leader", v).WithRemedy("unum status")
+		}
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		go func() { // a leader that is cut off never answers
+			for clock.Sleep(ctx, retryMost) {
+				if now, _ := g.Leader(); now != leader {
+					cancel()
+				}
+			}
+		}()
+		_, err := m.cfg.Peers.Call(ctx, leader, method, req, nil, resp)
+		if err != nil && ctx.Err() != nil {
+			return errs.E(errs.Unavailable, "", "", "the leader of volume %d has not answered", v).WithRemedy("unum status")
+		}
+		return err
+	})
+}
+
+func caller(v ids.Volume) server.Caller { return server.Caller{Group: v.Group()} }
+
+func (m *Manager) step(ctx context.Context, v ids.Volume, c meta.TxCommand) (r server.TxReply, err error) {
+	method := server.MethodTxStep
+	if c.Step == meta.TxPrepare {
+		method = server.MethodTxPrepare
+	}
+	err = m.call(ctx, v, method, server.TxRequest{Caller: caller(v), Tx: c}, &r)
+	return r, err
+}
+
+// each calls f for all items concurrently, and returns the first item's error.
+func each[T any](items []T, f func(T) error) error {
+	failed := make([]error, len(items))
+	var wg sync.WaitGroup
+	for i, item := range items {
+		wg.Go(func() { failed[i] = f(item) })
+	}
+	wg.Wait()
+	return cmp.Or(failed...)
+}

@@ -1,0 +1,183 @@
+package tx
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"slices"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/kv"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+const (
+	// chunkBytes is the estimated size at which a chunk is full. The rest of a log entry is for its last operation.
+	chunkBytes = 256 << 10
+	// extentBytes bounds an encoded extent without inline data.
+	extentBytes = 64
+	// recallPage is how many inodes one request recalls.
+	recallPage = 8 * server.MaxAttrs
+)
+
+// Part is a transaction's work in one volume. Commit repeats both sequences, but never runs two at once.
+type Part struct {
+	Volume ids.Volume
+	// Guards cover every inode of the base that Ops mention.
+	Guards iter.Seq[Guard]
+	// Ops pass meta.CheckAtomic. Their new inodes come from Reserve, in any order, and their blocks from Store.
+	Ops iter.Seq[meta.Op]
+}
+
+// participant is a Part during the commit.
+type participant struct {
+	Part
+	t             *Tx
+	read, written []ids.Inode // of the base
+	ancestors     []ids.Inode // see holdAncestors
+	count         int         // operations
+
+	staged uint64    // chunks
+	last   []meta.Op // the chunk that travels with the preparation
+	size   int       // its bytes
+}
+
+func distinct(inos []ids.Inode) []ids.Inode {
+	slices.Sort(inos)
+	return slices.Compact(inos)
+}
+
+// bulkView returns a view for many reads by one goroutine.
+func (p *participant) bulkView(snap *pebble.Snapshot) (_ meta.View, release func() error) {
+	r := kv.NewBatchReader(snap, multiraft.NewSpace(p.Volume.Group()).Key())
+	return view(r, p.Volume), r.Close
+}
+
+// stage sends all chunks but the last, and collects the inodes.
+func (p *participant) stage(ctx context.Context) error {
+	for g := range p.Guards {
+		p.read = append(p.read, cmp.Or(g.Dir, g.Ino))
+	}
+	var moved []ids.Inode
+	newDirs := map[ids.Inode]bool{}
+	for op := range p.Ops {
+		if op.Kind == meta.OpCreate && op.Mode&syscall.S_IFMT == syscall.S_IFDIR {
+			newDirs[op.Ino] = true
+		} else if op.Kind == meta.OpRename && op.Parent != op.ToParent {
+			moved = append(moved, op.Ino, op.ToIno)
+		}
+		if err := p.add(ctx, op); err != nil {
+			return err
+		}
+	}
+	err := p.holdAncestors(ctx, moved, newDirs)
+	p.read, p.written = distinct(p.read), distinct(p.written)
+	return err
+}
+
+func (p *participant) add(ctx context.Context, op meta.Op) error {
+	if p.count++; p.count > MaxOps {
+		return errs.E(errs.TooLarge, "", "", "the transaction is too large: it makes more than %d changes in one volume", MaxOps)
+	}
+	if len(p.last) == meta.MaxChunkOps || p.size >= chunkBytes {
+		if err := p.send(ctx, meta.TxStage, 0); err != nil {
+			return err
+		}
+		p.staged, p.last, p.size = p.staged+1, p.last[:0], 0
+	}
+	for _, ino := range op.Inodes() {
+		if p.t.existed(ino) {
+			p.written = append(p.written, ino)
+		}
+	}
+	p.last = append(p.last, op)
+	p.size += len(op.Name) + len(op.ToName) + len(op.Target) + len(op.Value)
+	for _, e := range op.Extents {
+		p.size += extentBytes + len(e.Data)
+	}
+	return nil
+}
+
+func (p *participant) send(ctx context.Context, step meta.TxStep, attempt uint32) error {
+	_, err := p.t.m.step(ctx, p.Volume, meta.TxCommand{Step: step, ID: p.t.id, Seq: p.staged, Ops: p.last, Attempt: attempt})
+	return deletedIsConflict(p.Volume, err)
+}
+
+// holdAncestors adds an empty operation on each ancestor of a changed directory, if any moved inode is a directory.
+// Otherwise another program could move an ancestor after the dry run, so that the transaction would close a loop.
+func (p *participant) holdAncestors(ctx context.Context, moved []ids.Inode, newDirs map[ids.Inode]bool) (failed error) {
+	base, release := p.bulkView(p.t.base)
+	defer release()
+	parent := func(ino ids.Inode) ids.Inode { // 0 unless it is a directory
+		a, err := base.GetAttr(ino)
+		failed = cmp.Or(failed, err)
+		return a.Parent
+	}
+	if !slices.ContainsFunc(moved, func(ino ids.Inode) bool { return newDirs[ino] || p.t.existed(ino) && parent(ino) != 0 }) {
+		return failed
+	}
+	seen := map[ids.Inode]bool{p.Volume.Root(): true}
+	p.written = distinct(p.written)
+	for _, ino := range p.written {
+		for ; !seen[ino] && parent(ino) != 0; ino = parent(ino) {
+			seen[ino], p.ancestors = true, append(p.ancestors, ino)
+		}
+	}
+	for _, dir := range p.ancestors {
+		if err := p.add(ctx, meta.Op{Kind: meta.OpSetAttr, Ino: dir}); err != nil {
+			return err
+		}
+	}
+	return failed
+}
+
+// recall recalls the write leases on inodes, or all leases.
+func (p *participant) recall(ctx context.Context, inos []ids.Inode, all bool) error {
+	for page := range slices.Chunk(inos, recallPage) {
+		q := server.TxRecallRequest{Caller: caller(p.Volume), ID: p.t.id, Inos: page, All: all}
+		if err := p.t.m.call(ctx, p.Volume, server.MethodTxRecall, q, nil); err != nil {
+			return deletedIsConflict(p.Volume, err)
+		}
+	}
+	return nil
+}
+
+// checkGuards compares a moment with the base. Locks count only if the moment is current.
+func (p *participant) checkGuards(snap *pebble.Snapshot, current bool) error {
+	base, release := p.bulkView(p.t.base)
+	defer release()
+	now, release := p.bulkView(snap)
+	defer release()
+	if p.t.m.cfg.Deleted(p.Volume) {
+		return deletedIsConflict(p.Volume, errs.NotFound.Err())
+	}
+	for g := range p.Guards {
+		g.Unlocked = g.Unlocked && current
+		if err := g.check(base, now); err != nil {
+			return err
+		}
+	}
+	for _, dir := range p.ancestors {
+		if err := (Guard{Ino: dir}).check(base, now); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkOps returns the reason why the prepared operations cannot be applied, if there is one.
+func (p *participant) checkOps(snap *pebble.Snapshot) error {
+	now, release := p.bulkView(snap)
+	defer release()
+	if err := now.TxDryRun(p.t.id); err != nil || p.count == 0 {
+		return err
+	}
+	cfg := &p.t.m.cfg
+	return server.NewState(cfg.Host.State(), multiraft.NewSpace(p.Volume.Group())).Fits(p.Ops, cfg.Quota(p.Volume))
+}

@@ -1,0 +1,44 @@
+package volumes
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/tx"
+	"github.com/unum-os/unum/internal/node/catalog"
+)
+
+// Transactions returns the node's transaction coordinator.
+func (sp *Space) Transactions(log *slog.Logger) *tx.Manager {
+	cat := sp.cfg.Catalog
+	return tx.New(tx.Config{Self: sp.cfg.Self, Peers: sp.cfg.RPC, Host: sp.cfg.Replicas.Host(), Blocks: sp.cfg.Blocks, Room: sp.require, Log: log,
+		Quota:   func(v ids.Volume) uint64 { return cat.Settings(v).Quota },
+		Deleted: func(v ids.Volume) bool { return catalog.Deleted(cat.Volumes(), v) },
+		Volumes: func(ctx context.Context) (all []ids.Volume, err error) {
+			err = cat.Sync(ctx)
+			for _, v := range cat.AllVolumes() {
+				all = append(all, v.ID)
+			}
+			return all, err
+		}})
+}
+
+// requireLimit bounds the wait for a collection when a transaction lacks space.
+const requireLimit = 17 * time.Second
+
+// require fails unless a volume has room for so many bytes, if necessary after a collection.
+func (sp *Space) require(ctx context.Context, v ids.Volume, need uint64) error {
+	if sp.of(v).free > client.Reserve+need {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, requireLimit)
+	defer cancel()
+	if sp.reclaim(ctx, v, need, true) > client.Reserve+need {
+		return nil
+	}
+	return errs.E(errs.NoSpace, "write", "", "the storage nodes' disks are full").WithRemedy("unum df")
+}
