@@ -332,7 +332,10 @@ func FuzzCommand(f *testing.F) {
 	r := newReplica(f)
 	story(r)
 	sequel(r)
-	for _, cmd := range r.log {
+	staged := newReplica(f) // a prepared transaction in r would refuse most other inputs
+	defer staged.close()
+	txStory(staged)
+	for _, cmd := range append(staged.log, r.log...) {
 		f.Add(cmd)
 	}
 	for _, name := range []string{"one", "two", "three"} {

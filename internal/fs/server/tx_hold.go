@@ -51,6 +51,9 @@ func (h *hold) covers(inos ...ids.Inode) bool {
 	})
 }
 
+// large reports whether h, which may be nil, has several chunks.
+func (h *hold) large() bool { return h != nil && h.record.Chunks > 1 }
+
 func (l *leadership) held(inos ...ids.Inode) bool { return l.tx.hold.Load().covers(inos...) }
 
 // restoreHold takes over an earlier leader's hold.

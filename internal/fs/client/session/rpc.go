@@ -48,6 +48,9 @@ func (s *Session) call(ctx context.Context, method string, req, resp any) error 
 		s.leader.Store(uint64(n))
 	}
 	_, err := s.cfg.Peers.Call(ctx, n, method, req, nil, resp)
+	if errs.Has(err, errs.Busy) && s.committing.Load() {
+		opctx.Restart(ctx)
+	}
 	if err != nil && (Retryable(err) || errs.Has(err, errs.Unauthorized)) { // another node may lead
 		s.leader.CompareAndSwap(uint64(n), 0)
 	}

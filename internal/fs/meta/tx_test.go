@@ -1,0 +1,102 @@
+package meta
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+var testTx = TxID{Node: 1, Epoch: 2, Nonce: 3}
+
+// tx applies a step twice, as after a lost reply.
+func (r *replica) tx(c TxCommand, want errs.Class) {
+	r.t.Helper()
+	c.ID = cmp.Or(c.ID, testTx)
+	for range 2 {
+		if res := r.apply(Command{Rules: Rules, Tx: &c}); errs.Class(res.Err) != want {
+			r.t.Fatalf("%+v: %+v, want %v", c, res, want)
+		}
+	}
+}
+
+// txStory leaves a transaction half applied.
+func txStory(r *replica) {
+	s := r.view().s
+	ino, other := s.counters().Next, TxID{Node: 2}
+	create := []Op{{Kind: OpCreate, Parent: 1, Name: "tx", Ino: ino, Mode: sIFREG}}
+	write := []Op{{Kind: OpWrite, Ino: ino, Extents: []Extent{{Len: 3, Block: blockName(1)}}}}
+	r.tx(TxCommand{Step: TxStage, Ops: create}, errs.Invalid)
+	r.tx(TxCommand{Step: TxStage, Ops: write}, errs.Invalid)
+	r.tx(TxCommand{Step: TxReserve, Count: 2}, 0)
+	r.tx(TxCommand{Step: TxPin, Count: 3, Block: blockName(1)}, 0)
+	r.tx(TxCommand{Step: TxStage, Seq: 1, Ops: write}, errs.Stale)
+	r.tx(TxCommand{Step: TxStage, Ops: create}, 0)
+	r.tx(TxCommand{Step: TxRelease, Attempt: 1}, 0)
+	r.tx(TxCommand{Step: TxPrepare, Attempt: 1}, errs.Stale)
+	r.tx(TxCommand{Step: TxPrepare, Attempt: 2, Seq: 1, Ops: write}, 0)
+	r.tx(TxCommand{Step: TxRelease, Attempt: 1}, 0)
+	r.tx(TxCommand{Step: TxPrepare, Attempt: 1, ID: other}, errs.Busy)
+	r.tx(TxCommand{Step: TxAbort, ID: other}, 0)
+	r.tx(TxCommand{Step: TxPrepare, Attempt: 1, ID: other}, errs.Stale)
+	r.tx(TxCommand{Step: TxApply}, 0)
+	r.tx(TxCommand{Step: TxAbort}, 0)
+}
+
+func TestTxLayout(t *testing.T) {
+	r := newReplica(t)
+	defer r.close()
+	txStory(r)
+	if res := r.apply(Command{Snapshot: &TakeSnapshot{Name: "s"}}); errs.Class(res.Err) != errs.Busy {
+		t.Errorf("a snapshot of half a transaction: %+v", res)
+	}
+	r.golden(t, "testdata/tx.golden")
+	r.replay()
+	flawless(t, r.view())
+	s := newStore(r.db, r.db, space)
+	for i, key := range [][]byte{s.txKey(tagStaged, testTx, stagedChunk, 1), s.txKey(tagTx, testTx)} {
+		if s.Erase(key); len(flaws(t, r.view(), 99)) != i+1 {
+			t.Errorf("without key %q: %q", key, flaws(t, r.view(), 99))
+		}
+	}
+}
+
+// The dry run refuses exactly what is refused one by one. A commit leaves the same state, including a snapshot's.
+func TestTxAgainstSingleOperations(t *testing.T) {
+	for seed := range uint64(30) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		single, r := newReplica(t), newReplica(t)
+		for range 30 {
+			op := randomAtomicOp(rng, single)
+			single.do(op)
+			r.do(op)
+		}
+		single.snapshot("s")
+		r.snapshot("s")
+		r.tx(TxCommand{Step: TxReserve, Count: 99}, 0)
+		r.tx(TxCommand{Step: TxPin, Block: blockName(1)}, 0)
+		chunks, want := uint64(0), errs.Class(0)
+		for i := 0; i < 80 && want == 0; i++ {
+			op := randomAtomicOp(rng, single)
+			if res := single.do(op); res.Err == 0 || seed%2 == 1 && i > 60 && op.Kind != OpCreate {
+				op.Ino, want = cmp.Or(op.Ino, res.Ino), errs.Class(res.Err)
+				r.tx(TxCommand{Step: TxStage, Seq: chunks, Ops: []Op{op}}, 0)
+				chunks++
+			}
+		}
+		r.tx(TxCommand{Step: TxPrepare, Attempt: 1}, 0)
+		if err := r.view().TxDryRun(testTx); errs.ClassOf(err) != want {
+			t.Fatalf("seed %d: %v, want %v", seed, err, want)
+		}
+		for seq := range chunks {
+			r.tx(TxCommand{Step: TxApply, Seq: seq}, 0)
+		}
+		flawless(t, r.view())
+		if but := []byte{tagDone, tagSession, tagCounters, tagOutcome, tagDecided}; r.dumpBut(but...) != single.dumpBut(but...) {
+			t.Fatalf("seed %d: state\n%s\nwant\n%s", seed, r.dumpBut(but...), single.dumpBut(but...))
+		}
+		single.close()
+		r.close()
+	}
+}

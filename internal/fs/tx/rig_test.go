@@ -1,0 +1,296 @@
+package tx
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/inproc"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+type handler = func(context.Context, ids.Node, []byte, []byte) (any, []byte, error)
+
+// cluster has real replicas, servers and managers for three volumes. Its network, disks and blocks are in memory.
+type cluster struct {
+	*testing.T
+	nodes  []*node
+	blocks *blocks
+	quota  atomic.Uint64
+	onStep atomic.Pointer[func(v ids.Volume, c *meta.TxCommand, applied bool)] // around each proposal
+	stop   func()
+	run    func(func(context.Context) error)
+}
+
+var volumes = []ids.Volume{0, 1, 2}
+
+type node struct {
+	*Manager
+	c        *cluster
+	id       ids.Node
+	disk     *disk.Mem
+	handlers sync.Map
+	off      atomic.Bool
+}
+
+type blocks struct{ sync.Map }
+
+func (b *blocks) Put(_ context.Context, _ ids.Volume, data []byte) (ids.BlockName, error) {
+	name := ids.BlockName(sha256.Sum256(data))
+	b.Store(name, data)
+	return name, nil
+}
+
+func (b *blocks) Get(_ context.Context, name ids.BlockName) ([]byte, error) {
+	if data, ok := b.Load(name); ok {
+		return data.([]byte), nil
+	}
+	return nil, errs.IO.Err()
+}
+
+func (n *node) reaches(to ids.Node) bool { return !n.off.Load() && !n.c.nodes[to-1].off.Load() }
+
+func (n *node) Handle(method string, h handler) { n.handlers.Store(method, h) }
+
+func (n *node) Call(ctx context.Context, to ids.Node, method string, req any, _ []byte, resp any) ([]byte, error) {
+	if h, ok := n.c.nodes[to-1].handlers.Load(method); ok && n.reaches(to) {
+		if r, _, err := h.(handler)(ctx, n.id, wire.MustMarshal(req), nil); n.reaches(to) {
+			if err == nil && resp != nil {
+				err = wire.Unmarshal(wire.MustMarshal(r), resp)
+			}
+			return nil, err
+		}
+	}
+	return nil, errs.Unavailable.Err()
+}
+
+func (n *node) Send(to ids.Node, msg []byte) error {
+	if !n.reaches(to) {
+		return nil
+	}
+	return n.c.nodes[to-1].cfg.Host.Receive(n.id, bytes.Clone(msg))
+}
+
+func (*node) Dial(context.Context, ids.Node, string) (net.Conn, error) {
+	return nil, errs.Unavailable.Err()
+}
+
+type replica struct {
+	*multiraft.Group
+	c *cluster
+}
+
+func (r replica) Propose(ctx context.Context, b []byte) (any, uint64, error) {
+	if f := r.c.onStep.Load(); f != nil {
+		if c, err := meta.DecodeCommand(b); err == nil && c.Tx != nil {
+			v, _ := r.ID().Volume()
+			(*f)(v, c.Tx, false)
+			defer (*f)(v, c.Tx, true)
+		}
+	}
+	return r.Group.Propose(ctx, b)
+}
+
+func (c *cluster) hook(f func(ids.Volume, *meta.TxCommand, bool)) { c.onStep.Store(&f) }
+
+// pause stops the first matching step before its proposal, until resume is called.
+func (c *cluster) pause(at ids.Volume, step meta.TxStep, seq uint64) (reached chan struct{}, resume func()) {
+	ctx, resume := context.WithCancel(c.Context())
+	reached = make(chan struct{})
+	var once sync.Once
+	c.hook(func(v ids.Volume, x *meta.TxCommand, _ bool) {
+		if v == at && x.Step == step && x.Seq == seq {
+			once.Do(func() { close(reached); <-ctx.Done() })
+		}
+	})
+	return reached, resume
+}
+
+func (c *cluster) must(err error) {
+	if c.Helper(); err != nil {
+		c.Fatal(err)
+	}
+}
+
+func start(t *testing.T, nodes int) *cluster { return boot(t, make([]*disk.Mem, nodes), &blocks{}) }
+
+func boot(t *testing.T, disks []*disk.Mem, b *blocks) *cluster {
+	c, log := &cluster{T: t, blocks: b}, slog.New(slog.DiscardHandler)
+	var parts []func(context.Context) error
+	for i, d := range disks {
+		n := &node{c: c, id: ids.Node(i + 1), disk: cmp.Or(d, disk.NewMem())}
+		host, err := multiraft.New(multiraft.Config{Self: n.id, Dir: "raft", FS: n.disk, Transport: n, Log: log, Tick: 100 * time.Millisecond})
+		c.must(err)
+		t.Cleanup(func() { host.Close() })
+		servers := server.NewServers(n.id, n, nil, log)
+		for _, v := range volumes {
+			if d == nil {
+				c.must(host.Bootstrap(v.Group(), []ids.Node{1, 2, 3}[:len(disks)]))
+			}
+			g, err := host.Open(v.Group(), &meta.Machine{})
+			c.must(err)
+			servers.Add(g.ID(), replica{g, c}, server.NewState(host.State(), g.Space()), nil)
+			g.Watch(func(multiraft.Status) { servers.Nudge(g.ID()) })
+		}
+		n.Manager = New(Config{Self: n.id, Peers: n, Host: host, Blocks: b, Log: log,
+			Volumes: func(context.Context) ([]ids.Volume, error) { return slices.Clone(volumes), nil },
+			Deleted: func(v ids.Volume) bool { return host.Group(v.Group()) == nil },
+			Quota:   func(ids.Volume) uint64 { return c.quota.Load() },
+			Room:    func(context.Context, ids.Volume, uint64) error { return nil }})
+		c.nodes, parts = append(c.nodes, n), append(parts, host.Run, servers.Run, n.Run)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	c.run, c.stop = func(part func(context.Context) error) { wg.Go(func() { part(ctx) }) }, func() { cancel(); wg.Wait() }
+	for _, part := range parts {
+		c.run(part)
+	}
+	t.Cleanup(c.stop)
+	return c
+}
+
+// program returns an ordinary client with write-back leases, for files with inline content.
+func (c *cluster) program() *inproc.Tree {
+	tree := client.NewTree(client.Config{Self: 1, Peers: c.nodes[0], Log: c.nodes[0].cfg.Log,
+		Members: func() []ids.Node { return []ids.Node{1} }, Space: func() uint64 { return 1 << 40 }},
+		func(context.Context, ids.Volume) error { return nil })
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() { tree.Run(ctx) })
+	c.Cleanup(func() { cancel(); wg.Wait() })
+	testenv.Await(c.T, "a session", tree.Ready)
+	return inproc.New(tree)
+}
+
+// propose appends to the log of a cluster of one node.
+func (c *cluster) propose(v ids.Volume, cmd meta.Command) *meta.Results {
+	cmd.Rules = meta.Rules
+	res, _, err := c.nodes[0].cfg.Host.Group(v.Group()).Propose(c.Context(), wire.MustMarshal(cmd))
+	c.must(err)
+	return res.(*meta.Results)
+}
+
+// clean waits until nothing is left of any transaction, and checks the metadata.
+func (n *node) clean() {
+	for _, v := range volumes {
+		n.c.must(n.barrier(n.c.Context(), v))
+		testenv.Await(n.c.T, "no transaction is left", func() bool { all, err := n.local(v).Transactions(); return err == nil && len(all) == 0 })
+		n.c.must(n.local(v).Check(func(f meta.Flaw) { n.c.Errorf("volume %d: %v", v, f) }, func(int) bool { return true }))
+	}
+}
+
+// work is a transaction with its guards and operations.
+type work struct {
+	*Tx
+	c      *cluster
+	guards [3][]Guard
+	ops    [3][]meta.Op
+}
+
+func (n *node) begin() *work {
+	t, err := n.Begin(n.c.Context())
+	n.c.must(err)
+	n.c.Cleanup(t.Close)
+	return &work{Tx: t, c: n.c}
+}
+
+func (w *work) lookup(dir ids.Inode, name string) meta.Attr {
+	v := dir.Volume()
+	a, _ := view(w.base, v).Lookup(dir, name)
+	if w.guards[v] = append(w.guards[v], Guard{Dir: dir, Name: name, Ino: a.Ino}); a.Ino != 0 {
+		w.guards[v] = append(w.guards[v], Guard{Ino: a.Ino, Unchanged: a.Parent == 0, Unlocked: true})
+	}
+	return a
+}
+
+func (w *work) add(op meta.Op) { w.ops[op.Ino.Volume()] = append(w.ops[op.Ino.Volume()], op) }
+
+func (w *work) create(dir ids.Inode, name string, mode uint32) ids.Inode {
+	ino, err := w.Reserve(w.ctx, dir.Volume(), 1)
+	w.c.must(err)
+	w.lookup(dir, name)
+	w.add(meta.Op{Kind: meta.OpCreate, Parent: dir, Name: name, Ino: ino, Mode: mode | 0o755})
+	return ino
+}
+
+// The tests keep a number in the size of each volume's file "f".
+func (w *work) get(v ids.Volume) uint64 { return w.lookup(v.Root(), "f").Size }
+
+func (w *work) set(v ids.Volume, n uint64) {
+	w.add(meta.Op{Kind: meta.OpSetAttr, Ino: w.lookup(v.Root(), "f").Ino, Mask: meta.SetSize, Size: n})
+}
+
+// setInSteps takes two chunks, and the first leaves a wrong number.
+func (w *work) setInSteps(v ids.Volume, n uint64) {
+	w.set(v, 1<<30)
+	w.ops[v] = slices.Repeat(w.ops[v], meta.MaxChunkOps)
+	w.set(v, n)
+}
+
+func (w *work) write(ino ids.Inode, data string) meta.Extent {
+	name, err := w.Store(w.ctx, ino.Volume(), []byte(data))
+	w.c.must(err)
+	e := meta.Extent{Len: uint32(len(data)), Block: &name}
+	w.add(meta.Op{Kind: meta.OpWrite, Ino: ino, Extents: []meta.Extent{e}})
+	return e
+}
+
+func (w *work) commit() error {
+	defer w.Close()
+	var parts []Part
+	for _, v := range volumes {
+		parts = append(parts, Part{v, slices.Values(w.guards[v]), slices.Values(w.ops[v])})
+	}
+	return w.Commit(w.c.Context(), parts)
+}
+
+func (w *work) conflicts(reason string) {
+	w.c.Helper()
+	if err := w.commit(); !isConflict(err) || !strings.Contains(err.Error(), reason) {
+		w.c.Fatalf("got %v, want a conflict: %s", err, reason)
+	}
+}
+
+func isConflict(err error) bool { _, is := errors.AsType[*Conflict](err); return is }
+
+// fill creates each volume's file with the number 1000.
+func (c *cluster) fill() (files [3]ids.Inode) {
+	w := c.nodes[0].begin()
+	for _, v := range volumes {
+		files[v] = w.create(v.Root(), "f", syscall.S_IFREG)
+		w.add(meta.Op{Kind: meta.OpWrite, Ino: files[v], Size: 1000})
+	}
+	c.must(w.commit())
+	return files
+}
+
+func (n *node) numbers() [3]uint64 {
+	w := n.begin()
+	defer w.Close()
+	return [3]uint64{w.get(0), w.get(1), w.get(2)}
+}
+
+func background(f func() error) chan error {
+	done := make(chan error, 1)
+	go func() { done <- f() }()
+	return done
+}

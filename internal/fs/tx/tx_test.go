@@ -1,0 +1,368 @@
+package tx
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+func TestConflictsWithPrograms(t *testing.T) {
+	c, ctx := start(t, 1), t.Context()
+	n, f, p, root := c.nodes[0], c.fill(), c.program(), ids.Volume(1).Root()
+	dir, err := p.Mkdir(ctx, root, "d", 0o755, 0, 0)
+	c.must(err)
+	mkdir := func(name string) error { _, err := p.Mkdir(ctx, root, name, 0o755, 0, 0); return err }
+	for _, writes := range []bool{false, true} {
+		w := n.begin()
+		if w.get(1); writes {
+			w.set(2, 1)
+		}
+		c.must(p.Append(ctx, f[1], []byte("pending")))
+		w.conflicts("changed")
+	}
+	for reason, change := range map[string]func() error{
+		"created":     func() error { return mkdir("created") },
+		"permissions": func() error { return p.SetAttr(ctx, dir.Ino, vfs.SetAttr{Mask: meta.SetMode}) },
+	} {
+		w := n.begin()
+		w.lookup(root, reason)
+		w.create(w.lookup(root, "d").Ino, "new", syscall.S_IFREG)
+		c.must(change())
+		w.conflicts(reason)
+	}
+	w := n.begin()
+	w.create(w.lookup(root, "d").Ino, "new", syscall.S_IFREG)
+	c.must(p.Remove(ctx, root, "d"))
+	w.conflicts("removed")
+
+	c.must(p.Append(ctx, f[1], []byte("!")))
+	if got := n.numbers(); got != [3]uint64{1000, 1015, 1000} {
+		t.Fatal(got)
+	}
+	open, err := p.Open(ctx, f[1], false)
+	c.must(err)
+	defer open.Close()
+	w = n.begin()
+	w.add(meta.Op{Kind: meta.OpUnlink, Parent: root, Name: "f", Ino: w.lookup(root, "f").Ino})
+	c.must(mkdir("beside"))
+	c.must(w.commit())
+	got := make([]byte, 8)
+	if _, err := open.ReadAt(ctx, got, 1007); string(got) != "pending!" {
+		t.Fatalf("the removed file has %q: %v", got, err)
+	}
+	w = n.begin()
+	w.set(2, 1)
+	s := c.propose(2, meta.Command{Open: &meta.OpenSession{Node: 9}}).Session
+	c.propose(2, meta.Command{Session: s, Ops: []meta.Op{{Kind: meta.OpSetLock, Ino: f[2], Lock: &meta.Lock{Kind: meta.LockFlock}}}})
+	w.conflicts("locked")
+	n.clean()
+}
+
+// A write that is still pending when the volumes are prepared is a conflict too.
+func TestWriteDuringPreparation(t *testing.T) {
+	c := start(t, 1)
+	f, p, w := c.fill(), c.program(), c.nodes[0].begin()
+	w.set(2, w.get(1))
+	reached, resume := c.pause(2, meta.TxPrepare, 0)
+	done := background(w.commit)
+	<-reached
+	c.must(p.Append(t.Context(), f[1], []byte("x")))
+	if resume(); !isConflict(<-done) {
+		t.Fatal("no conflict")
+	}
+}
+
+func TestNobodySeesHalf(t *testing.T) {
+	c, ctx := start(t, 1), t.Context()
+	n, f, p := c.nodes[0], c.fill(), c.program()
+	stat := func(ctx context.Context) (meta.Attr, error) { return p.Lookup(ctx, ids.Volume(1).Root(), "f") }
+	_, err := stat(ctx)
+	c.must(err)
+	w := n.begin()
+	w.setInSteps(1, 7)
+	reached, resume := c.pause(1, meta.TxApply, 1)
+	done := background(w.commit)
+	<-reached
+	readers := map[string]func() (meta.Attr, error){
+		"lookup": func() (meta.Attr, error) { return stat(ctx) },
+		"stat":   func() (meta.Attr, error) { return p.Stat(ctx, f[1]) },
+		"base":   func() (meta.Attr, error) { return meta.Attr{Size: n.numbers()[1]}, nil },
+	}
+	b := n.cfg.Host.State().NewIndexedBatch()
+	c.must(meta.RollForward(b, multiraft.NewSpace(ids.Volume(1).Group()), n.local(0)))
+	defer b.Close()
+	readers["export"] = func() (meta.Attr, error) { return view(b, 1).GetAttr(f[1]) }
+	var wg sync.WaitGroup
+	for name, read := range readers {
+		wg.Go(func() {
+			if a, err := read(); err != nil || a.Size != 7 {
+				t.Errorf("%s sees %d: %v", name, a.Size, err)
+			}
+		})
+	}
+	snapshot := func(ctx context.Context) error {
+		return n.call(ctx, 1, server.MethodSnapshot, server.SnapshotRequest{Caller: caller(1), Name: "s"}, nil)
+	}
+	brief, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+	defer cancel()
+	if snapshot(brief) == nil {
+		t.Error("a snapshot was taken")
+	}
+	resume()
+	wg.Wait()
+	c.must(cmp.Or(<-done, snapshot(ctx)))
+}
+
+// While a transaction moves a below b/c, nobody moves b below a/d, or deletes the volume.
+func TestPreparedCannotBeInvalidated(t *testing.T) {
+	c, root := start(t, 1), ids.Volume(1).Root()
+	w := c.nodes[0].begin()
+	mkdir := func(in ids.Inode, name string) ids.Inode { return w.create(in, name, syscall.S_IFDIR) }
+	x, y := mkdir(root, "x"), mkdir(root, "y")
+	a, b := mkdir(x, "a"), mkdir(y, "b")
+	inB, inA := mkdir(b, "c"), mkdir(a, "d")
+	c.must(w.commit())
+	w = c.nodes[0].begin()
+	w.add(meta.Op{Kind: meta.OpRename, Parent: x, Name: "a", Ino: a, ToParent: inB, ToName: "a"})
+	reached, resume := c.pause(0, meta.TxApply, 0)
+	done := background(w.commit)
+	<-reached
+	s := c.propose(1, meta.Command{Open: &meta.OpenSession{Node: 9}}).Session
+	for _, op := range []meta.Op{{Kind: meta.OpRename, Parent: y, Name: "b", Ino: b, ToParent: inA, ToName: "b"}, {Kind: meta.OpRetire, Ino: root, Flags: meta.RetireForce}} {
+		if r := c.propose(1, meta.Command{Session: s, Seq: 1, Ops: []meta.Op{op}}); errs.Class(r.Err) != errs.Busy {
+			t.Errorf("%+v: %+v", op, r)
+		}
+	}
+	resume()
+	c.must(<-done)
+	c.nodes[0].clean()
+}
+
+func TestRefusalsChangeNothing(t *testing.T) {
+	c := start(t, 1)
+	n, f := c.nodes[0], c.fill()
+	c.quota.Store(4)
+	for want, add := range map[errs.Class]func(*work){
+		errs.NoSpace: func(w *work) { w.write(f[2], "large") },
+		errs.NoData:  func(w *work) { w.add(meta.Op{Kind: meta.OpRemoveXattr, Ino: f[2], Name: "user.x"}) },
+	} {
+		w := n.begin()
+		w.set(1, 1)
+		add(w)
+		if err := w.commit(); !errs.Has(err, want) {
+			t.Errorf("%v, want %v", err, want)
+		}
+	}
+	w := n.begin()
+	w.set(1, w.get(2)+1)
+	c.must(n.cfg.Host.Drop(ids.Volume(2).Group()))
+	w.conflicts("deleted")
+	if got := n.numbers(); got[1] != 1000 {
+		t.Fatal(got)
+	}
+	if _, err := n.Committed(t.Context(), "1-2-x"); !errs.Has(err, errs.Invalid) {
+		t.Error(err)
+	}
+}
+
+func TestBlocks(t *testing.T) {
+	t.Parallel()
+	c, ctx := start(t, 1), t.Context()
+	n, f := c.nodes[0], c.fill()[0]
+	live := func(want int) {
+		c.must(n.local(0).WalkBlocks(func(ids.BlockName, uint32) bool { want--; return true }))
+		if t.Helper(); want != 0 {
+			t.Fatalf("%d too few live blocks", want)
+		}
+	}
+	w := n.begin()
+	w.write(f, "abandoned")
+	live(1)
+	w.Close()
+	n.clean()
+	live(0)
+	w = n.begin()
+	e := w.write(f, "old")
+	for i := range uint64(meta.StoredFor) {
+		c.propose(0, meta.Command{Collect: i + 1})
+	}
+	c.must(w.commit())
+	reader := n.begin()
+	to, _ := c.blocks.Put(ctx, 0, []byte("..old"))
+	c.propose(0, meta.Command{Relocate: &meta.Relocate{Moves: []meta.Move{{Ino: f, Old: e, To: to, At: 2}}}})
+	c.blocks.Delete(*e.Block)
+	if got, err := reader.Read(ctx, f, e.Part(1, 3)); string(got) != "ld" {
+		t.Fatalf("%q, %v", got, err)
+	}
+	w = n.begin()
+	w.write(f, "new")
+	c.must(w.commit())
+	if got, err := reader.Read(ctx, f, e); !isConflict(err) {
+		t.Fatalf("%q, %v", got, err)
+	}
+}
+
+// Each transaction writes the successor of the largest number to one or two volumes. Lost updates and write skew would
+// give two of them the same number, and a base with half a transaction would match no state of the model.
+func TestSerializable(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3)
+	c.fill()
+	var states, bases sync.Map
+	states.Store(uint64(1000), c.nodes[0].numbers())
+	var wg sync.WaitGroup
+	for seed := range uint64(6) {
+		wg.Go(func() {
+			for rng, left := rand.New(rand.NewPCG(seed, 0)), 20; left > 0 && !t.Failed(); {
+				w := c.nodes[seed%3].begin()
+				s := [3]uint64{w.get(0), w.get(1), w.get(2)}
+				bases.Store(s, nil)
+				next := slices.Max(s[:]) + 1
+				for range 2 {
+					v := volumes[rng.IntN(3)]
+					s[v] = next
+					w.set(v, next)
+				}
+				if err := w.commit(); !isConflict(err) {
+					if _, twice := states.LoadOrStore(next, s); twice || err != nil {
+						t.Errorf("number %d (twice: %v): %v", next, twice, err)
+					}
+					left--
+				}
+			}
+		})
+	}
+	wg.Wait()
+	for b := range bases.Range {
+		base := b.([3]uint64)
+		if want, _ := states.Load(slices.Max(base[:])); want != b {
+			t.Errorf("a base has %v, want %v", base, want)
+		}
+	}
+}
+
+// The power fails before and after each log entry of a commit: on all nodes, or for good on the coordinator.
+func TestPowerLoss(t *testing.T) {
+	t.Parallel()
+	const points, firstDecided = 16, 10 // one entry stages, three prepare, and four apply
+	var wg sync.WaitGroup
+	running := make(chan struct{}, 8)
+	for point := int32(1); point <= points; point++ {
+		for _, all := range []bool{true, false} {
+			if !all && os.Getenv("UNUM_TORTURE") == "" && point != firstDecided-2 && point != firstDecided {
+				continue
+			}
+			running <- struct{}{}
+			wg.Go(func() {
+				defer func() { <-running }()
+				t.Run(fmt.Sprint(point, all), func(t *testing.T) { powerLoss(t, point, all) })
+			})
+		}
+	}
+	wg.Wait()
+}
+
+func powerLoss(t *testing.T, point int32, all bool) {
+	c := start(t, 3)
+	c.fill()
+	w := c.nodes[0].begin()
+	w.set(0, 1)
+	w.setInSteps(1, 2)
+	w.set(2, 3)
+	var count atomic.Int32
+	var decided bool
+	var disks []*disk.Mem
+	failed := make(chan struct{})
+	c.hook(func(ids.Volume, *meta.TxCommand, bool) {
+		if count.Add(1) != point {
+			return
+		}
+		for _, n := range c.nodes {
+			is, _ := committedIn(n.cfg.Host.State(), w.id, volumes...)
+			decided = decided || is
+			n.off.Store(all || n.id == 1)
+		}
+		for _, n := range c.nodes {
+			disks = append(disks, n.disk.Crash(uint64(point)))
+		}
+		c.nodes[0].Interrupt("power loss")
+		close(failed)
+	})
+	told := w.commit()
+	if <-failed; all {
+		c.stop()
+		c = boot(t, disks, c.blocks)
+	}
+	n := c.nodes[1]
+	first := n.numbers()
+	next := n.begin() // it waits until the leaders have released both volumes
+	next.create(ids.Volume(1).Root(), "next", syscall.S_IFREG)
+	c.must(next.commit())
+	committed, err := n.Committed(t.Context(), w.ID())
+	c.must(err)
+	n.clean()
+	before := [3]uint64{1000, 1000, 1000}
+	want := before
+	if committed {
+		want = [3]uint64{1, 2, 3}
+	}
+	if got := n.numbers(); got != want || first != want && first != before || decided && first == before || !errors.Is(told, ErrUnknown) && committed != (told == nil) {
+		t.Errorf("%v, then %v; decided %v, committed %v, told %v", first, got, decided, committed, told)
+	}
+}
+
+// After a disaster recovery, one volume may have applied a transaction that the root volume has only prepared.
+func TestLostDecisionIsRestored(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1)
+	c.fill()
+	n, w := c.nodes[0], c.nodes[0].begin()
+	for _, v := range volumes {
+		w.set(v, 5)
+		_, err := n.step(t.Context(), v, meta.TxCommand{Step: meta.TxPrepare, ID: w.id, Attempt: 1, Ops: w.ops[v]})
+		c.must(err)
+	}
+	_, err := n.finish(t.Context(), 1, w.id, true)
+	c.must(err)
+	w.Close()
+	if n.clean(); n.numbers() != [3]uint64{5, 5, 5} {
+		t.Fatal(n.numbers())
+	}
+}
+
+// A transaction that waits too long for one volume releases the others, and commits later.
+func TestReleaseAndRetry(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1)
+	c.fill()
+	n, other, w := c.nodes[0], c.nodes[0].begin(), c.nodes[0].begin()
+	_, err := n.step(t.Context(), 2, meta.TxCommand{Step: meta.TxPrepare, ID: other.id, Attempt: 1})
+	c.must(err)
+	c.hook(func(_ ids.Volume, x *meta.TxCommand, _ bool) {
+		if x.Step == meta.TxRelease {
+			other.Close()
+		}
+	})
+	w.set(1, 1)
+	w.set(2, 2)
+	if c.must(w.commit()); n.numbers() != [3]uint64{1000, 1, 2} {
+		t.Fatal(n.numbers())
+	}
+}
