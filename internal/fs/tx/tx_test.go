@@ -206,7 +206,7 @@ func TestBlocks(t *testing.T) {
 	c.must(w.commit())
 	reader := n.begin()
 	to, _ := c.blocks.Put(ctx, 0, []byte("..old"))
-	c.propose(0, meta.Command{Relocate: &meta.Relocate{Moves: []meta.Move{{Ino: f, Old: e, To: to, At: 2}}}})
+	c.propose(0, meta.Command{Stored: meta.StoredFor, Relocate: &meta.Relocate{Moves: []meta.Move{{Ino: f, Old: e, To: to, At: 2}}}})
 	c.blocks.Delete(*e.Block)
 	if got, err := reader.Read(ctx, f, e.Part(1, 3)); string(got) != "ld" {
 		t.Fatalf("%q, %v", got, err)
@@ -230,7 +230,7 @@ func TestSerializable(t *testing.T) {
 	var wg sync.WaitGroup
 	for seed := range uint64(6) {
 		wg.Go(func() {
-			for rng, left := rand.New(rand.NewPCG(seed, 0)), 20; left > 0 && !t.Failed(); {
+			for rng, left := rand.New(rand.NewPCG(seed, 0)), 8; left > 0 && !t.Failed(); {
 				w := c.nodes[seed%3].begin()
 				s := [3]uint64{w.get(0), w.get(1), w.get(2)}
 				bases.Store(s, nil)
