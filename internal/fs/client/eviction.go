@@ -185,9 +185,9 @@ func (sw *sweeper) sweep(ctx context.Context, in *inode, idle time.Duration) (h 
 		}
 	}
 	in.mu.Lock()
+	defer in.mu.Unlock()
 	in.names.former = nil
-	in.mu.Unlock()
-	return h, true
+	return h, !in.damaged
 }
 
 // mayDrop reports whether the inode's cached state may be dropped, apart from the kernel's lookups. The caller

@@ -97,7 +97,8 @@ func (sw *sweeper) evictNew(ctx context.Context) {
 			continue
 		}
 		in.mu.Lock()
-		if in.dead || !in.names.promised.hold() && in.attr.Size <= keepLarge && now.Sub(in.used) >= f.idleFor(now) {
+		cold := !in.names.promised.hold() && in.attr.Size <= keepLarge && now.Sub(in.used) >= f.idleFor(now)
+		if (cold || in.dead) && !in.damaged { // the slot, which a forgotten inode loses, carries damage across a restart
 			sw.pruned, inos = append(sw.pruned, f), append(inos, f.ino)
 		}
 		in.mu.Unlock()
