@@ -268,7 +268,10 @@ func (s *Store) readAt(name Name, e entry, buf []byte, verify bool) (data []byte
 	case n < len(buf):
 		return nil, true, &errs.Error{Op: "get block", Subject: short(name), Class: errs.IO, Err: err}
 	}
-	if got := checksum(buf); verify && got != e.crc {
+	if !verify {
+		return buf, false, nil
+	}
+	if got := checksum(buf); got != e.crc {
 		return nil, true, errs.E(errs.Corrupt, "get block", short(name), "checksum %08x, want %08x", got, e.crc)
 	}
 	return buf, false, nil
