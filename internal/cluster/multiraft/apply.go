@@ -39,9 +39,22 @@ type applyQueue struct {
 func newApplyQueue() *applyQueue { return &applyQueue{wake: make(chan struct{}, 1)} }
 
 func (q *applyQueue) push(a applyItem) {
+	q.add(a)
+	q.start()
+}
+
+// add queues a without waking the applier.
+func (q *applyQueue) add(a applyItem) {
 	q.mu.Lock()
 	q.items = append(q.items, a)
 	q.mu.Unlock()
+}
+
+// start wakes the applier if it has work.
+func (q *applyQueue) start() {
+	if !q.waiting() {
+		return
+	}
 	select {
 	case q.wake <- struct{}{}:
 	default:

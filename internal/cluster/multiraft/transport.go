@@ -14,6 +14,24 @@ import (
 type outgoing struct {
 	buf    []byte
 	groups []*Group
+	due    bool // it has a message that may not be postponed
+
+	// A postponed append without entries at the end of buf, which the group's next append replaces.
+	notice   *Group
+	noticeAt int
+}
+
+// outgoing returns the transport message for to, which gets something of g.
+func (w *worker) outgoing(to ids.Node, g *Group) *outgoing {
+	o := w.out[to]
+	if o == nil {
+		o = &outgoing{}
+		w.out[to] = o
+	}
+	if n := len(o.groups); n == 0 || o.groups[n-1] != g {
+		o.groups = append(o.groups, g)
+	}
+	return o
 }
 
 func (w *worker) post(g *Group, m *pb.Message) {
@@ -23,6 +41,9 @@ func (w *worker) post(g *Group, m *pb.Message) {
 		return
 	}
 	o := w.outgoing(to, g)
+	if o.notice == g && !o.due && m.GetType() == pb.MsgApp {
+		o.buf = o.buf[:o.noticeAt]
+	}
 	if len(o.buf) > 0 && len(o.buf)+proto.Size(m) > frameTarget {
 		w.deliver(to, o)
 		o.groups = append(o.groups, g)
@@ -34,7 +55,11 @@ func (w *worker) post(g *Group, m *pb.Message) {
 	if err != nil { // our own message does not encode
 		panic(err)
 	}
+	if o.notice = nil; m.GetType() == pb.MsgApp && len(m.Entries) == 0 {
+		o.notice, o.noticeAt = g, len(o.buf)
+	}
 	o.buf = b
+	o.due = o.due || len(b) >= postponeBytes || !g.mayPostponeMessage(m)
 	switch m.GetType() {
 	case pb.MsgPreVote, pb.MsgPreVoteResp, pb.MsgVote, pb.MsgVoteResp:
 		w.tellKnown(g, o)
@@ -44,8 +69,10 @@ func (w *worker) post(g *Group, m *pb.Message) {
 func (w *worker) flush() {
 	peers := w.peers[:0]
 	for to, o := range w.out {
-		if len(o.buf) > 0 {
+		if o.due {
 			peers = append(peers, to)
+		} else if len(o.buf) > 0 {
+			w.postpone()
 		}
 	}
 	slices.Sort(peers)
@@ -63,7 +90,7 @@ func (w *worker) deliver(to ids.Node, o *outgoing) {
 		}
 	}
 	clear(o.groups)
-	o.buf, o.groups = nil, o.groups[:0]
+	*o = outgoing{groups: o.groups[:0]}
 }
 
 // Receive takes a transport message from another node's host. Errors: Corrupt

@@ -114,7 +114,7 @@ func (w *worker) tellFloor(g *Group) {
 	for _, n := range nodes(list) {
 		if n != w.h.cfg.Self && w.h.witness(n) {
 			o := w.outgoing(n, g)
-			o.buf = appendOwn(o.buf, g.id, f, 0)
+			o.buf, o.due = appendOwn(o.buf, g.id, f, 0), true
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -30,6 +31,7 @@ type stepped struct {
 	proof    uint64 // of a leader: an entry from here on proves the configuration, see proven
 	ready    bool   // leading, and an entry of its own term is committed: knows all that was acknowledged
 	dirty    bool
+	rate     commitRate
 	lacking  int                      // heartbeats in a row that spoke of entries which are not here
 	asking   map[proposalID]readBatch // barriers not yet confirmed
 	holds    map[uint64]uint64        // snapshots on their way: peer to index, which the log must keep
@@ -92,6 +94,9 @@ type worker struct {
 	waiting []offered         // proposals that came meanwhile
 	ending  bool              // a log must not go on, and neither may the host
 	launch  func(s *shipment) // begins to send a snapshot
+
+	postponed bool        // overdue is running
+	overdue   *time.Timer // see postpone
 }
 
 // delayed is something to be done at a tick.
@@ -116,6 +121,7 @@ type turn struct {
 func newWorker(h *Host, ctx context.Context) *worker {
 	w := &worker{h: h, ctx: ctx, out: map[ids.Node]*outgoing{}, next: h.newWrite(), watch: make(chan struct{}, 1)}
 	w.watch <- struct{}{}
+	w.overdue = time.NewTimer(postponeFor)
 	return w
 }
 
@@ -150,7 +156,9 @@ func (w *worker) tick() {
 		w.listen = w.ticks + electionTicks
 	}
 	w.ticked = now
+	w.catchUp()
 	for _, g := range w.groups {
+		g.rate.tick()
 		if g.leading || w.ticks > w.listen {
 			g.rn.Tick()
 		}
@@ -601,7 +609,12 @@ func (w *worker) commit(g *Group, t turn) error {
 		}
 	}
 	w.h.backlog.Add(item.bytes)
-	w.h.apply.push(item)
+	g.rate.current++
+	if w.h.apply.add(item); g.mayPostponeApply(item) {
+		w.postpone()
+	} else {
+		w.h.apply.start()
+	}
 	w.answer(g, t.applied, true)
 	return w.settle(g)
 }
@@ -623,6 +636,7 @@ func (w *worker) confirm(g *Group, states []raft.ReadState) {
 			g.mu.Lock()
 			g.confirmed = append(g.confirmed, batch)
 			g.mu.Unlock()
+			w.h.apply.start() // the entries may have been postponed
 			g.releaseReads()
 		}
 	}
@@ -723,17 +737,4 @@ func entryID(e *pb.Entry) (id proposalID) {
 		}
 	}
 	return id
-}
-
-// outgoing returns the transport message for to, which gets something of g.
-func (w *worker) outgoing(to ids.Node, g *Group) *outgoing {
-	o := w.out[to]
-	if o == nil {
-		o = &outgoing{}
-		w.out[to] = o
-	}
-	if n := len(o.groups); n == 0 || o.groups[n-1] != g {
-		o.groups = append(o.groups, g)
-	}
-	return o
 }

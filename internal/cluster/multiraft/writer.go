@@ -58,6 +58,10 @@ func (w *worker) run(ctx context.Context, ticks <-chan time.Time) error {
 				return nil
 			case <-ticks:
 				ticked = true
+			case <-w.overdue.C:
+				w.mu.Lock()
+				w.catchUp()
+				w.mu.Unlock()
 			case <-w.h.in.wake:
 			}
 			lw, err := w.work(nil, ticked)
