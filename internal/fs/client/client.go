@@ -41,6 +41,8 @@ type Kernel interface {
 	InvalidateInode(ino ids.Inode, off, length int64) (known bool, err error)
 	// Prune asks the kernel to forget the inodes, unless programs use them.
 	Prune(inos []ids.Inode) error
+	// StorePages copies whole pages into a file's page cache. It waits for pages that are locked.
+	StorePages(ino ids.Inode, off uint64, parts [][]byte) error
 	// Visit makes the kernel look a name up.
 	Visit(dir ids.Inode, name string) error
 	// Warm makes the kernel list a directory, with attributes.

@@ -547,6 +547,7 @@ func TestLeaderStopsInTheMiddle(t *testing.T) {
 type kern struct{ f func(ino ids.Inode) }
 
 func (k kern) InvalidateInode(ino ids.Inode, _, _ int64) (bool, error) { k.f(ino); return true, nil }
+func (k kern) StorePages(ids.Inode, uint64, [][]byte) error            { return nil }
 func (k kern) StalePages() bool                                        { return false }
 func (k kern) MapsDirect() bool                                        { return true }
 func (k kern) ExpireName(ids.Inode, string) error                      { return nil }

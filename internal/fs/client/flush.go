@@ -213,6 +213,11 @@ func (fl *flusher) packFiles(ctx context.Context, s session.State, from *batch, 
 	var mu sync.Mutex // of fl.packed
 	sem := make(chan struct{}, blocksAtOnce)
 	errc := make(chan error, len(blocks))
+	for _, f := range files {
+		if f.Bytes() >= storeFrom && fl.holes.Load() == 0 { // a hole is punched without the journal
+			wg.Go(func() { fl.kernel.storePages(ctx, from.inodes[f.Ino], f.Pending) })
+		}
+	}
 	for _, b := range blocks {
 		sem <- struct{}{}
 		wg.Go(func() {

@@ -60,6 +60,7 @@ type kernelState struct {
 	linked     bool          // other nodes may have changed the link count since
 	uncounted  uint32        // removed links that the kernel is about to subtract; see recount
 	sized      bool          // its cached size equals attr.Size, even if it has discarded replies; see syncSize
+	changing   int32         // changes in progress; see beginChange
 	rights     rights        // likewise, what it checks permissions against
 	keeps      uint64        // how many more attribute replies must not invalidate its pages; see keepPages
 	shown      clock.Instant // when it last got the inode's name with attributes

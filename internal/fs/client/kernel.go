@@ -89,7 +89,7 @@ func (kc *kernelCache) syncSize(ctx context.Context, in *inode) {
 // as refilling the pages.
 func (kc *kernelCache) keepPages(in *inode) bool {
 	in.mu.Lock()
-	keep := in.kernel.keeps > 0 && in.kernel.sized && in.kernel.rights == rightsOf(&in.attr) && in.holds(kc.sess, server.Read)
+	keep := in.keepsPages() && in.holds(kc.sess, server.Read)
 	if keep {
 		in.kernel.keeps--
 	}

@@ -165,7 +165,7 @@ func (kc *kernelCache) invalidateEnd(ctx context.Context, in *inode) error {
 		case err := <-done:
 			in.mu.Lock()
 			if err == nil {
-				in.hold.Pages.SetPaged(false)
+				in.hold.Pages.EndEmptied(last > 0)
 			}
 			return err
 		case <-locked:

@@ -133,7 +133,7 @@ func (t *Tree) Standing(ino ids.Inode) Standing {
 	defer in.mu.Unlock()
 	s, sure := c.sess.Current()
 	st := Standing{Epoch: s.Epoch, Sure: sure, Lost: in.hold.Purging()}
-	if in.hold.Revoking() {
+	if in.hold.Revoking() && !in.hold.Storing() {
 		st.Wanted = clock.Now().Sub(in.revoked)
 	}
 	return st

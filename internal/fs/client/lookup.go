@@ -42,6 +42,9 @@ func (c *Client) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, 
 	e, err := c.names.lookup(ctx, req, d, name)
 	if err == nil {
 		c.kernel.promiseName(req, d, name, &e)
+		if e.Attr.Size >= storeFrom && !req.InProcess && c.kernel.keepPages(c.inodes.get(e.Attr.Ino)) {
+			e.Until = 0
+		}
 		c.kernel.warm(req, d)
 	}
 	if errs.Has(err, errs.NotFound) {

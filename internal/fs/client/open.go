@@ -98,6 +98,7 @@ func (c *Client) newHandle(req vfs.Request, opener uint32, in *inode, flags uint
 		switch {
 		case flags&accMode == syscall.O_RDWR:
 			in.hold.Pages.SetMapped(true)
+			in.awaitStored(req) // or the copy could overwrite a dirty page
 		case flags&accMode == syscall.O_RDONLY:
 			k := c.kernel.mount.Load()
 			past = in.kernel.appended != 0 && clock.Now().Sub(in.kernel.appended) < appendedFor && k != nil && (*k).MapsDirect()

@@ -86,6 +86,8 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 			return err
 		}
 	}
+	in.beginChange(req)
+	defer in.endChange()
 	over, err := fw.kernel.grow(ctx, in, n.end)
 	if err != nil {
 		in.done()
@@ -139,6 +141,7 @@ func (in *inode) cutTo(p *journal.Pending, done *logEntry, size uint64, t int64)
 	if size < in.attr.Size {
 		p.Truncate(size)
 		done.Cut = size
+		in.hold.Pages.Truncated()
 	}
 	if size == 0 && in.damaged { // truncation makes the lost changes irrelevant
 		in.damaged = false

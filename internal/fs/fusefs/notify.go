@@ -20,6 +20,7 @@ import (
 const (
 	notifyInvalInode = 2
 	notifyInvalEntry = 3
+	notifyStore      = 4
 	notifyResend     = 7 // Linux 6.9
 )
 
@@ -54,6 +55,27 @@ func (m *Mount) InvalidateInode(ino ids.Inode, off, length int64) (known bool, e
 	default:
 		return false, errs.Wrap(err, "invalidate", m.cfg.Dir)
 	}
+}
+
+// StorePages copies parts, which together are whole pages, into the page cache of ino at off. It waits for
+// pages that are locked, and overwrites dirty ones. It fails if the kernel does not know the inode.
+func (m *Mount) StorePages(ino ids.Inode, off uint64, parts [][]byte) error {
+	if !m.notifying.enter() {
+		return nil
+	}
+	defer m.notifying.leave()
+	size := 0
+	for _, p := range parts {
+		size += len(p)
+	}
+	b := make([]byte, outHeaderSize+24)
+	binary.NativeEndian.PutUint32(b, uint32(len(b)+size))
+	binary.NativeEndian.PutUint32(b[4:], notifyStore)
+	binary.NativeEndian.PutUint64(b[16:], uint64(ino))
+	binary.NativeEndian.PutUint64(b[24:], off)
+	binary.NativeEndian.PutUint32(b[32:], uint32(size))
+	_, err := unix.Writev(m.fd, append([][]byte{b}, parts...))
+	return errs.Wrap(err, "store pages", m.cfg.Dir)
 }
 
 // expireOnly has the kernel keep a name, with all that is mounted or works below it, and ask

@@ -35,6 +35,9 @@ func (k kernel) InvalidateInode(ino ids.Inode, off, length int64) (bool, error) 
 	return true, nil
 }
 
+// StorePages implements client.Kernel. It stores nothing, because the layer has handles that the client does not know.
+func (kernel) StorePages(ids.Inode, uint64, [][]byte) error { return nil }
+
 // Visit implements client.Kernel.
 func (k kernel) Visit(dir ids.Inode, name string) error {
 	if id, ok := k.id(dir); ok {

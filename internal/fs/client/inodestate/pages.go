@@ -8,7 +8,8 @@ type span struct{ lo, hi uint64 }
 // Pages is what the kernel's page cache may hold of an inode, and what may change it.
 type Pages struct {
 	writers int    // handles that are open for writing
-	paged   bool   // the kernel may have pages
+	paged   bool   // the kernel may have any page
+	inner   bool   // it may have pages before the one with the file's end
 	mapped  bool   // programs may have changed them
 	past    []span // direct writes in progress while mapped
 }
@@ -20,10 +21,32 @@ func (p *Pages) OpenWriter() { p.writers++ }
 func (p *Pages) CloseWriter() { p.writers-- }
 
 // Paged reports whether the kernel may have pages of the file, or a listing of the directory.
-func (p *Pages) Paged() bool { return p.paged }
+func (p *Pages) Paged() bool { return p.paged || p.inner }
 
 // SetPaged says whether it may from now on.
-func (p *Pages) SetPaged(may bool) { p.paged = may }
+func (p *Pages) SetPaged(may bool) { p.paged, p.inner = may, false }
+
+// EndEmptied records that the page with the file's end was invalidated, and whether others precede it.
+func (p *Pages) EndEmptied(others bool) { p.paged, p.inner = false, others }
+
+// Truncated records that any cached page may now hold the file's end.
+func (p *Pages) Truncated() { p.paged = p.Paged() }
+
+// MayStore reports whether written pages may be copied to the kernel, given the number of open handles. All of
+// them must be write-only, so that no page is dirty, and hardly any is locked. If the kernel has seen reads or
+// cached writes since the file last grew, it probably has the pages already.
+func (h *Inode) MayStore(open int) bool {
+	return open == h.Pages.writers && !h.Pages.mapped && !h.Pages.paged && !h.Revoking() && !h.purging
+}
+
+// Store begins such a copy. It uses the lease, and keeps revocations from closing the gate.
+func (h *Inode) Store() { h.phase, h.using, h.Pages.inner = storing, h.using+1, true }
+
+// Storing reports whether a copy is in progress.
+func (h *Inode) Storing() bool { return h.phase == storing }
+
+// Stored ends what Store has begun.
+func (h *Inode) Stored() { h.phase, h.using = idle, h.using-1 }
 
 // Mapped reports whether programs may have changed pages in a mapping.
 func (p *Pages) Mapped() bool { return p.mapped }
@@ -32,7 +55,7 @@ func (p *Pages) Mapped() bool { return p.mapped }
 func (p *Pages) SetMapped(may bool) { p.mapped = may }
 
 // MayComeBack reports whether the kernel may have changed pages, or is just handing them back.
-func (h *Inode) MayComeBack() bool { return h.Pages.mapped && (h.Pages.paged || h.Revoking()) }
+func (h *Inode) MayComeBack() bool { return h.Pages.mapped && (h.Pages.Paged() || h.Revoking()) }
 
 // A write that bypasses the kernel's pages leaves what they have, and a page that a mapping has
 // changed comes back whole. What it has of that range is older than the write, until the page is

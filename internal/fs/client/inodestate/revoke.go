@@ -11,6 +11,7 @@ const (
 	emptying       // the kernel's pages
 	shipping
 	flushing // no revocation: the pages are emptied, and the lease stays
+	storing  // nor this: written pages are copied to the kernel
 )
 
 // Step is what is to be done next.
@@ -46,7 +47,7 @@ func (h *Inode) Recall(seq, epoch uint64) bool {
 	return true
 }
 
-// Revoking reports whether a revocation or a flush is under way. There is one at a time, and nothing
+// Revoking reports whether a revocation, a flush or a store is under way. There is one at a time, and nothing
 // is promised to the kernel meanwhile.
 func (h *Inode) Revoking() bool { return h.phase != idle }
 
@@ -101,7 +102,8 @@ func (h *Inode) Stuck() { h.gated = false }
 // Emptied ends the step EmptyPages. If the gate was open meanwhile all is done once more.
 func (h *Inode) Emptied() {
 	if h.gated {
-		h.phase, h.Pages.paged = shipping, false
+		h.phase = shipping
+		h.Pages.SetPaged(false)
 	}
 	h.gated = true
 }
@@ -136,7 +138,9 @@ func (h *Inode) Unkeep() { h.kept-- }
 // Kept reports whether somebody keeps the lease so.
 func (h *Inode) Kept() bool { return h.kept > 0 }
 
-func (h *Inode) namesOpen() bool { return (h.phase == idle || h.phase == fading) && h.shut == 0 }
+func (h *Inode) namesOpen() bool {
+	return (h.phase == idle || h.phase == fading || h.phase == storing) && h.shut == 0
+}
 
 // MayName reports whether names of the inode, or in it, may be changed here, if the write lease is held.
 func (h *Inode) MayName() bool { return h.namesOpen() && !h.purging }
