@@ -78,7 +78,9 @@ func TestConflictsWithPrograms(t *testing.T) {
 // A write that is still pending when the volumes are prepared is a conflict too.
 func TestWriteDuringPreparation(t *testing.T) {
 	c := start(t, 1)
-	f, p, w := c.fill(), c.program(), c.nodes[0].begin()
+	f, p := c.fill(), c.program()
+	c.must(cmp.Or(p.Append(t.Context(), f[1], []byte("x")), p.Sync(t.Context(), f[1]))) // a new session flushes at once
+	w := c.nodes[0].begin()
 	w.set(2, w.get(1))
 	reached, resume := c.pause(2, meta.TxPrepare, 0)
 	done := background(w.commit)
@@ -365,4 +367,52 @@ func TestReleaseAndRetry(t *testing.T) {
 	if c.must(w.commit()); n.numbers() != [3]uint64{1000, 1, 2} {
 		t.Fatal(n.numbers())
 	}
+}
+
+// A transaction takes the write lease of an unresponsive node, whose pending write must never appear after the commit.
+func TestAwayWriter(t *testing.T) {
+	t.Parallel()
+	c, ctx := start(t, 3), t.Context()
+	f, p, n := c.fill(), c.program(), c.nodes[1]
+	c.must(p.Append(ctx, f[1], []byte("x")))
+	c.nodes[0].off.Store(true)
+	w := n.begin()
+	w.set(2, w.get(1))
+	c.must(w.commit())
+	c.nodes[0].off.Store(false)
+	err := p.Sync(ctx, f[1])
+	if got := n.numbers(); got[1] != got[2] {
+		t.Fatalf("%v after a sync with %v", got, err)
+	}
+}
+
+// TestManyFiles creates and removes 5,000 files, or 500,000 with UNUM_TORTURE.
+func TestManyFiles(t *testing.T) {
+	c, root, thousands := start(t, 1), ids.Volume(1).Root(), 5
+	if os.Getenv("UNUM_TORTURE") != "" {
+		thousands = 500
+	}
+	n, w := c.nodes[0], c.nodes[0].begin()
+	commit := func(inodes int) {
+		c.must(w.commit())
+		if u, err := n.local(1).Stat(); u.Inodes != uint64(inodes) || u.Bytes != uint64(inodes-1) {
+			t.Fatalf("%+v, %v", u, err)
+		}
+	}
+	content := []meta.Extent{w.write(w.create(root, "f", syscall.S_IFREG), "x")}
+	for k := range thousands {
+		first, err := w.Reserve(w.ctx, 1, 1000)
+		c.must(err)
+		for i := range 1000 {
+			w.add(meta.Op{Kind: meta.OpCreate, Parent: root, Name: fmt.Sprint(k*1000 + i), Ino: first + ids.Inode(i), Mode: syscall.S_IFREG})
+			w.add(meta.Op{Kind: meta.OpWrite, Ino: first + ids.Inode(i), Extents: content})
+		}
+	}
+	commit(thousands*1000 + 2)
+	w = n.begin()
+	for i := range thousands * 1000 {
+		w.add(meta.Op{Kind: meta.OpUnlink, Parent: root, Name: fmt.Sprint(i), Ino: w.lookup(root, fmt.Sprint(i)).Ino})
+	}
+	commit(2)
+	n.clean()
 }
