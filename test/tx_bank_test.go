@@ -78,7 +78,7 @@ func TestBankTransfers(t *testing.T) {
 	faults := 0
 	for rng, end := rand.New(rand.NewPCG(9, 0)), time.Now().Add(length); time.Now().Before(end) && !t.Failed(); faults++ {
 		fault, victims := []string{"kill", "cut", "restart", "kill"}[faults%4], nodes[rng.IntN(3)]
-		if faults%4 == 3 {
+		if faults%4 == 0 {
 			victims = strings.Join(nodes, ",")
 		}
 		c.lab(fault, victims)
