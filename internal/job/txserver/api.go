@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/fs/tx/txfs"
 )
 
@@ -100,7 +101,7 @@ func awaitStep(ctx context.Context, stream api.Transactions_RunServer) api.Trans
 }
 
 // conclude takes the last step.
-func (s *Server) conclude(stream api.Transactions_RunServer, t *transaction, txn Tx, step api.TransactionRequest_Step) *api.TransactionResponse {
+func (s *Server) conclude(stream api.Transactions_RunServer, t *transaction, txn *tx.Tx, step api.TransactionRequest_Step) *api.TransactionResponse {
 	s.mu.Lock()
 	resp := &api.TransactionResponse{Id: t.id, Outcome: api.TransactionResponse_ABORTED, InputRead: t.inputRead}
 	succeeded := t.succeeded
@@ -122,15 +123,15 @@ func (s *Server) conclude(stream api.Transactions_RunServer, t *transaction, txn
 		return resp
 	}
 	resp.Outcome, resp.Reason = api.TransactionResponse_FAILED, api.Text(err.Error())
-	if errors.Is(err, ErrUnknown) {
+	if errors.Is(err, tx.ErrUnknown) {
 		resp.Outcome = api.TransactionResponse_UNKNOWN
-	} else if c, is := errors.AsType[*Conflict](err); is {
+	} else if c, is := errors.AsType[*tx.Conflict](err); is {
 		resp.Outcome, resp.Path = api.TransactionResponse_CONFLICT, []byte(s.shown(t.view.Path(c.Ino, c.Name)))
 	}
 	return resp
 }
 
-func commit(ctx context.Context, view *txfs.View, txn Tx) error {
+func commit(ctx context.Context, view *txfs.View, txn *tx.Tx) error {
 	if err := view.Freeze(); err != nil {
 		return err
 	}

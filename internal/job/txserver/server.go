@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/fs/tx/txfs"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/sys/procinfo"
@@ -36,7 +37,7 @@ const (
 
 // Config is what New needs.
 type Config struct {
-	Engine Engine
+	Engine *tx.Manager
 	// View lacks Source and Memory, which differ for each transaction.
 	View txfs.Config
 	// Local gives a view this machine's user and group IDs.

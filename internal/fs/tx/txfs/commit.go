@@ -2,7 +2,6 @@ package txfs
 
 import (
 	"context"
-	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/tx"
 )
 
 const (
@@ -19,28 +19,6 @@ const (
 	// releaseLimit is how long Freeze waits for the kernel to release the files of processes that have ended.
 	releaseLimit = time.Minute
 )
-
-// Guard is one element of the read set. Each compares the present with the base.
-type Guard struct {
-	// With Name, that name in Dir still leads to Ino, or is still absent if Ino is 0.
-	Dir  ids.Inode
-	Name string
-	// Without Name, Ino still has a name, and keeps its mode, owner, group and both ACLs.
-	Ino ids.Inode
-	// Unchanged requires that nothing of Ino has changed but its access time.
-	Unchanged bool
-	// Unlocked requires that nobody holds a lock on Ino.
-	Unlocked bool
-}
-
-// Part is a transaction's work in one volume. Both sequences can be repeated, but not concurrently.
-type Part struct {
-	Volume ids.Volume
-	// Guards cover every inode of the base that Ops mention.
-	Guards iter.Seq[Guard]
-	// Ops pass meta.CheckAtomic. They need not use the reserved inode numbers in order.
-	Ops iter.Seq[meta.Op]
-}
 
 // Freeze ends all changes, and returns when their blocks are stored. The view's processes must have ended.
 func (v *View) Freeze() error {
@@ -65,7 +43,7 @@ func (v *View) Freeze() error {
 }
 
 // Parts returns what to commit, in the order of the volumes. It is called once, after Freeze.
-func (v *View) Parts() (parts []Part, err error) {
+func (v *View) Parts() (parts []tx.Part, err error) {
 	for _, id := range slices.Sorted(maps.Keys(v.volumes)) {
 		vol := v.volumes[id]
 		for _, ino := range slices.Sorted(maps.Keys(vol.edits)) {
@@ -74,7 +52,7 @@ func (v *View) Parts() (parts []Part, err error) {
 			}
 		}
 		vol.draft, vol.edits = nil, nil // the commit needs the memory
-		parts = append(parts, Part{Volume: id, Guards: vol.guards, Ops: vol.logged})
+		parts = append(parts, tx.Part{Volume: id, Guards: vol.guards, Ops: vol.logged})
 	}
 	return parts, v.Err()
 }
@@ -119,14 +97,14 @@ func (vol *volume) logged(yield func(meta.Op) bool) {
 	}
 }
 
-func (vol *volume) guards(yield func(Guard) bool) {
+func (vol *volume) guards(yield func(tx.Guard) bool) {
 	for _, at := range slices.SortedFunc(maps.Keys(vol.names), place.compare) {
-		if !yield(Guard{Dir: at.dir, Name: at.name, Ino: vol.names[at]}) {
+		if !yield(tx.Guard{Dir: at.dir, Name: at.name, Ino: vol.names[at]}) {
 			return
 		}
 	}
 	for _, ino := range slices.Sorted(maps.Keys(vol.uses)) {
-		if u := vol.uses[ino]; !yield(Guard{Ino: ino, Unchanged: u&read != 0, Unlocked: u&exclusive != 0}) {
+		if u := vol.uses[ino]; !yield(tx.Guard{Ino: ino, Unchanged: u&read != 0, Unlocked: u&exclusive != 0}) {
 			return
 		}
 	}

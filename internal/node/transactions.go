@@ -1,0 +1,19 @@
+package node
+
+import (
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/tx/txfs"
+	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/job/txserver"
+)
+
+// openTransactions builds the daemon's side of unum tx, after openFiles.
+func (n *Node) openTransactions() *txserver.Server {
+	f := &n.fs
+	s := txserver.New(txserver.Config{Engine: f.tx, Mount: n.cfg.Mount, Log: n.part("tx"),
+		View:  txfs.Config{Used: f.rollback.Used, StatFS: f.tree.StatFS},
+		Local: func(view vfs.Tree) vfs.Tree { return f.people.Local(view) }})
+	api.RegisterTransactionsServer(n.calls, s)
+	n.ctl.Admit = s.Admit
+	return s
+}

@@ -1,0 +1,189 @@
+package test
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// inTx starts the scripts of these tests. pause and meanwhile meet through a file outside /unum.
+const inTx = `set -e; cd /unum/work; await() { until [ -e $1 ]; do sleep .02; done; }
+	flag=$(mktemp -u /run/flag.XXXXXX); pause="touch $flag; until [ -e $flag.go ]; do sleep .02; done"
+	meanwhile() { await $flag; eval "$1"; touch $flag.go; wait $! && echo 0 || echo $?; rm $flag $flag.go; }
+	`
+
+// inTx checks a script's output, including stderr, against words with "..." for any text.
+func (c *cluster) inTx(node, script, want string) {
+	c.t.Helper()
+	got := strings.Join(strings.Fields(c.must(node, "exec 2>&1; "+inTx+script)), " ")
+	if !regexp.MustCompile("^" + strings.ReplaceAll(regexp.QuoteMeta(want), `\.\.\.`, ".*") + "$").MatchString(got) {
+		c.t.Errorf("%s: %s\nprints %s\nwant   %s", node, script, got, want)
+	}
+}
+
+func TestTxCommand(t *testing.T) {
+	t.Parallel()
+	c, laptop := upWithClient(t, 3)
+	c.must("n1", "UNUM volume create soft && UNUM volume set soft --semantics session && mkdir -m 777 /unum/work /unum/behave")
+	straggler := make(chan string, 1) // it takes seconds, so it runs beside the others
+	go func() {
+		out, _ := c.sh("n2", "cd /unum/work; UNUM tx sh -c 'echo >half; sleep 1000 &'")
+		straggler <- out
+	}()
+	c.inTx(laptop, "UNUM tx true || echo $?", "...on a storage node... 125")
+	t.Run("outcomes", func(t *testing.T) { c.in(t).txOutcomes() })
+	t.Run("conflicts", func(t *testing.T) { c.in(t).txConflicts() })
+	t.Run("escapes", func(t *testing.T) { c.in(t).txEscapes() })
+	t.Run("programs", func(t *testing.T) { c.in(t).txPrograms() })
+	t.Run("behaviours", func(t *testing.T) { c.in(t).txBehaviours() })
+	if out := <-straggler; !strings.Contains(out, "left background processes running") {
+		t.Errorf("a command that leaves a process: %s", out)
+	}
+	for _, fault := range []string{"restart", "kill"} {
+		ended := make(chan int, 1)
+		go func() {
+			_, code := c.sh("n3", inTx+`UNUM tx sh -c 'seq 400000 >half; echo lost >a; sync half a; touch /run/`+fault+`; sleep 1000'`)
+			ended <- code
+		}()
+		c.must("n3", untilThere("/run/"+fault))
+		c.lab(fault, "n3")
+		if code := <-ended; code == 0 || fault == "restart" && code != 125 {
+			t.Errorf("%s: exit code %d", fault, code)
+		}
+		c.inTx("n1", "cat a; test ! -e half", "new")
+		if fault == "restart" {
+			until(t, "n3 commits again", hangLimit, func() bool { _, code := c.sh("n3", inTx+"UNUM tx touch again"); return code == 0 })
+		}
+	}
+}
+
+func (c *cluster) txOutcomes() {
+	c.inTx("n1", `echo old | tee a ../soft/b >gone; UNUM tx sh -c 'echo new >a; rm gone; exit 7' || echo $?; cat a gone`, "...nothing was changed... 7 old old")
+	c.inTx("n1", `UNUM tx --dry-run sh -c 'echo new | tee a >../soft/c; rm gone'; cat a gone`, "modified /unum/work/a deleted /unum/work/gone added /unum/soft/c old old")
+	c.inTx("n2", "cat a ../soft/b", "old old")
+	c.inTx("n1", `UNUM tx sh -c "echo new | tee a >../soft/b; rm gone; $pause" & meanwhile 'cat a ../soft/b gone'; cat a`, "old old old 0 new")
+	c.inTx("n2", "cat a ../soft/b; test ! -e gone", "new new")
+	c.inTx("n1", `id=$(UNUM tx sh -c 'touch made; echo $UNUM_TX'); UNUM tx --status $id`, "committed")
+	c.inTx("n1", `UNUM tx sh -c "trap 'exit 0' TERM; echo >a; touch $flag; while :; do sleep .02; done" & meanwhile 'kill $!'; cat a`, "... 143 new")
+	c.inTx("n1", `UNUM tx sh -c 'echo >a; echo | dd of=far bs=1 seek=1P conv=notrunc; true' || echo $?; cat a`, "...nothing was changed: write... 125 new")
+	c.inTx("n1", `UNUM tx sh -c 'echo >a; cat <&0' </ || echo $?; cat a`, "...nothing was changed... new")
+	c.inTx("n1", `id=$(UNUM tx sh -c 'echo $UNUM_TX; false') || UNUM tx --status $id || echo $?; UNUM tx --status nonsense || echo $?`, "... aborted 1 ...not a transaction ID 125")
+	c.inTx("n1", `(umask 77; echo >secret); `+asUID(1000, `UNUM tx sh -c 'cat secret; echo >>a; umask 27; echo >mine'`)+`; stat -c '%u %a' mine`, "...denied...denied 1000 640")
+}
+
+func (c *cluster) txConflicts() {
+	const add = `sh -c "read by; n=\$(cat count); $pause; echo \$((n + by)) >count"`
+	c.inTx("n1", `echo 1 | tee count >/run/one; UNUM tx `+add+` </run/one & meanwhile 'echo >beside'; cat count`, "0 2")
+	c.inTx("n1", `UNUM tx --json `+add+` </run/one & meanwhile 'UNUM run --on n2 sh -c "echo 10 >count"'; cat count`,
+		`{ ... "outcome": "conflict", "exit_code": 123, "attempts": 1, "path": "/unum/work/count", ... } 123 10`)
+	c.inTx("n1", `UNUM tx --retry 3 `+add+` </run/one & meanwhile 'echo 20 >count'; cat count`, "...conflict on /unum/work/count... 0 21")
+	c.inTx("n1", `echo 1 | UNUM tx --retry 3 `+add+` & meanwhile 'echo 30 >count'; cat count`, "...consumed its standard input... 123 30")
+	c.inTx("n1", `echo unread | UNUM tx --retry 3 sh -c "$pause; cat count" & meanwhile 'echo 40 >count'`, "30 ...retry 1 of 3 40 0")
+	c.inTx("n1", `flock lock UNUM run --on n2 UNUM tx flock lock rm count || echo $?; cat count`, "...conflict on /unum/work/lock... 123 40")
+}
+
+func (c *cluster) txEscapes() {
+	for _, inner := range []string{"run touch a", "submit touch a", "tx touch a"} {
+		c.inTx("n1", "UNUM tx UNUM "+inner+" || echo $?", "...cannot be used inside a transaction... 125")
+	}
+	c.inTx("n1", "UNUM tx ls ../@ ../soft/.snapshot || true", "...not supported...not supported.../unum/soft/.snapshot is not available...")
+	c.inTx("n1", `mkdir /run/bound over; mount --bind . /run/bound; mount -t tmpfs none over; echo other >over/f
+		UNUM tx --dry-run sh -c 'echo bound >/run/bound/a; cat a over/f'; cat a; umount over /run/bound`, "bound other modified /unum/work/a new")
+	c.inTx("n1", `UNUM tx sh -c '(while kill -0 $$ 2>&-; do :; done; echo late >late) &'; cat late`, "late")
+	c.inTx("n1", `UNUM tx sh -c "echo \$UNUM_JOB \$UNUM_TX >/run/ids; $pause" &
+		meanwhile 'read job id </run/ids; UNUM migrate $job n2 || UNUM checkpoint $job /unum/saved || UNUM run --transaction $id true || true'`,
+		"...runs in a transaction...runs in a transaction...no such transaction... 0")
+}
+
+func (c *cluster) txPrograms() {
+	for _, name := range []string{"git", "rsync", "sqlite3", "make"} {
+		testenv.Program(c.t, name)
+	}
+	const archive = "tar c --sort=name --xattrs --acls --pax-option=delete=atime,delete=ctime,exthdr.name=h p | cksum"
+	inside := c.must("n1", inTx+`UNUM tx sh -e <<'END'
+		mkdir -p p/src; cd p/src; seq 500000 >f; sed -i s/1/one/ f; ln f hard; ln -s f soft; truncate -s 3M sparse; echo end >>sparse
+		setfacl -m u:1000:r f; setfacl -d -m u:1000:rw .
+		printf 'out: f\n\tcp f out\n' >Makefile; make -s
+		git init -q; git add Makefile; git -c user.name=t -c user.email=t@example.org commit -qm first; git gc -q
+		cd ..; cp -a src copy; rsync -aHAXS src/ synced; mkdir t; tar cS src | tar x -C t; mv t/src untarred
+		sqlite3 db 'create table t(n); insert into t values(1); pragma journal_mode=wal; insert into t values(2)' >/dev/null
+		python3 -c 'import mmap, os
+fd = os.open(".", os.O_TMPFILE | os.O_RDWR, 0o644); os.ftruncate(fd, 6); os.setxattr(fd, "user.k", b"v")
+os.link(str(fd), "src/mapped", src_dir_fd=os.open("/proc/self/fd", 0)); m = mmap.mmap(fd, 6); os.closerange(3, 99); m[:] = b"mapped"; os._exit(0)'
+		cd ..; `+archive+"\nEND")
+	c.inTx("n2", archive+`; cd p; for d in copy synced untarred; do diff -r -x mapped src $d; done; make -sqC src; git -C src fsck --no-progress
+		sqlite3 db 'pragma integrity_check; select sum(n) from t'; stat -c %b src/sparse; cat src/mapped`, strings.TrimSpace(inside)+" ok 3 1 mapped")
+}
+
+// txDiffers are the behaviours of local file systems that a transaction lacks.
+var txDiffers = []string{"times of access", "whiteouts", "upper layer of an overlay", "handles of files"}
+
+// txBehaviours tries the behaviours in a transaction, and looks at the result from another node.
+func (c *cluster) txBehaviours() {
+	var names []string
+	for _, b := range behaviours {
+		if !slices.Contains(txDiffers, b.name) {
+			names = append(names, b.name)
+		}
+	}
+	done := c.verdicts("n1", "behave in tx", append([]string{c.bin, "do", "/unum/behave"}, names...)...)
+	if len(done) != len(names) || c.t.Failed() {
+		c.t.Fatalf("%d of %d behaviours were tried", len(done), len(names))
+	}
+	for i, v := range append(done, c.verdicts("n2", "behave", append([]string{"look", "/unum/behave"}, names...)...)...) {
+		if v.Wrong != "" {
+			c.t.Errorf("%s (after the commit: %v): %s", v.Name, i >= len(done), v.Wrong)
+		}
+	}
+}
+
+func init() {
+	workers["behave in tx"] = func(args []string) int {
+		panic(syscall.Exec(args[0], append([]string{"unum", "tx", "env", "UNUM_TEST_WORKER=behave", os.Args[0]}, args[1:]...), os.Environ()))
+	}
+}
+
+// TestLargeTransaction commits 150,000 files and 11 GiB, or UNUM_TX_PERCENT of that. No two blocks are equal, so it
+// needs that much disk space twice.
+func TestLargeTransaction(t *testing.T) {
+	if os.Getenv("UNUM_TORTURE") == "" {
+		t.Skip("set UNUM_TORTURE")
+	}
+	percent, err := strconv.Atoi(cmp.Or(os.Getenv("UNUM_TX_PERCENT"), "100"))
+	if err != nil || percent < 1 {
+		t.Fatal("UNUM_TX_PERCENT must be a positive integer")
+	}
+	files, mib := 1500*percent, 11<<10*percent/100
+	c := up(t, 3, "--disk-size", fmt.Sprint(mib*5/4+2048, "M"))
+	c.must("n1", "UNUM volume create work && UNUM volume set work --copies 2")
+	program := fmt.Sprintf(`import os, random, sys
+write, r = sys.argv[1] == "write", random.Random(1)
+def file(path, sizes):
+    with open(path, "wb" if write else "rb") as f:
+        for n in sizes:
+            data = r.randbytes(n)
+            assert f.write(data) if write else f.read(n) == data, path
+        assert write or not f.read(1), path
+os.chdir("/unum/work")
+for i in range(%d):
+    if write and i %% 1000 == 0:
+        os.mkdir(str(i // 1000))
+    file(f"{i // 1000}/{i}", [1 + i %% 2000])
+file("large", [1 << 20] * %d)`, files, mib)
+	for _, step := range [][]string{{"n1", "--", c.bin, "tx", "python3", "-c", program, "write"}, {"n2", "--", "python3", "-c", program, "check"}} {
+		if out, errOut, code := c.unum(time.Hour, append([]string{"lab", "exec", "--name", c.name}, step...)...); code != 0 {
+			t.Fatalf("%s: exit code %d: %s%s", step[0], code, out, errOut)
+		}
+	}
+	c.must("n3", "UNUM fsck")
+	t.Log("peak memory on n1:", c.must("n1", "grep -sh VmHWM /proc/[0-9]*/status | sort -nk2 | tail -n1"))
+}
