@@ -30,7 +30,7 @@ const (
 )
 
 type options struct {
-	retries      uint
+	retries      uint32
 	dryRun, json bool
 	status       string
 }
@@ -81,7 +81,7 @@ Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (
 		}}
 	f := cmd.Flags()
 	f.SetInterspersed(false)
-	f.UintVar(&o.retries, "retry", 0, "after a conflict, run the command again, up to `N` times")
+	f.Uint32Var(&o.retries, "retry", 0, "after a conflict, run the command again, up to `N` times")
 	f.BoolVar(&o.dryRun, "dry-run", false, "run the command, list its changes to /unum, and discard them")
 	f.BoolVar(&o.json, "json", false, "print the outcome as JSON; the command's output goes to stderr")
 	f.StringVar(&o.status, "status", "", "run nothing, and tell whether the transaction `ID` has committed")
@@ -94,7 +94,7 @@ func (o *options) run(ctx context.Context, c api.TransactionsClient, command []s
 	offset, unseekable := unix.Seek(0, 0, io.SeekCurrent)
 	_, noTerminal := unix.IoctlGetTermios(0, unix.TCGETS)
 	pause := backoff.New(firstPause, longestPause)
-	for n := uint(1); ; n++ {
+	for n := uint32(1); ; n++ {
 		a := attempt{options: o, signals: sigs, result: result{Attempts: n}}
 		a.run(ctx, c, command)
 		r := &a.result

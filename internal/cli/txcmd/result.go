@@ -33,7 +33,7 @@ type result struct {
 	ID       string   `json:"id,omitempty"`
 	Outcome  string   `json:"outcome"`
 	Code     int      `json:"exit_code"`
-	Attempts uint     `json:"attempts,omitempty"`
+	Attempts uint32   `json:"attempts,omitempty"`
 	Path     string   `json:"path,omitempty"`
 	Reason   string   `json:"reason,omitempty"`
 	Warning  string   `json:"warning,omitempty"`
