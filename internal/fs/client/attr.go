@@ -19,6 +19,9 @@ func (c *Client) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (v
 	ctx, cancel := opctx.Bounded(ctx)
 	defer cancel()
 	e, err := c.leases.getAttr(ctx, req, ino)
+	if err == nil && e.Attr.Mode&syscall.S_IFMT == syscall.S_IFDIR && c.kernel.waitsOut() {
+		err = c.kernel.awaitUnbarred(ctx, c.inodes.get(ino))
+	}
 	if err == nil && req.Reentrant() {
 		c.kernel.addUncounted(&e)
 	}

@@ -48,7 +48,7 @@ type Kernel interface {
 	// Warm makes the kernel list a directory, with attributes.
 	Warm(dir ids.Inode) error
 	// ExpireName makes the kernel revalidate a name before its next use. It waits for the directory's lock.
-	// ExpiresNames reports whether the kernel supports that (since Linux 6.6).
+	// ExpiresNames reports whether the kernel supports that (since Linux 6.6); otherwise ExpireName only waits.
 	ExpireName(dir ids.Inode, name string) error
 	ExpiresNames() bool
 	// ExpiresAbsences reports whether ExpireName also works on negative entries.

@@ -20,6 +20,8 @@ import (
 // request. The names are expired before the lease is released. Expiry waits for the directory's lock, whose holder
 // may be waiting for another node, which may be waiting for this one. The client therefore waits no longer than
 // the names' cache timeout.
+//
+// Older kernels cannot expire a name. They get a brief timeout, which the client waits out instead.
 
 const (
 	// nameTerm is how long the kernel may use a name without asking.
@@ -27,6 +29,8 @@ const (
 	// longTerm replaces nameTerm once this node has held the directory's lease for longFrom. A recall may have to
 	// wait that long, and must be answered within server.Term.
 	longTerm = 3 * time.Second
+	// briefTerm replaces both on kernels that cannot expire names, where a recall always waits for it.
+	briefTerm = 250 * time.Millisecond
 	// longFrom is how long a lease must be held before names are cached for longTerm.
 	longFrom = 5 * time.Second
 	// aloneAgain is how long the kernel may not cache names in a directory that another node has requested,
@@ -47,6 +51,7 @@ type promises struct {
 	attrs         clock.Instant // when the kernel was last promised the directory's attributes under this lease; 0: never
 	thread        uint32        // the thread that got them
 	others        clock.Instant // when a different thread last got them
+	barred        clock.Instant // until then the kernel may have a name that no lease covers; see barIfUncovered
 	ended         clock.Instant // when the names were last expired, or another node was seen using the directory
 }
 
@@ -188,8 +193,7 @@ func (kc *kernelCache) dirsChanged(req vfs.Request, ins []*inode) {
 // mayPromise reports whether the kernel may cache the directory's names and attributes. The caller holds
 // d.mu.
 func (kc *kernelCache) mayPromise(d *inode) bool {
-	k := kc.mount.Load()
-	return k != nil && (*k).ExpiresNames() && d.holds(kc.sess, server.Read) && d.hold.MayPromise() &&
+	return kc.mount.Load() != nil && d.holds(kc.sess, server.Read) && d.hold.MayPromise() &&
 		d.attr.Mode&syscall.S_ISVTX == 0 && // the kernel checks each removal there against the cached inode
 		d.xattr.values[meta.DefaultList] == nil && // only the leader creates names there
 		(d.names.promised.ended == 0 || clock.Now().Sub(d.names.promised.ended) > aloneAgain)
@@ -212,8 +216,9 @@ func (kc *kernelCache) promiseName(req vfs.Request, d *inode, name string, e *vf
 		return
 	}
 	e.Named = kc.promise(d, name)
+	built := d.names.promised.asked
 	d.mu.Unlock()
-	kc.afterPromise(req, d)
+	kc.afterPromise(req, d, built)
 }
 
 // promiseAbsence returns until when the kernel may cache that a name does not exist, or 0.
@@ -229,8 +234,9 @@ func (kc *kernelCache) promiseAbsence(req vfs.Request, d *inode, name string) cl
 		return 0
 	}
 	until := kc.promise(d, name)
+	built := d.names.promised.asked
 	d.mu.Unlock()
-	kc.afterPromise(req, d)
+	kc.afterPromise(req, d, built)
 	return until
 }
 
@@ -247,7 +253,9 @@ func (kc *kernelCache) promise(d *inode, name string) clock.Instant {
 // nameTimeout returns until when a name in d may be cached. The caller holds d.mu.
 func (kc *kernelCache) nameTimeout(d *inode, now clock.Instant) clock.Instant {
 	term := nameTerm
-	if now.Sub(d.names.alone) > longFrom {
+	if kc.waitsOut() {
+		term = briefTerm
+	} else if now.Sub(d.names.alone) > longFrom {
 		term = longTerm
 		d.lengthen()
 	}
@@ -260,9 +268,10 @@ func (t *promises) answering(now clock.Instant) {
 	t.asked = now
 }
 
-// afterPromise records when the reply to the request has been sent.
-func (kc *kernelCache) afterPromise(req vfs.Request, d *inode) {
+// afterPromise records when the reply to the request has been sent. Its timeouts count from built.
+func (kc *kernelCache) afterPromise(req vfs.Request, d *inode, built clock.Instant) {
 	req.AfterReply(func() {
+		kc.barIfUncovered(d, built)
 		d.mu.Lock()
 		d.names.promised.answers--
 		d.names.promised.last = clock.Now()
@@ -271,11 +280,59 @@ func (kc *kernelCache) afterPromise(req vfs.Request, d *inode) {
 	})
 }
 
+// waitsOut reports whether the kernel cannot expire names.
+func (kc *kernelCache) waitsOut() bool {
+	k := kc.mount.Load()
+	return k != nil && !(*k).ExpiresNames()
+}
+
+// settling is how long after a reply ExpireName ends the use of its names: the kernel has processed the reply by
+// then or, if it cannot expire names, they have timed out.
+func (kc *kernelCache) settling() time.Duration {
+	if kc.waitsOut() {
+		return briefTerm + 2*fusefs.Slack
+	}
+	return fusefs.Slack
+}
+
+// barIfUncovered handles a delayed reply whose names may outlast the lease and cannot be expired. The kernel needs
+// a directory's attributes before it uses a name there, so they are withheld until the names have timed out.
+func (kc *kernelCache) barIfUncovered(d *inode, built clock.Instant) {
+	if !kc.waitsOut() || clock.Now().Sub(built) < fusefs.Slack/2 {
+		return
+	}
+	d.mu.Lock()
+	now := clock.Now()
+	over := now.Add(kc.settling())
+	covered := kc.mayPromise(d) && !built.Before(d.names.alone) && over.Before(kc.sess.Expires())
+	if !covered {
+		d.names.promised.barred, d.names.promised.ended = over, now
+	}
+	d.mu.Unlock()
+	if covered {
+		return
+	}
+	if err := kc.invalidate(d, -1, 0); err != nil {
+		kc.cfg.Log.Error("the kernel may use a stale directory entry", "directory", uint64(d.ino), "err", err)
+	}
+}
+
+// awaitUnbarred delays a reply with a directory's attributes for barIfUncovered.
+func (kc *kernelCache) awaitUnbarred(ctx context.Context, d *inode) error {
+	d.mu.Lock()
+	left := d.names.promised.barred.Sub(clock.Now())
+	d.mu.Unlock()
+	if left > 0 && !clock.Sleep(ctx, left) {
+		return opctx.Err(ctx, "the kernel's directory entries have not timed out")
+	}
+	return nil
+}
+
 // expireNames makes the kernel revalidate a directory's names and listing. The caller has stopped new
 // promises and holds d.mu.
 func (kc *kernelCache) expireNames(ctx context.Context, d *inode) error {
 	k := kc.mount.Load()
-	if k == nil || !(*k).ExpiresNames() || d.kernel.lookups == 0 { // the kernel caches nothing of it
+	if k == nil || d.kernel.lookups == 0 { // the kernel caches nothing of it
 		return nil
 	}
 	if left := kc.inherited.Add(d.names.promised.overlap()).Sub(clock.Now()); kc.inherited != 0 && d.hold.Epoch() == 0 && left > 0 {
@@ -316,7 +373,7 @@ func (kc *kernelCache) expireNames(ctx context.Context, d *inode) error {
 			d.unpromise()
 			return nil
 		}
-		settled := d.names.promised.last.Add(fusefs.Slack)
+		settled := d.names.promised.last.Add(kc.settling())
 		d.mu.Unlock()
 		clock.Sleep(ctx, settled.Sub(clock.Now()))
 		done := make(chan struct{})
@@ -349,7 +406,7 @@ func (kc *kernelCache) expireNames(ctx context.Context, d *inode) error {
 // expireLate expires names repeatedly until their timeout ends, because the timeout of a reply starts only
 // when the program that asked for it runs.
 func (kc *kernelCache) expireLate(k Kernel, dir ids.Inode, names map[string]uint64, over clock.Instant) {
-	for wait := 2 * fusefs.Slack; clock.Now().Add(wait).Before(over); wait *= 2 {
+	for wait := 2 * fusefs.Slack; k.ExpiresNames() && clock.Now().Add(wait).Before(over); wait *= 2 {
 		time.Sleep(wait)
 		for name := range names {
 			if err := k.ExpireName(dir, name); err != nil {
@@ -374,7 +431,7 @@ func (kc *kernelCache) awaitPromises(ctx context.Context, req vfs.Request, op *m
 func (kc *kernelCache) awaitPromise(ctx context.Context, d *inode, name string) {
 	k, p := kc.mount.Load(), &d.names.promised
 	d.mu.Lock()
-	if k == nil || p.names[name] == 0 && p.before[name] == 0 || p.answers == 0 && clock.Now().Sub(p.last) > fusefs.Slack {
+	if k == nil || p.names[name] == 0 && p.before[name] == 0 || p.answers == 0 && clock.Now().Sub(p.last) > kc.settling() {
 		d.mu.Unlock()
 		return
 	}
@@ -383,7 +440,7 @@ func (kc *kernelCache) awaitPromise(ctx context.Context, d *inode, name string) 
 	for p.answers > 0 && d.wait(wctx) == nil {
 	}
 	cancel()
-	settled, over := p.last.Add(fusefs.Slack), clock.Now().Add(p.overlap())
+	settled, over := p.last.Add(kc.settling()), clock.Now().Add(p.overlap())
 	d.mu.Unlock()
 	clock.Sleep(ctx, settled.Sub(clock.Now()))
 	go kc.expireLate(*k, d.ino, map[string]uint64{name: 0}, over)

@@ -26,6 +26,8 @@ type nameCache struct {
 	inodes *inodeTable
 	kernel *kernelCache
 	leases *leaseHolder
+
+	removals removalRun
 }
 
 // Lookup resolves one name from the directory's cached entries, or asks the leader, whose reply grants leases.

@@ -313,6 +313,9 @@ func (ns *namespace) remove(ctx context.Context, req vfs.Request, op meta.Op) er
 		return err
 	}
 	in := ns.names.target(ctx, req, d, op.Name)
+	if op.Kind == meta.OpUnlink {
+		ns.names.prefetchRemovals(ctx, d, op.Name, in)
+	}
 	if done, err := ns.removeLocal(ctx, req, op, m.judged); done || err != nil {
 		return err
 	}

@@ -64,17 +64,22 @@ func (nc *nameCache) prefetch(ctx context.Context, d *inode, name string, ino id
 	if n == 0 {
 		return
 	}
-	if d.names.ahead.order == nil {
-		d.names.ahead.order = d.names.list()
-	}
-	at, _ := slices.BinarySearchFunc(d.names.ahead.order, name, func(e meta.Dirent, name string) int { return strings.Compare(e.Name, name) })
-	list := d.names.ahead.order[at:]
+	list := d.names.from(name)
 	d.names.ahead.asking = true
 	d.mu.Unlock()
 	nc.fetchLeases(ctx, list, n)
 	d.mu.Lock()
 	d.names.ahead.asking = false
 	d.changed()
+}
+
+// from returns the entries from a name on, in order. They may be outdated.
+func (d *dirState) from(name string) []meta.Dirent {
+	if d.ahead.order == nil {
+		d.ahead.order = d.list()
+	}
+	at, _ := slices.BinarySearchFunc(d.ahead.order, name, func(e meta.Dirent, name string) int { return strings.Compare(e.Name, name) })
+	return d.ahead.order[at:]
 }
 
 // fetchLeases requests leases for up to n unleased entries at the start of a list.

@@ -43,7 +43,7 @@ func (kc *kernelCache) shareListing(req vfs.Request, h *handle) (shares, anew bo
 	defer h.mu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if req.Reentrant() || d.ino == ids.RootInode || d.attr.Size >= keptBelow || !kc.mayPromise(d) {
+	if req.Reentrant() || d.ino == ids.RootInode || d.attr.Size >= keptBelow || kc.waitsOut() || !kc.mayPromise(d) {
 		return false, false
 	}
 	same := k.list != nil && k.version == d.attr.Version
@@ -160,8 +160,9 @@ func (kc *kernelCache) listedEntries(req vfs.Request, d *inode, list []meta.Dire
 		led[i] = d.names.entries[e.Name].ino == e.Ino
 	}
 	d.names.promised.answering(clock.Now()) // the names stay valid until the reply
+	built := d.names.promised.asked
 	d.mu.Unlock()
-	kc.afterPromise(req, d)
+	kc.afterPromise(req, d, built)
 	for i, e := range list {
 		if led[i] {
 			at[i] = kc.listedEntry(req, d, e)

@@ -83,8 +83,11 @@ func (m *Mount) StorePages(ino ids.Inode, off uint64, parts [][]byte) error {
 const expireOnly = 1
 
 // ExpireName ends the promise of a name. It waits for whoever changes or looks up names in
-// the directory, so no handler of such a request may call it.
+// the directory, so no handler of such a request may call it. Without ExpiresNames it only waits.
 func (m *Mount) ExpireName(dir ids.Inode, name string) error {
+	if !m.ExpiresNames() { // the kernel would drop the name, with the mounts and working directories below it
+		name = absentName
+	}
 	b := make([]byte, outHeaderSize+16+len(name)+1)
 	binary.NativeEndian.PutUint64(b[16:], uint64(dir))
 	binary.NativeEndian.PutUint32(b[24:], uint32(len(name)))
@@ -100,7 +103,7 @@ func (m *Mount) ExpireName(dir ids.Inode, name string) error {
 // (Linux 6.6, one of the first).
 const expiresNames = 39
 
-// ExpiresNames reports whether ExpireName works: else no names may be promised.
+// ExpiresNames reports whether ExpireName works. Otherwise a name stays cached until its timeout.
 func (m *Mount) ExpiresNames() bool { return m.spoken() >= expiresNames }
 
 // absentName is a name that means something to this process only: see tryAbsence.

@@ -63,7 +63,7 @@ func (t *Tree) forget(ino ids.Inode, off, n int64) error {
 // led to. Only callers that have changed the name without this Tree need it.
 func (t *Tree) NameChanged(dir ids.Inode, name string, was ids.Inode) error {
 	err := errors.Join(t.forget(dir, 0, 0), t.forget(was, noPages, 0))
-	if k := t.kernel.Load(); k != nil && (*k).ExpiresNames() { // else none was promised
+	if k := t.kernel.Load(); k != nil && (*k).ExpiresNames() { // otherwise the backend has waited for its timeout
 		err = errors.Join(err, (*k).ExpireName(dir, name))
 	}
 	return err

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -18,6 +19,8 @@ const (
 	attrsContent = 1 << 20
 	// attrsWait is how long one answer waits for others' leases: the rest is asked for one by one.
 	attrsWait = time.Second
+	// guessUpTo is the size of the largest file that other nodes drop from their caches because it may be removed soon.
+	guessUpTo = 1 << 20
 )
 
 // attrs gives leases for reading on many inodes at once, with attributes and the content of
@@ -30,7 +33,15 @@ func (s *Server) attrs(ctx context.Context, from ids.Node, q *AttrsRequest) (Att
 	if len(q.Inos) > MaxAttrs {
 		return AttrsReply{}, errs.E(errs.Invalid, "attributes", "", "%d inodes, limit %d", len(q.Inos), MaxAttrs)
 	}
-	grants := l.leaseMany(ctx, q.Session, q.Inos)
+	mode := Read
+	if q.Write {
+		mode = Write
+		q.Inos = slices.DeleteFunc(q.Inos, func(ino ids.Inode) bool {
+			a, err := s.cfg.State.GetAttr(ino)
+			return err != nil || a.Mode&syscall.S_IFMT == syscall.S_IFDIR || a.Size > guessUpTo
+		})
+	}
+	grants := l.leaseMany(ctx, q.Session, q.Inos, mode)
 	quick, cancel := context.WithTimeout(ctx, unfoldFor)
 	defer cancel()
 	var r AttrsReply
@@ -38,7 +49,7 @@ func (s *Server) attrs(ctx context.Context, from ids.Node, q *AttrsRequest) (Att
 	for _, g := range grants {
 		a, err := s.cfg.State.under(g.Ino, &g)
 		var c *Content
-		if err == nil && a.Alloc <= room {
+		if err == nil && !q.Write && a.Alloc <= room {
 			c, err = s.content(quick, g, &a)
 		}
 		if err != nil { // removed meanwhile, or its disk fails: who asks for this one hears it
@@ -53,22 +64,22 @@ func (s *Server) attrs(ctx context.Context, from ids.Node, q *AttrsRequest) (Att
 	return r, l.tell(ctx, q.Session, grants...)
 }
 
-// leaseMany gives leases for reading on those inodes where they can be had soon. Others' are
+// leaseMany gives leases on those inodes where they can be had soon. Others' are
 // recalled from files only: to give up a directory may wait for who asks here.
-func (l *leadership) leaseMany(ctx context.Context, s ids.Session, inos []ids.Inode) (grants []Grant) {
+func (l *leadership) leaseMany(ctx context.Context, s ids.Session, inos []ids.Inode, m Mode) (grants []Grant) {
 	answers := make(chan lease.Effect, len(inos))
 	tickets := map[uint64]bool{}
 	var effs []lease.Effect
 	l.mu.Lock()
 	ss, now := l.sessions[s], clock.Now()
 	for _, ino := range inos {
-		if ss == nil || ss.away || l.held(ino) || l.namedBy(s, ino) || l.changes.Shared(now, s, ino) || l.barrier(Read, []ids.Inode{ino}) != nil {
+		if ss == nil || ss.away || l.held(ino) || l.namedBy(s, ino) || l.changes.Shared(now, s, ino) || l.barrier(m, []ids.Inode{ino}) != nil {
 			continue
 		}
 		l.ticket++
 		tickets[l.ticket] = true
 		l.waits[l.ticket] = answers
-		effs = append(effs, l.table.Acquire(now, s, ino, Read, l.ticket)...)
+		effs = append(effs, l.table.Acquire(now, s, ino, m, l.ticket)...)
 	}
 	l.answerMany(effs)
 	l.mu.Unlock()

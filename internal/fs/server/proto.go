@@ -218,6 +218,9 @@ type SinceReply struct {
 type AttrsRequest struct {
 	Caller
 	Inos []ids.Inode `cbor:"3,keyasint"`
+	// Write asks for write leases instead, without content, on files that the client expects to remove. A leader may
+	// ignore it.
+	Write bool `cbor:"4,keyasint,omitempty"`
 }
 
 // AttrsReply gives them.

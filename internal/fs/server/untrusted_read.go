@@ -136,6 +136,8 @@ func (r *request) since(ctx context.Context, q *SinceRequest) (SinceReply, error
 
 // attrs omits what the user cannot reach. The request is a prefetch, so that is not a refusal.
 func (r *request) attrs(ctx context.Context, q *AttrsRequest) (reply AttrsReply, err error) {
+	q.Write = false // only acquire checks the permission to write
+
 	q.Inos = distinct(q.Inos[:min(len(q.Inos), MaxAttrs)]) // a long queue for one lease takes quadratic time
 	err = r.view(ctx, func(v *userView) error {
 		v.quick = true
