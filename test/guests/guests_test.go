@@ -37,6 +37,7 @@ func TestStockDebian(t *testing.T) {
 		{"failed-start", w.failedStart, false},
 		{"start", w.start, true},
 		{"doctor", w.doctor, false},
+		{"names", w.names, false},
 		{"systemctl", w.systemctl, false},
 		{"sqlite", w.sqlite, false},
 		{"tail", w.tail, false},
@@ -116,6 +117,28 @@ func (w *world) start(t *testing.T) {
 
 func (w *world) doctor(t *testing.T) {
 	w.beta.must(t, asAna+"unum doctor", "Linux 6.6", "Linux 6.9", "ok      lab-tc", "ok      device-number", "ok      lab-mkfs.ext4", "ok      cgroups", "ok      criu:", "ok      service")
+}
+
+// names: Linux 6.1 cannot expire a name, so it caches names briefly and a recall waits for them.
+func (w *world) names(t *testing.T) {
+	w.alpha.must(t, "mkdir -p /unum/names/a/b; touch /unum/names/a/b/f")
+	var calls, requests, seconds float64
+	for range 3 { // /unum is not cached for some seconds after another node has used it
+		out := w.alpha.must(t, python(t, "stats.py", "/unum/names/a/b/f"))
+		if _, err := fmt.Sscan(out, &calls, &requests, &seconds); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		t.Logf("%.0f stat calls in %.1f s made %.0f requests, %.4f each", calls, seconds, requests, requests/calls)
+	}
+	if requests > calls/20 {
+		t.Error("a repeated stat is not served from the kernel's cache")
+	}
+	// The old name is in constant use until the other node's rename has returned. A recall must not detach the mount.
+	w.alpha.must(t, "mkdir /unum/names/a/b/m; mount -t tmpfs none /unum/names/a/b/m")
+	job := w.alpha.detach(t, "--on alpha", "touch watching; until test -e renamed; do test -e /unum/names/a/b/f; done; ! test -e /unum/names/a/b/f")
+	w.beta.until(t, "test -e /unum/ana/watching")
+	w.beta.must(t, "mv /unum/names/a/b/f /unum/names/a/b/g; : > /unum/ana/renamed")
+	w.alpha.must(t, "umount /unum/names/a/b/m; unum wait "+job)
 }
 
 // systemctl: package scripts restart services this way, and exit with 0 if they cannot.

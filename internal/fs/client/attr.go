@@ -35,7 +35,7 @@ func (c *Client) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (v
 		parent := in.parent
 		in.mu.Unlock()
 		if parent != 0 {
-			c.kernel.warm(req, c.inodes.get(parent))
+			c.kernel.warm(req, c.inodes.get(parent), false)
 		}
 	}
 	return e, err

@@ -45,8 +45,8 @@ type Kernel interface {
 	StorePages(ino ids.Inode, off uint64, parts [][]byte) error
 	// Visit makes the kernel look a name up.
 	Visit(dir ids.Inode, name string) error
-	// Warm makes the kernel list a directory, with attributes.
-	Warm(dir ids.Inode) error
+	// Warm makes the kernel list directories of up to so many entries, with attributes.
+	Warm(dirs []ids.Inode, entries uint64) error
 	// ExpireName makes the kernel revalidate a name before its next use. It waits for the directory's lock.
 	// ExpiresNames reports whether the kernel supports that (since Linux 6.6); otherwise ExpireName only waits.
 	ExpireName(dir ids.Inode, name string) error

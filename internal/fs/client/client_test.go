@@ -552,7 +552,7 @@ func (k kern) StalePages() bool                                        { return 
 func (k kern) MapsDirect() bool                                        { return true }
 func (k kern) ExpireName(ids.Inode, string) error                      { return nil }
 func (k kern) ExpiresAbsences() bool                                   { return true }
-func (k kern) Warm(ids.Inode) error                                    { return nil }
+func (k kern) Warm([]ids.Inode, uint64) error                          { return nil }
 func (k kern) ExpiresNames() bool                                      { return false }
 func (k kern) Prune([]ids.Inode) error                                 { return nil }
 func (k kern) Visit(ids.Inode, string) error                           { return nil }

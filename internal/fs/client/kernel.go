@@ -25,6 +25,7 @@ type kernelCache struct {
 	mount     atomic.Pointer[Kernel] // nil while nothing is mounted
 	lapsed    atomic.Int64           // the clock.Instant at which names last timed out because they could not be expired
 	inherited clock.Instant          // when the previous process's state was restored, or 0
+	tree      treeListing
 }
 
 // invalidate makes the kernel drop an inode's attributes and n bytes of its pages from off. If n is 0 it

@@ -41,13 +41,14 @@ func (c *Client) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, 
 		return c.byNumber(ctx, req, parent, name == "..")
 	}
 	d := c.inodes.get(parent)
+	c.kernel.awaitTree(ctx, req, d)
 	e, err := c.names.lookup(ctx, req, d, name)
 	if err == nil {
 		c.kernel.promiseName(req, d, name, &e)
 		if e.Attr.Size >= storeFrom && !req.InProcess && c.kernel.keepPages(c.inodes.get(e.Attr.Ino)) {
 			e.Until = 0
 		}
-		c.kernel.warm(req, d)
+		c.kernel.warm(req, d, true)
 	}
 	if errs.Has(err, errs.NotFound) {
 		e.Named = c.kernel.promiseAbsence(req, d, name)

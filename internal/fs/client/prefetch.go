@@ -4,14 +4,11 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
-	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // A program that stats one name in a directory usually stats the following ones too (ls -l, tar, git status), and
@@ -120,43 +117,4 @@ func (nc *nameCache) fetchLeases(ctx context.Context, list []meta.Dirent, n int)
 		in.mu.Unlock()
 		unpin()
 	}
-}
-
-// Even with all leases cached, each name costs the kernel one request after its timeout. When programs look up
-// many names in a directory, the client therefore makes the kernel list it.
-
-// warmFrom is from how many looks on, within warmAgain of the first.
-const (
-	warmFrom  = 16
-	warmAgain = time.Second
-)
-
-// looks are the kernel's questions about names in a directory.
-type looks struct {
-	since clock.Instant
-	n     int
-	warm  bool // it was made to list it since
-}
-
-// warm counts a request about a name in d, and makes the kernel list d if there are many.
-func (kc *kernelCache) warm(req vfs.Request, d *inode) {
-	k := kc.mount.Load()
-	if k == nil || req.Reentrant() {
-		return
-	}
-	now := clock.Now()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if now.Sub(d.names.looks.since) > warmAgain {
-		d.names.looks = looks{since: now}
-	}
-	if d.names.looks.n++; d.names.looks.warm || d.names.looks.n < warmFrom || uint64(d.names.looks.n)*listPer < d.attr.Size || !kc.mayPromise(d) {
-		return
-	}
-	d.names.looks.warm = true
-	go func() {
-		if err := (*k).Warm(d.ino); err != nil {
-			kc.cfg.Log.Debug("cannot prefetch a directory listing", "inode", uint64(d.ino), "err", err)
-		}
-	}()
 }

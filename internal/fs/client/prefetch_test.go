@@ -103,10 +103,10 @@ type listing struct {
 	warmed []ids.Inode
 }
 
-func (k *listing) Warm(ino ids.Inode) error {
+func (k *listing) Warm(dirs []ids.Inode, _ uint64) error {
 	k.lmu.Lock()
 	defer k.lmu.Unlock()
-	k.warmed = append(k.warmed, ino)
+	k.warmed = append(k.warmed, dirs...)
 	return nil
 }
 

@@ -66,8 +66,8 @@ func (kc *kernelCache) shareListing(req vfs.Request, h *handle) (shares, anew bo
 // namesFresh reports whether the kernel caches most of the directory's names. If not, one listing is cheaper than
 // a lookup for each. The caller holds d.mu.
 func (d *inode) namesFresh() bool {
-	now := clock.Now()
-	return now.Sub(d.names.kept.at) < d.names.promised.lasts()/2 || now.Sub(d.names.looks.since) < warmAgain && 2*uint64(d.names.looks.n) >= d.attr.Size
+	now, l := clock.Now(), &d.names.looks
+	return now.Sub(d.names.kept.at) < d.names.promised.lasts()/2 || now.Sub(l.since) < warmAgain && (l.queued || 2*uint64(l.n) >= d.attr.Size)
 }
 
 // cookie returns the cookie for a position in the handle's listing. The caller holds h.mu.

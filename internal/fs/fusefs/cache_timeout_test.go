@@ -166,7 +166,7 @@ func TestWarm(t *testing.T) {
 	tree.valid, tree.named, tree.alone = time.Minute, time.Minute, clock.Now()
 	others(t, tree, "a", "b")
 	m, dir := up(t, tree, nil)
-	if err := m.Warm(ids.RootInode); err != nil {
+	if err := m.Warm([]ids.Inode{ids.RootInode}, 2); err != nil {
 		t.Fatal(err)
 	}
 	asked := counting(tree, "lookup")

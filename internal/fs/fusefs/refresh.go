@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -112,26 +113,30 @@ func (m *Mount) Visit(dir ids.Inode, name string) error {
 	}
 }
 
-// warmed is how much of a directory Warm has the kernel learn: as much as there is in one request
-// (since Linux 6.16), some 5,000 names.
-const warmed = maxWrite
+// listedSize is the room for one entry with attributes in a listing, if names average 100 bytes.
+const listedSize = 256
 
-// Warm has the kernel list a directory, with the attributes of what is in it: programs that look at
-// one name after the other need not ask for each.
-func (m *Mount) Warm(dir ids.Inode) error {
+// Warm makes the kernel list directories of up to so many entries, with attributes, so that programs need not ask
+// for each name. It makes one request for each directory, which holds up to 5,000 names (25 before Linux 6.16).
+func (m *Mount) Warm(dirs []ids.Inode, entries uint64) error {
 	defer m.asOwn()()
-	at, err := m.openInode(dir)
+	root, err := m.openRoot()
 	if err != nil {
 		return errs.Wrap(err, "list", m.cfg.Dir)
 	}
-	defer unix.Close(at)
-	fd, err := unix.Openat(at, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC|unix.O_NOATIME, 0)
-	if err != nil {
-		return errs.Wrap(err, "list", m.cfg.Dir)
+	defer unix.Close(root)
+	buf := m.buffers.get()
+	defer m.buffers.put(buf)
+	var failed error
+	for _, dir := range dirs {
+		fd, err := openHandle(root, dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOATIME)
+		if err == nil {
+			_, err = unix.Getdents(fd, buf[:min((entries+2)*listedSize, maxWrite)]) // the kernel allocates as much
+			unix.Close(fd)
+		}
+		failed = cmp.Or(failed, err)
 	}
-	defer unix.Close(fd)
-	_, err = unix.Getdents(fd, make([]byte, warmed))
-	return errs.Wrap(err, "list", m.cfg.Dir)
+	return errs.Wrap(failed, "list", m.cfg.Dir)
 }
 
 // judged returns those attributes of a file by which the kernel judges itself.
@@ -145,15 +150,24 @@ func judged(fd, how int) (meta.Attr, error) {
 // nothing. No lookup is made: one would wait for the directory, and who has that
 // locked may be waiting for us.
 func (m *Mount) openInode(ino ids.Inode) (int, error) {
-	root, err := unix.Open(m.cfg.Dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	root, err := m.openRoot()
 	if err != nil {
 		return -1, err
 	}
 	defer unix.Close(root)
+	return openHandle(root, ino, unix.O_PATH)
+}
+
+func (m *Mount) openRoot() (int, error) {
+	return unix.Open(m.cfg.Dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+}
+
+// openHandle opens an inode of the mount that root is in.
+func openHandle(root int, ino ids.Inode, flags int) (int, error) {
 	var h [12]byte
 	binary.NativeEndian.PutUint32(h[:], uint32(ino>>32))
 	binary.NativeEndian.PutUint32(h[4:], uint32(ino))
-	return unix.OpenByHandleAt(root, unix.NewFileHandle(handleType, h[:]), unix.O_PATH|unix.O_CLOEXEC)
+	return unix.OpenByHandleAt(root, unix.NewFileHandle(handleType, h[:]), flags|unix.O_CLOEXEC)
 }
 
 // NodeOf returns the node ID of a file in a FUSE mount, or 0. For a link in /proc/PID/fd it causes no request.

@@ -47,9 +47,9 @@ func (k kernel) Visit(dir ids.Inode, name string) error {
 }
 
 // Warm implements client.Kernel. The layer's listings have no attributes, so they would warm nothing.
-func (k kernel) Warm(dir ids.Inode) error {
-	if k.t.of(dir) == nil {
-		return k.Kernel.Warm(dir)
+func (k kernel) Warm(dirs []ids.Inode, entries uint64) error {
+	if len(dirs) > 0 && k.t.of(dirs[0]) == nil { // all are in one volume
+		return k.Kernel.Warm(dirs, entries)
 	}
 	return nil
 }

@@ -21,8 +21,8 @@ var kernelFeatures = []struct {
 	feature      string
 	effect       string
 }{
-	{"kernel-names", 6, 6, Wanted, "caches file names of /unum",
-		"every component of every path is a request to the daemon: a repeated stat takes about a hundred times as long as on a local disk, and jobs that use another node's files start slowly"},
+	{"kernel-names", 6, 6, Wanted, "caches file names of /unum for seconds",
+		"scans of large trees are slower, other nodes may wait half a second for a directory that this one has just used, and jobs that use another node's files start slowly"},
 	{"kernel-restart", 6, 9, Wanted, "keeps /unum mounted while the daemon restarts",
 		"a restart, upgrade or crash of the daemon unmounts /unum: jobs that use it must move or are killed, and other programs there get errors"},
 	{"kernel-mappings", 6, 16, Info, "tracks the write-back of mapped pages",
