@@ -51,6 +51,8 @@ type Kernel interface {
 	// ExpiresNames reports whether the kernel supports that (since Linux 6.6); otherwise ExpireName only waits.
 	ExpireName(dir ids.Inode, name string) error
 	ExpiresNames() bool
+	// TimesOutNames reports whether cached names must be waited out instead. If both are false, none are cached.
+	TimesOutNames() bool
 	// ExpiresAbsences reports whether ExpireName also works on negative entries.
 	ExpiresAbsences() bool
 	// Refresh makes the kernel fetch a regular file's attributes, and returns the size, mode and owners that the

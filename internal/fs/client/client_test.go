@@ -553,6 +553,7 @@ func (k kern) MapsDirect() bool                                        { return 
 func (k kern) ExpireName(ids.Inode, string) error                      { return nil }
 func (k kern) ExpiresAbsences() bool                                   { return true }
 func (k kern) Warm([]ids.Inode, uint64) error                          { return nil }
+func (k kern) TimesOutNames() bool                                     { return false }
 func (k kern) ExpiresNames() bool                                      { return false }
 func (k kern) Prune([]ids.Inode) error                                 { return nil }
 func (k kern) Visit(ids.Inode, string) error                           { return nil }

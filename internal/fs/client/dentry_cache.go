@@ -193,7 +193,7 @@ func (kc *kernelCache) dirsChanged(req vfs.Request, ins []*inode) {
 // mayPromise reports whether the kernel may cache the directory's names and attributes. The caller holds
 // d.mu.
 func (kc *kernelCache) mayPromise(d *inode) bool {
-	return kc.mount.Load() != nil && d.holds(kc.sess, server.Read) && d.hold.MayPromise() &&
+	return kc.cachesNames() && d.holds(kc.sess, server.Read) && d.hold.MayPromise() &&
 		d.attr.Mode&syscall.S_ISVTX == 0 && // the kernel checks each removal there against the cached inode
 		d.xattr.values[meta.DefaultList] == nil && // only the leader creates names there
 		(d.names.promised.ended == 0 || clock.Now().Sub(d.names.promised.ended) > aloneAgain)
@@ -283,7 +283,13 @@ func (kc *kernelCache) afterPromise(req vfs.Request, d *inode, built clock.Insta
 // waitsOut reports whether the kernel cannot expire names.
 func (kc *kernelCache) waitsOut() bool {
 	k := kc.mount.Load()
-	return k != nil && !(*k).ExpiresNames()
+	return k != nil && (*k).TimesOutNames()
+}
+
+// cachesNames reports whether there is a way to end the kernel's use of a name.
+func (kc *kernelCache) cachesNames() bool {
+	k := kc.mount.Load()
+	return k != nil && ((*k).ExpiresNames() || (*k).TimesOutNames())
 }
 
 // settling is how long after a reply ExpireName ends the use of its names: the kernel has processed the reply by
@@ -332,7 +338,7 @@ func (kc *kernelCache) awaitUnbarred(ctx context.Context, d *inode) error {
 // promises and holds d.mu.
 func (kc *kernelCache) expireNames(ctx context.Context, d *inode) error {
 	k := kc.mount.Load()
-	if k == nil || d.kernel.lookups == 0 { // the kernel caches nothing of it
+	if k == nil || !kc.cachesNames() || d.kernel.lookups == 0 { // the kernel caches nothing of it
 		return nil
 	}
 	if left := kc.inherited.Add(d.names.promised.overlap()).Sub(clock.Now()); kc.inherited != 0 && d.hold.Epoch() == 0 && left > 0 {

@@ -12,6 +12,7 @@ import (
 // unexpiring is a real mount that cannot expire names, as on Linux 6.1.
 type unexpiring struct{ Kernel }
 
+func (unexpiring) TimesOutNames() bool   { return true }
 func (unexpiring) ExpiresNames() bool    { return false }
 func (unexpiring) ExpiresAbsences() bool { return false }
 func (k unexpiring) ExpireName(dir ids.Inode, _ string) error {

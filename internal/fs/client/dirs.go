@@ -77,11 +77,15 @@ func (c *Client) ReadDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh
 	if from >= uint64(len(h.list)) {
 		return c.kernel.endListing(h)
 	}
+	var room []vfs.Entry // reused, because emit keeps no entry
+	if plus {
+		room = make([]vfs.Entry, min(listedAtOnce, len(h.list)))
+	}
 	for i := from; i < uint64(len(h.list)); {
 		part := h.list[i:min(i+listedAtOnce, uint64(len(h.list)))]
 		at := make([]*vfs.Entry, len(part))
 		if plus {
-			c.kernel.listedEntries(req, h.in, part, at)
+			c.kernel.listedEntries(req, h.in, part, at, room)
 		}
 		for j, ent := range part {
 			if i++; emit(ent, h.cookie(i), at[j]) {

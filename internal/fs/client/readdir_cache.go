@@ -148,8 +148,8 @@ func (kc *kernelCache) dropListing(d *inode) {
 }
 
 // listedEntries fills in the entries for part of a listing that need no request to the leader, counts a
-// lookup for each, and lets the kernel cache their names.
-func (kc *kernelCache) listedEntries(req vfs.Request, d *inode, list []meta.Dirent, at []*vfs.Entry) {
+// lookup for each, and lets the kernel cache their names. The entries are stored in room.
+func (kc *kernelCache) listedEntries(req vfs.Request, d *inode, list []meta.Dirent, at []*vfs.Entry, room []vfs.Entry) {
 	d.mu.Lock()
 	if !kc.mayPromise(d) {
 		d.mu.Unlock()
@@ -164,8 +164,8 @@ func (kc *kernelCache) listedEntries(req vfs.Request, d *inode, list []meta.Dire
 	d.mu.Unlock()
 	kc.afterPromise(req, d, built)
 	for i, e := range list {
-		if led[i] {
-			at[i] = kc.listedEntry(req, d, e)
+		if led[i] && kc.listedEntry(req, d, e, &room[i]) {
+			at[i] = &room[i]
 		}
 	}
 	d.mu.Lock()
@@ -187,23 +187,23 @@ func (kc *kernelCache) listedEntries(req vfs.Request, d *inode, list []meta.Dire
 	}
 }
 
-// listedEntry returns the entry for a listed name and counts a lookup. It returns nil without a lease, or if
+// listedEntry fills in the entry for a listed name and counts a lookup. It returns false without a lease, or if
 // the kernel has just had the entry: each entry in a listing makes the kernel fetch the ACLs again.
-func (kc *kernelCache) listedEntry(req vfs.Request, d *inode, ent meta.Dirent) *vfs.Entry {
+func (kc *kernelCache) listedEntry(req vfs.Request, d *inode, ent meta.Dirent, e *vfs.Entry) bool {
 	in := kc.inodes.awake(ent.Ino)
 	if in == nil {
-		return nil
+		return false
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if !in.holds(kc.sess, server.Read) || in.kernel.keeps > 0 || in.open.count > 0 { // see keepPages
-		return nil
+		return false
 	}
 	if in.kernel.lookups > 0 && in.parent == d.ino && in.name == ent.Name && in.kernel.shownCtime == in.attr.Ctime && clock.Now().Sub(in.kernel.shown) < nameTerm/2 {
-		return nil
+		return false
 	}
 	kc.countLookup(req, in)
 	in.found(d, ent.Name)
-	e := kc.entry(req, in)
-	return &e
+	*e = kc.entry(req, in)
+	return true
 }

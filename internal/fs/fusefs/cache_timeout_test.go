@@ -66,7 +66,7 @@ func TestPromisedNames(t *testing.T) {
 	if err := m.ExpireName(ids.RootInode, "no such name"); err != nil {
 		t.Error(err)
 	}
-	m.withdrawName(ids.RootInode, "a") // as after a reply that took long
+	m.withdrawNames(ids.RootInode, "other", "a") // as after a reply that took long
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
 		asked.Store(0)
 		os.Stat(filepath.Join(dir, "a"))

@@ -106,6 +106,9 @@ const expiresNames = 39
 // ExpiresNames reports whether ExpireName works. Otherwise a name stays cached until its timeout.
 func (m *Mount) ExpiresNames() bool { return m.spoken() >= expiresNames }
 
+// TimesOutNames reports whether the kernel is known to lack that.
+func (m *Mount) TimesOutNames() bool { return m.spoken() != 0 && !m.ExpiresNames() }
+
 // absentName is a name that means something to this process only: see tryAbsence.
 const absentName = ".unum has no such file"
 
@@ -203,16 +206,19 @@ func (g *notifyGate) close() {
 	g.writers.Wait()
 }
 
-// withdrawName takes back the promise of a name that may have reached the kernel late, and again
-// until the program that asked must have run.
-func (m *Mount) withdrawName(dir ids.Inode, name string) {
+// withdrawNames takes back the promise of names that may have reached the kernel late, and again
+// until the program that asked must have run. One goroutine does all, because each that waits for the
+// directory's lock occupies a thread, and a listing has thousands of names.
+func (m *Mount) withdrawNames(dir ids.Inode, names ...string) {
 	m.workers.Add(1) // the caller is a worker: the count is not 0
 	go func() {
 		defer m.workers.Done()
 		for range Slack / (10 * time.Millisecond) {
-			if err := m.ExpireName(dir, name); err != nil {
-				m.log.Error("cannot invalidate an expired kernel cache entry", "directory", uint64(dir), "err", err)
-				return
+			for _, name := range names {
+				if err := m.ExpireName(dir, name); err != nil {
+					m.log.Error("cannot invalidate an expired kernel cache entry", "directory", uint64(dir), "err", err)
+					return
+				}
 			}
 			select {
 			case <-m.dead:

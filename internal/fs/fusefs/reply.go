@@ -64,13 +64,15 @@ func (r *reply) finish(m *Mount, turn uint64, taken bool) {
 	if late || !taken { // notifications and the Tree's Release may block
 		m.relieve(turn)
 	}
+	var dir ids.Inode // a reply has names of only one
+	var names []string
 	for i := range r.notes {
 		n := &r.notes[i]
 		if n.until != 0 && taken && late {
 			m.withdraw(n.ino, n.until)
 		}
 		if n.dir != 0 && taken && late {
-			m.withdrawName(n.dir, n.name)
+			dir, names = n.dir, append(names, n.name)
 		}
 		if n.lookup && !taken {
 			m.cfg.Tree.Forget(n.ino, 1)
@@ -86,8 +88,9 @@ func (r *reply) finish(m *Mount, turn uint64, taken bool) {
 			m.cfg.Tree.Replied(n.op, n.ino)
 		}
 	}
-	if cap(r.notes) > 64 {
-		r.notes = nil // a long listing's
+	if len(names) > 0 && m.ExpiresNames() {
+		m.withdrawNames(dir, names...)
 	}
+	clear(r.notes)
 	r.notes = r.notes[:0]
 }
