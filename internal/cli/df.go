@@ -35,7 +35,7 @@ For each volume, or the named ones:
   FILES       the number of files and directories
   SIZE        their logical size, before replication
   QUOTA       the limit on SIZE
-  COPIES      how many copies are kept
+  COPIES      how many copies are kept, or K+M for erasure coding, with the part converted so far
   ON DISKS    the space that all copies use; < marks an upper bound, if content is compressed
   SNAPSHOTS   content that only snapshots hold
 
@@ -113,11 +113,14 @@ func showRoom(out io.Writer, r view.RoomJSON, rest uint64) error {
 		if v.More {
 			past = ">" + past
 		}
-		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%d\t%s\t%s\n", v.Name, mount, v.Files, units.Bytes(v.Bytes), quota, v.Copies, disk, past)
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%s\t%s\t%s\n", v.Name, mount, v.Files, units.Bytes(v.Bytes), quota, redundancy(v.VolumeJSON), disk, past)
 	}
 	copies := "each file is stored on one node only"
 	if r.Copies > 1 {
 		copies = fmt.Sprintf("%d nodes keep a copy of each", r.Copies)
+	}
+	if slices.ContainsFunc(r.Volumes, func(v view.VolumeRoomJSON) bool { return v.EC != nil }) {
+		copies += " unless it is converted to stripes"
 	}
 	away := ""
 	if silent > 0 {

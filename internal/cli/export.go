@@ -22,6 +22,7 @@ import (
 
 func volumeExport() *cobra.Command {
 	var dir, snapshot string
+	var with []string
 	var list bool
 	cmd := &cobra.Command{
 		Use: "export [NAME]", Short: "Write a backup of a volume from a stopped node's data directory", Args: cobra.MaximumNArgs(1),
@@ -57,10 +58,16 @@ out; 125: there is no valid backup.`,
 				fmt.Println(strings.Join(o.Volumes(), "\n"))
 				return nil
 			}
+			for _, other := range with {
+				if err := o.AddBlocks(other); err != nil {
+					return err
+				}
+			}
 			return exportVolume(cmd.Context(), o, args[0], snapshot)
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", "", "the data directory (default: that of this machine's node)")
+	cmd.Flags().StringArrayVar(&with, "with", nil, "also read content from this data directory of another node, as erasure coding needs; can be repeated")
 	cmd.Flags().StringVar(&snapshot, "snapshot", "", "the snapshot to export (default: the latest state)")
 	cmd.Flags().BoolVar(&list, "list", false, "print the names of the volumes")
 	return cmd
@@ -86,7 +93,7 @@ func exportVolume(ctx context.Context, o *offline.Dir, name, snapshot string) er
 		fmt.Fprintf(os.Stderr, "unum: other volumes are not in this backup: %s\n", strings.Join(others, ", "))
 	}
 	if omitted > 0 {
-		fmt.Fprintf(os.Stderr, "unum: the backup lacks %s whose content is missing or damaged in this directory; another node's may have it\n", many(omitted, "file", "files"))
+		fmt.Fprintf(os.Stderr, "unum: the backup lacks %s whose content is missing or damaged in this directory; another node's may have it (--with)\n", many(omitted, "file", "files"))
 		return coded(fsckCodes["left"])
 	}
 	return nil

@@ -51,7 +51,10 @@ or delete was interrupted; repeat that command to finish it.
 BEARS is how many machines can be permanently lost at once without losing a file. It is the number
 of copies minus one. A majority of the metadata replicas must also survive, which limits it to
 one, or to two with five or more storage nodes. While storage nodes are dead, BEARS also shows how
-many more can safely be lost now. A dead node counts until it returns or is removed.`,
+many more can safely be lost now. A dead node counts until it returns or is removed.
+
+For an erasure-coded volume, COPIES shows K+M and the progress of its conversion, and BEARS is at
+most M.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.List(ctx, &api.ListVolumesRequest{})
@@ -82,7 +85,7 @@ many more can safely be lost now. A dead node counts until it returns or is remo
 					if j.Quota > 0 {
 						quota = units.Bytes(j.Quota)
 					}
-					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%d\t%s\t%s\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, j.Copies, yes[j.Compressed], j.Semantics, yes[j.Offline], losses(int(j.Copies), storing, dead))
+					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, redundancy(j), yes[j.Compressed], j.Semantics, yes[j.Offline], losses(worthCopies(j, storing), storing, dead))
 				}
 				if asJSON {
 					return printJSON(list)
@@ -188,6 +191,7 @@ Set copies, quota and compression with unum volume set.`,
 
 func volumeSet() *cobra.Command {
 	var copies uint32
+	var layout optionalLayout
 	quota := optionalSize{zero: "none"}
 	offline, session := optionalChoice{off: "no", on: "yes"}, optionalChoice{off: "unix", on: "session"}
 	var compress, asJSON bool
@@ -200,6 +204,10 @@ background, and are complete when unum status no longer reports missing blocks. 
 losing any machine loses files, including every large file, because blocks are spread over all
 machines.
 
+With --ec K+M, data that is a minute old is converted in the background to K+M shards, each in
+another failure domain. It then takes (K+M)/K times its size and survives the loss of M machines.
+unum df shows the progress, and --ec none goes back to copies.
+
 The quota limits the total size of the files, excluding replicas and snapshots. At the limit,
 existing content can still be overwritten. Concurrent writers on several machines can exceed it by
 what they write in two seconds.
@@ -210,9 +218,9 @@ disk space. Text and programs use half the space or less, but are written more s
 With session semantics, a file is fetched whole when it is opened, and its new version is published
 when it is closed. With --offline yes, clients can keep working in the volume without a network. A
 volume cannot have both.`,
-		Example: "  unum volume set scratch --copies 1 --quota 200GiB\n  unum volume set root --copies 3\n  unum volume set scratch --quota none\n  unum volume set home --offline yes\n  unum volume set software --semantics session",
+		Example: "  unum volume set scratch --copies 1 --quota 200GiB\n  unum volume set root --copies 3\n  unum volume set archive --ec 4+2\n  unum volume set scratch --quota none\n  unum volume set home --offline yes\n  unum volume set software --semantics session",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &api.SetVolumeRequest{Name: args[0]}
+			req := &api.SetVolumeRequest{Name: args[0], Ec: layout.text}
 			if cmd.Flags().Changed("copies") {
 				req.Copies = &copies
 			}
@@ -220,12 +228,15 @@ volume cannot have both.`,
 				req.Compress = &compress
 			}
 			req.Quota, req.Offline, req.Session = quota.bytes, offline.value, session.value
-			if req.Copies == nil && req.Quota == nil && req.Compress == nil && req.Offline == nil && req.Session == nil {
+			if req.Copies == nil && req.Ec == nil && req.Quota == nil && req.Compress == nil && req.Offline == nil && req.Session == nil {
 				return errs.E(errs.Invalid, "set volume", args[0], "no setting was given").WithRemedy("unum volume set --help")
 			}
 			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
 				r, err := c.Volumes.Set(ctx, req)
 				if err != nil {
+					return err
+				}
+				if err := sayStripes(req, r.Volume); err != nil {
 					return err
 				}
 				sayUnmet(req, r.Volume)
@@ -237,6 +248,7 @@ volume cannot have both.`,
 		},
 	}
 	cmd.Flags().Uint32Var(&copies, "copies", 0, "how many machines store each file, 1 to 5; 0: the default")
+	cmd.Flags().Var(&layout, "ec", "store cold data as K data and M parity shards, as in 2+1 or 4+2; none: as copies")
 	cmd.Flags().BoolVar(&compress, "compress", false, "compress new content; --compress=false turns it off")
 	cmd.Flags().Var(&quota, "quota", "the maximum total size of the files, as in 50GiB, or none")
 	cmd.Flags().Var(&offline, "offline", "whether clients may work in the volume without a network")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/reliability"
 )
 
@@ -88,11 +89,8 @@ func (ls *layouts) Set(text string) error {
 // parseLayout reads 4+2, 3 or "3 copies".
 func parseLayout(text string) (reliability.Layout, error) {
 	if text = strings.TrimSpace(text); strings.Contains(text, "+") {
-		var k, m int
-		if _, err := fmt.Sscanf(text+"\n", "%d+%d\n", &k, &m); err != nil || k < 2 || k > 32 || m < 1 || m > 8 {
-			return reliability.Layout{}, errors.New("want K+M such as 4+2, with K from 2 to 32 and M from 1 to 8")
-		}
-		return reliability.Layout{Data: k, Width: k + m}, nil
+		l, err := erasure.ParseLayout(text)
+		return reliability.Layout{Data: l.K, Width: l.Width()}, err
 	}
 	n, err := strconv.Atoi(strings.TrimSpace(strings.TrimSuffix(strings.TrimSuffix(text, "copies"), "copy")))
 	if err != nil || n < 1 || n > catalog.MaxCopies {

@@ -187,7 +187,7 @@ func (x Dependency_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_Condition.Descriptor instead.
 func (Dependency_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{140, 0}
+	return file_unum_proto_rawDescGZIP(), []int{141, 0}
 }
 
 type QueueEntry_State int32
@@ -260,7 +260,7 @@ func (x QueueEntry_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use QueueEntry_State.Descriptor instead.
 func (QueueEntry_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146, 0}
+	return file_unum_proto_rawDescGZIP(), []int{147, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -315,7 +315,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147, 0}
+	return file_unum_proto_rawDescGZIP(), []int{148, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -8304,6 +8304,7 @@ type Volume struct {
 	Compressed    bool                   `protobuf:"varint,13,opt,name=compressed,proto3" json:"compressed,omitempty"` // what is written to it now
 	Offline       bool                   `protobuf:"varint,14,opt,name=offline,proto3" json:"offline,omitempty"`       // clients may work in it while disconnected
 	Session       bool                   `protobuf:"varint,15,opt,name=session,proto3" json:"session,omitempty"`       // it has session semantics
+	Stripes       *Stripes               `protobuf:"bytes,16,opt,name=stripes,proto3" json:"stripes,omitempty"`        // missing unless it is erasure coded; copies then applies to new data
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8443,6 +8444,74 @@ func (x *Volume) GetSession() bool {
 	return false
 }
 
+func (x *Volume) GetStripes() *Stripes {
+	if x != nil {
+		return x.Stripes
+	}
+	return nil
+}
+
+// Stripes describes a volume's erasure coding.
+type Stripes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Data          uint32                 `protobuf:"varint,1,opt,name=data,proto3" json:"data,omitempty"`                // K
+	Parity        uint32                 `protobuf:"varint,2,opt,name=parity,proto3" json:"parity,omitempty"`            // M
+	Unconverted   float64                `protobuf:"fixed64,3,opt,name=unconverted,proto3" json:"unconverted,omitempty"` // the estimated fraction of the content that is not in such stripes yet
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Stripes) Reset() {
+	*x = Stripes{}
+	mi := &file_unum_proto_msgTypes[130]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Stripes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Stripes) ProtoMessage() {}
+
+func (x *Stripes) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[130]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Stripes.ProtoReflect.Descriptor instead.
+func (*Stripes) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{130}
+}
+
+func (x *Stripes) GetData() uint32 {
+	if x != nil {
+		return x.Data
+	}
+	return 0
+}
+
+func (x *Stripes) GetParity() uint32 {
+	if x != nil {
+		return x.Parity
+	}
+	return 0
+}
+
+func (x *Stripes) GetUnconverted() float64 {
+	if x != nil {
+		return x.Unconverted
+	}
+	return 0
+}
+
 type ListVolumesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -8451,7 +8520,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8463,7 +8532,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8476,7 +8545,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{130}
+	return file_unum_proto_rawDescGZIP(), []int{131}
 }
 
 type ListVolumesResponse struct {
@@ -8488,7 +8557,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8500,7 +8569,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8513,7 +8582,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{131}
+	return file_unum_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -8533,7 +8602,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8545,7 +8614,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8558,7 +8627,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{132}
+	return file_unum_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -8584,13 +8653,14 @@ type SetVolumeRequest struct {
 	Compress      *bool                  `protobuf:"varint,4,opt,name=compress,proto3,oneof" json:"compress,omitempty"` // what is written from now on
 	Offline       *bool                  `protobuf:"varint,5,opt,name=offline,proto3,oneof" json:"offline,omitempty"`   // clients may work in it while disconnected
 	Session       *bool                  `protobuf:"varint,6,opt,name=session,proto3,oneof" json:"session,omitempty"`   // session semantics instead of Unix semantics; excludes offline
+	Ec            *string                `protobuf:"bytes,7,opt,name=ec,proto3,oneof" json:"ec,omitempty"`              // K+M, or "none" for copies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8602,7 +8672,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8615,7 +8685,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{133}
+	return file_unum_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -8660,6 +8730,13 @@ func (x *SetVolumeRequest) GetSession() bool {
 	return false
 }
 
+func (x *SetVolumeRequest) GetEc() string {
+	if x != nil && x.Ec != nil {
+		return *x.Ec
+	}
+	return ""
+}
+
 type SetVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -8669,7 +8746,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8681,7 +8758,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8694,7 +8771,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{134}
+	return file_unum_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -8713,7 +8790,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8725,7 +8802,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8738,7 +8815,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{135}
+	return file_unum_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -8758,7 +8835,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8770,7 +8847,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8783,7 +8860,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{136}
+	return file_unum_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -8808,7 +8885,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8820,7 +8897,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8833,7 +8910,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{137}
+	return file_unum_proto_rawDescGZIP(), []int{138}
 }
 
 // Amount is what a node has, or what a job needs on each of its nodes.
@@ -8848,7 +8925,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8860,7 +8937,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8873,7 +8950,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{138}
+	return file_unum_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *Amount) GetMilliCpus() int64 {
@@ -8909,7 +8986,7 @@ type IndexRange struct {
 
 func (x *IndexRange) Reset() {
 	*x = IndexRange{}
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8921,7 +8998,7 @@ func (x *IndexRange) String() string {
 func (*IndexRange) ProtoMessage() {}
 
 func (x *IndexRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8934,7 +9011,7 @@ func (x *IndexRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexRange.ProtoReflect.Descriptor instead.
 func (*IndexRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{139}
+	return file_unum_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *IndexRange) GetFirst() uint32 {
@@ -8969,7 +9046,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8981,7 +9058,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8994,7 +9071,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{140}
+	return file_unum_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *Dependency) GetJob() uint64 {
@@ -9029,7 +9106,7 @@ type ResourceLimit struct {
 
 func (x *ResourceLimit) Reset() {
 	*x = ResourceLimit{}
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9041,7 +9118,7 @@ func (x *ResourceLimit) String() string {
 func (*ResourceLimit) ProtoMessage() {}
 
 func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9054,7 +9131,7 @@ func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceLimit.ProtoReflect.Descriptor instead.
 func (*ResourceLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{141}
+	return file_unum_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ResourceLimit) GetResource() int32 {
@@ -9133,7 +9210,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9145,7 +9222,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9158,7 +9235,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{142}
+	return file_unum_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SubmitRequest) GetToken() []byte {
@@ -9458,7 +9535,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9470,7 +9547,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9483,7 +9560,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143}
+	return file_unum_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *SubmitResponse) GetJob() uint64 {
@@ -9513,7 +9590,7 @@ type ListQueueRequest struct {
 
 func (x *ListQueueRequest) Reset() {
 	*x = ListQueueRequest{}
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9525,7 +9602,7 @@ func (x *ListQueueRequest) String() string {
 func (*ListQueueRequest) ProtoMessage() {}
 
 func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9538,7 +9615,7 @@ func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{144}
+	return file_unum_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListQueueRequest) GetJobs() []uint64 {
@@ -9571,7 +9648,7 @@ type ListQueueResponse struct {
 
 func (x *ListQueueResponse) Reset() {
 	*x = ListQueueResponse{}
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9583,7 +9660,7 @@ func (x *ListQueueResponse) String() string {
 func (*ListQueueResponse) ProtoMessage() {}
 
 func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9596,7 +9673,7 @@ func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145}
+	return file_unum_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ListQueueResponse) GetEntries() []*QueueEntry {
@@ -9651,7 +9728,7 @@ type QueueEntry struct {
 
 func (x *QueueEntry) Reset() {
 	*x = QueueEntry{}
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9663,7 +9740,7 @@ func (x *QueueEntry) String() string {
 func (*QueueEntry) ProtoMessage() {}
 
 func (x *QueueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9676,7 +9753,7 @@ func (x *QueueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueEntry.ProtoReflect.Descriptor instead.
 func (*QueueEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146}
+	return file_unum_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *QueueEntry) GetJob() uint64 {
@@ -9928,7 +10005,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9940,7 +10017,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9953,7 +10030,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147}
+	return file_unum_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -9985,7 +10062,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9997,7 +10074,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10010,7 +10087,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148}
+	return file_unum_proto_rawDescGZIP(), []int{149}
 }
 
 type QueueNodesRequest struct {
@@ -10021,7 +10098,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10033,7 +10110,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10046,7 +10123,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149}
+	return file_unum_proto_rawDescGZIP(), []int{150}
 }
 
 type QueueNodesResponse struct {
@@ -10058,7 +10135,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10070,7 +10147,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10083,7 +10160,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150}
+	return file_unum_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -10107,7 +10184,7 @@ type QueueNode struct {
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10119,7 +10196,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10132,7 +10209,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151}
+	return file_unum_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -10188,7 +10265,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10200,7 +10277,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10213,7 +10290,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152}
+	return file_unum_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -10240,7 +10317,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10252,7 +10329,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10265,7 +10342,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153}
+	return file_unum_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -10298,7 +10375,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10310,7 +10387,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10323,7 +10400,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{154}
+	return file_unum_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -10386,7 +10463,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10398,7 +10475,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10411,7 +10488,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155}
+	return file_unum_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -10438,7 +10515,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10450,7 +10527,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10463,7 +10540,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{156}
+	return file_unum_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -10489,7 +10566,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10501,7 +10578,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10514,7 +10591,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157}
+	return file_unum_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -10541,7 +10618,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10553,7 +10630,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10566,7 +10643,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158}
+	return file_unum_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -10640,7 +10717,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10652,7 +10729,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10665,7 +10742,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159}
+	return file_unum_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *Share) GetName() string {
@@ -10774,7 +10851,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10786,7 +10863,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10799,7 +10876,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160}
+	return file_unum_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -10853,7 +10930,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10865,7 +10942,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10878,7 +10955,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161}
+	return file_unum_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -10897,7 +10974,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10909,7 +10986,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10922,7 +10999,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162}
+	return file_unum_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -10940,7 +11017,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10952,7 +11029,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10965,7 +11042,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163}
+	return file_unum_proto_rawDescGZIP(), []int{164}
 }
 
 type ListSharesResponse struct {
@@ -10977,7 +11054,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10989,7 +11066,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11002,7 +11079,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164}
+	return file_unum_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -11021,7 +11098,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11033,7 +11110,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11046,7 +11123,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165}
+	return file_unum_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -11064,7 +11141,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11076,7 +11153,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11089,7 +11166,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -11109,7 +11186,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11121,7 +11198,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11134,7 +11211,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *AccessKey) GetId() string {
@@ -11203,7 +11280,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11215,7 +11292,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11228,7 +11305,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -11255,7 +11332,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11267,7 +11344,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11280,7 +11357,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -11305,7 +11382,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11317,7 +11394,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11330,7 +11407,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 type ListAccessKeysResponse struct {
@@ -11342,7 +11419,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11354,7 +11431,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11367,7 +11444,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -11386,7 +11463,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11398,7 +11475,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11411,7 +11488,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -11429,7 +11506,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11441,7 +11518,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11454,7 +11531,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 type ShareCertificateRequest struct {
@@ -11465,7 +11542,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11477,7 +11554,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11490,7 +11567,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 type ShareCertificateResponse struct {
@@ -11502,7 +11579,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11514,7 +11591,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11527,7 +11604,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -11545,7 +11622,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11557,7 +11634,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11570,7 +11647,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 type ConsoleLoginResponse struct {
@@ -11583,7 +11660,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11595,7 +11672,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11608,7 +11685,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -11633,7 +11710,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11645,7 +11722,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11658,7 +11735,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 type OfflineResponse struct {
@@ -11669,7 +11746,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11681,7 +11758,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11694,7 +11771,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 type OfflineData struct {
@@ -11706,7 +11783,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11718,7 +11795,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11731,7 +11808,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -11752,7 +11829,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11764,7 +11841,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11777,7 +11854,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -11817,7 +11894,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11829,7 +11906,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11842,7 +11919,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -11914,7 +11991,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11926,7 +12003,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11939,7 +12016,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -11986,7 +12063,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11998,7 +12075,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12011,7 +12088,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -12031,7 +12108,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12043,7 +12120,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12056,7 +12133,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -12085,7 +12162,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12097,7 +12174,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12110,7 +12187,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -12143,7 +12220,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12155,7 +12232,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12168,7 +12245,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -12187,7 +12264,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12199,7 +12276,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12212,7 +12289,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -12231,7 +12308,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12243,7 +12320,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12256,7 +12333,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -12282,7 +12359,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12294,7 +12371,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12307,7 +12384,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -12376,7 +12453,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12388,7 +12465,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12401,7 +12478,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -12428,7 +12505,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12440,7 +12517,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12453,7 +12530,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -12487,7 +12564,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12499,7 +12576,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12512,7 +12589,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -13180,7 +13257,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05since\x18\x03 \x01(\tR\x05since\"?\n" +
 	"\x0fCompareResponse\x12\x18\n" +
 	"\adiffers\x18\x01 \x01(\bR\adiffers\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\fR\x04path\"\x80\x03\n" +
+	"\x04path\x18\x02 \x01(\fR\x04path\"\xac\x03\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -13199,27 +13276,34 @@ const file_unum_proto_rawDesc = "" +
 	"compressed\x18\r \x01(\bR\n" +
 	"compressed\x12\x18\n" +
 	"\aoffline\x18\x0e \x01(\bR\aoffline\x12\x18\n" +
-	"\asession\x18\x0f \x01(\bR\asession\"\x14\n" +
+	"\asession\x18\x0f \x01(\bR\asession\x12*\n" +
+	"\astripes\x18\x10 \x01(\v2\x10.unum.v1.StripesR\astripes\"W\n" +
+	"\aStripes\x12\x12\n" +
+	"\x04data\x18\x01 \x01(\rR\x04data\x12\x16\n" +
+	"\x06parity\x18\x02 \x01(\rR\x06parity\x12 \n" +
+	"\vunconverted\x18\x03 \x01(\x01R\vunconverted\"\x14\n" +
 	"\x12ListVolumesRequest\"@\n" +
 	"\x13ListVolumesResponse\x12)\n" +
 	"\avolumes\x18\x01 \x03(\v2\x0f.unum.v1.VolumeR\avolumes\"9\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02at\x18\x02 \x01(\fR\x02at\"\xf7\x01\n" +
+	"\x02at\x18\x02 \x01(\fR\x02at\"\x93\x02\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06copies\x18\x02 \x01(\rH\x00R\x06copies\x88\x01\x01\x12\x19\n" +
 	"\x05quota\x18\x03 \x01(\x04H\x01R\x05quota\x88\x01\x01\x12\x1f\n" +
 	"\bcompress\x18\x04 \x01(\bH\x02R\bcompress\x88\x01\x01\x12\x1d\n" +
 	"\aoffline\x18\x05 \x01(\bH\x03R\aoffline\x88\x01\x01\x12\x1d\n" +
-	"\asession\x18\x06 \x01(\bH\x04R\asession\x88\x01\x01B\t\n" +
+	"\asession\x18\x06 \x01(\bH\x04R\asession\x88\x01\x01\x12\x13\n" +
+	"\x02ec\x18\a \x01(\tH\x05R\x02ec\x88\x01\x01B\t\n" +
 	"\a_copiesB\b\n" +
 	"\x06_quotaB\v\n" +
 	"\t_compressB\n" +
 	"\n" +
 	"\b_offlineB\n" +
 	"\n" +
-	"\b_session\"<\n" +
+	"\b_sessionB\x05\n" +
+	"\x03_ec\"<\n" +
 	"\x11SetVolumeResponse\x12'\n" +
 	"\x06volume\x18\x01 \x01(\v2\x0f.unum.v1.VolumeR\x06volume\"?\n" +
 	"\x14CreateVolumeResponse\x12'\n" +
@@ -13680,7 +13764,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 203)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 204)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                        // 0: unum.v1.Role
 	(Job_State)(0),                   // 1: unum.v1.Job.State
@@ -13817,377 +13901,379 @@ var file_unum_proto_goTypes = []any{
 	(*CompareRequest)(nil),           // 132: unum.v1.CompareRequest
 	(*CompareResponse)(nil),          // 133: unum.v1.CompareResponse
 	(*Volume)(nil),                   // 134: unum.v1.Volume
-	(*ListVolumesRequest)(nil),       // 135: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),      // 136: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),      // 137: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),         // 138: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),        // 139: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),     // 140: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),      // 141: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),     // 142: unum.v1.DeleteVolumeResponse
-	(*Amount)(nil),                   // 143: unum.v1.Amount
-	(*IndexRange)(nil),               // 144: unum.v1.IndexRange
-	(*Dependency)(nil),               // 145: unum.v1.Dependency
-	(*ResourceLimit)(nil),            // 146: unum.v1.ResourceLimit
-	(*SubmitRequest)(nil),            // 147: unum.v1.SubmitRequest
-	(*SubmitResponse)(nil),           // 148: unum.v1.SubmitResponse
-	(*ListQueueRequest)(nil),         // 149: unum.v1.ListQueueRequest
-	(*ListQueueResponse)(nil),        // 150: unum.v1.ListQueueResponse
-	(*QueueEntry)(nil),               // 151: unum.v1.QueueEntry
-	(*ChangeQueueRequest)(nil),       // 152: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),      // 153: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),        // 154: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),       // 155: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                // 156: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),        // 157: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),       // 158: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                // 159: unum.v1.UserLimit
-	(*Holding)(nil),                  // 160: unum.v1.Holding
-	(*AccountsRequest)(nil),          // 161: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),         // 162: unum.v1.AccountsResponse
-	(*Account)(nil),                  // 163: unum.v1.Account
-	(*Share)(nil),                    // 164: unum.v1.Share
-	(*ShareServer)(nil),              // 165: unum.v1.ShareServer
-	(*AddShareRequest)(nil),          // 166: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),         // 167: unum.v1.AddShareResponse
-	(*ListSharesRequest)(nil),        // 168: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),       // 169: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),       // 170: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),      // 171: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                // 172: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),   // 173: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),  // 174: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),    // 175: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),   // 176: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),   // 177: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),  // 178: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),  // 179: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil), // 180: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),      // 181: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),     // 182: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),           // 183: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),          // 184: unum.v1.OfflineResponse
-	(*OfflineData)(nil),              // 185: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),   // 186: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),            // 187: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),            // 188: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),           // 189: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),              // 190: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),       // 191: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),            // 192: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),           // 193: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),             // 194: unum.v1.HoardRequest
-	(*KeptPath)(nil),                 // 195: unum.v1.KeptPath
-	(*MissingPath)(nil),              // 196: unum.v1.MissingPath
-	(*ConflictRequest)(nil),          // 197: unum.v1.ConflictRequest
-	(*Conflict)(nil),                 // 198: unum.v1.Conflict
-	nil,                              // 199: unum.v1.Member.LabelsEntry
-	nil,                              // 200: unum.v1.Person.AccountsEntry
-	nil,                              // 201: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                              // 202: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                              // 203: unum.v1.Amount.ResourcesEntry
-	nil,                              // 204: unum.v1.SubmitRequest.TagsEntry
-	nil,                              // 205: unum.v1.SubmitRequest.LabelsEntry
-	nil,                              // 206: unum.v1.QueueEntry.TagsEntry
-	nil,                              // 207: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),      // 208: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 209: google.protobuf.Timestamp
+	(*Stripes)(nil),                  // 135: unum.v1.Stripes
+	(*ListVolumesRequest)(nil),       // 136: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),      // 137: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),      // 138: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),         // 139: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),        // 140: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),     // 141: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),      // 142: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),     // 143: unum.v1.DeleteVolumeResponse
+	(*Amount)(nil),                   // 144: unum.v1.Amount
+	(*IndexRange)(nil),               // 145: unum.v1.IndexRange
+	(*Dependency)(nil),               // 146: unum.v1.Dependency
+	(*ResourceLimit)(nil),            // 147: unum.v1.ResourceLimit
+	(*SubmitRequest)(nil),            // 148: unum.v1.SubmitRequest
+	(*SubmitResponse)(nil),           // 149: unum.v1.SubmitResponse
+	(*ListQueueRequest)(nil),         // 150: unum.v1.ListQueueRequest
+	(*ListQueueResponse)(nil),        // 151: unum.v1.ListQueueResponse
+	(*QueueEntry)(nil),               // 152: unum.v1.QueueEntry
+	(*ChangeQueueRequest)(nil),       // 153: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),      // 154: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),        // 155: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),       // 156: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                // 157: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),        // 158: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),       // 159: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                // 160: unum.v1.UserLimit
+	(*Holding)(nil),                  // 161: unum.v1.Holding
+	(*AccountsRequest)(nil),          // 162: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),         // 163: unum.v1.AccountsResponse
+	(*Account)(nil),                  // 164: unum.v1.Account
+	(*Share)(nil),                    // 165: unum.v1.Share
+	(*ShareServer)(nil),              // 166: unum.v1.ShareServer
+	(*AddShareRequest)(nil),          // 167: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),         // 168: unum.v1.AddShareResponse
+	(*ListSharesRequest)(nil),        // 169: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),       // 170: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),       // 171: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),      // 172: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                // 173: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),   // 174: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),  // 175: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),    // 176: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),   // 177: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),   // 178: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),  // 179: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),  // 180: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil), // 181: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),      // 182: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),     // 183: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),           // 184: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),          // 185: unum.v1.OfflineResponse
+	(*OfflineData)(nil),              // 186: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),   // 187: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),            // 188: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),            // 189: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),           // 190: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),              // 191: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),       // 192: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),            // 193: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),           // 194: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),             // 195: unum.v1.HoardRequest
+	(*KeptPath)(nil),                 // 196: unum.v1.KeptPath
+	(*MissingPath)(nil),              // 197: unum.v1.MissingPath
+	(*ConflictRequest)(nil),          // 198: unum.v1.ConflictRequest
+	(*Conflict)(nil),                 // 199: unum.v1.Conflict
+	nil,                              // 200: unum.v1.Member.LabelsEntry
+	nil,                              // 201: unum.v1.Person.AccountsEntry
+	nil,                              // 202: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                              // 203: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                              // 204: unum.v1.Amount.ResourcesEntry
+	nil,                              // 205: unum.v1.SubmitRequest.TagsEntry
+	nil,                              // 206: unum.v1.SubmitRequest.LabelsEntry
+	nil,                              // 207: unum.v1.QueueEntry.TagsEntry
+	nil,                              // 208: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),      // 209: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 210: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	208, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	209, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
 	26,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	208, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	209, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	32,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	31,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	33,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	208, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	199, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	209, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	200, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	35,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	208, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	209, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	209, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	210, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	34,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	208, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	208, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	208, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	208, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	209, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	209, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	209, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	209, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	42,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	209, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	210, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	49,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	209, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	209, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	208, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	210, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	210, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	209, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	50,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	208, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	208, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	209, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	208, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	209, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	209, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	210, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	209, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	50,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	69,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	69,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	80,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	83,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	209, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	200, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	210, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	201, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
 	84,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	201, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	202, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	202, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	203, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
 	89,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
 	89,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	208, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	209, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
 	89,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	209, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	210, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
 	89,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	209, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	210, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
 	106, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	209, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	210, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
 	109, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	209, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	209, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	210, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	210, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
 	114, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
 	115, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
 	118, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
 	119, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
 	134, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
 	122, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	209, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	209, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	210, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	210, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
 	123, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
 	123, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	209, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	134, // 63: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	134, // 64: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	134, // 65: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	203, // 66: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
-	2,   // 67: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	146, // 68: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	204, // 69: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	143, // 70: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	208, // 71: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	205, // 72: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	144, // 73: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	145, // 74: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	209, // 75: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	209, // 76: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	208, // 77: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	208, // 78: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	209, // 79: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	151, // 80: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	144, // 81: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	3,   // 82: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	206, // 83: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	143, // 84: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	208, // 85: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	145, // 86: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	209, // 87: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	209, // 88: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	209, // 89: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	209, // 90: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	208, // 91: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	208, // 92: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	4,   // 93: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	144, // 94: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	156, // 95: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	143, // 96: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	143, // 97: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	207, // 98: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	159, // 99: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	160, // 100: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	160, // 101: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	143, // 102: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	209, // 103: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	209, // 104: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	163, // 105: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	209, // 106: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	209, // 107: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	165, // 108: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	164, // 109: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	164, // 110: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	164, // 111: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	209, // 112: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	209, // 113: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	208, // 114: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	172, // 115: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	172, // 116: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	209, // 117: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	187, // 118: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	196, // 119: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	209, // 120: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	29,  // 121: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	36,  // 122: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	38,  // 123: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	40,  // 124: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	43,  // 125: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	45,  // 126: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	47,  // 127: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	12,  // 128: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	14,  // 129: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	15,  // 130: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	18,  // 131: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	20,  // 132: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	22,  // 133: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	24,  // 134: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	27,  // 135: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	6,   // 136: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	8,   // 137: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	10,  // 138: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	51,  // 139: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	53,  // 140: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	61,  // 141: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	63,  // 142: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	65,  // 143: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	67,  // 144: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	55,  // 145: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	57,  // 146: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	57,  // 147: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	59,  // 148: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	70,  // 149: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	72,  // 150: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	74,  // 151: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	76,  // 152: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	78,  // 153: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	81,  // 154: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	90,  // 155: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	92,  // 156: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	94,  // 157: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	96,  // 158: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	98,  // 159: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	100, // 160: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	102, // 161: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	85,  // 162: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	87,  // 163: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	104, // 164: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	107, // 165: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	110, // 166: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	135, // 167: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	137, // 168: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	141, // 169: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	138, // 170: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	124, // 171: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	126, // 172: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	128, // 173: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	112, // 174: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	116, // 175: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	120, // 176: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	130, // 177: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	132, // 178: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	147, // 179: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	149, // 180: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	152, // 181: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	154, // 182: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	161, // 183: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	157, // 184: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	166, // 185: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	168, // 186: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	170, // 187: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	173, // 188: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	175, // 189: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	177, // 190: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	179, // 191: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	181, // 192: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	183, // 193: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	183, // 194: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	183, // 195: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	183, // 196: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	189, // 197: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	190, // 198: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	183, // 199: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	192, // 200: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	194, // 201: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	183, // 202: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	197, // 203: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	197, // 204: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	30,  // 205: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	37,  // 206: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	39,  // 207: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	41,  // 208: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	44,  // 209: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	46,  // 210: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	48,  // 211: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	13,  // 212: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	17,  // 213: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	16,  // 214: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	19,  // 215: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	21,  // 216: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	23,  // 217: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	25,  // 218: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	28,  // 219: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	7,   // 220: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	9,   // 221: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	11,  // 222: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	52,  // 223: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	54,  // 224: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	62,  // 225: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	64,  // 226: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	66,  // 227: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	68,  // 228: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	56,  // 229: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	58,  // 230: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	58,  // 231: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	60,  // 232: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	71,  // 233: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	73,  // 234: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	75,  // 235: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	77,  // 236: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	79,  // 237: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	82,  // 238: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	91,  // 239: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	93,  // 240: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	95,  // 241: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	97,  // 242: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	99,  // 243: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	101, // 244: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	103, // 245: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	86,  // 246: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	88,  // 247: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	105, // 248: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	108, // 249: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	111, // 250: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	136, // 251: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	140, // 252: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	142, // 253: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	139, // 254: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	125, // 255: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	127, // 256: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	129, // 257: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	113, // 258: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	117, // 259: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	121, // 260: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	131, // 261: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	133, // 262: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	148, // 263: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	150, // 264: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	153, // 265: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	155, // 266: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	162, // 267: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	158, // 268: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	167, // 269: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	169, // 270: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	171, // 271: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	174, // 272: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	176, // 273: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	178, // 274: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	180, // 275: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	182, // 276: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	186, // 277: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	188, // 278: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	184, // 279: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	185, // 280: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	184, // 281: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	184, // 282: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	191, // 283: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	193, // 284: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	195, // 285: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	198, // 286: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	185, // 287: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	184, // 288: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	205, // [205:289] is the sub-list for method output_type
-	121, // [121:205] is the sub-list for method input_type
-	121, // [121:121] is the sub-list for extension type_name
-	121, // [121:121] is the sub-list for extension extendee
-	0,   // [0:121] is the sub-list for field type_name
+	210, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	135, // 63: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
+	134, // 64: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	134, // 65: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	134, // 66: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	204, // 67: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	2,   // 68: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
+	147, // 69: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	205, // 70: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	144, // 71: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	209, // 72: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	206, // 73: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	145, // 74: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	146, // 75: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	210, // 76: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	210, // 77: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	209, // 78: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	209, // 79: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	210, // 80: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	152, // 81: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	145, // 82: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	3,   // 83: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	207, // 84: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	144, // 85: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	209, // 86: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	146, // 87: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	210, // 88: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	210, // 89: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	210, // 90: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	210, // 91: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	209, // 92: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	209, // 93: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	4,   // 94: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	145, // 95: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	157, // 96: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	144, // 97: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	144, // 98: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	208, // 99: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	160, // 100: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	161, // 101: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	161, // 102: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	144, // 103: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	210, // 104: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	210, // 105: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	164, // 106: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	210, // 107: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	210, // 108: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	166, // 109: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	165, // 110: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	165, // 111: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	165, // 112: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	210, // 113: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	210, // 114: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	209, // 115: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	173, // 116: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	173, // 117: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	210, // 118: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	188, // 119: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	197, // 120: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	210, // 121: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	29,  // 122: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	36,  // 123: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	38,  // 124: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	40,  // 125: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	43,  // 126: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	45,  // 127: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	47,  // 128: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	12,  // 129: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	14,  // 130: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	15,  // 131: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	18,  // 132: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	20,  // 133: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	22,  // 134: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	24,  // 135: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	27,  // 136: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	6,   // 137: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	8,   // 138: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	10,  // 139: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	51,  // 140: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	53,  // 141: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	61,  // 142: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	63,  // 143: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	65,  // 144: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	67,  // 145: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	55,  // 146: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	57,  // 147: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	57,  // 148: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	59,  // 149: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	70,  // 150: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	72,  // 151: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	74,  // 152: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	76,  // 153: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	78,  // 154: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	81,  // 155: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	90,  // 156: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	92,  // 157: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	94,  // 158: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	96,  // 159: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	98,  // 160: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	100, // 161: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	102, // 162: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	85,  // 163: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	87,  // 164: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	104, // 165: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	107, // 166: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	110, // 167: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	136, // 168: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	138, // 169: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	142, // 170: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	139, // 171: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	124, // 172: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	126, // 173: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	128, // 174: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	112, // 175: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	116, // 176: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	120, // 177: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	130, // 178: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	132, // 179: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	148, // 180: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	150, // 181: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	153, // 182: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	155, // 183: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	162, // 184: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	158, // 185: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	167, // 186: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	169, // 187: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	171, // 188: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	174, // 189: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	176, // 190: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	178, // 191: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	180, // 192: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	182, // 193: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	184, // 194: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	184, // 195: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	184, // 196: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	184, // 197: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	190, // 198: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	191, // 199: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	184, // 200: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	193, // 201: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	195, // 202: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	184, // 203: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	198, // 204: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	198, // 205: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	30,  // 206: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	37,  // 207: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	39,  // 208: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	41,  // 209: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	44,  // 210: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	46,  // 211: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	48,  // 212: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	13,  // 213: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	17,  // 214: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	16,  // 215: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	19,  // 216: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	21,  // 217: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	23,  // 218: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	25,  // 219: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	28,  // 220: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	7,   // 221: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	9,   // 222: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	11,  // 223: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	52,  // 224: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	54,  // 225: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	62,  // 226: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	64,  // 227: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	66,  // 228: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	68,  // 229: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	56,  // 230: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	58,  // 231: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	58,  // 232: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	60,  // 233: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	71,  // 234: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	73,  // 235: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	75,  // 236: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	77,  // 237: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	79,  // 238: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	82,  // 239: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	91,  // 240: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	93,  // 241: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	95,  // 242: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	97,  // 243: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	99,  // 244: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	101, // 245: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	103, // 246: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	86,  // 247: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	88,  // 248: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	105, // 249: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	108, // 250: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	111, // 251: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	137, // 252: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	141, // 253: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	143, // 254: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	140, // 255: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	125, // 256: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	127, // 257: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	129, // 258: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	113, // 259: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	117, // 260: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	121, // 261: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	131, // 262: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	133, // 263: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	149, // 264: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	151, // 265: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	154, // 266: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	156, // 267: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	163, // 268: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	159, // 269: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	168, // 270: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	170, // 271: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	172, // 272: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	175, // 273: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	177, // 274: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	179, // 275: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	181, // 276: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	183, // 277: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	187, // 278: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	189, // 279: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	185, // 280: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	186, // 281: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	185, // 282: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	185, // 283: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	192, // 284: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	194, // 285: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	196, // 286: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	199, // 287: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	186, // 288: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	185, // 289: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	206, // [206:290] is the sub-list for method output_type
+	122, // [122:206] is the sub-list for method input_type
+	122, // [122:122] is the sub-list for extension type_name
+	122, // [122:122] is the sub-list for extension extendee
+	0,   // [0:122] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -14199,19 +14285,19 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[69].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[93].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[95].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[133].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[140].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[146].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[152].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[154].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[184].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[134].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[141].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[147].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[153].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[155].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[185].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   203,
+			NumMessages:   204,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

@@ -46,8 +46,8 @@ type Entry struct {
 type Walk struct {
 	// Look calls f with a volume's metadata as it is at one moment.
 	Look func(v ids.Volume, f func(meta.View) error) error
-	// Copies says how many nodes keep each block of a volume.
-	Copies func(ids.Volume) int
+	// Overhead returns the bytes on all disks for each byte of a volume.
+	Overhead func(ids.Volume) float64
 	// Compressed says whether a volume is; nil: none is.
 	Compressed func(ids.Volume) bool
 
@@ -106,10 +106,10 @@ func (w *Walk) reach(ctx context.Context, v ids.Volume, names []string) error {
 // reader is a volume while it is counted.
 type reader struct {
 	*Walk
-	view   meta.View
-	attrs  *meta.Attrs
-	copies uint64
-	packed bool
+	view     meta.View
+	attrs    *meta.Attrs
+	overhead float64
+	packed   bool
 }
 
 func (w *Walk) in(v ids.Volume, f func(*reader) error) error {
@@ -119,7 +119,7 @@ func (w *Walk) in(v ids.Volume, f func(*reader) error) error {
 			return err
 		}
 		defer attrs.Close() // its errors were seen when it was read
-		return f(&reader{w, view, attrs, uint64(w.Copies(v)), w.Compressed != nil && w.Compressed(v)})
+		return f(&reader{w, view, attrs, w.Overhead(v), w.Compressed != nil && w.Compressed(v)})
 	})
 }
 
@@ -149,7 +149,7 @@ func (d *reader) sum(a *meta.Attr) Sum {
 		}
 		d.seen[a.Ino] = true
 	}
-	return Sum{1, a.Alloc, a.Alloc * d.copies, d.packed && a.Alloc > 0}
+	return Sum{1, a.Alloc, uint64(float64(a.Alloc) * d.overhead), d.packed && a.Alloc > 0}
 }
 
 // dir counts a directory, and tells what of it is to be told.

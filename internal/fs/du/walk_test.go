@@ -98,7 +98,7 @@ func (w *world) look(v ids.Volume, f func(meta.View) error) error {
 // walk says in one line each what is told of a path.
 func (w *world) walk(change func(*Walk), paths ...string) (string, error) {
 	var out []string
-	k := &Walk{Look: w.look, Copies: func(v ids.Volume) int { return 3 - int(v) }, Depth: Whole, Tell: func(e Entry) error {
+	k := &Walk{Look: w.look, Overhead: func(v ids.Volume) float64 { return 3 - float64(v) }, Depth: Whole, Tell: func(e Entry) error {
 		line := fmt.Sprintf("%s %d %d %d", e.Path, e.Files, e.Bytes, e.Disk)
 		if e.Compressed {
 			line += " at most"
@@ -206,7 +206,7 @@ func TestManyAndDeep(t *testing.T) {
 	}
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := (&Walk{Look: w.look, Copies: func(ids.Volume) int { return 1 }}).Run(over, "/"); !errors.Is(err, context.Canceled) {
+	if err := (&Walk{Look: w.look, Overhead: func(ids.Volume) float64 { return 1 }}).Run(over, "/"); !errors.Is(err, context.Canceled) {
 		t.Errorf("without time: %v", err)
 	}
 }

@@ -139,6 +139,15 @@ type VolumeJSON struct {
 	Compressed bool   `json:"compressed,omitempty"`
 	Offline    bool   `json:"offline,omitempty"` // clients may work in it while disconnected
 	Semantics  string `json:"semantics"`         // unix or session
+
+	EC *StripesJSON `json:"ec,omitempty"` // with it, Copies applies to new data
+}
+
+// StripesJSON describes a volume's erasure coding.
+type StripesJSON struct {
+	Data      uint32 `json:"data"`
+	Parity    uint32 `json:"parity"`
+	Converted uint32 `json:"converted_percent"` // estimated and rounded down
 }
 
 // SnapshotJSON is a snapshot as `unum volume snapshots --json` shows it.
@@ -160,6 +169,9 @@ func ToSnapshotJSON(s *api.Snapshot) SnapshotJSON {
 func ToVolumeJSON(v *api.Volume) VolumeJSON {
 	j := VolumeJSON{ID: v.Id, Name: v.Name, State: v.State, Mount: string(v.Mount), Group: v.Group, Files: v.Files, Bytes: v.Bytes, Maker: v.Maker, Copies: v.Copies, Quota: v.Quota, Compressed: v.Compressed,
 		Offline: v.Offline, Semantics: "unix"}
+	if s := v.Stripes; s != nil {
+		j.EC = &StripesJSON{s.Data, s.Parity, uint32(100 * (1 - s.Unconverted))}
+	}
 	if v.Session {
 		j.Semantics = "session"
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/store/erasure"
 )
 
 // Volumes returns the volumes other than the root volume.
@@ -76,6 +77,8 @@ type VolumeSettings struct {
 	Offline bool `cbor:"5,keyasint,omitempty" json:"offline,omitempty"`
 	// Session selects session semantics: files are fetched at open and published at close. It excludes Offline.
 	Session bool `cbor:"6,keyasint,omitempty" json:"session,omitempty"`
+	// EC is the layout of the stripes that replace the copies of cold blocks.
+	EC erasure.Layout `cbor:"7,keyasint,omitzero" json:"ec,omitzero"`
 }
 
 // ReadSettings reads VolumesKey and returns its modification revision. Invalid values are ignored.
@@ -90,6 +93,9 @@ func ReadSettings(get func(key string) (state.Key, error)) (list []VolumeSetting
 	for i := range list {
 		if list[i].Copies < 1 || list[i].Copies > MaxCopies {
 			list[i].Copies = 0
+		}
+		if !list[i].EC.Valid() {
+			list[i].EC = erasure.Layout{}
 		}
 		if list[i].Offline && list[i].Session {
 			list[i].Offline, list[i].Session = false, false

@@ -29,16 +29,27 @@ const (
 	checkPatience = 30 * time.Second
 )
 
-// keepersOf returns the nodes that are to keep a block of a volume.
-func (ck *Checker) keepersOf(v ids.Volume, b ids.BlockName) []ids.Node {
-	return ck.cfg.Layout.Map().Of(v, b)
+// keepersOf returns the nodes that should have a piece of a volume's block. While a block of a striped volume is
+// replicated, the holders that keep no copy need not have their shards.
+func (ck *Checker) keepersOf(v ids.Volume, b ids.BlockName, replicated bool) []ids.Node {
+	place := ck.cfg.Layout.Map()
+	if !place.Striped(v) {
+		return place.Of(v, b)
+	}
+	return slices.DeleteFunc(slices.Clone(place.Stripe(v, b).Holders), func(n ids.Node) bool { return replicated && !place.Keeps(n, v, b) })
 }
 
-// answers are what nodes say of their copies of a block.
-type answers map[ids.Node]block.Copy
+// answers are what nodes say of their pieces of a block.
+type answers struct {
+	by        map[ids.Node]block.Copy
+	decodable bool // there are enough shards
+	unsure    bool // they could not be counted
+}
 
-func (a answers) exists() bool {
-	for _, s := range a {
+func (a answers) exists() bool { return a.decodable || a.replicated() }
+
+func (a answers) replicated() bool {
+	for _, s := range a.by {
 		if s.Exists() {
 			return true
 		}
@@ -109,16 +120,20 @@ func (c *check) page(ctx context.Context, v state.Volume, page []meta.Use, files
 	}
 	var open []*suspect
 	for some := range slices.Chunk(names, max(step, 1)) {
-		got := c.ask(ctx, v.ID, some, func(b ids.BlockName) []ids.Node { return c.keepersOf(v.ID, b) }, c.read, false)
+		got := c.ask(ctx, v.ID, some, func(b ids.BlockName) []ids.Node { return c.keepersOf(v.ID, b, false) }, c.read, false)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		for _, b := range some {
 			d := &suspect{name: b, uses: uses[b], lacks: map[ids.Node]int{}, wrong: map[ids.Node]block.Copy{}}
 			doubtful := !got[b].exists()
-			for p, s := range got[b] {
+			keepers := c.keepersOf(v.ID, b, got[b].replicated())
+			for p, s := range got[b].by {
+				if !s.Held() && s != block.Bad && !slices.Contains(keepers, p) {
+					continue
+				}
 				switch s {
-				case block.There, block.Read:
+				case block.There, block.Read, block.Shard:
 					done.Copies++
 				case block.Coming:
 					if got[b].exists() {
@@ -159,7 +174,7 @@ func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, fi
 				absent = append(absent, d.name)
 			}
 		}
-		keepers := func(b ids.BlockName) []ids.Node { return c.keepersOf(v.ID, b) }
+		keepers := func(b ids.BlockName) []ids.Node { return c.keepersOf(v.ID, b, false) }
 		if len(absent) > 0 {
 			c.ask(ctx, v.ID, absent, keepers, false, true)
 		}
@@ -192,7 +207,7 @@ func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, fi
 			if len(d.uses) == 0 {
 				continue
 			}
-			if d.judge(got[d.name], keepers(d.name), c.repair, time.Since(last) > checkPatience) {
+			if d.judge(got[d.name], c.keepersOf(v.ID, d.name, got[d.name].replicated()), c.repair, time.Since(last) > checkPatience) {
 				still = append(still, d)
 				continue
 			}
@@ -212,13 +227,13 @@ func (d *suspect) judge(now answers, keepers []ids.Node, repair, late bool) (aga
 	}
 	d.none = 0
 	for _, p := range keepers {
-		s, answered := now[p]
+		s, answered := now.by[p]
 		if s != block.Absent {
 			d.lacks[p] = 0
 		}
 		_, wrong := d.wrong[p]
 		switch {
-		case !answered || s.Exists():
+		case !answered || s.Held():
 		case s == block.Absent && d.lacks[p] < checkSure:
 			d.lacks[p]++
 			again = true
@@ -249,7 +264,7 @@ func (c *check) note(d *suspect, now answers, files map[fileID]*damagedFile, don
 			files[id] = f
 		}
 		if !now.exists() {
-			if len(c.missed()) > 0 {
+			if len(c.missed()) > 0 || now.unsure {
 				f.unsure += uint64(u.Len)
 				continue
 			}
@@ -260,7 +275,7 @@ func (c *check) note(d *suspect, now answers, files map[fileID]*damagedFile, don
 			continue
 		}
 		for p := range d.wrong {
-			if now[p].Exists() {
+			if now.by[p].Held() {
 				f.mended[p]++
 			} else {
 				f.left[p]++
@@ -277,7 +292,7 @@ func (c *check) ask(ctx context.Context, v ids.Volume, names []ids.BlockName, wh
 	out := map[ids.BlockName]answers{}
 	lists := map[ids.Node][]ids.BlockName{}
 	for _, b := range names {
-		out[b] = answers{}
+		out[b] = answers{by: map[ids.Node]block.Copy{}}
 		for _, p := range whom(b) {
 			if c.silent[p] == nil {
 				lists[p] = append(lists[p], b)
@@ -297,12 +312,20 @@ func (c *check) ask(ctx context.Context, v ids.Volume, names []ids.BlockName, wh
 			}
 			mu.Lock()
 			for i, b := range some {
-				out[b][p] = got[i]
+				out[b].by[p] = got[i]
 			}
 			mu.Unlock()
 		}
 		return nil
 	})
+	// After the reading, which drops damaged shards. A replicated volume may still have shards of an earlier layout.
+	rest := slices.DeleteFunc(slices.Clone(names), func(b ids.BlockName) bool { return out[b].replicated() })
+	for some := range slices.Chunk(rest, block.CheckAtOnce) {
+		readable, err := c.cfg.Blocks.Readable(ctx, some)
+		for i, b := range some {
+			out[b] = answers{out[b].by, readable[i], err != nil}
+		}
+	}
 	return out
 }
 

@@ -282,6 +282,9 @@ func (d *decision) files() {
 		}
 		d.say(NotMounted, in.Mount, remedy, "%s is not mounted on %v", in.Mount, d.here())
 	}
+	for volume, why := range in.Narrow {
+		d.say(StripesNarrow, "volume "+volume, "", "%s", why)
+	}
 	if in.NoCopy > 0 && in.NoCopyFor >= LostFor {
 		d.say(BlocksLost, d.self(), "", "%s that %v should store: no node has a good copy", many(in.NoCopy, "block", "blocks"), d.here())
 		in.Missing -= in.NoCopy

@@ -45,6 +45,7 @@ const (
 	NoReplacement   Code = "no-replacement"
 	BlocksLost      Code = "blocks-lost"
 	BlocksMissing   Code = "blocks-missing"
+	StripesNarrow   Code = "stripes-narrow"
 	ChangesLost     Code = "changes-lost"
 	Unpublished     Code = "files-unpublished"
 	DiskFailed      Code = "disk-failed"
@@ -99,6 +100,7 @@ var table = []Kind{
 	{NoReplacement, Warning, "a voter is dead and no other storage node is available to replace it", "restart it, or add a storage node: run unum token here, then run the command that it prints on the new machine"},
 	{BlocksLost, Warning, "file content is damaged and no node has a good copy, so reading it fails", "start the other storage nodes, if any is off; then sudo unum fsck, which names the files"},
 	{BlocksMissing, Warning, "this node lacks copies of blocks that it should have; until it has them, it reads from other nodes", "wait: they are being fetched; if the number does not fall, start the other storage nodes"},
+	{StripesNarrow, Warning, "an erasure-coded volume has fewer storage nodes or failure domains than shards: it tolerates fewer failures, and new data stays replicated", "add a storage node (unum token), or choose a narrower layout with unum volume set --ec"},
 	{ChangesLost, Warning, "changes made by programs on this node are not in the shared file system: the node was cut off before it could flush them, and has set them aside", "unum lost list on this node, then unum lost restore ID or unum lost drop ID"},
 	{Unpublished, Warning, "files of session volumes could not be published, and did not fit among the lost changes", "as root on this node, move each file to where it belongs, or remove it"},
 	{DiskFailed, Warning, "an extra data disk was taken out: its blocks are fetched again from other nodes", "mount the disk or an empty replacement at that path, or add the path to the setting retire-disks; then restart that node"},

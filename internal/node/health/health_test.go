@@ -192,6 +192,7 @@ func TestDecide(t *testing.T) {
 		{"no session with the leader of another volume", func(in *Input) { in.Parted = []string{"src"} }, []string{"no-session volume src;n1 (a) has no session with the leader of volume src"}},
 		{"not mounted", func(in *Input) { in.Mounted = false }, []string{"not-mounted /unum;/unum is not mounted on n1 (a);see the daemon's log"}},
 		{"copies missing for a moment", func(in *Input) { in.Missing, in.MissingFor = 5, BlocksFor-1 }, nil},
+		{"too few nodes for stripes", func(in *Input) { in.Narrow = map[string]string{"v": "4+2 needs 6"} }, []string{"stripes-narrow volume v;4+2 needs 6;"}},
 		{"blocks that nobody has", func(in *Input) {
 			in.Missing, in.MissingFor, in.NoCopy, in.NoCopyFor = 5, time.Hour, 2, LostFor
 		}, []string{"blocks-lost n1;2 blocks that n1;", "blocks-missing n1;lacks 3 copies;"}},

@@ -164,6 +164,7 @@ type Input struct {
 	FailingSchedules []string              // as USER/NAME
 
 	Shares []ShareProblem
+	Narrow map[string]string // by volume: why its stripes lack nodes
 
 	ServiceNetwork ServiceNetwork
 	Degraded       []DegradedService

@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/members"
+	"github.com/unum-os/unum/internal/store/placement"
 )
 
 // unplaced describes which node has yet to learn that it must keep this node's blocks, or returns "".
@@ -24,6 +25,11 @@ func (lv *Leaver) unplaced(selves map[ids.Node]members.Report) string {
 		}
 		if s, ok := selves[k]; !ok || s.Placement != p.Sum {
 			return "for " + k.String() + " to learn the new block placement"
+		}
+	}
+	for _, v := range p.Table.Volumes { // another node may have begun to leave at the same time
+		if why := placement.Shortfall(v.EC, p.Table.Nodes); why != "" && lv.cfg.Catalog.KeepsFiles(lv.cfg.Self) {
+			return "for another storage node to take this one's shards: " + why
 		}
 	}
 	return ""

@@ -91,6 +91,10 @@ func (lv *Leaver) Leave(ctx context.Context, progress func(string)) error {
 	if err := lv.cfg.CheckSent(); err != nil {
 		return errs.Wrap(err, "leave the cluster", lv.cfg.Self.String())
 	}
+	if narrow := lv.cfg.Layout.Narrow(lv.cfg.Self); len(narrow) > 0 && lv.cfg.Catalog.KeepsFiles(lv.cfg.Self) {
+		return errs.E(errs.Invalid, "leave the cluster", lv.cfg.Self.String(), "without this node, %v", narrow[0]).
+			WithRemedy("add a storage node first (unum token), or choose a narrower layout or none: unum volume set %s --ec none", narrow[0].Volume)
+	}
 	return lv.attempts.join(ctx, lv.leave, progress)
 }
 

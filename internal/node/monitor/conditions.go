@@ -172,6 +172,10 @@ func (mo *Monitor) Conditions() []health.Condition {
 			x, _ := mo.cfg.Catalog.Volume(v)
 			in.Parted = append(in.Parted, x.Name)
 		}
+		in.Narrow = map[string]string{}
+		for _, n := range mo.cfg.Layout.Narrow(0) {
+			in.Narrow[n.Volume] = n.String()
+		}
 		in.People = mo.cfg.Accounts.Differences()
 		for _, s := range mo.cfg.Services.Summaries() {
 			if s.Degraded {

@@ -28,7 +28,8 @@ import (
 // directory changes, so it can be a copy or on a read-only mount.
 type Dir struct {
 	host    *multiraft.Host
-	blocks  localBlocks
+	store   block.Config // this directory's blocks and their key
+	blocks  block.Offline
 	volumes []state.Volume
 	open    []io.Closer
 }
@@ -65,7 +66,7 @@ func Open(dir string) (_ *Dir, err error) {
 		return nil, errs.E(errs.Invalid, "read", dir, "%v is a %v node and has no files", d.Node, d.Role)
 	}
 	if b, err = pki.Load(c.FS, c.Join(datadir.FileVolumeKey)); err == nil {
-		o.blocks.key, err = datadir.DecodeKey(b)
+		o.store.Key, err = datadir.DecodeKey(b)
 	}
 	if err != nil {
 		return nil, read(datadir.FileVolumeKey, err)
@@ -84,10 +85,11 @@ func Open(dir string) (_ *Dir, err error) {
 		return nil, err
 	}
 	owner := disks.Owner{Cluster: d.Cluster, Node: d.Node}
-	if o.blocks.segs, err = disks.Open(primary, disks.Config{Dir: dir, Owner: owner, Rescue: true, FS: c.FS, Log: c.Log}); err != nil {
+	if o.store.Local, err = disks.Open(primary, disks.Config{Dir: dir, Owner: owner, Rescue: true, FS: c.FS, Log: c.Log}); err != nil {
 		return nil, err
 	}
-	o.open = append(o.open, o.blocks.segs)
+	o.open = append(o.open, o.store.Local)
+	o.blocks.Add(o.store)
 	st, err := o.host.Replay(ids.RecordGroup, &state.Machine{})
 	if err != nil {
 		return nil, read(datadir.DirGroups, err)
@@ -162,23 +164,22 @@ func (o *Dir) Export(ctx context.Context, w io.Writer, name, snapshot string, om
 		at = all[i]
 	}
 	return backup.Send(ctx, w, backup.Source{
-		Volume: id, Name: name, Blocks: o.blocks,
+		Volume: id, Name: name, Blocks: &o.blocks,
 		Look: func(f func(meta.View) error) error { return f(view) },
 		Omit: omitted,
 	}, at, nil)
 }
 
-// localBlocks reads blocks from one node's disk alone.
-type localBlocks struct {
-	segs *disks.Set
-	key  [32]byte
-}
-
-// Borrow implements backup.Blocks.
-func (l localBlocks) Borrow(_ context.Context, name ids.BlockName, _ bool) ([]byte, func(), error) {
-	b, err := l.segs.Get(name, nil)
-	if err == nil && block.NameOf(l.key, b) != name {
-		err = errs.E(errs.Corrupt, "read block", "", "its content does not match its hash")
+// AddBlocks lets Export also use the copies and shards in the data directory of another stopped node.
+func (o *Dir) AddBlocks(dir string) error {
+	other, err := Open(dir)
+	if err != nil {
+		return err
 	}
-	return b, func() {}, err
+	o.open = append(o.open, other)
+	if other.store.Key != o.store.Key {
+		return errs.E(errs.Invalid, "read", dir, "it belongs to another cluster")
+	}
+	o.blocks.Add(other.store)
+	return nil
 }

@@ -45,7 +45,9 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 	own := ownCopies(rc.cfg.Catalog.AllSettings(), copies)
 	least := copies
 	for _, v := range own {
-		least = min(least, v.Copies)
+		if least = min(least, v.Copies); v.EC.Valid() {
+			least = 0
+		}
 	}
 	if len(old.Nodes) == 0 && len(disks) <= least { // all keep everything
 		return false
@@ -72,10 +74,12 @@ func (rc *Reconciler) diskSize(p ids.Node) (uint64, bool) {
 	return d, ok
 }
 
-// ownCopies returns the volumes whose blocks have another number of copies than the others'.
+// ownCopies returns the volumes whose blocks have another number of copies than the others', or become stripes.
 func ownCopies(list []catalog.VolumeSettings, copies int) (out []placement.Volume) {
 	for _, s := range list {
-		if s.Copies != 0 && s.Copies != copies {
+		if s.EC.Valid() {
+			out = append(out, placement.Volume{ID: s.ID, Copies: cmp.Or(s.Copies, copies), EC: s.EC, Compressed: s.Compressed})
+		} else if s.Copies != 0 && s.Copies != copies {
 			out = append(out, placement.Volume{ID: s.ID, Copies: s.Copies})
 		}
 	}

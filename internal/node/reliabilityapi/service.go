@@ -102,7 +102,7 @@ func (sv *Service) Facts(ctx context.Context, _ *api.ReliabilityRequest) (*api.R
 			bytes = max(bytes, stored)
 		}
 		vol := &api.ReliabilityVolume{Name: v.Volume.Name}
-		if vol.Parts, err = parts(sv.cfg.Catalog.Settings(id), place.Map.Copies(id), bytes); err != nil {
+		if vol.Parts, err = parts(sv.cfg.Catalog.Settings(id), place.Map.Copies(id), bytes, v.Volume.Stripes.GetUnconverted()); err != nil {
 			return nil, errs.Wrap(err, "assess volume", vol.Name)
 		}
 		for _, g := range []ids.Group{ids.RecordGroup, ids.Volume(0).Group(), id.Group()} {
@@ -132,11 +132,20 @@ func (sv *Service) Facts(ctx context.Context, _ *api.ReliabilityRequest) (*api.R
 
 // parts lists every layout in which a volume has content. It refuses a setting that it does not know, which might
 // lower the redundancy.
-func parts(s catalog.VolumeSettings, copies int, bytes uint64) ([]*api.ReliabilityVolume_Part, error) {
-	if s != (catalog.VolumeSettings{ID: s.ID, Copies: s.Copies, Quota: s.Quota, Compressed: s.Compressed, Offline: s.Offline, Session: s.Session}) {
+func parts(s catalog.VolumeSettings, copies int, bytes uint64, unconverted float64) ([]*api.ReliabilityVolume_Part, error) {
+	if s != (catalog.VolumeSettings{ID: s.ID, Copies: s.Copies, Quota: s.Quota, Compressed: s.Compressed, Offline: s.Offline, Session: s.Session, EC: s.EC}) {
 		return nil, errs.E(errs.NotSupported, "", "", "the model does not cover one of its settings")
 	}
-	return []*api.ReliabilityVolume_Part{{Data: 1, Width: uint32(copies), Bytes: bytes}}, nil
+	replicated := &api.ReliabilityVolume_Part{Data: 1, Width: uint32(copies), Bytes: bytes}
+	if !s.EC.Valid() {
+		return []*api.ReliabilityVolume_Part{replicated}, nil
+	}
+	replicated.Bytes = uint64(float64(bytes) * unconverted)
+	all := []*api.ReliabilityVolume_Part{{Data: uint32(s.EC.K), Width: uint32(s.EC.Width()), Bytes: bytes - replicated.Bytes}}
+	if replicated.Bytes > 0 {
+		all = append(all, replicated)
+	}
+	return all, nil
 }
 
 // ask adds a member's own report to n.

@@ -112,5 +112,5 @@ func (ly *Layout) Copies(v ids.Volume) int {
 	if c == 0 {
 		c, _ = ly.cfg.Catalog.Copies()
 	}
-	return min(c, len(ly.Map().Table().Nodes))
+	return min(max(c, ly.cfg.Catalog.Settings(v).EC.M+1), len(ly.Map().Table().Nodes))
 }

@@ -172,6 +172,9 @@ func (sv *Service) Describe(ctx context.Context, v state.Volume) *api.Volume {
 			out.Files, out.Bytes = u.Inodes-1, u.Bytes
 		}
 	}
+	if set.EC.Valid() {
+		out.Stripes = &api.Stripes{Data: uint32(set.EC.K), Parity: uint32(set.EC.M), Unconverted: sv.cfg.Blocks.Unconverted(v.ID, set.EC)}
+	}
 	return out
 }
 

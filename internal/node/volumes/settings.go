@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/store/erasure"
 )
 
 // leastQuota is the least that can be set, in bytes: less is a number without its unit.
@@ -72,12 +73,19 @@ func (sv *Service) Set(ctx context.Context, req *api.SetVolumeRequest) (*api.Set
 	if err == nil {
 		err = sv.cfg.Callers.RequireAdmin(ctx, "set volume")
 	}
+	var layout erasure.Layout
+	if err == nil && req.Ec != nil {
+		layout, err = sv.checkLayout(ctx, v, req)
+	}
 	if err != nil {
 		return fail(err)
 	}
 	if err := sv.Update(ctx, v.ID, func(s *catalog.VolumeSettings) {
 		if req.Copies != nil {
 			s.Copies = int(*req.Copies)
+		}
+		if req.Ec != nil {
+			s.EC = layout
 		}
 		if req.Quota != nil {
 			s.Quota = *req.Quota

@@ -82,7 +82,7 @@ func (sp *Space) taken(volumes []*api.VolumeRoom) (files uint64) {
 	place, disks := sp.cfg.Layout.Map(), uint64(0)
 	copies = max(min(copies, len(place.Table().Nodes)), 1)
 	for _, v := range volumes {
-		files += (v.Volume.Bytes + v.SnapshotBytes) * uint64(v.Volume.Copies) / uint64(copies)
+		files += uint64(float64(v.Volume.Bytes+v.SnapshotBytes)*sp.overhead(ids.Volume(v.Volume.Id))) / uint64(copies)
 	}
 	for _, l := range sp.cfg.Tracker.Loads().Snapshot(clock.Now()) {
 		if part := place.Share(l.Node); part > 0 {

@@ -77,7 +77,7 @@ func (sv *Service) Shortage(ctx context.Context, but ids.Node) string {
 // roomOf says what can be found out in time about what a volume takes.
 func (sv *Service) roomOf(ctx context.Context, v state.Volume) *api.VolumeRoom {
 	out := &api.VolumeRoom{Volume: sv.Describe(ctx, v)}
-	out.DiskBytes = out.Volume.Bytes * uint64(out.Volume.Copies)
+	out.DiskBytes = uint64(float64(out.Volume.Bytes) * sv.cfg.Space.overhead(v.ID))
 	ctx, cancel := context.WithTimeout(ctx, shownLimit)
 	defer cancel()
 	err := sv.cfg.Replicas.View(v.ID, func(now meta.View) error {
@@ -155,7 +155,7 @@ func (sv *Service) Usage(req *api.UsageRequest, out grpc.ServerStreamingServer[a
 		return failed
 	}
 	asked := 0
-	w := &du.Walk{UID: who.UID, Also: who.Also, Groups: append([]uint32{who.GID}, who.Groups...), Depth: int(req.Depth), All: req.All, One: req.One, Copies: sv.cfg.Layout.Copies,
+	w := &du.Walk{UID: who.UID, Also: who.Also, Groups: append([]uint32{who.GID}, who.Groups...), Depth: int(req.Depth), All: req.All, One: req.One, Overhead: sv.cfg.Space.overhead,
 		Compressed: func(v ids.Volume) bool { return sv.cfg.Catalog.Settings(v).Compressed },
 		Look: func(v ids.Volume, f func(meta.View) error) error {
 			if err := within(func(ctx context.Context) error { return sv.cfg.Replicas.Sync(ctx, v) }); err != nil {

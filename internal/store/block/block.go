@@ -79,14 +79,16 @@ type Config struct {
 // Client reads and writes the blocks of all volumes. Its methods may be called
 // concurrently, before Run too.
 type Client struct {
-	cfg    Config
-	log    *slog.Logger
-	cache  cache
-	repair repair
-	pace   pace
-	walked atomic.Pointer[placement.Map] // by which every block that the metadata named was looked for; nil: they were not
-	times  times
-	count  counters
+	cfg     Config
+	log     *slog.Logger
+	cache   cache
+	repair  repair
+	pace    pace
+	shards  shardIndex
+	convert conversion
+	walked  atomic.Pointer[placement.Map] // by which every block that the metadata named was looked for; nil: they were not
+	times   times
+	count   counters
 
 	restore    atomic.Pointer[Restore] // as it was last worked out
 	putLatency latency
@@ -124,6 +126,8 @@ type times struct {
 	later   time.Duration // the same if there is little to give back
 	again   time.Duration // the same if others were to get some of it first
 	scrub   time.Duration // in which all blocks here are read once
+	cold    time.Duration // a block of a striped volume stays replicated after it was written
+	rescan  time.Duration // between scans for blocks to convert at least
 }
 
 var defaultTimes = times{
@@ -141,6 +145,8 @@ var defaultTimes = times{
 	later:   5 * time.Minute,
 	again:   time.Minute,
 	scrub:   7 * 24 * time.Hour,
+	cold:    time.Minute,
+	rescan:  5 * time.Second,
 }
 
 // defaultCache is the memory for blocks read, in bytes: some dozens of files.
@@ -158,8 +164,10 @@ func New(cfg Config) *Client {
 	c := &Client{cfg: cfg, log: cfg.Log, times: defaultTimes, fetches: map[ids.BlockName]*fetch{}}
 	c.cache.init(cfg.CacheBytes)
 	c.repair.init()
+	c.convert.init()
 	c.base, c.stop = context.WithCancel(context.Background())
 	if cfg.Local != nil {
+		c.indexShards()
 		c.serve()
 	}
 	return c
@@ -199,7 +207,7 @@ type Stats struct {
 
 type counters struct {
 	cacheHits, localReads, peerReads, badLocal, badPeer, degraded, repaired, walks atomic.Uint64
-	gets, puts, putBytes, collected, repairedBytes                                 atomic.Uint64
+	gets, puts, putBytes, collected, repairedBytes, decoded, converted             atomic.Uint64
 
 	read, damaged atomic.Uint64 // by the scrub: bytes, places
 	scrubbed      atomic.Int64  // when it ended last, in Unix seconds; 0: not yet

@@ -24,10 +24,14 @@ const (
 	There   Copy = 3
 	Read    Copy = 4 // there, and it was read and is what its name says
 	Bad     Copy = 5 // there it was, and damaged: another is being fetched
+	Shard   Copy = 6 // no copy, but the shard that the node should hold
 )
 
 // Exists reports whether there is a copy, as far as is known.
 func (c Copy) Exists() bool { return c == There || c == Read }
+
+// Held reports whether the node has a copy or its shard.
+func (c Copy) Held() bool { return c.Exists() || c == Shard }
 
 type checkMsg struct {
 	Read   bool       `cbor:"1,keyasint,omitempty"` // from the disk, and hold them against their names
@@ -47,17 +51,13 @@ const (
 // Check asks a node, this one too, about its copies of some blocks of a volume. read has it read them, and bring
 // fetch those that it lacks without knowing.
 func (c *Client) Check(ctx context.Context, node ids.Node, v ids.Volume, names []ids.BlockName, read, bring bool) ([]Copy, error) {
-	req := make([]byte, 0, len(names)*len(ids.BlockName{}))
-	for _, n := range names {
-		req = append(req, n[:]...)
-	}
 	limit := c.times.call
 	if read {
 		limit = checkTime
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	b, err := c.cfg.RPC.Call(ctx, node, MethodCheck, checkMsg{read, bring, v}, req, nil)
+	b, err := c.cfg.RPC.Call(ctx, node, MethodCheck, checkMsg{read, bring, v}, joinNames(names), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -99,36 +99,51 @@ func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (
 	return nil, out, nil
 }
 
-// copyOf finds out about the copy here. An error is that this cannot be: the store is closed.
+// copyOf finds out about the pieces here. An error is that this cannot be: the store is closed.
 func (c *Client) copyOf(name ids.BlockName, m checkMsg) (Copy, error) {
-	for c.cfg.Local.Has(name) {
-		if !m.Read {
-			return There, nil
-		}
-		err := c.cfg.Local.Check(name, c.is)
-		switch {
-		case err == nil:
-			return Read, nil
-		case errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO):
-			c.count.damaged.Add(1)
-			c.lost(name)
-			return Bad, nil
-		case !errs.Has(err, errs.NotFound):
-			return 0, err
+	there := There
+	if m.Read {
+		there = Read
+		if good, err := c.verifyPieces(name); !good {
+			return Bad, err
 		}
 	}
+	place, w := c.cfg.Placement(), &wanted{name: name, of: m.Volume, due: time.Now()}
+	if place.Striped(m.Volume) {
+		w = wantStriped(m.Volume, name, w.due)
+	}
+	target, keeps := c.target(place, m.Volume, name)
+	coming := c.coming(w.name) // first, because it may come at this moment
 	switch {
-	case !c.keeps(m.Volume, name):
+	case c.cfg.Local.Has(name):
+		return there, nil
+	case !keeps:
 		return Foreign, nil
+	case w.striped && c.cfg.Local.Has(target.Name(name)):
+		return Shard, nil
 	case m.Bring:
-		c.list(&wanted{name: name, of: m.Volume, due: time.Now()})
+		c.list(w)
 		return Coming, nil
-	case c.coming(name):
+	case coming:
 		return Coming, nil
-	case c.cfg.Local.Has(name): // it came at this moment
-		return There, nil
 	}
 	return Absent, nil
+}
+
+// verifyPieces reads a block's local pieces from the disk, and has the damaged ones replaced.
+func (c *Client) verifyPieces(name ids.BlockName) (good bool, err error) {
+	good = true
+	for _, k := range c.pieces(name) {
+		switch err := c.cfg.Local.Check(k.Name(name), c.is); {
+		case errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO):
+			c.count.damaged.Add(1)
+			c.lost(k.Name(name))
+			good = false
+		case err != nil && !errs.Has(err, errs.NotFound):
+			return false, err
+		}
+	}
+	return good, nil
 }
 
 // coming reports whether a block that is not here is on repair's list, or may be soon.

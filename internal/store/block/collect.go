@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -22,6 +23,7 @@ import (
 //     the metadata that this node has, or cannot do so any more.
 //  3. What the metadata does not name now, and this node does not need for itself, is forgotten.
 //     So is what others are to keep, by the placement, when each of them has said that it does.
+//     That includes copies that a stripe replaces, and shards that copies or another stripe replace.
 
 const (
 	// collectBytes is how much must have been removed from files before a collection is
@@ -31,6 +33,8 @@ const (
 	scarceBytes = 512 << 20
 	// collectPart is the part of the time that collections may take, as 1 of so many.
 	collectPart = 10
+	// thoroughPart is the part of the store, as 1 of so many, that a collection must drop to pay for thorough cleaning.
+	thoroughPart = 16
 	// reclaimBytes is how much must have been removed for a write that lacks space to wait for a collection.
 	reclaimBytes = 1 << 20
 	// reclaimPoll is how often such a write checks whether it can continue.
@@ -137,11 +141,16 @@ func (c *Client) collect(ctx context.Context, took *time.Duration) error {
 		return err
 	}
 	c.repair.useless(number, named)
+	c.repair.mended.Add(c.shards.resolve(func(n segment.Name) bool { return !named(n) }))
 	// What repair has brought meanwhile stays, though nothing may name it: after a power loss the log
 	// names removed files once more. The next collection looks at it.
 	c.Freed(c.count.repairedBytes.Load() - repaired)
 	*took += time.Since(began) // cleaning rests by itself
-	freed, err := c.cfg.Local.Clean(ctx)
+	clean := c.cfg.Local.Clean
+	if c.cfg.Placement().Widest() > 0 && bytes*thoroughPart >= c.cfg.Local.Stats().Bytes { // dead copies lie between the new shards
+		clean = c.cfg.Local.CleanThoroughly
+	}
+	freed, err := clean(ctx)
 	c.count.collected.Add(uint64(bytes))
 	if blocks > 0 {
 		c.log.Info("unreferenced blocks collected", "blocks", blocks, "bytes", bytes, "disk_bytes", freed)
@@ -159,23 +168,26 @@ func (c *Client) named(ctx context.Context, took *time.Duration) (func(segment.N
 	began := time.Now()
 	defer func() { *took = time.Since(began) }()
 	f := newFilter(c.cfg.Local.Stats().Blocks)
-	add := func(n ids.BlockName) bool {
-		f.add(n)
-		return ctx.Err() == nil
-	}
-	place := c.cfg.Placement()
+	place, kinds := c.cfg.Placement(), c.shards.kinds()
 	var spare []ids.BlockName // here, and others' to keep, all of one volume
 	var of ids.Volume
-	sure := true
+	sure, own := true, map[ids.BlockName]bool{}
 	settle := func() {
+		if place.Striped(of) { // or a write lease would keep the copies of an idle file; Keep protects its blocks itself
+			for _, n := range spare {
+				delete(own, n)
+			}
+		}
 		for _, n := range c.unsure(ctx, place, of, spare) {
 			f.add(n)
-			sure = false
+			for _, k := range kinds {
+				f.add(k.Name(n))
+			}
+			sure = sure && place.Striped(of) && !c.completable(place.Stripe(of, n)) // else a scan asks for the next collection
 		}
 		spare = spare[:0]
 	}
 	// First what this node needs for itself: what was lost meanwhile is in one of the two.
-	own := map[ids.BlockName]bool{}
 	if c.cfg.Kept != nil {
 		if err := c.cfg.Kept(func(n ids.BlockName) bool { own[n] = true; return ctx.Err() == nil }); err != nil {
 			return nil, err
@@ -186,10 +198,15 @@ func (c *Client) named(ctx context.Context, took *time.Duration) (func(segment.N
 			settle()
 			of = v
 		}
-		if place.Keeps(c.cfg.Self, v, n) {
-			return add(n)
+		if k, keeps := c.target(place, v, n); keeps {
+			f.add(k.Name(n))
 		}
-		if !c.cfg.Local.Has(segment.Name(n)) { // others' names would only fill the filter
+		if place.Striped(v) {
+			if _, listed := c.repair.lists(stripedKey(v, n)); listed {
+				f.add(stripedKey(v, n))
+			}
+		}
+		if !slices.ContainsFunc(c.surplusOf(place, v, n), func(k erasure.Kind) bool { return !f.has(k.Name(n)) }) { // others' names would only fill the filter
 			return ctx.Err() == nil
 		}
 		if spare = append(spare, n); len(spare) == maxHas {
@@ -212,18 +229,44 @@ func (c *Client) named(ctx context.Context, took *time.Duration) (func(segment.N
 	}
 	c.spared.sizes = map[ids.BlockName]uint32{}
 	for n := range own {
-		if size := c.cfg.Local.Size(segment.Name(n)); size > 0 && !f.has(segment.Name(n)) {
-			c.spared.sizes[n] = size
+		for _, k := range c.pieces(n) {
+			if size := c.cfg.Local.Size(k.Name(n)); size > 0 && !f.has(k.Name(n)) {
+				c.spared.sizes[n] += size
+			}
+			f.add(k.Name(n))
 		}
 		f.add(n)
 	}
-	return f.has, nil
+	return func(n segment.Name) bool {
+		if k := erasure.KindOf(n); k.Form != 0 && !slices.Contains(kinds, k) { // the walk has not looked for this kind
+			c.shards.add(k)
+			return true
+		}
+		return f.has(n)
+	}, nil
+}
+
+// target returns the piece of a volume's block that this node keeps permanently, if there is one.
+func (c *Client) target(place *placement.Map, v ids.Volume, name ids.BlockName) (k erasure.Kind, keeps bool) {
+	if s := place.Stripe(v, name); s.Form != 0 {
+		return s.Kind(c.cfg.Self), s.Holds(c.cfg.Self)
+	}
+	return erasure.Kind{}, place.Keeps(c.cfg.Self, v, name)
+}
+
+// surplusOf lists the local pieces of a volume's block other than the target.
+func (c *Client) surplusOf(place *placement.Map, v ids.Volume, name ids.BlockName) []erasure.Kind {
+	target, keeps := c.target(place, v, name)
+	return slices.DeleteFunc(c.pieces(name), func(k erasure.Kind) bool { return keeps && k == target })
 }
 
 // unsure returns those blocks of a volume that not every node has that is to keep them. Such a node says so only if
 // it knows of that, and gives none up afterwards without asking in its turn: so one never counts
 // on another that counts on it.
 func (c *Client) unsure(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) []ids.BlockName {
+	if place.Striped(v) {
+		return c.unconfirmed(ctx, place, v, names)
+	}
 	ask := map[ids.Node][]int{}
 	lacks := make([]bool, len(names))
 	for i, n := range names {
@@ -234,11 +277,7 @@ func (c *Client) unsure(ctx context.Context, place *placement.Map, v ids.Volume,
 		}
 	}
 	for p, is := range ask {
-		list := make([]ids.BlockName, len(is))
-		for k, i := range is {
-			list[k] = names[i]
-		}
-		has, err := c.has(ctx, p, v, list)
+		has, err := c.has(ctx, p, v, pick(names, is))
 		for k, i := range is {
 			lacks[i] = lacks[i] || err != nil || !has[k]
 		}
@@ -260,7 +299,7 @@ type filter struct {
 }
 
 func newFilter(names int) *filter {
-	return &filter{bits: make([]uint64, names/4+1024), at: rand.IntN(len(ids.BlockName{}) - 15)}
+	return &filter{bits: make([]uint64, names/4+1024+rand.IntN(64)), at: rand.IntN(erasure.HashBytes - 15)}
 }
 
 func (f *filter) places(n *ids.BlockName) (a, b uint64) {

@@ -28,7 +28,7 @@ func TestDiskCacheIsNoReplica(t *testing.T) {
 	get()
 	holder.store.Forget(name)
 	get()
-	if _, _, err := reader.ask(t.Context(), name, nil); !errs.Has(err, errs.IO) {
+	if _, err := reader.ask(t.Context(), name, nil); !errs.Has(err, errs.IO) {
 		t.Errorf("repair finds a copy: %v", err)
 	}
 	if _, err := holder.Get(t.Context(), name); !errs.Has(err, errs.IO) {

@@ -13,6 +13,8 @@
 //   - Repair fetches copies that this node should have but lacks. It starts with the blocks that
 //     have the fewest copies (repair_priority.go) and slows down while programs use the file system
 //     (repair_throttle.go).
+//   - In a striped volume, conversion (convert.go) gives cold blocks K+M shards, which replace
+//     their copies. A piece is a copy or a shard. See docs/internals/erasure-coding.md.
 //
 // Client provides Put and Get. On a storage node it also runs repair and handles "block.put",
 // "block.get" and "block.has".
@@ -22,12 +24,14 @@
 //   - Get returns bytes that match the name, or an error.
 //   - When Put returns nil, the block is durable: the required number of nodes have synced it.
 //   - No block is stored or sent unless it matches its name.
+//   - A piece of a referenced block is dropped only after all designated nodes have confirmed
+//     theirs: TestNeverFewerCopies, TestStripesKeepRedundancy.
 //   - Memory is bounded: the cache and the copies in flight to slow replicas by bytes, and repair
 //     by the number of names.
 //
 // # Lock order
 //
-// Client.mu, then tasks.mu or cache.mu. repair.mu and pace.mu are each taken alone. None is held
+// Client.mu, then tasks.mu or cache.mu. The other mutexes are each taken alone. None is held
 // across an RPC or disk I/O.
 //
 // # Failure

@@ -3,11 +3,13 @@ package block
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -100,9 +102,9 @@ func (c *Client) fetch(ctx context.Context, name ids.BlockName, f *fetch) {
 	if c.cfg.Local != nil {
 		buf = spare.Get().(*[ids.MaxBlock]byte)
 	}
-	data, bad, err := c.ask(ctx, name, buf)
+	got, err := c.ask(ctx, name, buf)
 	if f.err = err; err == nil {
-		f.data = hold(data, buf)
+		f.data = hold(got.data, buf)
 		defer f.data.release()
 	}
 	c.mu.Lock()
@@ -117,7 +119,7 @@ func (c *Client) fetch(ctx context.Context, name ids.BlockName, f *fetch) {
 	}
 	c.mu.Unlock()
 	close(f.done)
-	if !bad || err != nil {
+	if !got.bad || err != nil {
 		return
 	}
 	if of, wanted := c.repair.lists(name); wanted { // repair need not fetch it again; if this fails it does
@@ -138,58 +140,98 @@ func (c *Client) mend(of ids.Volume, name ids.BlockName, data []byte) error {
 	return nil
 }
 
-// ask asks those who may have a block, one after the other: the next when one has failed
-// or been silent for a while, as a dying disk is, this node's own too. bad says that the
-// own store has no good copy. What that has is read to buf, if it fits; unless that is what is
-// returned, it may come there later.
-func (c *Client) ask(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte) (data []byte, bad bool, err error) {
+// found is the result of asking for a block.
+type found struct {
+	data    []byte
+	payload erasure.Payload // zero unless data was decoded from shards
+	bad     bool            // the own store has no good copy
+}
+
+// ask gets a block from a copy or from shards. What the own store has is read to buf, if it fits; unless that is
+// what is returned, it may come there later.
+func (c *Client) ask(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte) (found, error) {
+	shards := gathering{}
+	got, err := c.askOnce(ctx, name, buf, shards)
+	if errs.Has(err, errs.IO) && len(shards) > 0 { // the block may have changed its form between two answers
+		return c.askOnce(ctx, name, buf, shards)
+	}
+	return got, err
+}
+
+// askOnce asks those who may have a block, one after the other: the next when one has failed
+// or been silent for a while, as a dying disk is, this node's own too. Once a node has answered with a shard,
+// it asks as many at a time as shards are lacking.
+func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte, shards gathering) (got found, err error) {
 	nodes := c.order(name)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type result struct {
-		node ids.Node
-		data []byte
-		err  error
+		node   ids.Node
+		data   []byte
+		shards []erasure.Shard
+		err    error
 	}
 	results := make(chan result, len(nodes))
 	hedge := time.NewTimer(0) // the first at once
 	defer hedge.Stop()
 	var failures []error
+	var into []byte // buf, once this node has turned out to hold a shard
 	silent := false
 	for asked, left := 0, len(nodes); left > 0; {
+		more := 1
 		select {
 		case <-hedge.C:
 		case r := <-results:
 			left--
-			if r.err == nil {
-				return r.data, bad, nil
+			if r.err == nil && r.shards == nil {
+				got.data = r.data
+				return got, nil
 			}
-			failures = append(failures, r.err)
-			if r.node == c.cfg.Self {
-				bad = true
-			} else if !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt) {
-				silent = true
+			own := r.node == c.cfg.Self
+			got.bad = got.bad || own
+			if r.err != nil {
+				failures = append(failures, r.err)
+				silent = silent || !own && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
+				break
 			}
+			if own && buf != nil {
+				into = buf[:]
+			}
+			for _, s := range r.shards {
+				var ok bool
+				if got.data, got.payload, ok = c.decode(shards, name, s, into); !ok {
+					continue
+				}
+				c.count.decoded.Add(1)
+				if buf != nil && into == nil { // a holder's cache would take the space that stripes save
+					c.toDiskCache(name, got.data)
+				}
+				return got, nil
+			}
+			more = shards.lacking() - (asked - (len(nodes) - left))
 		case <-ctx.Done():
-			return nil, bad, gaveUp(ctx, "get block", name)
+			return got, gaveUp(ctx, "get block", name)
 		}
-		if asked < len(nodes) {
+		for ; more > 0 && asked < len(nodes); more-- {
 			n := nodes[asked]
 			asked++
 			if !c.tasks.goes(func() {
-				data, err := c.getFrom(ctx, n, name, buf)
-				results <- result{n, data, err}
+				data, shards, err := c.getFrom(ctx, n, name, buf)
+				results <- result{n, data, shards, err}
 			}) {
-				results <- result{n, nil, errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")}
+				results <- result{node: n, err: errs.E(errs.Unavailable, "get block", short(name), "this node is stopping")}
 			}
 			hedge.Reset(c.times.hedge)
 		}
 	}
+	if len(shards) > 0 {
+		failures = append(failures, fmt.Errorf("too few good shards: %d more needed", shards.lacking()))
+	}
 	why := errors.Join(failures...)
 	if silent {
-		return nil, bad, errs.E(errs.Unavailable, "get block", short(name), "no replica returned it: %w", why)
+		return got, errs.E(errs.Unavailable, "get block", short(name), "no replica returned it: %w", why)
 	}
-	return nil, bad, errs.E(errs.IO, "get block", short(name), "no replica has a good copy: %w", why)
+	return got, errs.E(errs.IO, "get block", short(name), "no replica has a good copy: %w", why)
 }
 
 // maxReading is how many reads the own disk has in hand when it is asked last: each may
@@ -229,7 +271,7 @@ func (c *Client) order(name ids.BlockName) []ids.Node {
 
 // getFrom asks one node, this one too (to buf, if it fits), and verifies what it has. Without buf, as
 // for repair, it bypasses the disk cache.
-func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, error) {
+func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, buf *[ids.MaxBlock]byte) ([]byte, []erasure.Shard, error) {
 	if n == c.cfg.Self {
 		defer c.count.reading.Add(-1)
 		c.count.reading.Add(1)
@@ -238,25 +280,36 @@ func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, bu
 			c.count.localReads.Add(1)
 		} else if buf != nil {
 			if data, ok := c.fromDiskCache(name, buf[:]); ok {
-				return data, nil
+				return data, nil, nil
 			}
 		}
-		return data, err
+		if err != nil {
+			if b := c.readShards(name); b != nil {
+				shards, err := erasure.Parse(name, b)
+				return nil, shards, err
+			}
+		}
+		return data, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.times.call)
 	defer cancel()
 	data, err := c.cfg.RPC.Call(ctx, n, MethodGet, nameMsg{Name: name}, nil, nil)
 	if err != nil {
-		return nil, errs.Wrap(err, "get block from", n.String())
+		return nil, nil, errs.Wrap(err, "get block from", n.String())
+	}
+	if erasure.IsShard(name, data) {
+		if shards, err := erasure.Parse(name, data); err == nil {
+			return nil, shards, nil
+		}
 	}
 	if NameOf(c.cfg.Key, data) != name {
 		c.count.badPeer.Add(1)
 		c.log.Warn("a peer sent data that does not match the requested block", "peer", n, "block", short(name), "bytes", len(data))
-		return nil, errs.E(errs.Corrupt, "get block from", n.String(), "the data does not match the block's hash")
+		return nil, nil, errs.E(errs.Corrupt, "get block from", n.String(), "the data does not match the block's hash")
 	}
 	c.count.peerReads.Add(1)
 	if buf != nil {
 		c.toDiskCache(name, data)
 	}
-	return data, nil
+	return data, nil, nil
 }

@@ -38,11 +38,13 @@ func (c *Client) Collectors() []prometheus.Collector {
 	n := &c.count
 	return []prometheus.Collector{
 		metric.Gauge("unum_block_missing", "Copies known to be missing on this node.", func() float64 { return float64(c.Missing()) }),
-		metric.Counters("unum_block_reads_total", "Blocks read, by source: memory, the local store or a peer.", "source", func(yield func(string, float64)) {
+		metric.Counters("unum_block_reads_total", "Blocks read, by source: memory, the local store, a peer or shards.", "source", func(yield func(string, float64)) {
 			yield("memory", float64(n.cacheHits.Load()))
 			yield("store", float64(n.localReads.Load()))
 			yield("peer", float64(n.peerReads.Load()))
+			yield("shards", float64(n.decoded.Load()))
 		}),
+		metric.Counter("unum_block_converted_bytes_total", "Bytes of shards that this node made to replace copies.", &n.converted),
 		metric.Counter("unum_block_written_total", "Blocks made durable on enough replicas.", &n.puts),
 		metric.Counter("unum_block_written_bytes_total", "Bytes of blocks made durable on enough replicas.", &n.putBytes),
 		metric.Counter("unum_block_degraded_total", "Blocks that reached enough replicas, but not all of them at once.", &n.degraded),

@@ -158,7 +158,7 @@ type asking struct {
 
 func (a asking) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
 	out, err := a.RPC.Call(ctx, to, method, req, data, resp)
-	if method == MethodHas {
+	if method == MethodHas || method == methodConfirm {
 		a.then()
 	}
 	return out, err

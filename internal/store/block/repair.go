@@ -50,11 +50,13 @@ type repair struct {
 }
 
 type wanted struct {
-	name    ids.BlockName
-	of      ids.Volume // that names it, as it was heard last
+	name    ids.BlockName // the key in the list; see block
+	striped bool          // of a striped volume; of is constant then
+	verdict verdict       // set by rank, for the repairer
+	of      ids.Volume    // that names it, as it was heard last
 	due     time.Time
 	delays  *backoff.Backoff // nil until an attempt fails
-	copies  int              // that others have, see countCopies; 0: not counted
+	copies  int              // that others have, see assess; 0: not counted
 	missing bool
 	lost    bool
 	damaged bool // found by the scrub
@@ -81,8 +83,12 @@ func (c *Client) Ensure(v ids.Volume, names []ids.BlockName) {
 	if c.cfg.Local == nil {
 		return
 	}
+	if place := c.cfg.Placement(); place.Striped(v) {
+		c.ensureStriped(place, v, names)
+		return
+	}
 	for _, n := range names {
-		if !c.cfg.Local.Claim(segment.Name(n)) && c.keeps(v, n) { // a copy that nothing named may be given back just now
+		if !c.claim(n) && c.keeps(v, n) { // a copy that nothing named may be given back just now
 			c.want(v, n, c.times.settle)
 		}
 	}
@@ -92,7 +98,7 @@ func (c *Client) Ensure(v ids.Volume, names []ids.BlockName) {
 // stores that. Those that it has not are fetched, while there is a copy anywhere.
 func (c *Client) Keep(names []ids.BlockName) {
 	for _, n := range names {
-		if c.cfg.Local != nil && !c.cfg.Local.Claim(segment.Name(n)) {
+		if c.cfg.Local != nil && !c.claim(n) {
 			c.list(&wanted{name: n, due: time.Now(), own: true})
 		}
 	}
@@ -103,9 +109,14 @@ func (c *Client) Keep(names []ids.BlockName) {
 func (c *Client) Recheck() {
 	c.installs.Add(1)
 	c.Freed(collectBytes)
-	c.repair.mu.Lock()
-	defer c.repair.mu.Unlock()
-	c.repair.walk, c.repair.news = true, true
+	c.repair.rewalk()
+}
+
+// rewalk asks for a walk, because something is missing that is not on the list.
+func (r *repair) rewalk() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.walk, r.news = true, true
 }
 
 // want puts a name on the list, to be looked at after a while; it reports whether
@@ -113,6 +124,9 @@ func (c *Client) Recheck() {
 func (c *Client) want(v ids.Volume, name ids.BlockName, after time.Duration) bool {
 	if c.cfg.Local == nil || c.cfg.Local.Has(segment.Name(name)) {
 		return true
+	}
+	if c.cfg.Placement().Striped(v) {
+		return c.list(wantStriped(v, name, time.Now().Add(after)))
 	}
 	return c.list(&wanted{name: name, of: v, due: time.Now().Add(after)})
 }
@@ -134,7 +148,7 @@ func (r *repair) add(w *wanted) {
 	w.sweep = r.sweeps
 	if old := r.wanted[w.name]; old != nil {
 		old.damaged = old.damaged || w.damaged
-		if old.own, old.sweep = old.own || w.own, w.sweep; !w.own {
+		if old.own, old.sweep = old.own || w.own, w.sweep; !w.own && !w.striped {
 			old.of = w.of
 		}
 		return
@@ -184,6 +198,7 @@ func (c *Client) Run(ctx context.Context) error {
 	wg.Go(func() { c.collects(ctx) })
 	wg.Go(func() { c.scrubs(ctx) })
 	wg.Go(func() { c.restores(ctx) })
+	wg.Go(func() { c.converts(ctx) })
 	for range repairers {
 		wg.Go(func() { c.repairs(ctx) })
 	}
@@ -218,7 +233,7 @@ func (c *Client) repairs(ctx context.Context) {
 			c.done(w, false, nil)
 		case last || c.turn(ctx):
 			began := time.Now()
-			none, err := c.bring(ctx, of, w.name)
+			none, err := c.carryOut(ctx, w, of)
 			if err == nil {
 				c.pace.note(time.Since(began))
 			}
@@ -230,22 +245,32 @@ func (c *Client) repairs(ctx context.Context) {
 // bring fetches a block into the own store, if that has room for one. none: all have answered,
 // and nobody has a good copy.
 func (c *Client) bring(ctx context.Context, of ids.Volume, name ids.BlockName) (none bool, err error) {
-	if free, err := c.cfg.Local.Free(); err == nil && free < ids.MaxBlock {
+	if c.full() {
 		return false, errs.E(errs.NoSpace, "repair block", short(name), "the disk is full")
 	}
-	data, _, err := c.ask(ctx, name, nil)
+	got, err := c.ask(ctx, name, nil)
 	if err != nil {
 		return errs.Has(err, errs.IO), err
 	}
-	return false, c.mend(of, name, data)
+	return false, c.mend(of, name, got.data)
 }
 
-// lacks reports whether a block has to be here, and is not.
+// full reports whether the own store has no room for a block.
+func (c *Client) full() bool {
+	free, err := c.cfg.Local.Free()
+	return err == nil && free < ids.MaxBlock
+}
+
+// lacks reports whether a block has to be here, and is not. For a striped entry, only assess can be sure.
 func (c *Client) lacks(w *wanted) bool {
 	c.repair.mu.Lock()
 	own, of := w.own, w.of
 	c.repair.mu.Unlock()
-	return (own || c.keeps(of, w.name)) && !c.cfg.Local.Has(segment.Name(w.name))
+	place := c.cfg.Placement()
+	if w.striped {
+		return place.Striped(of) && (c.lacksCopy(place, of, w.block()) || c.lacksShard(place, of, w.block()))
+	}
+	return (own || !place.Striped(of) && c.keeps(of, w.name)) && !c.cfg.Local.Has(segment.Name(w.name))
 }
 
 // takeDue takes names that are due, as many as a peer can be asked about, or says how long there is none.
@@ -297,6 +322,12 @@ func (c *Client) done(w *wanted, none bool, err error) {
 	if r.wanted[w.name] != w { // useless meanwhile
 		return
 	}
+	if was := w.verdict.place; w.striped && was != nil && was != c.cfg.Placement() { // a walk may rely on this entry for another duty
+		w.verdict = verdict{}
+		heap.Push(&r.due, w)
+		poke(r.wake)
+		return
+	}
 	if err == nil || w.own && none {
 		r.forget(w)
 		return
@@ -313,7 +344,7 @@ func (c *Client) done(w *wanted, none bool, err error) {
 	heap.Push(&r.due, w)
 	poke(r.wake)
 	if first {
-		c.log.Debug("block not repaired yet", "block", short(w.name), "err", err)
+		c.log.Debug("block not repaired yet", "block", short(w.block()), "err", err)
 	}
 }
 
@@ -412,6 +443,7 @@ func (c *Client) watch(ctx context.Context) {
 			c.hurry()
 		}
 		if now != was && was != nil { // some blocks are others' to keep now
+			c.convert.unsettle()
 			c.Freed(collectBytes)
 		}
 		r := &c.repair
@@ -457,10 +489,15 @@ func (c *Client) walk(ctx context.Context) {
 		found = found[:0]
 	}
 	err := c.cfg.Walk(func(v ids.Volume, n ids.BlockName) bool {
-		if place.Keeps(c.cfg.Self, v, n) && !c.cfg.Local.Has(segment.Name(n)) {
-			if found = append(found, &wanted{name: n, of: v}); len(found) == CheckAtOnce {
-				admit()
-			}
+		switch {
+		case !c.lacksCopy(place, v, n) && !c.lacksShard(place, v, n):
+		case place.Striped(v):
+			found = append(found, wantStriped(v, n, time.Time{}))
+		default:
+			found = append(found, &wanted{name: n, of: v})
+		}
+		if len(found) == CheckAtOnce {
+			admit()
 		}
 		return more()
 	})

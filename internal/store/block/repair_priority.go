@@ -4,11 +4,7 @@ import (
 	"container/heap"
 	"context"
 	"slices"
-	"sync"
 	"time"
-
-	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/store/placement"
 )
 
 // Repair fetches those blocks first of which the fewest copies are left. The placement does not tell
@@ -23,60 +19,6 @@ const (
 	noCopy = maxAsked + 1
 )
 
-// countCopies returns for each block how many live peers have it, 1 to noCopy. A peer that does not answer
-// counts only where it may have the last copy.
-func (c *Client) countCopies(ctx context.Context, names []ids.BlockName) []int {
-	ask := map[ids.Node][]int{}
-	for i, name := range names {
-		peers := slices.DeleteFunc(c.order(name), func(n ids.Node) bool { return n == c.cfg.Self || !c.cfg.Alive(n) })
-		for _, p := range peers[:min(len(peers), maxAsked)] {
-			ask[p] = append(ask[p], i)
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, c.times.census)
-	defer cancel()
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	copies, doubt := make([]int, len(names)), make([]bool, len(names))
-	for p, is := range ask {
-		wg.Go(func() {
-			list := make([]ids.BlockName, len(is))
-			for k, i := range is {
-				list[k] = names[i]
-			}
-			has, err := c.Check(ctx, p, placement.Any, list, false, false)
-			mu.Lock()
-			defer mu.Unlock()
-			for k, i := range is {
-				if err != nil {
-					doubt[i] = true
-				} else if has[k].Exists() {
-					copies[i]++
-				}
-			}
-		})
-	}
-	wg.Wait()
-	for i := range copies {
-		switch {
-		case copies[i] > 0:
-		case doubt[i]:
-			copies[i] = 1
-		default:
-			copies[i] = noCopy
-		}
-	}
-	return copies
-}
-
-func namesOf(ws []*wanted) []ids.BlockName {
-	names := make([]ids.BlockName, len(ws))
-	for i, w := range ws {
-		names[i] = w.name
-	}
-	return names
-}
-
 // rank hands those that are due and still missing to the repairers, with their copies counted.
 func (c *Client) rank(ctx context.Context, due []*wanted) {
 	r := &c.repair
@@ -85,24 +27,35 @@ func (c *Client) rank(ctx context.Context, due []*wanted) {
 			c.done(w, false, nil)
 			return true
 		}
-		c.miss(w)
+		if !w.striped {
+			c.miss(w)
+		}
 		return false
 	})
 	r.mu.Lock()
 	deaths := r.deaths
-	var unknown []*wanted
-	if r.missing > repairers { // else all are fetched at once
-		unknown = slices.DeleteFunc(slices.Clone(due), func(w *wanted) bool { return w.copies > 0 })
-	}
+	few := r.missing <= repairers // all are fetched at once
+	unknown := slices.DeleteFunc(slices.Clone(due), func(w *wanted) bool { return !w.striped && !w.verdict.reshapes && (few || w.copies > 0) })
 	r.mu.Unlock()
-	copies := c.countCopies(ctx, namesOf(unknown))
+	verdicts := c.assess(ctx, unknown)
+	for i, w := range unknown {
+		w.verdict = verdicts[i]
+	}
+	due = slices.DeleteFunc(due, func(w *wanted) bool {
+		if w.striped && !w.verdict.duty.repairs() {
+			c.done(w, false, nil)
+			return true
+		}
+		c.miss(w)
+		return false
+	})
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var to heap.Interface = &r.ready
 	if r.deaths == deaths {
 		for i, w := range unknown {
-			w.copies = copies[i]
+			w.copies = verdicts[i].copies
 		}
 	} else { // to be counted again
 		to = &r.due
@@ -137,14 +90,16 @@ func (c *Client) admit(ctx context.Context, found []*wanted) (least int) {
 	if len(found) == 0 {
 		return least
 	}
-	copies := c.countCopies(ctx, namesOf(found))
+	verdicts := c.assess(ctx, found)
 	due := time.Now().Add(c.times.settle)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, w := range found {
-		w.due, w.copies = due, copies[i]
-		r.add(w)
+		if v := verdicts[i]; !w.striped || v.duty.repairs() {
+			w.due, w.copies, w.verdict = due, v.copies, v
+			r.add(w)
+		}
 	}
 	if len(r.wanted) <= maxWanted {
 		return least

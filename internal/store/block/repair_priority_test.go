@@ -118,13 +118,14 @@ func TestMostEndangeredOfMany(t *testing.T) {
 	}
 	has := map[ids.Node]int{1: safe + endangered, 2: safe} // the blocks below this number
 	for n, below := range has {
-		c.handlers[n][MethodCheck] = func(_ context.Context, _ ids.Node, _, names []byte) (_ any, out []byte, _ error) {
+		c.handlers[n][methodPieces] = func(_ context.Context, _ ids.Node, _, names []byte) (_ any, out []byte, _ error) {
+			out = []byte{1}
 			for b := range slices.Chunk(names, len(ids.BlockName{})) {
-				is := Absent
+				pieces := []byte{0, 0, 0, 0, 0}
 				if int(binary.LittleEndian.Uint32(b)) < below {
-					is = There
+					pieces = []byte{0, 0, 0, 1, 1, 0, 0} // a copy of one byte
 				}
-				out = append(out, byte(is))
+				out = append(out, pieces...)
 			}
 			return nil, out, nil
 		}

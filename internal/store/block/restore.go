@@ -6,7 +6,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/store/blockset"
-	"github.com/unum-os/unum/internal/store/segment"
 )
 
 const (
@@ -102,7 +101,7 @@ func (c *Client) countAll(ctx context.Context) {
 	r.beyond = blockset.Sample{}
 	r.mu.Unlock()
 	err := c.cfg.Walk(func(v ids.Volume, n ids.BlockName) bool {
-		if place.Keeps(c.cfg.Self, v, n) && !c.cfg.Local.Has(segment.Name(n)) {
+		if !place.Striped(v) && c.lacksCopy(place, v, n) || c.lacksShard(place, v, n) {
 			r.mu.Lock()
 			r.beyond.Add(n, 1)
 			r.mu.Unlock()

@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -118,13 +119,18 @@ func (c *Client) scrub(ctx context.Context, num uint64) error {
 	return err
 }
 
-// is reports whether data is the block of that name.
+// is reports whether data is the block or shard of that name.
 func (c *Client) is(name segment.Name, data []byte) bool {
-	return NameOf(c.cfg.Key, data) == ids.BlockName(name)
+	return erasure.Intact(name, data) || NameOf(c.cfg.Key, data) == ids.BlockName(name)
 }
 
-// lost has a block replaced whose copy here was found damaged.
+// lost has a block replaced whose copy or shard here was found damaged.
 func (c *Client) lost(name segment.Name) {
 	c.count.badLocal.Add(1)
+	if erasure.KindOf(name).Form != 0 { // only the metadata knows the block's full name
+		c.shards.noteDamage(name)
+		c.repair.rewalk()
+		return
+	}
 	c.list(&wanted{name: name, of: placement.Any, due: time.Now(), damaged: true})
 }

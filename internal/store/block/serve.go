@@ -15,7 +15,7 @@ import (
 // assembly sends its calls on rpc's bulk lane.
 const (
 	MethodPut = "block.put" // nameMsg and the block, unless it is held; the answer means: durable here
-	MethodGet = "block.get" // nameMsg; the answer is the block
+	MethodGet = "block.get" // nameMsg; the answer is the block, or else the node's shards of it
 	MethodHas = "block.has" // hasMsg, and names one after the other; the answer has a bit for each, lowest first: it is to keep the block, and has it
 )
 
@@ -46,6 +46,8 @@ func (c *Client) serve() {
 	c.cfg.RPC.Handle(MethodHas, c.serveHas)
 	c.cfg.RPC.Handle(MethodSizes, c.serveSizes)
 	c.cfg.RPC.Handle(MethodCheck, c.serveCheck)
+	c.cfg.RPC.Handle(methodPieces, c.servePieces)
+	c.cfg.RPC.Handle(methodConfirm, c.serveConfirm)
 }
 
 func (c *Client) servePut(_ context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
@@ -109,7 +111,9 @@ func (c *Client) serveGet(_ context.Context, _ ids.Node, req, _ []byte) (any, []
 	}
 	data, err := c.local(m.Name, nil)
 	if err != nil {
-		return nil, nil, err
+		if data = c.readShards(m.Name); data == nil {
+			return nil, nil, err
+		}
 	}
 	return nil, data, nil
 }
@@ -132,7 +136,7 @@ func (c *Client) serveHas(_ context.Context, _ ids.Node, req, data []byte) (any,
 		}
 		// Claimed, for who asks may give its own copy up by the answer.
 		name := segment.Name(data[i*len(segment.Name{}):])
-		if place.Keeps(c.cfg.Self, m.Volume, name) && c.cfg.Local.Claim(name) && (!alone || c.cfg.Local.Check(name, c.is) == nil) {
+		if !place.Striped(m.Volume) && place.Keeps(c.cfg.Self, m.Volume, name) && c.cfg.Local.Claim(name) && (!alone || c.cfg.Local.Check(name, c.is) == nil) {
 			bits[i/8] |= 1 << (i % 8)
 		}
 	}
@@ -141,13 +145,9 @@ func (c *Client) serveHas(_ context.Context, _ ids.Node, req, data []byte) (any,
 
 // has asks a node which blocks of a volume it has and is to keep, at most 4096 at a time.
 func (c *Client) has(ctx context.Context, node ids.Node, v ids.Volume, names []ids.BlockName) ([]bool, error) {
-	req := make([]byte, 0, len(names)*len(ids.BlockName{}))
-	for _, n := range names {
-		req = append(req, n[:]...)
-	}
 	ctx, cancel := context.WithTimeout(ctx, c.times.call)
 	defer cancel()
-	bits, err := c.cfg.RPC.Call(ctx, node, MethodHas, hasMsg{v}, req, nil)
+	bits, err := c.cfg.RPC.Call(ctx, node, MethodHas, hasMsg{v}, joinNames(names), nil)
 	if err != nil {
 		return nil, err
 	}

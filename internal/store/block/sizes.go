@@ -22,7 +22,7 @@ func (c *Client) Sizes(ctx context.Context, names []ids.BlockName) ([]uint32, er
 	place := c.cfg.Placement()
 	for i, name := range names {
 		if c.cfg.Local != nil {
-			sizes[i] = c.cfg.Local.Size(segment.Name(name))
+			sizes[i] = c.size(name)
 		}
 		if sizes[i] > 0 {
 			continue
@@ -64,7 +64,7 @@ func (c *Client) serveSizes(_ context.Context, _ ids.Node, _, data []byte) (any,
 	}
 	var out []byte
 	for name := range slices.Chunk(data, size) {
-		out = binary.BigEndian.AppendUint32(out, c.cfg.Local.Size(segment.Name(name)))
+		out = binary.BigEndian.AppendUint32(out, c.size(ids.BlockName(name)))
 	}
 	return nil, out, nil
 }

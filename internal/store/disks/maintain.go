@@ -39,14 +39,21 @@ func (w *Sweep) Drop(needed func(segment.Name) bool) (blocks int, bytes int64) {
 }
 
 // Clean frees the space of dropped blocks on all disks, and returns how many bytes that was.
-func (s *Set) Clean(ctx context.Context) (int64, error) {
-	freed, failed := s.primary.Clean(ctx)
+func (s *Set) Clean(ctx context.Context) (int64, error) { return s.clean(ctx, (*segment.Store).Clean) }
+
+// CleanThoroughly is Clean, but leaves as little dead space as on a full disk.
+func (s *Set) CleanThoroughly(ctx context.Context) (int64, error) {
+	return s.clean(ctx, (*segment.Store).CleanThoroughly)
+}
+
+func (s *Set) clean(ctx context.Context, clean func(*segment.Store, context.Context) (int64, error)) (int64, error) {
+	freed, failed := clean(s.primary, ctx)
 	for _, m := range s.members[1:] {
 		if !m.writable() {
 			continue
 		}
 		n, err := call(m, 0, func() (int64, error) {
-			n, err := m.store.Clean(ctx)
+			n, err := clean(m.store, ctx)
 			return n, errors.Join(err, m.measure(s.cfg.FS))
 		})
 		freed += n

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/erasure"
 )
 
 const (
@@ -24,10 +25,13 @@ type Node struct {
 	Away   bool     `cbor:"4,keyasint,omitempty" json:"away,omitempty"`   // silent for long: it keeps what there is nobody else for
 }
 
-// Volume is one whose blocks have a number of copies of their own.
+// Volume is one whose blocks have their own number of copies, or become stripes.
 type Volume struct {
 	ID     ids.Volume `cbor:"1,keyasint" json:"id"`
 	Copies int        `cbor:"2,keyasint" json:"copies"`
+
+	EC         erasure.Layout `cbor:"3,keyasint,omitzero" json:"ec,omitzero"`
+	Compressed bool           `cbor:"4,keyasint,omitempty" json:"compressed,omitempty"` // only with EC
 }
 
 // Any stands for a volume that is not known: of the most copies that one has.
@@ -50,11 +54,18 @@ type Map struct {
 	first  int                // how many places of each group are worked out: all, but while planning
 	places []uint16           // of each group so many nodes, in its order, by their index in nodes
 	kept   []int              // by index: how many groups the node keeps
+
+	striped map[ids.Volume]Volume
+	stripes map[int][]Stripe // by width and group
 }
 
 // NewMap works the table out. What makes no sense in it is mended, everywhere in the
 // same way.
-func NewMap(t Table) *Map { return newMap(t, maxNodes) }
+func NewMap(t Table) *Map {
+	m := newMap(t, maxNodes)
+	m.placeStripes()
+	return m
+}
 
 // newMap works out only the first places of each group, those of the keepers at least.
 func newMap(t Table, first int) *Map {
@@ -64,7 +75,7 @@ func newMap(t Table, first int) *Map {
 	m.copies = clamp(t.Copies, 1, n)
 	m.own = map[ids.Volume]int{Any: m.copies}
 	for _, v := range t.Volumes {
-		c := clamp(v.Copies, 1, n)
+		c := clamp(max(v.Copies, v.EC.M+1), 1, n) // compaction turns stripes into copies, which must be as safe
 		m.own[v.ID], m.own[Any] = c, max(m.own[Any], c)
 	}
 	m.first = clamp(first, m.own[Any], n)
@@ -160,7 +171,7 @@ func (m *Map) Keepers() (out []ids.Node) {
 		}
 	}
 	for _, n := range m.nodes {
-		if !n.Away || here < m.own[Any] {
+		if !n.Away || here < max(m.own[Any], m.Widest()) {
 			out = append(out, n.ID)
 		}
 	}

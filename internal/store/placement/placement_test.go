@@ -230,7 +230,7 @@ func BenchmarkNewMap50(b *testing.B) {
 // others have, one with more has further ones, and of one that is not known all that may be.
 func TestVolumesHaveCopiesOfTheirOwn(t *testing.T) {
 	table := tableOf(3, 40, 50, 60, 70, 80)
-	table.Volumes = []Volume{{7, 1}, {8, 4}, {9, 100}}
+	table.Volumes = []Volume{{ID: 7, Copies: 1}, {ID: 8, Copies: 4}, {ID: 9, Copies: 100}}
 	m := NewMap(table)
 	for v, want := range map[ids.Volume]int{0: 3, 1: 3, 7: 1, 8: 4, 9: 5, Any: 5} {
 		if m.Copies(v) != want {
@@ -270,7 +270,7 @@ func TestWhoIsAwayStandsLast(t *testing.T) {
 		disks = append(disks, Disk{ID: ids.Node(i + 1), Size: 10 << 30})
 	}
 	all := Plan(Table{}, disks, 3)
-	all.Volumes = []Volume{{5, 4}}
+	all.Volumes = []Volume{{ID: 5, Copies: 4}}
 	disks[1].Away = true
 	table := Plan(all, disks, 3)
 	table.Volumes = all.Volumes

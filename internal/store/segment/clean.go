@@ -46,7 +46,12 @@ type place struct {
 // class Interrupted when ctx ends, NoSpace when the disk has no room for what
 // would have to be moved, Unavailable when the store is closed, or IO. One runs
 // at a time; another waits for it.
-func (s *Store) Clean(ctx context.Context) (int64, error) {
+func (s *Store) Clean(ctx context.Context) (int64, error) { return s.clean(ctx, false) }
+
+// CleanThoroughly is Clean, but leaves as little dead space as on a full disk.
+func (s *Store) CleanThoroughly(ctx context.Context) (int64, error) { return s.clean(ctx, true) }
+
+func (s *Store) clean(ctx context.Context, thorough bool) (int64, error) {
 	select {
 	case s.cleaning <- struct{}{}:
 		defer func() { <-s.cleaning }()
@@ -57,7 +62,7 @@ func (s *Store) Clean(ctx context.Context) (int64, error) {
 	failed := s.rotate() // and why segments could not be removed: others can
 	tried := map[uint32]bool{}
 	for {
-		victims, err := s.victims(tried)
+		victims, err := s.victims(tried, thorough)
 		if err != nil || len(victims) == 0 {
 			return freed, errors.Join(failed, err)
 		}
@@ -98,7 +103,7 @@ func interrupted(ctx context.Context, dir string) error {
 // victims chooses the segments to clean next, of those that were not tried:
 // all in which nothing lives, or else, if too much is dead, those that give the
 // most for their cost. None: nothing is worth it.
-func (s *Store) victims(tried map[uint32]bool) ([]uint32, error) {
+func (s *Store) victims(tried map[uint32]bool, thorough bool) ([]uint32, error) {
 	free, err := s.free()
 	if err != nil {
 		return nil, errs.Wrap(err, "clean", s.dir)
@@ -130,6 +135,9 @@ func (s *Store) victims(tried map[uint32]bool) ([]uint32, error) {
 	}
 	most := max(int64(deadShare*float64(size)), min(s.size, deadLeast))
 	enough := min(most, max(int64(fullShare*float64(size)), (free-s.reserve)/4)) // where room is scarce it is worth more copying
+	if thorough {
+		enough = int64(fullShare * float64(size))
+	}
 	if dead <= enough {
 		return nil, nil
 	}

@@ -63,7 +63,7 @@ function volumeTable(volumes, session, refresh) {
     ["Size", (v) => (v.quota ? meter(v.bytes / v.quota, `${bytes(v.bytes)} of ${bytes(v.quota)}`, true) : bytes(v.bytes))],
     ["Files", (v) => number(v.files), "number wide"],
     ["Only in snapshots", (v) => (v.snapshots_more ? "over " : "") + bytes(v.snapshot_bytes), "number wide"],
-    ["Copies", (v) => v.copies, "number wide"],
+    ["Copies", (v) => (v.ec ? `${v.ec.data}+${v.ec.parity}` : v.copies), "number wide"],
     ["Actions", (v) => session.admin && v.state === "mounted" && button("Snapshot", () => snapshot(v), "small"), "buttons"],
   ]);
 }

@@ -1,0 +1,192 @@
+package block
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+	"sync"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/erasure"
+	"github.com/unum-os/unum/internal/store/placement"
+)
+
+// methodPieces takes up to maxHas names. The answer begins with 1 if the node has room for conversions, or 0. For
+// each name follow the block's size (4 bytes, big endian), the number of pieces, and the form and row of each.
+const methodPieces = "block.pieces"
+
+// piece is a copy or a shard on a node.
+type piece struct {
+	node ids.Node
+	erasure.Kind
+}
+
+// holdings is what the live nodes have of one block. It guides repair and conversion, but never justifies a drop.
+type holdings struct {
+	pieces []piece
+	size   uint32 // of a copy
+	doubt  bool   // a node that seems alive did not answer
+}
+
+// count returns the number of copies, for form 0, or of different shards.
+func (h holdings) count(f erasure.Form) (n int) {
+	var seen [256]bool
+	for _, p := range h.pieces {
+		if p.Form == f && (f == 0 || !seen[p.Row]) {
+			seen[p.Row] = true
+			n++
+		}
+	}
+	return n
+}
+
+// strength returns the number of copies that the best form is worth, or 0 if the block cannot be read.
+func (h holdings) strength() (copies int) {
+	for i, p := range h.pieces {
+		if i == 0 || p.Form != h.pieces[i-1].Form {
+			copies = max(copies, h.count(p.Form)-max(p.Form.K(), 1)+1)
+		}
+	}
+	return copies
+}
+
+// hasShard reports whether a holder has its shard.
+func (h holdings) hasShard(s placement.Stripe, n ids.Node) bool {
+	return slices.Contains(h.pieces, piece{n, s.Kind(n)})
+}
+
+// complete reports whether the stripe can replace the block's other pieces.
+func (h holdings) complete(s placement.Stripe) bool {
+	return s.Spread && !slices.ContainsFunc(s.Holders, func(n ids.Node) bool { return !h.hasShard(s, n) })
+}
+
+// census asks the live nodes what they have of up to maxHas blocks. It also returns who has room for conversions.
+func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdings, roomy map[ids.Node]bool) {
+	all, roomy = make([]holdings, len(names)), map[ids.Node]bool{}
+	likely := maxAsked + c.cfg.Placement().Widest()
+	for _, first := range []bool{true, false} { // the other nodes are asked only about what seems lost
+		ask := map[ids.Node][]int{}
+		for i, name := range names {
+			if all[i].strength() > 0 {
+				continue
+			}
+			for k, n := range slices.DeleteFunc(c.order(name), func(n ids.Node) bool { return !c.alive(n) }) {
+				if first == (k <= likely || n == c.cfg.Self) {
+					ask[n] = append(ask[n], i)
+				}
+			}
+		}
+		var wg sync.WaitGroup
+		var mu sync.Mutex
+		for n, is := range ask {
+			wg.Go(func() {
+				got, room, err := c.piecesOn(ctx, n, pick(names, is))
+				mu.Lock()
+				defer mu.Unlock()
+				roomy[n] = room
+				for k, i := range is {
+					if h := &all[i]; err != nil {
+						h.doubt = true
+					} else {
+						h.pieces, h.size = append(h.pieces, got[k].pieces...), max(h.size, got[k].size)
+					}
+				}
+			})
+		}
+		wg.Wait()
+	}
+	return all, roomy
+}
+
+// Readable reports for up to CheckAtOnce blocks whether the live nodes have a copy or enough shards. It fails
+// with class Unavailable if the answer depends on a node that seems alive but is silent.
+func (c *Client) Readable(ctx context.Context, names []ids.BlockName) (readable []bool, err error) {
+	all, _ := c.census(ctx, names)
+	for i, h := range all {
+		if readable = append(readable, h.strength() > 0); !readable[i] && h.doubt {
+			err = errs.E(errs.Unavailable, "count shards", short(names[i]), "a node does not answer")
+		}
+	}
+	return readable, err
+}
+
+func (c *Client) piecesOn(ctx context.Context, n ids.Node, names []ids.BlockName) (all []holdings, room bool, err error) {
+	if n == c.cfg.Self {
+		return parsePieces(n, c.listPieces(names), len(names))
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.times.census)
+	defer cancel()
+	b, err := c.cfg.RPC.Call(ctx, n, methodPieces, struct{}{}, joinNames(names), nil)
+	if err != nil {
+		return nil, false, err
+	}
+	return parsePieces(n, b, len(names))
+}
+
+func (c *Client) servePieces(_ context.Context, _ ids.Node, _, data []byte) (any, []byte, error) {
+	names, err := splitNames(data)
+	if err != nil {
+		return nil, nil, err
+	}
+	return nil, c.listPieces(names), nil
+}
+
+func (c *Client) listPieces(names []ids.BlockName) []byte {
+	b := []byte{0}
+	if c.room() > 0 {
+		b[0] = 1
+	}
+	for _, name := range names {
+		kinds := c.pieces(name)
+		b = append(binary.BigEndian.AppendUint32(b, c.size(name)), byte(len(kinds)))
+		for _, k := range kinds {
+			b = append(b, byte(k.Form), k.Row)
+		}
+	}
+	return b
+}
+
+func parsePieces(from ids.Node, b []byte, names int) (all []holdings, room bool, err error) {
+	if len(b) > 0 {
+		room, b = b[0] == 1, b[1:]
+	}
+	for len(all) < names && len(b) >= 5 && len(b) >= 5+2*int(b[4]) {
+		h, end := holdings{size: binary.BigEndian.Uint32(b)}, 5+2*int(b[4])
+		for k := range slices.Chunk(b[5:end], 2) {
+			h.pieces = append(h.pieces, piece{from, erasure.Kind{Form: erasure.Form(k[0]), Row: k[1]}})
+		}
+		all, b = append(all, h), b[end:]
+	}
+	if len(all) != names || len(b) > 0 {
+		return nil, false, errs.E(errs.Corrupt, "ask for pieces", from.String(), "the reply does not describe %d blocks", names)
+	}
+	return all, room, nil
+}
+
+func pick(names []ids.BlockName, indexes []int) []ids.BlockName {
+	out := make([]ids.BlockName, len(indexes))
+	for k, i := range indexes {
+		out[k] = names[i]
+	}
+	return out
+}
+
+func joinNames(names []ids.BlockName) []byte {
+	b := make([]byte, 0, len(names)*len(ids.BlockName{}))
+	for _, n := range names {
+		b = append(b, n[:]...)
+	}
+	return b
+}
+
+func splitNames(b []byte) (names []ids.BlockName, err error) {
+	const size = len(ids.BlockName{})
+	if len(b)%size != 0 || len(b) > maxHas*size {
+		return nil, errs.E(errs.Invalid, "ask for blocks", "", "%d bytes of names, at most %d names", len(b), maxHas)
+	}
+	for name := range slices.Chunk(b, size) {
+		names = append(names, ids.BlockName(name))
+	}
+	return names, nil
+}

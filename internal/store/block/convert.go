@@ -1,0 +1,212 @@
+package block
+
+import (
+	"context"
+	"encoding/binary"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/placement"
+)
+
+// Conversion gives cold blocks their shards. Each holder makes its own, and all go through the metadata in the
+// same order, so stripes complete without coordination. It only adds pieces: the collection drops the copies.
+
+const (
+	// convertReserve is the free space that conversion leaves, in bytes. Writers stop earlier, so a full cluster can convert.
+	convertReserve = 16 << 20
+	// reshapeRoom is the further space that a change of layout leaves to writers, in bytes.
+	reshapeRoom = 128 << 20
+	// convertRest is how many times longer conversion rests than it works while programs use the file system.
+	convertRest = 15
+	// longestRest bounds one such rest.
+	longestRest = 2 * time.Second
+	// maxYoung bounds the recently written blocks that are remembered, about 5 MB. Others count as cold.
+	maxYoung = 1 << 17
+)
+
+// ref is a block as one volume uses it.
+type ref struct {
+	of   ids.Volume
+	name ids.BlockName
+}
+
+// conversion is the state of this node's conversion. None of it must survive a restart.
+type conversion struct {
+	mu        sync.Mutex
+	young     map[uint64]time.Time // by shortKey: when the block was written
+	written   map[ids.Volume]int   // blocks that no finished scan has seen
+	progress  map[ids.Volume]progress
+	unsettled time.Time // when the placement last changed, or a shard was rebuilt
+
+	// Only the converting goroutine uses the rest.
+	spent     int64         // bytes of shards whose copies no collection has looked at
+	spentAt   clock.Instant // when the last of them was written
+	open      map[ref]int64 // the sizes of the shards made here whose stripes may be incomplete
+	droppable uint64        // scan.droppable of the last scan
+}
+
+func (cv *conversion) init() {
+	cv.young, cv.written, cv.open = map[uint64]time.Time{}, map[ids.Volume]int{}, map[ref]int64{}
+	cv.unsettled = time.Now()
+}
+
+func shortKey(name ids.BlockName) uint64 { return binary.BigEndian.Uint64(name[8:]) }
+
+func (cv *conversion) unsettle() {
+	cv.mu.Lock()
+	defer cv.mu.Unlock()
+	cv.unsettled = time.Now()
+}
+
+// noteWritten marks blocks as young, and returns the time since unsettle.
+func (cv *conversion) noteWritten(v ids.Volume, names []ids.BlockName) time.Duration {
+	cv.mu.Lock()
+	defer cv.mu.Unlock()
+	now := time.Now()
+	cv.written[v] += len(names)
+	for _, name := range names[:min(len(names), maxYoung-len(cv.young))] {
+		cv.young[shortKey(name)] = now
+	}
+	return now.Sub(cv.unsettled)
+}
+
+func (cv *conversion) isYoung(name ids.BlockName) bool {
+	cv.mu.Lock()
+	defer cv.mu.Unlock()
+	_, is := cv.young[shortKey(name)]
+	return is
+}
+
+// age forgets the blocks that have become cold, and returns a copy of written.
+func (cv *conversion) age(cold time.Duration) map[ids.Volume]int {
+	cv.mu.Lock()
+	defer cv.mu.Unlock()
+	before := time.Now().Add(-cold)
+	maps.DeleteFunc(cv.young, func(_ uint64, at time.Time) bool { return !at.After(before) })
+	return maps.Clone(cv.written)
+}
+
+// room returns the free bytes that conversion may use.
+func (c *Client) room() int64 {
+	free, err := c.cfg.Local.Free()
+	if err != nil {
+		return 0
+	}
+	return max(free-convertReserve, 0)
+}
+
+// converts alternates between scanning and converting until ctx ends. It does neither while nothing changes.
+func (c *Client) converts(ctx context.Context) {
+	var was *placement.Map
+	var seen uint64
+	unfinished := false
+	for next := time.Now(); clock.Sleep(ctx, max(time.Until(next), c.times.tick)); {
+		place := c.cfg.Placement()
+		events := c.rounds.Load()/2 + c.count.walks.Load() + c.count.repaired.Load() + c.installs.Load()
+		written := c.convert.age(c.times.cold)
+		if place.Widest() == 0 {
+			c.convert.publish(nil, written)
+			continue
+		}
+		if !unfinished && place == was && events == seen && len(written) == 0 {
+			continue
+		}
+		began := time.Now()
+		s, err := c.scan(ctx, place)
+		next = time.Now().Add(max(c.times.rescan, walkPart*time.Since(began)))
+		was, seen, unfinished = place, events, err != nil || s.unfinished
+		if err == nil {
+			c.convert.publish(s.progress, written)
+			err = c.convertSome(ctx, place, s.todo, next)
+		}
+		if err != nil && ctx.Err() == nil {
+			c.log.Debug("conversion to stripes will be retried", "err", err)
+		}
+	}
+}
+
+// convertSome makes shards until the time is up, or until it has used half of the free space since the last collection.
+func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []candidate, until time.Time) (failed error) {
+	cv := &c.convert
+	if c.Collected() > cv.spentAt {
+		cv.spent = 0
+	}
+	ahead := c.pruneOpen(ctx, place)
+	work, busyUntil := c.work(), time.Time{}
+	for len(todo) > 0 && ctx.Err() == nil && time.Now().Before(until) && c.cfg.Placement() == place {
+		room := c.room()
+		if cv.spent >= room {
+			if cv.spent > 0 {
+				c.Freed(collectBytes)
+			}
+			return errs.E(errs.NoSpace, "convert blocks", "", "copies have to be collected first")
+		}
+		began, atOnce := time.Now(), repairers
+		if now := c.work(); now != work {
+			work, busyUntil = now, began.Add(2*busyFor) // writers flush every two seconds
+		}
+		busy := began.Before(busyUntil)
+		if busy {
+			atOnce = 1
+		}
+		// A node that is far ahead of the others only joins stripes that another has begun.
+		mayBegin := ahead < room && len(cv.open) < maxWanted
+		var wg sync.WaitGroup
+		var mu sync.Mutex
+		for ; atOnce > 0 && len(todo) > 0; todo = todo[1:] {
+			b := todo[0]
+			if !b.begun && !mayBegin || !c.lacksShard(place, b.of, b.name) {
+				continue
+			}
+			atOnce--
+			wg.Go(func() {
+				size, _, err := c.makeShard(ctx, b.name, place.Stripe(b.of, b.name).Form)
+				mu.Lock()
+				defer mu.Unlock()
+				if err != nil {
+					failed = err
+					return
+				}
+				c.count.converted.Add(uint64(size))
+				cv.spent, cv.spentAt, ahead = cv.spent+int64(size), clock.Now(), ahead+int64(size)
+				if len(cv.open) < maxWanted {
+					cv.open[b.ref] = int64(size)
+				}
+			})
+		}
+		wg.Wait()
+		if busy {
+			clock.Sleep(ctx, min(convertRest*time.Since(began), longestRest))
+		}
+	}
+	return failed
+}
+
+// pruneOpen returns the bytes of this node's new shards that still wait for other holders.
+func (c *Client) pruneOpen(ctx context.Context, place *placement.Map) (bytes int64) {
+	open := c.convert.open
+	for refs := range slices.Chunk(slices.Collect(maps.Keys(open)), maxHas) {
+		all, _ := c.census(ctx, namesOf(refs))
+		for i, r := range refs {
+			if s := place.Stripe(r.of, r.name); all[i].complete(s) || all[i].count(0) == 0 || !s.Holds(c.cfg.Self) || !all[i].hasShard(s, c.cfg.Self) {
+				delete(open, r)
+			}
+			bytes += open[r]
+		}
+	}
+	return bytes
+}
+
+func namesOf(refs []ref) []ids.BlockName {
+	names := make([]ids.BlockName, len(refs))
+	for i, r := range refs {
+		names[i] = r.name
+	}
+	return names
+}

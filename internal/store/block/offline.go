@@ -1,0 +1,41 @@
+package block
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/placement"
+)
+
+// Offline reads blocks from the stores of stopped nodes, and combines their shards. The zero value has no store.
+type Offline struct{ nodes []*Client }
+
+// Add adds a store. Only Local and Key of cfg are needed.
+func (o *Offline) Add(cfg Config) {
+	c := New(Config{Key: cfg.Key, Placement: func() *placement.Map { return &placement.Map{} }})
+	c.cfg.Local = cfg.Local // after New, which would register handlers
+	c.indexShards()
+	o.nodes = append(o.nodes, c)
+}
+
+// Borrow returns a verified block, like Client.Borrow. Its errors are those of a store.
+func (o *Offline) Borrow(ctx context.Context, name ids.BlockName, _ bool) (data []byte, done func(), err error) {
+	g := gathering{}
+	for _, c := range o.nodes {
+		data, shards, failed := c.getFrom(ctx, c.cfg.Self, name, nil)
+		ok := failed == nil && shards == nil
+		for ; !ok && len(shards) > 0; shards = shards[1:] {
+			data, _, ok = c.decode(g, name, shards[0], nil)
+		}
+		if ok {
+			return data, func() {}, nil
+		}
+		err = cmp.Or(err, failed)
+	}
+	if err == nil {
+		err = errs.E(errs.NotFound, "get block", short(name), "too few good shards: %d more needed", g.lacking())
+	}
+	return nil, func() {}, err
+}

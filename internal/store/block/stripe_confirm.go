@@ -1,0 +1,100 @@
+package block
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/store/erasure"
+	"github.com/unum-os/unum/internal/store/placement"
+)
+
+// methodConfirm is MethodHas for shards. It takes a confirmMsg and names, and answers with 8 bytes for each: zero,
+// or a number that is equal for shards that can be combined.
+const methodConfirm = "block.confirm"
+
+type confirmMsg struct {
+	Volume ids.Volume   `cbor:"1,keyasint,omitempty"`
+	Form   erasure.Form `cbor:"2,keyasint"`
+}
+
+// serveConfirm confirms the shards that this node has and knows that it must keep.
+func (c *Client) serveConfirm(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
+	var m confirmMsg
+	if err := wire.Unmarshal(req, &m); err != nil {
+		return nil, nil, err
+	}
+	names, err := splitNames(data)
+	if err = cmp.Or(err, c.takes()); err != nil {
+		return nil, nil, err
+	}
+	place, out := c.cfg.Placement(), make([]byte, 8*len(names))
+	for i, name := range names {
+		s := place.Stripe(m.Volume, name)
+		kind := s.Kind(c.cfg.Self)
+		switch {
+		case ctx.Err() != nil || s.Form != m.Form || !s.Holds(c.cfg.Self):
+		case !c.cfg.Local.Claim(kind.Name(name)): // claimed, because the caller drops its piece on this answer
+		case !s.Form.Compresses():
+			out[8*i] = 1
+		default: // two builds might compress differently
+			if shards, err := erasure.Parse(name, c.readShard(name, kind)); err == nil {
+				binary.BigEndian.PutUint64(out[8*i:], uint64(shards[0].Length+1)<<32|uint64(shards[0].Sum))
+			}
+		}
+	}
+	return nil, out, nil
+}
+
+// unconfirmed is unsure for a striped volume: it returns the blocks of which not all K+M shards are confirmed.
+func (c *Client) unconfirmed(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) (out []ids.BlockName) {
+	ask, m := map[ids.Node][]int{}, confirmMsg{Volume: v}
+	for i, name := range names {
+		if s := place.Stripe(v, name); c.completable(s) {
+			m.Form = s.Form
+			for _, n := range s.Holders {
+				ask[n] = append(ask[n], i)
+			}
+		}
+	}
+	step := maxHas
+	if m.Form.Compresses() {
+		step = ReadAtOnce
+	}
+	sources, confirmed := make([]uint64, len(names)), make([]int, len(names))
+	for _, n := range slices.Sorted(maps.Keys(ask)) {
+		for is := range slices.Chunk(ask[n], step) {
+			ctx, cancel := context.WithTimeout(ctx, c.times.call)
+			b, err := c.cfg.RPC.Call(ctx, n, methodConfirm, m, joinNames(pick(names, is)), nil)
+			cancel()
+			if err != nil || len(b) != 8*len(is) {
+				break
+			}
+			for k, i := range is {
+				switch source := binary.BigEndian.Uint64(b[8*k:]); {
+				case source == 0:
+				case confirmed[i] == 0 || source == sources[i]:
+					sources[i] = source
+					confirmed[i]++
+				default:
+					c.log.Warn("keeping a block's copies because its shards were compressed differently", "block", short(names[i]), "peer", n)
+				}
+			}
+		}
+	}
+	for i, name := range names {
+		if confirmed[i] < place.Layout(v).Width() {
+			out = append(out, name)
+		}
+	}
+	return out
+}
+
+// completable reports whether a stripe is spread over live nodes.
+func (c *Client) completable(s placement.Stripe) bool {
+	return s.Spread && !slices.ContainsFunc(s.Holders, func(n ids.Node) bool { return !c.alive(n) })
+}

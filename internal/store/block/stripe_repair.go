@@ -1,0 +1,152 @@
+package block
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/erasure"
+	"github.com/unum-os/unum/internal/store/placement"
+)
+
+// Nothing records whether a block of a striped volume has been converted. A node derives its duty from what the
+// others have: as long as there is a copy and no complete stripe, the block is repaired like any replicated one.
+
+// duty is what a node must do about a block.
+type duty int
+
+const (
+	noDuty       duty = iota
+	fetchCopy         // repair
+	rebuildShard      // repair, or a change of layout
+	awaitPieces       // too few pieces are reachable
+	convertCopy       // the copies protect the block, so its shard can wait
+)
+
+// repairs reports whether the duty belongs on repair's list.
+func (d duty) repairs() bool { return d != noDuty && d != convertCopy }
+
+// wantStriped returns a list entry for a block of a striped volume. Its key depends on the volume, because other
+// volumes may need other pieces of the same block.
+func wantStriped(v ids.Volume, name ids.BlockName, due time.Time) *wanted {
+	return &wanted{name: stripedKey(v, name), of: v, striped: true, due: due}
+}
+
+// stripedKey is its own inverse.
+func stripedKey(v ids.Volume, name ids.BlockName) ids.BlockName {
+	for i := 0; i < len(name); i += 4 {
+		binary.BigEndian.PutUint32(name[i:], binary.BigEndian.Uint32(name[i:])^^uint32(v))
+	}
+	return name
+}
+
+// block returns the name of the entry's block.
+func (w *wanted) block() ids.BlockName {
+	if w.striped {
+		return stripedKey(w.of, w.name)
+	}
+	return w.name
+}
+
+// lacksCopy reports whether this node has no copy although it keeps one while the block is replicated.
+func (c *Client) lacksCopy(place *placement.Map, v ids.Volume, name ids.BlockName) bool {
+	return place.Keeps(c.cfg.Self, v, name) && !c.cfg.Local.Has(name)
+}
+
+// lacksShard reports whether this node is a holder of the block's stripe without its shard.
+func (c *Client) lacksShard(place *placement.Map, v ids.Volume, name ids.BlockName) bool {
+	s := place.Stripe(v, name)
+	return s.Holds(c.cfg.Self) && !c.cfg.Local.Has(s.Kind(c.cfg.Self).Name(name))
+}
+
+// dutyFor decides about a block of a striped volume.
+func (c *Client) dutyFor(place *placement.Map, v ids.Volume, name ids.BlockName, h holdings) duty {
+	replicated := h.count(0) > 0
+	switch {
+	case !place.Striped(v) || h.complete(place.Stripe(v, name)):
+		return noDuty
+	case h.strength() == 0:
+		return awaitPieces
+	case replicated && c.lacksCopy(place, v, name):
+		return fetchCopy
+	case !c.lacksShard(place, v, name):
+		return noDuty
+	case replicated:
+		return convertCopy
+	}
+	return rebuildShard
+}
+
+// verdict is what a census means for an entry of repair's list.
+type verdict struct {
+	place    *placement.Map // by which it was made
+	copies   int            // that the remaining pieces are worth: 1 to noCopy
+	duty     duty           // only for a striped entry
+	lost     bool           // all nodes have answered, and have too few pieces
+	reshapes bool           // the block is redundant in an earlier layout, so it must not fill the disk
+}
+
+// assess returns a verdict for each entry. A peer that does not answer counts only where it may have the last copy.
+func (c *Client) assess(ctx context.Context, ws []*wanted) []verdict {
+	names, out := make([]ids.BlockName, len(ws)), make([]verdict, len(ws))
+	for i, w := range ws {
+		names[i] = w.block()
+	}
+	place := c.cfg.Placement()
+	allAsked := !slices.ContainsFunc(place.Table().Nodes, func(n placement.Node) bool { return !c.alive(n.ID) })
+	all, _ := c.census(ctx, names)
+	for i, h := range all {
+		v, form := verdict{place: place, copies: min(h.strength(), maxAsked)}, erasure.Form(0)
+		if w := ws[i]; w.striped {
+			v.duty, form = c.dutyFor(place, w.of, names[i], h), place.Stripe(w.of, names[i]).Form
+		}
+		switch {
+		case v.copies > 0:
+			v.reshapes = v.copies > 1 && h.count(0) == 0 && h.count(form) == 0
+		case h.doubt:
+			v.copies = 1
+		default:
+			v.copies, v.lost = noCopy, allAsked
+		}
+		out[i] = v
+	}
+	return out
+}
+
+// carryOut does what an entry needs. none says that the block is lost.
+func (c *Client) carryOut(ctx context.Context, w *wanted, of ids.Volume) (none bool, err error) {
+	name, v := w.block(), w.verdict
+	switch {
+	case v.duty == awaitPieces:
+		return v.lost, errs.E(errs.Unavailable, "repair block", short(name), "too few shards are reachable")
+	case v.reshapes && c.room() < reshapeRoom, v.duty == rebuildShard && c.full():
+		return false, errs.E(errs.NoSpace, "repair block", short(name), "the disk is full")
+	case v.duty != rebuildShard:
+		return c.bring(ctx, of, name)
+	case !c.lacksShard(v.place, of, name): // another volume needed the same shard
+		return false, nil
+	}
+	c.convert.unsettle()
+	size, none, err := c.makeShard(ctx, name, v.place.Stripe(of, name).Form)
+	if err == nil {
+		c.count.repaired.Add(1)
+		c.came(name, size)
+	}
+	return none, err
+}
+
+// ensureStriped is Ensure for a striped volume. A new block normally has copies, and its shards can wait. But a
+// node that has just become a holder may be replaying old entries, whose blocks have only shards.
+func (c *Client) ensureStriped(place *placement.Map, v ids.Volume, names []ids.BlockName) {
+	replaying := c.convert.noteWritten(v, names) < c.times.cold
+	due := time.Now().Add(c.times.settle)
+	for _, name := range names {
+		c.claim(name)
+		if c.lacksCopy(place, v, name) || replaying && c.lacksShard(place, v, name) && !c.cfg.Local.Has(name) {
+			c.list(wantStriped(v, name, due))
+		}
+	}
+}

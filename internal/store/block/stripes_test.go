@@ -1,0 +1,538 @@
+package block
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/erasure"
+	"github.com/unum-os/unum/internal/store/placement"
+	"github.com/unum-os/unum/internal/store/segment"
+)
+
+var fourTwo, twoOne = erasure.Layout{K: 4, M: 2}, erasure.Layout{K: 2, M: 1}
+
+// striped is a cluster on disks that can fill up and lose power.
+type striped struct {
+	*cluster
+	mems    map[ids.Node]*disk.Mem
+	faults  map[ids.Node]*disk.Failing
+	refs    []ref // the metadata; guarded by mu
+	content map[ids.BlockName][]byte
+}
+
+func newStriped(t *testing.T, nodes int) *striped {
+	s := &striped{cluster: newCluster(t, 0), mems: map[ids.Node]*disk.Mem{}, faults: map[ids.Node]*disk.Failing{}, content: map[ids.BlockName][]byte{}}
+	s.copies = 3
+	for i := range nodes {
+		s.replicas = append(s.replicas, ids.Node(i+1))
+	}
+	for _, id := range s.replicas {
+		s.boot(id, disk.NewMem())
+	}
+	return s
+}
+
+func (s *striped) boot(id ids.Node, mem *disk.Mem) {
+	s.mems[id], s.faults[id] = mem, disk.NewFailing(mem, disk.Fault{})
+	store, err := segment.Open(segment.Config{Dir: "/s", FS: s.faults[id], SegmentSize: 64 << 10, Reserve: -1})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	n := &testNode{id: id, store: store}
+	n.Client, s.nodes[id] = s.client(n), n
+	n.cfg.Settled = func(context.Context) error { return nil }
+	n.cfg.Walk = func(yield func(ids.Volume, ids.BlockName) bool) error {
+		s.mu.Lock()
+		refs := slices.Clone(s.refs)
+		s.mu.Unlock()
+		slices.SortStableFunc(refs, func(a, b ref) int { return cmp.Compare(a.of, b.of) })
+		for _, r := range refs {
+			if !yield(r.of, r.name) {
+				break
+			}
+		}
+		return nil
+	}
+}
+
+func (s *striped) locked(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+}
+
+func (s *striped) layout(l erasure.Layout, compress bool) {
+	s.locked(func() { s.volumes = []placement.Volume{{Copies: 3, EC: l, Compressed: compress}} })
+}
+
+// remove takes nodes away for ever.
+func (s *striped) remove(nodes ...ids.Node) {
+	s.locked(func() {
+		for _, n := range nodes {
+			s.dead[n] = true
+		}
+		s.replicas = slices.DeleteFunc(s.replicas, func(n ids.Node) bool { return s.dead[n] })
+	})
+}
+
+func (s *striped) write(v ids.Volume, b []byte) ids.BlockName {
+	name, err := s.nodes[100].Put(s.t.Context(), v, b)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.locked(func() { s.refs, s.content[name] = append(s.refs, ref{v, name}), b })
+	for _, n := range s.nodes {
+		n.Ensure(v, []ids.BlockName{name})
+	}
+	return name
+}
+
+func (s *striped) fill(blocks, size int) {
+	for range blocks {
+		s.write(0, data(len(s.content), size))
+	}
+}
+
+// stored returns what the stores really have.
+func (s *striped) stored(name ids.BlockName) (h holdings) {
+	for _, id := range s.replicas {
+		for _, form := range []erasure.Form{0, 2, 3, 4, 0x82, 0x83, 0x84} {
+			if k := (erasure.Kind{Form: form, Row: erasure.Row(id)}); s.nodes[id].store.Has(k.Name(name)) {
+				h.pieces = append(h.pieces, piece{id, k})
+			}
+		}
+	}
+	return h
+}
+
+func (s *striped) readAll(from ids.Node) {
+	s.t.Helper()
+	for name, want := range s.content {
+		if got, err := s.nodes[from].ask(s.t.Context(), name, new([ids.MaxBlock]byte)); err != nil || !bytes.Equal(got.data, want) {
+			s.t.Fatalf("read at %v: %v", from, err)
+		}
+	}
+}
+
+// expect checks every block's pieces and content.
+func (s *striped) expect(copies, shards int) {
+	s.t.Helper()
+	for name := range s.content {
+		if h := s.stored(name); h.count(0) != copies || len(h.pieces) != copies+shards {
+			s.t.Fatalf("a block has %v, want %d copies and %d shards", h.pieces, copies, shards)
+		}
+	}
+	s.readAll(s.replicas[0])
+}
+
+// build does a node's conversion and repair once, without Run. Faults may make it fail.
+func (s *striped) build(id ids.Node) {
+	n, ctx := s.nodes[id], s.t.Context()
+	place := n.cfg.Placement()
+	n.convert.age(0)
+	found, _ := n.scan(ctx, place)
+	n.convertSome(ctx, place, found.todo, time.Now().Add(time.Hour))
+	n.walk(ctx)
+	due, _ := n.repair.takeDue(time.Now().Add(time.Hour))
+	n.rank(ctx, due)
+	for w, of, _ := n.repair.takeReady(); w != nil; w, of, _ = n.repair.takeReady() {
+		none, err := n.carryOut(ctx, w, of)
+		n.done(w, none, err)
+	}
+}
+
+func (s *striped) sweep(id ids.Node) { s.nodes[id].collect(s.t.Context(), new(time.Duration)) }
+
+func (s *striped) converge() {
+	for _, step := range []func(ids.Node){s.build, s.build, s.sweep, s.sweep} {
+		for _, id := range s.replicas {
+			step(id)
+		}
+	}
+}
+
+// inBubble runs a test with a simulated clock, so sleeping takes no time.
+func inBubble(t *testing.T, nodes int, test func(*testing.T, *striped)) {
+	// The shared compressor and decompressor make their channels at the first use, which must be outside a bubble.
+	p, name := erasure.NewPayload(twoOne.Form(true), make([]byte, 999)), ids.BlockName{}
+	shards, _ := erasure.Parse(name, append(p.Shard(name, 0), p.Shard(name, 1)...))
+	erasure.Decode(shards, nil)
+	synctest.Test(t, func(t *testing.T) { test(t, newStriped(t, nodes)) })
+}
+
+func TestStripesLifeCycle(t *testing.T) {
+	inBubble(t, 7, func(t *testing.T, s *striped) {
+		s.layout(fourTwo, false)
+		defer s.run()()
+		s.fill(8, 5001)
+		s.fill(1, 1)
+		text := s.write(0, bytes.Repeat([]byte("text "), 4000))
+		time.Sleep(defaultTimes.cold / 2)
+		s.expect(3, 0)
+		before := s.nodes[1].Unconverted(0, fourTwo)
+		time.Sleep(3 * time.Minute)
+		s.expect(0, 6)
+		if after := s.nodes[1].Unconverted(0, fourTwo); before != 1 || after != 0 || !s.nodes[1].Whole() {
+			t.Errorf("unconverted: %v, then %v; whole: %v", before, after, s.nodes[1].Whole())
+		}
+		s.remove(7)
+		time.Sleep(time.Minute)
+		s.expect(0, 6)
+		s.layout(twoOne, true)
+		time.Sleep(4 * time.Minute)
+		s.expect(0, 3)
+		if sizes, err := s.nodes[100].Sizes(t.Context(), []ids.BlockName{text}); err != nil || sizes[0] == 0 || sizes[0] > 200 {
+			t.Errorf("compressed text takes %v: %v", sizes, err)
+		}
+		s.layout(erasure.Layout{}, false)
+		time.Sleep(4 * time.Minute)
+		s.expect(3, 0)
+	})
+}
+
+func TestStripesShareBlocksAndAreCollected(t *testing.T) {
+	inBubble(t, 6, func(t *testing.T, s *striped) {
+		s.volumes = []placement.Volume{{Copies: 3, EC: fourTwo}, {ID: 1, Copies: 3, EC: twoOne}}
+		defer s.run()()
+		for v := range ids.Volume(3) {
+			s.write(v, data(1, 999))
+		}
+		for _, want := range [][2]int{{3, 9}, {0, 9}, {0, 6}} {
+			time.Sleep(3 * time.Minute)
+			s.expect(want[0], want[1])
+			s.locked(func() { s.refs = s.refs[:len(s.refs)-1] })
+			for _, n := range s.nodes {
+				n.Freed(collectBytes)
+			}
+		}
+		time.Sleep(time.Minute)
+		if n := s.nodes[1].store.Stats().Blocks; n != 0 {
+			t.Errorf("%d unreferenced shards", n)
+		}
+	})
+}
+
+// Blocks that cannot get a complete stripe are repaired as copies, even if some shards exist.
+func TestStripesRepairUnconvertedBlocks(t *testing.T) {
+	inBubble(t, 6, func(t *testing.T, s *striped) {
+		s.layout(fourTwo, false)
+		s.fill(20, 999)
+		s.build(1)
+		s.build(2)
+		defer s.run()()
+		s.remove(5, 6)
+		time.Sleep(15 * time.Second)
+		s.expect(3, 2)
+		time.Sleep(3 * time.Minute)
+		s.expect(3, 2)
+	})
+}
+
+func TestStripesWithNodesLost(t *testing.T) {
+	inBubble(t, 6, func(t *testing.T, s *striped) {
+		s.layout(fourTwo, false)
+		s.fill(10, 999)
+		s.converge()
+		s.expect(0, 6)
+		set(s.cluster, s.silent, 5, true)
+		set(s.cluster, s.silent, 6, true)
+		s.readAll(2)
+		synctest.Wait()
+		began := time.Now()
+		s.nodes[1].cfg.Alive = func(n ids.Node) bool { return n < 5 }
+		if s.readAll(1); time.Since(began) > 0 {
+			t.Errorf("reads waited %v for nodes that are known to be dead", time.Since(began))
+		}
+		set(s.cluster, s.dead, 4, true)
+		if _, err := s.nodes[1].Get(t.Context(), s.refs[0].name); !errs.Has(err, errs.Unavailable) {
+			t.Errorf("with three nodes down: %v", err)
+		}
+		s.remove(4, 5, 6)
+		s.converge()
+		_, err := s.nodes[1].Get(t.Context(), s.refs[0].name)
+		if lost, _ := s.nodes[1].LostFor(); lost != 10 || !errs.Has(err, errs.IO) || len(s.stored(s.refs[0].name).pieces) != 3 {
+			t.Errorf("with three nodes lost: %d blocks lost, %v", lost, err)
+		}
+	})
+}
+
+// A second node is lost while the first one's shards are rebuilt. Stripes without parity then come first.
+func TestStripesLoseNodesDuringRepair(t *testing.T) {
+	inBubble(t, 9, func(t *testing.T, s *striped) {
+		s.layout(fourTwo, false)
+		s.fill(60, 999)
+		s.converge()
+		s.remove(9)
+		s.build(1)
+		s.remove(8)
+		s.readAll(100)
+		n := s.nodes[2]
+		n.walk(t.Context())
+		due, _ := n.repair.takeDue(time.Now().Add(time.Hour))
+		n.rank(t.Context(), due)
+		var left []int
+		for w, _, _ := n.repair.takeReady(); w != nil; w, _, _ = n.repair.takeReady() {
+			left = append(left, len(s.stored(w.block()).pieces))
+			n.done(w, false, nil)
+		}
+		if !slices.Equal(slices.Compact(slices.Clone(left)), []int{4, 5}) {
+			t.Errorf("repair takes stripes with %v shards", left)
+		}
+		s.converge()
+		s.expect(0, 6)
+	})
+}
+
+func TestStripesFlippedBit(t *testing.T) {
+	for _, finder := range []string{"read", "scrub", "hash"} {
+		inBubble(t, 3, func(t *testing.T, s *striped) {
+			s.layout(twoOne, false)
+			defer s.run()()
+			b := data(1, 999)
+			name, n, kind := s.write(0, b), s.nodes[1], erasure.Kind{Form: 2}
+			time.Sleep(3 * time.Minute)
+			good := n.readShard(name, kind)
+			bad := bytes.Clone(good)
+			if bad[100] ^= 1; finder == "hash" { // flipped before the checksum was computed
+				binary.LittleEndian.PutUint32(bad[4:], crc32.Checksum(bad[8:], crc32.MakeTable(crc32.Castagnoli)))
+			}
+			n.store.Forget(kind.Name(name))
+			if err := n.store.Put(kind.Name(name), bad); err != nil {
+				t.Fatal(err)
+			}
+			if finder == "scrub" {
+				n.scrub(t.Context(), slices.Max(n.cfg.Local.Numbers()))
+			} else {
+				s.readAll(1)
+			}
+			time.Sleep(time.Minute)
+			got, _ := n.store.Get(kind.Name(name), nil)
+			if finder != "hash" && !bytes.Equal(got, good) || finder == "scrub" && n.repair.mended.Load() != 1 {
+				t.Errorf("the %s has not replaced the shard", finder)
+			}
+		})
+	}
+}
+
+func TestStripesOfDifferentPayloadsReplaceNothing(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, s *striped) {
+		s.layout(twoOne, true)
+		name, kind := s.write(0, data(1, 999)), erasure.Kind{Form: twoOne.Form(true)}
+		s.nodes[1].store.Put(kind.Name(name), erasure.NewPayload(kind.Form, data(2, 999)).Shard(name, 0))
+		s.converge()
+		s.expect(3, 3)
+	})
+}
+
+// Conversion waits for a full disk, and then needs much less free space than the shards take.
+func TestStripesFullDisk(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, s *striped) {
+		s.fill(60, 30_000)
+		leave := func(id ids.Node, room int64) {
+			s.mems[id].SetSize(1 << 30)
+			s.mems[id].SetSize(uint64(1<<30 - s.nodes[id].room() + room))
+		}
+		leave(1, 200_000)
+		leave(2, 200_000)
+		leave(3, -convertReserve)
+		s.layout(twoOne, false)
+		defer s.run()()
+		time.Sleep(time.Minute)
+		s.expect(3, 0)
+		leave(3, 200_000)
+		time.Sleep(10 * time.Minute)
+		s.expect(0, 3)
+	})
+}
+
+// One disk fails at each operation of a conversion or a repair in turn, while the other nodes continue. Then all lose power.
+func TestStripesPowerLoss(t *testing.T) {
+	for _, repair := range []bool{false, true} {
+		for at, fired := int64(1), true; fired && !t.Failed(); at++ {
+			inBubble(t, 3, func(t *testing.T, s *striped) {
+				s.fill(3, 30_000)
+				s.layout(twoOne, false)
+				least := 2
+				if repair {
+					s.converge()
+					for _, id := range s.replicas { // or dropped copies would reappear
+						if err := s.nodes[id].store.Put(segment.Name{1}, make([]byte, 64<<10)); err != nil {
+							t.Fatal(err)
+						}
+						s.nodes[id].store.CleanThoroughly(t.Context())
+					}
+					s.boot(1, disk.NewMem())
+					least = 1
+				}
+				s.faults[1].Set(disk.Fault{At: at, Err: []error{syscall.EIO, syscall.ENOSPC}[at%2]})
+				s.converge()
+				if fired = s.faults[1].Fired() != ""; !fired && at < 3 {
+					t.Fatal("the fault never happened")
+				}
+				synctest.Wait()
+				for _, id := range s.replicas {
+					s.boot(id, s.mems[id].Crash(uint64(at)))
+				}
+				for name := range s.content {
+					if h := s.stored(name); h.strength() < least {
+						t.Fatalf("operation %d leaves %v", at, h.pieces)
+					}
+				}
+				s.readAll(1)
+				s.converge()
+				s.expect(0, 3)
+			})
+		}
+	}
+}
+
+func TestConversionYieldsToPrograms(t *testing.T) {
+	var made [2]uint64
+	for busy := range made {
+		inBubble(t, 6, func(t *testing.T, s *striped) {
+			s.fill(60, 999)
+			s.layout(fourTwo, false)
+			n, changes := s.nodes[1], uint64(0)
+			n.cfg.Changes = func() uint64 { changes += uint64(busy); return changes }
+			for _, id := range s.replicas {
+				set(s.cluster, s.delay, id, 20*time.Millisecond)
+			}
+			found, _ := n.scan(t.Context(), s.placement())
+			n.convertSome(t.Context(), s.placement(), found.todo, time.Now().Add(time.Second))
+			made[busy] = n.count.converted.Load()
+		})
+	}
+	if made[1] == 0 || made[1] > made[0]/3 {
+		t.Errorf("converted %d bytes when idle and %d when busy", made[0], made[1])
+	}
+}
+
+// Nodes learn of new layouts and placements arbitrarily late, and act between the questions of each other's
+// collections. No block ever tolerates fewer than the two losses that all these layouts promise.
+func TestStripesKeepRedundancy(t *testing.T) {
+	seeds := uint64(4)
+	if os.Getenv("UNUM_TORTURE") != "" {
+		seeds = 200
+	}
+	for seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			inBubble(t, 7, func(t *testing.T, s *striped) { keepRedundancy(t, s, rand.New(rand.NewPCG(seed, 0))) })
+		})
+	}
+}
+
+func keepRedundancy(t *testing.T, s *striped, rng *rand.Rand) {
+	for i := range 8 { // four blocks are in both volumes
+		s.write(0, data(i, 100))
+		s.write(1, data(i+4, 100))
+	}
+	tables := []*placement.Map{s.placement()}
+	var knows [8]int
+	sweeping := map[ids.Node]bool{}
+	step := func() {
+		id := s.replicas[rng.IntN(7)]
+		if rng.IntN(2) == 0 {
+			knows[id] += rng.IntN(len(tables) - knows[id])
+		}
+		if sweeping[id] || rng.IntN(2) == 0 {
+			s.build(id)
+		} else {
+			sweeping[id] = true
+			s.sweep(id)
+			delete(sweeping, id)
+		}
+		for name := range s.content {
+			if h := s.stored(name); h.strength() < 3 {
+				t.Fatalf("a step of %v leaves %v", id, h.pieces)
+			}
+		}
+	}
+	for _, id := range s.replicas {
+		n := s.nodes[id]
+		n.cfg.Placement = func() *placement.Map { return tables[knows[id]] }
+		n.cfg.Holders = func() []ids.Node { return s.replicas }
+		n.cfg.RPC = asking{n.cfg.RPC, func() {
+			if len(sweeping) < 3 && rng.IntN(5) == 0 {
+				step()
+			}
+		}}
+	}
+	for range 8 {
+		next := placement.Table{Copies: 3}
+		for v := range ids.Volume(2) {
+			l := []erasure.Layout{{}, {}, fourTwo, {K: 3, M: 2}, {K: 2, M: 2}}[rng.IntN(5)]
+			next.Volumes = append(next.Volumes, placement.Volume{ID: v, Copies: 3, EC: l, Compressed: rng.IntN(4) == 0})
+		}
+		for _, i := range rng.Perm(7)[:5+rng.IntN(3)] {
+			next.Nodes = append(next.Nodes, placement.Node{ID: s.replicas[i], Weight: uint32(10 + rng.IntN(90)), Away: rng.IntN(8) == 0})
+		}
+		tables = append(tables, placement.NewMap(next))
+		dead := ids.Node(rng.IntN(20))
+		set(s.cluster, s.dead, dead, true)
+		for range 40 {
+			step()
+		}
+		set(s.cluster, s.dead, dead, false)
+	}
+	s.volumes = []placement.Volume{{Copies: 3, EC: fourTwo}, {ID: 1, Copies: 3, EC: fourTwo}}
+	tables, knows = []*placement.Map{s.placement()}, [8]int{}
+	s.converge()
+	s.converge()
+	s.expect(0, 6)
+}
+
+func FuzzParsePieces(f *testing.F) {
+	f.Add([]byte{1, 0, 0, 0, 9, 2, 0, 0, 4, 1})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if all, _, err := parsePieces(1, b, 1); err == nil && all[0].strength() > len(all[0].pieces) {
+			t.Fatal(all)
+		}
+	})
+}
+
+func TestOfflineCombinesShards(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, s *striped) {
+		s.layout(twoOne, false)
+		name := s.write(0, data(1, 999))
+		s.converge()
+		var o Offline
+		o.Add(s.nodes[3].cfg)
+		if _, _, err := o.Borrow(t.Context(), name, true); !errs.Has(err, errs.NotFound) {
+			t.Errorf("from one store: %v", err)
+		}
+		o.Add(s.nodes[1].cfg)
+		if got, _, err := o.Borrow(t.Context(), name, true); err != nil || !bytes.Equal(got, s.content[name]) {
+			t.Errorf("from two stores: %v", err)
+		}
+	})
+}
+
+// A stripe replaces the copy under a write lease, but not one that lost changes need.
+func TestStripesAndKeptBlocks(t *testing.T) {
+	inBubble(t, 3, func(t *testing.T, s *striped) {
+		s.layout(twoOne, false)
+		leased, lost, n := s.write(0, data(1, 999)), s.write(0, data(2, 999)), s.nodes[1]
+		n.cfg.Kept = func(yield func(ids.BlockName) bool) error {
+			n.Keep([]ids.BlockName{lost})
+			_ = yield(leased) && yield(lost)
+			return nil
+		}
+		if s.converge(); n.store.Has(leased) || !n.store.Has(lost) {
+			t.Errorf("copies: leased %v, lost %v", n.store.Has(leased), n.store.Has(lost))
+		}
+	})
+}
