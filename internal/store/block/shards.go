@@ -64,13 +64,10 @@ func (x *shardIndex) resolve(over func(segment.Name) bool) uint64 {
 	return uint64(before - len(x.damaged))
 }
 
-// indexShards visits every name in the store, with a sweep that drops nothing.
+// indexShards visits every name in the store.
 func (c *Client) indexShards() {
 	c.shards.damaged = map[segment.Name]bool{}
-	c.cfg.Local.Sweep().Drop(func(name segment.Name) bool {
-		c.shards.add(erasure.KindOf(name))
-		return true
-	})
+	c.cfg.Local.EachName(func(name segment.Name) { c.shards.add(erasure.KindOf(name)) })
 }
 
 // pieces lists what the local store has of a block, the copy first.
@@ -112,6 +109,11 @@ func (c *Client) readShard(name ids.BlockName, k erasure.Kind) []byte {
 	b, err := c.cfg.Local.GetUnverified(stored, nil)
 	if err == nil && erasure.Intact(stored, b) {
 		return b
+	}
+	if err == nil { // Get drops only the damaged record, and may find a good one on another disk
+		if b, err = c.cfg.Local.Get(stored, nil); err == nil && erasure.Intact(stored, b) {
+			return b
+		}
 	}
 	if err == nil {
 		c.cfg.Local.Forget(stored)

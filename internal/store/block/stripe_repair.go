@@ -64,9 +64,9 @@ func (c *Client) lacksShard(place *placement.Map, v ids.Volume, name ids.BlockNa
 
 // dutyFor decides about a block of a striped volume.
 func (c *Client) dutyFor(place *placement.Map, v ids.Volume, name ids.BlockName, h holdings) duty {
-	replicated := h.count(0) > 0
+	replicated, stripe, layout := h.count(0) > 0, place.Stripe(v, name), place.Layout(v)
 	switch {
-	case !place.Striped(v) || h.complete(place.Stripe(v, name)):
+	case !place.Striped(v) || h.complete(stripe):
 		return noDuty
 	case h.strength() == 0:
 		return awaitPieces
@@ -74,6 +74,8 @@ func (c *Client) dutyFor(place *placement.Map, v ids.Volume, name ids.BlockName,
 		return fetchCopy
 	case !c.lacksShard(place, v, name):
 		return noDuty
+	case h.count(0) <= layout.M && h.count(stripe.Form) >= layout.K: // a stray copy must not hide a degraded stripe
+		return rebuildShard
 	case replicated:
 		return convertCopy
 	}

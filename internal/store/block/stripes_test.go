@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
@@ -535,4 +536,81 @@ func TestStripesAndKeptBlocks(t *testing.T) {
 			t.Errorf("copies: leased %v, lost %v", n.store.Has(leased), n.store.Has(lost))
 		}
 	})
+}
+
+// A stray copy, such as one that reappears after a restart, does not make up for a lost shard.
+func TestStripesAreRepairedDespiteOneCopy(t *testing.T) {
+	inBubble(t, 6, func(t *testing.T, s *striped) {
+		s.layout(fourTwo, false)
+		name := s.write(0, data(1, 999))
+		s.converge()
+		stripe := s.placement().Stripe(0, name)
+		if err := s.nodes[stripe.Holders[0]].store.Put(name, s.content[name]); err != nil {
+			t.Fatal(err)
+		}
+		set(s.cluster, s.dead, stripe.Holders[4], true) // so conversion waits
+		n := s.nodes[stripe.Holders[5]]
+		shard := stripe.Kind(n.id).Name(name)
+		n.store.Forget(shard)
+		if s.build(n.id); !n.store.Has(shard) {
+			t.Errorf("the shard was not rebuilt; whole: %v, behind: %v", n.Whole(), n.Behind())
+		}
+	})
+}
+
+// onTwoDisks returns a client that has the same piece in /data/blocks and on an extra disk, as after a failed disk returns.
+func onTwoDisks(t *testing.T, mem *disk.Mem, name segment.Name, piece []byte) *Client {
+	open := func(dir string) *segment.Store {
+		store, err := segment.Open(segment.Config{Dir: dir, FS: mem, Reserve: -1})
+		if err == nil {
+			err = store.Put(name, piece)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return store
+	}
+	if err := open("/extra/unum/blocks").Close(); err != nil {
+		t.Fatal(err)
+	}
+	local, err := disks.Open(open("/data/blocks"),
+		disks.Config{Dir: "/data", Add: []string{"/extra"}, Owner: disks.Owner{Cluster: "c", Node: 1}, Rescue: true, FS: mem})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { local.Close() })
+	c := New(Config{})
+	c.cfg.Local = local
+	return c
+}
+
+// Comparing duplicates reads them all, which must not delay the node's start.
+func TestIndexingShardsLeavesDuplicates(t *testing.T) {
+	kind := erasure.Kind{Form: 2, Row: 1}
+	c := onTwoDisks(t, disk.NewMem(), kind.Name(ids.BlockName{2}), data(1, 999))
+	c.indexShards()
+	if kinds, blocks := c.shards.kinds(), c.cfg.Local.Stats().Blocks; blocks != 2 || !slices.Equal(kinds, []erasure.Kind{kind}) {
+		t.Errorf("%d blocks of kinds %v, want 2 and %v", blocks, kinds, kind)
+	}
+}
+
+func TestDamagedShardLeavesItsDuplicate(t *testing.T) {
+	mem, name, kind := disk.NewMem(), ids.BlockName{2}, erasure.Kind{Form: 2, Row: 1}
+	shard := erasure.NewPayload(kind.Form, data(1, 999)).Shard(name, kind.Row)
+	c := onTwoDisks(t, mem, kind.Name(name), shard)
+	files, _ := mem.List("/data/blocks")
+	for _, file := range files {
+		if f, err := disk.OpenReadWrite(mem, "/data/blocks/"+file); err == nil {
+			b := make([]byte, 64<<10)
+			f.ReadAt(b, 0)
+			if at := bytes.Index(b, shard); at >= 0 {
+				f.WriteAt([]byte{^shard[100]}, int64(at)+100)
+			}
+			f.Close()
+		}
+	}
+	got := c.readShard(name, kind)
+	if st := c.cfg.Local.Stats(); !bytes.Equal(got, shard) || st.Blocks != 1 || st.Damaged != 1 {
+		t.Errorf("read %d bytes; %d shards are left, and %d counted as damaged", len(got), st.Blocks, st.Damaged)
+	}
 }

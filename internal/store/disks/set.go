@@ -43,6 +43,17 @@ func (s *Set) Has(name segment.Name) bool {
 	return slices.ContainsFunc(s.members, func(m *member) bool { return m.has(name) })
 }
 
+// EachName calls f for every block of every working disk. It does no I/O.
+func (s *Set) EachName(f func(segment.Name)) {
+	for _, m := range s.members {
+		if m.working() {
+			for _, name := range m.store.Names() {
+				f(name)
+			}
+		}
+	}
+}
+
 // Claim is Has, and keeps the block from the sweep under way.
 func (s *Set) Claim(name segment.Name) bool {
 	return slices.ContainsFunc(s.members, func(m *member) bool { return m.working() && m.store.Claim(name) })
