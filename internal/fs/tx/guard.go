@@ -2,6 +2,7 @@ package tx
 
 import (
 	"bytes"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -19,6 +20,8 @@ type Guard struct {
 	Unchanged bool
 	// Unlocked requires that nobody holds a lock on Ino.
 	Unlocked bool
+	// Shared requires that nobody holds an exclusive lock on Ino.
+	Shared bool
 }
 
 // check returns a *Conflict unless the guard holds.
@@ -47,12 +50,14 @@ func (g Guard) check(base, now meta.View) error {
 			return &Conflict{Ino: g.Ino, Reason: "its permissions have changed meanwhile"}
 		}
 	}
-	if !g.Unlocked {
+	if !g.Unlocked && !g.Shared {
 		return nil
 	}
 	locks, err := now.Locks(g.Ino)
-	if len(locks) > 0 {
-		return &Conflict{Ino: g.Ino, Reason: "another process has locked it", locker: locks[0].Session}
+	for _, l := range locks {
+		if g.Unlocked || l.Type == syscall.F_WRLCK {
+			return &Conflict{Ino: g.Ino, Reason: "another process has locked it", locker: l.Session}
+		}
 	}
 	return err
 }

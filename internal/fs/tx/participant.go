@@ -158,7 +158,7 @@ func (p *participant) checkGuards(snap *pebble.Snapshot, current bool) error {
 		return deletedIsConflict(p.Volume, errs.NotFound.Err())
 	}
 	for g := range p.Guards {
-		g.Unlocked = g.Unlocked && current
+		g.Unlocked, g.Shared = g.Unlocked && current, g.Shared && current
 		if err := g.check(base, now); err != nil {
 			return err
 		}

@@ -75,6 +75,21 @@ func TestConflictsWithPrograms(t *testing.T) {
 	n.clean()
 }
 
+func TestSharedLock(t *testing.T) {
+	c := start(t, 1)
+	f := c.fill()
+	s := c.propose(2, meta.Command{Open: &meta.OpenSession{Node: 9}}).Session
+	against := func(l meta.Lock) *work {
+		w := c.nodes[0].begin()
+		w.set(1, 1)
+		w.guards[2] = []Guard{{Ino: f[2], Shared: true}}
+		c.propose(2, meta.Command{Session: s, Ops: []meta.Op{{Kind: meta.OpSetLock, Ino: f[2], Lock: &l}}})
+		return w
+	}
+	c.must(against(meta.Lock{Kind: meta.LockFlock, Type: syscall.F_RDLCK}).commit())
+	against(meta.Lock{Kind: meta.LockFlock, Type: syscall.F_WRLCK}).conflicts("locked")
+}
+
 // A write that is still pending when the volumes are prepared is a conflict too.
 func TestWriteDuringPreparation(t *testing.T) {
 	c := start(t, 1)

@@ -103,8 +103,13 @@ func (vol *volume) guards(yield func(tx.Guard) bool) {
 			return
 		}
 	}
+	writes := false // a mere reader is ordered before a later lock holder
+	for _, other := range vol.view.volumes {
+		writes = writes || len(other.log) > 0
+	}
 	for _, ino := range slices.Sorted(maps.Keys(vol.uses)) {
-		if u := vol.uses[ino]; !yield(tx.Guard{Ino: ino, Unchanged: u&read != 0, Unlocked: u&exclusive != 0}) {
+		u := vol.uses[ino]
+		if !yield(tx.Guard{Ino: ino, Unchanged: u&read != 0, Unlocked: u&exclusive != 0, Shared: writes && u&shared != 0}) {
 			return
 		}
 	}

@@ -157,6 +157,8 @@ func (vol *volume) respectLocks(ino ids.Inode, l meta.Lock) error {
 	held, err := vol.base.GetLock(ino, l)
 	if l.Type == syscall.F_WRLCK || held.Type != syscall.F_UNLCK {
 		vol.depend(ino, exclusive)
+	} else {
+		vol.depend(ino, shared)
 	}
 	return err
 }

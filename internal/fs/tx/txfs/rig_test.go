@@ -129,6 +129,7 @@ func (x *transaction) commit() bool {
 			is, _ := now.GetAttr(g.Ino)
 			locks, _ := now.Locks(g.Ino)
 			holds := was.Mode == is.Mode && (!g.Unchanged || was.Version == is.Version) && (!g.Unlocked || locks == nil)
+			holds = holds && !(g.Shared && slices.ContainsFunc(locks, func(l meta.Lock) bool { return l.Type == syscall.F_WRLCK }))
 			if g.Name != "" {
 				is, _ = now.Lookup(g.Dir, g.Name)
 				holds = is.Ino == g.Ino
@@ -258,6 +259,8 @@ func (x *transaction) do(a action) (seen string, err error) {
 		_, err = v.SetAttr(ctx, root, s.ino, s.fh, vfs.SetAttr{Mask: meta.SetAtime | meta.SetMtime, Atime: int64(a.n), Mtime: int64(a.off)})
 	case "setxattr":
 		err = v.SetXattr(ctx, root, s.ino, fmt.Sprint("user.", a.n%3), []byte{}, 0)
+	case "share":
+		err = v.SetLock(ctx, root, s.ino, s.fh, meta.Lock{Kind: meta.LockFlock, Type: syscall.F_RDLCK}, false)
 	case "lock":
 		err = v.SetLock(ctx, root, s.ino, s.fh, meta.Lock{Kind: meta.LockFlock, Type: syscall.F_WRLCK}, false)
 	}

@@ -54,6 +54,19 @@ func TestOutsideLocks(t *testing.T) {
 	}
 }
 
+// Changes made under a shared lock must not appear while another process holds that lock exclusively.
+func TestSharedLock(t *testing.T) {
+	for script, commits := range map[string]bool{"open g; share; look h": true, "open g; share; open h; write": false, "open g; mkdir n": true} {
+		r := filled(t)
+		x, other := r.begin().script(script), r.begin()
+		_, a, _ := other.walk("g")
+		r.apply(meta.Command{Session: other.session, Ops: []meta.Op{{Kind: meta.OpSetLock, Ino: a.Ino, Lock: &meta.Lock{Kind: meta.LockFlock, Type: syscall.F_WRLCK}}}})
+		if x.commit() != commits {
+			t.Errorf("%s: committed: %v", script, !commits)
+		}
+	}
+}
+
 func TestChanges(t *testing.T) {
 	for script, want := range map[string]string{
 		"look g; open t; write; unlink t":   "",

@@ -32,6 +32,7 @@ const (
 	traversed use = 1 << iota
 	read          // all of it must stay unchanged
 	exclusive     // nobody else may hold a lock on it
+	shared        // nobody else may hold an exclusive lock on it, if the transaction changes anything
 	reported      // Config.Used was called
 )
 
