@@ -95,11 +95,12 @@ func (kc *kernelCache) purge(in *inode) {
 	in.changed()
 }
 
-// invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so or a mapping
-// may have dirtied one meanwhile. The caller is admitted and has not replied yet.
-func (kc *kernelCache) invalidateBypassed(in *inode, off uint64, n int, maps bool) {
+// invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so, a mapping
+// may have dirtied one meanwhile, or a flush may have stored one. No kernel invalidates after a write that fails
+// late, and early releases of Linux 6.18 never do. The caller is admitted and has not replied yet.
+func (kc *kernelCache) invalidateBypassed(in *inode, off uint64, n int, maps, stored bool) {
 	k := kc.mount.Load()
-	if k != nil && (maps || (*k).StalePages()) {
+	if k != nil && (maps || stored || (*k).StalePages()) {
 		in.done() // a read at the gate may hold the page lock, and the gate opens only after this admission
 		if err := kc.invalidate(in, int64(off), int64(n)); err != nil {
 			kc.cfg.Log.Error("cannot invalidate the page cache after a direct write", "inode", uint64(in.ino), "err", err)

@@ -45,7 +45,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	default:
 		n.end = off + uint64(len(data))
 	}
-	maps := false
+	maps, stored := false, false
 	err := c.writer.withinQuota(ctx, req, in, func() error {
 		return c.writer.change(ctx, req, in, n, func(p *journal.Pending, done *logEntry) error {
 			s, _ = c.sess.Current()
@@ -63,6 +63,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			}
 			if past {
 				maps = in.hold.Pages.WritePast(off, off+uint64(len(data)))
+				stored = in.hold.Pages.Copied() && off < in.attr.Size
 			} else {
 				in.hold.Pages.SetPaged(true)
 			}
@@ -74,7 +75,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 		return 0, err
 	}
 	if past {
-		c.kernel.invalidateBypassed(in, off, len(data), maps)
+		c.kernel.invalidateBypassed(in, off, len(data), maps, stored)
 	}
 	in.useUntilReplied(false)
 	if w.Sync && past {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -163,5 +164,29 @@ func TestAppendLeavesEarlierPagesKnown(t *testing.T) {
 	a.reads.Store(0)
 	if m.load(0, 1); a.reads.Load() == 0 {
 		t.Error("the first page is still mapped")
+	}
+}
+
+// A flush may store a page after the kernel has invalidated it for a write that the client has not executed yet.
+func TestOverwriteInvalidatesStoredPages(t *testing.T) {
+	w := newWorld(t)
+	c := w.client(1)
+	ctx, req := t.Context(), vfs.Request{}
+	e, o, err := c.Create(ctx, req, ids.RootInode, "f", 0o644, syscall.O_WRONLY)
+	w.ok(err)
+	var cached atomic.Bool
+	invalidate := func(ino ids.Inode) {
+		if ino == e.Attr.Ino {
+			cached.Store(false)
+		}
+	}
+	c.SetKernel(storeHook{kern{invalidate}, func(int) { cached.Store(true) }})
+	w.write(c, e.Attr.Ino, o.Handle, 0, make([]byte, storeFrom))
+	w.ok(c.flusher.flush(ctx, req))
+	if w.write(c, e.Attr.Ino, o.Handle, storeFrom, []byte("more")); !cached.Load() {
+		t.Fatal("no pages are cached after a flush and an append")
+	}
+	if w.write(c, e.Attr.Ino, o.Handle, 5, []byte("new")); cached.Load() {
+		t.Error("an overwritten page is still cached")
 	}
 }

@@ -10,6 +10,7 @@ type Pages struct {
 	writers int    // handles that are open for writing
 	paged   bool   // the kernel may have any page
 	inner   bool   // it may have pages before the one with the file's end
+	copied  bool   // some may come from Store
 	mapped  bool   // programs may have changed them
 	past    []span // direct writes in progress while mapped
 }
@@ -24,7 +25,10 @@ func (p *Pages) CloseWriter() { p.writers-- }
 func (p *Pages) Paged() bool { return p.paged || p.inner }
 
 // SetPaged says whether it may from now on.
-func (p *Pages) SetPaged(may bool) { p.paged, p.inner = may, false }
+func (p *Pages) SetPaged(may bool) { p.paged, p.inner, p.copied = may, false, p.copied && may }
+
+// Copied reports whether the kernel may have pages from Store.
+func (p *Pages) Copied() bool { return p.copied }
 
 // EndEmptied records that the page with the file's end was invalidated, and whether others precede it.
 func (p *Pages) EndEmptied(others bool) { p.paged, p.inner = false, others }
@@ -40,7 +44,10 @@ func (h *Inode) MayStore(open int) bool {
 }
 
 // Store begins such a copy. It uses the lease, and keeps revocations from closing the gate.
-func (h *Inode) Store() { h.phase, h.using, h.Pages.inner = storing, h.using+1, true }
+func (h *Inode) Store() {
+	h.phase, h.using = storing, h.using+1
+	h.Pages.inner, h.Pages.copied = true, true
+}
 
 // Storing reports whether a copy is in progress.
 func (h *Inode) Storing() bool { return h.phase == storing }
