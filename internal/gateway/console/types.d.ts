@@ -17,7 +17,7 @@ interface Plot { start: number; step: number; slots: number; series: Series[] }
 interface Disk { id: string; hostname: string; alive: boolean; disk_bytes: number; content_bytes: number; other_bytes: number; free_bytes: number }
 interface Volume {
   name: string; state: string; path: string; leader?: string; files: number; bytes: number; copies: number; quota?: number;
-  compressed?: boolean; snapshot_bytes: number; snapshots_more?: boolean;
+  compressed?: boolean; ec?: { data: number; parity: number }; snapshot_bytes: number; snapshots_more?: boolean;
 }
 interface Capacity { free_bytes: number; used_bytes: number; copies: number; nodes: Disk[]; volumes: Volume[] }
 interface Snapshot { volume: string; name: string; path: string; taken: string; files: number; bytes: number }
