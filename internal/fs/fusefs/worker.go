@@ -214,12 +214,13 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 	if !st.Ok() || k == 0 {
 		err = w.fail(h.unique, syscall.EIO)
 	} else {
+		m.traffic.note(h.op, len(b), k) // first, so that a call is counted when it returns
+
 		if lent := r.lent; len(lent) > 0 && k == outHeaderSize+len(lent) { // else the read has failed
 			err = m.writeBoth(out[:outHeaderSize], lent)
 		} else {
 			err = m.write(out[:k])
 		}
-		m.traffic.note(h.op, len(b), k)
 	}
 	w.reply.finish(m, w.turn, err == nil)
 	w.req = nil
