@@ -20,15 +20,15 @@ func (r *report) print(out io.Writer) error {
 	for _, v := range r.Volumes {
 		fmt.Fprintf(w, "Volume %s\n  LAYOUT\tSPACE\tRISK\tPER YEAR\tSURVIVES ANY\n", v.Name)
 		r.printRows(w, v.Layout, v.assessment)
-		r.printRow(w, "\t", "recovery", v.Recovery)
+		r.printRow(w, "\t", "quorum loss", v.Recovery)
 		if v.Repaired != nil {
 			r.printRows(w, "once repaired", *v.Repaired)
 		}
 		for _, other := range v.WhatIf {
 			r.printRows(w, "what if "+other.Layout, other)
 		}
-		wrap(w, "Weakest point for data loss: "+v.Loss.Weakest)
-		wrap(w, "Weakest point for outages: "+v.Outage.Weakest)
+		wrap(w, "Weakest point now, for data loss: "+v.Loss.Weakest)
+		wrap(w, "Weakest point now, for outages: "+v.Outage.Weakest)
 		fmt.Fprintln(w)
 	}
 	seconds := func(s float64) string {

@@ -120,7 +120,12 @@ func toCluster(facts *api.ReliabilityFacts) (reliability.Cluster, int, error) {
 	}
 	place := placement.NewMap(table)
 	c := reliability.Cluster{
-		Holders:   func(l reliability.Layout) [][]ids.Node { return place.Sets(l.Width) },
+		Holders: func(l reliability.Layout) [][]ids.Node {
+			if l.Data > 1 {
+				return place.StripeSets(l.Width)
+			}
+			return place.Sets(l.Width)
+		},
 		Detection: facts.Detection.AsDuration(), ScrubPeriod: facts.ScrubPeriod.AsDuration(), ScrubSpeed: float64(facts.ScrubSpeed),
 	}
 	for _, n := range facts.Nodes {

@@ -303,3 +303,12 @@ func TestWhoIsAwayStandsLast(t *testing.T) {
 		t.Errorf("n2 is back and keeps %v of all blocks", got.Share(2))
 	}
 }
+
+func TestStripeSetsHaveDifferentRows(t *testing.T) {
+	m := NewMap(Table{Copies: 3, Nodes: []Node{{ID: 1, Weight: 1}, {ID: 2, Weight: 1}, {ID: 257, Weight: 1}}})
+	for _, set := range m.StripeSets(3) {
+		if len(set) != 2 || !slices.Contains(set, 2) {
+			t.Fatalf("holders %v, want n2 and one of n1 and n257", set)
+		}
+	}
+}

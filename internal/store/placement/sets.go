@@ -10,3 +10,13 @@ func (m *Map) Sets(width int) [][]ids.Node {
 	}
 	return sets
 }
+
+// StripeSets is Sets for shards, whose holders must have different rows.
+func (m *Map) StripeSets(width int) [][]ids.Node {
+	domain, _ := domains(m.nodes)
+	sets := make([][]ids.Node, groups)
+	for g := range sets {
+		sets[g] = m.stripe(g, width, domain).Holders
+	}
+	return sets
+}
