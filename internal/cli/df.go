@@ -36,7 +36,7 @@ For each volume, or the named ones:
   SIZE        their logical size, before replication
   QUOTA       the limit on SIZE
   COPIES      how many copies are kept, or K+M for erasure coding, with the part converted so far
-  ON DISKS    the space that all copies use; < marks an upper bound, if content is compressed
+  ON DISKS    the space of all copies or shards, without snapshots; < marks an upper bound
   SNAPSHOTS   content that only snapshots hold
 
 The last line shows how much more data fits, before replication, as df /unum does. For a volume

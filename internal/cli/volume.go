@@ -204,7 +204,7 @@ background, and are complete when unum status no longer reports missing blocks. 
 losing any machine loses files, including every large file, because blocks are spread over all
 machines.
 
-With --ec K+M, data that is a minute old is converted in the background to K+M shards, each in
+With --ec K+M, the volume's cold data is converted in the background to K+M shards, each in
 another failure domain. It then takes (K+M)/K times its size and survives the loss of M machines.
 unum df shows the progress, and --ec none goes back to copies.
 

@@ -39,6 +39,8 @@ func (g Guard) check(base, now meta.View) error {
 	case is.Nlink == 0:
 		return &Conflict{Ino: g.Ino, Reason: "it was removed meanwhile"}
 	case is.Version == was.Version:
+	case g.Unchanged && is.Mode&syscall.S_IFMT == syscall.S_IFDIR:
+		return &Conflict{Ino: g.Ino, Reason: "the command has listed or used this whole directory, and it has changed meanwhile"}
 	case g.Unchanged || is.Parent != was.Parent:
 		return &Conflict{Ino: g.Ino, Reason: "it has changed meanwhile"}
 	default:
