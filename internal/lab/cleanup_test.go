@@ -78,6 +78,14 @@ func aloneMain(args []string) int {
 	}
 	must(unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
 	must(unix.Mount("proc", "/proc", "proc", 0, ""))
+	// The mounts of other packages' tests would vanish between two snapshots, when their directories are removed.
+	mounts, err := os.ReadFile("/proc/self/mounts")
+	must(err)
+	for _, line := range slices.Backward(strings.Split(strings.TrimSpace(string(mounts)), "\n")) {
+		if f := strings.Split(line, " "); f[2] == "fuse.unum" || strings.HasPrefix(f[1], filepath.Join(os.TempDir(), "Test")) {
+			_ = unix.Unmount(f[1], unix.MNT_DETACH) // it may be gone already
+		}
+	}
 	for _, d := range []string{"/run", "/var/lib"} {
 		must(unix.Mount("tmpfs", d, "tmpfs", 0, "mode=755"))
 	}
