@@ -58,7 +58,7 @@ func TestReport(t *testing.T) {
 		"30 MiB/s (given)":      func(f *facts, o *options) { f.Nodes[1].RepairSpeed, o.speed = 20<<20, 30<<20 },
 		"once repaired":         func(f *facts, _ *options) { f.Nodes[1].Behind = true },
 		"happening now":         func(f *facts, _ *options) { f.Nodes[0].Down, f.Nodes[1].Down, f.Nodes[2].Down = true, true, true },
-		"data loss    unknown":    func(f *facts, _ *options) { f.Placement = []byte("{}") },
+		"data loss    unknown":  func(f *facts, _ *options) { f.Placement = []byte("{}") },
 		"2 disks or nodes\n":    func(f *facts, _ *options) { f.Nodes[1].Domain = "" },
 		"No quorum answers":     func(f *facts, _ *options) { f.Stale = true },
 		"may not fit":           func(f *facts, o *options) { f.Nodes[1].FreeBytes, o.whatIf = 0, layouts{reliability.Copies(4)} },
