@@ -42,6 +42,7 @@ func TestTxCommand(t *testing.T) {
 	c.inTx(laptop, "UNUM tx true || echo $?", "...on a storage node... 125")
 	t.Run("outcomes", func(t *testing.T) { c.in(t).txOutcomes() })
 	t.Run("conflicts", func(t *testing.T) { c.in(t).txConflicts() })
+	t.Run("volumes", func(t *testing.T) { c.in(t).txVolumes() })
 	t.Run("escapes", func(t *testing.T) { c.in(t).txEscapes() })
 	t.Run("programs", func(t *testing.T) { c.in(t).txPrograms() })
 	t.Run("behaviours", func(t *testing.T) { c.in(t).txBehaviours() })
@@ -54,6 +55,10 @@ func TestTxCommand(t *testing.T) {
 			_, code := c.sh("n3", inTx+`UNUM tx sh -c 'seq 400000 >half; echo lost >a; sync half a; touch /run/`+fault+`; sleep 1000'`)
 			ended <- code
 		}()
+		var unconfirmed func()
+		if fault == "restart" {
+			unconfirmed = c.txBeforeCommit("n3")
+		}
 		c.must("n3", untilThere("/run/"+fault))
 		c.lab(fault, "n3")
 		if code := <-ended; code == 0 || fault == "restart" && code != 125 {
@@ -62,17 +67,51 @@ func TestTxCommand(t *testing.T) {
 		c.inTx("n1", "cat a; test ! -e half", "new")
 		if fault == "restart" {
 			until(t, "n3 commits again", hangLimit, func() bool { _, code := c.sh("n3", inTx+"UNUM tx touch again"); return code == 0 })
+			unconfirmed()
 		}
 	}
 }
 
+// txBeforeCommit stops a unum tx whose command has succeeded. After a restart of the daemon, resume lets it ask for the commit.
+func (c *cluster) txBeforeCommit(node string) (resume func()) {
+	ended := make(chan string, 1)
+	go func() {
+		out, _ := c.sh(node, inTx+`UNUM tx sh -c "echo lost >a; $pause" 2>&1 & await $flag; kill -STOP $!
+			until grep -q ') T ' /proc/$!/stat; do sleep .02; done; touch $flag.go
+			until grep -qs ") Z $! " /proc/[0-9]*/stat; do sleep .02; done
+			touch /run/stopped; await /run/resume; kill -CONT $!; wait $! || echo $?`)
+		ended <- out
+	}()
+	c.must(node, untilThere("/run/stopped"))
+	return func() {
+		c.must(node, "touch /run/resume")
+		out := <-ended
+		hint := regexp.MustCompile(`(?s)it is unknown whether .*\ntry: unum (tx --status \S+)\n122\n$`).FindStringSubmatch(out)
+		if hint == nil {
+			c.t.Fatalf("a commit without an answer: %s", out)
+		}
+		c.inTx("n1", "UNUM "+hint[1]+" || echo $?; cat a", "aborted 1 new")
+	}
+}
+
+// txVolumes has a transaction over two volumes meet a snapshot, a quota and a removed directory.
+func (c *cluster) txVolumes() {
+	c.inTx("n1", `echo 1 | tee v >../soft/v; UNUM tx sh -c "echo 2 | tee v >../soft/v; $pause" & meanwhile 'UNUM volume snapshot soft s'
+		cat ../soft/.snapshot/s/v ../soft/v v`, "...0 1 2 2")
+	c.inTx("n1", `UNUM tx sh -c "echo 3 >v; seq 300000 >../soft/v; $pause" & meanwhile 'UNUM volume set soft --quota 1MiB'; cat ../soft/v v`,
+		"...nothing was changed...quota... 125 2 2")
+	c.inTx("n1", `mkdir d; UNUM tx sh -c "echo 4 | tee d/f >../soft/v; $pause" & meanwhile 'rmdir d'; cat ../soft/v`,
+		"...conflict on /unum/work/d: it was removed meanwhile try: unum tx --retry 5 -- COMMAND 123 2")
+}
+
 func (c *cluster) txOutcomes() {
 	c.inTx("n1", `echo old | tee a ../soft/b >gone; UNUM tx sh -c 'echo new >a; rm gone; exit 7' || echo $?; cat a gone`, "...nothing was changed... 7 old old")
-	c.inTx("n1", `UNUM tx --dry-run sh -c 'echo new | tee a >../soft/c; rm gone'; cat a gone`, "modified /unum/work/a deleted /unum/work/gone added /unum/soft/c old old")
+	c.inTx("n1", `UNUM tx --dry-run sh -c 'echo new | tee a >../soft/c; rm gone'; cat a gone`, "deleted /unum/work/gone modified /unum/work/a added /unum/soft/c old old")
 	c.inTx("n2", "cat a ../soft/b", "old old")
 	c.inTx("n1", `UNUM tx sh -c "echo new | tee a >../soft/b; rm gone; $pause" & meanwhile 'cat a ../soft/b gone'; cat a`, "old old old 0 new")
 	c.inTx("n2", "cat a ../soft/b; test ! -e gone", "new new")
-	c.inTx("n1", `id=$(UNUM tx sh -c 'touch made; echo $UNUM_TX'); UNUM tx --status $id`, "committed")
+	c.inTx("n1", `export id=$(`+asUID(1000, `UNUM tx sh -c 'touch made; echo $UNUM_TX'`)+`); UNUM tx --status $id; UNUM tx --status ${id%?} || echo $?; `+
+		asUID(1000, "UNUM tx --status $id")+"; "+asUID(1001, "UNUM tx --status $id || echo $?"), "committed ...mistyped... unknown 122 committed ...another user... 125")
 	c.inTx("n1", `UNUM tx sh -c "trap 'exit 0' TERM; echo >a; touch $flag; while :; do sleep .02; done" & meanwhile 'kill $!'; cat a`, "... 143 new")
 	c.inTx("n1", `UNUM tx sh -c 'echo >a; echo | dd of=far bs=1 seek=1P conv=notrunc; true' || echo $?; cat a`, "...nothing was changed: write... 125 new")
 	c.inTx("n1", `UNUM tx sh -c 'echo >a; cat <&0' </ || echo $?; cat a`, "...nothing was changed... new")
@@ -165,8 +204,8 @@ func TestLargeTransaction(t *testing.T) {
 	files, mib := 1500*percent, 11<<10*percent/100
 	c := up(t, 3, "--disk-size", fmt.Sprint(mib*5/4+2048, "M"))
 	c.must("n1", "UNUM volume create work && UNUM volume set work --copies 2")
-	program := fmt.Sprintf(`import os, random, sys
-write, r = sys.argv[1] == "write", random.Random(1)
+	program := fmt.Sprintf(`import os, random, sys, time
+write, r, began = sys.argv[1] == "write", random.Random(1), time.time()
 def file(path, sizes):
     with open(path, "wb" if write else "rb") as f:
         for n in sizes:
@@ -178,11 +217,16 @@ for i in range(%d):
     if write and i %% 1000 == 0:
         os.mkdir(str(i // 1000))
     file(f"{i // 1000}/{i}", [1 + i %% 2000])
-file("large", [1 << 20] * %d)`, files, mib)
+small = time.time()
+file("large", [1 << 20] * %d)
+print(f"small files {small - began:.1f} s, large file {time.time() - small:.1f} s")`, files, mib)
 	for _, step := range [][]string{{"n1", "--", c.bin, "tx", "python3", "-c", program, "write"}, {"n2", "--", "python3", "-c", program, "check"}} {
-		if out, errOut, code := c.unum(time.Hour, append([]string{"lab", "exec", "--name", c.name}, step...)...); code != 0 {
+		began := time.Now()
+		out, errOut, code := c.unum(time.Hour, append([]string{"lab", "exec", "--name", c.name}, step...)...)
+		if code != 0 {
 			t.Fatalf("%s: exit code %d: %s%s", step[0], code, out, errOut)
 		}
+		t.Logf("%s: %v in all; %s", step[len(step)-1], time.Since(began), out)
 	}
 	c.must("n3", "UNUM fsck")
 	t.Log("peak memory on n1:", c.must("n1", "grep -sh VmHWM /proc/[0-9]*/status | sort -nk2 | tail -n1"))

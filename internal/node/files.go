@@ -117,7 +117,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	f.servers.FoldAfter = cfg.fold
 	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
 	n.replicaAdded(n.replicas.Root())
-	f.tx = f.space.Transactions(n.part("tx"))
+	f.tx = f.space.Transactions(n.file.Cluster, n.part("tx"))
 	if f.lost, err = lostfound.Open(cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound")); err != nil {
 		return err
 	}

@@ -95,7 +95,7 @@ func (r *result) print(o *options) error {
 	}
 	switch r.Outcome {
 	case conflict:
-		say("nothing was changed: %s", r.conflict())
+		say("nothing was changed: %s\ntry: unum tx --retry %d -- COMMAND", r.conflict(), max(5, 2*uint64(o.retries)))
 	case aborted, failed:
 		say("nothing was changed: %s", r.Reason)
 	case unknown:

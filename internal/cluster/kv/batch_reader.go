@@ -12,7 +12,7 @@ import (
 // plainReads is how many point reads a BatchReader makes before iterators pay off.
 const plainReads = 32
 
-// BatchReader reads an indexed batch for one command. Pebble's Get opens every table anew, so for many reads it
+// BatchReader reads an indexed batch for one command. Pebble's Get opens every table again, so for many reads it
 // keeps one iterator per family of keys. It sees all writes to the batch. The database under the batch must not
 // change within the prefix.
 type BatchReader struct {

@@ -173,7 +173,9 @@ func (lh *leaseHolder) ensure(ctx context.Context, in *inode, n need, admit func
 			err = in.wait(ctx)
 			in.hold.Growth.Unbar()
 		case inodestate.Await:
+			end := lh.sess.FollowCommit(ctx) // the request ahead of this one may wait for it
 			err = in.wait(ctx)
+			end()
 		case inodestate.Acquire:
 			var none bool
 			if once, none, err = lh.acquire(ctx, in, n, start, inLine); once != nil {

@@ -37,6 +37,7 @@ const (
 	tagStaged   = 'w'
 	tagOutcome  = 'j'
 	tagDecided  = 'f'
+	tagLatest   = 'y'
 )
 
 // clearOneByOne is how many keys are deleted singly before a range tombstone is

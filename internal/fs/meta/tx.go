@@ -15,11 +15,14 @@ const (
 	txRules = 2
 	// MaxChunkOps bounds the operations that one entry stages or applies, so that the applier pauses only briefly.
 	MaxChunkOps = 1024
-	// KeptOutcomes is how many outcomes of transactions a volume remembers.
+	// KeptOutcomes is how many outcomes of transactions a volume remembers, besides those of View.TxLatest.
 	KeptOutcomes = 1 << 18
 	// maxTxRanges bounds the reservations of one transaction, which are part of its record.
 	maxTxRanges = 1024
 )
+
+// TxAbandoned explains an abort that the coordinator has not asked for.
+const TxAbandoned = "the cluster has aborted the transaction, because its node did not respond or made no progress"
 
 // The kinds of keys below tagStaged and a transaction's ID. They are on disk.
 const (
@@ -33,11 +36,12 @@ type TxID struct {
 	Node  ids.Node `cbor:"1,keyasint"` // the coordinator
 	Epoch uint64   `cbor:"2,keyasint"` // the root volume's TxCounts.Outcomes before it began
 	Nonce uint64   `cbor:"3,keyasint"`
+	Owner uint32   `cbor:"4,keyasint,omitempty"` // cluster UID
 }
 
-// String returns the form that users see.
+// String returns the form for logs and messages.
 func (id TxID) String() string {
-	return fmt.Sprintf("%d-%d-%016x", uint64(id.Node), id.Epoch, id.Nonce)
+	return fmt.Sprintf("%d-%d-%d-%016x", uint64(id.Node), id.Owner, id.Epoch, id.Nonce)
 }
 
 // TxStep says what a TxCommand does. Every step may be repeated.
@@ -65,6 +69,10 @@ type TxCommand struct {
 	Ops     []Op           `cbor:"6,keyasint,omitempty"`
 	Attempt uint32         `cbor:"7,keyasint,omitempty"` // counts a transaction's preparations from 1
 	Keepers []TxKeeper     `cbor:"8,keyasint,omitempty"`
+
+	// With TxPrepare in the root volume:
+	Volumes []ids.Volume `cbor:"9,keyasint,omitempty"`  // all that the transaction prepares
+	Deleted []ids.Volume `cbor:"10,keyasint,omitempty"` // to remove from View.TxLatest
 }
 
 // TxKeeper adds a session to Op.Keep in the chunk that is applied.
@@ -99,11 +107,12 @@ const (
 
 // TxRecord describes an unfinished transaction.
 type TxRecord struct {
-	Numbers  []numbers `cbor:"1,keyasint,omitempty"`
-	Chunks   uint64    `cbor:"2,keyasint,omitempty"`
-	Applied  uint64    `cbor:"3,keyasint,omitempty"` // chunks
-	Unused   uint64    `cbor:"4,keyasint,omitempty"` // pinned bytes that no applied chunk has written
-	Released uint32    `cbor:"5,keyasint,omitempty"` // the last such attempt
+	Numbers  []numbers    `cbor:"1,keyasint,omitempty"`
+	Chunks   uint64       `cbor:"2,keyasint,omitempty"`
+	Applied  uint64       `cbor:"3,keyasint,omitempty"` // chunks
+	Unused   uint64       `cbor:"4,keyasint,omitempty"` // pinned bytes that no applied chunk has written
+	Released uint32       `cbor:"5,keyasint,omitempty"` // the last such attempt
+	Volumes  []ids.Volume `cbor:"6,keyasint,omitempty"` // as in TxCommand
 }
 
 // Reserved reports whether an inode number belongs to the transaction.
@@ -128,7 +137,7 @@ func (c *Command) checkTx() error {
 }
 
 func (s *store) txKey(tag byte, id TxID, more ...uint64) []byte {
-	return s.Key(tag, append([]uint64{uint64(id.Node), id.Epoch, id.Nonce}, more...)...)
+	return s.Key(tag, append([]uint64{uint64(id.Node), id.Epoch, id.Nonce, uint64(id.Owner)}, more...)...)
 }
 
 func (s *store) pinKey(id TxID, b *ids.BlockName) []byte {
@@ -141,8 +150,26 @@ func (s *store) txRecord(id TxID) (r TxRecord) {
 }
 
 func (s *store) txOutcome(id TxID) (o TxOutcome) {
-	s.Load(s.txKey(tagOutcome, id), &o)
-	return o
+	if s.Load(s.txKey(tagOutcome, id), &o) || s.counters().Outcomes <= KeptOutcomes {
+		return o
+	}
+	for _, latest := range s.txLatest() {
+		if latest == id {
+			return TxCommitted
+		}
+	}
+	return TxUndecided
+}
+
+func (s *store) txLatest() map[ids.Volume]TxID {
+	lo, all := s.Key(tagLatest), map[ids.Volume]TxID{}
+	s.Scan(lo, kv.After(lo), func(k, v []byte) bool {
+		var id TxID
+		s.Decode(k, v, &id)
+		all[ids.Volume(number(k, 0))] = id
+		return true
+	})
+	return all
 }
 
 // txChunk returns no operations beyond the last chunk.
@@ -167,7 +194,7 @@ func (t *txn) txStep(c *TxCommand) *Results {
 	case c.Step == TxApply, outcome != TxUndecided && c.Step >= TxRelease:
 		return res
 	case outcome != TxUndecided:
-		return refused(errs.Stale, "the cluster has ended the transaction, because its node did not respond")
+		return refused(errs.Stale, TxAbandoned)
 	case c.Step == TxCommit && prepared:
 		return committing()
 	case c.Step == TxCommit && c.Attempt == 0:
@@ -201,7 +228,10 @@ func (t *txn) txStep(c *TxCommand) *Results {
 		return committing()
 	default:
 		if r = t.txStage(c, &rec); c.Step == TxPrepare && !r.refused() {
-			t.counts().Prepared = &c.ID
+			t.counts().Prepared, rec.Volumes = &c.ID, c.Volumes
+			for _, v := range c.Deleted {
+				t.delete(t.Key(tagLatest, uint64(v)))
+			}
 		}
 	}
 	if r.refused() {
@@ -273,6 +303,9 @@ func (t *txn) txApply(c *TxCommand, rec *TxRecord) *Results {
 	if c.Seq == 0 {
 		t.txDecide(c.ID, TxCommitted)
 		t.counts().Commits++
+		for _, v := range rec.Volumes {
+			t.save(t.Key(tagLatest, uint64(v)), c.ID)
+		}
 	}
 	t.rules = imageRules - 1 // the dry run has checked the boundary of ImagesName, and that name is not held
 	res := &Results{Ops: make([]Result, len(ops))}

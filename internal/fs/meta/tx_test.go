@@ -6,9 +6,10 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 )
 
-var testTx = TxID{Node: 1, Epoch: 2, Nonce: 3}
+var testTx = TxID{Node: 1, Epoch: 2, Nonce: 3, Owner: 4}
 
 // tx applies a step twice, as after a lost reply.
 func (r *replica) tx(c TxCommand, want errs.Class) {
@@ -35,7 +36,7 @@ func txStory(r *replica) {
 	r.tx(TxCommand{Step: TxStage, Ops: create}, 0)
 	r.tx(TxCommand{Step: TxRelease, Attempt: 1}, 0)
 	r.tx(TxCommand{Step: TxPrepare, Attempt: 1}, errs.Stale)
-	r.tx(TxCommand{Step: TxPrepare, Attempt: 2, Seq: 1, Ops: write}, 0)
+	r.tx(TxCommand{Step: TxPrepare, Attempt: 2, Seq: 1, Ops: write, Volumes: []ids.Volume{0, 5}}, 0)
 	r.tx(TxCommand{Step: TxRelease, Attempt: 1}, 0)
 	r.tx(TxCommand{Step: TxPrepare, Attempt: 1, ID: other}, errs.Busy)
 	r.tx(TxCommand{Step: TxAbort, ID: other}, 0)
@@ -86,7 +87,7 @@ func TestTxAgainstSingleOperations(t *testing.T) {
 			}
 		}
 		r.tx(TxCommand{Step: TxPrepare, Attempt: 1}, 0)
-		if err := r.view().TxDryRun(testTx); errs.ClassOf(err) != want {
+		if err := r.view().TxDryRun(testTx, func(int) error { return nil }); errs.ClassOf(err) != want {
 			t.Fatalf("seed %d: %v, want %v", seed, err, want)
 		}
 		for seq := range chunks {

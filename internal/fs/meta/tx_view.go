@@ -14,6 +14,7 @@ import (
 // TxCounts summarizes a volume's transactions.
 type TxCounts struct {
 	Prepared *TxID  // the one that holds inodes, or nil
+	Applied  uint64 // chunks of that transaction
 	Outcomes uint64 // ever recorded
 	Commits  uint64 // of prepared transactions
 }
@@ -22,7 +23,11 @@ type TxCounts struct {
 func (v View) TxCounts() (_ TxCounts, err error) {
 	defer kv.Catch(&err)
 	c := v.s.counters()
-	return TxCounts{c.Prepared, c.Outcomes, c.Commits}, nil
+	counts := TxCounts{Prepared: c.Prepared, Outcomes: c.Outcomes, Commits: c.Commits}
+	if c.Prepared != nil {
+		counts.Applied = v.s.txRecord(*c.Prepared).Applied
+	}
+	return counts, nil
 }
 
 // Transactions lists the unfinished transactions.
@@ -31,7 +36,9 @@ func (v View) Transactions() (_ []TxID, err error) {
 	return v.s.transactions(), nil
 }
 
-func txIDOf(k []byte) TxID { return TxID{ids.Node(number(k, 0)), number(k, 1), number(k, 2)} }
+func txIDOf(k []byte) TxID {
+	return TxID{ids.Node(number(k, 0)), number(k, 1), number(k, 2), uint32(number(k, 3))}
+}
 
 func (s *store) transactions() (all []TxID) {
 	lo := s.Key(tagTx)
@@ -45,11 +52,18 @@ func (v View) TxOutcome(id TxID) (_ TxOutcome, err error) {
 	return v.s.txOutcome(id), nil
 }
 
+// TxLatest returns, from the root volume, each volume's last committed transaction. These outcomes never expire. A volume
+// needs no older one, because it has prepared this transaction only after applying the previous one.
+func (v View) TxLatest() (_ map[ids.Volume]TxID, err error) {
+	defer kv.Catch(&err)
+	return v.s.txLatest(), nil
+}
+
 // TxHolds returns a transaction's record, and TxRecord.Existing of its chunks.
 func (v View) TxHolds(id TxID) (_ TxRecord, inos []ids.Inode, err error) {
 	defer kv.Catch(&err)
 	lo := v.s.txKey(tagStaged, id, stagedHold)
-	v.s.Scan(lo, kv.After(lo), func(k, _ []byte) bool { inos = append(inos, ids.Inode(number(k, 4))); return true })
+	v.s.Scan(lo, kv.After(lo), func(k, _ []byte) bool { inos = append(inos, ids.Inode(number(k, 5))); return true })
 	return v.s.txRecord(id), inos, nil
 }
 
@@ -60,16 +74,43 @@ func (v View) TxNext(id TxID) (_ TxRecord, _ []Op, err error) {
 	return rec, v.s.txChunk(id, &rec, rec.Applied), nil
 }
 
-// TxDryRun returns the first refusal among the operations of the prepared transaction.
-func (v View) TxDryRun(id TxID) (err error) {
+// dryInodeCost and dryKeyCost estimate the bytes that a dry run needs for an inode, and for a key besides its content.
+const dryInodeCost, dryKeyCost = 240, 80
+
+// meteredWriter adds up the memory of a dry run's writes.
+type meteredWriter struct {
+	scratchWriter
+	bytes int
+}
+
+func (w *meteredWriter) charge(key, value []byte) {
+	old, known := w.values[string(key)]
+	if w.bytes += len(value) - len(old); !known {
+		w.bytes += dryKeyCost + len(key)
+	}
+}
+
+func (w *meteredWriter) Set(key, value []byte, o *pebble.WriteOptions) error {
+	w.charge(key, value)
+	return w.scratchWriter.Set(key, value, o)
+}
+
+func (w *meteredWriter) Delete(key []byte, o *pebble.WriteOptions) error {
+	w.charge(key, nil)
+	return w.scratchWriter.Delete(key, o)
+}
+
+// TxDryRun returns the first refusal among the operations of the prepared transaction. After each chunk it reports
+// its size to memory, whose error stops it.
+func (v View) TxDryRun(id TxID, memory func(bytes int) error) (err error) {
 	defer kv.Catch(&err)
 	rec, count := v.s.txRecord(id), v.s.counters()
 	if !count.prepared(id) {
-		return errs.E(errs.Stale, "", "", "the cluster has ended the transaction, because its node did not respond")
+		return errs.E(errs.Stale, "", "", TxAbandoned)
 	}
 	count.Newest = 0 // snapshots refuse nothing
 	t := &txn{store: v.s, rules: Rules, nodes: map[ids.Inode]*node{}, count: &count}
-	changes := scratchWriter{values: map[string][]byte{}}
+	changes := &meteredWriter{scratchWriter: scratchWriter{values: map[string][]byte{}}}
 	t.Reader, t.Writer = scratchReader{t.Reader, changes.values}, changes
 	for seq := range rec.Chunks {
 		for _, op := range v.s.txChunk(id, &rec, seq) {
@@ -80,6 +121,10 @@ func (v View) TxDryRun(id TxID) (err error) {
 			if r := t.doStaged(&op); r.Err != 0 {
 				return errs.E(errs.Class(r.Err), "", "", "%s", r.Why)
 			}
+			changes.bytes += len(op.Target)
+		}
+		if err := memory(changes.bytes + len(t.nodes)*dryInodeCost); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -129,7 +174,7 @@ func (c *checker) transactions(n *counters) {
 		if !seen && !slices.Contains(all, id) {
 			c.say(0, "stores data of transaction %v, which has ended", id)
 		}
-		if number(k, 3) == stagedChunk {
+		if number(k, 4) == stagedChunk {
 			count++
 		}
 		chunks[id] = count

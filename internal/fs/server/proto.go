@@ -130,7 +130,7 @@ type RenewReply struct {
 	Term        uint64 `cbor:"1,keyasint"`
 	Collections uint64 `cbor:"2,keyasint,omitempty"` // number of the volume's last: see meta.Command.Collect
 	Relocations uint64 `cbor:"3,keyasint,omitempty"` // as in meta.Usage
-	Committing  bool   `cbor:"9,keyasint,omitempty"` // a large transaction holds inodes, and requests may wait long
+	TxProgress  uint64 `cbor:"9,keyasint,omitempty"` // grows while a long commit advances; 0 without one
 }
 
 // AcquireRequest asks for a lease on an inode and its attributes. Open says that

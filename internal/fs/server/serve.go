@@ -108,7 +108,7 @@ func (s *Server) renew(ctx context.Context, from ids.Node, q *RenewRequest) (Ren
 		wakeAll(l.locks)
 	}
 	l.grown(q.Session, q.Acked)
-	return RenewReply{Term: l.term, Collections: u.Collections, Relocations: u.Relocations, Committing: l.tx.hold.Load().large()}, nil
+	return RenewReply{Term: l.term, Collections: u.Collections, Relocations: u.Relocations, TxProgress: l.tx.hold.Load().progress()}, nil
 }
 
 // acquire gives a lease and the attributes under it.

@@ -152,6 +152,7 @@ func Serve(p Peers, of func(ids.Group) *Server) {
 	handle(p, of, MethodTxFlush, (*Server).txFlush)
 	handle(p, of, MethodTxRecall, (*Server).txRecall)
 	handle(p, of, MethodTxPrepare, (*Server).txPrepare)
+	handle(p, of, MethodTxProgress, (*Server).txProgress)
 	handle(p, of, MethodTxStep, (*Server).txStep)
 }
 

@@ -16,10 +16,11 @@ import (
 // Methods of the leader for transactions, which only storage nodes may call. Those that wait for another transaction
 // are separate, so that its steps do not queue behind them.
 const (
-	MethodTxFlush   = "vice.txflush"   // Caller -> Empty: all responsive sessions have flushed
-	MethodTxRecall  = "vice.txrecall"  // TxRecallRequest -> Empty
-	MethodTxPrepare = "vice.txprepare" // TxRequest with meta.TxPrepare -> TxReply
-	MethodTxStep    = "vice.txstep"    // TxRequest with another step -> TxReply
+	MethodTxFlush    = "vice.txflush"    // Caller -> Empty: all responsive sessions have flushed
+	MethodTxRecall   = "vice.txrecall"   // TxRecallRequest -> Empty
+	MethodTxPrepare  = "vice.txprepare"  // TxRequest with meta.TxPrepare -> TxReply
+	MethodTxStep     = "vice.txstep"     // TxRequest with another step -> TxReply
+	MethodTxProgress = "vice.txprogress" // TxRequest with only an ID -> Empty: its coordinator has advanced
 )
 
 // txRetry is the pause before a leader tries again to apply a committed transaction.
@@ -116,6 +117,17 @@ func (s *Server) txPrepare(ctx context.Context, _ ids.Node, q *TxRequest) (TxRep
 	return TxReply{}, err
 }
 
+func (s *Server) txProgress(ctx context.Context, _ ids.Node, q *TxRequest) (Empty, error) {
+	l, err := s.serving(ctx)
+	if err != nil {
+		return Empty{}, err
+	}
+	if h := l.tx.hold.Load(); h != nil && h.id == q.Tx.ID {
+		h.steps.Add(1)
+	}
+	return Empty{}, nil
+}
+
 // proposeTx ends the leadership if a step's fate is unknown, because the hold must match the log.
 func (l *leadership) proposeTx(c *meta.TxCommand, stored uint64) (*meta.Results, error) {
 	res, err := l.propose(l.ctx, &meta.Command{Tx: c, Stored: stored})
@@ -178,7 +190,9 @@ func (l *leadership) applyTx(h *hold) {
 			}
 		}
 		announce = append(announce, func() { l.moved(0, moves, moved) })
-		l.dropHold(h.id)
+		if l.dropHold(h.id); err == nil {
+			h.steps.Add(1)
+		}
 	}
 	for _, f := range announce {
 		f()

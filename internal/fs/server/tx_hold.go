@@ -13,7 +13,10 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
-var errCommitting error = errs.E(errs.Busy, "", "", "a transaction is being committed")
+var (
+	errCommitting error = errs.E(errs.Busy, "", "", "a transaction is being committed")
+	errStalled    error = errs.E(errs.Timeout, "", "", "the commit of a transaction is making no progress").WithRemedy("unum status")
+)
 
 // txState is what a leader knows of the volume's prepared transaction.
 type txState struct {
@@ -27,8 +30,9 @@ type txState struct {
 type hold struct {
 	id       meta.TxID
 	record   meta.TxRecord
-	inos     []ids.Inode // sorted; without those that it creates
-	claim    uint64      // 0 if an earlier leader prepared it
+	inos     []ids.Inode   // sorted; without those that it creates
+	claim    uint64        // 0 if an earlier leader prepared it
+	steps    atomic.Uint64 // applied chunks, and reports that the coordinator has advanced
 	applying sync.Once
 	done     chan struct{}
 }
@@ -51,8 +55,13 @@ func (h *hold) covers(inos ...ids.Inode) bool {
 	})
 }
 
-// large reports whether h, which may be nil, has several chunks.
-func (h *hold) large() bool { return h != nil && h.record.Chunks > 1 }
+// progress returns the steps of h, which may be nil.
+func (h *hold) progress() uint64 {
+	if h == nil {
+		return 0
+	}
+	return h.steps.Load()
+}
 
 func (l *leadership) held(inos ...ids.Inode) bool { return l.tx.hold.Load().covers(inos...) }
 
@@ -101,7 +110,10 @@ func (l *leadership) awaitHold(ctx context.Context, inos ...ids.Inode) error {
 	return nil
 }
 
+// awaitTx waits for at most maxWait. Class Busy then says that commits have advanced, so that waiting again makes sense.
 func (l *leadership) awaitTx(ctx context.Context, event <-chan struct{}) error {
+	h := l.tx.hold.Load()
+	before := h.progress()
 	select {
 	case <-event:
 		return nil
@@ -109,6 +121,9 @@ func (l *leadership) awaitTx(ctx context.Context, event <-chan struct{}) error {
 		return context.Cause(l.ctx)
 	case <-ctx.Done():
 	case <-time.After(maxWait):
+		if h != nil && l.tx.hold.Load() == h && h.progress() == before {
+			return errStalled
+		}
 	}
 	return errCommitting
 }

@@ -128,7 +128,7 @@ func (c *commit) vote(ctx context.Context) error {
 	}
 }
 
-// rehearse does the slow waiting, and finds most conflicts, while the transaction is in nobody's way.
+// rehearse does the slow waiting, and finds most conflicts, before the transaction holds any inodes.
 func (c *commit) rehearse(ctx context.Context) error {
 	if err := each(c.all, func(p *participant) error {
 		if err := p.recall(ctx, p.read, false); err != nil {
@@ -157,7 +157,19 @@ func (c *commit) checkGuards(snap *pebble.Snapshot, current bool) error {
 
 // prepare holds the written inodes, and validates the transaction.
 func (c *commit) prepare(ctx context.Context) error {
-	if err := c.writers[0].send(ctx, meta.TxPrepare, c.attempt); err != nil {
+	latest, err := c.m.local(0).TxLatest()
+	if err != nil {
+		return err
+	}
+	step := meta.TxCommand{Step: meta.TxPrepare, Attempt: c.attempt}
+	root := step
+	root.Volumes = volumesOf(c.writers)
+	for v := range latest {
+		if c.m.cfg.Deleted(v) {
+			root.Deleted = append(root.Deleted, v)
+		}
+	}
+	if err := c.writers[0].send(ctx, root); err != nil {
 		return err
 	}
 	patience := holdPatience
@@ -166,7 +178,7 @@ func (c *commit) prepare(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, patience, errImpatient)
 	defer cancel()
-	if err := each(c.writers[1:], func(p *participant) error { return p.send(ctx, meta.TxPrepare, c.attempt) }); err != nil {
+	if err := each(c.writers[1:], func(p *participant) error { return p.send(ctx, step) }); err != nil {
 		return err
 	}
 	return c.validate(ctx, c.m.tryCut)
@@ -202,7 +214,10 @@ func (c *commit) decide(ctx context.Context) error {
 		return fmt.Errorf("%w: %w", ErrUnknown, err)
 	case r.Outcome == meta.TxAborted:
 		c.abort(ctx, others)
-		return errs.E(errs.Stale, "", "", "the cluster has ended the transaction, because its node did not respond")
+		if err := c.m.remembers(ctx, c.id); err != nil { // an earlier copy of the request may have committed
+			return fmt.Errorf("%w: %w", ErrUnknown, err)
+		}
+		return errs.E(errs.Stale, "", "", meta.TxAbandoned)
 	case r.Outcome != meta.TxCommitted:
 		return ErrUnknown
 	}

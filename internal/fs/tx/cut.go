@@ -20,12 +20,19 @@ var errOvertaken = errs.E(errs.Busy, "", "", "other transactions have overtaken 
 
 // cut returns a cut of some volumes that has everything that was acknowledged. The caller closes it.
 func (m *Manager) cut(ctx context.Context, volumes []ids.Volume) (*pebble.Snapshot, error) {
-	for range optimisticCuts {
-		if snap, err := m.tryCut(ctx, volumes); !errors.Is(err, errOvertaken) {
+	for attempt, try := 0, m.tryCut; ; attempt++ {
+		if attempt == optimisticCuts {
+			try = m.exclusiveCut
+		}
+		if snap, err := try(ctx, volumes); !errors.Is(err, errOvertaken) {
 			return snap, err
 		}
 	}
-	empty, err := m.newTx(ctx)
+}
+
+// exclusiveCut is tryCut while an empty transaction delays other commits. The leader aborts that if it waits too long.
+func (m *Manager) exclusiveCut(ctx context.Context, volumes []ids.Volume) (*pebble.Snapshot, error) {
+	empty, err := m.newTx(ctx, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -71,6 +78,7 @@ func withoutRoot(volumes []ids.Volume) []ids.Volume {
 
 // awaitApplied returns a moment at which no volume has a transaction that is committed but not completely applied.
 func (m *Manager) awaitApplied(ctx context.Context, volumes []ids.Volume) (snap *pebble.Snapshot, err error) {
+	seen := map[ids.Volume]uint64{}
 	err = retry(ctx, func(ctx context.Context) error {
 		snap = m.cfg.Host.State().NewSnapshot()
 		for _, v := range volumes {
@@ -79,9 +87,16 @@ func (m *Manager) awaitApplied(ctx context.Context, volumes []ids.Volume) (snap 
 			if c.Prepared != nil {
 				applying, err = committedIn(snap, *c.Prepared, 0, v)
 			}
-			if err != nil || applying { // the barrier notices a lost quorum
-				return cmp.Or(err, snap.Close(), m.barrier(ctx, v), errs.Busy.Err())
+			if err == nil && !applying {
+				continue
 			}
+			wait := errs.Busy.Err()
+			if steps := c.Commits<<32 + c.Applied; steps != seen[v] {
+				seen[v] = steps
+			} else {
+				wait = errs.E(errs.Timeout, "", "", "another commit in volume %d is making no progress", v).WithRemedy("unum status")
+			}
+			return cmp.Or(err, snap.Close(), m.barrier(ctx, v), wait) // the barrier notices a lost quorum
 		}
 		return nil
 	})

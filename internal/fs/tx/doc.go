@@ -12,6 +12,7 @@
 //   - A volume has at most one prepared transaction, and every writer prepares the root volume first.
 //   - Guards are validated while all volumes are prepared, after the write leases on their inodes were recalled.
 //   - The first outcome in the root volume's log is the decision. No volume applies anything before it.
+//   - The root volume remembers a commit for as long as any volume may have to apply it.
 //
 // # Lock order
 //
@@ -19,5 +20,6 @@
 //
 // # Failure
 //
-// Each volume's leader finishes the transactions whose coordinators have forgotten them or do not respond.
+// Each volume's leader finishes the transactions whose coordinators have forgotten them, do not respond, or
+// hold inodes without making progress.
 package tx

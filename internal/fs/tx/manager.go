@@ -38,24 +38,26 @@ type Blocks interface {
 
 // Config is what New needs.
 type Config struct {
-	Self   ids.Node
-	Peers  server.Peers
-	Host   *multiraft.Host
-	Blocks Blocks
+	Cluster string // tells transaction IDs from those of other clusters
+	Self    ids.Node
+	Peers   server.Peers
+	Host    *multiraft.Host
+	Blocks  Blocks
 	// Volumes lists all volumes, after a read barrier.
 	Volumes func(context.Context) ([]ids.Volume, error)
 	Deleted func(ids.Volume) bool
 	// Quota returns a volume's limit in bytes, or 0.
 	Quota func(ids.Volume) uint64
-	// Room fails unless the disks can take so many more bytes.
-	Room func(ctx context.Context, v ids.Volume, bytes uint64) error
-	Log  *slog.Logger
+	// RequireSpace fails unless the disks have space for that many more bytes.
+	RequireSpace func(ctx context.Context, v ids.Volume, bytes uint64) error
+	Log          *slog.Logger
 }
 
 // Manager is a storage node's transaction coordinator.
 type Manager struct {
-	cfg  Config
-	open sync.Map // meta.TxID to *Tx
+	cfg    Config
+	open   sync.Map // meta.TxID to *Tx
+	timing timing
 
 	commits  *prometheus.CounterVec
 	duration prometheus.Histogram
@@ -64,8 +66,9 @@ type Manager struct {
 
 // New returns a manager and registers its handler.
 func New(cfg Config) *Manager {
-	m := &Manager{cfg: cfg, duration: metric.Durations("unum_tx_commit_seconds", "Duration of the commits that this node coordinated."),
-		commits: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "unum_tx_commits_total", Help: "Commits that this node coordinated, by outcome."}, []string{"outcome"})}
+	m := &Manager{cfg: cfg, timing: timing{resolveEvery, preparedSilence, preparedStall},
+		duration: metric.Durations("unum_tx_commit_seconds", "Duration of the commits that this node coordinated."),
+		commits:  prometheus.NewCounterVec(prometheus.CounterOpts{Name: "unum_tx_commits_total", Help: "Commits that this node coordinated, by outcome."}, []string{"outcome"})}
 	for _, outcome := range []string{"committed", "conflict", "failed", "unknown"} {
 		m.commits.WithLabelValues(outcome)
 	}

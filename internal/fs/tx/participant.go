@@ -33,6 +33,8 @@ type Part struct {
 	Guards iter.Seq[Guard]
 	// Ops pass meta.CheckAtomic. Their new inodes come from Reserve, in any order, and their blocks from Store.
 	Ops iter.Seq[meta.Op]
+	// Memory is told how many bytes the dry run of Ops occupies. An error fails the commit.
+	Memory func(bytes int) error
 }
 
 // participant is a Part during the commit.
@@ -86,7 +88,7 @@ func (p *participant) add(ctx context.Context, op meta.Op) error {
 		return errs.E(errs.TooLarge, "", "", "the transaction is too large: it makes more than %d changes in one volume", MaxOps)
 	}
 	if len(p.last) == meta.MaxChunkOps || p.size >= chunkBytes {
-		if err := p.send(ctx, meta.TxStage, 0); err != nil {
+		if err := p.send(ctx, meta.TxCommand{Step: meta.TxStage}); err != nil {
 			return err
 		}
 		p.staged, p.last, p.size = p.staged+1, p.last[:0], 0
@@ -104,8 +106,11 @@ func (p *participant) add(ctx context.Context, op meta.Op) error {
 	return nil
 }
 
-func (p *participant) send(ctx context.Context, step meta.TxStep, attempt uint32) error {
-	_, err := p.t.m.step(ctx, p.Volume, meta.TxCommand{Step: step, ID: p.t.id, Seq: p.staged, Ops: p.last, Attempt: attempt})
+// send takes a step with the current chunk.
+func (p *participant) send(ctx context.Context, c meta.TxCommand) error {
+	c.ID, c.Seq, c.Ops = p.t.id, p.staged, p.last
+	_, err := p.t.m.step(ctx, p.Volume, c)
+	p.t.steps.Add(1)
 	return deletedIsConflict(p.Volume, err)
 }
 
@@ -144,6 +149,7 @@ func (p *participant) recall(ctx context.Context, inos []ids.Inode, all bool) er
 		if err := p.t.m.call(ctx, p.Volume, server.MethodTxRecall, q, nil); err != nil {
 			return deletedIsConflict(p.Volume, err)
 		}
+		p.t.steps.Add(1)
 	}
 	return nil
 }
@@ -158,12 +164,14 @@ func (p *participant) checkGuards(snap *pebble.Snapshot, current bool) error {
 		return deletedIsConflict(p.Volume, errs.NotFound.Err())
 	}
 	for g := range p.Guards {
+		p.t.steps.Add(1)
 		g.Unlocked, g.Shared = g.Unlocked && current, g.Shared && current
 		if err := g.check(base, now); err != nil {
 			return err
 		}
 	}
 	for _, dir := range p.ancestors {
+		p.t.steps.Add(1)
 		if err := (Guard{Ino: dir}).check(base, now); err != nil {
 			return err
 		}
@@ -175,9 +183,15 @@ func (p *participant) checkGuards(snap *pebble.Snapshot, current bool) error {
 func (p *participant) checkOps(snap *pebble.Snapshot) error {
 	now, release := p.bulkView(snap)
 	defer release()
-	if err := now.TxDryRun(p.t.id); err != nil || p.count == 0 {
+	if err := now.TxDryRun(p.t.id, func(bytes int) error {
+		p.t.steps.Add(1)
+		return cmp.Or(context.Cause(p.t.ctx), p.Memory(bytes))
+	}); err != nil || p.count == 0 {
 		return err
 	}
+	ops := func(yield func(meta.Op) bool) {
+		p.Ops(func(op meta.Op) bool { p.t.steps.Add(1); return yield(op) })
+	}
 	cfg := &p.t.m.cfg
-	return server.NewState(cfg.Host.State(), multiraft.NewSpace(p.Volume.Group())).Fits(p.Ops, cfg.Quota(p.Volume))
+	return server.NewState(cfg.Host.State(), multiraft.NewSpace(p.Volume.Group())).Fits(ops, cfg.Quota(p.Volume))
 }

@@ -2,19 +2,18 @@ package tx
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
-// MethodRunning asks a coordinator whether it still runs a transaction: meta.TxID -> bool.
+// MethodRunning asks a coordinator whether it still runs a transaction: meta.TxID -> activity.
 const MethodRunning = "tx.running"
 
 const (
@@ -22,36 +21,51 @@ const (
 	resolveEvery = time.Second
 	// askLimit bounds a question to a coordinator or to another volume.
 	askLimit = 2 * time.Second
-	// preparedSilence is how long the coordinator of a prepared transaction may be silent. With an election and a
+	// preparedSilence is how long the coordinator of a prepared transaction may be unresponsive. With an election and a
 	// takeover, it stays below the time limit of the operations that wait.
 	preparedSilence = 4 * time.Second
 	// openSilence is the same for a transaction that only occupies space.
 	openSilence = 10 * time.Minute
+	// preparedStall is how long the coordinator of a prepared transaction may respond without advancing. It outlasts an
+	// election, and stays below the time limit of the operations that wait.
+	preparedStall = 10 * time.Second
 	// closeLimit is how long a stopping manager waits for its transactions to be closed.
 	closeLimit = 10 * time.Second
 )
+
+// timing holds resolveEvery, preparedSilence and preparedStall, which tests change.
+type timing struct{ every, silence, stall time.Duration }
+
+// activity is a coordinator's report on a transaction.
+type activity struct {
+	Running bool   `cbor:"1,keyasint,omitempty"`
+	Steps   uint64 `cbor:"2,keyasint,omitempty"` // see Tx.steps
+}
 
 func (m *Manager) serveRunning(_ context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
 	var id meta.TxID
 	if err := wire.Unmarshal(req, &id); err != nil {
 		return nil, nil, err
 	}
-	t, open := m.open.Load(id)
-	return open && t.(*Tx).ctx.Err() == nil, nil, nil
+	var a activity
+	if t, open := m.open.Load(id); open {
+		a = activity{Running: t.(*Tx).ctx.Err() == nil, Steps: t.(*Tx).steps.Load()}
+	}
+	return a, nil, nil
 }
 
-func (m *Manager) running(ctx context.Context, id meta.TxID) (is bool, err error) {
+func (m *Manager) ask(ctx context.Context, id meta.TxID) (a activity, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
-	_, err = m.cfg.Peers.Call(ctx, id.Node, MethodRunning, id, nil, &is)
-	return is, err
+	_, err = m.cfg.Peers.Call(ctx, id.Node, MethodRunning, id, nil, &a)
+	return a, err
 }
 
 // Run finishes the abandoned transactions of the volumes that this node leads, until ctx ends.
 func (m *Manager) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	var watched sync.Map
-	for clock.Sleep(ctx, resolveEvery) {
+	for clock.Sleep(ctx, m.timing.every) {
 		for _, v := range m.replicas() {
 			for _, id := range m.unfinished(v) {
 				key := [2]any{v, id}
@@ -98,20 +112,48 @@ func (m *Manager) unfinished(v ids.Volume) []meta.TxID {
 	return all
 }
 
+// watchdog is what a volume's leader has observed of a coordinator.
+type watchdog struct {
+	heard, advanced clock.Instant
+	steps           uint64
+	prepared        bool
+}
+
+// abandoned asks a transaction's coordinator once, and reports whether it has lost the transaction. It passes progress on
+// to the operations that wait for the transaction in the volume.
+func (m *Manager) abandoned(ctx context.Context, v ids.Volume, id meta.TxID, w *watchdog) bool {
+	a, err := m.ask(ctx, id)
+	c, _ := m.local(v).TxCounts() // unfinished reports an unreadable replica
+	now, wasPrepared := clock.Awake(), w.prepared
+	w.prepared = c.Prepared != nil && *c.Prepared == id
+	switch {
+	case err != nil && w.prepared:
+		return now.Sub(w.heard) >= m.timing.silence
+	case err != nil:
+		return now.Sub(w.heard) >= openSilence
+	case !a.Running:
+		return true
+	case !wasPrepared || !w.prepared:
+		w.advanced = now
+	case a.Steps != w.steps:
+		w.advanced = now
+		ctx, cancel := context.WithTimeout(ctx, askLimit)
+		defer cancel()
+		q := server.TxRequest{Caller: caller(v), Tx: meta.TxCommand{ID: id}}
+		_ = m.call(ctx, v, server.MethodTxProgress, q, nil) // the next report replaces a lost one
+	}
+	w.heard, w.steps = now, a.Steps
+	return now.Sub(w.advanced) >= m.timing.stall
+}
+
 // watch finishes a transaction in one volume as soon as it is decided or abandoned.
 func (m *Manager) watch(ctx context.Context, v ids.Volume, id meta.TxID) {
-	for heard := clock.Awake(); ctx.Err() == nil && slices.Contains(m.unfinished(v), id); clock.Sleep(ctx, resolveEvery) {
-		running, silent := m.running(ctx, id)
-		if running {
-			heard = clock.Awake()
-		}
-		patience := openSilence
-		if c, _ := m.local(v).TxCounts(); c.Prepared != nil && *c.Prepared == id {
-			patience = preparedSilence
-		}
+	w := watchdog{heard: clock.Awake(), advanced: clock.Awake()}
+	for ; ctx.Err() == nil && slices.Contains(m.unfinished(v), id); clock.Sleep(ctx, m.timing.every) {
+		abandoned := m.abandoned(ctx, v, id, &w)
 		outcome, err := m.local(0).TxOutcome(id)
 		if outcome == meta.TxUndecided {
-			if running || silent != nil && clock.Awake().Sub(heard) < patience {
+			if !abandoned {
 				continue
 			}
 			outcome, err = m.force(ctx, id)
@@ -121,7 +163,7 @@ func (m *Manager) watch(ctx context.Context, v ids.Volume, id meta.TxID) {
 		}
 		if err != nil {
 			m.cfg.Log.Debug("cannot finish a transaction yet", "id", id.String(), "volume", uint64(v), "err", err)
-		} else if !running {
+		} else if abandoned {
 			m.resolved.Add(1)
 		}
 	}
@@ -154,30 +196,4 @@ func (m *Manager) force(ctx context.Context, id meta.TxID) (meta.TxOutcome, erro
 		return 0, err
 	}
 	return m.finish(ctx, 0, id, committed)
-}
-
-// Committed returns a transaction's final outcome, and aborts it if its coordinator is gone. It fails with class
-// Invalid for a malformed ID, Busy while the transaction runs, and NotFound if its outcome may have been forgotten.
-func (m *Manager) Committed(ctx context.Context, text string) (bool, error) {
-	var id meta.TxID
-	if _, err := fmt.Sscanf(text, "%d-%d-%x", &id.Node, &id.Epoch, &id.Nonce); err != nil || id.Node == 0 || id.String() != text {
-		return false, errs.E(errs.Invalid, "", "", "%q is not a transaction ID", text)
-	}
-	if err := m.barrier(ctx, 0); err != nil {
-		return false, err
-	}
-	outcome, err := m.local(0).TxOutcome(id)
-	if err != nil || outcome != meta.TxUndecided {
-		return outcome == meta.TxCommitted, err
-	}
-	if running, _ := m.running(ctx, id); running {
-		return false, errs.E(errs.Busy, "", "", "the transaction is still running")
-	}
-	if c, err := m.local(0).TxCounts(); err != nil {
-		return false, err
-	} else if c.Outcomes >= id.Epoch+meta.KeptOutcomes {
-		return false, errs.E(errs.NotFound, "", "", "the cluster remembers only the last %d transactions", meta.KeptOutcomes)
-	}
-	outcome, err = m.force(ctx, id)
-	return outcome == meta.TxCommitted, err
 }

@@ -131,9 +131,11 @@ func (c *cluster) must(err error) {
 	}
 }
 
-func start(t *testing.T, nodes int) *cluster { return boot(t, make([]*disk.Mem, nodes), &blocks{}) }
+func start(t *testing.T, nodes int, options ...func(*Manager)) *cluster {
+	return boot(t, make([]*disk.Mem, nodes), &blocks{}, options...)
+}
 
-func boot(t *testing.T, disks []*disk.Mem, b *blocks) *cluster {
+func boot(t *testing.T, disks []*disk.Mem, b *blocks, options ...func(*Manager)) *cluster {
 	c, log := &cluster{T: t, blocks: b}, slog.New(slog.DiscardHandler)
 	var parts []func(context.Context) error
 	for i, d := range disks {
@@ -152,10 +154,14 @@ func boot(t *testing.T, disks []*disk.Mem, b *blocks) *cluster {
 			g.Watch(func(multiraft.Status) { servers.Nudge(g.ID()) })
 		}
 		n.Manager = New(Config{Self: n.id, Peers: n, Host: host, Blocks: b, Log: log,
-			Volumes: func(context.Context) ([]ids.Volume, error) { return slices.Clone(volumes), nil },
-			Deleted: func(v ids.Volume) bool { return host.Group(v.Group()) == nil },
-			Quota:   func(ids.Volume) uint64 { return c.quota.Load() },
-			Room:    func(context.Context, ids.Volume, uint64) error { return nil }})
+			Volumes:      func(context.Context) ([]ids.Volume, error) { return slices.Clone(volumes), nil },
+			Deleted:      func(v ids.Volume) bool { return host.Group(v.Group()) == nil },
+			Quota:        func(ids.Volume) uint64 { return c.quota.Load() },
+			RequireSpace: func(context.Context, ids.Volume, uint64) error { return nil }})
+		n.timing.every, n.timing.silence = resolveEvery/10, preparedSilence/10
+		for _, set := range options {
+			set(n.Manager)
+		}
 		c.nodes, parts = append(c.nodes, n), append(parts, host.Run, servers.Run, n.Run)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -204,13 +210,19 @@ type work struct {
 	c      *cluster
 	guards [3][]Guard
 	ops    [3][]meta.Op
+	memory func(int) error
 }
 
+// owner begins all transactions.
+const owner = 1000
+
+func isOwner(uid uint32) bool { return uid == owner }
+
 func (n *node) begin() *work {
-	t, err := n.Begin(n.c.Context())
+	t, err := n.Begin(n.c.Context(), owner)
 	n.c.must(err)
 	n.c.Cleanup(t.Close)
-	return &work{Tx: t, c: n.c}
+	return &work{Tx: t, c: n.c, memory: func(int) error { return nil }}
 }
 
 func (w *work) lookup(dir ids.Inode, name string) meta.Attr {
@@ -257,8 +269,8 @@ func (w *work) write(ino ids.Inode, data string) meta.Extent {
 func (w *work) commit() error {
 	defer w.Close()
 	var parts []Part
-	for _, v := range volumes {
-		parts = append(parts, Part{v, slices.Values(w.guards[v]), slices.Values(w.ops[v])})
+	for _, v := range w.volumes {
+		parts = append(parts, Part{v, slices.Values(w.guards[v]), slices.Values(w.ops[v]), w.memory})
 	}
 	return w.Commit(w.c.Context(), parts)
 }

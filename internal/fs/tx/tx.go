@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -52,6 +53,7 @@ type Tx struct {
 	volumes []ids.Volume
 	calls   sync.WaitGroup
 	closing sync.Once
+	steps   atomic.Uint64 // grows while the commit advances
 
 	mu       sync.Mutex
 	stored   map[ids.Volume]uint64 // bytes
@@ -59,20 +61,21 @@ type Tx struct {
 	reserved [][2]ids.Inode // the first number and the end of each range
 }
 
-func (m *Manager) newTx(ctx context.Context) (*Tx, error) {
+func (m *Manager) newTx(ctx context.Context, owner uint32) (*Tx, error) {
 	c, err := m.local(0).TxCounts()
 	if err != nil {
 		return nil, err
 	}
-	t := &Tx{m: m, id: meta.TxID{Node: m.cfg.Self, Epoch: c.Outcomes, Nonce: rand.Uint64()}, stored: map[ids.Volume]uint64{}}
+	t := &Tx{m: m, id: meta.TxID{Node: m.cfg.Self, Epoch: c.Outcomes, Nonce: rand.Uint64(), Owner: owner}, stored: map[ids.Volume]uint64{}}
 	t.ctx, t.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	m.open.Store(t.id, t)
 	return t, nil
 }
 
 // Begin pins a base that has every write that has returned on a responsive node. The caller closes the transaction.
-func (m *Manager) Begin(ctx context.Context) (*Tx, error) {
-	t, err := m.newTx(ctx)
+// owner is a cluster UID.
+func (m *Manager) Begin(ctx context.Context, owner uint32) (*Tx, error) {
+	t, err := m.newTx(ctx, owner)
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +120,7 @@ func (t *Tx) do(ctx context.Context, f func(context.Context) error) error {
 }
 
 // ID returns the argument for Manager.Committed.
-func (t *Tx) ID() string { return t.id.String() }
+func (t *Tx) ID() string { return t.m.format(t.id) }
 
 // Close releases the base, whose views must no longer be in use. The volumes' leaders then discard what is not committed.
 func (t *Tx) Close() {
@@ -173,7 +176,7 @@ func (t *Tx) existed(ino ids.Inode) bool {
 	return ino != 0 && !slices.ContainsFunc(t.reserved, func(r [2]ids.Inode) bool { return r[0] <= ino && ino < r[1] })
 }
 
-// Store saves a block that no collection takes while the transaction lives. The data must not change afterwards.
+// Store saves a block and protects it from collection until the transaction ends. The data must not change afterwards.
 func (t *Tx) Store(ctx context.Context, v ids.Volume, data []byte) (name ids.BlockName, err error) {
 	err = t.do(ctx, func(ctx context.Context) error {
 		if err := t.charge(ctx, v, uint64(len(data))); err != nil {
@@ -213,7 +216,7 @@ func (t *Tx) charge(ctx context.Context, v ids.Volume, n uint64) error {
 	case quota != 0 && stored-min(stored, quotaSlack) > quota:
 		return errs.E(errs.NoSpace, "", "", "the transaction writes more than the volume's quota")
 	}
-	return t.m.cfg.Room(ctx, v, n)
+	return t.m.cfg.RequireSpace(ctx, v, n)
 }
 
 // Read returns the bytes of a file's extent, or of a part of one, whose block is the base's or comes from Store. The

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -194,9 +195,6 @@ func TestRefusalsChangeNothing(t *testing.T) {
 	if got := n.numbers(); got[1] != 1000 {
 		t.Fatal(got)
 	}
-	if _, err := n.Committed(t.Context(), "1-2-x"); !errs.Has(err, errs.Invalid) {
-		t.Error(err)
-	}
 }
 
 func TestBlocks(t *testing.T) {
@@ -275,12 +273,12 @@ func TestSerializable(t *testing.T) {
 	}
 }
 
-// The power fails before and after each log entry of a commit: on all nodes, or for good on the coordinator.
+// The power fails before and after each log entry of a commit: on all nodes, or permanently on the coordinator.
 func TestPowerLoss(t *testing.T) {
 	t.Parallel()
 	const points, firstDecided = 16, 10 // one entry stages, three prepare, and four apply
 	var wg sync.WaitGroup
-	running := make(chan struct{}, 8)
+	running := make(chan struct{}, points+2) // they mostly wait for elections
 	for point := int32(1); point <= points; point++ {
 		for _, all := range []bool{true, false} {
 			if !all && os.Getenv("UNUM_TORTURE") == "" && point != firstDecided-2 && point != firstDecided {
@@ -332,7 +330,7 @@ func powerLoss(t *testing.T, point int32, all bool) {
 	next := n.begin() // it waits until the leaders have released both volumes
 	next.create(ids.Volume(1).Root(), "next", syscall.S_IFREG)
 	c.must(next.commit())
-	committed, err := n.Committed(t.Context(), w.ID())
+	committed, err := n.Committed(t.Context(), w.ID(), isOwner)
 	c.must(err)
 	n.clean()
 	before := [3]uint64{1000, 1000, 1000}
@@ -401,15 +399,19 @@ func TestAwayWriter(t *testing.T) {
 	}
 }
 
-// TestManyFiles creates and removes 5,000 files, or 500,000 with UNUM_TORTURE.
+// TestManyFiles creates and removes 5,000 files, or 500,000 with UNUM_TORTURE, which UNUM_TX_PERCENT scales.
 func TestManyFiles(t *testing.T) {
 	c, root, thousands := start(t, 1), ids.Volume(1).Root(), 5
 	if os.Getenv("UNUM_TORTURE") != "" {
-		thousands = 500
+		percent, err := strconv.Atoi(cmp.Or(os.Getenv("UNUM_TX_PERCENT"), "100"))
+		c.must(err)
+		thousands *= percent
 	}
 	n, w := c.nodes[0], c.nodes[0].begin()
 	commit := func(inodes int) {
+		began := time.Now()
 		c.must(w.commit())
+		t.Log("commit:", time.Since(began))
 		if u, err := n.local(1).Stat(); u.Inodes != uint64(inodes) || u.Bytes != uint64(inodes-1) {
 			t.Fatalf("%+v, %v", u, err)
 		}
@@ -430,4 +432,47 @@ func TestManyFiles(t *testing.T) {
 	}
 	commit(2)
 	n.clean()
+}
+
+// The dry run reports its memory, and stops at the limit.
+func TestDryRunMemory(t *testing.T) {
+	const files = 3 * meta.MaxChunkOps
+	c := start(t, 1)
+	w := c.nodes[0].begin()
+	first, err := w.Reserve(w.ctx, 1, files)
+	c.must(err)
+	for i := range ids.Inode(files) {
+		w.add(meta.Op{Kind: meta.OpCreate, Parent: ids.Volume(1).Root(), Name: fmt.Sprintf("%020d", i), Ino: first + i, Mode: syscall.S_IFREG})
+	}
+	var reports []int
+	w.memory = func(bytes int) error {
+		if reports = append(reports, bytes); len(reports) == 2 {
+			return errs.NoSpace.Err()
+		}
+		return nil
+	}
+	if err := w.commit(); !errs.Has(err, errs.NoSpace) || len(reports) != 2 {
+		t.Fatal(err, reports)
+	}
+	if perFile := (reports[1] - reports[0]) / meta.MaxChunkOps; perFile < 300 || perFile > 400 {
+		t.Errorf("%d bytes for each file", perFile)
+	}
+	c.nodes[0].clean()
+	if u, err := c.nodes[0].local(1).Stat(); u.Inodes != 1 {
+		t.Fatalf("%+v, %v", u, err)
+	}
+}
+
+func TestSizeLimits(t *testing.T) {
+	w := start(t, 1).nodes[0].begin()
+	w.total = MaxBytes - 1
+	p := participant{t: w.Tx, count: MaxOps - 1}
+	for _, beyond := range []bool{false, true} {
+		if _, err := w.Store(w.ctx, 1, []byte{1}); errs.Has(err, errs.NoSpace) != beyond {
+			t.Errorf("%d bytes: %v", w.total, err)
+		}
+		if err := p.add(w.ctx, meta.Op{}); errs.Has(err, errs.TooLarge) != beyond {
+			t.Errorf("%d operations: %v", p.count, err)
+		}
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"path"
+	"slices"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -31,7 +32,7 @@ func (s *Server) Run(stream api.Transactions_RunServer) error {
 	if err != nil {
 		return err
 	}
-	return stream.Send(resp) // the caller's next transaction finds this one's place free
+	return stream.Send(resp) // the caller's next transaction can use this one's slot
 }
 
 // hold opens a transaction, and returns the last response when it has released everything.
@@ -41,7 +42,7 @@ func (s *Server) hold(stream api.Transactions_RunServer) (*api.TransactionRespon
 		return nil, err
 	}
 	defer s.remove(t)
-	txn, err := s.cfg.Engine.Begin(stream.Context())
+	txn, err := s.cfg.Engine.Begin(stream.Context(), api.Peer(stream.Context()).UID)
 	if err != nil {
 		return nil, err
 	}
@@ -65,10 +66,10 @@ func (s *Server) hold(stream api.Transactions_RunServer) (*api.TransactionRespon
 	return s.conclude(stream, t, txn, awaitStep(ctx, stream)), nil
 }
 
-// exitLimit is how long the job of an aborted transaction may take to die.
+// exitLimit is how long the job of an aborted transaction may take to exit.
 const exitLimit = 2 * time.Second
 
-// unmount ends a transaction's job and then its mount. The job must not go on with errors in place of its files.
+// unmount ends a transaction's job and then its mount. The job must not continue with errors in place of its files.
 func (s *Server) unmount(t *transaction) {
 	t.view.Close()
 	s.mu.Lock()
@@ -119,16 +120,20 @@ func (s *Server) conclude(stream api.Transactions_RunServer, t *transaction, txn
 	default:
 		resp.Outcome, err = api.TransactionResponse_COMMITTED, commit(stream.Context(), t.view, txn)
 	}
-	if err == nil {
-		return resp
+	if err != nil {
+		s.explain(resp, t.view, err)
 	}
+	return resp
+}
+
+// explain sets the outcome of a transaction that has ended with an error.
+func (s *Server) explain(resp *api.TransactionResponse, view *txfs.View, err error) {
 	resp.Outcome, resp.Reason = api.TransactionResponse_FAILED, api.Text(err.Error())
 	if errors.Is(err, tx.ErrUnknown) {
 		resp.Outcome = api.TransactionResponse_UNKNOWN
 	} else if c, is := errors.AsType[*tx.Conflict](err); is {
-		resp.Outcome, resp.Path = api.TransactionResponse_CONFLICT, []byte(s.shown(t.view.Path(c.Ino, c.Name)))
+		resp.Outcome, resp.Path = api.TransactionResponse_CONFLICT, []byte(s.shown(view.Path(c.Ino, c.Name)))
 	}
-	return resp
 }
 
 func commit(ctx context.Context, view *txfs.View, txn *tx.Tx) error {
@@ -170,11 +175,13 @@ func (s *Server) shown(p string) string {
 	return path.Join(s.cfg.Mount, p)
 }
 
-// Status reports the outcome of an earlier transaction.
+// Status reports the outcome of an earlier transaction to its owner or to root.
 func (s *Server) Status(ctx context.Context, req *api.TransactionStatusRequest) (*api.TransactionResponse, error) {
 	resp := &api.TransactionResponse{Id: req.Id, Outcome: api.TransactionResponse_ABORTED}
-	switch committed, err := s.cfg.Engine.Committed(ctx, req.Id); {
-	case errs.Has(err, errs.Invalid):
+	p := api.Peer(ctx)
+	allowed := func(owner uint32) bool { return p.UID == 0 || p.UID == owner || slices.Contains(p.Also, owner) }
+	switch committed, err := s.cfg.Engine.Committed(ctx, req.Id, allowed); {
+	case errs.Has(err, errs.Invalid), errs.Has(err, errs.Permission):
 		return nil, err
 	case err != nil:
 		resp.Outcome, resp.Reason = api.TransactionResponse_UNKNOWN, api.Text(errs.Line(err))

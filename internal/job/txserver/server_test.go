@@ -1,7 +1,12 @@
 package txserver
 
 import (
+	"fmt"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/tx"
 )
 
 func TestLimits(t *testing.T) {
@@ -34,4 +39,13 @@ func TestLimits(t *testing.T) {
 	add(4, false)
 	s.remove(a)
 	add(1, true)
+}
+
+// FAILED would promise that nothing has changed.
+func TestUnconfirmedCommitIsUnknown(t *testing.T) {
+	var resp api.TransactionResponse
+	New(Config{}).explain(&resp, nil, fmt.Errorf("%w: %w", tx.ErrUnknown, errs.NoQuorum.Err()))
+	if resp.Outcome != api.TransactionResponse_UNKNOWN {
+		t.Fatal(resp.Outcome)
+	}
 }

@@ -13,9 +13,9 @@ import (
 )
 
 // Transactions returns the node's transaction coordinator.
-func (sp *Space) Transactions(log *slog.Logger) *tx.Manager {
+func (sp *Space) Transactions(cluster string, log *slog.Logger) *tx.Manager {
 	cat := sp.cfg.Catalog
-	return tx.New(tx.Config{Self: sp.cfg.Self, Peers: sp.cfg.RPC, Host: sp.cfg.Replicas.Host(), Blocks: sp.cfg.Blocks, Room: sp.require, Log: log,
+	return tx.New(tx.Config{Cluster: cluster, Self: sp.cfg.Self, Peers: sp.cfg.RPC, Host: sp.cfg.Replicas.Host(), Blocks: sp.cfg.Blocks, RequireSpace: sp.require, Log: log,
 		Quota:   func(v ids.Volume) uint64 { return cat.Settings(v).Quota },
 		Deleted: func(v ids.Volume) bool { return catalog.Deleted(cat.Volumes(), v) },
 		Volumes: func(ctx context.Context) (all []ids.Volume, err error) {
@@ -30,7 +30,7 @@ func (sp *Space) Transactions(log *slog.Logger) *tx.Manager {
 // requireLimit bounds the wait for a collection when a transaction lacks space.
 const requireLimit = 17 * time.Second
 
-// require fails unless a volume has room for so many bytes, if necessary after a collection.
+// require fails unless a volume has need bytes of free space, if necessary after a collection.
 func (sp *Space) require(ctx context.Context, v ids.Volume, need uint64) error {
 	if sp.of(v).free > client.Reserve+need {
 		return nil

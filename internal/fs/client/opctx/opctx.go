@@ -7,6 +7,7 @@ package opctx
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -76,7 +77,7 @@ type Progress struct {
 // Step counts one step.
 func (p *Progress) Step() { p.steps.Add(1) }
 
-// Extend restarts the time limit of ctx's operation at every step, until end is called.
+// Extend restarts the time limits of ctx's operations at every step, until end is called. Calls may overlap.
 func (p *Progress) Extend(ctx context.Context) (end func()) {
 	o, ok := ctx.Value(operationKey{}).(*operation)
 	if !ok {
@@ -84,11 +85,13 @@ func (p *Progress) Extend(ctx context.Context) (end func()) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.progress, o.seen = p, p.steps.Load()
+	o.awaited = append(o.awaited, awaited{p, p.steps.Load()})
 	return func() {
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		o.progress = nil
+		if i := slices.IndexFunc(o.awaited, func(a awaited) bool { return a.work == p }); i >= 0 {
+			o.awaited = slices.Delete(o.awaited, i, i+1)
+		}
 	}
 }
 
@@ -122,8 +125,13 @@ type operation struct {
 	timer *time.Timer // nil before the first wait and after stop
 	over  bool
 
-	progress *Progress // see Extend
-	seen     uint64    // its steps at the last tick
+	awaited []awaited // see Extend
+}
+
+// awaited is work that an operation waits for.
+type awaited struct {
+	work *Progress
+	seen uint64 // its steps at the last tick
 }
 
 // running is the context that an operation delegates to from its first wait on.
@@ -196,8 +204,11 @@ func (o *operation) tick() {
 		return
 	}
 	did, now := Ran(o.last)
-	if p := o.progress; p != nil && p.steps.Load() != o.seen {
-		o.seen, o.left, did = p.steps.Load(), Limit, 0
+	for i, a := range o.awaited {
+		if steps := a.work.steps.Load(); steps != a.seen {
+			o.awaited[i].seen, o.left, did = steps, Limit, 0
+			Restart(o.Context)
+		}
 	}
 	if o.left, o.last = o.left-did, now; o.left <= 0 {
 		o.running.Load().cancel(context.DeadlineExceeded)

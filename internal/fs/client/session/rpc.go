@@ -47,15 +47,17 @@ func (s *Session) call(ctx context.Context, method string, req, resp any) error 
 		}
 		s.leader.Store(uint64(n))
 	}
+	defer s.FollowCommit(ctx)()
 	_, err := s.cfg.Peers.Call(ctx, n, method, req, nil, resp)
-	if errs.Has(err, errs.Busy) && s.committing.Load() {
-		opctx.Restart(ctx)
-	}
 	if err != nil && (Retryable(err) || errs.Has(err, errs.Unauthorized)) { // another node may lead
 		s.leader.CompareAndSwap(uint64(n), 0)
 	}
 	return err
 }
+
+// FollowCommit counts the progress of a transaction's long commit in this volume as progress of ctx's operation, until end
+// is called. It is for waits that such a commit can cause.
+func (s *Session) FollowCommit(ctx context.Context) (end func()) { return s.commit.Extend(ctx) }
 
 // findLeader asks the members for the leader, and returns 0 if none knows it.
 func (s *Session) findLeader(ctx context.Context) ids.Node {

@@ -81,12 +81,11 @@ type Session struct {
 	cfg   Config
 	hooks Hooks
 
-	leader     atomic.Uint64 // the last known leader; a hint
-	committing atomic.Bool   // see server.RenewReply
-	expires    atomic.Int64  // the clock.Instant at which the session ends on this node
-	parted     atomic.Int64  // the clock.Instant since which a session has been needed and missing, or 0
-	missed     atomic.Int64  // the process's running time since then, in nanoseconds
-	users      atomic.Int64  // operations in progress, if cfg.Rests
+	leader  atomic.Uint64 // the last known leader; a hint
+	expires atomic.Int64  // the clock.Instant at which the session ends on this node
+	parted  atomic.Int64  // the clock.Instant since which a session has been needed and missing, or 0
+	missed  atomic.Int64  // the process's running time since then, in nanoseconds
+	users   atomic.Int64  // operations in progress, if cfg.Rests
 
 	resting   atomic.Bool // no session is needed
 	gone      atomic.Bool // the volume was deleted
@@ -97,6 +96,9 @@ type Session struct {
 	collections atomic.Uint64 // the volume's last garbage collection, as last reported
 	stored      atomic.Uint64 // collections when the current flush began to store blocks; see meta.Command.Stored
 	relocations atomic.Uint64 // the volume's compactions, as last reported
+
+	txProgress atomic.Uint64  // see server.RenewReply
+	commit     opctx.Progress // steps when that has changed
 
 	mu       sync.Mutex
 	state    State
@@ -212,7 +214,9 @@ func (s *Session) Renew(ctx context.Context, st State) error {
 	}
 	s.collections.Store(r.Collections)
 	s.relocations.Store(r.Relocations)
-	s.committing.Store(r.Committing)
+	if s.txProgress.Swap(r.TxProgress) != r.TxProgress {
+		s.commit.Step()
+	}
 	if e := int64(sent.Add(server.ClientTerm)); e > s.expires.Load() {
 		s.expires.Store(e)
 	}

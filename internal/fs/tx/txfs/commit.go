@@ -44,6 +44,7 @@ func (v *View) Freeze() error {
 
 // Parts returns what to commit, in the order of the volumes. It is called once, after Freeze.
 func (v *View) Parts() (parts []tx.Part, err error) {
+	memory := func(dryRun int) error { return v.cfg.Memory(v.memory + dryRun) } // in place of the drafts
 	for _, id := range slices.Sorted(maps.Keys(v.volumes)) {
 		vol := v.volumes[id]
 		for _, ino := range slices.Sorted(maps.Keys(vol.edits)) {
@@ -52,7 +53,7 @@ func (v *View) Parts() (parts []tx.Part, err error) {
 			}
 		}
 		vol.draft, vol.edits = nil, nil // the commit needs the memory
-		parts = append(parts, tx.Part{Volume: id, Guards: vol.guards, Ops: vol.logged})
+		parts = append(parts, tx.Part{Volume: id, Guards: vol.guards, Ops: vol.logged, Memory: memory})
 	}
 	return parts, v.Err()
 }
@@ -103,7 +104,7 @@ func (vol *volume) guards(yield func(tx.Guard) bool) {
 			return
 		}
 	}
-	writes := false // a mere reader is ordered before a later lock holder
+	writes := false // a read-only transaction is ordered before a later lock holder
 	for _, other := range vol.view.volumes {
 		writes = writes || len(other.log) > 0
 	}

@@ -1,7 +1,9 @@
 package txfs
 
 import (
+	"cmp"
 	"maps"
+	"math"
 	"path"
 	"slices"
 
@@ -75,23 +77,29 @@ func (v *View) Refused() string {
 	return v.path(v.basePlaces(), v.refused)
 }
 
-// Changes lists the net changes after Freeze, directory by directory. A deleted name has its path in the base.
+// Changes lists the net changes after Freeze, volume by volume: first the names, in the order of their last changes, and
+// then the files that were modified in place. A deleted name and the source of a rename have their paths in the base.
 func (v *View) Changes(emit func(Change) error) error {
 	before, after := v.basePlaces(), places{}
-	now := map[place]ids.Inode{}  // all names that were read or changed
-	left := map[ids.Inode]place{} // a name that an inode has lost
+	now := map[place]ids.Inode{}      // all names that were read or changed
+	left := map[ids.Inode]place{}     // a name that an inode has lost
+	last, count := map[place]int{}, 0 // the number of the last operation on a name
 	for _, vol := range v.volumes {
 		maps.Copy(now, vol.names)
 		for op := range vol.logged {
-			if op.Dirs() != nil {
-				now[place{op.Parent, op.Name}] = 0
+			count++
+			if at := (place{op.Parent, op.Name}); op.Dirs() != nil {
+				now[at], last[at] = 0, count
 			}
-			if op.Kind == meta.OpRename {
-				now[place{op.ToParent, op.ToName}] = 0
+			if to := (place{op.ToParent, op.ToName}); op.Kind == meta.OpRename {
+				now[to], last[to] = 0, count
 			}
 		}
 	}
-	order := slices.SortedFunc(maps.Keys(now), place.compare)
+	rank := func(at place) int { return cmp.Or(last[at], math.MaxInt) }
+	order := slices.SortedFunc(maps.Keys(now), func(a, b place) int {
+		return cmp.Or(cmp.Compare(a.dir.Volume(), b.dir.Volume()), cmp.Compare(rank(a), rank(b)), a.compare(b))
+	})
 	arrived := map[ids.Inode]place{} // a name that an inode has gained
 	for _, at := range order {
 		vol := v.volumes[at.dir.Volume()]

@@ -71,7 +71,7 @@ type View struct {
 
 	runs    map[ids.Inode]*run
 	blocks  []*block // by the number in a placeholder
-	storing int      // blocks on their way
+	storing int      // blocks that are being stored
 	packed  int      // bytes in the open packs
 }
 
@@ -198,5 +198,5 @@ func (v *View) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.
 // Forget does nothing: inodes live as long as the view.
 func (*View) Forget(ids.Inode, uint64) {}
 
-// Replied does nothing: the view revokes no promises.
+// Replied does nothing: the view never invalidates the kernel's caches.
 func (*View) Replied(vfs.Op, ids.Inode) {}

@@ -73,9 +73,11 @@ func TestChanges(t *testing.T) {
 		"rename g t; rename t g":            "",
 		"open t; write; rename t g":         "{modified /g }",
 		"rename d e; open e/f; write":       "{renamed /e /d}{modified /e/f }",
-		"unlink d/f; rmdir d":               "{deleted /d }{deleted /d/f }",
+		"unlink d/f; rmdir d":               "{deleted /d/f }{deleted /d }",
 		"mkdir n; open n/f; write; chmod /": "{modified / }{added /n }{added /n/f }",
-		"rename g h; open g":                "{added /g }{deleted /h }{renamed /h /g}",
+		"rename g h; open g":                "{deleted /h }{renamed /h /g}{added /g }",
+		"rename h i; rename g h; open g":    "{renamed /i /h}{renamed /h /g}{added /g }",
+		"rename d/f z; rmdir d":             "{renamed /z /d/f}{deleted /d }",
 	} {
 		x, got := filled(t).begin().script(script), ""
 		x.release(0)
@@ -141,5 +143,13 @@ func TestMemoryPerFile(t *testing.T) {
 	x.limit = files * (512 << 20 / 500_000)
 	for i := range files {
 		x.script(fmt.Sprintf("open %020d; write; touch; chmod %020[1]d", i))
+	}
+	x.release(0)
+	check(t, x.view.Freeze())
+	parts, err := x.view.Parts()
+	check(t, err)
+	check(t, parts[0].Memory(files*400)) // see TestDryRunMemory in package tx
+	if parts[0].Memory(x.limit-files) == nil {
+		t.Error("the dry run and the log do not share the limit")
 	}
 }
