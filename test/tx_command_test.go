@@ -30,26 +30,39 @@ func (c *cluster) inTx(node, script, want string) {
 	}
 }
 
+// TestTxCommand adds a client, large programs and a power loss with UNUM_TORTURE.
 func TestTxCommand(t *testing.T) {
 	t.Parallel()
-	c, laptop := upWithClient(t, 3)
+	var c *cluster
+	long, faults := os.Getenv("UNUM_TORTURE") != "", []string{"restart"}
+	if long {
+		var laptop string
+		c, laptop = upWithClient(t, 3)
+		if out, code := c.sh(laptop, "UNUM tx true"); code != 125 || !strings.Contains(out, "on a storage node") {
+			t.Errorf("on a client: exit code %d: %s", code, out)
+		}
+		faults = append(faults, "kill")
+	} else {
+		c = up(t, 3)
+	}
 	c.must("n1", "UNUM volume create soft && UNUM volume set soft --semantics session && mkdir -m 777 /unum/work /unum/behave")
 	straggler := make(chan string, 1) // it takes seconds, so it runs beside the others
 	go func() {
 		out, _ := c.sh("n2", "cd /unum/work; UNUM tx sh -c 'echo >half; sleep 1000 &'")
 		straggler <- out
 	}()
-	c.inTx(laptop, "UNUM tx true || echo $?", "...on a storage node... 125")
 	t.Run("outcomes", func(t *testing.T) { c.in(t).txOutcomes() })
 	t.Run("conflicts", func(t *testing.T) { c.in(t).txConflicts() })
 	t.Run("volumes", func(t *testing.T) { c.in(t).txVolumes() })
 	t.Run("escapes", func(t *testing.T) { c.in(t).txEscapes() })
-	t.Run("programs", func(t *testing.T) { c.in(t).txPrograms() })
+	if long {
+		t.Run("programs", func(t *testing.T) { c.in(t).txPrograms() })
+	}
 	t.Run("behaviours", func(t *testing.T) { c.in(t).txBehaviours() })
 	if out := <-straggler; !strings.Contains(out, "left background processes running") {
 		t.Errorf("a command that leaves a process: %s", out)
 	}
-	for _, fault := range []string{"restart", "kill"} {
+	for _, fault := range faults {
 		ended := make(chan int, 1)
 		go func() {
 			_, code := c.sh("n3", inTx+`UNUM tx sh -c 'seq 400000 >half; echo lost >a; sync half a; touch /run/`+fault+`; sleep 1000'`)

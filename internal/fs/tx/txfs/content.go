@@ -20,7 +20,7 @@ import (
 const (
 	// maxRuns bounds the files that have a run. Each run holds at most a block.
 	maxRuns = 16
-	// maxStoring is how many blocks may be on their way before writes wait.
+	// maxStoring is how many blocks are stored at once; further writes wait.
 	maxStoring = 8
 	// ownBlock is the length from which a run gets a block of its own, in bytes.
 	ownBlock = ids.MaxBlock / 4
