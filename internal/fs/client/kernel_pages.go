@@ -97,7 +97,7 @@ func (kc *kernelCache) purge(in *inode) {
 
 // invalidateBypassed invalidates the pages under a direct write, if the kernel does not do so, a mapping
 // may have dirtied one meanwhile, or a flush may have stored one. No kernel invalidates after a write that fails
-// late, and early releases of Linux 6.18 never do. The caller is admitted and has not replied yet.
+// late. The caller is admitted and has not replied yet.
 func (kc *kernelCache) invalidateBypassed(in *inode, off uint64, n int, maps, stored bool) {
 	k := kc.mount.Load()
 	if k != nil && (maps || stored || (*k).StalePages()) {

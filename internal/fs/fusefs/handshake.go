@@ -86,10 +86,9 @@ const directMaps = 39
 // MapsDirect reports whether a file that was opened Direct can be mapped.
 func (m *Mount) MapsDirect() bool { return m.spoken() >= directMaps }
 
-// directEmpties is the minor version of the kernel's protocol from which a write through a
-// direct handle empties the pages it covers once it is done (Linux 6.18). From 6.6 on they
-// are emptied before, and may have been read again meanwhile.
-const directEmpties = 45
+// directEmpties is the first minor version of the protocol whose kernels all invalidate the pages under a
+// direct write after it. Version 45 (Linux 6.18) includes kernels that do so only before the write.
+const directEmpties = 46
 
 // StalePages reports whether the kernel leaves an inode's cached pages as they
 // were when a handle opened Direct writes; the Tree must then empty them.
