@@ -339,7 +339,7 @@ func TestLinearCheckSeesAMissingRecall(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
 	core := filepath.Join(t.TempDir(), "unum-core")
-	if out, err := exec.Command("go", "build", "-tags", "grpcnotrace,plant", "-o", core, "../cmd/unum-core").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-tags", "grpcnotrace,plant", "-ldflags", "-s -w", "-o", core, "../cmd/unum-core").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	nodes := []string{"n1", "n2", "n3"}
