@@ -303,6 +303,7 @@ func (kc *kernelCache) settling() time.Duration {
 
 // barIfUncovered handles a delayed reply whose names may outlast the lease and cannot be expired. The kernel needs
 // a directory's attributes before it uses a name there, so they are withheld until the names have timed out.
+// The next process need not know this: on such kernels a mount does not outlive its daemon.
 func (kc *kernelCache) barIfUncovered(d *inode, built clock.Instant) {
 	if !kc.waitsOut() || clock.Now().Sub(built) < fusefs.Slack/2 {
 		return

@@ -46,7 +46,7 @@ func (f *grantFloor) admit(seq uint64) {
 	}
 }
 
-// newLeader resets the floor, because each leader numbers its grants anew.
+// newLeader resets the floor, because each leader restarts the grant numbers.
 func (it *inodeTable) newLeader() {
 	it.mu.Lock()
 	defer it.mu.Unlock()

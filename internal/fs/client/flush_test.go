@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -270,18 +271,18 @@ func (c *Client) flushingNames() int {
 
 // The timer of a batch that was flushed early must not cut the next batch short.
 func TestNamesWaitForTheirOwnTimer(t *testing.T) {
-	cfg := &Config{}
-	bl := newBacklog(cfg, nil, newInodeTable(cfg))
-	op := &meta.Op{Kind: meta.OpUnlink, Parent: ids.RootInode, Name: "f"}
-	first := time.Now()
-	bl.addName(who, op, nil, nil)
-	bl.hurry()
-	time.Sleep(flushNamesAfter / 4) // sets the two timers apart
-	bl.takeBatch()
-	second := time.Now()
-	bl.addName(who, op, nil, nil)
-	inTime := time.Since(first) < flushNamesAfter
-	if <-bl.urgent; inTime && time.Since(second) < flushNamesAfter {
-		t.Errorf("a flush was requested after %v", time.Since(second))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		cfg := &Config{}
+		bl := newBacklog(cfg, nil, newInodeTable(cfg))
+		op := &meta.Op{Kind: meta.OpUnlink, Parent: ids.RootInode, Name: "f"}
+		bl.addName(who, op, nil, nil)
+		bl.hurry()
+		time.Sleep(flushNamesAfter / 4) // advances the fake clock
+		bl.takeBatch()
+		second := time.Now()
+		bl.addName(who, op, nil, nil)
+		if <-bl.urgent; time.Since(second) != flushNamesAfter {
+			t.Errorf("a flush was requested after %v", time.Since(second))
+		}
+	})
 }

@@ -45,9 +45,6 @@ func (c *Client) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, 
 	e, err := c.names.lookup(ctx, req, d, name)
 	if err == nil {
 		c.kernel.promiseName(req, d, name, &e)
-		if e.Attr.Size >= storeFrom && !req.InProcess && c.kernel.keepPages(c.inodes.get(e.Attr.Ino)) {
-			e.Until = 0
-		}
 		c.kernel.warm(req, d, true)
 	}
 	if errs.Has(err, errs.NotFound) {
@@ -103,6 +100,9 @@ func (nc *nameCache) lookup(ctx context.Context, req vfs.Request, d *inode, name
 			}
 		}
 		e, again, err := nc.lookupRemote(ctx, req, d, name)
+		if e.Attr.Size >= storeFrom && !req.InProcess && nc.kernel.keepPages(nc.inodes.get(e.Attr.Ino)) {
+			e.Until = 0
+		}
 		if !again {
 			return e, err
 		}
