@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -162,7 +164,7 @@ func TestSpreadsByFreeSpace(t *testing.T) {
 	}
 	m.free.Store("/data", 90<<20)
 	if free, _ := m.set.Free(); free > m.cfg.Reserve || m.set.Extra().Free != 0 {
-		t.Errorf("%d bytes are free without room for metadata", free)
+		t.Errorf("%d bytes are free without space for metadata", free)
 	}
 }
 
@@ -293,7 +295,7 @@ func TestSuccessorKeepsDisksAndWipesItsOwn(t *testing.T) {
 	}
 }
 
-func TestRetireWaitsForRoom(t *testing.T) {
+func TestRetireWaitsForSpace(t *testing.T) {
 	m := filled(t, "/a")
 	stored := m.set.Stats().Bytes
 	m.cfg.Retire = []string{"/a"}
@@ -308,6 +310,49 @@ func TestRetireWaitsForRoom(t *testing.T) {
 	m.awaitProblem("no such disk")
 	if m.exists("/a/unum/blocks") || m.set.Stats().Bytes != stored {
 		t.Errorf("the disk was not erased, or %d bytes became %d", stored, m.set.Stats().Bytes)
+	}
+}
+
+// The power fails at each operation of a retirement. No block is lost, and the retirement resumes.
+func TestRetirePowerLoss(t *testing.T) {
+	const few = 2
+	for at, fired := int64(1), true; fired && !t.Failed(); at++ {
+		seeds := []uint64{0} // drops everything that is not synced
+		if os.Getenv("UNUM_TORTURE") != "" {
+			seeds = append(seeds, uint64(at), uint64(at)+1000)
+		}
+		for _, seed := range seeds {
+			synctest.Test(t, func(t *testing.T) {
+				m, mem := newMachine(t, "/a"), disk.NewMem()
+				must(t, errors.Join(mem.MkdirAll("/data", 0o700), mem.MkdirAll("/a", 0o700), disk.SyncDir(mem, "/")))
+				m.Failing, m.cfg.probeEvery = disk.NewFailing(mem, disk.Fault{}), time.Hour
+				m.free.Store("/data", 1<<30) // within its headroom, so all blocks go to /a
+				must(t, m.restart())
+				for i := range few {
+					must(t, m.set.Put(block(i)))
+				}
+				m.stop()
+				var crashed *disk.Mem
+				m.cfg.Retire = []string{"/a"}
+				m.Set(disk.Fault{At: at, Do: func() { crashed = mem.Crash(seed) }})
+				must(t, m.restart())
+				synctest.Wait()
+				m.stop()
+				if fired = crashed != nil; !fired {
+					if at < 10 {
+						t.Fatalf("retiring took only %d operations", at)
+					}
+					crashed = mem.Crash(seed)
+				}
+				m.Failing = disk.NewFailing(crashed, disk.Fault{})
+				must(t, m.restart())
+				synctest.Wait()
+				m.expect(few)
+				if known, err := readManifest(m, "/data"); err != nil || len(known) > 0 || m.on("/data") != few {
+					t.Errorf("operation %d: the manifest has %v (%v); problems: %v", at, known, err, m.set.Problems())
+				}
+			})
+		}
 	}
 }
 

@@ -25,9 +25,9 @@ type Config struct {
 	Add    []string // used in addition to those of the manifest
 	Retire []string // emptied and forgotten; overrides Add
 	// Reserve is the free space of the primary disk below which the others' does not count, so that writers stop
-	// before the metadata has no room.
+	// before the metadata runs out of space.
 	Reserve int64
-	// Rescue opens disks wherever they lie, without testing them. FS must keep changes from them.
+	// Rescue opens disks at any path, without testing them. FS must not write to them.
 	Rescue bool
 	FS     disk.FS
 	Log    *slog.Logger

@@ -27,15 +27,15 @@ func (s *Set) Run(ctx context.Context, r Repairer) error {
 	var wg sync.WaitGroup
 	for _, m := range s.members[1:] {
 		wg.Go(func() { s.watch(ctx, m) })
-		wg.Go(func() { s.tend(ctx, m, r) })
+		wg.Go(func() { s.supervise(ctx, m, r) })
 	}
 	<-ctx.Done()
 	wg.Wait()
 	return nil
 }
 
-// tend retires a disk if that was asked for, and has its blocks replaced if it fails.
-func (s *Set) tend(ctx context.Context, m *member, r Repairer) {
+// supervise retires a disk if that was asked for, and has its blocks replaced if it fails.
+func (s *Set) supervise(ctx context.Context, m *member, r Repairer) {
 	copied := map[segment.Name]bool{}
 	for m.retiring && m.working() {
 		err := s.drain(ctx, m, copied)
@@ -78,12 +78,12 @@ func (s *Set) stays(name segment.Name) bool {
 
 // drain copies a disk's blocks to the others. Each is put at least once, which verifies an existing copy.
 func (s *Set) drain(ctx context.Context, m *member, copied map[segment.Name]bool) error {
-	if err := s.roomToMove(); err != nil && m.stalled.Load() != nil && m.store.Stats().Blocks > 0 {
+	if err := s.checkSpace(); err != nil && m.stalled.Load() != nil && m.store.Stats().Blocks > 0 {
 		return err // without listing all blocks again
 	}
 	names := slices.DeleteFunc(m.store.Names(), func(n segment.Name) bool { return copied[n] && s.stays(n) })
 	for batch := range slices.Chunk(names, movers) {
-		if err := errors.Join(ctx.Err(), s.roomToMove()); err != nil {
+		if err := errors.Join(ctx.Err(), s.checkSpace()); err != nil {
 			return err
 		}
 		failed := make([]error, len(batch))
@@ -103,8 +103,8 @@ func (s *Set) drain(ctx context.Context, m *member, copied map[segment.Name]bool
 	return nil
 }
 
-// roomToMove fails unless a batch would leave writers more than the reserve.
-func (s *Set) roomToMove() error {
+// checkSpace fails unless a batch would leave writers more than the reserve.
+func (s *Set) checkSpace() error {
 	free, err := s.Free()
 	if err == nil && free < 2*s.cfg.Reserve+movers*segment.MaxData {
 		return errors.New("the node's other disks are full")
