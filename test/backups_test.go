@@ -114,9 +114,9 @@ func TestBackups(t *testing.T) {
 	sh("n1", "head -c 2M /dev/urandom > /unum/u/big && UNUM volume snapshot u big && rm /unum/u/big && UNUM volume set u --quota 1MiB")
 	refused("UNUM volume restore u /unum/u/.snapshot/big", "the quota is 1MiB")
 	sh("n2", "test -f /unum/u/new")
-	if got := sh("n1", "UNUM volume list"); strings.Count(got, " 1 loss\n") != 5 {
-		t.Errorf("on two nodes each volume bears one loss:\n%s", got)
-	}
+	until(t, "on two nodes each volume survives one loss", time.Minute, func() bool {
+		return strings.Count(sh("n1", "UNUM volume list"), " 1 loss\n") == 5
+	})
 
 	// Who reads it goes away: no snapshot is left.
 	sh("n1", "UNUM volume send w 2>/dev/null | head -c 10 > /dev/null; test $(ls /unum/w/.snapshot | wc -l) = 2") // one and two

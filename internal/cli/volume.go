@@ -13,12 +13,14 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cluster/voters"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/view"
+	"github.com/unum-os/unum/internal/store/erasure"
 )
 
 // volumeTimeout bounds the making and deleting of a volume: longer than the daemon's
@@ -50,8 +52,10 @@ or delete was interrupted; repeat that command to finish it.
 
 BEARS is how many machines can be permanently lost at once without losing a file. It is the number
 of copies minus one. A majority of the metadata replicas must also survive, which limits it to
-one, or to two with five or more storage nodes. While storage nodes are dead, BEARS also shows how
-many more can safely be lost now. A dead node counts until it returns or is removed.
+one, or to two with five or more storage nodes. If fewer can safely be lost at the moment, BEARS
+adds that number, as in "2 losses, 1 now". A dead node counts as lost until it returns or is removed.
+So does the content of a node that still lacks blocks of any volume, as after a disk failure or a
+change of layout.
 
 For an erasure-coded volume, COPIES shows K+M and the progress of its conversion, and BEARS is at
 most M.`,
@@ -61,9 +65,9 @@ most M.`,
 				if err != nil {
 					return err
 				}
-				storing, dead := 0, 0
+				var nodes storageNodes
 				if !asJSON {
-					if storing, dead, err = storingMembers(ctx, c); err != nil {
+					if nodes, err = countStorageNodes(ctx, c); err != nil {
 						return err
 					}
 				}
@@ -85,7 +89,7 @@ most M.`,
 					if j.Quota > 0 {
 						quota = units.Bytes(j.Quota)
 					}
-					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, redundancy(j), yes[j.Compressed], j.Semantics, yes[j.Offline], losses(worthCopies(j, storing), storing, dead))
+					fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", j.ID, j.Name, j.State, mount, j.Group, leader, j.Files, units.Bytes(j.Bytes), quota, redundancy(j), yes[j.Compressed], j.Semantics, yes[j.Offline], losses(worthCopies(j, nodes.rows), nodes))
 				}
 				if asJSON {
 					return printJSON(list)
@@ -98,29 +102,39 @@ most M.`,
 	return cmd
 }
 
-// storingMembers returns how many members keep files, and how many of them are dead.
-func storingMembers(ctx context.Context, c *api.Client) (n, dead int, err error) {
+// storageNodes counts the members that store content.
+type storageNodes struct {
+	all, dead int
+	behind    int // alive, but lacking blocks
+	rows      int // how many can hold shards of the same block
+}
+
+func countStorageNodes(ctx context.Context, c *api.Client) (n storageNodes, err error) {
 	st, err := c.Node.Status(ctx, &api.StatusRequest{})
+	rows := map[byte]bool{}
 	for _, m := range st.GetMembers() {
 		if m.Role == "store" && m.State == "member" && !m.Guest {
-			if n++; !m.Alive {
-				dead++
+			rows[erasure.Row(ids.Node(m.Id))] = true
+			if n.all++; !m.Alive {
+				n.dead++
+			} else if m.Behind {
+				n.behind++
 			}
 		}
 	}
-	return n, dead, err
+	n.rows = len(rows)
+	return n, err
 }
 
-// losses says how many machines may be lost at once, of so many that store, with so many copies;
-// and how many are left of that when some are dead.
-func losses(copies, storing, dead int) string {
-	n := min(copies-1, voters.Bears(storing))
+// losses is the column BEARS for a number of copies.
+func losses(copies int, nodes storageNodes) string {
+	n := min(copies-1, voters.Bears(nodes.all))
 	if n < 1 {
 		return "no loss"
 	}
 	text := many(n, "loss", "losses")
-	if dead > 0 {
-		text += fmt.Sprintf(", %d now", max(n-dead, 0))
+	if now := min(n, copies-1-nodes.behind) - nodes.dead; now < n {
+		text += fmt.Sprintf(", %d now", max(now, 0))
 	}
 	return text
 }

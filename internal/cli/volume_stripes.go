@@ -33,12 +33,12 @@ func redundancy(v view.VolumeJSON) string {
 	return fmt.Sprintf("%d+%d", v.EC.Data, v.EC.Parity)
 }
 
-// worthCopies returns the number of copies that survive as many losses as the volume does on so many nodes.
-func worthCopies(v view.VolumeJSON, storing int) int {
+// worthCopies returns the number of copies that survive as many losses as the volume does, given the possible holders.
+func worthCopies(v view.VolumeJSON, holders int) int {
 	if v.EC == nil {
 		return int(v.Copies)
 	}
-	return min(int(v.EC.Parity), storing-int(v.EC.Data)) + 1
+	return min(int(v.EC.Parity), holders-int(v.EC.Data)) + 1
 }
 
 // sayStripes says what a request means for an erasure-coded volume. It fails if the daemon has ignored --ec.

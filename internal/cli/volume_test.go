@@ -61,7 +61,7 @@ func TestLosses(t *testing.T) {
 		copies, storing int
 		want            string
 	}{{0, 0, "no loss"}, {1, 5, "no loss"}, {3, 1, "no loss"}, {2, 2, "1 loss"}, {2, 5, "1 loss"}, {4, 4, "1 loss"}, {3, 5, "2 losses"}, {5, 9, "2 losses"}} {
-		if got := losses(c.copies, c.storing, 0); got != c.want {
+		if got := losses(c.copies, storageNodes{all: c.storing}); got != c.want {
 			t.Errorf("%d copies on %d nodes: %s, want %s", c.copies, c.storing, got, c.want)
 		}
 	}
@@ -82,8 +82,34 @@ func TestLossesNow(t *testing.T) {
 		t.Errorf("%s%s", out, said)
 	}
 	for dead, want := range []string{"2 losses", "2 losses, 1 now", "2 losses, 0 now", "2 losses, 0 now"} {
-		if got := losses(3, 7, dead); got != want {
+		if got := losses(3, storageNodes{all: 7, dead: dead}); got != want {
 			t.Errorf("%d dead: %s, want %s", dead, got, want)
+		}
+	}
+}
+
+// sixNodes is a daemon with a 4+2 volume, five healthy nodes and a given one.
+type sixNodes struct {
+	pair
+	last *api.Member
+}
+
+func (s sixNodes) Status(context.Context, *api.StatusRequest) (*api.StatusResponse, error) {
+	members := []*api.Member{{Id: 1}, {Id: 2}, {Id: 3}, {Id: 4}, {Id: 5}, s.last}
+	for _, m := range members {
+		m.Role, m.State, m.Alive = "store", "member", true
+	}
+	return &api.StatusResponse{Members: members}, nil
+}
+
+func (sixNodes) List(context.Context, *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
+	return &api.ListVolumesResponse{Volumes: []*api.Volume{{Copies: 3, Stripes: &api.Stripes{Data: 4, Parity: 2}}}}, nil
+}
+
+func TestLossesOfStripes(t *testing.T) {
+	for want, last := range map[string]*api.Member{"2 losses": {Id: 6}, "2 losses, 1 now": {Id: 6, Behind: true}, "1 loss": {Id: 257}} {
+		if out, said, _ := answered(t, sixNodes{last: last}, "volume list"); !strings.HasSuffix(out, " "+want+"\n") {
+			t.Errorf("%s%swant %s", out, said, want)
 		}
 	}
 }

@@ -1892,6 +1892,7 @@ type Member struct {
 	Drained       bool                   `protobuf:"varint,15,opt,name=drained,proto3" json:"drained,omitempty"`   // it takes no jobs
 	Reserved      bool                   `protobuf:"varint,16,opt,name=reserved,proto3" json:"reserved,omitempty"` // for its owner, by the setting lend
 	Power         string                 `protobuf:"bytes,17,opt,name=power,proto3" json:"power,omitempty"`        // draining, asleep or waking; empty if it is awake
+	Behind        bool                   `protobuf:"varint,18,opt,name=behind,proto3" json:"behind,omitempty"`     // it is alive, but may lack copies or shards that it should hold
 	Version       string                 `protobuf:"bytes,13,opt,name=version,proto3" json:"version,omitempty"`    // of the program that it runs; "older" or "newer" if that and the asked node's do not speak with each other
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2037,6 +2038,13 @@ func (x *Member) GetPower() string {
 		return x.Power
 	}
 	return ""
+}
+
+func (x *Member) GetBehind() bool {
+	if x != nil {
+		return x.Behind
+	}
+	return false
 }
 
 func (x *Member) GetVersion() string {
@@ -7123,6 +7131,7 @@ type CheckedVolume struct {
 	Copies        uint64                 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"` // of their content that were found
 	Coming        uint64                 `protobuf:"varint,4,opt,name=coming,proto3" json:"coming,omitempty"` // that nodes are fetching
 	More          uint64                 `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`     // files with faults that are not listed, for there are too many
+	Shards        uint64                 `protobuf:"varint,6,opt,name=shards,proto3" json:"shards,omitempty"` // of erasure-coded content that were found
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7188,6 +7197,13 @@ func (x *CheckedVolume) GetComing() uint64 {
 func (x *CheckedVolume) GetMore() uint64 {
 	if x != nil {
 		return x.More
+	}
+	return 0
+}
+
+func (x *CheckedVolume) GetShards() uint64 {
+	if x != nil {
+		return x.Shards
 	}
 	return 0
 }
@@ -12766,7 +12782,7 @@ const file_unum_proto_rawDesc = "" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
 	"\asubject\x18\x03 \x01(\tR\asubject\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x12\x16\n" +
-	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x9a\x04\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\xb2\x04\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\x12\x12\n" +
@@ -12785,7 +12801,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x05guest\x18\x0e \x01(\bR\x05guest\x12\x18\n" +
 	"\adrained\x18\x0f \x01(\bR\adrained\x12\x1a\n" +
 	"\breserved\x18\x10 \x01(\bR\breserved\x12\x14\n" +
-	"\x05power\x18\x11 \x01(\tR\x05power\x12\x18\n" +
+	"\x05power\x18\x11 \x01(\tR\x05power\x12\x16\n" +
+	"\x06behind\x18\x12 \x01(\bR\x06behind\x12\x18\n" +
 	"\aversion\x18\r \x01(\tR\aversion\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -13172,13 +13189,14 @@ const file_unum_proto_rawDesc = "" +
 	"\x06remedy\x18\x06 \x01(\tR\x06remedy\x12\x14\n" +
 	"\x05state\x18\a \x01(\tR\x05state\x12\x12\n" +
 	"\x04lost\x18\b \x01(\x04R\x04lost\x12\x1a\n" +
-	"\bharmless\x18\t \x01(\bR\bharmless\"}\n" +
+	"\bharmless\x18\t \x01(\bR\bharmless\"\x95\x01\n" +
 	"\rCheckedVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05files\x18\x02 \x01(\x04R\x05files\x12\x16\n" +
 	"\x06copies\x18\x03 \x01(\x04R\x06copies\x12\x16\n" +
 	"\x06coming\x18\x04 \x01(\x04R\x06coming\x12\x12\n" +
-	"\x04more\x18\x05 \x01(\x04R\x04more\"\r\n" +
+	"\x04more\x18\x05 \x01(\x04R\x04more\x12\x16\n" +
+	"\x06shards\x18\x06 \x01(\x04R\x06shards\"\r\n" +
 	"\vRoomRequest\"\xdd\x01\n" +
 	"\fRoomResponse\x12#\n" +
 	"\x05disks\x18\x01 \x03(\v2\r.unum.v1.DiskR\x05disks\x12-\n" +

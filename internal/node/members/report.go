@@ -100,6 +100,7 @@ type Report struct {
 	Build    string        `cbor:"15,keyasint,omitempty" json:"build"` // what program it runs
 
 	Placement uint64 `cbor:"16,keyasint,omitempty" json:"-"` // placed.sum, by which Whole is meant
+	Behind    bool   `cbor:"18,keyasint,omitempty" json:"-"` // it may lack pieces other than those just written
 
 	Restore *block.Restore `cbor:"17,keyasint,omitempty" json:"restore,omitempty"` // nil: it lacks no copies, and has not for long
 }

@@ -39,7 +39,7 @@ func (mo *Monitor) Report() members.Report {
 			Voters: st.Voters, Learners: st.Learners, Joint: st.Joint})
 	}
 	if mo.cfg.Role == state.RoleStore {
-		s.Placement = mo.cfg.Layout.Current().Sum
+		s.Placement, s.Behind = mo.cfg.Layout.Current().Sum, mo.cfg.Blocks.Behind()
 		s.Session, s.Missing, s.Whole, s.Jobs = mo.cfg.Files.Ready(), mo.cfg.Blocks.Missing(), mo.cfg.Blocks.Whole(), len(mo.cfg.Manager.Jobs())
 		if r := mo.cfg.Blocks.Restoring(); r != (block.Restore{}) {
 			s.Restore, s.Missing = &r, max(s.Missing, int(r.Blocks))
@@ -127,6 +127,10 @@ func (mo *Monitor) addReport(ctx context.Context, p *api.Member) {
 	var s members.Report
 	if _, err := mo.cfg.RPC.Call(ctx, ids.Node(p.Id), members.MethodReport, struct{}{}, nil, &s); err == nil {
 		p.Self, p.Version = reportToAPI(&s), api.Text(s.Build)
+	}
+	if p.Role == state.RoleStore.String() && !p.Guest {
+		p.Behind = p.Self == nil || s.Behind ||
+			mo.cfg.Role == state.RoleStore && (mo.cfg.Layout.Outdated() || s.Placement != mo.cfg.Layout.Current().Sum)
 	}
 }
 

@@ -160,7 +160,7 @@ func (sv *Service) ask(ctx context.Context, m state.Member, place *catalog.Place
 	if _, err := sv.cfg.RPC.Call(ctx, m.ID, methodReport, nil, nil, &r); err != nil {
 		return err
 	}
-	n.Behind = (r.Behind || r.Placement != place.Sum) && slices.Contains(place.Map.Keepers(), m.ID)
+	n.Behind = (r.Behind || r.Placement != place.Sum || sv.cfg.Layout.Outdated()) && slices.Contains(place.Map.Keepers(), m.ID)
 	n.Lost, n.Disks, n.LargestDiskBytes, n.RepairSpeed = r.Lost, r.Disks, r.LargestDisk, r.Repair.speed()
 	return nil
 }

@@ -66,6 +66,18 @@ func (ly *Layout) Current() *catalog.Placement {
 // Map returns the map of the current placement.
 func (ly *Layout) Map() *placement.Map { return ly.Current().Map }
 
+// Outdated reports whether the placement has yet to follow a volume's settings or a node's removal. Until then,
+// the nodes do not know which blocks they lack.
+func (ly *Layout) Outdated() bool {
+	place, known := ly.Map(), ly.cfg.Catalog.Known()
+	for _, v := range ly.cfg.Catalog.AllVolumes() {
+		if place.Layout(v.ID) != ly.cfg.Catalog.Settings(v.ID).EC || place.Copies(v.ID) < ly.Copies(v.ID) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(place.Keepers(), func(n ids.Node) bool { return !known[n].State.Belongs() })
+}
+
 // Keepers lists the nodes that keep the blocks after this one has left.
 func (ly *Layout) Keepers(voters []ids.Node) []ids.Node {
 	p := ly.cfg.Catalog.Placement()
