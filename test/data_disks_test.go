@@ -21,13 +21,19 @@ const (
 	upWithDisks    = "UNUM up -d --config '' --log-file /run/unum.log "
 )
 
-// TestDataDiskFails: a file system shuts down under a node, which keeps serving and fetches the lost blocks.
-func TestDataDiskFails(t *testing.T) {
+// TestDataDiskFailsThenStripes shares one cluster, whose placement cannot change during its first seconds anyway.
+func TestDataDiskFailsThenStripes(t *testing.T) {
 	t.Parallel()
-	c := up(t, 2, "--witness", "--extra-disks", "1")
+	c := up(t, 3, "--witness", "--extra-disks", "1")
+	t.Run("disk", func(t *testing.T) { dataDiskFails(t, c.in(t)) })
+	t.Run("stripes", func(t *testing.T) { stripeCommands(t, c.in(t)) })
+}
+
+// dataDiskFails: a file system shuts down under a node, which keeps serving and fetches the lost blocks.
+func dataDiskFails(t *testing.T, c *cluster) {
 	c.must("n2", writeOverDisks+" && ls /run/disks/1/unum/blocks/*.seg")
 	c.lab("fail-disk", "n2", "1")
-	for _, n := range []string{"n1", "n2", "n3"} {
+	for _, n := range []string{"n1", "n2", "n4"} {
 		awaitOutput(c, n, "UNUM status", "disk /run/disks/1 of n2 (n2) has failed")
 	}
 	// No read or fsck may prompt the repair. The files are random, so they do not compress.

@@ -11,10 +11,9 @@ import (
 	"github.com/unum-os/unum/internal/job/view"
 )
 
-// TestStripes uses erasure coding from the command line. The packages node and block test reads from shards.
-func TestStripes(t *testing.T) {
-	t.Parallel()
-	c := up(t, 3)
+// stripeCommands uses erasure coding from the command line, on three storage nodes. The packages node and block
+// test reads from shards.
+func stripeCommands(t *testing.T, c *cluster) {
 	refused := func(command, want string) {
 		t.Helper()
 		if out, code := c.sh("n1", "UNUM "+command+" 2>&1"); code == 0 || !strings.Contains(out, want) {
@@ -30,12 +29,15 @@ func TestStripes(t *testing.T) {
 	c.must("n1", "UNUM volume set root --ec 2+1")
 	refused("leave", "2+1 needs 3 storage nodes, but the cluster has 2")
 	until(t, "the volume is converted", 3*time.Minute, func() bool { return c.converted("n1") })
-	for command, want := range map[string]string{"df": " 2+1 ", "du --json /unum/f": "3145728", "volume list": "1 loss", "reliability": "2+1"} {
+	for command, want := range map[string]string{"df": " 2+1 ", "du --json /unum/f": "3145728", "reliability": "2+1"} {
 		if out := c.must("n1", "UNUM "+command); !strings.Contains(out, want) {
 			t.Errorf("%s lacks %q:\n%s", command, want, out)
 		}
 	}
-	c.must("n3", "cd /unum && sha256sum -c sums && UNUM fsck --read")
+	awaitOutput(c, "n1", "UNUM volume list", " 1 loss\n")
+	if out := c.must("n3", "cd /unum && sha256sum -c sums && UNUM fsck --read"); !strings.Contains(out, " shards\n") {
+		t.Errorf("fsck counts no shards:\n%s", out)
+	}
 	if out := c.must("n1", "UNUM volume set root --ec none --json"); strings.Contains(out, `"ec"`) {
 		t.Errorf("after --ec none: %s", out)
 	}
@@ -51,6 +53,47 @@ func (c *cluster) diskUse(node string) (room view.RoomJSON) {
 func (c *cluster) converted(node string) bool {
 	ec := c.diskUse(node).Volumes[0].EC
 	return ec != nil && ec.Converted == 100
+}
+
+// TestStripesWithOtherFeatures uses quotas, snapshots, backups, a client and unum recover when only shards are left.
+func TestStripesWithOtherFeatures(t *testing.T) {
+	if !torture() {
+		t.Skip("a long run: with UNUM_TORTURE=1")
+	}
+	t.Parallel()
+	c, laptop := upWithClient(t, 5)
+	dir := "T=" + t.TempDir() + "; cd /unum; "
+	// Each step reads files of its own, which no cache has. Their writer, n1, does not survive.
+	c.must("n1", dir+`for v in sent quota weak; do UNUM volume create $v || exit; done; UNUM volume set sent --compress &&
+for f in ana/healthy ana/degraded kept old sent/a quota/f weak/f; do head -c 3M /dev/urandom > $T/${f##*/} && cp $T/${f##*/} $f && sync $f || exit; done &&
+chown 1000 ana/* && UNUM volume snapshot root s && rm old && UNUM volume snapshot sent one &&
+seq 500000 > sent/b && UNUM volume snapshot sent two && UNUM fsck`)
+	c.must("n1", "UNUM volume set root --ec 2+3 && UNUM volume set sent --ec 2+3 && UNUM volume set quota --ec 2+3 --quota 8MiB && UNUM volume set weak --ec 3+2")
+	until(t, "only shards are left", 5*time.Minute, func() bool {
+		out := c.must("n1", "sleep 1; UNUM fsck") // which must find no fault at any stage
+		return strings.Count(out, " shards\n") == 4 && !strings.Contains(out, " cop")
+	})
+
+	// The quota counts the files' 3 MiB, not their 7.5 MiB of shards.
+	c.must("n2", "cd /unum/quota && head -c 4M /dev/urandom > fits && sync fits")
+	c.prints("n2", "cd /unum/quota && head -c 4M /dev/urandom 2>&1 > over | grep -c 'No space'; rm fits over", "1")
+	c.must(laptop, dir+"cmp ana/healthy $T/healthy && for f in ana/healthy $T/healthy; do printf x | dd of=$f bs=1 seek=999 conv=notrunc,fsync || exit; done")
+	c.must("n3", dir+"cmp ana/healthy $T/healthy")
+
+	c.lab("kill", "n1", "n2")
+	awaitOutput(c, "n4", "UNUM volume list | grep weak", "2 losses, 0 now")
+	c.must(laptop, dir+"cmp ana/degraded $T/degraded")
+	c.must("n3", dir+`UNUM volume send sent --snapshot one > $T/1 && UNUM volume send sent --snapshot two --since one > $T/2 &&
+UNUM volume receive found < $T/1 && UNUM volume receive found < $T/2 && cmp found/a $T/a && seq 500000 | cmp - found/b`)
+
+	c.lab("kill", "n3")
+	out, said, code := c.unum(2*time.Minute, "lab", "exec", "--name", c.name, "n4", "--", c.bin, "recover", "--yes", "n1", "n2", "n3")
+	if code != 4 || out != "/unum/weak/f\n" {
+		t.Fatalf("recover: exit code %d, listed %q\n%s", code, out, said)
+	}
+	c.must("n5", dir+"cmp kept $T/kept && cmp .snapshot/s/old $T/old && ! cat weak/f > /dev/null && rm weak/f")
+	c.must("n4", "UNUM volume set root --ec none")
+	awaitOutput(c, "n4", "UNUM fsck --read root > /run/out && ! grep fetched /run/out && cat /run/out", "copies of blocks")
 }
 
 // TestStripesWiped wipes two of six nodes with 4+2 while all write, three times, until none of the first six is left.
@@ -89,7 +132,7 @@ func TestStripesWiped(t *testing.T) {
 		for _, l := range ledgers {
 			l.more(t, what, 5)
 		}
-		// These blocks are young when their writer dies, and are converted during a later round.
+		// These blocks are still replicated when their writer dies.
 		c.must(dead[0], fmt.Sprintf("cd /unum && f=new%d && head -c 8M /dev/urandom > $f && sha256sum $f >> sums && sync $f sums", round))
 		c.lab("wipe", dead...)
 		for _, n := range dead {
@@ -112,6 +155,7 @@ func TestStripesWiped(t *testing.T) {
 		if out, _ := c.sh(on, "UNUM status"); !strings.Contains(out, "4+2 needs 6 storage nodes") {
 			t.Errorf("%s: the status does not warn:\n%s", what, out)
 		}
+		awaitOutput(c, on, "UNUM volume list", " no loss\n")
 		c.lab("start", dead...)
 		c.healthyOn(t, what, nodes...)
 		for _, n := range dead {
@@ -124,6 +168,7 @@ func TestStripesWiped(t *testing.T) {
 			out, code := c.sh(on, "UNUM fsck")
 			return code == 0 && !strings.Contains(out, "being fetched")
 		})
+		awaitOutput(c, on, "UNUM volume list", " 2 losses\n")
 	}
 	verify("at the end", "n6")
 	c.must("n6", "UNUM fsck --read")

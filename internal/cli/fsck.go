@@ -26,10 +26,11 @@ type fsckJSON struct {
 
 type fsckVolume struct {
 	Name   string `json:"name"`
-	Files  uint64 `json:"files"`  // and directories
-	Copies uint64 `json:"copies"` // of their content that were found
-	Coming uint64 `json:"coming"` // that nodes are fetching
-	More   uint64 `json:"more"`   // faults that are not listed
+	Files  uint64 `json:"files"`            // and directories
+	Copies uint64 `json:"copies"`           // of their content that were found
+	Shards uint64 `json:"shards,omitempty"` // likewise
+	Coming uint64 `json:"coming"`           // that nodes are fetching
+	More   uint64 `json:"more"`             // faults that are not listed
 }
 
 type fsckFault struct {
@@ -55,7 +56,8 @@ with its file and a remedy. Data that is being written or copied is not reported
 
 By default the command only asks whether each copy exists. --read reads every copy and the
 metadata of snapshots, which can take a long time. As with any read, a damaged copy is replaced.
---repair makes nodes fetch the copies that they lack.
+--repair makes nodes fetch the copies that they lack. The same applies to the shards of an
+erasure-coded volume, where --read also decodes each block and compares every shard with it.
 
 The exit code is 0 if nothing is wrong. Otherwise it is the sum of 1 if something was repaired,
 4 if problems remain, and 8 if a node did not answer.`,
@@ -92,7 +94,7 @@ The exit code is 0 if nothing is wrong. Otherwise it is the sum of 1 if somethin
 							}
 						}
 					case m.Volume != nil:
-						v := fsckVolume{m.Volume.Name, m.Volume.Files, m.Volume.Copies, m.Volume.Coming, m.Volume.More}
+						v := fsckVolume{m.Volume.Name, m.Volume.Files, m.Volume.Copies, m.Volume.Shards, m.Volume.Coming, m.Volume.More}
 						if v.More > 0 {
 							exit |= fsckCodes["left"]
 						}
@@ -134,8 +136,11 @@ The exit code is 0 if nothing is wrong. Otherwise it is the sum of 1 if somethin
 // String is what people read when a volume is checked.
 func (v fsckVolume) String() string {
 	s := fmt.Sprintf("volume %s is checked: %s", v.Name, many(v.Files, "file or directory", "files and directories"))
-	if v.Copies > 0 || v.Coming > 0 { // small files lie with the names, and have no blocks
+	if v.Copies > 0 || v.Coming > 0 && v.Shards == 0 { // small files lie with the names, and have no blocks
 		s += ", " + many(v.Copies, "copy of a block", "copies of blocks")
+	}
+	if v.Shards > 0 {
+		s += ", " + many(v.Shards, "shard", "shards")
 	}
 	if v.Coming > 0 {
 		s += fmt.Sprintf("; %d more are being fetched", v.Coming)

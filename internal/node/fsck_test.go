@@ -37,7 +37,7 @@ func (s *checkStream) Context() context.Context { return s.ctx }
 func (s *checkStream) Send(m *api.CheckResponse) error {
 	if m.Fault != nil {
 		s.faults = append(s.faults, m.Fault.State+": "+m.Fault.Text)
-		if spare := strings.Contains(m.Fault.Text, "no good copy of"); m.Fault.Harmless != spare {
+		if spare := strings.Contains(m.Fault.Text, " of its blocks; "); m.Fault.Harmless != spare {
 			return fmt.Errorf("harmless is %v for: %s", m.Fault.Harmless, m.Fault.Text)
 		}
 	}

@@ -4,6 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
+	"hash/crc32"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,11 +20,16 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/offline"
 	"github.com/unum-os/unum/internal/store/block"
 	"github.com/unum-os/unum/internal/store/erasure"
 )
+
+// skipSettling lets a new leader change the placement at once.
+func skipSettling(n *Node) { n.tracker.Started = n.tracker.Started.Add(-members.Settling) }
 
 // convertToStripes sets 2+1 on volumes, and waits until no node has a copy of their blocks.
 func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes ...ids.Volume) {
@@ -57,12 +65,17 @@ func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes 
 	}
 }
 
-// TestStripes loses one shard, and then too many, and exports the rest from two data directories.
+// TestStripes damages and loses one shard, and then too many. It exports the rest from two data directories.
 func TestStripes(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
-	n1, cfg := founded(t)
+	cfg := config(t)
+	if err := Found(cfg); err != nil {
+		t.Fatal(err)
+	}
+	n1, _ := start(t, cfg, skipSettling)
+	settled(t, n1, 1)
 	n2, cfg2, stop2 := join(t, ctx, n1, state.RoleStore)
 	n3, cfg3, stop3 := join(t, ctx, n1, state.RoleStore)
 	awaitVoters(t, n1, 1, 2, 3)
@@ -76,17 +89,41 @@ func TestStripes(t *testing.T) {
 	if got := runFsck(t, ctx, n1, &api.CheckRequest{Read: true}); got != "" {
 		t.Errorf("healthy stripes: %s", got)
 	}
+	finds := func(req *api.CheckRequest, state, text string) {
+		t.Helper()
+		if got, want := runFsck(t, ctx, n1, req), state+": "+filepath.Join(cfg.Mount, "lost")+": "+text; got != want {
+			t.Errorf("fsck says %q, want %q", got, want)
+		}
+	}
+	miscompute := func(n *Node) { // the shard keeps a valid checksum
+		b, err := n.fs.segments.Get(shard(n), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		b[100+n.id] ^= 1
+		binary.LittleEndian.PutUint32(b[4:], crc32.Checksum(b[8:], crc32.MakeTable(crc32.Castagnoli)))
+		n.fs.segments.Forget(shard(n))
+		if err := n.fs.segments.Put(shard(n), b); err != nil {
+			t.Fatal(err)
+		}
+	}
+	behind := func() bool { return slices.ContainsFunc(n1.monitor.Status(ctx).Members, (*api.Member).GetBehind) }
+	const tooFew = "200000 bytes of it are lost, starting at byte 0: too few good shards remain"
+	miscompute(n3)
+	finds(&api.CheckRequest{Read: true}, "mended", "n3 (host) had no good shard of 1 of its blocks; they have been repaired")
 	n2.fs.segments.Forget(shard(n2))
 	if got := runFsck(t, ctx, n1, &api.CheckRequest{Repair: true}); strings.Contains(got, "left:") {
 		t.Errorf("without one shard: %s", got)
 	}
-	testenv.Await(t, "the shard is rebuilt", func() bool { return n2.fs.segments.Has(shard(n2)) })
+	testenv.Await(t, "the shard is rebuilt", func() bool { return n2.fs.segments.Has(shard(n2)) && !behind() })
+	miscompute(n1)
+	miscompute(n3)
+	finds(&api.CheckRequest{Read: true}, "left", tooFew)
 	n1.fs.segments.Forget(shard(n1))
 	n3.fs.segments.Forget(shard(n3))
-	want := "left: " + filepath.Join(cfg.Mount, "lost") + ": 200000 bytes of it are lost"
-	if got := runFsck(t, ctx, n1, &api.CheckRequest{}); !strings.HasPrefix(got, want) || strings.Contains(got, "\n") {
-		t.Errorf("without two shards: %s", got)
-	}
+	n3.fs.blocks.Recheck() // as after a disk failure
+	finds(&api.CheckRequest{}, "left", tooFew)
+	testenv.Await(t, "the status shows that shards are missing", behind)
 	if got, err := n1.fs.blocks.Get(ctx, block.NameOf(n1.fs.key, []byte(kept))); err != nil || string(got) != kept {
 		t.Errorf("the other file: %v", err)
 	}
@@ -121,7 +158,7 @@ func TestReleasesConvertToStripes(t *testing.T) {
 			if err = cmp.Or(err, unpack(strings.TrimSuffix(list, ".txt")+".tar.gz", cfg.Dir)); err != nil {
 				t.Fatal(err)
 			}
-			n1, _ := start(t, cfg)
+			n1, _ := start(t, cfg, skipSettling)
 			testenv.Await(t, "the node has its new address", func() bool { return n1.fs.tree.Ready() && n1.catalog.Known()[n1.id].Addr == cfg.Addr })
 			n2, _, _ := join(t, ctx, n1, state.RoleStore)
 			n3, _, stop3 := join(t, ctx, n1, state.RoleStore)
@@ -141,5 +178,63 @@ func TestReleasesConvertToStripes(t *testing.T) {
 				t.Errorf("%v; %d blocks; the tree is\n%swant\n%s", err, blocks, strings.Join(got, ""), want)
 			}
 		})
+	}
+}
+
+// TestStripesCompaction overwrites half of each striped block. Compaction must read the rest from shards, and the
+// disks end with little more than the shards of the live data.
+func TestStripesCompaction(t *testing.T) {
+	if os.Getenv("UNUM_TORTURE") == "" {
+		t.Skip("waits for new blocks to become cold: with UNUM_TORTURE=1")
+	}
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	defer cancel()
+	ok := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	cfg := config(t)
+	cfg.fold = time.Second
+	ok(Found(cfg))
+	n1, _ := start(t, cfg, skipSettling)
+	settled(t, n1, 1)
+	n2, _, _ := join(t, ctx, n1, state.RoleStore)
+	n3, _, stop3 := join(t, ctx, n1, state.RoleStore)
+	awaitVoters(t, n1, 1, 2, 3)
+	nodes, writer := []*Node{n1, n2, n3}, n3.fs.tree
+	e, o, err := writer.Create(ctx, vfs.Request{}, ids.RootInode, "image", 0o644, 2)
+	ok(err)
+	const size = 32 << 20
+	ino, model, random := e.Attr.Ino, make([]byte, size), rand.NewChaCha8([32]byte{})
+	for _, length := range []int{ids.MaxBlock, ids.MaxBlock / 2} {
+		for off := 0; off < size; off += ids.MaxBlock {
+			random.Read(model[off : off+length])
+			_, err := writer.Write(ctx, vfs.Request{}, ino, o.Handle, uint64(off), model[off:off+length], vfs.WriteInfo{})
+			ok(err)
+			writer.Replied(vfs.OpWrite, ino)
+		}
+		ok(writer.Fsync(ctx, vfs.Request{}, ino, o.Handle, false))
+		convertToStripes(t, ctx, nodes, 0)
+	}
+	writer.Release(ino, o.Handle, 0, false)
+	if u, err := n1.replicas.Usage(n1.replicas.Root()); err != nil || u.Relocations == 0 {
+		t.Errorf("nothing was compacted: %v", err)
+	}
+	for _, n := range nodes {
+		testenv.Await(t, "the disk holds at most 1.3 times its shards", func() bool { return n.fs.segments.Stats().Disk <= size/2*13/10 })
+	}
+	if got := runFsck(t, ctx, n1, &api.CheckRequest{Read: true}); got != "" {
+		t.Error(got)
+	}
+	stop3()
+	got := make([]byte, size)
+	_, err = n2.fs.tree.Read(ctx, vfs.Request{}, ino, 0, 0, got)
+	ok(err)
+	n2.fs.tree.Replied(vfs.OpRead, ino)
+	if !bytes.Equal(got, model) {
+		t.Error("the image differs from what was written")
 	}
 }

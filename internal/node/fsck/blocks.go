@@ -29,34 +29,6 @@ const (
 	checkPatience = 30 * time.Second
 )
 
-// keepersOf returns the nodes that should have a piece of a volume's block. While a block of a striped volume is
-// replicated, the holders that keep no copy need not have their shards.
-func (ck *Checker) keepersOf(v ids.Volume, b ids.BlockName, replicated bool) []ids.Node {
-	place := ck.cfg.Layout.Map()
-	if !place.Striped(v) {
-		return place.Of(v, b)
-	}
-	return slices.DeleteFunc(slices.Clone(place.Stripe(v, b).Holders), func(n ids.Node) bool { return replicated && !place.Keeps(n, v, b) })
-}
-
-// answers are what nodes say of their pieces of a block.
-type answers struct {
-	by        map[ids.Node]block.Copy
-	decodable bool // there are enough shards
-	unsure    bool // they could not be counted
-}
-
-func (a answers) exists() bool { return a.decodable || a.replicated() }
-
-func (a answers) replicated() bool {
-	for _, s := range a.by {
-		if s.Exists() {
-			return true
-		}
-	}
-	return false
-}
-
 // suspect is a block of which something seems to be wrong.
 type suspect struct {
 	name  ids.BlockName
@@ -64,6 +36,8 @@ type suspect struct {
 	none  int                     // how often in a row nobody had it
 	lacks map[ids.Node]int        // how often in a row the node did not know that it lacks it
 	wrong map[ids.Node]block.Copy // what was found to be wrong for sure: Absent or Bad
+
+	decoded bool // its shards have been verified
 }
 
 // damagedFile is what is wrong with the content of a file.
@@ -73,6 +47,9 @@ type damagedFile struct {
 	unsure uint64           // that may be: on no node that answers
 	left   map[ids.Node]int // copies that are missing or damaged
 	mended map[ids.Node]int
+
+	striped    bool  // the affected pieces include shards
+	unverified error // why some shards were not verified
 }
 
 // fileID names a file of the present, or of what a snapshot keeps.
@@ -120,41 +97,53 @@ func (c *check) page(ctx context.Context, v state.Volume, page []meta.Use, files
 	}
 	var open []*suspect
 	for some := range slices.Chunk(names, max(step, 1)) {
-		got := c.ask(ctx, v.ID, some, func(b ids.BlockName) []ids.Node { return c.keepersOf(v.ID, b, false) }, c.read, false)
+		var batch []*suspect
+		for _, b := range some {
+			batch = append(batch, &suspect{name: b, uses: uses[b], lacks: map[ids.Node]int{}, wrong: map[ids.Node]block.Copy{}})
+		}
+		got := c.ask(ctx, block.Query{Volume: v.ID, Read: c.read}, some, c.designated(v.ID))
+		c.decode(ctx, batch, got)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		for _, b := range some {
-			d := &suspect{name: b, uses: uses[b], lacks: map[ids.Node]int{}, wrong: map[ids.Node]block.Copy{}}
-			doubtful := !got[b].exists()
-			keepers := c.keepersOf(v.ID, b, got[b].replicated())
-			for p, s := range got[b].by {
-				if !s.Held() && s != block.Bad && !slices.Contains(keepers, p) {
-					continue
-				}
-				switch s {
-				case block.There, block.Read, block.Shard:
-					done.Copies++
-				case block.Coming:
-					if got[b].exists() {
-						done.Coming++
-					}
-				case block.Bad:
-					d.wrong[p] = s
+		for _, d := range batch {
+			a := got[d.name]
+			done.Copies += uint64(a.copies)
+			done.Shards += uint64(a.shards)
+			d.noteDamage(a)
+			doubtful := !a.exists() || a.unsure != nil || len(d.wrong) > 0
+			for _, p := range a.expected {
+				switch s, answered := a.by[p]; {
+				case !answered || s.Exists():
+				case s != block.Coming:
 					doubtful = true
-				default:
-					doubtful = true
+				case a.exists() && d.wrong[p] != block.Bad:
+					done.Coming++
 				}
 			}
 			if doubtful {
 				open = append(open, d)
 			}
 		}
-		if err := c.doing("volume %s: copies found: %d", v.Name, done.Copies); err != nil {
+		if err := c.doing("volume %s: %s", v.Name, found(done)); err != nil {
 			return err
 		}
 	}
 	return c.recheck(ctx, v, open, files, done)
+}
+
+// found describes the progress of a volume's check.
+func found(done *api.CheckedVolume) string {
+	if done.Shards == 0 {
+		return fmt.Sprintf("copies found: %d", done.Copies)
+	}
+	return fmt.Sprintf("copies found: %d, shards found: %d", done.Copies, done.Shards)
+}
+
+func (d *suspect) noteDamage(a answers) {
+	for _, p := range a.damaged {
+		d.wrong[p] = block.Bad
+	}
 }
 
 // recheck asks again for what seems to be wrong, until it is certain: of a volume in use blocks are on their
@@ -162,7 +151,7 @@ func (c *check) page(ctx context.Context, v state.Volume, page []meta.Use, files
 func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, files map[fileID]*damagedFile, done *api.CheckedVolume) error {
 	last := time.Now() // when something came
 	for len(open) > 0 {
-		if err := c.doing("volume %s: copies found: %d, blocks being rechecked: %d", v.Name, done.Copies, len(open)); err != nil {
+		if err := c.doing("volume %s: %s, blocks being rechecked: %d", v.Name, found(done), len(open)); err != nil {
 			return err
 		}
 		clock.Sleep(ctx, checkPause)
@@ -174,11 +163,11 @@ func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, fi
 				absent = append(absent, d.name)
 			}
 		}
-		keepers := func(b ids.BlockName) []ids.Node { return c.keepersOf(v.ID, b, false) }
 		if len(absent) > 0 {
-			c.ask(ctx, v.ID, absent, keepers, false, true)
+			c.ask(ctx, block.Query{Volume: v.ID, Bring: true}, absent, c.designated(v.ID))
 		}
-		got := c.ask(ctx, v.ID, names, func(ids.BlockName) []ids.Node { return c.cfg.Catalog.Holders() }, false, false)
+		got := c.ask(ctx, block.Query{Volume: v.ID}, names, func(ids.BlockName) []ids.Node { return c.cfg.Catalog.Holders() })
+		c.decode(ctx, open, got)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
@@ -207,7 +196,7 @@ func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, fi
 			if len(d.uses) == 0 {
 				continue
 			}
-			if d.judge(got[d.name], c.keepersOf(v.ID, d.name, got[d.name].replicated()), c.repair, time.Since(last) > checkPatience) {
+			if d.judge(got[d.name], c.repair, time.Since(last) > checkPatience) {
 				still = append(still, d)
 				continue
 			}
@@ -220,20 +209,21 @@ func (c *check) recheck(ctx context.Context, v state.Volume, open []*suspect, fi
 }
 
 // judge takes the nodes' latest answers, and reports whether to ask again. late means that no copy has arrived for long.
-func (d *suspect) judge(now answers, keepers []ids.Node, repair, late bool) (again bool) {
-	if !now.exists() {
+func (d *suspect) judge(now answers, repair, late bool) (again bool) {
+	d.noteDamage(now)
+	if !now.exists() || now.unsure != nil {
 		d.none++
 		return d.none < checkSure
 	}
 	d.none = 0
-	for _, p := range keepers {
+	for _, p := range now.expected {
 		s, answered := now.by[p]
 		if s != block.Absent {
 			d.lacks[p] = 0
 		}
 		_, wrong := d.wrong[p]
 		switch {
-		case !answered || s.Held():
+		case !answered || s.Exists():
 		case s == block.Absent && d.lacks[p] < checkSure:
 			d.lacks[p]++
 			again = true
@@ -249,7 +239,7 @@ func (d *suspect) judge(now answers, keepers []ids.Node, repair, late bool) (aga
 
 // note enters what is wrong with a block at the files that need it.
 func (c *check) note(d *suspect, now answers, files map[fileID]*damagedFile, done *api.CheckedVolume) {
-	if now.exists() && len(d.wrong) == 0 {
+	if now.exists() && now.unsure == nil && len(d.wrong) == 0 {
 		return
 	}
 	for _, u := range d.uses {
@@ -263,8 +253,9 @@ func (c *check) note(d *suspect, now answers, files map[fileID]*damagedFile, don
 			f = &damagedFile{left: map[ids.Node]int{}, mended: map[ids.Node]int{}}
 			files[id] = f
 		}
+		f.striped = f.striped || now.striped
 		if !now.exists() {
-			if len(c.missed()) > 0 || now.unsure {
+			if len(c.missed()) > 0 || now.unsure != nil {
 				f.unsure += uint64(u.Len)
 				continue
 			}
@@ -274,8 +265,9 @@ func (c *check) note(d *suspect, now answers, files map[fileID]*damagedFile, don
 			f.bytes += uint64(u.Len)
 			continue
 		}
+		f.unverified = cmp.Or(f.unverified, now.unsure)
 		for p := range d.wrong {
-			if now.by[p].Held() {
+			if now.by[p].Exists() || !slices.Contains(now.expected, p) {
 				f.mended[p]++
 			} else {
 				f.left[p]++
@@ -286,48 +278,6 @@ func (c *check) note(d *suspect, now answers, files map[fileID]*damagedFile, don
 
 // askAgain is how often a node is asked that is alive and does not answer.
 const askAgain = 3
-
-// ask asks nodes for their copies of a volume's blocks, each for those of which whom names it.
-func (c *check) ask(ctx context.Context, v ids.Volume, names []ids.BlockName, whom func(ids.BlockName) []ids.Node, read, bring bool) map[ids.BlockName]answers {
-	out := map[ids.BlockName]answers{}
-	lists := map[ids.Node][]ids.BlockName{}
-	for _, b := range names {
-		out[b] = answers{by: map[ids.Node]block.Copy{}}
-		for _, p := range whom(b) {
-			if c.silent[p] == nil {
-				lists[p] = append(lists[p], b)
-			}
-		}
-	}
-	most := block.CheckAtOnce
-	if read {
-		most = block.ReadAtOnce
-	}
-	var mu sync.Mutex // over out
-	c.each(ctx, slices.Collect(maps.Keys(lists)), func(p ids.Node) error {
-		for some := range slices.Chunk(lists[p], most) {
-			got, err := c.cfg.Blocks.Check(ctx, p, v, some, read, bring)
-			if err != nil {
-				return err
-			}
-			mu.Lock()
-			for i, b := range some {
-				out[b].by[p] = got[i]
-			}
-			mu.Unlock()
-		}
-		return nil
-	})
-	// After the reading, which drops damaged shards. A replicated volume may still have shards of an earlier layout.
-	rest := slices.DeleteFunc(slices.Clone(names), func(b ids.BlockName) bool { return out[b].replicated() })
-	for some := range slices.Chunk(rest, block.CheckAtOnce) {
-		readable, err := c.cfg.Blocks.Readable(ctx, some)
-		for i, b := range some {
-			out[b] = answers{out[b].by, readable[i], err != nil}
-		}
-	}
-	return out
-}
 
 // current makes all storage nodes catch up with the volume's log.
 func (c *check) current(ctx context.Context, v ids.Volume) {
@@ -431,8 +381,15 @@ func (c *check) report(ctx context.Context, v state.Volume, files map[fileID]*da
 					Text: api.Text(who + ": " + fmt.Sprintf(format, args...)), Remedy: remedy, State: st, Harmless: lost == 0 && st != stateUnknown}})
 			}
 		}
+		piece, none, others := "copy", "no node has a good copy", "other nodes have good copies"
+		if f.striped {
+			piece, none, others = "shard", "too few good shards remain", "other nodes can restore them"
+		}
+		if f.unverified != nil {
+			say(stateUnknown, "unum status; then run unum fsck --read again", "some of its shards were not verified: %s", errs.Line(f.unverified))
+		}
 		if f.bytes > 0 {
-			say(stateLeft, "restore the file from a backup or a snapshot (unum volume snapshots), or remove it", "%d bytes of it are lost, starting at byte %d: no node has a good copy", f.bytes, f.first)
+			say(stateLeft, "restore the file from a backup or a snapshot (unum volume snapshots), or remove it", "%d bytes of it are lost, starting at byte %d: %s", f.bytes, f.first, none)
 		}
 		if f.unsure > 0 {
 			say(stateUnknown, "start the nodes that do not answer", "%d bytes of it are not on any reachable node", f.unsure)
@@ -442,10 +399,10 @@ func (c *check) report(ctx context.Context, v state.Volume, files map[fileID]*da
 			if c.repair {
 				remedy = "unum status on " + c.name(p) + " shows why the blocks are not being fetched; its disk may be full"
 			}
-			say(stateLeft, remedy, "%s has no good copy of %d of its blocks; other nodes have good copies", c.name(p), f.left[p])
+			say(stateLeft, remedy, "%s has no good %s of %d of its blocks; %s", c.name(p), piece, f.left[p], others)
 		}
 		for _, p := range slices.Sorted(maps.Keys(f.mended)) {
-			say(stateMended, "", "%s had no good copy of %d of its blocks; they have been repaired", c.name(p), f.mended[p])
+			say(stateMended, "", "%s had no good %s of %d of its blocks; they have been repaired", c.name(p), piece, f.mended[p])
 		}
 	}
 	return err

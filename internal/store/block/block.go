@@ -127,7 +127,7 @@ type times struct {
 	again   time.Duration // the same if others were to get some of it first
 	scrub   time.Duration // in which all blocks here are read once
 	cold    time.Duration // a block of a striped volume stays replicated after it was written
-	rescan  time.Duration // between scans for blocks to convert at least
+	rescan  time.Duration // between scans for blocks to convert; less just after a placement change
 }
 
 var defaultTimes = times{

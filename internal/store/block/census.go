@@ -12,7 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
-// methodPieces takes up to maxHas names. The answer begins with 1 if the node has room for conversions, or 0. For
+// methodPieces takes up to maxHas names. The answer begins with 1 if the node has space for conversions, or 0. For
 // each name follow the block's size (4 bytes, big endian), the number of pieces, and the form and row of each.
 const methodPieces = "block.pieces"
 
@@ -61,9 +61,9 @@ func (h holdings) complete(s placement.Stripe) bool {
 	return s.Spread && !slices.ContainsFunc(s.Holders, func(n ids.Node) bool { return !h.hasShard(s, n) })
 }
 
-// census asks the live nodes what they have of up to maxHas blocks. It also returns who has room for conversions.
-func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdings, roomy map[ids.Node]bool) {
-	all, roomy = make([]holdings, len(names)), map[ids.Node]bool{}
+// census asks the live nodes what they have of up to maxHas blocks. It also returns which nodes have space for conversions.
+func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdings, hasSpace map[ids.Node]bool) {
+	all, hasSpace = make([]holdings, len(names)), map[ids.Node]bool{}
 	likely := maxAsked + c.cfg.Placement().Widest()
 	for _, first := range []bool{true, false} { // the other nodes are asked only about what seems lost
 		ask := map[ids.Node][]int{}
@@ -81,10 +81,10 @@ func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdi
 		var mu sync.Mutex
 		for n, is := range ask {
 			wg.Go(func() {
-				got, room, err := c.piecesOn(ctx, n, pick(names, is))
+				got, space, err := c.piecesOn(ctx, n, pick(names, is))
 				mu.Lock()
 				defer mu.Unlock()
-				roomy[n] = room
+				hasSpace[n] = space
 				for k, i := range is {
 					if h := &all[i]; err != nil {
 						h.doubt = true
@@ -96,11 +96,11 @@ func (c *Client) census(ctx context.Context, names []ids.BlockName) (all []holdi
 		}
 		wg.Wait()
 	}
-	return all, roomy
+	return all, hasSpace
 }
 
 // Readable reports for up to CheckAtOnce blocks whether the live nodes have a copy or enough shards. It fails
-// with class Unavailable if the answer depends on a node that seems alive but is silent.
+// with class Unavailable if the answer depends on a node that seems alive but does not answer.
 func (c *Client) Readable(ctx context.Context, names []ids.BlockName) (readable []bool, err error) {
 	all, _ := c.census(ctx, names)
 	for i, h := range all {
@@ -111,7 +111,7 @@ func (c *Client) Readable(ctx context.Context, names []ids.BlockName) (readable 
 	return readable, err
 }
 
-func (c *Client) piecesOn(ctx context.Context, n ids.Node, names []ids.BlockName) (all []holdings, room bool, err error) {
+func (c *Client) piecesOn(ctx context.Context, n ids.Node, names []ids.BlockName) (all []holdings, space bool, err error) {
 	if n == c.cfg.Self {
 		return parsePieces(n, c.listPieces(names), len(names))
 	}
@@ -134,7 +134,7 @@ func (c *Client) servePieces(_ context.Context, _ ids.Node, _, data []byte) (any
 
 func (c *Client) listPieces(names []ids.BlockName) []byte {
 	b := []byte{0}
-	if c.room() > 0 {
+	if c.convertSpace() > 0 {
 		b[0] = 1
 	}
 	for _, name := range names {
@@ -147,9 +147,9 @@ func (c *Client) listPieces(names []ids.BlockName) []byte {
 	return b
 }
 
-func parsePieces(from ids.Node, b []byte, names int) (all []holdings, room bool, err error) {
+func parsePieces(from ids.Node, b []byte, names int) (all []holdings, space bool, err error) {
 	if len(b) > 0 {
-		room, b = b[0] == 1, b[1:]
+		space, b = b[0] == 1, b[1:]
 	}
 	for len(all) < names && len(b) >= 5 && len(b) >= 5+2*int(b[4]) {
 		h, end := holdings{size: binary.BigEndian.Uint32(b)}, 5+2*int(b[4])
@@ -161,7 +161,7 @@ func parsePieces(from ids.Node, b []byte, names int) (all []holdings, room bool,
 	if len(all) != names || len(b) > 0 {
 		return nil, false, errs.E(errs.Corrupt, "ask for pieces", from.String(), "the reply does not describe %d blocks", names)
 	}
-	return all, room, nil
+	return all, space, nil
 }
 
 func pick(names []ids.BlockName, indexes []int) []ids.BlockName {

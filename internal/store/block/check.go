@@ -7,9 +7,11 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/store/erasure"
+	"github.com/unum-os/unum/internal/store/segment"
 )
 
-// MethodCheck asks a storing node about its copies: checkMsg and names one after the other. The answer
+// MethodCheck asks a storing node about its copies: Query and names one after the other. The answer
 // has a Copy for each.
 const MethodCheck = "block.check"
 
@@ -24,19 +26,17 @@ const (
 	There   Copy = 3
 	Read    Copy = 4 // there, and it was read and is what its name says
 	Bad     Copy = 5 // there it was, and damaged: another is being fetched
-	Shard   Copy = 6 // no copy, but the shard that the node should hold
 )
 
 // Exists reports whether there is a copy, as far as is known.
 func (c Copy) Exists() bool { return c == There || c == Read }
 
-// Held reports whether the node has a copy or its shard.
-func (c Copy) Held() bool { return c.Exists() || c == Shard }
-
-type checkMsg struct {
+// Query says what Check asks of a node.
+type Query struct {
 	Read   bool       `cbor:"1,keyasint,omitempty"` // from the disk, and hold them against their names
 	Bring  bool       `cbor:"2,keyasint,omitempty"` // fetch those that are absent
 	Volume ids.Volume `cbor:"3,keyasint,omitempty"` // whose blocks they are
+	Shards bool       `cbor:"4,keyasint,omitempty"` // answer about the shards of its layout instead of the copies
 }
 
 const (
@@ -48,16 +48,15 @@ const (
 	checkTime = time.Minute
 )
 
-// Check asks a node, this one too, about its copies of some blocks of a volume. read has it read them, and bring
-// fetch those that it lacks without knowing.
-func (c *Client) Check(ctx context.Context, node ids.Node, v ids.Volume, names []ids.BlockName, read, bring bool) ([]Copy, error) {
+// Check asks a node, which may be this one, about its pieces of some blocks.
+func (c *Client) Check(ctx context.Context, node ids.Node, q Query, names []ids.BlockName) ([]Copy, error) {
 	limit := c.times.call
-	if read {
+	if q.Read {
 		limit = checkTime
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	b, err := c.cfg.RPC.Call(ctx, node, MethodCheck, checkMsg{read, bring, v}, joinNames(names), nil)
+	b, err := c.cfg.RPC.Call(ctx, node, MethodCheck, q, joinNames(names), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +71,7 @@ func (c *Client) Check(ctx context.Context, node ids.Node, v ids.Volume, names [
 }
 
 func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
-	var m checkMsg
+	var m Query
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
 	}
@@ -99,8 +98,8 @@ func (c *Client) serveCheck(ctx context.Context, _ ids.Node, req, data []byte) (
 	return nil, out, nil
 }
 
-// copyOf finds out about the pieces here. An error is that this cannot be: the store is closed.
-func (c *Client) copyOf(name ids.BlockName, m checkMsg) (Copy, error) {
+// copyOf answers a query about one block. It fails if the store cannot be read.
+func (c *Client) copyOf(name ids.BlockName, m Query) (Copy, error) {
 	there := There
 	if m.Read {
 		there = Read
@@ -112,15 +111,19 @@ func (c *Client) copyOf(name ids.BlockName, m checkMsg) (Copy, error) {
 	if place.Striped(m.Volume) {
 		w = wantStriped(m.Volume, name, w.due)
 	}
-	target, keeps := c.target(place, m.Volume, name)
+	kind, keeps := erasure.Kind{}, place.Keeps(c.cfg.Self, m.Volume, name)
+	if m.Shards {
+		if !w.striped { // the caller has another table
+			return Foreign, nil
+		}
+		kind, keeps = c.target(place, m.Volume, name)
+	}
 	coming := c.coming(w.name) // first, because it may come at this moment
 	switch {
-	case c.cfg.Local.Has(name):
+	case c.cfg.Local.Has(kind.Name(name)):
 		return there, nil
 	case !keeps:
 		return Foreign, nil
-	case w.striped && c.cfg.Local.Has(target.Name(name)):
-		return Shard, nil
 	case m.Bring:
 		c.list(w)
 		return Coming, nil
@@ -134,16 +137,24 @@ func (c *Client) copyOf(name ids.BlockName, m checkMsg) (Copy, error) {
 func (c *Client) verifyPieces(name ids.BlockName) (good bool, err error) {
 	good = true
 	for _, k := range c.pieces(name) {
-		switch err := c.cfg.Local.Check(k.Name(name), c.is); {
-		case errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO):
-			c.count.damaged.Add(1)
-			c.lost(k.Name(name))
+		damaged, err := c.verifyPiece(k.Name(name), c.is)
+		if damaged {
 			good = false
-		case err != nil && !errs.Has(err, errs.NotFound):
+		} else if err != nil && !errs.Has(err, errs.NotFound) {
 			return false, err
 		}
 	}
 	return good, nil
+}
+
+// verifyPiece reads one piece, bypassing the page cache, and has it replaced if it is damaged.
+func (c *Client) verifyPiece(stored segment.Name, is func(segment.Name, []byte) bool) (damaged bool, err error) {
+	err = c.cfg.Local.Check(stored, is)
+	if damaged = errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO); damaged {
+		c.count.damaged.Add(1)
+		c.lost(stored)
+	}
+	return damaged, err
 }
 
 // coming reports whether a block that is not here is on repair's list, or may be soon.

@@ -33,7 +33,7 @@ const (
 	scarceBytes = 512 << 20
 	// collectPart is the part of the time that collections may take, as 1 of so many.
 	collectPart = 10
-	// thoroughPart is the part of the store, as 1 of so many, that a collection must drop to pay for thorough cleaning.
+	// thoroughPart: a collection that drops 1/thoroughPart of the store is worth a thorough cleaning.
 	thoroughPart = 16
 	// reclaimBytes is how much must have been removed for a write that lacks space to wait for a collection.
 	reclaimBytes = 1 << 20
@@ -147,7 +147,7 @@ func (c *Client) collect(ctx context.Context, took *time.Duration) error {
 	c.Freed(c.count.repairedBytes.Load() - repaired)
 	*took += time.Since(began) // cleaning rests by itself
 	clean := c.cfg.Local.Clean
-	if c.cfg.Placement().Widest() > 0 && bytes*thoroughPart >= c.cfg.Local.Stats().Bytes { // dead copies lie between the new shards
+	if c.cfg.Placement().Widest() > 0 && bytes*thoroughPart >= c.cfg.Local.Stats().Bytes { // dropped copies are interleaved with the new shards
 		clean = c.cfg.Local.CleanThoroughly
 	}
 	freed, err := clean(ctx)

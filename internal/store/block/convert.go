@@ -20,8 +20,8 @@ import (
 const (
 	// convertReserve is the free space that conversion leaves, in bytes. Writers stop earlier, so a full cluster can convert.
 	convertReserve = 16 << 20
-	// reshapeRoom is the further space that a change of layout leaves to writers, in bytes.
-	reshapeRoom = 128 << 20
+	// reshapeReserve is the further space that a change of layout leaves to writers, in bytes.
+	reshapeReserve = 128 << 20
 	// convertRest is how many times longer conversion rests than it works while programs use the file system.
 	convertRest = 15
 	// longestRest bounds one such rest.
@@ -92,8 +92,8 @@ func (cv *conversion) age(cold time.Duration) map[ids.Volume]int {
 	return maps.Clone(cv.written)
 }
 
-// room returns the free bytes that conversion may use.
-func (c *Client) room() int64 {
+// convertSpace returns the free bytes that conversion may use.
+func (c *Client) convertSpace() int64 {
 	free, err := c.cfg.Local.Free()
 	if err != nil {
 		return 0
@@ -105,7 +105,7 @@ func (c *Client) room() int64 {
 func (c *Client) converts(ctx context.Context) {
 	var was *placement.Map
 	var seen uint64
-	unfinished := false
+	unfinished, interval := false, c.times.tick
 	for next := time.Now(); clock.Sleep(ctx, max(time.Until(next), c.times.tick)); {
 		place := c.cfg.Placement()
 		events := c.rounds.Load()/2 + c.count.walks.Load() + c.count.repaired.Load() + c.installs.Load()
@@ -119,7 +119,10 @@ func (c *Client) converts(ctx context.Context) {
 		}
 		began := time.Now()
 		s, err := c.scan(ctx, place)
-		next = time.Now().Add(max(c.times.rescan, walkPart*time.Since(began)))
+		if interval = min(2*interval, c.times.rescan); place != was { // a small volume is soon done
+			interval = c.times.tick
+		}
+		next = time.Now().Add(max(interval, walkPart*time.Since(began)))
 		was, seen, unfinished = place, events, err != nil || s.unfinished
 		if err == nil {
 			c.convert.publish(s.progress, written)
@@ -140,8 +143,8 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 	ahead := c.pruneOpen(ctx, place)
 	work, busyUntil := c.work(), time.Time{}
 	for len(todo) > 0 && ctx.Err() == nil && time.Now().Before(until) && c.cfg.Placement() == place {
-		room := c.room()
-		if cv.spent >= room {
+		free := c.convertSpace()
+		if cv.spent >= free {
 			if cv.spent > 0 {
 				c.Freed(collectBytes)
 			}
@@ -156,7 +159,7 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 			atOnce = 1
 		}
 		// A node that is far ahead of the others only joins stripes that another has begun.
-		mayBegin := ahead < room && len(cv.open) < maxWanted
+		mayBegin := ahead < free && len(cv.open) < maxWanted
 		var wg sync.WaitGroup
 		var mu sync.Mutex
 		for ; atOnce > 0 && len(todo) > 0; todo = todo[1:] {

@@ -71,9 +71,9 @@ func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err er
 	var batch []ref
 	batched := map[ref]bool{} // many small files share a block
 	flush := func() {
-		all, roomy := c.census(ctx, namesOf(batch))
+		all, hasSpace := c.census(ctx, namesOf(batch))
 		for i, r := range batch {
-			c.classify(&s, place, r, all[i], roomy)
+			c.classify(&s, place, r, all[i], hasSpace)
 			if all[i].unconverted(place.Stripe(r.of, r.name)) {
 				samples[r.of].pending = true
 			}
@@ -97,7 +97,7 @@ func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err er
 		return s, err
 	}
 	flush()
-	// Pieces that another volume needs stay droppable for ever, and must not cause one collection after the other.
+	// Pieces that another volume needs stay droppable, and must not cause repeated collections.
 	if s.droppable != 0 && s.droppable != c.convert.droppable {
 		c.Freed(collectBytes)
 	}
@@ -110,7 +110,7 @@ func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err er
 }
 
 // classify enters one block into a scan.
-func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, roomy map[ids.Node]bool) {
+func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, hasSpace map[ids.Node]bool) {
 	stripe := place.Stripe(r.of, r.name)
 	if h.complete(stripe) {
 		s.droppable += shortKey(r.name)
@@ -118,7 +118,7 @@ func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, room
 	}
 	s.unfinished = true
 	begun := h.count(stripe.Form) > 0
-	blocked := func(n ids.Node) bool { return !roomy[n] && !h.hasShard(stripe, n) }
+	blocked := func(n ids.Node) bool { return !hasSpace[n] && !h.hasShard(stripe, n) }
 	switch duty := c.dutyFor(place, r.of, r.name, h); {
 	case duty.repairs():
 		c.list(wantStriped(r.of, r.name, time.Now().Add(c.times.settle)))

@@ -147,8 +147,8 @@ type found struct {
 	bad     bool            // the own store has no good copy
 }
 
-// ask gets a block from a copy or from shards. What the own store has is read to buf, if it fits; unless that is
-// what is returned, it may come there later.
+// ask gets a block from a copy or from shards, into buf if it is local and fits. If the result is not in buf, an
+// abandoned local read may still write there.
 func (c *Client) ask(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte) (found, error) {
 	shards := gathering{}
 	got, err := c.askOnce(ctx, name, buf, shards)
@@ -158,9 +158,8 @@ func (c *Client) ask(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock
 	return got, err
 }
 
-// askOnce asks those who may have a block, one after the other: the next when one has failed
-// or been silent for a while, as a dying disk is, this node's own too. Once a node has answered with a shard,
-// it asks as many at a time as shards are lacking.
+// askOnce asks the nodes that may have a block in turn, including this one. It asks the next when one fails or is
+// slow. Once a node has answered with a shard, it asks as many at a time as shards are lacking.
 func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxBlock]byte, shards gathering) (got found, err error) {
 	nodes := c.order(name)
 	ctx, cancel := context.WithCancel(ctx)
@@ -191,7 +190,8 @@ func (c *Client) askOnce(ctx context.Context, name ids.BlockName, buf *[ids.MaxB
 			got.bad = got.bad || own
 			if r.err != nil {
 				failures = append(failures, r.err)
-				silent = silent || !own && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
+				// A piece that is still in the local store has failed only temporarily.
+				silent = silent || (!own || len(c.pieces(name)) > 0) && !errs.Has(r.err, errs.NotFound) && !errs.Has(r.err, errs.Corrupt)
 				break
 			}
 			if own && buf != nil {
@@ -284,7 +284,9 @@ func (c *Client) getFrom(ctx context.Context, n ids.Node, name ids.BlockName, bu
 			}
 		}
 		if err != nil {
-			if b := c.readShards(name); b != nil {
+			if b, err := c.readShards(name); err != nil {
+				return nil, nil, err
+			} else if b != nil {
 				shards, err := erasure.Parse(name, b)
 				return nil, shards, err
 			}

@@ -32,7 +32,9 @@ func (o *Offline) Borrow(ctx context.Context, name ids.BlockName, _ bool) (data 
 		if ok {
 			return data, func() {}, nil
 		}
-		err = cmp.Or(err, failed)
+		if err == nil || errs.Has(err, errs.NotFound) { // a read error says more
+			err = cmp.Or(failed, err)
+		}
 	}
 	if err == nil {
 		err = errs.E(errs.NotFound, "get block", short(name), "too few good shards: %d more needed", g.lacking())

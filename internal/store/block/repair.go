@@ -88,7 +88,7 @@ func (c *Client) Ensure(v ids.Volume, names []ids.BlockName) {
 		return
 	}
 	for _, n := range names {
-		if !c.claim(n) && c.keeps(v, n) { // a copy that nothing named may be given back just now
+		if !c.claim(n) && c.keeps(v, n) { // the running collection may consider it unreferenced
 			c.want(v, n, c.times.settle)
 		}
 	}
@@ -255,7 +255,7 @@ func (c *Client) bring(ctx context.Context, of ids.Volume, name ids.BlockName) (
 	return false, c.mend(of, name, got.data)
 }
 
-// full reports whether the own store has no room for a block.
+// full reports whether the local store has no space for a block.
 func (c *Client) full() bool {
 	free, err := c.cfg.Local.Free()
 	return err == nil && free < ids.MaxBlock

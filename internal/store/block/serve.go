@@ -1,6 +1,7 @@
 package block
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -29,6 +30,8 @@ type nameMsg struct {
 	Packed bool          `cbor:"3,keyasint,omitempty"` // it is to be kept so
 	// Surplus says that the receiver only substitutes for a designated node.
 	Surplus bool `cbor:"4,keyasint,omitempty"`
+	// Shards asks for the shards even if there is a copy. The answer is empty if there are none.
+	Shards bool `cbor:"5,keyasint,omitempty"`
 }
 
 // hasMsg says of which volume the blocks are.
@@ -48,6 +51,7 @@ func (c *Client) serve() {
 	c.cfg.RPC.Handle(MethodCheck, c.serveCheck)
 	c.cfg.RPC.Handle(methodPieces, c.servePieces)
 	c.cfg.RPC.Handle(methodConfirm, c.serveConfirm)
+	c.cfg.RPC.Handle(methodRecompute, c.serveRecompute)
 }
 
 func (c *Client) servePut(_ context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
@@ -109,13 +113,19 @@ func (c *Client) serveGet(_ context.Context, _ ids.Node, req, _ []byte) (any, []
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
 	}
-	data, err := c.local(m.Name, nil)
-	if err != nil {
-		if data = c.readShards(m.Name); data == nil {
-			return nil, nil, err
+	var copyErr error
+	if !m.Shards {
+		data, err := c.local(m.Name, nil)
+		if err == nil {
+			return nil, data, nil
 		}
+		copyErr = err
 	}
-	return nil, data, nil
+	shards, err := c.readShards(m.Name)
+	if shards == nil {
+		return nil, nil, cmp.Or(err, copyErr)
+	}
+	return nil, shards, nil
 }
 
 func (c *Client) serveHas(_ context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {

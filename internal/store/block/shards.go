@@ -19,6 +19,8 @@ const (
 	maxShardReply = 3 << 20
 	// maxDamagedShards bounds the damaged shards that are remembered in order to count their repair.
 	maxDamagedShards = 4096
+	// maxDecodes bounds the combinations that are tried with one shard. The widest layout has 3,876.
+	maxDecodes = 4096
 )
 
 // shardIndex says under which names the local store may have shards. It comes from the store, not from the
@@ -100,42 +102,49 @@ func (c *Client) size(name ids.BlockName) uint32 {
 	return size
 }
 
-// readShard returns a verified local shard, or nil. It has a damaged one replaced.
-func (c *Client) readShard(name ids.BlockName, k erasure.Kind) []byte {
+// readShard returns a verified local shard, or nil if there is none. It has a damaged one replaced. An error means
+// that the shard exists but cannot be read now.
+func (c *Client) readShard(name ids.BlockName, k erasure.Kind) ([]byte, error) {
 	stored := k.Name(name)
 	if !c.cfg.Local.Has(stored) {
-		return nil
+		return nil, nil
 	}
 	b, err := c.cfg.Local.GetUnverified(stored, nil)
 	if err == nil && erasure.Intact(stored, b) {
-		return b
+		return b, nil
 	}
 	if err == nil { // Get drops only the damaged record, and may find a good one on another disk
 		if b, err = c.cfg.Local.Get(stored, nil); err == nil && erasure.Intact(stored, b) {
-			return b
+			return b, nil
 		}
 	}
-	if err == nil {
+	switch {
+	case err == nil:
 		c.cfg.Local.Forget(stored)
+	case errs.Has(err, errs.NotFound):
+		return nil, nil
+	case c.cfg.Local.Has(stored):
+		return nil, err
 	}
-	if !errs.Has(err, errs.NotFound) && !c.cfg.Local.Has(stored) {
-		c.count.badLocal.Add(1)
-		c.log.Warn("local shard of a block is bad", "block", short(name), "err", err)
-		c.repair.rewalk()
-	}
-	return nil
+	c.count.badLocal.Add(1)
+	c.log.Warn("local shard of a block is bad", "block", short(name), "err", err)
+	c.repair.rewalk()
+	return nil, nil
 }
 
 // readShards returns a block's local shards, concatenated. There are several while a layout changes.
-func (c *Client) readShards(name ids.BlockName) (all []byte) {
+func (c *Client) readShards(name ids.BlockName) (all []byte, err error) {
 	for _, k := range c.shards.kinds() {
-		if b := c.readShard(name, k); all == nil {
+		switch b, err := c.readShard(name, k); {
+		case err != nil:
+			return nil, err
+		case all == nil:
 			all = b
-		} else if len(all)+len(b) <= maxShardReply {
+		case len(all)+len(b) <= maxShardReply:
 			all = append(all, b...)
 		}
 	}
-	return all
+	return all, nil
 }
 
 // makeShard reads a block from wherever it is, stores this node's shard of it, and returns the shard's size.
@@ -179,17 +188,29 @@ func (c *Client) decode(g gathering, name ids.BlockName, s erasure.Shard, buf []
 		return nil, erasure.Payload{}, false
 	}
 	g[s.Source] = append(others, s)
-	// A shard that is wrong despite its checksum fails the hash. The rotations leave out each earlier shard in turn.
-	for i := 0; i < len(others) && len(others) >= k-1; i++ {
-		data, payload, err := erasure.Decode(append(slices.Concat(others[i:], others[:i])[:k-1], s), buf)
-		if err == nil && NameOf(c.cfg.Key, data) == name {
-			return data, payload, true
+	// A shard that is wrong despite its checksum fails the hash, so every choice of the earlier shards is tried.
+	var data []byte
+	var payload erasure.Payload
+	attempts := 0
+	var try func(chosen, rest []erasure.Shard) bool
+	try = func(chosen, rest []erasure.Shard) bool {
+		switch {
+		case len(chosen)+len(rest) < k || attempts == maxDecodes:
+			return false
+		case len(chosen) < k:
+			return try(append(chosen, rest[0]), rest[1:]) || try(chosen, rest[1:])
 		}
-		if len(others) == k-1 {
-			c.count.badPeer.Add(1)
-			c.log.Warn("shards do not match their block's hash", "block", short(name))
-			break
-		}
+		attempts++
+		var err error
+		data, payload, err = erasure.Decode(chosen, buf)
+		return err == nil && NameOf(c.cfg.Key, data) == name
+	}
+	if try([]erasure.Shard{s}, others) {
+		return data, payload, true
+	}
+	if len(others) == k-1 {
+		c.count.badPeer.Add(1)
+		c.log.Warn("shards do not match their block's hash", "block", short(name))
 	}
 	return nil, erasure.Payload{}, false
 }

@@ -6,11 +6,13 @@ import (
 	"encoding/binary"
 	"maps"
 	"slices"
+	"sync/atomic"
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
+	"github.com/unum-os/unum/internal/store/segment"
 )
 
 // methodConfirm is MethodHas for shards. It takes a confirmMsg and names, and answers with 8 bytes for each: zero,
@@ -22,7 +24,7 @@ type confirmMsg struct {
 	Form   erasure.Form `cbor:"2,keyasint"`
 }
 
-// serveConfirm confirms the shards that this node has and knows that it must keep.
+// serveConfirm confirms the shards that this node can read from its disk and knows that it must keep.
 func (c *Client) serveConfirm(ctx context.Context, _ ids.Node, req, data []byte) (any, []byte, error) {
 	var m confirmMsg
 	if err := wire.Unmarshal(req, &m); err != nil {
@@ -39,36 +41,46 @@ func (c *Client) serveConfirm(ctx context.Context, _ ids.Node, req, data []byte)
 		switch {
 		case ctx.Err() != nil || s.Form != m.Form || !s.Holds(c.cfg.Self):
 		case !c.cfg.Local.Claim(kind.Name(name)): // claimed, because the caller drops its piece on this answer
-		case !s.Form.Compresses():
-			out[8*i] = 1
-		default: // two builds might compress differently
-			if shards, err := erasure.Parse(name, c.readShard(name, kind)); err == nil {
-				binary.BigEndian.PutUint64(out[8*i:], uint64(shards[0].Length+1)<<32|uint64(shards[0].Sum))
-			}
+		default:
+			binary.BigEndian.PutUint64(out[8*i:], c.sourceOnDisk(name, kind))
 		}
 	}
 	return nil, out, nil
 }
 
+// sourceOnDisk rereads a shard and returns its payload's length and checksum as one number, or 0 if that fails.
+func (c *Client) sourceOnDisk(name ids.BlockName, kind erasure.Kind) uint64 {
+	var source atomic.Uint64 // a read of a hanging disk can outlive this call
+	_, err := c.verifyPiece(kind.Name(name), func(stored segment.Name, b []byte) bool {
+		shards, err := erasure.Parse(name, b)
+		if err != nil || !erasure.Intact(stored, b) {
+			return false
+		}
+		source.Store(uint64(shards[0].Length+1)<<32 | uint64(shards[0].Sum))
+		return true
+	})
+	if err != nil {
+		return 0
+	}
+	return source.Load()
+}
+
 // unconfirmed is unsure for a striped volume: it returns the blocks of which not all K+M shards are confirmed.
 func (c *Client) unconfirmed(ctx context.Context, place *placement.Map, v ids.Volume, names []ids.BlockName) (out []ids.BlockName) {
 	ask, m := map[ids.Node][]int{}, confirmMsg{Volume: v}
+	all, _ := c.census(ctx, names) // saves reading the shards of incomplete stripes
 	for i, name := range names {
-		if s := place.Stripe(v, name); c.completable(s) {
+		if s := place.Stripe(v, name); all[i].complete(s) {
 			m.Form = s.Form
 			for _, n := range s.Holders {
 				ask[n] = append(ask[n], i)
 			}
 		}
 	}
-	step := maxHas
-	if m.Form.Compresses() {
-		step = ReadAtOnce
-	}
 	sources, confirmed := make([]uint64, len(names)), make([]int, len(names))
 	for _, n := range slices.Sorted(maps.Keys(ask)) {
-		for is := range slices.Chunk(ask[n], step) {
-			ctx, cancel := context.WithTimeout(ctx, c.times.call)
+		for is := range slices.Chunk(ask[n], ReadAtOnce) {
+			ctx, cancel := context.WithTimeout(ctx, checkTime)
 			b, err := c.cfg.RPC.Call(ctx, n, methodConfirm, m, joinNames(pick(names, is)), nil)
 			cancel()
 			if err != nil || len(b) != 8*len(is) {
@@ -81,7 +93,7 @@ func (c *Client) unconfirmed(ctx context.Context, place *placement.Map, v ids.Vo
 					sources[i] = source
 					confirmed[i]++
 				default:
-					c.log.Warn("keeping a block's copies because its shards were compressed differently", "block", short(names[i]), "peer", n)
+					c.log.Warn("keeping a block's copies because its shards have different payloads", "block", short(names[i]), "peer", n)
 				}
 			}
 		}

@@ -74,12 +74,10 @@ func (c *Client) dutyFor(place *placement.Map, v ids.Volume, name ids.BlockName,
 		return fetchCopy
 	case !c.lacksShard(place, v, name):
 		return noDuty
-	case h.count(0) <= layout.M && h.count(stripe.Form) >= layout.K: // a stray copy must not hide a degraded stripe
+	case layout.DependsOnShards(h.count(0), h.count(stripe.Form)):
 		return rebuildShard
-	case replicated:
-		return convertCopy
 	}
-	return rebuildShard
+	return convertCopy
 }
 
 // verdict is what a census means for an entry of repair's list.
@@ -124,7 +122,7 @@ func (c *Client) carryOut(ctx context.Context, w *wanted, of ids.Volume) (none b
 	switch {
 	case v.duty == awaitPieces:
 		return v.lost, errs.E(errs.Unavailable, "repair block", short(name), "too few shards are reachable")
-	case v.reshapes && c.room() < reshapeRoom, v.duty == rebuildShard && c.full():
+	case v.reshapes && c.convertSpace() < reshapeReserve, v.duty == rebuildShard && c.full():
 		return false, errs.E(errs.NoSpace, "repair block", short(name), "the disk is full")
 	case v.duty != rebuildShard:
 		return c.bring(ctx, of, name)

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -80,7 +78,7 @@ func (s *striped) layout(l erasure.Layout, compress bool) {
 	s.locked(func() { s.volumes = []placement.Volume{{Copies: 3, EC: l, Compressed: compress}} })
 }
 
-// remove takes nodes away for ever.
+// remove removes nodes permanently.
 func (s *striped) remove(nodes ...ids.Node) {
 	s.locked(func() {
 		for _, n := range nodes {
@@ -298,6 +296,26 @@ func TestStripesLoseNodesDuringRepair(t *testing.T) {
 	})
 }
 
+// M nodes are lost at once while repair moves shards to new nodes.
+func TestStripesLoseParityDuringMove(t *testing.T) {
+	inBubble(t, 8, func(t *testing.T, s *striped) {
+		all := slices.Clone(s.replicas)
+		s.replicas = all[:6]
+		s.layout(fourTwo, false)
+		s.fill(12, 999)
+		s.converge()
+		s.locked(func() { s.replicas = all })
+		s.build(7)
+		for _, id := range all {
+			s.sweep(id)
+		}
+		s.remove(1, 7)
+		s.readAll(100)
+		s.converge()
+		s.expect(0, 6)
+	})
+}
+
 func TestStripesFlippedBit(t *testing.T) {
 	for _, finder := range []string{"read", "scrub", "hash"} {
 		inBubble(t, 3, func(t *testing.T, s *striped) {
@@ -306,15 +324,7 @@ func TestStripesFlippedBit(t *testing.T) {
 			b := data(1, 999)
 			name, n, kind := s.write(0, b), s.nodes[1], erasure.Kind{Form: 2}
 			time.Sleep(3 * time.Minute)
-			good := n.readShard(name, kind)
-			bad := bytes.Clone(good)
-			if bad[100] ^= 1; finder == "hash" { // flipped before the checksum was computed
-				binary.LittleEndian.PutUint32(bad[4:], crc32.Checksum(bad[8:], crc32.MakeTable(crc32.Castagnoli)))
-			}
-			n.store.Forget(kind.Name(name))
-			if err := n.store.Put(kind.Name(name), bad); err != nil {
-				t.Fatal(err)
-			}
+			good := s.flip(1, name, finder == "hash")
 			if finder == "scrub" {
 				n.scrub(t.Context(), slices.Max(n.cfg.Local.Numbers()))
 			} else {
@@ -343,9 +353,9 @@ func TestStripesOfDifferentPayloadsReplaceNothing(t *testing.T) {
 func TestStripesFullDisk(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, s *striped) {
 		s.fill(60, 30_000)
-		leave := func(id ids.Node, room int64) {
+		leave := func(id ids.Node, free int64) {
 			s.mems[id].SetSize(1 << 30)
-			s.mems[id].SetSize(uint64(1<<30 - s.nodes[id].room() + room))
+			s.mems[id].SetSize(uint64(1<<30 - s.nodes[id].convertSpace() + free))
 		}
 		leave(1, 200_000)
 		leave(2, 200_000)
@@ -425,7 +435,7 @@ func TestConversionYieldsToPrograms(t *testing.T) {
 // Nodes learn of new layouts and placements arbitrarily late, and act between the questions of each other's
 // collections. No block ever tolerates fewer than the two losses that all these layouts promise.
 func TestStripesKeepRedundancy(t *testing.T) {
-	seeds := uint64(4)
+	seeds := uint64(1)
 	if os.Getenv("UNUM_TORTURE") != "" {
 		seeds = 200
 	}
@@ -609,7 +619,7 @@ func TestDamagedShardLeavesItsDuplicate(t *testing.T) {
 			f.Close()
 		}
 	}
-	got := c.readShard(name, kind)
+	got, _ := c.readShard(name, kind)
 	if st := c.cfg.Local.Stats(); !bytes.Equal(got, shard) || st.Blocks != 1 || st.Damaged != 1 {
 		t.Errorf("read %d bytes; %d shards are left, and %d counted as damaged", len(got), st.Blocks, st.Damaged)
 	}

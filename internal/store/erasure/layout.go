@@ -59,6 +59,12 @@ func (l Layout) Valid() bool { return l.K >= 2 && l.K <= MaxK && l.M >= 1 && l.M
 // Width returns the number of shards.
 func (l Layout) Width() int { return l.K + l.M }
 
+// DependsOnShards reports whether a block with an incomplete stripe is degraded, as opposed to unconverted.
+// A stray copy does not make up for a missing shard.
+func (l Layout) DependsOnShards(copies, shards int) bool {
+	return copies == 0 || copies <= l.M && shards >= l.K
+}
+
 // String returns what ParseLayout reads.
 func (l Layout) String() string {
 	if l == (Layout{}) {

@@ -11,7 +11,7 @@ import (
 // Stripe says where a block's shards belong.
 type Stripe struct {
 	Form    erasure.Form
-	Holders []ids.Node // the first K+M nodes of the block's order with different rows; nobody may change the slice
+	Holders []ids.Node // the first K+M nodes of the block's order with different rows; read-only
 	// Spread says that there are K+M holders, each in another failure domain. Only such a stripe replaces other pieces.
 	Spread bool
 }
