@@ -207,7 +207,7 @@ type Stats struct {
 
 type counters struct {
 	cacheHits, localReads, peerReads, badLocal, badPeer, degraded, repaired, walks atomic.Uint64
-	gets, puts, putBytes, collected, repairedBytes, decoded, converted             atomic.Uint64
+	gets, puts, peerPuts, putBytes, collected, repairedBytes, decoded, converted   atomic.Uint64
 
 	read, damaged atomic.Uint64 // by the scrub: bytes, places
 	scrubbed      atomic.Int64  // when it ended last, in Unix seconds; 0: not yet

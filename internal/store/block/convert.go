@@ -49,6 +49,8 @@ type conversion struct {
 	spentAt   clock.Instant // when the last of them was written
 	open      map[ref]int64 // the sizes of the shards made here whose stripes may be incomplete
 	droppable uint64        // scan.droppable of the last scan
+	activity  uint64        // as busy last saw it
+	busyUntil time.Time
 }
 
 func (cv *conversion) init() {
@@ -101,12 +103,22 @@ func (c *Client) convertSpace() int64 {
 	return max(free-convertReserve, 0)
 }
 
+// busy reports whether programs have recently used the file system. A peer's puts show that before the metadata does.
+func (c *Client) busy() bool {
+	cv := &c.convert
+	if now := c.work() + c.count.peerPuts.Load(); now != cv.activity {
+		cv.activity, cv.busyUntil = now, time.Now().Add(2*busyFor) // writers flush every two seconds
+	}
+	return time.Now().Before(cv.busyUntil)
+}
+
 // converts alternates between scanning and converting until ctx ends. It does neither while nothing changes.
 func (c *Client) converts(ctx context.Context) {
 	var was *placement.Map
 	var seen uint64
 	unfinished, interval := false, c.times.tick
 	for next := time.Now(); clock.Sleep(ctx, max(time.Until(next), c.times.tick)); {
+		c.busy() // or old activity would look recent when there is work
 		place := c.cfg.Placement()
 		events := c.rounds.Load()/2 + c.count.walks.Load() + c.count.repaired.Load() + c.installs.Load()
 		written := c.convert.age(c.times.cold)
@@ -141,7 +153,6 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 		cv.spent = 0
 	}
 	ahead := c.pruneOpen(ctx, place)
-	work, busyUntil := c.work(), time.Time{}
 	for len(todo) > 0 && ctx.Err() == nil && time.Now().Before(until) && c.cfg.Placement() == place {
 		free := c.convertSpace()
 		if cv.spent >= free {
@@ -151,10 +162,7 @@ func (c *Client) convertSome(ctx context.Context, place *placement.Map, todo []c
 			return errs.E(errs.NoSpace, "convert blocks", "", "copies have to be collected first")
 		}
 		began, atOnce := time.Now(), repairers
-		if now := c.work(); now != work {
-			work, busyUntil = now, began.Add(2*busyFor) // writers flush every two seconds
-		}
-		busy := began.Before(busyUntil)
+		busy := c.busy()
 		if busy {
 			atOnce = 1
 		}

@@ -59,6 +59,7 @@ func (c *Client) servePut(_ context.Context, from ids.Node, req, data []byte) (a
 	if err := wire.Unmarshal(req, &m); err != nil {
 		return nil, nil, err
 	}
+	c.count.peerPuts.Add(1)
 	return nil, nil, c.take(func() error {
 		if !m.Held {
 			return c.store(&m, data, from)

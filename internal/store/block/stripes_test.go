@@ -412,23 +412,29 @@ func TestStripesPowerLoss(t *testing.T) {
 }
 
 func TestConversionYieldsToPrograms(t *testing.T) {
-	var made [2]uint64
-	for busy := range made {
+	made := map[string]uint64{}
+	for _, activity := range []string{"none", "metadata", "put"} {
 		inBubble(t, 6, func(t *testing.T, s *striped) {
 			s.fill(60, 999)
 			s.layout(fourTwo, false)
-			n, changes := s.nodes[1], uint64(0)
-			n.cfg.Changes = func() uint64 { changes += uint64(busy); return changes }
+			n := s.nodes[1]
+			n.busy()
+			time.Sleep(time.Minute)
+			switch activity { // just before the round of conversion begins
+			case "metadata":
+				n.cfg.Changes = func() uint64 { return 1 }
+			case "put":
+				s.fill(10, 999)
+			}
 			for _, id := range s.replicas {
 				set(s.cluster, s.delay, id, 20*time.Millisecond)
 			}
 			found, _ := n.scan(t.Context(), s.placement())
 			n.convertSome(t.Context(), s.placement(), found.todo, time.Now().Add(time.Second))
-			made[busy] = n.count.converted.Load()
+			if made[activity] = n.count.converted.Load(); made[activity] == 0 || activity != "none" && made[activity] > made["none"]/3 {
+				t.Errorf("converted bytes by activity: %v", made)
+			}
 		})
-	}
-	if made[1] == 0 || made[1] > made[0]/3 {
-		t.Errorf("converted %d bytes when idle and %d when busy", made[0], made[1])
 	}
 }
 
