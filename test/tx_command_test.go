@@ -242,5 +242,8 @@ print(f"small files {small - began:.1f} s, large file {time.time() - small:.1f} 
 		t.Logf("%s: %v in all; %s", step[len(step)-1], time.Since(began), out)
 	}
 	c.must("n3", "UNUM fsck")
-	t.Log("peak memory on n1:", c.must("n1", "grep -sh VmHWM /proc/[0-9]*/status | sort -nk2 | tail -n1"))
+	for _, node := range []string{"n1", "n2", "n3"} {
+		t.Log(node, strings.Fields(c.must(node, `grep -sh VmHWM /proc/[0-9]*/status | sort -nk2 | tail -n1; du -sh /var/lib/unum
+			cat /proc/[0-9]*/stat | awk '{u += $14; s += $15} END {print "CPU: user", u / 100, "s, system", s / 100, "s"}'`)))
+	}
 }

@@ -3,6 +3,7 @@ package txfs
 import (
 	"bytes"
 	"fmt"
+	"os"
 	"syscall"
 	"testing"
 
@@ -123,6 +124,9 @@ func TestFragmentedFile(t *testing.T) {
 		x.do(action{verb: "truncate", off: 1 << 40})
 		clear(want[size:])
 		for off := range want {
+			if uint64(off) > 2*size && off%31 != 0 && os.Getenv("UNUM_TORTURE") == "" { // these reads skip many deleted extents
+				continue
+			}
 			if got, err := x.read(x.slots[0].ino, uint64(off)<<16, 1); err != nil || got != digest(want[off:][:1]) {
 				t.Fatalf("size %d, piece %d: %s, %v", size, off, got, err)
 			}
