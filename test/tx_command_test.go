@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -51,14 +52,17 @@ func TestTxCommand(t *testing.T) {
 		out, _ := c.sh("n2", "cd /unum/work; UNUM tx sh -c 'echo >half; sleep 1000 &'")
 		straggler <- out
 	}()
-	t.Run("outcomes", func(t *testing.T) { c.in(t).txOutcomes() })
-	t.Run("conflicts", func(t *testing.T) { c.in(t).txConflicts() })
-	t.Run("volumes", func(t *testing.T) { c.in(t).txVolumes() })
+	var wg sync.WaitGroup
+	for name, test := range map[string]func(*cluster){ // each has its own files
+		"outcomes": (*cluster).txOutcomes, "conflicts": (*cluster).txConflicts, "volumes": (*cluster).txVolumes, "behaviours": (*cluster).txBehaviours,
+	} {
+		wg.Go(func() { t.Run(name, func(t *testing.T) { test(c.in(t)) }) })
+	}
+	wg.Wait()
 	t.Run("escapes", func(t *testing.T) { c.in(t).txEscapes() })
 	if long {
 		t.Run("programs", func(t *testing.T) { c.in(t).txPrograms() })
 	}
-	t.Run("behaviours", func(t *testing.T) { c.in(t).txBehaviours() })
 	if out := <-straggler; !strings.Contains(out, "left background processes running") {
 		t.Errorf("a command that leaves a process: %s", out)
 	}
