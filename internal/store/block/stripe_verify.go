@@ -142,6 +142,7 @@ func (c *Client) serveRecompute(ctx context.Context, _ ids.Node, req, _ []byte) 
 			return nil, nil, err
 		}
 		c.repair.mended.Add(1)
+		err = nil // the caller must report the replacement, and compares the other shards itself
 	}
 	return nil, nil, err
 }

@@ -441,7 +441,7 @@ func TestConversionYieldsToPrograms(t *testing.T) {
 // Nodes learn of new layouts and placements arbitrarily late, and act between the questions of each other's
 // collections. No block ever tolerates fewer than the two losses that all these layouts promise.
 func TestStripesKeepRedundancy(t *testing.T) {
-	seeds := uint64(1)
+	seeds := uint64(4)
 	if os.Getenv("UNUM_TORTURE") != "" {
 		seeds = 200
 	}
