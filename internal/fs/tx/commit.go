@@ -176,12 +176,28 @@ func (c *commit) prepare(ctx context.Context) error {
 	for _, p := range c.all {
 		patience += time.Duration(len(p.read)*int(c.attempt)) * patiencePerInode
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, patience, errImpatient)
+	ctx, cancel := c.withPatience(ctx, patience)
 	defer cancel()
 	if err := each(c.writers[1:], func(p *participant) error { return p.send(ctx, step) }); err != nil {
 		return err
 	}
 	return c.validate(ctx, c.m.tryCut)
+}
+
+// withPatience ends ctx with errImpatient after the limit, or sooner if the commit stops advancing, as behind another
+// commit. The coordinator then tries again before a leader aborts the transaction as stalled.
+func (t *Tx) withPatience(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	ctx, end := context.WithTimeoutCause(ctx, limit, errImpatient)
+	ctx, cancel := context.WithCancelCause(ctx)
+	go func() {
+		for seen := t.steps.Load(); clock.Sleep(ctx, holdPatience); {
+			before := seen
+			if seen = t.steps.Load(); seen == before {
+				cancel(errImpatient)
+			}
+		}
+	}()
+	return ctx, func() { cancel(nil); end() }
 }
 
 // validate checks the transaction against every change that has returned on any node.

@@ -2,10 +2,12 @@ package tx
 
 import (
 	"cmp"
+	"context"
 	"os"
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -51,6 +53,24 @@ func TestStalledCoordinatorLoses(t *testing.T) {
 	if n.clean(); n.numbers()[1] != 1000 {
 		t.Fatal(n.numbers())
 	}
+}
+
+// However large a commit is, it gives up a blocked attempt before a leader would abort it.
+func TestPatienceEndsBeforeStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var x Tx
+		ctx, cancel := x.withPatience(t.Context(), time.Hour)
+		defer cancel()
+		for range 61 {
+			if !clock.Sleep(ctx, time.Second) {
+				t.Fatal("gave up while advancing")
+			}
+			x.steps.Add(1)
+		}
+		if clock.Sleep(ctx, preparedStall-askLimit) || context.Cause(ctx) != errImpatient {
+			t.Fatal("still waiting:", context.Cause(ctx))
+		}
+	})
 }
 
 // A commit delays no operation on other inodes, and sessions learn of its progress in both phases.

@@ -89,8 +89,11 @@ func (p *Progress) Extend(ctx context.Context) (end func()) {
 	return func() {
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		if i := slices.IndexFunc(o.awaited, func(a awaited) bool { return a.work == p }); i >= 0 {
-			o.awaited = slices.Delete(o.awaited, i, i+1)
+		for i, a := range slices.Backward(o.awaited) { // an older entry may have steps that no tick has counted
+			if a.work == p {
+				o.awaited = slices.Delete(o.awaited, i, i+1)
+				return
+			}
 		}
 	}
 }

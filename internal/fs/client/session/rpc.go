@@ -76,6 +76,7 @@ func (s *Session) findLeader(ctx context.Context) ids.Node {
 // Ask repeats a request until the leader that the session's leases come from has answered it, and returns
 // the state under which it did. build creates the request for each attempt.
 func Ask[R any](ctx context.Context, s *Session, method string, build func(server.Caller) any) (R, State, error) {
+	defer s.FollowCommit(ctx)() // also between the attempts
 	for delay := backoff.New(RetryFirst, RetryMost); ; {
 		var r R
 		st, err := s.Await(ctx)
@@ -189,7 +190,8 @@ func (s *Session) Apply(ctx context.Context, req vfs.Request, first State, ops [
 		req.Record(Sent{seq, len(ops), first.ID}.Progress())
 	}
 	ack = sync.OnceFunc(func() { s.While(first.ID, func() { delete(s.inFlight, seq) }) })
-	stored := s.stored.Load() // of these operations; other parts of a flush have their own blocks
+	stored := s.stored.Load()   // of these operations; other parts of a flush have their own blocks
+	defer s.FollowCommit(ctx)() // also between the attempts
 	for delay := backoff.New(RetryFirst, RetryMost); ; {
 		q := server.ApplyRequest{Caller: s.Caller(st), Seq: seq, Acked: s.Acked(), Ops: ops, Open: o.Opened != nil, Judged: o.Judged, Prompt: o.Prompt, Own: o.Local != nil, Keep: o.Keep, Stored: stored}
 		if st == first { // otherwise the leader does not know these leases
