@@ -141,6 +141,23 @@ func TestStripes(t *testing.T) {
 	}
 }
 
+// A new layout promises nothing until the placement has it.
+func TestBehindUntilLayoutIsPlaced(t *testing.T) {
+	t.Parallel()
+	ctx, cfg := t.Context(), config(t)
+	if err := Found(cfg); err != nil {
+		t.Fatal(err)
+	}
+	n, _ := start(t, cfg, func(n *Node) { n.tracker.Started = n.tracker.Started.Add(time.Hour) }) // it plans no placement
+	settled(t, n, 1)
+	behind := func() bool { return n.monitor.Status(ctx).Members[0].Behind }
+	testenv.Await(t, "the node has all its blocks", func() bool { return !behind() })
+	if err := n.fs.volumes.Update(asRoot(ctx, nil), 0, func(s *catalog.VolumeSettings) { s.EC = erasure.Layout{K: 2, M: 1} }); err != nil {
+		t.Fatal(err)
+	}
+	testenv.Await(t, "the node counts as behind", behind)
+}
+
 // TestReleasesConvertToStripes adds two nodes to the data directory of each release, and reads everything from shards.
 func TestReleasesConvertToStripes(t *testing.T) {
 	if os.Getenv("UNUM_TORTURE") == "" {
