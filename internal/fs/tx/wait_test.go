@@ -86,13 +86,15 @@ func TestDuringCommit(t *testing.T) {
 		c.must(n.call(ctx, 1, server.MethodRenew, server.RenewRequest{Caller: server.Caller{Group: caller(1).Group, Session: s.Session}}, &r))
 		return r.TxProgress
 	}
-	w.setInSteps(1, 7)
-	reached, apply := c.pause(1, meta.TxApply, 1)
+	const chunks = 8 // more than the coordinator's own reports could account for
+	w.set(1, 7)
+	w.ops[1] = slices.Repeat(w.ops[1], (chunks+1)*meta.MaxChunkOps)
+	reached, apply := c.pause(1, meta.TxApply, chunks)
 	resume := w.hangInValidation()
 	testenv.Await(t, "the validation's progress", func() bool { w.steps.Add(1); return progress() > 0 })
 	before, done := progress(), background(resume)
-	if <-reached; progress() == before {
-		t.Error("an applied chunk is no progress")
+	if <-reached; progress() < before+chunks {
+		t.Errorf("%d applied chunks advanced the progress from %d to %d", chunks, before, progress())
 	}
 	p := c.program()
 	a, err := p.Create(ctx, root, "a", 0o644, 0, 0)

@@ -33,6 +33,19 @@ func (s *striped) flip(id ids.Node, name ids.BlockName, sealed bool) (good []byt
 	return good
 }
 
+// failOpens makes a node's shard unreadable until its fault is cleared.
+func (s *striped) failOpens(id ids.Node, name ids.BlockName) {
+	s.t.Helper()
+	for i := range byte(2) { // seals the shard's segment
+		if err := s.nodes[id].store.Put([32]byte{i}, make([]byte, 64<<10)); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	s.boot(id, s.mems[id].Clone()) // closes its files
+	s.nodes[id].store.Forget(name)
+	s.faults[id].Set(disk.Fault{Kinds: disk.OpOpen, At: 1, Err: syscall.EMFILE})
+}
+
 // Any M wrong shards are bypassed and replaced. With one more, the block is unreadable and nothing is dropped.
 func TestVerifyStripes(t *testing.T) {
 	inBubble(t, 6, func(t *testing.T, s *striped) {
@@ -62,6 +75,21 @@ func TestVerifyStripes(t *testing.T) {
 	})
 }
 
+// A replacement is reported even if another node's shard could not be compared.
+func TestVerifyStripesWithUnavailableShard(t *testing.T) {
+	inBubble(t, 6, func(t *testing.T, s *striped) {
+		s.layout(fourTwo, false)
+		name := s.write(0, data(1, 999))
+		s.converge()
+		s.flip(1, name, true)
+		s.failOpens(2, name)
+		v := s.nodes[100].VerifyStripes(t.Context(), []ids.BlockName{name})[0]
+		if !v.Readable || v.Err == nil || !slices.Equal(v.Replaced, []ids.Node{1}) {
+			t.Errorf("%+v, want a readable block, an error, and a replacement on node 1", v)
+		}
+	})
+}
+
 func TestDamagedShardReplacesNoCopy(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, s *striped) {
 		s.layout(twoOne, false)
@@ -84,14 +112,7 @@ func TestTemporaryShardError(t *testing.T) {
 		name := s.write(0, data(1, 999))
 		s.converge()
 		s.nodes[1].store.Forget(erasure.Kind{Form: 2}.Name(name))
-		for i := range byte(2) { // seals the shard's segment
-			if err := s.nodes[2].store.Put([32]byte{i}, make([]byte, 64<<10)); err != nil {
-				t.Fatal(err)
-			}
-		}
-		s.boot(2, s.mems[2].Clone()) // closes its files
-		s.nodes[2].store.Forget(name)
-		s.faults[2].Set(disk.Fault{Kinds: disk.OpOpen, At: 1, Err: syscall.EMFILE})
+		s.failOpens(2, name)
 		for _, id := range s.replicas {
 			if _, err := s.nodes[id].Get(t.Context(), name); !errs.Has(err, errs.Unavailable) {
 				t.Errorf("read at %v: %v", id, err)
