@@ -202,6 +202,17 @@ func (s *seat) begin(command string) {
 	s.see("\r\n") // its echo
 }
 
+// responder marks its replies. Those of cat would look like the second echo of a line
+// that was typed before unum run took the terminal.
+const responder = "RUN sed -u s/^/got:/"
+
+// exchange types a line, and waits for its echo and the responder's reply.
+func (s *seat) exchange(line string) {
+	s.t.Helper()
+	s.say(line + "\n")
+	s.see(line + "\r\ngot:" + line + "\r\n")
+}
+
 // sat is a list of what programs did at a terminal, and what a person saw of it.
 type sat []string
 
@@ -304,23 +315,20 @@ var atTerminals = []struct {
 		s.say("\x03")
 		l.add(s.code())
 
-		s.begin("RUN cat")
-		s.say("hello\n")
-		s.see("hello\r\nhello\r\n")
+		s.begin(responder)
+		s.exchange("hello")
 		s.say("\x1a")
 		// The command may stop before the shell shows its next prompt, which then says so.
 		l.add(s.code(), stopNotice.ReplaceAllString(s.do("bg >/dev/null"), ""), s.job("Stopped (tty input)"))
 		s.fg()
-		s.say("again\n")
-		s.see("again\r\nagain\r\n")
+		s.exchange("again")
 		s.say("\x04")
 		l.add(s.code())
 
-		s.do("RUN cat &")
+		s.do(responder + " &")
 		l.add(s.job("Stopped (tty input)"))
 		s.fg()
-		s.say("more\n")
-		s.see("more\r\nmore\r\n")
+		s.exchange("more")
 		s.say("\x1c")
 		l.add(s.code())
 
@@ -348,13 +356,11 @@ var atTerminals = []struct {
 		rest := s.find(prompt)
 		l.add(fmt.Sprint(strings.Contains(rest[0], "after")), rest[1])
 		// Where no shell could continue it nothing stops.
-		s.begin(`script -qec "RUN cat" /dev/null`)
-		s.say("hello\n")
-		s.see("hello\r\nhello\r\n")
+		s.begin(`script -qec "` + responder + `" /dev/null`)
+		s.exchange("hello")
 		s.say("\x1a")
 		s.see("^Z")
-		s.say("again\n")
-		s.see("again\r\nagain\r\n")
+		s.exchange("again")
 		s.say("\x04")
 		l.add(s.code())
 		return l
