@@ -11,7 +11,8 @@ import (
 
 // Names that a node has changed by itself and not synced may be lost with its session, as writes may
 // (P3): all from some change on, if no other node has been to that directory before the fault (P4). Programs
-// on that node may have seen them until another node was given the directory.
+// on that node may have seen them until another node was given the directory. A change that returns only
+// in the node's next session was either lost too, or took effect in that session.
 
 // lostNamesExplain reports whether a history of directories is legal without what one such loss takes.
 func (h *linHistory) lostNamesExplain(key string, part []porcupine.Operation) bool {
@@ -28,15 +29,30 @@ func (h *linHistory) lostNamesExplain(key string, part []porcupine.Operation) bo
 		if taken < h.lost[node][i][0] {
 			continue
 		}
-		rest := slices.DeleteFunc(slices.Clone(part), func(o porcupine.Operation) bool {
-			x := o.Input.(linInput).linOp
-			return h.node(&x) == node && o.Return >= op.Call && x.Call < min(taken, h.lost[node][i][1])
-		})
-		if porcupine.CheckOperationsTimeout(entriesModel, rest, linPatience) == porcupine.Ok {
+		reopened := h.lost[node][i][1]
+		var rest, blocked []porcupine.Operation
+		for _, o := range part {
+			switch x := o.Input.(linInput).linOp; {
+			case h.node(&x) != node || o.Return < op.Call || x.Call >= min(taken, reopened):
+				rest = append(rest, o)
+			case !x.reads() && x.Errno == 0 && x.Return > reopened:
+				o.Call = reopened
+				blocked = append(blocked, o)
+			}
+		}
+		if legalWithSome(rest, blocked) {
 			return true
 		}
 	}
 	return false
+}
+
+// legalWithSome reports whether a history of directories is legal with some subset of the optional operations.
+func legalWithSome(part, optional []porcupine.Operation) bool {
+	if len(optional) == 0 {
+		return porcupine.CheckOperationsTimeout(entriesModel, part, linPatience) == porcupine.Ok
+	}
+	return legalWithSome(part, optional[1:]) || legalWithSome(slices.Concat(part, optional[:1]), optional[1:])
 }
 
 // nextVisit returns when another node first had an answer about a directory of op's that it asked for after op.
@@ -62,6 +78,10 @@ func TestLinearCheckOfLostNames(t *testing.T) {
 	lacks := func(client int, at int64) linOp {
 		return linOp{Client: client, Kind: linStat, Errno: syscall.ENOENT, Call: at}
 	}
+	second := func(returns int64) linOp {
+		return linOp{Client: a + 1, Kind: linCreate, Name: 1, Value: 8, Call: 90, Return: returns}
+	}
+	seesSecond := func(at int64) linOp { return linOp{Client: b, Kind: linStat, Name: 1, Value: 8, Call: at} }
 	for _, c := range []struct {
 		what        string
 		ops         []linOp
@@ -73,13 +93,16 @@ func TestLinearCheckOfLostNames(t *testing.T) {
 		{"seen by another before the fault, and lost", []linOp{made, sees(b, 50), lacks(b, 150)}, false, false},
 		{"seen by another in the fault, and lost", []linOp{made, sees(b, 120), lacks(b, 150)}, false, false},
 		{"seen on its node after another has missed it", []linOp{made, lacks(b, 150), sees(a, 160)}, false, false},
+		{"lost, while a blocked create completes in the next session", []linOp{made, second(210), lacks(b, 150), seesSecond(220)}, false, true},
+		{"lost, while a later create of its session survives", []linOp{made, second(95), lacks(b, 150), seesSecond(220)}, false, false},
+		{"lost, while a blocked create is seen before the next session", []linOp{made, second(210), lacks(b, 150), seesSecond(160)}, false, false},
 	} {
 		h := linHistory{nodes: []string{"n1", "n2"}, lost: map[string][][2]int64{}}
 		if !c.keeps {
 			h.lost["n1"] = [][2]int64{{100, 200}}
 		}
 		for _, op := range c.ops {
-			op.Key, op.Return = "e1/d", op.Call+1
+			op.Key, op.Return = "e1/d", max(op.Return, op.Call+1)
 			h.ops = append(h.ops, op)
 		}
 		if illegal, unknown := h.check(); (len(illegal) == 0) != c.fine || len(unknown) > 0 {
