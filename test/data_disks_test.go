@@ -15,8 +15,8 @@ func awaitOutput(c *cluster, node, script, want string) {
 }
 
 const (
-	// Enough blocks that each disk has some.
-	writeOverDisks = "cd /unum && for i in $(seq 40); do head -c 300000 /dev/urandom > f$i; done && sha256sum f* > sums && sync f* sums"
+	// Enough blocks that each disk has some. One write per file, or a flush could store a small piece inline.
+	writeOverDisks = "cd /unum && for i in $(seq 40); do dd if=/dev/urandom of=f$i bs=300000 count=1 iflag=fullblock status=none; done && sha256sum f* > sums && sync f* sums"
 	readOverDisks  = "cd /unum && sha256sum --quiet -c sums"
 	upWithDisks    = "UNUM up -d --config '' --log-file /run/unum.log "
 )
