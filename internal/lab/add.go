@@ -247,7 +247,7 @@ func (s *state) clear(n *nodeState) error {
 	if err := killCgroups(dirs); err != nil {
 		return err
 	}
-	if err := waitGone(n.Proc); err != nil {
+	if err := killAndWait(n.Proc); err != nil {
 		return err
 	}
 	return waitLoops(filepath.Join(s.Dir, n.Name))

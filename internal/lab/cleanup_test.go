@@ -400,3 +400,18 @@ func TestVerbAfterDown(t *testing.T) {
 		t.Errorf("kill in a lab that went: %v", err)
 	}
 }
+
+// An init that is still in execve has joined no cgroup and has no command line. Only the lab's state names it.
+func TestDownKillsRecordedProcess(t *testing.T) {
+	l := upLab(t, "recorded", 1)
+	starting := exec.CommandContext(t.Context(), "sleep", "infinity")
+	must(t, starting.Start())
+	must(t, l.change(t.Context(), func(s *state) (err error) {
+		s.Switch, err = identify(starting.Process.Pid)
+		return err
+	}))
+	must(t, l.Down(t.Context()))
+	if err := starting.Wait(); exitCode(err) != -1 {
+		t.Errorf("the process was not killed: %v", err)
+	}
+}

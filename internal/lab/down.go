@@ -75,7 +75,7 @@ func (s *state) powerLoss(ctx context.Context, nodes []*nodeState) error {
 		if err := killCgroups(dirs); err != nil {
 			return err
 		}
-		if err := waitGone(n.Proc); err != nil {
+		if err := killAndWait(n.Proc); err != nil {
 			return err
 		}
 		if err := waitLoops(filepath.Join(s.Dir, n.Name)); err != nil {
@@ -109,7 +109,11 @@ func (s *state) freeze(n *nodeState) error {
 	}
 }
 
-func waitGone(p procID) error {
+// killAndWait kills p, if it still runs, and waits for its exit.
+func killAndWait(p procID) error {
+	if p.alive() {
+		_ = unix.Kill(p.Pid, unix.SIGKILL)
+	}
 	deadline := time.Now().Add(goneTimeout)
 	for p.alive() {
 		if time.Now().After(deadline) {
@@ -164,9 +168,9 @@ func (l *Lab) remove(s *state) error {
 	if err := killStrays(l.name); err != nil {
 		return err
 	}
-	if s != nil {
+	if s != nil { // an init that is still in execve has neither a cgroup nor a command line
 		for _, p := range append([]procID{s.Switch}, procsOf(s)...) {
-			if err := waitGone(p); err != nil {
+			if err := killAndWait(p); err != nil {
 				return err
 			}
 		}
@@ -240,8 +244,7 @@ func killStrays(name string) error {
 			if err != nil {
 				continue
 			}
-			_ = unix.Kill(pid, unix.SIGKILL)
-			if err := waitGone(id); err != nil {
+			if err := killAndWait(id); err != nil {
 				return err
 			}
 		}

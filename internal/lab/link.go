@@ -161,11 +161,8 @@ func (l *Lab) setLink(ctx context.Context, op, node string, f func(*Link)) error
 func (s *state) relay(ctx context.Context, n *nodeState) error {
 	k := s.Links[n.Name]
 	if old, ok := s.Relays[n.Name]; ok {
-		if old.alive() {
-			_ = unix.Kill(old.Pid, unix.SIGKILL)
-			if err := waitGone(old); err != nil {
-				return err
-			}
+		if err := killAndWait(old); err != nil {
+			return err
 		}
 		delete(s.Relays, n.Name)
 	}
