@@ -236,3 +236,54 @@ func TestLateAnswersAreVoid(t *testing.T) {
 		t.Errorf("session %d is now %d", session, now)
 	}
 }
+
+// A removed file is kept for a silent session, which may have it open. If the session resumes before the removal
+// commits, the leader must still free the file, and only after its last close.
+func TestSessionResumesDuringRemoval(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	b := w.client(2)
+	w.file(b, "b")
+	var removals []func() error
+	var open ids.Inode
+	for i, name := range []string{"closed", "open"} { // two nodes and directories, so that the removals overlap
+		a := w.client(ids.Node(3 + i))
+		d, err := a.Mkdir(w.ctx, who, ids.RootInode, name, 0o755)
+		w.ok(err)
+		f, err := a.Mknod(w.ctx, who, d.Attr.Ino, "f", syscall.S_IFREG|0o644, 0)
+		w.ok(err)
+		_, err = b.Lookup(w.ctx, who, d.Attr.Ino, "f")
+		w.ok(err)
+		open = f.Attr.Ino
+		removals = append(removals, func() error { return a.Unlink(w.ctx, who, d.Attr.Ino, "f") })
+	}
+	o, err := b.Open(w.ctx, who, open, syscall.O_RDONLY, false)
+	w.ok(err)
+	files, session := w.files(), b.sess.ID()
+	w.hub.away.Store(1 << 2)
+	w.isAway(2, true)
+
+	free := sync.OnceFunc(w.hold())
+	defer free()
+	done := make(chan error, len(removals))
+	for _, remove := range removals {
+		go func() { done <- remove() }()
+	}
+	w.until(func() bool { return w.rep.held.Load() == int64(len(removals)) })
+	w.hub.away.Store(0)
+	w.isAway(2, false)
+	w.until(b.sess.Ready)
+	free()
+	for range removals {
+		w.ok(<-done)
+	}
+
+	w.until(func() bool { return w.files() == files-1 })
+	_, err = w.st.GetAttr(open)
+	w.ok(err)
+	b.Release(open, o.Handle, 0, false)
+	w.until(func() bool { return w.files() == files-2 })
+	if now := b.sess.ID(); now != session {
+		t.Errorf("session %d is now %d", session, now)
+	}
+}

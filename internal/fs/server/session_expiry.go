@@ -29,7 +29,7 @@ type apart struct {
 	next  ids.Inode   // no inode had this number yet, nor a greater one
 	away  bool        // its leases for reading are void, those for writing can be taken
 	taken []ids.Inode // sorted
-	kept  int         // files that others have removed and that are kept for it
+	kept  []ids.Inode // files that others have removed and that are kept for it
 	over  bool        // it has named its leases, or has ended
 
 	change  chan struct{} // closed when one of these three changed
@@ -114,8 +114,8 @@ func (l *leadership) apartOf(id ids.Session) *apart {
 // for many files, whose space others want. The caller holds l.mu.
 func (l *leadership) openersApart(ino ids.Inode) (ss []ids.Session) {
 	for _, a := range l.apart {
-		if a.away && ino < a.next && a.reach.Bars(ino, Write) && a.kept < meta.MaxTaken {
-			a.kept++
+		if a.away && ino < a.next && a.reach.Bars(ino, Write) && len(a.kept) < meta.MaxTaken {
+			a.kept = append(a.kept, ino)
 			ss = append(ss, a.ss.id)
 		}
 	}
@@ -297,19 +297,15 @@ func (l *leadership) welcome(a *apart) error {
 // back makes a session apart one like the others. Its leases are in the table.
 func (l *leadership) back(a *apart) error {
 	ss := a.ss
+	var orphans []ids.Inode
 	if a.away {
 		if _, err := l.propose(l.ctx, &meta.Command{Back: ss.id}); err != nil {
 			return err
 		}
-		// Others have removed files that it might have had open: those that it has not are let go,
-		// when it has heard of all that it has made and may open yet.
-		kept, err := l.s.cfg.State.orphans(ss.id)
-		if err != nil {
+		var err error
+		if orphans, err = l.s.cfg.State.orphans(ss.id); err != nil {
 			return err
 		}
-		l.mu.Lock()
-		ss.left = slices.DeleteFunc(kept, func(ino ids.Inode) bool { return slices.Contains(l.table.Openers(ino), ss.id) })
-		l.mu.Unlock()
 		l.s.cfg.Log.Info("session resumed", "session", uint64(ss.id), "node", ss.node.String(), "taken", len(a.taken))
 	}
 	if ss.node == l.s.cfg.Self { // what it holds now is to be known as its other leases are
@@ -325,6 +321,11 @@ func (l *leadership) back(a *apart) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	// Removed files that the session does not have open are freed once it has acknowledged its pending requests,
+	// which may open more. The state lacks removals that have not committed yet, so a.kept supplies those.
+	ss.left = slices.DeleteFunc(distinct(slices.Concat(orphans, a.kept)), func(ino ids.Inode) bool {
+		return slices.Contains(l.table.Openers(ino), ss.id)
+	})
 	ss.away, ss.wanted, ss.greeted, ss.taken = false, false, true, true
 	ss.renewed = max(ss.renewed, clock.Awake())
 	l.rejoin(ss.id)
