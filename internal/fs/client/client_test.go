@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	pebblevfs "github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -211,8 +213,7 @@ func (s *slowReplica) Propose(ctx context.Context, cmd []byte) (any, uint64, err
 	}
 }
 
-// world is a volume with its leader, real but for the network and the disk of
-// blocks.
+// world is a volume with its leader, real but for the network and the disks.
 type world struct {
 	t    testing.TB
 	ctx  context.Context
@@ -226,9 +227,18 @@ type world struct {
 	tune func(*server.Config) // of the next server; may be nil
 }
 
+// logDisk keeps a test's Raft log in memory: on a disk that other tests share, one sync can outlast the client's
+// timers. Benchmarks measure the real disk.
+func logDisk(t testing.TB) pebblevfs.FS {
+	if _, bench := t.(*testing.B); bench {
+		return nil
+	}
+	return pebblevfs.NewMem()
+}
+
 func newWorld(t testing.TB) *world {
 	ctx, cancel := context.WithCancel(context.Background())
-	h, err := multiraft.New(multiraft.Config{Self: 1, Dir: t.TempDir(), Transport: noT{}, Log: slog.New(slog.DiscardHandler)})
+	h, err := multiraft.New(multiraft.Config{Self: 1, Dir: t.TempDir(), FS: logDisk(t), Transport: noT{}, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}

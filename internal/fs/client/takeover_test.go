@@ -68,7 +68,7 @@ func newTrio(t *testing.T) (w *world, reps map[ids.Node]*stubborn) {
 		}
 	})
 	for _, n := range w.lead {
-		h, err := multiraft.New(multiraft.Config{Self: n, Dir: t.TempDir(), Transport: lines{w.hub, n, &hosts}, Tick: 40 * time.Millisecond, Log: slog.New(slog.DiscardHandler)})
+		h, err := multiraft.New(multiraft.Config{Self: n, Dir: t.TempDir(), FS: logDisk(t), Transport: lines{w.hub, n, &hosts}, Tick: 40 * time.Millisecond, Log: slog.New(slog.DiscardHandler)})
 		w.ok(err)
 		open = append(open, h)
 		w.ok(h.Bootstrap(ids.RootGroup, w.lead))

@@ -24,11 +24,12 @@ import (
 type woods struct {
 	*world
 	servers *server.Servers
+	states  map[ids.Volume]server.State
 	gone    sync.Map // ids.Volume
 }
 
 func newWoods(t *testing.T, vs ...ids.Volume) *woods {
-	w := &woods{world: newWorld(t)}
+	w := &woods{world: newWorld(t), states: map[ids.Volume]server.State{}}
 	w.servers = server.NewServers(1, port{w.hub, 1}, nil, slog.New(slog.DiscardHandler))
 	w.servers.Add(ids.RootGroup, w.rep, w.st, w.b)
 	ended := make(chan struct{})
@@ -39,7 +40,8 @@ func newWoods(t *testing.T, vs ...ids.Volume) *woods {
 		w.ok(w.host.Bootstrap(v.Group(), []ids.Node{1}))
 		g, err := w.host.Open(v.Group(), &meta.Machine{})
 		w.ok(err)
-		w.servers.Add(v.Group(), g, server.NewState(w.host.State(), g.Space()), w.b)
+		w.states[v] = server.NewState(w.host.State(), g.Space())
+		w.servers.Add(v.Group(), g, w.states[v], w.b)
 		g.Watch(func(multiraft.Status) { w.servers.Nudge(v.Group()) })
 	}
 	return w
@@ -96,12 +98,12 @@ func TestVolumesAreOneTree(t *testing.T) {
 	w.ok(err)
 
 	// Written here, read there, in both.
-	var open []func()
+	open := map[ids.Inode]uint64{}
 	for _, dir := range []string{"/d/v", "/d/v/in"} {
 		e, o, err := a.Create(w.ctx, who, w.look(a, dir), "f", 0o644, syscall.O_RDWR)
 		w.ok(err)
 		ino := e.Attr.Ino
-		open = append(open, func() { a.Release(ino, o.Handle, 0, false) })
+		open[ino] = o.Handle
 		if ino.Volume() != w.look(a, dir).Volume() {
 			t.Fatalf("inode %#x in %s", ino, dir)
 		}
@@ -117,16 +119,20 @@ func TestVolumesAreOneTree(t *testing.T) {
 		if string(buf[:n]) != dir {
 			t.Fatalf("%s/f reads %q", dir, buf[:n])
 		}
-		_, err = a.Write(w.ctx, who, ino, o.Handle, 0, []byte("more"), vfs.WriteInfo{})
-		w.ok(err)
-		a.Replied(vfs.OpWrite, ino)
 	}
-	if n := len(a.unsettled(nil)); n != 2 {
-		t.Fatalf("something is pending in %d volumes", n)
-	}
+	size := uint64(100)
+	w.until(func() bool { // a periodic flush may come between the writes
+		size++
+		for ino, fh := range open {
+			w.write(a.at(ino), ino, fh, size-1, []byte("x"))
+		}
+		return len(a.unsettled(nil)) >= len(open)
+	})
 	w.ok(a.Fsync(w.ctx, who, ids.RootInode, 0, false)) // of one, for all
-	if n := len(a.unsettled(nil)); n != 0 {
-		t.Fatalf("after fsync something is pending in %d volumes", n)
+	for ino := range open {
+		if at, err := w.states[ino.Volume()].GetAttr(ino); err != nil || at.Size != size {
+			t.Fatalf("after fsync volume %d has committed %d bytes of %d: %v", ino.Volume(), at.Size, size, err)
+		}
 	}
 
 	// Between volumes there is no rename and no link; the entry is no common directory.
@@ -154,8 +160,8 @@ func TestVolumesAreOneTree(t *testing.T) {
 	w.refused(a.Retire(w.ctx, in, false), errs.NotEmpty)
 	w.ok(a.Unlink(w.ctx, who, in.Root(), "f"))
 	w.refused(a.Retire(w.ctx, in, false), errs.NotEmpty) // it is open
-	for _, f := range open {
-		f()
+	for ino, fh := range open {
+		a.Release(ino, fh, 0, false)
 	}
 	at := b.at(in.Root())
 	w.until(func() bool { // it makes names there by itself
