@@ -428,6 +428,10 @@ func (l *leadership) abandon(s ids.Session, inos []ids.Inode) error {
 	}
 	defer l.unclaim(claim)
 	l.mu.Lock()
+	if ss := l.sessions[s]; ss == nil || ss.away { // its open files are unknown; back tries again
+		l.mu.Unlock()
+		return nil
+	}
 	inos = slices.DeleteFunc(inos, func(ino ids.Inode) bool { return slices.Contains(l.table.Openers(ino), s) })
 	removed := l.removing(inos)
 	l.mu.Unlock()

@@ -114,7 +114,9 @@ func (l *leadership) apartOf(id ids.Session) *apart {
 // for many files, whose space others want. The caller holds l.mu.
 func (l *leadership) openersApart(ino ids.Inode) (ss []ids.Session) {
 	for _, a := range l.apart {
-		if a.away && ino < a.next && a.reach.Bars(ino, Write) && len(a.kept) < meta.MaxTaken {
+		if slices.Contains(a.kept, ino) { // another of its names, or another attempt
+			ss = append(ss, a.ss.id)
+		} else if a.away && ino < a.next && a.reach.Bars(ino, Write) && len(a.kept) < meta.MaxTaken {
 			a.kept = append(a.kept, ino)
 			ss = append(ss, a.ss.id)
 		}
