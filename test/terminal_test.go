@@ -417,7 +417,8 @@ while True: time.sleep(0.05)'`) // pause would miss a signal that arrives just b
 			s.background("RUN sh -c 'echo up; exec sleep 1000'", "up\r\n")
 			s.begin("kill -" + sig + " %1; wait %1")
 			l.add(sig, s.code())
-			s.background(`RUN bash -c 'trap "echo caught; exit 40" `+sig+`; echo up; while :; do sleep 0.02; done'`, "up\r\n")
+			// Not bash: 5.2 spins forever if SIGINT arrives just as it starts to wait for a child.
+			s.background(`RUN sh -c 'trap "echo caught; exit 40" `+sig+`; echo up; while :; do sleep 0.02; done'`, "up\r\n")
 			s.begin("kill -" + sig + " %1; wait %1")
 			s.see("caught\r\n")
 			l.add(s.code())
