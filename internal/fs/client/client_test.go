@@ -274,6 +274,13 @@ func (w *world) serve(wg *sync.WaitGroup) {
 
 func (w *world) client(n ids.Node) *Client { return w.clientAt(port{w.hub, n}, n) }
 
+// manualClient returns a client without background flushes, so changes stay pending however slow the test is.
+func (w *world) manualClient(n ids.Node) *Client {
+	c := w.client(n)
+	c.flusher.manual.Store(true)
+	return c
+}
+
 func (w *world) clientAt(p Peers, n ids.Node) *Client {
 	c := New(Config{Self: n, Group: ids.RootGroup, Peers: p, Blocks: w.b, Members: func() []ids.Node { return w.lead }, Space: func() uint64 { return 1 << 40 }, Log: slog.New(slog.DiscardHandler)})
 	Serve(p, func(ids.Group) *Client { return c })

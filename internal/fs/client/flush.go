@@ -44,6 +44,7 @@ type flusher struct {
 	progress opctx.Progress // counts stored blocks: slow disks must not fail the operations that wait for them
 	holes    atomic.Int64   // punches that may be in progress, including the previous process's; see fold
 	foldAt   int            // tests lower it
+	manual   atomic.Bool    // tests set it to stop background flushes
 
 	// Guarded by backlog.turn.
 	unanswered *nameFlush
@@ -278,7 +279,7 @@ func (fl *flusher) run(ctx context.Context) {
 			cancel()
 			return
 		}
-		if fl.sess.Resting() {
+		if fl.sess.Resting() || fl.manual.Load() {
 			continue
 		}
 		sctx, cancel := opctx.Bounded(ctx)

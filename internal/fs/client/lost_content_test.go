@@ -15,7 +15,7 @@ import (
 func TestLostBaseAfterCompaction(t *testing.T) {
 	t.Parallel()
 	w, r := newWorld(t), rand.New(rand.NewPCG(4, 4))
-	c := w.client(1)
+	c := w.manualClient(1)
 	var f lostfound.File
 	c.cfg.SetAside = func(_ lostfound.Rest, files []lostfound.File) { f = files[0] }
 	const blocks, keep = 4, 64 << 10

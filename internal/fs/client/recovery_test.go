@@ -48,7 +48,7 @@ func (w *world) rebuild(c *Client, f *lostfound.File) string {
 // there is another session.
 func TestLostChangesAreSetAside(t *testing.T) {
 	w := newWorld(t)
-	a, b := w.client(1), w.client(2)
+	a, b := w.manualClient(1), w.client(2)
 	var rest lostfound.Rest
 	files := map[string]lostfound.File{}
 	evicted := false
@@ -149,7 +149,7 @@ func TestLostChangesAreSetAside(t *testing.T) {
 // wrote what was lost, nor through any of a file that had locks.
 func TestHurtHandlesFail(t *testing.T) {
 	w := newWorld(t)
-	c := w.client(1)
+	c := w.manualClient(1)
 	written, fh := w.file(c, "written")
 	locked, lfh := w.file(c, "locked")
 	for _, ino := range []ids.Inode{written, locked} {
@@ -193,7 +193,7 @@ func (w *world) syncs(c *Client, ino ids.Inode) error {
 // name: else what is left of it would take the place of something whole.
 func TestLossIsToldOnce(t *testing.T) {
 	w := newWorld(t)
-	c := w.client(1)
+	c := w.manualClient(1)
 	root := ids.RootInode
 	lost, fhs := map[string]ids.Inode{}, map[string]uint64{}
 	for _, name := range []string{"whole", "synced", "linked", "moved", "exchanged", "again"} {
@@ -246,7 +246,7 @@ func TestLossIsToldOnce(t *testing.T) {
 // shipped under the next session.
 func TestWaitingForALostShip(t *testing.T) {
 	w := newWorld(t)
-	c := w.client(1)
+	c := w.manualClient(1)
 	root := ids.RootInode
 	whole, _ := w.file(c, "f")
 	ino, fh := w.file(c, "f.tmp")
@@ -304,7 +304,7 @@ func TestSecureHearsOfMappedPages(t *testing.T) {
 // A ship whose outcome nobody learnt: the volume says it.
 func TestFateOfAShip(t *testing.T) {
 	w := newWorld(t)
-	a := w.client(1)
+	a := w.manualClient(1)
 	var files []lostfound.File
 	a.cfg.SetAside = func(_ lostfound.Rest, fs []lostfound.File) { files = fs }
 	for _, more := range []bool{false, true} {
@@ -380,7 +380,7 @@ func TestStopSetsAside(t *testing.T) {
 // that this node made.
 func TestFateAfterAHole(t *testing.T) {
 	w := newWorld(t)
-	c := w.client(1)
+	c := w.manualClient(1)
 	var files []lostfound.File
 	c.cfg.SetAside = func(_ lostfound.Rest, fs []lostfound.File) { files = fs }
 	ino, fh := w.file(c, "f")

@@ -226,6 +226,7 @@ func TestNextProcessTellsOfALoss(t *testing.T) {
 	t.Parallel()
 	w := newWoods(t)
 	a := w.first(2)
+	a.root.flusher.manual.Store(true)
 	ino, fh := w.written(a, "durable")
 	_, err := a.Write(w.ctx, who, ino, fh, 0, []byte("lost"), vfs.WriteInfo{})
 	w.ok(err)
