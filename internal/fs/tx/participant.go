@@ -134,7 +134,11 @@ func (p *participant) holdAncestors(ctx context.Context, moved []ids.Inode, newD
 			seen[ino], p.ancestors = true, append(p.ancestors, ino)
 		}
 	}
+	named := p.written
 	for _, dir := range p.ancestors {
+		if _, held := slices.BinarySearch(named, dir); held { // an earlier operation names it, and may have removed it
+			continue
+		}
 		if err := p.add(ctx, meta.Op{Kind: meta.OpSetAttr, Ino: dir}); err != nil {
 			return err
 		}

@@ -148,6 +148,25 @@ func TestNobodySeesHalf(t *testing.T) {
 	c.must(cmp.Or(<-done, snapshot(ctx)))
 }
 
+// A transaction holds the directories around a moved one, and may remove those too.
+func TestMoveOutOfRemovedDirectory(t *testing.T) {
+	c, root := start(t, 1), ids.Volume(1).Root()
+	w := c.nodes[0].begin()
+	site, other := w.create(root, "site", syscall.S_IFDIR), w.create(root, "other", syscall.S_IFDIR)
+	inner := w.create(site, "inner", syscall.S_IFDIR)
+	uploads := w.create(inner, "uploads", syscall.S_IFDIR)
+	c.must(w.commit())
+	w = c.nodes[0].begin()
+	w.add(meta.Op{Kind: meta.OpRename, Parent: inner, Name: "uploads", Ino: uploads, ToParent: root, ToName: "other", ToIno: other})
+	w.add(meta.Op{Kind: meta.OpRmdir, Parent: site, Name: "inner", Ino: inner})
+	w.add(meta.Op{Kind: meta.OpRmdir, Parent: root, Name: "site", Ino: site})
+	c.must(w.commit())
+	if a, err := c.program().Lookup(t.Context(), root, "other"); err != nil || a.Ino != uploads {
+		t.Errorf("the moved directory: inode %d, want %d: %v", a.Ino, uploads, err)
+	}
+	c.nodes[0].clean()
+}
+
 // While a transaction moves a below b/c, nobody moves b below a/d, or deletes the volume.
 func TestPreparedCannotBeInvalidated(t *testing.T) {
 	c, root := start(t, 1), ids.Volume(1).Root()
