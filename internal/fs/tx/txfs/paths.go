@@ -2,6 +2,7 @@ package txfs
 
 import (
 	"cmp"
+	"iter"
 	"maps"
 	"math"
 	"path"
@@ -111,12 +112,8 @@ func (v *View) Changes(emit func(Change) error) error {
 			left[vol.names[at]], arrived[a.Ino] = at, at
 		}
 	}
-	err := v.Err()
-	report := func(c Change) {
-		if err == nil {
-			err = emit(c)
-		}
-	}
+	var changes []Change
+	report := func(c Change) { changes = append(changes, c) }
 	for _, id := range slices.Sorted(maps.Keys(v.volumes)) {
 		if v.volumes[id].edits[id.Root()] != 0 {
 			report(Change{Kind: Modified, Path: v.path(after, place{dir: id.Root()})})
@@ -141,5 +138,41 @@ func (v *View) Changes(emit func(Change) error) error {
 			report(Change{Kind: Added, Path: v.path(after, at)})
 		}
 	}
-	return err
+	if err := v.Err(); err != nil {
+		return err
+	}
+	for c := range byPath(changes) {
+		if err := emit(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// byPath merges the changes of names that have the same path in different directories, as when a directory is replaced.
+// Otherwise a path that still exists could be reported last as deleted.
+func byPath(changes []Change) iter.Seq[Change] {
+	deleted, filled := map[string]bool{}, map[string]bool{}
+	for _, c := range changes {
+		if c.Kind == Deleted {
+			deleted[c.Path] = true
+		} else {
+			filled[c.Path] = true
+		}
+	}
+	return func(yield func(Change) bool) {
+		for _, c := range changes {
+			switch {
+			case c.Kind == Deleted && filled[c.Path], c.Kind == Renamed && c.From == c.Path:
+				continue
+			case c.Kind == Added && deleted[c.Path]:
+				c.Kind = Modified
+			case c.Kind == Renamed && deleted[c.Path] && !yield(Change{Kind: Deleted, Path: c.Path}):
+				return
+			}
+			if !yield(c) {
+				return
+			}
+		}
+	}
 }

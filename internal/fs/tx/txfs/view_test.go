@@ -79,6 +79,10 @@ func TestChanges(t *testing.T) {
 		"rename g h; open g":                "{deleted /h }{renamed /h /g}{added /g }",
 		"rename h i; rename g h; open g":    "{renamed /i /h}{renamed /h /g}{added /g }",
 		"rename d/f z; rmdir d":             "{renamed /z /d/f}{deleted /d }",
+
+		"rename d o; mkdir d; open d/f; unlink o/f; rmdir o":     "{modified /d }{modified /d/f }",
+		"rename d o; mkdir d; rename o/f d/f; rmdir o":           "{modified /d }",
+		"rename d o; mkdir d; rename g d/f; unlink o/f; rmdir o": "{modified /d }{deleted /d/f }{renamed /d/f /g}",
 	} {
 		x, got := filled(t).begin().script(script), ""
 		x.release(0)
