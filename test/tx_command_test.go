@@ -116,22 +116,23 @@ func (c *cluster) txVolumes() {
 	c.inTx("n1", `echo 1 | tee v >../soft/v; UNUM tx sh -c "echo 2 | tee v >../soft/v; $pause" & meanwhile 'UNUM volume snapshot soft s'
 		cat ../soft/.snapshot/s/v ../soft/v v`, "...0 1 2 2")
 	c.inTx("n1", `UNUM tx sh -c "echo 3 >v; seq 300000 >../soft/v; $pause" & meanwhile 'UNUM volume set soft --quota 1MiB'; cat ../soft/v v`,
-		"...nothing was changed...quota... 125 2 2")
+		"...nothing in /unum was changed...quota... 125 2 2")
 	c.inTx("n1", `mkdir d; UNUM tx sh -c "echo 4 | tee d/f >../soft/v; $pause" & meanwhile 'rmdir d'; cat ../soft/v`,
 		"...conflict on /unum/work/d: it was removed meanwhile try: unum tx --retry 5 -- COMMAND 123 2")
 }
 
 func (c *cluster) txOutcomes() {
-	c.inTx("n1", `echo old | tee a ../soft/b >gone; UNUM tx sh -c 'echo new >a; rm gone; exit 7' || echo $?; cat a gone`, "...nothing was changed... 7 old old")
+	c.inTx("n1", `echo old | tee a ../soft/b >gone; UNUM tx sh -c 'echo new >a; rm gone; exit 7' || echo $?; cat a gone`, "...nothing in /unum was changed... 7 old old")
 	c.inTx("n1", `UNUM tx --dry-run sh -c 'echo new | tee a >../soft/c; rm gone'; cat a gone`, "deleted /unum/work/gone modified /unum/work/a added /unum/soft/c old old")
+	c.inTx("n1", `UNUM tx --dry-run true`, "...changes nothing in /unum...")
 	c.inTx("n2", "cat a ../soft/b", "old old")
 	c.inTx("n1", `UNUM tx sh -c "echo new | tee a >../soft/b; rm gone; $pause" & meanwhile 'cat a ../soft/b gone'; cat a`, "old old old 0 new")
 	c.inTx("n2", "cat a ../soft/b; test ! -e gone", "new new")
 	c.inTx("n1", `export id=$(`+asUID(1000, `UNUM tx sh -c 'touch made; echo $UNUM_TX'`)+`); UNUM tx --status $id; UNUM tx --status ${id%?} || echo $?; `+
 		asUID(1000, "UNUM tx --status $id")+"; "+asUID(1001, "UNUM tx --status $id || echo $?"), "committed ...mistyped... unknown 122 committed ...another user... 125")
 	c.inTx("n1", `UNUM tx sh -c "trap 'exit 0' TERM; echo >a; touch $flag; while :; do sleep .02; done" & meanwhile 'kill $!'; cat a`, "... 143 new")
-	c.inTx("n1", `UNUM tx sh -c 'echo >a; echo | dd of=far bs=1 seek=1P conv=notrunc; true' || echo $?; cat a`, "...nothing was changed: write... 125 new")
-	c.inTx("n1", `UNUM tx sh -c 'echo >a; cat <&0' </ || echo $?; cat a`, "...nothing was changed... new")
+	c.inTx("n1", `UNUM tx sh -c 'echo >a; echo | dd of=far bs=1 seek=1P conv=notrunc; true' || echo $?; cat a`, "...nothing in /unum was changed: write... 125 new")
+	c.inTx("n1", `UNUM tx sh -c 'echo >a; cat <&0' </ || echo $?; cat a`, "...nothing in /unum was changed... new")
 	c.inTx("n1", `id=$(UNUM tx sh -c 'echo $UNUM_TX; false') || UNUM tx --status $id || echo $?; UNUM tx --status nonsense || echo $?`, "... aborted 1 ...not a transaction ID 125")
 	c.inTx("n1", `(umask 77; echo >secret); `+asUID(1000, `UNUM tx sh -c 'cat secret; echo >>a; umask 27; echo >mine'`)+`; stat -c '%u %a' mine`, "...denied...denied 1000 640")
 }
@@ -144,6 +145,7 @@ func (c *cluster) txConflicts() {
 	c.inTx("n1", `UNUM tx --retry 3 `+add+` </run/one & meanwhile 'echo 20 >count'; cat count`, "...conflict on /unum/work/count... 0 21")
 	c.inTx("n1", `echo 1 | UNUM tx --retry 3 `+add+` & meanwhile 'echo 30 >count'; cat count`, "...consumed its standard input... 123 30")
 	c.inTx("n1", `echo unread | UNUM tx --retry 3 sh -c "$pause; cat count" & meanwhile 'echo 40 >count'`, "30 ...retry 1 of 3 40 0")
+	c.inTx("n1", `UNUM tx sh -c 'echo text; test -e out' >out || echo $?`, "...conflict on /unum/work/out...redirection is outside the transaction 123")
 	c.inTx("n1", `flock lock UNUM run --on n2 UNUM tx flock lock rm count || echo $?; cat count`, "...conflict on /unum/work/lock... 123 40")
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/printable"
@@ -81,6 +82,15 @@ func (r *result) conflict() string {
 	return printable.String(fmt.Sprintf("conflict on %s: %s", r.Path, r.Reason))
 }
 
+// isOutput reports whether standard output or standard error goes to the file.
+func isOutput(path string) bool {
+	file, err := os.Stat(path)
+	return err == nil && slices.ContainsFunc([]*os.File{os.Stdout, os.Stderr}, func(f *os.File) bool {
+		output, err := f.Stat()
+		return err == nil && os.SameFile(file, output)
+	})
+}
+
 func say(format string, args ...any) { fmt.Fprintf(os.Stderr, "unum: tx: "+format+"\n", args...) }
 
 func (r *result) print(o *options) error {
@@ -95,12 +105,19 @@ func (r *result) print(o *options) error {
 	}
 	switch r.Outcome {
 	case conflict:
-		say("nothing was changed: %s\ntry: unum tx --retry %d -- COMMAND", r.conflict(), max(5, 2*uint64(o.retries)))
+		remedy := fmt.Sprintf("unum tx --retry %d -- COMMAND", max(5, 2*uint64(o.retries)))
+		if isOutput(r.Path) {
+			remedy = "unum tx -- sh -c 'COMMAND >FILE', because your shell's redirection is outside the transaction"
+		}
+		say("nothing in /unum was changed: %s\ntry: %s", r.conflict(), remedy)
 	case aborted, failed:
-		say("nothing was changed: %s", r.Reason)
+		say("nothing in /unum was changed: %s", r.Reason)
 	case unknown:
 		say("it is unknown whether the transaction has committed: %s\ntry: unum tx --status %s", r.Reason, r.ID)
 	case dryRun:
+		if len(r.Changes) == 0 {
+			say("the command changes nothing in /unum; a dry run does not undo changes elsewhere")
+		}
 		w := bufio.NewWriter(os.Stdout)
 		for _, c := range r.Changes {
 			if c.From != "" {
