@@ -113,6 +113,44 @@ func TestLateGrantForEvictedInode(t *testing.T) {
 	}
 }
 
+// The reply to a lookup renews this node's write lease. It arrives after the file was written, flushed and evicted.
+func TestLateRenewalForEvictedInode(t *testing.T) {
+	w := newWorld(t)
+	a, b := w.client(1), w.client(2)
+	ino, _ := w.file(a, "f")
+	fh := w.open(b, ino)
+	var held atomic.Bool
+	answer := make(chan struct{})
+	late := func(_ ids.Node, m string) error {
+		if m == server.MethodLookup && !held.Swap(true) {
+			<-answer
+		}
+		return nil
+	}
+	w.hub.late.Store(&late)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		if _, err := b.Lookup(w.ctx, who, ids.RootInode, "f"); err != nil {
+			t.Error(err)
+		}
+	})
+	w.until(held.Load)
+	w.write(b, ino, fh, 0, []byte("synced"))
+	w.ok(b.Fsync(w.ctx, who, ino, fh, false))
+	b.Release(ino, fh, 0, false)
+	w.evictNow(b, ino)
+	close(answer)
+	wg.Wait()
+	_, err := b.Write(w.ctx, who, ino, w.open(b, ino), 0, []byte("+"), vfs.WriteInfo{Append: true})
+	w.ok(err)
+	b.Replied(vfs.OpWrite, ino)
+	buf := make([]byte, 16)
+	n, err := a.Read(w.ctx, who, ino, 0, 0, buf)
+	if a.Replied(vfs.OpRead, ino); string(buf[:n]) != "synced+" {
+		t.Errorf("read %q after an append, %v", buf[:n], err)
+	}
+}
+
 // A floor that is too high must not keep a node from getting leases.
 func TestOwnRequestPassesTheFloor(t *testing.T) {
 	w := newWorld(t)

@@ -183,7 +183,7 @@ func (in *inode) seen(a *meta.Attr) {
 	}
 }
 
-// lookupRemote asks the leader for a name. It sets again if the name has changed locally meanwhile.
+// lookupRemote asks the leader for a name. It sets again if the name or its inode may have changed locally meanwhile.
 func (nc *nameCache) lookupRemote(ctx context.Context, req vfs.Request, d *inode, name string) (_ vfs.Entry, again bool, err error) {
 	d.mu.Lock()
 	d.hold.Expect()
@@ -217,6 +217,15 @@ func (nc *nameCache) lookupRemote(ctx context.Context, req vfs.Request, d *inode
 	in, unpin := nc.inodes.pin(r.Ino)
 	defer unpin()
 	in.mu.Lock()
+	if r.Child.Mode == server.Write && in.hold.Mode() == server.None {
+		// The leader has renewed a write lease that this node has released since, perhaps after more changes. The
+		// release named the older grant, so the floor does not cover this one.
+		in.mu.Unlock()
+		if _, err := nc.leases.ensure(ctx, in, need{mode: server.Read, once: true}, nil); err != nil && !errs.Has(err, errs.NotFound) {
+			return vfs.Entry{}, false, err
+		}
+		return vfs.Entry{}, true, nil
+	}
 	defer in.mu.Unlock()
 	nc.leases.installWith(in, r.Child, &r.Attr, r.Content, s)
 	nc.kernel.countLookup(req, in)
