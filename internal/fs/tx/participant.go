@@ -22,6 +22,8 @@ const (
 	chunkBytes = 256 << 10
 	// extentBytes bounds an encoded extent without inline data.
 	extentBytes = 64
+	// metadataBytes is roughly what an operation that adds metadata takes on disk, besides its value or target.
+	metadataBytes = 512
 	// recallPage is how many inodes one request recalls.
 	recallPage = 8 * server.MaxAttrs
 )
@@ -44,6 +46,7 @@ type participant struct {
 	read, written []ids.Inode // of the base
 	ancestors     []ids.Inode // see holdAncestors
 	count         int         // operations
+	adds          uint64      // bytes of new metadata, estimated
 
 	staged uint64    // chunks
 	last   []meta.Op // the chunk that travels with the preparation
@@ -80,7 +83,18 @@ func (p *participant) stage(ctx context.Context) error {
 	}
 	err := p.holdAncestors(ctx, moved, newDirs)
 	p.read, p.written = distinct(p.read), distinct(p.written)
-	return err
+	if err != nil {
+		return err
+	}
+	return p.requireSpace(ctx)
+}
+
+// requireSpace keeps new metadata out of the disks' reserve, which the logs need. Removals need no space.
+func (p *participant) requireSpace(ctx context.Context) error {
+	if p.adds == 0 {
+		return nil
+	}
+	return p.t.m.cfg.RequireSpace(ctx, p.Volume, p.adds)
 }
 
 func (p *participant) add(ctx context.Context, op meta.Op) error {
@@ -88,6 +102,9 @@ func (p *participant) add(ctx context.Context, op meta.Op) error {
 		return errs.E(errs.TooLarge, "", "", "the transaction is too large: it makes more than %d changes in one volume", MaxOps)
 	}
 	if len(p.last) == meta.MaxChunkOps || p.size >= chunkBytes {
+		if err := p.requireSpace(ctx); err != nil {
+			return err
+		}
 		if err := p.send(ctx, meta.TxCommand{Step: meta.TxStage}); err != nil {
 			return err
 		}
@@ -97,6 +114,9 @@ func (p *participant) add(ctx context.Context, op meta.Op) error {
 		if p.t.existed(ino) {
 			p.written = append(p.written, ino)
 		}
+	}
+	if op.Kind == meta.OpCreate || op.Kind == meta.OpLink || op.Kind == meta.OpSetXattr {
+		p.adds += metadataBytes + uint64(len(op.Value)+len(op.Target))
 	}
 	p.last = append(p.last, op)
 	p.size += len(op.Name) + len(op.ToName) + len(op.Target) + len(op.Value)

@@ -495,3 +495,27 @@ func TestSizeLimits(t *testing.T) {
 		}
 	}
 }
+
+// Full disks refuse new names too, but a transaction may still free space.
+func TestFullDisks(t *testing.T) {
+	var full atomic.Bool
+	c := start(t, 1, func(m *Manager) {
+		m.cfg.RequireSpace = func(context.Context, ids.Volume, uint64) error {
+			if full.Load() {
+				return errs.NoSpace.Err()
+			}
+			return nil
+		}
+	})
+	c.fill()
+	n, root := c.nodes[0], ids.Volume(1).Root()
+	w := n.begin()
+	w.create(root, "empty", syscall.S_IFREG)
+	full.Store(true)
+	if err := w.commit(); !errs.Has(err, errs.NoSpace) {
+		t.Errorf("a new file: %v", err)
+	}
+	w = n.begin()
+	w.add(meta.Op{Kind: meta.OpUnlink, Parent: root, Name: "f", Ino: w.lookup(root, "f").Ino})
+	c.must(w.commit())
+}
