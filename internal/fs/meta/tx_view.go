@@ -74,6 +74,20 @@ func (v View) TxNext(id TxID) (_ TxRecord, _ []Op, err error) {
 	return rec, v.s.txChunk(id, &rec, rec.Applied), nil
 }
 
+// OrphanBytes returns the part of Usage.Bytes that belongs to inodes without a name.
+func (v View) OrphanBytes() (bytes uint64, err error) {
+	defer kv.Catch(&err)
+	lo, last := v.s.Key(tagKeeper), ids.Inode(0)
+	v.s.Scan(lo, kv.After(lo), func(k, _ []byte) bool {
+		if ino := inoOf(k); ino != last { // it has a key for each keeper
+			n, _ := v.s.inode(ino)
+			bytes, last = bytes+n.Attr.Alloc, ino
+		}
+		return true
+	})
+	return bytes, nil
+}
+
 // dryInodeCost and dryKeyCost estimate the bytes that a dry run needs for an inode, and for a key besides its content.
 const dryInodeCost, dryKeyCost = 240, 80
 

@@ -519,3 +519,32 @@ func TestFullDisks(t *testing.T) {
 	w.add(meta.Op{Kind: meta.OpUnlink, Parent: root, Name: "f", Ino: w.lookup(root, "f").Ino})
 	c.must(w.commit())
 }
+
+// Replacing a file that stays open frees nothing, so it cannot be repeated beyond the quota.
+func TestQuotaWithOpenFiles(t *testing.T) {
+	const size = 2 * quotaSlack
+	c, root := start(t, 1), ids.Volume(1).Root()
+	c.fill()
+	c.quota.Store(size)
+	n, p := c.nodes[0], c.program()
+	replace := func() error {
+		w := n.begin()
+		w.add(meta.Op{Kind: meta.OpUnlink, Parent: root, Name: "f", Ino: w.lookup(root, "f").Ino})
+		ino := w.create(root, "f", syscall.S_IFREG)
+		e := w.write(ino, "x")
+		for e.Len = ids.MaxBlock; e.Off < size; e.Off += ids.MaxBlock {
+			w.ops[1][2].Extents = append(w.ops[1][2].Extents[:e.Off/ids.MaxBlock], e)
+		}
+		return w.commit()
+	}
+	c.must(cmp.Or(replace(), replace()))
+	a, err := p.Lookup(t.Context(), root, "f")
+	c.must(err)
+	open, err := p.Open(t.Context(), a.Ino, false)
+	c.must(err)
+	defer open.Close()
+	c.must(replace())
+	if err := replace(); !errs.Has(err, errs.NoSpace) {
+		t.Errorf("with twice the quota in use: %v", err)
+	}
+}
