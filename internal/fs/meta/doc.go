@@ -29,12 +29,13 @@
 //	'd' session seq        Results of a command, until acknowledged (CBOR)
 //	'b' session            inode numbers and fence for atomic commands (CBOR)
 //	't' node               the Number of the node's last numbered atomic command (CBOR)
-//	'u' tx                 TxRecord (CBOR); tx is the three numbers of a TxID
+//	'u' tx                 TxRecord (CBOR); tx is the four numbers of a TxID
 //	'w' tx 0 seq           a chunk of its operations: []Op (CBOR)
 //	'w' tx 1 ino           it holds this inode while it is prepared
 //	'w' tx 2 block         the size of a block that it has stored (CBOR)
 //	'j' tx                 TxOutcome (CBOR)
 //	'f' slot               ring of the TxIDs that have an outcome (CBOR)
+//	'y' volume             in the root volume, the TxID of that volume's last commit (CBOR)
 //	'o' ino session        keeper of an orphan
 //	'p' session ino        the same, indexed by session
 //	'l' ino                []Lock, sorted (CBOR)
