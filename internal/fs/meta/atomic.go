@@ -195,6 +195,15 @@ type scratchWriter struct {
 	values        map[string][]byte
 }
 
+// dry reports whether t is a dry run.
+func (t *txn) dry() bool {
+	switch t.Writer.(type) {
+	case scratchWriter, *meteredWriter:
+		return true
+	}
+	return false
+}
+
 func (w scratchWriter) Set(key, value []byte, _ *pebble.WriteOptions) error {
 	w.values[string(key)] = append([]byte{}, value...)
 	return nil

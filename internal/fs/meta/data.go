@@ -192,7 +192,7 @@ func (t *txn) putExtent(n *node, e *Extent) {
 // cut makes [off, end) of n a hole. No extent reaches beyond n's size, so what
 // is appended costs no search.
 func (t *txn) cut(n *node, off, end uint64) {
-	if _, dry := t.Writer.(scratchWriter); dry || off >= n.Attr.Size || n.Attr.Alloc == 0 { // no refusal depends on extents
+	if t.dry() || off >= n.Attr.Size || n.Attr.Alloc == 0 { // no refusal depends on extents
 		return
 	}
 	ino := uint64(n.Attr.Ino)

@@ -38,7 +38,7 @@ func (t *txn) remove(n *node) {
 
 // clearExtents deletes a file's extents. Most small files have only one, which is found without a scan.
 func (t *txn) clearExtents(n *node) {
-	if _, dry := t.Writer.(scratchWriter); !dry && n.Attr.Alloc <= ids.MaxBlock {
+	if !t.dry() && n.Attr.Alloc <= ids.MaxBlock {
 		var e Extent
 		if key := t.Key(tagExtent, uint64(n.Attr.Ino), 0); t.Load(key, &e) && uint64(e.Len) == n.Attr.Alloc {
 			t.delete(key)

@@ -101,3 +101,23 @@ func TestTxAgainstSingleOperations(t *testing.T) {
 		r.close()
 	}
 }
+
+// The dry run runs while others wait, and no refusal depends on extents.
+func TestTxDryRunSkipsExtents(t *testing.T) {
+	memory := func(extents uint64) (bytes int) {
+		r := newReplica(t)
+		defer r.close()
+		ino := r.create(1, "f", sIFREG)
+		for i := range extents {
+			r.must(Op{Kind: OpWrite, Ino: ino, Size: 100, Extents: []Extent{{Off: 2 * i, Len: 1, Block: blockName(1)}}})
+		}
+		r.tx(TxCommand{Step: TxPrepare, Attempt: 1, Ops: []Op{{Kind: OpSetAttr, Ino: ino, Mask: SetSize}}}, 0)
+		if err := r.view().TxDryRun(testTx, func(n int) error { bytes = n; return nil }); err != nil {
+			t.Fatal(err)
+		}
+		return bytes
+	}
+	if one, many := memory(1), memory(50); many != one {
+		t.Errorf("truncating 50 extents takes %d bytes, and one takes %d", many, one)
+	}
+}
