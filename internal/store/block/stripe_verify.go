@@ -136,8 +136,7 @@ func (c *Client) serveRecompute(ctx context.Context, _ ids.Node, req, _ []byte) 
 		c.log.Warn("replacing a shard that does not match its block", "block", short(m.Name))
 		c.count.damaged.Add(1)
 		stored := p.Name(m.Name)
-		c.cfg.Local.Forget(stored)
-		if err := c.cfg.Local.Put(stored, shard); err != nil {
+		if err := c.cfg.Local.Replace(stored, shard); err != nil {
 			c.lost(stored)
 			return nil, nil, err
 		}

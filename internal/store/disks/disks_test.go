@@ -236,6 +236,19 @@ func TestMissingDiskReturns(t *testing.T) {
 	m.expect(blocks)
 }
 
+func TestReplacementSurvivesRestart(t *testing.T) {
+	m := newMachine(t, "/a")
+	must(t, m.restart())
+	name, data := block(1)
+	must(t, m.set.primary.Put(name, []byte("wrong")))
+	m.free.Store("/data", 1<<30) // within its headroom, so new blocks go to /a
+	must(t, m.set.Replace(name, data))
+	must(t, m.restart())
+	if got, err := m.set.Get(name, nil); !bytes.Equal(got, data) {
+		t.Errorf("read %q: %v", got, err)
+	}
+}
+
 func TestScrubAndSweepCoverAllDisks(t *testing.T) {
 	m, seen := filled(t, "/a", "/b"), 0
 	for _, n := range m.set.Numbers() {

@@ -80,6 +80,20 @@ func (s *Set) Forget(name segment.Name) {
 	}
 }
 
+// Replace puts data in place of a block that is wrong despite its checksum. It writes to each disk that has the
+// block, because only a later record there keeps the wrong one from returning at the next Open.
+func (s *Set) Replace(name segment.Name, data []byte) error {
+	for _, m := range s.members {
+		if m.has(name) {
+			m.store.Forget(name)
+			if err := m.do(s.cfg.hangAfter, func() error { return m.store.Put(name, data) }); err != nil {
+				return err
+			}
+		}
+	}
+	return s.Put(name, data) // in case no disk had it
+}
+
 // Get returns a block, in buf if it fits.
 func (s *Set) Get(name segment.Name, buf []byte) ([]byte, error) {
 	return s.read(name, func(m *member) ([]byte, error) { return s.get(m, (*segment.Store).Get, name, buf) })
