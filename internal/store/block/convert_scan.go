@@ -69,11 +69,11 @@ func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err er
 		}
 	}
 	var batch []ref
-	batched := map[ref]bool{} // many small files share a block
+	at, batched := 0, map[ref]int{} // positions in the walk; many small files share a block
 	flush := func() {
 		all, hasSpace := c.census(ctx, namesOf(batch))
 		for i, r := range batch {
-			c.classify(&s, place, r, all[i], hasSpace)
+			c.classify(&s, place, r, batched[r], all[i], hasSpace)
 			if all[i].unconverted(place.Stripe(r.of, r.name)) {
 				samples[r.of].pending = true
 			}
@@ -82,10 +82,11 @@ func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err er
 		clear(batched)
 	}
 	err = c.cfg.Walk(func(v ids.Volume, name ids.BlockName) bool {
-		if r := (ref{v, name}); samples[v] != nil && !batched[r] {
+		at++
+		if r := (ref{v, name}); samples[v] != nil && batched[r] == 0 {
 			samples[v].add(name)
 			if len(s.todo) < maxWanted && (c.lacksShard(place, v, name) || len(c.surplusOf(place, v, name)) > 0) {
-				batch, batched[r] = append(batch, r), true
+				batch, batched[r] = append(batch, r), at
 			}
 		}
 		if len(batch) == maxHas {
@@ -109,8 +110,8 @@ func (c *Client) scan(ctx context.Context, place *placement.Map) (s scan, err er
 	return s, nil
 }
 
-// classify enters one block into a scan.
-func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, hasSpace map[ids.Node]bool) {
+// classify enters the block at a position of the walk into a scan.
+func (c *Client) classify(s *scan, place *placement.Map, r ref, at int, h holdings, hasSpace map[ids.Node]bool) {
 	stripe := place.Stripe(r.of, r.name)
 	if h.complete(stripe) {
 		s.droppable += shortKey(r.name)
@@ -121,7 +122,9 @@ func (c *Client) classify(s *scan, place *placement.Map, r ref, h holdings, hasS
 	blocked := func(n ids.Node) bool { return !hasSpace[n] && !h.hasShard(stripe, n) }
 	switch duty := c.dutyFor(place, r.of, r.name, h); {
 	case duty.repairs():
-		c.list(wantStriped(r.of, r.name, time.Now().Add(c.times.settle)))
+		w := wantStriped(r.of, r.name, time.Now().Add(c.times.settle))
+		w.at = at
+		c.list(w)
 	case duty != convertCopy || !begun && c.convert.isYoung(r.name):
 	case stripe.Spread && !slices.ContainsFunc(stripe.Holders, blocked) && len(s.todo) < maxWanted:
 		s.todo = append(s.todo, candidate{r, begun})

@@ -54,6 +54,7 @@ type wanted struct {
 	striped bool          // of a striped volume; of is constant then
 	verdict verdict       // set by rank, for the repairer
 	of      ids.Volume    // that names it, as it was heard last
+	at      int           // its position in the walk that found it, or 0
 	due     time.Time
 	delays  *backoff.Backoff // nil until an attempt fails
 	copies  int              // that others have, see assess; 0: not counted
@@ -231,6 +232,9 @@ func (c *Client) repairs(ctx context.Context) {
 			}
 		case !c.lacks(w):
 			c.done(w, false, nil)
+		case c.waitsForSpace(ctx, w):
+			c.repair.putBack(w)
+			clock.Sleep(ctx, c.times.tick)
 		case last || c.turn(ctx):
 			began := time.Now()
 			none, err := c.carryOut(ctx, w, of)
@@ -299,6 +303,15 @@ func (r *repair) takeReady() (w *wanted, of ids.Volume, last bool) {
 		poke(r.work) // for the next repairer
 	}
 	return w, w.of, w.copies <= 1
+}
+
+// putBack undoes takeReady.
+func (r *repair) putBack(w *wanted) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.wanted[w.name] == w {
+		heap.Push(&r.ready, w)
+	}
 }
 
 // miss notes that w is known to be missing.
@@ -488,13 +501,15 @@ func (c *Client) walk(ctx context.Context) {
 		least = min(least, c.admit(ctx, found))
 		found = found[:0]
 	}
+	at := 0
 	err := c.cfg.Walk(func(v ids.Volume, n ids.BlockName) bool {
-		switch {
+		switch at++; {
 		case !c.lacksCopy(place, v, n) && !c.lacksShard(place, v, n):
 		case place.Striped(v):
-			found = append(found, wantStriped(v, n, time.Time{}))
+			w := wantStriped(v, n, time.Time{})
+			w.at, found = at, append(found, w)
 		default:
-			found = append(found, &wanted{name: n, of: v})
+			found = append(found, &wanted{name: n, of: v, at: at})
 		}
 		if len(found) == CheckAtOnce {
 			admit()

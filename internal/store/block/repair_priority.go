@@ -127,12 +127,17 @@ func (c *Client) admit(ctx context.Context, found []*wanted) (least int) {
 	return least
 }
 
-// readyHeap is a heap by copies, then by time.
+// readyHeap is a heap by copies, then by time. A change of layout comes last, in the same order on all nodes.
 type readyHeap struct{ dueHeap }
 
 func (h readyHeap) Less(i, j int) bool {
-	if a, b := h.dueHeap[i].copies, h.dueHeap[j].copies; a != b {
-		return a < b
+	switch a, b := h.dueHeap[i], h.dueHeap[j]; {
+	case a.verdict.reshapes != b.verdict.reshapes:
+		return b.verdict.reshapes
+	case a.copies != b.copies:
+		return a.copies < b.copies
+	case a.verdict.reshapes:
+		return a.at < b.at
 	}
 	return h.dueHeap.Less(i, j)
 }

@@ -86,7 +86,8 @@ type verdict struct {
 	copies   int            // that the remaining pieces are worth: 1 to noCopy
 	duty     duty           // only for a striped entry
 	lost     bool           // all nodes have answered, and have too few pieces
-	reshapes bool           // the block is redundant in an earlier layout, so it must not fill the disk
+	reshapes bool           // the block is redundant in an earlier layout, so it can wait for space
+	begun    bool           // it has a piece of the present layout
 }
 
 // assess returns a verdict for each entry. A peer that does not answer counts only where it may have the last copy.
@@ -105,7 +106,10 @@ func (c *Client) assess(ctx context.Context, ws []*wanted) []verdict {
 		}
 		switch {
 		case v.copies > 0:
-			v.reshapes = v.copies > 1 && h.count(0) == 0 && h.count(form) == 0
+			earlier := holdings{pieces: slices.DeleteFunc(slices.Clone(h.pieces), func(p piece) bool { return p.Form == 0 || p.Form == form })}
+			if n := earlier.strength(); n > 1 { // without the new pieces, which would make the nodes' orders differ
+				v.reshapes, v.begun, v.copies = true, h.count(form) > 0, min(n, maxAsked)
+			}
 		case h.doubt:
 			v.copies = 1
 		default:
@@ -116,13 +120,24 @@ func (c *Client) assess(ctx context.Context, ws []*wanted) []verdict {
 	return out
 }
 
+// waitsForSpace reports whether a change of layout lacks the space for an entry. It then keeps its place in the
+// queue: old shards are freed only where all holders have spent their space on the same blocks.
+func (c *Client) waitsForSpace(ctx context.Context, w *wanted) bool {
+	if !w.verdict.reshapes || c.convertSpace() >= reshapeReserve {
+		return false
+	}
+	now := c.assess(ctx, []*wanted{w})[0]
+	w.verdict.reshapes = now.reshapes
+	return now.reshapes && (!now.begun || c.full())
+}
+
 // carryOut does what an entry needs. none says that the block is lost.
 func (c *Client) carryOut(ctx context.Context, w *wanted, of ids.Volume) (none bool, err error) {
 	name, v := w.block(), w.verdict
 	switch {
 	case v.duty == awaitPieces:
 		return v.lost, errs.E(errs.Unavailable, "repair block", short(name), "too few shards are reachable")
-	case v.reshapes && c.convertSpace() < reshapeReserve, v.duty == rebuildShard && c.full():
+	case v.duty == rebuildShard && c.full():
 		return false, errs.E(errs.NoSpace, "repair block", short(name), "the disk is full")
 	case v.duty != rebuildShard:
 		return c.bring(ctx, of, name)

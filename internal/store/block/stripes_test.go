@@ -13,6 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -29,7 +31,8 @@ type striped struct {
 	*cluster
 	mems    map[ids.Node]*disk.Mem
 	faults  map[ids.Node]*disk.Failing
-	refs    []ref // the metadata; guarded by mu
+	refs    []ref              // the metadata; guarded by mu
+	sizes   map[ids.Node]int64 // of the disks that fill up with their content, if not nil
 	content map[ids.BlockName][]byte
 }
 
@@ -47,7 +50,7 @@ func newStriped(t *testing.T, nodes int) *striped {
 
 func (s *striped) boot(id ids.Node, mem *disk.Mem) {
 	s.mems[id], s.faults[id] = mem, disk.NewFailing(mem, disk.Fault{})
-	store, err := segment.Open(segment.Config{Dir: "/s", FS: s.faults[id], SegmentSize: 64 << 10, Reserve: -1})
+	store, err := segment.Open(segment.Config{Dir: "/s", FS: fillingDisk{s.faults[id], s, id}, SegmentSize: 64 << 10, Reserve: -1})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -66,6 +69,24 @@ func (s *striped) boot(id ids.Node, mem *disk.Mem) {
 		}
 		return nil
 	}
+}
+
+// fillingDisk counts each byte of a node's pieces as magnified bytes, so that little data outweighs the reserves.
+type fillingDisk struct {
+	disk.FS
+	s  *striped
+	id ids.Node
+}
+
+const magnified = 64 << 10
+
+func (s *striped) used(id ids.Node) int64 { return magnified * s.nodes[id].store.Stats().Bytes }
+
+func (d fillingDisk) GetDiskUsage(path string) (vfs.DiskUsage, error) {
+	if size := d.s.sizes[d.id]; size > 0 {
+		return vfs.DiskUsage{TotalBytes: uint64(size), AvailBytes: uint64(max(size-d.s.used(d.id), 0))}, nil
+	}
+	return d.FS.GetDiskUsage(path)
 }
 
 func (s *striped) locked(change func()) {
@@ -367,6 +388,29 @@ func TestStripesFullDisk(t *testing.T) {
 		leave(3, 200_000)
 		time.Sleep(10 * time.Minute)
 		s.expect(0, 3)
+	})
+}
+
+// With a tenth of the disks free, the holders must spend their space on the same blocks, or no old shard is freed.
+func TestStripesChangeLayoutInRounds(t *testing.T) {
+	inBubble(t, 5, func(t *testing.T, s *striped) {
+		s.layout(twoOne, false)
+		s.fill(150, 1000)
+		s.converge()
+		s.converge()
+		s.sizes = map[ids.Node]int64{}
+		for _, id := range s.replicas {
+			s.sizes[id] = s.used(id) * (110 + int64(id)) / 100
+			set(s.cluster, s.delay, id, time.Duration(id)*time.Millisecond)
+		}
+		s.layout(erasure.Layout{K: 3, M: 1}, false)
+		defer s.run()()
+		time.Sleep(6 * time.Minute)
+		for _, id := range s.replicas {
+			if n := s.nodes[id]; !n.Whole() {
+				t.Errorf("%v lacks %d shards, and has %d MiB free", id, n.Missing(), n.convertSpace()>>20)
+			}
+		}
 	})
 }
 
