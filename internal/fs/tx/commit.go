@@ -109,7 +109,10 @@ func (c *commit) stage(ctx context.Context, parts []Part) error {
 // vote returns nil if the transaction is prepared and valid.
 func (c *commit) vote(ctx context.Context) error {
 	if len(c.writers) == 0 {
-		return c.validate(ctx, c.m.cut)
+		if err := c.validate(ctx, c.m.cut, nil); err != nil {
+			return err
+		}
+		return c.validate(ctx, c.m.cut, nil)
 	}
 	for {
 		if err := c.rehearse(ctx); err != nil {
@@ -176,12 +179,17 @@ func (c *commit) prepare(ctx context.Context) error {
 	for _, p := range c.all {
 		patience += time.Duration(len(p.read)*int(c.attempt)) * patiencePerInode
 	}
-	ctx, cancel := c.withPatience(ctx, patience)
+	first, cancel := c.withPatience(ctx, patience)
 	defer cancel()
-	if err := each(c.writers[1:], func(p *participant) error { return p.send(ctx, step) }); err != nil {
+	if err := each(c.writers[1:], func(p *participant) error { return p.send(first, step) }); err != nil {
 		return err
 	}
-	return c.validate(ctx, c.m.tryCut)
+	if err := c.validate(first, c.m.tryCut, nil); err != nil {
+		return err
+	}
+	second, cancel := c.withPatience(ctx, patience)
+	defer cancel()
+	return c.validate(second, c.m.tryCut, c.writers)
 }
 
 // withPatience ends ctx with errImpatient after the limit, or sooner if the commit stops advancing, as behind another
@@ -200,8 +208,11 @@ func (t *Tx) withPatience(ctx context.Context, limit time.Duration) (context.Con
 	return ctx, func() { cancel(nil); end() }
 }
 
-// validate checks the transaction against every change that has returned on any node.
-func (c *commit) validate(ctx context.Context, cut func(context.Context, []ids.Volume) (*pebble.Snapshot, error)) error {
+// validate checks the read set against every change that has returned on any node, and then the operations of writers.
+//
+// A commit validates twice. A name, a permission or a lock can return to its old state between the recall and the cut,
+// after a write that is still pending. The second recall brings that write into the log.
+func (c *commit) validate(ctx context.Context, cut func(context.Context, []ids.Volume) (*pebble.Snapshot, error), writers []*participant) error {
 	if err := each(c.all, func(p *participant) error { return p.recall(ctx, p.read, false) }); err != nil {
 		return err
 	}
@@ -213,7 +224,7 @@ func (c *commit) validate(ctx context.Context, cut func(context.Context, []ids.V
 	if err := c.checkGuards(snap, true); err != nil {
 		return err
 	}
-	for _, p := range c.writers {
+	for _, p := range writers {
 		if err := p.checkOps(snap); err != nil {
 			return err
 		}

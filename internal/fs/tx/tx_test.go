@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -104,6 +105,48 @@ func TestWriteDuringPreparation(t *testing.T) {
 	c.must(p.Append(t.Context(), f[1], []byte("x")))
 	if resume(); !isConflict(<-done) {
 		t.Fatal("no conflict")
+	}
+}
+
+// A program owns a lock file until just after the validation's recall, and writes what the transaction has read. The
+// log then shows neither the lock nor the write, although the two were never absent together.
+func TestLockFileVanishesDuringValidation(t *testing.T) {
+	c := start(t, 1)
+	n, f, p, dir := c.nodes[0], c.fill(), c.program(), ids.Volume(2).Root()
+	c.must(cmp.Or(p.Append(t.Context(), f[1], []byte("x")), p.Sync(t.Context(), f[1]))) // a new session flushes at once
+	file, err := p.Open(t.Context(), f[1], true) // closing it would start a flush
+	c.must(err)
+	defer file.Close()
+	s := c.propose(2, meta.Command{Open: &meta.OpenSession{Node: 9}}).Session
+	lock := func(seq uint64, kind meta.OpKind) {
+		r := c.propose(2, meta.Command{Session: s, Seq: seq, Ops: []meta.Op{{Kind: kind, Parent: dir, Name: "lock", Ino: f[2]}}})
+		if r.Err != 0 || r.Ops[0].Err != 0 {
+			t.Errorf("lock file: %+v", r)
+		}
+	}
+	w := n.begin()
+	w.lookup(dir, "lock")
+	w.set(0, w.get(1))
+	reached, resume := c.pause(0, meta.TxPrepare, 0)
+	done := background(w.commit)
+	<-reached
+	lock(1, meta.OpLink)
+	recall, _ := n.handlers.Load(server.MethodTxRecall)
+	var once sync.Once
+	n.Handle(server.MethodTxRecall, func(ctx context.Context, from ids.Node, req, data []byte) (any, []byte, error) {
+		var q server.TxRecallRequest
+		r, out, err := recall.(handler)(ctx, from, req, data)
+		if wire.Unmarshal(req, &q) == nil && slices.Contains(q.Inos, f[1]) {
+			once.Do(func() {
+				err = cmp.Or(err, file.WriteAt(ctx, []byte("x"), 2000))
+				lock(2, meta.OpUnlink)
+			})
+		}
+		return r, out, err
+	})
+	resume()
+	if err := <-done; !isConflict(err) {
+		t.Fatalf("no conflict: %v", err)
 	}
 }
 
