@@ -136,7 +136,29 @@ func (s State) Fits(ops iter.Seq[meta.Op], quota uint64) error {
 	if err == nil && more > 0 && u.Bytes+more > quota {
 		return errs.E(errs.NoSpace, "write", "", "the volume's quota is used up")
 	}
-	return err
+	if err != nil || u.Bytes <= quota {
+		return err
+	}
+	return s.orphansFit(ops)
+}
+
+// maxOrphanBytes is how much removed but open files may take in a volume that is above its quota and accepts content.
+const maxOrphanBytes = 64 << 20
+
+// orphansFit refuses content while removed files are too large. growth credits a removed file even if it stays open,
+// so replacing such files again and again would otherwise grow a volume without limit.
+func (s State) orphansFit(ops iter.Seq[meta.Op]) error {
+	for op := range ops {
+		if len(op.Extents) == 0 {
+			continue
+		}
+		bytes, err := read(s, meta.View.OrphanBytes)
+		if err == nil && bytes > maxOrphanBytes {
+			return errs.E(errs.NoSpace, "write", "", "the volume's quota is used up, and removed files that are still open take %d MiB", bytes>>20)
+		}
+		return err
+	}
+	return nil
 }
 
 // growth returns an upper bound on the bytes that a commit adds to the volume's named files. Content that

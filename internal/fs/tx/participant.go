@@ -47,7 +47,6 @@ type participant struct {
 	ancestors     []ids.Inode // see holdAncestors
 	count         int         // operations
 	adds          uint64      // bytes of new metadata, estimated
-	content       bool        // an operation has extents
 
 	staged uint64    // chunks
 	last   []meta.Op // the chunk that travels with the preparation
@@ -119,7 +118,7 @@ func (p *participant) add(ctx context.Context, op meta.Op) error {
 	if op.Kind == meta.OpCreate || op.Kind == meta.OpLink || op.Kind == meta.OpSetXattr {
 		p.adds += metadataBytes + uint64(len(op.Value)+len(op.Target))
 	}
-	p.last, p.content = append(p.last, op), p.content || len(op.Extents) > 0
+	p.last = append(p.last, op)
 	p.size += len(op.Name) + len(op.ToName) + len(op.Target) + len(op.Value)
 	for _, e := range op.Extents {
 		p.size += extentBytes + len(e.Data)
@@ -218,25 +217,5 @@ func (p *participant) checkOps(snap *pebble.Snapshot) error {
 		p.Ops(func(op meta.Op) bool { p.t.steps.Add(1); return yield(op) })
 	}
 	cfg := &p.t.m.cfg
-	quota := cfg.Quota(p.Volume)
-	if err := server.NewState(cfg.Host.State(), multiraft.NewSpace(p.Volume.Group())).Fits(ops, quota); err != nil {
-		return err
-	}
-	return p.checkOrphans(now, quota)
-}
-
-// checkOrphans refuses content while removed files keep a volume above its quota. Fits credits a removed file even if
-// it stays open, so replacing such files again and again would otherwise grow the volume without limit.
-func (p *participant) checkOrphans(now meta.View, quota uint64) error {
-	if quota == 0 || !p.content {
-		return nil
-	}
-	if u, err := now.Stat(); err != nil || u.Bytes <= quota {
-		return err
-	}
-	bytes, err := now.OrphanBytes()
-	if err == nil && bytes > quotaSlack {
-		return errs.E(errs.NoSpace, "write", "", "the volume's quota is used up, and removed files that are still open take %d MiB", bytes>>20)
-	}
-	return err
+	return server.NewState(cfg.Host.State(), multiraft.NewSpace(p.Volume.Group())).Fits(ops, cfg.Quota(p.Volume))
 }
