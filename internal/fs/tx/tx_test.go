@@ -114,7 +114,7 @@ func TestLockFileVanishesDuringValidation(t *testing.T) {
 	c := start(t, 1)
 	n, f, p, dir := c.nodes[0], c.fill(), c.program(), ids.Volume(2).Root()
 	c.must(cmp.Or(p.Append(t.Context(), f[1], []byte("x")), p.Sync(t.Context(), f[1]))) // a new session flushes at once
-	file, err := p.Open(t.Context(), f[1], true) // closing it would start a flush
+	file, err := p.Open(t.Context(), f[1], true)                                        // closing it would start a flush
 	c.must(err)
 	defer file.Close()
 	s := c.propose(2, meta.Command{Open: &meta.OpenSession{Node: 9}}).Session
