@@ -16,6 +16,8 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/checkpoint"
+	"github.com/unum-os/unum/internal/job/checkpoint/pagestore"
 	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/job/proto"
 )
@@ -309,6 +311,31 @@ func TestForgotten(t *testing.T) {
 	}
 	if j := r.wait(id); j.ExitCode() != 143 {
 		t.Errorf("%+v", j)
+	}
+}
+
+// lagging is a cluster state that has not heard of any job's end.
+type lagging struct{ *registry }
+
+func (l lagging) Get(ctx context.Context, id ids.Job) (jobstate.Job, error) {
+	j, err := l.registry.Get(ctx, id)
+	j.State = jobstate.Running
+	return j, err
+}
+
+// A restore may follow a wait at once.
+func TestRestoreAsksTheNodeForTheEnd(t *testing.T) {
+	r := newRig(t)
+	r.home.cfg.Registry = lagging{r.reg}
+	saved := checkpoint.Saved{Checkpoint: &pagestore.Checkpoint{}}
+	saved.Job = r.detach("sleep", "1000")
+	if err := r.home.restorable(r.ctx(), saved, false); !errs.Has(err, errs.Busy) {
+		t.Errorf("while the job runs: %v", err)
+	}
+	r.only().signal(int(unix.SIGKILL))
+	r.wait(saved.Job)
+	if err := r.home.restorable(r.ctx(), saved, false); !errs.Has(err, errs.NotFound) { // it has no checkpoint
+		t.Errorf("after its end: %v", err)
 	}
 }
 

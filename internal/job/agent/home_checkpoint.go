@@ -117,8 +117,9 @@ func (h *Home) Restore(ctx context.Context, who inproc.Who, n checkpoint.Named, 
 
 // restorable refuses early what the node that restores would.
 func (h *Home) restorable(ctx context.Context, c checkpoint.Saved, force bool) error {
-	if rec, err := h.locate(ctx, c.Job); err == nil && !rec.State.Finished() {
-		return checkpoint.ErrRuns(&rec)
+	// Job also asks the job's node, from which unum wait hears of the end before the cluster state has it.
+	if j, err := h.Job(ctx, c.Job); err == nil && !j.Record.State.Finished() {
+		return checkpoint.ErrRuns(&j.Record)
 	}
 	if c.Description == nil {
 		return errs.E(errs.NotFound, "", "", "job %d had only just started and has no checkpoint: run its command again", c.Job)
