@@ -44,7 +44,7 @@ test-guests: build
 # The quick tests of the concurrent packages under the race detector, which needs cgo.
 RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft store/segment store/block fs/server service/proxy)
 test-race:
-	CGO_ENABLED=1 $(GO) test -race -short -count=1 -p 3 $(RACE)
+	CGO_ENABLED=1 $(GO) test -race -short -count=1 -timeout 30m -p 3 $(RACE)
 
 SCRIPTS = .ci/run scripts/lint-js scripts/test scripts/torture scripts/deps scripts/demo bench/files/run bench/files/rivals bench/console/run bench/offline/run bench/session/run bench/client/run bench/net/run bench/nfs/run bench/s3/run bench/services/run bench/queue/run bench/slowdown/run bench/stripes/run bench/vm/run bench/tx/run test/testdata/vm/mkdisk test/guests/mkimage internal/node/testdata/make-sample internal/fs/backup/testdata/0502f17/list.sh
 lint:
