@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/lab"
 )
 
@@ -52,6 +53,10 @@ func labHooks() lab.Hooks {
 		},
 		Token: func(ctx context.Context, l *lab.Lab, from string) (string, error) {
 			return run(ctx, l, from, "token", "--quiet", "--uses", strconv.Itoa(lab.MaxNodes), "--expires", "1h")
+		},
+		SetPatience: func(ctx context.Context, l *lab.Lab, node string, p patience.Choice) error {
+			_, err := run(ctx, l, node, "patience", p.String())
+			return err
 		},
 		Login: func(ctx context.Context, l *lab.Lab, from lab.Node, client string, u lab.User) error {
 			uid := fmt.Sprint(u.UID)

@@ -215,6 +215,7 @@ func upCommand(h Hooks, name *string) *cobra.Command {
 	c.Flags().StringVar(&cfg.Dir, "dir", "", "directory for disks, logs and state (default "+defaultBase+"/NAME)")
 	c.Flags().IntVar(&cfg.ExtraDisks, "extra-disks", 0, "number of extra data disks of each storage node, mounted at /run/disks/1 and so on")
 	c.Flags().Var(&size, "disk-size", "size of each node's disk; only written data takes up space")
+	c.Flags().Var(&cfg.Patience, "patience", "set the cluster's patience, as unum patience does; with 0, outages cause errors within seconds")
 	c.Flags().StringVar(&cfg.Lend, "lend", "", "make "+workstation+" a workstation that lends itself by this `RULE`, such as idle=30s")
 	c.Flags().StringVar(&cfg.Resources, "resources", "", "what each node offers to the queue, as a `LIST` such as cpus=8,mem=2GiB,gpu=2")
 	c.Flags().Var(units.DurationFlag(&cfg.Timeout, defaultTimeout), "timeout", "give up and clean up after this time")

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/sched/lend"
 	"github.com/unum-os/unum/internal/store/disks"
@@ -79,6 +80,8 @@ type Hooks struct {
 	// Token returns what joining nodes must show, as node from gives it; it may be
 	// shown as often as the lab has nodes.
 	Token func(ctx context.Context, l *Lab, from string) (string, error)
+	// SetPatience sets the cluster's patience through a node.
+	SetPatience func(ctx context.Context, l *Lab, node string, p patience.Choice) error
 	// Login logs a user in on a client, with an invitation from a storage node.
 	Login func(ctx context.Context, l *Lab, from Node, client string, u User) error
 	// Program is the path of what people call by its name in a node: `lab exec` sees
@@ -109,6 +112,8 @@ type Config struct {
 
 	Resources string // the setting "resources" of every node; empty: detected
 	Lend      string // the setting "lend" of the workstation; empty: always
+
+	Patience patience.Choice // of the cluster
 }
 
 // Lab is a handle on a lab that exists. It holds no resource; its methods may be

@@ -138,6 +138,11 @@ func (l *Lab) build(ctx context.Context, cfg *Config) (*state, error) {
 		if err := l.waitHealthy(ctx, info); err != nil {
 			return s, err
 		}
+		if i == 0 && cfg.Patience != 0 {
+			if err := l.hooks.SetPatience(ctx, l, n.Name, cfg.Patience); err != nil {
+				return s, errs.Wrap(err, "lab: set the patience on", n.Name)
+			}
+		}
 		n.Fresh = false
 		say("%s is healthy", n.Name)
 	}

@@ -53,7 +53,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("agent"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
 		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: n.secretValues, Transactions: n.openTransactions(),
-		Accept: j.scheduler.Accept, Drained: func() bool { return n.catalog.Drained(n.id) },
+		Accept: j.scheduler.Accept, Patience: n.catalog.Patience, Drained: func() bool { return n.catalog.Drained(n.id) },
 		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: j.registry.GrantPIDs,
 		Published:  jobFiles{f.tree, f}.Published,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: f.mounted.Load},

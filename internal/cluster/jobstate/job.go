@@ -15,6 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/patience"
 )
 
 // Job is a job's identity and status, with its specification and the data that only its node has.
@@ -84,6 +85,8 @@ type Spec struct {
 	Name     string   `cbor:"12,keyasint,omitempty"`
 	Detached bool     `cbor:"11,keyasint,omitempty"`
 	Restart  bool     `cbor:"19,keyasint,omitempty"` // it runs again if its node is lost
+
+	Patience patience.Choice `cbor:"150,keyasint,omitempty"` // overrides the cluster's
 
 	// Again is the agent's encoded launch specification. Only the first report of a restartable job
 	// carries it. The cluster state stores it separately until the job finishes.

@@ -16,7 +16,7 @@ func (h *Home) Prepare(ctx context.Context, peer socket.Cred, a *jobapi.Ask) (*p
 		return nil, err
 	}
 	r := &run{h: h, ask: a, l: proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
-		Detach: true, Name: a.Name, Timeout: a.Timeout, Every: a.Every, Client: peer.Client}}
+		Detach: true, Name: a.Name, Timeout: a.Timeout, Every: a.Every, Patience: a.Patience, Client: peer.Client}}
 	if err := h.vouch(ctx, &r.l); err != nil {
 		return nil, err
 	}

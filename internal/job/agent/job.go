@@ -79,7 +79,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 	l.PinProcessor()
 	j := m.jobOf(l, jobstate.Job{
 		ID: l.Job, Incarnation: l.Incarnation, Home: home, Node: m.cfg.Self, Receipt: l.Receipt, Start: m.cfg.Clock.Wall().UnixNano(), Declined: l.Declined,
-		Spec:  jobstate.Spec{UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd, Detached: l.Detach, Name: l.Name, Restart: l.Restart != nil},
+		Spec:  jobstate.Spec{UID: l.UID, Argv: l.Program.Argv, Cwd: l.Program.Cwd, Detached: l.Detach, Name: l.Name, Restart: l.Restart != nil, Patience: l.Patience},
 		Local: jobstate.Local{Net: l.Net, Parent: l.Parent, As: l.As, Wants: l.Wants, Named: l.Pinned && !l.Blind, Every: l.Every, Limits: l.Limits, Replica: l.Replica},
 	})
 	j.task = m.drivers[l.Driver].NewTask(l.Job, j.dir)
@@ -89,6 +89,7 @@ func (m *Manager) newJob(l proto.Launch, home ids.Node) *job {
 
 // jobOf returns a job with the given record. The caller sets its task.
 func (m *Manager) jobOf(l proto.Launch, r jobstate.Job) *job {
+	l.Patience = r.Spec.Patience
 	j := &job{m: m, l: l, home: r.Home, rec: r, queued: r.Local.Queued, from: clock.Now(), doomed: make(chan struct{}), over: make(chan struct{}), left: make(chan struct{})}
 	if r.Spec.Detached {
 		j.dir = m.jobDir(r.ID)

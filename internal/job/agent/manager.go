@@ -79,6 +79,8 @@ type ManagerConfig struct {
 	// Gone reports whether a node surely has no session with the tree: nothing that was
 	// done there and is not in the tree will ever be.
 	Gone func(ctx context.Context, n ids.Node) bool
+	// Patience returns the cluster's patience. Nil: 0.
+	Patience func() time.Duration
 	// Clock gives the times of jobs; nil: the machine's.
 	Clock clock.Clock
 	// Numbers sees to it that this node owns so many pages of process numbers, new ones
@@ -163,6 +165,9 @@ type Manager struct {
 func NewManager(cfg ManagerConfig) (*Manager, error) {
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Real
+	}
+	if cfg.Patience == nil {
+		cfg.Patience = func() time.Duration { return 0 }
 	}
 	m := &Manager{cfg: cfg, count: newCounts(), late: make(chan struct{}), guestsChanged: make(chan struct{}, 1), jobs: map[ids.Job]*job{}, users: map[uint32]int{}, ended: map[ids.Job]jobstate.Job{}}
 	if err := m.newDrivers(); err != nil {

@@ -33,6 +33,9 @@ func (j *job) choosePolicies() {
 	}
 }
 
+// patience returns how long the job waits for an outage to pass.
+func (j *job) patience() time.Duration { return j.l.Patience.Or(j.m.cfg.Patience()) }
+
 // supervisor connects a job to its user, and preserves it for the next daemon.
 type supervisor interface {
 	// launch starts the job for the home at the other end of t, and returns when that conversation is over. The

@@ -45,6 +45,7 @@ Flags:
                        keeps when it migrates; only administrators may name the address
       --name NAME      name to show in unum ps --json
       --timeout TIME   end the command after this time, such as 90s or 2h (exit code 124)
+      --patience TIME  wait at most this long for an outage to pass (default: unum patience)
   -e, --env KEY=VALUE  set an environment variable, overriding an image's; repeatable
       --tty, --no-tty  force or disable a terminal, whether or not the caller has one
   -h, --help           show this help
@@ -209,6 +210,13 @@ func parse(args []string) (o options, help bool, err error) {
 			o.ask.Name, err = value()
 		case "--timeout":
 			o.ask.Timeout, err = duration()
+		case "--patience":
+			var v string
+			if v, err = value(); err == nil {
+				if err = o.ask.Patience.Set(v); err != nil {
+					err = fmt.Errorf("--patience %w", err)
+				}
+			}
 		case "--checkpoint-every":
 			o.ask.Detach, o.ask.Restart = true, true
 			o.ask.Every, err = duration()

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 )
 
@@ -197,6 +198,8 @@ type Ask struct {
 	Restart bool `cbor:"11,keyasint,omitempty"`
 	// Every has such a command go on from its last checkpoint instead: nanoseconds from one to the next.
 	Every int64 `cbor:"12,keyasint,omitempty"`
+	// Patience overrides the cluster's for this job.
+	Patience patience.Choice `cbor:"130,keyasint,omitempty"`
 	// Root says whose files it sees: RootHere, RootHome, or a directory in the tree. With "" that is chosen by Like.
 	Root  string    `cbor:"13,keyasint,omitempty"`
 	Fixed bool      `cbor:"14,keyasint,omitempty"` // that directory is an image's, which nobody is to change

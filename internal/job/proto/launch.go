@@ -7,6 +7,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -36,6 +37,8 @@ type Launch struct {
 	Wants       *jobstate.Demand `cbor:"17,keyasint,omitempty"` // what a node must have to which it moves
 	Every       int64            `cbor:"18,keyasint,omitempty"` // as in jobstate.Local
 	From        *Origin          `cbor:"19,keyasint,omitempty"` // it does not begin, but goes on from a checkpoint
+
+	Patience patience.Choice `cbor:"130,keyasint,omitempty"` // as in jobstate.Spec
 
 	Driver  string `cbor:"50,keyasint,omitempty"` // that executes it; "": Linux processes
 	Options []byte `cbor:"90,keyasint,omitempty"` // in the driver's own format

@@ -7,10 +7,12 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -54,6 +56,7 @@ type contents struct {
 	members   map[ids.Node]state.Member
 	volumes   state.Volumes
 	policy    policy.Policy
+	patience  patience.Choice
 	drained   []ids.Node
 	power     map[ids.Node]power.Summary
 	settings  []VolumeSettings
@@ -86,6 +89,9 @@ func (cat *Catalog) ResetRevision() {
 
 // Policy returns the scheduling policy.
 func (cat *Catalog) Policy() policy.Policy { return cat.now.Load().policy }
+
+// Patience returns how long the cluster waits for an outage to pass.
+func (cat *Catalog) Patience() time.Duration { return cat.now.Load().patience.Or(patience.Default) }
 
 // DrainedNodes lists the nodes that have a drain mark.
 func (cat *Catalog) DrainedNodes() []ids.Node { return cat.now.Load().drained }
@@ -138,6 +144,11 @@ func (cat *Catalog) Read() (l Snapshot, err error) {
 	if err != nil {
 		return l, err
 	}
+	if k, err := v.Get(patience.Key); err == nil {
+		l.Patience, _ = patience.Parse(string(k.Value)) // an invalid value selects the default
+	} else if !errs.Has(err, errs.NotFound) {
+		return l, err
+	}
 	k, err := v.Get(policy.Setting)
 	if errs.Has(err, errs.NotFound) {
 		return l, nil
@@ -165,7 +176,7 @@ func (cat *Catalog) Set(l Snapshot) bool {
 	} else if placed == nil || !reflect.DeepEqual(placed.Table, l.Blocks) {
 		placed = NewPlacement(l.Blocks)
 	}
-	cat.now.Store(&contents{members: m, volumes: l.Volumes, policy: l.Policy, drained: l.Drained, power: l.Power, settings: l.Sets, placement: placed})
+	cat.now.Store(&contents{members: m, volumes: l.Volumes, policy: l.Policy, patience: l.Patience, drained: l.Drained, power: l.Power, settings: l.Sets, placement: placed})
 	cat.cfg.Changed()
 	cat.changed.Notify()
 	return true
@@ -182,6 +193,7 @@ type Snapshot struct {
 	Sets     []VolumeSettings `cbor:"7,keyasint,omitempty"`
 	Drained  []ids.Node       `cbor:"8,keyasint,omitempty"`
 	Wall     int64            `cbor:"9,keyasint,omitempty"` // the sender's time of day, in Unix nanoseconds
+	Patience patience.Choice  `cbor:"10,keyasint,omitempty"`
 
 	Power map[ids.Node]power.Summary `cbor:"120,keyasint,omitempty"`
 }

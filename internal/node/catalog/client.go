@@ -18,10 +18,10 @@ import (
 // Changed returns a channel that is closed when the content may have changed.
 func (cat *Catalog) Changed() <-chan struct{} { return cat.changed.Wait() }
 
-// VolumesSum returns a hash of the volumes and their settings.
+// VolumesSum returns a hash of the volumes, their settings and the patience.
 func (cat *Catalog) VolumesSum() uint64 {
 	c, h := cat.now.Load(), fnv.New64a()
-	h.Write(wire.MustMarshal(Snapshot{Volumes: c.volumes, Sets: c.settings}))
+	h.Write(wire.MustMarshal(Snapshot{Volumes: c.volumes, Sets: c.settings, Patience: c.patience}))
 	return h.Sum64()
 }
 
@@ -61,7 +61,7 @@ func (cat *Catalog) Persist(ctx context.Context, dir datadir.Dir) error {
 	for {
 		changed, last := cat.Changed(), ctx.Err() != nil
 		c := cat.now.Load()
-		l := Snapshot{Volumes: c.volumes, Sets: c.settings}
+		l := Snapshot{Volumes: c.volumes, Sets: c.settings, Patience: c.patience}
 		for _, id := range slices.Sorted(maps.Keys(c.members)) {
 			l.Members = append(l.Members, c.members[id])
 		}
