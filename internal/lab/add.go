@@ -240,6 +240,9 @@ func (s *state) shrink(fresh []*nodeState) error {
 
 // clear kills what may still be of a node that has no power.
 func (s *state) clear(n *nodeState) error {
+	if err := s.endStall(n); err != nil {
+		return err
+	}
 	dirs, err := cgroupDirs(s.Name, n.Name)
 	if err != nil {
 		return err

@@ -49,7 +49,7 @@ func allArgs(args []string) []string { return names(args...) }
 func faultCommands(open opener) []*cobra.Command {
 	return []*cobra.Command{
 		cutCommand(open), healCommand(open), delayCommand(open), lossCommand(open), rateCommand(open),
-		pauseCommand(open), resumeCommand(open), clockCommand(open), moveCommand(open),
+		pauseCommand(open), resumeCommand(open), clockCommand(open), moveCommand(open), stallDiskCommand(open),
 	}
 }
 
@@ -99,9 +99,9 @@ traffic from the first set to the second. Cuts are cumulative.`,
 
 func healCommand(open opener) *cobra.Command {
 	return &cobra.Command{
-		Use: "heal [NODE...]", Short: "Remove network faults from some or all nodes",
-		Long: `Remove the cuts, delays, packet loss and rate limits of the named nodes, or of
-all nodes. Paused nodes stay paused, and clock offsets remain.`,
+		Use: "heal [NODE...]", Short: "Remove network faults and disk stalls from some or all nodes",
+		Long: `Remove the cuts, delays, packet loss, rate limits and disk stalls of the named
+nodes, or of all nodes. Paused nodes stay paused, and clock offsets remain.`,
 		Example: "  unum lab heal\n  unum lab heal n1",
 		Args:    cobra.ArbitraryArgs,
 		RunE: verb(func(ctx context.Context, _ *cobra.Command, args []string) error {

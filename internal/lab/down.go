@@ -66,6 +66,9 @@ func (s *state) powerLoss(ctx context.Context, nodes []*nodeState) error {
 	// The kernel closes the connections of killed processes; a machine without power does not.
 	failed = errors.Join(failed, s.unplug(context.WithoutCancel(ctx), on))
 	failed = errors.Join(failed, each(s.cutDiskPower))
+	for _, n := range nodes {
+		failed = errors.Join(failed, s.endStall(n))
+	}
 	return errors.Join(failed, each(func(n *nodeState) error {
 		dirs, err := cgroupDirs(s.Name, n.Name)
 		if err != nil {
@@ -159,6 +162,11 @@ func (l *Lab) remove(s *state) error {
 	}
 	if s != nil {
 		s.disconnect()
+		for _, n := range s.Nodes {
+			if err := s.endStall(n); err != nil {
+				return err
+			}
+		}
 	}
 	// 1. Processes: with them go mounts, loop devices, interfaces and the bridge.
 	// The cgroups first: an init does not die before a daemon that waits for its own mount, which only killCgroups ends.

@@ -198,8 +198,7 @@ func unique(names []string) []string {
 	return out
 }
 
-// Heal ends what is wrong with the network: all cuts, delays, losses and rates, or
-// those of the named nodes.
+// Heal ends all cuts, delays, losses, rate limits and disk stalls, or those of the named nodes.
 func (l *Lab) Heal(ctx context.Context, nodes ...string) error {
 	return l.change(ctx, func(s *state) error {
 		for _, name := range nodes {
@@ -208,6 +207,13 @@ func (l *Lab) Heal(ctx context.Context, nodes ...string) error {
 			}
 		}
 		healed := func(name string) bool { return len(nodes) == 0 || slices.Contains(nodes, name) }
+		for _, n := range s.Nodes {
+			if healed(n.Name) {
+				if err := s.endStall(n); err != nil {
+					return err
+				}
+			}
+		}
 		var left []cut
 		for _, c := range s.Cuts {
 			c.A, c.B = slices.DeleteFunc(c.A, healed), slices.DeleteFunc(c.B, healed)

@@ -43,6 +43,8 @@ type nodeState struct {
 	Ready bool // its init has made it a machine: only then does anything run on it
 	Proc  procID
 	Root  string `json:",omitempty"` // what it sees as /; empty: the machine's
+
+	Stalled bool `json:",omitempty"` // its disks may be frozen
 }
 
 // cut keeps A and B from hearing each other; if OneWay, only B from hearing A.

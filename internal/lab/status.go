@@ -48,6 +48,8 @@ type NodeStatus struct {
 	Pid     int    `json:"pid,omitempty"` // of its init, as this machine counts
 	Log     string `json:"log"`
 	Root    string `json:"root,omitempty"` // if it has one of its own
+
+	DiskStalled bool `json:"disk_stalled,omitempty"`
 }
 
 // healthTime bounds a health check of status, which should answer while a person waits.
@@ -88,7 +90,7 @@ func (l *Lab) Status(ctx context.Context) (*Status, error) {
 }
 
 func (l *Lab) nodeStatus(ctx context.Context, s *state, n *nodeState) NodeStatus {
-	ns := NodeStatus{Name: n.Name, Kind: n.Kind, Addr: n.Addr.String(), Power: "off", Daemon: "none", Log: l.LogPath(n.Name), Root: n.Root}
+	ns := NodeStatus{Name: n.Name, Kind: n.Kind, Addr: n.Addr.String(), Power: "off", Daemon: "none", Log: l.LogPath(n.Name), Root: n.Root, DiskStalled: n.Stalled}
 	switch {
 	case n.On && n.Proc.alive():
 		ns.Power, ns.Pid = "on", n.Proc.Pid
@@ -160,6 +162,9 @@ func (st *Status) Print(w io.Writer) error {
 		return err
 	}
 	for _, n := range st.Nodes {
+		if n.DiskStalled {
+			fmt.Fprintf(w, "stalled disk: %s\n", n.Name)
+		}
 		if n.Root != "" {
 			fmt.Fprintf(w, "root: %s, %s\n", n.Name, n.Root)
 		}
