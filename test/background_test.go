@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // background says up or join with -d, and returns the daemon's pid as it said it.
@@ -32,6 +34,7 @@ func (s *second) background(t *testing.T, more string) int {
 // TestBackground starts a daemon in the background, asks what it runs with, and
 // stops it: also said twice, after a kill, and where it cannot start.
 func TestBackground(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 1)
 	s := c.second("n1", "bg", 8300)
@@ -173,6 +176,7 @@ os.unlink(path)
 // TestSupervised starts a node under something that acts as systemd: it is told
 // when the node is healthy, why not before, and that it stops.
 func TestSupervised(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 1)
 	s := c.second("n1", "sup", 8400)

@@ -12,6 +12,7 @@ import (
 // killed, costs nothing that was there, and the same command again ends well. Another volume that stands in a directory
 // which the backup removes is left alone.
 func TestBackups(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Backup)
 	t.Parallel()
 	for _, p := range []string{"bsdtar", "restic", "setfacl"} {
 		testenv.Program(t, p)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // upSized is up with disks of a size.
@@ -42,6 +44,7 @@ const acknowledge = `cd /unum && i=0; while [ $i -lt MOST ]; do
 // beside it. Writers are told, nothing that was acknowledged is lost, reading
 // goes on, and when there is space again so does all else.
 func TestFullDisk(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	c := upSized(t, 3, "256M")
 	daemons := func() (all string) {

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // in is the cluster for a subtest, whose failures are its own.
@@ -127,6 +129,7 @@ func (s *second) whole(t *testing.T, join bool) {
 
 // TestInterruptUp presses Ctrl-C at every moment of `unum up`, and says it again.
 func TestInterruptUp(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 1)
 	for i, p := range points(4, 5, 400*time.Millisecond) {
@@ -150,6 +153,7 @@ func TestInterruptUp(t *testing.T) {
 // TestInterruptJoin does the same with `unum join`: said again with the same
 // token, it makes one node.
 func TestInterruptJoin(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	for i, p := range points(3, 5, 300*time.Millisecond) {
 		t.Run(p.String(), func(t *testing.T) {
 			t.Parallel()
@@ -177,6 +181,7 @@ func TestInterruptJoin(t *testing.T) {
 // is said that the node stays, and it does. When it has left, who starts it again, as
 // systemd does, is refused, and is told so by the code.
 func TestInterruptLeave(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 2)
 	job := strings.TrimSpace(c.must("n1", "UNUM run -d --on n2 sh -c 'exec sleep 7654322 3</dev/fuse'")) // which keeps it from moving
@@ -232,6 +237,7 @@ func labRemains(name string) []string {
 
 // TestInterruptLabUp presses Ctrl-C at every moment of `unum lab up`.
 func TestInterruptLabUp(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	needRoot(t)
 	t.Parallel()
 	bin := builtBinary(t)
@@ -288,6 +294,7 @@ func TestInterruptLabUp(t *testing.T) {
 // TestMissingPrivileges starts a node where something that it needs is missing:
 // one sentence says what and what to do, and nothing is made.
 func TestMissingPrivileges(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	needRoot(t)
 	bin := builtBinary(t)
 	const noDev = "mount -t tmpfs -o mode=755 none /dev && mknod -m 666 /dev/null c 1 3 && mknod -m 666 /dev/loop-control c 10 237 && "

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // result is how a command ended.
@@ -197,6 +199,7 @@ func sentence(t *testing.T, what string, r result, code int, want ...string) {
 }
 
 func TestBadInput(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 3)
 	t.Run("command", func(t *testing.T) { badCommand(t, c.in(t)) })

@@ -1,7 +1,6 @@
 package test
 
 import (
-	"os"
 	"strings"
 	"testing"
 
@@ -12,9 +11,6 @@ import (
 // balanceLab is a queue lab for tests that wait for the balancer's rounds, which is too long for make test.
 func balanceLab(t *testing.T) *cluster {
 	t.Helper()
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("set UNUM_TORTURE=1")
-	}
 	testenv.CRIU(t, criu.Find)
 	c := queueLab(t)
 	moves{c}.ownTemp(three...)
@@ -34,6 +30,7 @@ func (c *cluster) wantWhy(job string, words ...string) {
 
 // TestBalanceDrawsJobToItsData has a job read the disk of n2 from another node, on an otherwise idle cluster.
 func TestBalanceDrawsJobToItsData(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Migration)
 	c := balanceLab(t)
 	c.q("n2", "head -c 8M /dev/urandom > /var/lib/unum/input; unum drain n2")
 	sum := c.q("n2", "cksum < /var/lib/unum/input")
@@ -59,6 +56,7 @@ func TestBalanceDrawsJobToItsData(t *testing.T) {
 
 // TestBalanceSubmitted crowds n1 with two submitted jobs. One moves without unum balance on.
 func TestBalanceSubmitted(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Migration)
 	c := balanceLab(t)
 	c.q("n1", "unum drain n2; unum drain n3")
 	const submit = `sbatch --parsable --wrap 'until [ -e enough ]; do i=0; while [ $((i+=1)) -lt 10000 ]; do :; done; done; hostname'`
@@ -72,6 +70,7 @@ func TestBalanceSubmitted(t *testing.T) {
 
 // TestQueueMovesTaskToMakeRoom leaves one CPU free on each of two nodes, and submits a job that needs two on one node.
 func TestQueueMovesTaskToMakeRoom(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Migration)
 	c := balanceLab(t)
 	c.q("n1", "unum balance off; unum drain n2; unum drain n3")
 	counter := c.q("n1", `unum submit --out count sh -c 'i=0; until [ -e enough ]; do echo $((i+=1)); sleep 0.05; done; hostname > where'`)

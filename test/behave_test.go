@@ -18,6 +18,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // behaviour is something that local file systems do and programs rely on. do works
@@ -350,6 +352,7 @@ func (c *cluster) fewDescriptors(node string) {
 // grows to, and on two of them while the third is dead; and looks at what was done
 // from other nodes, and where nothing is cached.
 func TestBehaviours(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
 	t.Parallel()
 	c := up(t, 1)
 	plain := c.plain("n1")

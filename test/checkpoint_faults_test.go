@@ -5,17 +5,20 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestJobsGoOnFromCheckpoints takes the power from a node with ten jobs that make checkpoints, and with four that have
-// none yet, have lost theirs, were watched, or hold a lock. UNUM_TORTURE: then each fault at each step of a checkpoint and a restore.
+// none yet, have lost theirs, were watched, or hold a lock. Torture tier: then each fault at each step of a checkpoint and a restore.
 func TestJobsGoOnFromCheckpoints(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := upForMoves(t)
 	t.Run("ten", func(t *testing.T) { c.within(t).tenGoOn() })
 	for _, step := range []string{"frozen", "dumped", "written", "put-back", "restored", "complete"} {
 		for _, what := range []string{"criu", "daemon", "cut", "power"} {
-			if hasCRIU := step != "written" && step != "put-back"; torture() && (hasCRIU || what != "criu") {
+			if hasCRIU := step != "written" && step != "put-back"; testenv.Runs(testenv.Torture) && (hasCRIU || what != "criu") {
 				t.Run(what+"-at-"+step, func(t *testing.T) { c.within(t).checkpointFault(what, step) })
 			}
 		}

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // books is a job whose files and output tell of each step that is lost or done twice.
@@ -73,8 +75,9 @@ func (c moves) balances(dir, job string) {
 	}
 }
 
-// TestCheckpoints saves jobs and restores them by hand. UNUM_TORTURE: all programs that TestJobsMove has.
+// TestCheckpoints saves jobs and restores them by hand. Torture tier: all programs that TestJobsMove has.
 func TestCheckpoints(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Migration)
 	t.Parallel()
 	c := upForMoves(t)
 	for name, f := range map[string]func(moves){"later-node": restoresOnLaterNode, "increments": checkpointsCostLittle, "seen": seenIsNotUndone,
@@ -82,7 +85,7 @@ func TestCheckpoints(t *testing.T) {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })
 	}
 	for _, p := range richPrograms {
-		if _, err := exec.LookPath("javac"); !torture() && p.name != "sqlite" || p.name == "java" && err != nil {
+		if _, err := exec.LookPath("javac"); !testenv.Runs(testenv.Torture) && p.name != "sqlite" || p.name == "java" && err != nil {
 			continue
 		}
 		t.Run(p.name, func(t *testing.T) {

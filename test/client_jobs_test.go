@@ -1,11 +1,12 @@
 package test
 
 import (
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // clientJobsLab has the storage nodes n1 and n2, and the client n3, whose root is logged in as ana.
@@ -24,6 +25,7 @@ func clientJobsLab(t *testing.T) *cluster {
 }
 
 func TestClientJobs(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	t.Parallel()
 	c := clientJobsLab(t)
 	for _, n := range []string{"n1", "n2"} { // one of them is the home
@@ -77,9 +79,7 @@ func TestClientJobs(t *testing.T) {
 
 // TestClientRoams gives a client a slow link, a link that flaps, and a new address.
 func TestClientRoams(t *testing.T) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Laptop)
 	t.Parallel()
 	c := clientJobsLab(t)
 	for _, a := range atTerminals { // root's PATH may have programs that ana cannot run

@@ -1,17 +1,16 @@
 package test
 
 import (
-	"os"
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestClientOnSlowLink works in a strict volume at 1 Mbit/s and 100 ms, while a storage node recalls the writer's lease.
 func TestClientOnSlowLink(t *testing.T) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("takes over a minute; set UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Laptop)
 	t.Parallel()
 	c, laptop := upWithClient(t, 1)
 	sum := strings.TrimSpace(c.must("n1", "head -c 3M /dev/urandom | tee /unum/ana/down | cksum"))

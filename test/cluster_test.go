@@ -151,6 +151,7 @@ func (c *cluster) lab(verb string, args ...string) {
 }
 
 func TestThreeNodesAreOneComputer(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 3)
 	c.must("n1", "mkdir /unum/d && echo one > /unum/d/f")
@@ -241,6 +242,7 @@ func TestThreeNodesAreOneComputer(t *testing.T) {
 }
 
 func TestAllLosePowerAndReturn(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 3)
 	for i := range 3 {

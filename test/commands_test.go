@@ -13,6 +13,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func init() { workers["callers"] = callersWorker }
@@ -69,6 +71,7 @@ func callersWorker(args []string) int {
 // 200 commands from 8 callers on two nodes, spread over three, one of which dies
 // meanwhile: every caller gets the true result.
 func TestEveryCallerGetsTheTrueResult(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
 	const each = 25
 	c := up(t, 3)

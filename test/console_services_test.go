@@ -12,7 +12,7 @@ func consoleServices(u *consoleUser) {
 	u.click("Services")
 	u.see("No services")
 	u.must("n1", "cd /unum && UNUM service create idle --replicas 0 --port 8080:80 -- sleep 999")
-	if !torture() { // each rollout waits for health
+	if !testenv.Runs(testenv.Torture) { // each rollout waits for health
 		u.click("idle")
 		u.see("No replicas", "8080 → 80", "Scale")
 		u.inspect("service")
@@ -35,7 +35,7 @@ func consoleServices(u *consoleUser) {
 func consoleVMs(u *consoleUser) {
 	u.click("VMs")
 	u.see("No virtual machines")
-	if !torture() {
+	if !testenv.Runs(testenv.Torture) {
 		return
 	}
 	testenv.Program(u.t, vm.Program)

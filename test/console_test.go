@@ -137,6 +137,7 @@ func (u *consoleUser) line(script string) string {
 }
 
 func TestConsoleInBrowser(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Console)
 	t.Parallel()
 	testenv.Program(t, "chromium")
 	u := newConsoleUser(up(t, 3, "--resources", "cpus=4,mem=8GiB"))

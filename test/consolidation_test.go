@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/lab"
 )
 
@@ -56,6 +57,7 @@ func (c powerLab) flood(name, nodes string) string {
 }
 
 func TestConsolidation(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	c := upPowerLab(t)
 	c.qWant("n1", "ls -A /sys/power /run/systemd 2>/dev/null | grep -v : | wc -w", "0") // no way to suspend the real machine
 	for _, command := range []string{"auto", "off", "status", "sleep n4", "wake n4"} {
@@ -75,9 +77,7 @@ func TestConsolidation(t *testing.T) {
 }
 
 func TestConsolidationFaults(t *testing.T) {
-	if !torture() {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Migration)
 	for name, test := range map[string]func(powerLab){
 		"obstacles": powerLab.obstacles, "packing": powerLab.packing, "demand": powerLab.demand, "failures": powerLab.failures,
 		"command": powerLab.wakeCommand, "replicas": powerLab.replicas,

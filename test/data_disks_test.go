@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func awaitOutput(c *cluster, node, script, want string) {
@@ -23,6 +25,7 @@ const (
 
 // TestDataDiskFailsThenStripes shares one cluster, whose placement cannot change during its first seconds anyway.
 func TestDataDiskFailsThenStripes(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Storage)
 	t.Parallel()
 	c := up(t, 3, "--witness", "--extra-disks", "1")
 	t.Run("disk", func(t *testing.T) { dataDiskFails(t, c.in(t)) })
@@ -47,9 +50,7 @@ func dataDiskFails(t *testing.T, c *cluster) {
 
 // TestDataDiskProcedures follows the manual on a lone node, where each block has one copy.
 func TestDataDiskProcedures(t *testing.T) {
-	if !torture() {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Storage)
 	t.Parallel()
 	c := up(t, 1, "--extra-disks", "2")
 	c.must("n1", writeOverDisks)
@@ -77,9 +78,7 @@ func TestDataDiskProcedures(t *testing.T) {
 
 // TestDataDiskReplaced: a disk vanishes, an empty one takes its place, and leaving erases that.
 func TestDataDiskReplaced(t *testing.T) {
-	if !torture() {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Storage)
 	t.Parallel()
 	c := up(t, 3, "--extra-disks", "1")
 	c.must("n3", writeOverDisks+" && umount -l /run/disks/1")

@@ -5,14 +5,17 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestDisksAddUp: five disks hold more than one of them, two copies of everything. All of it
 // is there when a machine dies, and when another leaves, which moves what it kept to the rest.
 func TestDisksAddUp(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	size := "512M"
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		size = "1G"
 	}
 	c := up(t, 5, "--disk-size", size)

@@ -15,6 +15,7 @@ import (
 // TestDrainAndBalance drains a node that has jobs of all kinds, and switches it off and on: no job
 // is lost, and no line of theirs. Then the balancer brings work back to it.
 func TestDrainAndBalance(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	testenv.CRIU(t, criu.Find)
 	const slow = time.Minute

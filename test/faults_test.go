@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func init() { workers["ledger"] = ledgerWorker }
@@ -49,7 +51,7 @@ func ledgerWorker(args []string) int {
 			continue
 		}
 		fmt.Println(n)
-		if !torture() { // at full speed, three writers take a processor from the other tests
+		if !testenv.Runs(testenv.Torture) { // at full speed, three writers take a processor from the other tests
 			time.Sleep(10 * time.Millisecond)
 		}
 	}
@@ -207,6 +209,7 @@ func (c *cluster) healthyOn(t *testing.T, what string, nodes ...string) {
 // clocks jump, also over the ends of all certificates and back, a disk is wiped,
 // and one is damaged and its node repaired. What was acknowledged is there.
 func TestFaultsUnderLoad(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 3)
 	nodes := []string{"n1", "n2", "n3"}
@@ -385,12 +388,13 @@ func flip(file string, at int) string {
 }
 
 // Five nodes under load: any two die at once and return; then all lose power at
-// once and return one by one in any order. With UNUM_TORTURE set, seven too, and
+// once and return one by one in any order. In the torture tier, seven too, and
 // more often.
 func TestFiveNodesDieAndReturn(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Cluster)
 	t.Parallel()
 	sizes, rounds := []int{5}, 1
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		sizes, rounds = []int{5, 7}, 20
 	}
 	seed := rand.Uint64()

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // patient bounds what the promised five seconds of a silent holder become on a
@@ -20,6 +22,7 @@ const patient = 12 * time.Second
 // clocks are hours apart, a disk is full, or descriptors are
 // few: what they are told is true, and the others go on.
 func TestFilesUnderFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	c := up(t, 3)
 	nodes := []string{"n1", "n2", "n3"}

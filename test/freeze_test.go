@@ -11,10 +11,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestFreezesChangeNoResult has programs that a dump or a restore used to disturb.
 func TestFreezesChangeNoResult(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := upForMoves(t)
 	for name, f := range map[string]func(moves){"sleepers": sleepersSleepOn, "timeouts": timeoutsHold, "go-server": goServerMoves, "forked": forkedMemoryStaysShared} {

@@ -7,11 +7,14 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestFsck: while programs on all nodes write, overwrite, move and remove files, and snapshots come and go,
 // unum fsck says each time that nothing is wrong. Then a node dies, and it says that.
 func TestFsck(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	c := up(t, 3)
 	c.must("n1", "mkdir /unum/w && UNUM volume create v")

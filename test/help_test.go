@@ -4,11 +4,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestHelp asks the binary for help: both its light face and its core have it,
 // and nobody has to be root for it.
 func TestHelp(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Cluster)
 	c := &cluster{t: t, bin: builtBinary(t)}
 	for _, v := range []struct {
 		args string

@@ -53,6 +53,7 @@ func untilLogged(word string) string {
 }
 
 func TestImagesAndModules(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Images)
 	needRoot(t)
 	testenv.Program(t, "busybox")
 	t.Parallel()
@@ -150,7 +151,7 @@ func imageService(c images) {
 
 // imagesOfServers runs nginx and PostgreSQL, laid out as in their official images, and moves them.
 func imagesOfServers(c images) {
-	if os.Getenv("UNUM_TORTURE") == "" {
+	if !testenv.Runs(testenv.Torture) {
 		return
 	}
 	testenv.Program(c.t, "/usr/sbin/nginx")

@@ -6,11 +6,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestGoInstall checks that the go command alone builds a complete program, which works
 // outside the checkout.
 func TestGoInstall(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	needRoot(t)
 	t.Parallel()
 	dir, err := os.MkdirTemp("/var/tmp", "unum-install-")

@@ -130,6 +130,7 @@ func (c lanLab) talk(addr string, nodes ...string) (alive func()) {
 func (c lanLab) stop(job string) { c.sh("n1", "UNUM kill "+job+"; UNUM wait "+job) }
 
 func TestJobAddresses(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := upLAN(t)
 	addr := c.host(220)
@@ -194,9 +195,7 @@ func (c lanLab) interruptMove(job string, k moveCase) {
 
 // TestAddressSurvivesFailedMoves has each fault that may not cost the job happen at each step.
 func TestAddressSurvivesFailedMoves(t *testing.T) {
-	if !torture() {
-		t.Skip("only with UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Migration)
 	t.Parallel()
 	lab := upLAN(t)
 	for _, step := range moveSteps {
@@ -219,9 +218,7 @@ func TestAddressSurvivesFailedMoves(t *testing.T) {
 // TestAddressHasOneHolder asks by ARP from n1 and by TCP from the failing node, which a partition does not separate
 // from its own job.
 func TestAddressHasOneHolder(t *testing.T) {
-	if !torture() {
-		t.Skip("only with UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Migration)
 	t.Parallel()
 	c := upLAN(t)
 	addr := c.host(220)

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 const (
@@ -93,11 +95,12 @@ func (c *cluster) detach(home, dir, file string, flags string) uint64 {
 // TestJobsUnderFaults has attached, detached and restarting jobs on three nodes, of
 // which one, be it where commands run, where they were typed, or the leader, loses its
 // power, is cut off, or stands still: callers are told in time and truly, every job has
-// one end, and what was given up writes nothing any more. UNUM_TORTURE: a hundred times.
+// one end, and what was given up writes nothing any more. Torture tier: a hundred times.
 func TestJobsUnderFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
 	rounds := 2
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		rounds = 100
 	}
 	rng := rand.New(rand.NewPCG(seed(t), 0))

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // upWithClient makes a lab of storage nodes and one client, whose name it returns. User ana (UID 1000) is logged
@@ -43,6 +45,7 @@ func (c *cluster) awaitCondition(node, code string) {
 
 // TestLaptop follows a client through joining, logins, a reboot without a network and its removal.
 func TestLaptop(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Laptop)
 	t.Parallel()
 	c, laptop := up(t, 1), "n2"
 	c.lab("add", "--client", "--no-join")
@@ -159,9 +162,7 @@ func (c *cluster) sameRights(store, client string) {
 
 // TestLaptopFaults loses a client's changes, daemon, mount, credential and certificate.
 func TestLaptopFaults(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Laptop)
 	c, laptop := upWithClient(t, 1)
 	works := func(word string) {
 		t.Helper()

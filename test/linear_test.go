@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // linHang is longer than any operation may take (P7).
@@ -218,7 +220,7 @@ func linRun(t *testing.T) recRun {
 		if length, err = time.ParseDuration(s); err != nil {
 			t.Fatal(err)
 		}
-	} else if !torture() {
+	} else if !testenv.Runs(testenv.Torture) {
 		return recRun{length: 30 * time.Second, limit: 4 * time.Minute, ops: 1000, each: 1, longest: 7 * time.Second}
 	}
 	return recRun{length: length, limit: 4 * length, ops: int(50_000 * length / long), each: int(10 * length / long), longest: 20 * time.Second}
@@ -229,12 +231,13 @@ func linRun(t *testing.T) recRun {
 // is what one copy would have given (P1), what was seen never un-happens (P4), and
 // only what a node had not shipped when it lost its session is lost (P3, P5).
 func TestLinearizable(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
 	ofClient := slices.Clone(linFaults)
 	for i := range ofClient {
 		f := &ofClient[i]
 		f.name, f.leader, f.client = "client: "+strings.TrimSuffix(f.name, " of the leader"), 0, true
 	}
-	if !torture() {
+	if !testenv.Runs(testenv.Torture) {
 		ofClient = slices.DeleteFunc(ofClient, func(f recFault) bool { return f.name != "client: cut" })
 	}
 	linearizable(t, slices.Concat(linFaults, ofClient))
@@ -242,9 +245,7 @@ func TestLinearizable(t *testing.T) {
 
 // TestLinearizableInPeace is the same without faults, and then no session is lost.
 func TestLinearizableInPeace(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Files)
 	linearizable(t, nil)
 }
 
@@ -284,6 +285,7 @@ func linearizable(t *testing.T, faults []recFault) {
 // see of one directory, and refuses what they see through two mounts of it whose
 // caches nobody empties.
 func TestLinearCheckSeesIncoherence(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	needRoot(t)
 	self, err := os.Executable()
@@ -336,6 +338,7 @@ func TestLinearCheckSeesIncoherence(t *testing.T) {
 // TestLinearCheckSeesAMissingRecall is the check's own: it refuses what is seen of
 // a product whose leader leaves a recall out, without any fault of the world.
 func TestLinearCheckSeesAMissingRecall(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	needRoot(t)
 	core := filepath.Join(t.TempDir(), "unum-core")

@@ -5,10 +5,13 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestSmallAddressSpace: whatever the limit, Unum says something of its own.
 func TestSmallAddressSpace(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
 	if runtime.GOARCH != "amd64" {
 		t.Skip("only the program for amd64 looks at the limit")

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // hold starts a command that does not end on a node, from that node, so that
@@ -86,6 +88,7 @@ func (c *cluster) lost(asked string, ids ...string) {
 // TestJobsOfTheDeadAreLost: whoever dies, in whatever company, and whether it
 // comes back or not, its commands do not stay in the process table.
 func TestJobsOfTheDeadAreLost(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
 	c := up(t, 3)
 	// Two at once: for a while nobody can lead the record and note the deaths.

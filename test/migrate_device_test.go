@@ -27,6 +27,7 @@ while not os.path.exists("stop"):
 // TestMovesBetweenDeviceNumbers: the nodes of a lab share a kernel, so their mounts have different device numbers.
 // Automatic moves must skip the jobs that depend on the number, and a requested move must warn.
 func TestMovesBetweenDeviceNumbers(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	testenv.CRIU(t, criu.Find)
 	c := moves{up(t, 2)}

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // moveSteps are those of a move from n2 to n3 (migrate.Step), each with the node that can be held there.
@@ -54,8 +56,9 @@ func (k moveCase) mayCost() bool {
 }
 
 // TestMovesUnderFaults holds a move at a step, has something happen there, and lets it go on. Then the job
-// runs once, with all its output, or it is said to be lost and runs nowhere. UNUM_TORTURE: each fault at each step.
+// runs once, with all its output, or it is said to be lost and runs nowhere. Torture tier: each fault at each step.
 func TestMovesUnderFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := upForMoves(t)
 	cases := []moveCase{
@@ -64,7 +67,7 @@ func TestMovesUnderFaults(t *testing.T) {
 		{"runs", moveFault{"power", "n2"}, true}, {"restored", moveFault{"daemon", "n3"}, true},
 		{"received", moveFault{"memory", "n3"}, false}, {"restored", moveFault{"memory", "n3"}, false}, {"runs", moveFault{"memory", "n3"}, true},
 	}
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		cases = nil
 		for _, s := range moveSteps { // and so a node boots before its daemon has died ten times in a row, which is its mount's limit
 			for _, f := range moveFaults {

@@ -11,6 +11,8 @@ import (
 
 	"github.com/anishathalye/porcupine"
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func init() { workers["register"] = registerWorker }
@@ -88,8 +90,9 @@ func registerWorker(args []string) int {
 }
 
 // TestLocksMove moves the writer of registers while others write too. It tells its steps through a pipe, where
-// one that is lost or doubled would spoil the history. UNUM_TORTURE: 300 times.
+// one that is lost or doubled would spoil the history. Torture tier: 300 times.
 func TestLocksMove(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Migration)
 	t.Parallel()
 	c := upForMoves(t)
 	job := c.begin("locks", "RUN bash -o pipefail -c '"+asWorker+"register /unum/bin/worker holder | cat'")

@@ -43,8 +43,8 @@ func sleeperStays(c moves) {
 
 // frozenStays has somebody freeze a job's control group: first one with its program alone, then that with its shim too.
 func frozenStays(c moves) {
-	if !torture() {
-		c.t.Skip("takes 40 s for each freezer: UNUM_TORTURE")
+	if !testenv.Runs(testenv.Torture) {
+		c.t.Skip("takes 40 s for each freezer: UNUM_TIER=torture")
 	}
 	job := c.begin("frozen", "RUN /unum/bin/counter ready 1")
 	tried := false

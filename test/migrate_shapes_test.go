@@ -14,8 +14,9 @@ const untilStop = "touch ready; until [ -e stop ]; do sleep 0.1; done"
 
 // TestOrphansAndTerminalsMove moves jobs that have orphaned processes or pseudo-terminals of their own, by both
 // methods, and then restores them from a checkpoint. The nodes share /dev/pts, so at the destination the numbers
-// of a job's terminals are in use. UNUM_TORTURE: R and mpirun too.
+// of a job's terminals are in use. Torture tier: R and mpirun too.
 func TestOrphansAndTerminalsMove(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	testenv.CRIU(t, criu.Find)
 	c := moves{up(t, 2)}
@@ -40,7 +41,7 @@ func TestOrphansAndTerminalsMove(t *testing.T) {
 		{"mpirun", "RUN mpirun --allow-run-as-root --oversubscribe -np 2 sh -c 'touch rank$OMPI_COMM_WORLD_RANK; until [ -e rank0 -a -e rank1 ]; do sleep 0.1; done; " +
 			untilStop + "; echo done'", "done\ndone\ncode 0\n", true},
 	} {
-		if p.slow && !torture() {
+		if p.slow && !testenv.Runs(testenv.Torture) {
 			continue
 		}
 		t.Run(p.name, func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 // TestProcessState covers the table "Process state" in docs/guide/migration.md: what a move or a checkpoint carries,
 // refuses and loses.
 func TestProcessState(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	testenv.CRIU(t, criu.Find)
 	c := moves{up(t, 2)}

@@ -153,7 +153,7 @@ func (c moves) nothingLeft() {
 
 // hops is how often each program is moved.
 func hops(few, many int) int {
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		return many
 	}
 	return few
@@ -173,17 +173,18 @@ var richPrograms = []struct{ name, command, want string }{
 }
 
 // TestJobsMove has programs that are rich in state go round three nodes, and end as if they had not.
-// UNUM_TORTURE: 30 times each.
+// Torture tier: 30 times each.
 func TestJobsMove(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := upForMoves(t)
 	for _, p := range richPrograms {
 		t.Run(p.name, func(t *testing.T) {
 			c, want := c.within(t), p.want+"code 7\n"
-			if _, err := exec.LookPath("javac"); p.name == "java" && (err != nil || !torture()) {
-				t.Skip("needs a JDK, and UNUM_TORTURE")
+			if _, err := exec.LookPath("javac"); p.name == "java" && (err != nil || !testenv.Runs(testenv.Torture)) {
+				t.Skip("needs a JDK, and UNUM_TIER=torture")
 			}
-			if torture() {
+			if testenv.Runs(testenv.Torture) {
 				if got := c.end("still-"+p.name, c.begin("still-"+p.name, p.command)); got != want {
 					t.Fatalf("without a move: %q, want %q", got, want)
 				}

@@ -9,6 +9,7 @@ import (
 
 // TestNFS uses the tools of libnfs, which speak version 4.0, on n3 against the servers of n1 and n2.
 func TestNFS(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Gateways)
 	needRoot(t)
 	t.Parallel()
 	testenv.Program(t, "nfs-cp")

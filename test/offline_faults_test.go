@@ -5,13 +5,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestOfflineRefusals returns to volumes that are closed to the user, full, restored or deleted.
 func TestOfflineRefusals(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Laptop)
 	c, laptop := upWithClient(t, 1)
 	volumes := []string{"closed", "full", "restored", "deleted"}
 	for _, v := range volumes {
@@ -57,9 +57,7 @@ func TestOfflineRefusals(t *testing.T) {
 // TestOfflineUnsteadyLinks keeps a program at work while the link flaps, the laptop sleeps, the majority is lost and the
 // link becomes slow. The laptop's clock is a day behind.
 func TestOfflineUnsteadyLinks(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Laptop)
 	c, laptop := upWithClient(t, 3)
 	c.offlineVolume("cold", "echo remote > f")
 	c.offlineVolume("work", "touch log", laptop)
@@ -95,9 +93,7 @@ func TestOfflineUnsteadyLinks(t *testing.T) {
 
 // TestOfflineTwoLaptops has one user change a file on two laptops. One of them holds a lock that keeps it from connecting.
 func TestOfflineTwoLaptops(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Laptop)
 	c := up(t, 1, "--clients", "2")
 	c.lab("login")
 	c.offlineVolume("work", "echo 0 > f; echo 0 > locked", "n2", "n3")

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	model "github.com/unum-os/unum/internal/fs/offline/offlinetest"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // offlineVolume creates a volume for ana that allows offline work, and has the laptops keep it.
@@ -80,6 +82,7 @@ func (c *cluster) conflicts(laptop string) (list []model.Conflict) {
 
 // TestOffline takes a laptop away while a program writes, works on both sides, cuts its power, and brings it home.
 func TestOffline(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Laptop)
 	t.Parallel()
 	c, laptop := upWithClient(t, 1)
 	c.offlineVolume("cold", "mkdir d e; echo 1 > d/watched; echo 2 > d/other")
@@ -149,9 +152,7 @@ func (c *cluster) keepWriting(laptop, volume string) (stop func() string) {
 
 // TestOfflineBehaviours checks what a user can rely on in a volume that allows offline work, with and without a network.
 func TestOfflineBehaviours(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Laptop)
 	c, laptop := upWithClient(t, 1)
 	c.offlineVolume("work", "true", laptop)
 	c.behaveAsUser("n1", laptop, "/unum/work/connected", func() {})
@@ -164,9 +165,7 @@ func TestOfflineBehaviours(t *testing.T) {
 
 // TestOfflineModel checks 20 seeds of random work on both sides of a partition.
 func TestOfflineModel(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Laptop)
 	c, laptop := upWithClient(t, 3)
 	c.offlineVolume("work", "true", laptop)
 	first := rand.Uint64N(1 << 32)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -33,9 +34,7 @@ func takeTurns(t *testing.T, log string) int {
 // TestOneHolder aims 30 partitions and pauses at the holders of an address, a single instance and a VM's disk. Each
 // fault lasts until another node has taken over.
 func TestOneHolder(t *testing.T) {
-	if !torture() {
-		t.Skip("takes six minutes: set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Gateways)
 	t.Parallel()
 	f := watchAddress(up(t, 3))
 	// One log is outside /unum, so it also shows an instance that runs although its writes are fenced.

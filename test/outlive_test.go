@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestCommandsOutliveTheDaemon kills the daemon of a node with 63 commands as kill -9
@@ -21,6 +23,7 @@ import (
 // only by a log that it has yet to read.
 // A busy machine may take longer than their lease: that is told, and tried again.
 func TestCommandsOutliveTheDaemon(t *testing.T) { // alone: a lease is short
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	c := up(t, 3)
 	for _, node := range []string{"n1", "n2"} {
 		for try := 1; ; try++ {

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // lookAgain is the pause between two looks at the same thing.
@@ -141,6 +143,7 @@ func standsStill(pid int) bool {
 // the programs go on: they are told what is so now, if need be later, but never
 // what was.
 func TestProgramsGoOnBeforeTheDaemon(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 3)
 	c.must("n1", "mkdir /unum/d && echo old > /unum/d/f && touch /unum/d/g && sync /unum/d/f")
@@ -242,11 +245,12 @@ print(n, bad, os.fstat(f).st_size == sum(len(str(i)) + 1 for i in range(n)))
 
 // TestClusterPauses has all nodes stand still, as when the machine below them is paused or
 // their disks hang, and go on. Programs wait: nothing that they have open, locked or written
-// is lost, and commands on other nodes go on. With UNUM_TORTURE a hundred times.
+// is lost, and commands on other nodes go on. In the torture tier a hundred times.
 func TestClusterPauses(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	pauses := []time.Duration{7 * time.Second, 1500 * time.Millisecond}
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		seed := time.Now().UnixNano()
 		t.Logf("seed %d", seed)
 		r := rand.New(rand.NewPCG(uint64(seed), 0))

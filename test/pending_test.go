@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func init() { workers["flood"] = floodWorker }
@@ -64,6 +66,7 @@ func flood(dir string) error {
 }
 
 func TestMoreIsPendingThanARecordHolds(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	c := up(t, 3)
 	c.must("n1", "mkdir /unum/flood")

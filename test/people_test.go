@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // rootWith makes a root with the tools for accounts and owners, and runs a script in it.
@@ -78,6 +80,7 @@ const denied = "Permission denied"
 // TestPeople has two members that disagree about everybody: ana and bob have each other's numbers, so have the
 // groups lab and ops, and 1003 is eve on one and max on the other.
 func TestPeople(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	needRoot(t)
 	t.Parallel()
 	one := rootWith(t, "groupadd -g 2001 lab; groupadd -g 2002 ops; useradd -u 1001 -G lab ana; useradd -u 1002 -G ops bob; useradd -u 1003 eve; useradd -u 1005 ida")
@@ -287,9 +290,7 @@ func peopleMove(m moves) {
 
 // TestUpgradeKeepsOwners has a cluster of the release before whose machines differ, and upgrades the oldest last.
 func TestUpgradeKeepsOwners(t *testing.T) {
-	if !torture() {
-		t.Skip("builds a release and upgrades it: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
 	needRoot(t)
 	dir, now := t.TempDir(), builtBinary(t)
 	onMachine(t, `git -C .. archive --prefix=old/ "$1" | tar -x -C "$2"; make -C "$2/old" build; chmod 755 "$2" "$2/.."`, released, dir)

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/hanwen/go-fuse/v2/posixtest"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func init() { workers["posix"] = posixWorker }
@@ -62,6 +64,7 @@ func (c *cluster) cases(node, dir string) (map[string]string, []byte) {
 // TestPosix runs all of posixtest on three nodes, and on ext4 beside them: each case
 // ends here as it ends there, or passes where ext4 has not what it takes.
 func TestPosix(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
 	t.Parallel()
 	c := up(t, 3)
 	local, _ := c.cases("n2", c.plain("n2"))

@@ -19,6 +19,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func init() {
@@ -195,16 +197,17 @@ func others(nodes []string, but string) []string {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return n == but })
 }
 
-// Ten times (a hundred with UNUM_TORTURE, or UNUM_ROUNDS times) all nodes lose
+// Ten times (a hundred in the torture tier, or UNUM_ROUNDS times) all nodes lose
 // power while programs on each of them write: nothing that fsync (for a new
 // name, of its directory) acknowledged is missing, and nothing is there that was not
 // written. What each node did to several files and names without a sync is there
-// up to a moment, and not beyond it. Every other time one node goes first. With UNUM_TORTURE the store is tended
+// up to a moment, and not beyond it. Every other time one node goes first. In the torture tier the store is tended
 // meanwhile: see tended.
 func TestPowerLosses(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	rounds := 10
-	long := os.Getenv("UNUM_TORTURE") != ""
+	long := testenv.Runs(testenv.Torture)
 	if long {
 		rounds = 100
 	}

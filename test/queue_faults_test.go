@@ -6,19 +6,19 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func longQueueLab(t *testing.T) *cluster {
 	t.Helper()
-	if !torture() {
-		t.Skip("takes minutes: with UNUM_TORTURE=1")
-	}
 	return queueLab(t)
 }
 
 // TestQueueUnderFaults runs 2,000 tasks in four dependent arrays while a node loses power every 20 s. Each run of a task
 // appends two lines to one file, which orders them.
 func TestQueueUnderFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Queue)
 	c := longQueueLab(t)
 	const arrays, tasks = 4, 500
 	last := c.q("n1", fmt.Sprintf(`cat > task <<'END'
@@ -78,6 +78,7 @@ END
 
 // TestQueuePromises checks the promises of fairness and of deadlines beside 5,000 long jobs.
 func TestQueuePromises(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Queue)
 	c := longQueueLab(t)
 	flood := func(uid int) string {
 		return c.q("n1", asUser(uid)+`unum submit --array 1-5000 sh -c 'echo $UNUM_ARRAY $UNUM_TASK >> started; exec sleep 3600'`)
@@ -118,6 +119,7 @@ func TestQueuePromises(t *testing.T) {
 }
 
 func TestQueueFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Queue)
 	c := longQueueLab(t)
 	t.Run("clock jumps near a deadline", func(t *testing.T) {
 		c := c.in(t)

@@ -11,6 +11,7 @@ import (
 
 // TestJobScripts runs job scripts as people write them for Slurm and PBS.
 func TestJobScripts(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Queue)
 	c := longQueueLab(t)
 	dir, _ := filepath.Abs("../internal/cli/submit/testdata")
 	c.q("n1", "cp "+dir+"/*.sh .")
@@ -47,6 +48,7 @@ func TestJobScripts(t *testing.T) {
 
 // TestSubmissionRunsOnce withholds the daemon's answer until sbatch times out and repeats its request.
 func TestSubmissionRunsOnce(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Queue)
 	c := longQueueLab(t)
 	proxy, _ := filepath.Abs("testdata/lose_answer.py")
 	out := c.q("n2", "python3 "+proxy+" sbatch --parsable --wait -J lose-this-answer --wrap 'echo $SLURM_JOB_ID >> runs'")
@@ -59,6 +61,7 @@ func TestSubmissionRunsOnce(t *testing.T) {
 
 // TestSlurmCommands uses the forms that workflow tools use, on jobs in each state.
 func TestSlurmCommands(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Queue)
 	c := longQueueLab(t)
 	id := c.q("n1", `printf '#!/bin/sh\ntrap "echo USR1" USR1\necho run ${SLURM_RESTART_COUNT:-0} $A $PWD\nwhile :; do sleep 1; done\n' |
 		sbatch --parsable -J fit --array=0-4%2 --comment c --wckey k --export=ALL,A=a --open-mode=append -D /unum -o q/fit-%a`)
@@ -93,6 +96,7 @@ const driversEnv = "/opt/unum-drivers"
 
 // TestSlurmDrivers runs workflow tools and Open MPI as they would run on Slurm.
 func TestSlurmDrivers(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Queue)
 	c := longQueueLab(t)
 	dir, _ := filepath.Abs("testdata/drivers")
 	c.q("n1", "cp "+dir+"/* .")

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // queueLab is a lab whose nodes each offer two CPUs to the queue, whatever the machine has. /run/bin holds unum and the
@@ -71,6 +73,7 @@ func states(id string) string {
 }
 
 func TestQueue(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Queue)
 	t.Parallel()
 	c := queueLab(t)
 	for _, s := range []struct {

@@ -15,6 +15,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // recUnseen stands for the revision of a write whose caller did not learn of its
@@ -439,6 +440,7 @@ func recReal(seed uint64, ops int) recHistory {
 // unknown outcomes among it; a stale read, a lost write, a write done twice and
 // one done though it was refused are found.
 func TestRecordCheck(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Cluster)
 	t.Parallel()
 	for seed := range uint64(20) {
 		h := recReal(seed, 400)

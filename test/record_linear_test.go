@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // recRun is how much is asked of a run.
@@ -19,9 +21,6 @@ type recRun struct {
 	each    int           // effective faults of each kind
 	longest time.Duration // pause
 }
-
-// torture reports whether the long runs are wanted.
-func torture() bool { return os.Getenv("UNUM_TORTURE") != "" }
 
 // seed is the seed of a test's choices; UNUM_SEED sets it.
 func seed(t *testing.T) uint64 {
@@ -42,8 +41,9 @@ func seed(t *testing.T) uint64 {
 // are stopped, and lose their daemons: it is what one copy would have given, and
 // afterwards all five agree byte for byte.
 func TestRecordLinearizable(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	run := recRun{length: 30 * time.Second, limit: 6 * time.Minute, ops: 2000, each: 1, longest: 6 * time.Second}
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		run = recRun{length: 10 * time.Minute, limit: 40 * time.Minute, ops: 50_000, each: 10, longest: 30 * time.Second}
 	} else {
 		t.Parallel()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // recRest is the pause of a writer between two writes.
@@ -95,9 +96,10 @@ func recGap(ops []recOp, from, dead int64) (time.Duration, bool) {
 // again and again, under load: the others go on soon, and nothing that was
 // acknowledged is missing.
 func TestTwoAndAWitness(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	// A survivor waits for an election, 1 to 2 s; a loaded machine for longer.
 	times, limit := 2, time.Minute
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		times, limit = 20, 3*time.Second
 	} else {
 		t.Parallel()

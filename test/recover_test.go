@@ -5,11 +5,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // Two of three machines lose power permanently. The survivor's directory is exported without a
 // cluster, then one command brings the cluster back and lists what it lacks.
 func TestMajorityLost(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 3)
 	scratch := "T=" + t.TempDir() + "; cd /; " // it outlasts the power cuts
@@ -79,9 +82,7 @@ func TestMajorityLost(t *testing.T) {
 // Three of five machines lose power under load, and the survivors keep running. After the
 // recovery every file has its content or is listed, and files that were open give errors.
 func TestThreeOfFiveLost(t *testing.T) {
-	if !torture() {
-		t.Skip("five nodes under load: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 5)
 	until(t, "blocks are spread over the nodes", time.Minute, func() bool { _, code := c.sh("n1", "UNUM record get settings/placement"); return code == 0 })

@@ -28,9 +28,7 @@ func debianRoot(t *testing.T, release, packages string) string {
 
 // TestDebianReleases: three machines with three releases of Debian, of which one has no compiler, are one computer.
 func TestDebianReleases(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run, with packages from the network: UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Images)
 	testenv.Program(t, "debootstrap")
 	testenv.CRIU(t, criu.Find)
 	const compiler = ",gcc,libc6-dev"

@@ -3,11 +3,14 @@ package test
 import (
 	"strings"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestNoJobWithoutTheMount ends the daemon in each way that takes /unum along. A job that ran on
 // would get errors, or write into the bare directory, and could still exit with 0.
 func TestNoJobWithoutTheMount(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
 	c := up(t, 1)
 	const start = "UNUM up -d --config '' --log-file /var/lib/unum/log"
@@ -50,7 +53,7 @@ func TestNoJobWithoutTheMount(t *testing.T) {
 		while kill -0 $pid 2>/dev/null; do sleep 0.02; done; `+start)
 	ended(stranded, "it lost /unum when the node's daemon ended")
 
-	if torture() { // the guard waits 30 s for the next daemon
+	if testenv.Runs(testenv.Torture) { // the guard waits 30 s for the next daemon
 		orphan := detach("/", idle)
 		c.must("n1", "kill -KILL $(cat /run/unum/unum.pid); while pgrep -fx 'sleep 1000' >/dev/null; do sleep 0.2; done")
 		c.must("n1", start)

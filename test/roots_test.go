@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // onMachine runs a shell command outside the lab, with args as $1 and so on.
@@ -37,6 +39,7 @@ func smallRoot(t *testing.T) string {
 }
 
 func TestOwnRoot(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
 	needRoot(t)
 	t.Parallel()
 	root := smallRoot(t)
@@ -98,6 +101,7 @@ func TestOwnRoot(t *testing.T) {
 }
 
 func TestBadRoots(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
 	needRoot(t)
 	t.Parallel()
 	c := &cluster{t: t, bin: builtBinary(t), name: fmt.Sprintf("t%d-roots", os.Getpid())}

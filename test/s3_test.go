@@ -2,7 +2,6 @@ package test
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -52,6 +51,7 @@ const rcloneVia = `export RCLONE_CONFIG=/dev/null RCLONE_S3_PROVIDER=Other RCLON
 	`
 
 func TestS3WithRclone(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Gateways)
 	testenv.Program(t, "rclone")
 	c := upWithS3(t)
 	c.client(rcloneVia+`via $n1 sync tree :s3:data/t; diff -r tree /unum/data/t; stat -c %U /unum/data/t/d/large
@@ -65,9 +65,7 @@ func TestS3WithRclone(t *testing.T) {
 
 // TestS3Clients makes round trips with other clients, and cuts the power after an acknowledged write.
 func TestS3Clients(t *testing.T) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Gateways)
 	for _, program := range []string{"/usr/bin/aws", currentAWS, "s3cmd", "rclone", "restic", "curl"} {
 		testenv.Program(t, program)
 	}

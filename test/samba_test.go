@@ -9,11 +9,9 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-// TestSamba runs the guide's configuration in a node. Only with UNUM_TORTURE.
+// TestSamba runs the guide's configuration in a node.
 func TestSamba(t *testing.T) {
-	if !torture() {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Gateways)
 	t.Parallel()
 	testenv.Program(t, "smbd")
 	testenv.Program(t, "smbclient")

@@ -5,10 +5,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestSecretsAndSchedules uses two storage nodes, the witness n3 and the client n4.
 func TestSecretsAndSchedules(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Services)
 	t.Parallel()
 	c := up(t, 2, "--witness", "--clients", "1", "--resources", "cpus=4")
 	for _, n := range []string{"n1", "n2"} {
@@ -104,7 +107,7 @@ func (c *cluster) scheduleTimes() {
 
 	// The leader dies at about the planned time.
 	rounds := 1
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		rounds = 12
 	}
 	for i := range rounds {

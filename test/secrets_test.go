@@ -4,6 +4,8 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"strings"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // These have no repetitions, so that compression would not hide them from a search.
@@ -64,7 +66,7 @@ func (c *cluster) secretConfinement() {
 	c.qWant("n2", "ls /run/secrets; for i in 1 2 3 4; do unum run --on n2 ls /run/secrets; done", "")
 	c.qUntil("n1", "unum checkpoint "+id+" 2>&1 | grep -c 'it has secrets'", "1")
 	c.qFails("n1", "unum migrate "+id+" n1", 1, "it has secrets")
-	if torture() { // the next daemon knows that too
+	if testenv.Runs(testenv.Torture) { // the next daemon knows that too
 		c.lab("restart", "n2")
 		c.qUntil("n1", "unum checkpoint "+id+" 2>&1 | grep -c 'it has secrets'", "1")
 	}
@@ -75,7 +77,7 @@ func (c *cluster) secretOfService() {
 	c.qUntil("n2", "cat word", "one")
 	c.qFails("n2", "unum secret remove word", 125, "used by reader")
 	c.qFails("n2", asUser(4002)+"unum service create other --secret word -- true", 125, "no secret word")
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		c.qFails("n2", "echo two | unum secret set word 2>&1", 0, "unum service update reader")
 		c.q("n2", "unum service update reader")
 		c.qUntil("n2", "cat word", "two")
@@ -96,7 +98,7 @@ func (c *cluster) secretsOnDisks() {
 			c.t.Errorf("%s has the secret in its log of %d bytes, or in these files: %s", n, len(log), found)
 		}
 	}
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		c.must("n1", "cd /; UNUM down && UNUM volume export root > /tmp/export && grep -q "+publicValue+" /tmp/export && ! grep "+secretValue+" /tmp/export")
 	}
 }

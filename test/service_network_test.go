@@ -45,6 +45,7 @@ func (r reachable) refuses(node, flags, why string) {
 }
 
 func TestServiceNetwork(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Services)
 	testenv.Program(t, "curl")
 	t.Parallel()
 	c := up(t, 3)
@@ -81,7 +82,7 @@ func TestServiceNetwork(t *testing.T) {
 	c.must("n1", "UNUM drain "+holder)
 	r.holder(holder)
 	c.must(holder, curlService+r.addr+":8080 && UNUM undrain "+holder)
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		r.losesReplica()
 		r.findsPortInUse()
 	}

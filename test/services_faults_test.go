@@ -6,18 +6,17 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
 func tortureServiceLab(t *testing.T) *cluster {
-	if !torture() {
-		t.Skip("set UNUM_TORTURE=1")
-	}
 	return serviceLab(t)
 }
 
 // TestSingleReplicaNeverRunsTwice ends a replica in every way that a user can.
 func TestSingleReplicaNeverRunsTwice(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Services)
 	c := tortureServiceLab(t)
 	const create = "unum service create single -- sh single.sh"
 	c.q("n1", create)
@@ -47,6 +46,7 @@ func TestSingleReplicaNeverRunsTwice(t *testing.T) {
 }
 
 func TestServiceMaintenance(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Services)
 	c := tortureServiceLab(t)
 	c.q("n1", "unum service create web --replicas 3 --port 8080:80 -e V=one"+webReplica)
 	web := c.awaitSpread("n1", "web", 3, "")
@@ -73,6 +73,7 @@ func TestServiceMaintenance(t *testing.T) {
 }
 
 func TestServiceFailures(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.Services)
 	c := tortureServiceLab(t)
 	c.step("crash loop", func(c *cluster) {
 		c.qFails("n1", "unum service create loop -- sh -c 'echo broken >&2; exit 7'", 1, "exited with code 7", "| broken", "keeps trying")

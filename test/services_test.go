@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -156,6 +157,7 @@ func (c *cluster) step(name string, run func(*cluster)) {
 }
 
 func TestServices(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Services)
 	t.Parallel()
 	c := serviceLab(t)
 	c.step("apply", (*cluster).servicesApply) // leaves web on port 8080, and single

@@ -1,7 +1,6 @@
 package test
 
 import (
-	"os"
 	"strings"
 	"testing"
 
@@ -11,6 +10,7 @@ import (
 
 // TestSessionVolume checks what needs real daemons; package sessionfs checks the semantics.
 func TestSessionVolume(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Files)
 	t.Parallel()
 	c, laptop := upWithClient(t, 3)
 	c.must("n1", "UNUM volume create soft && UNUM volume set soft --semantics session && chmod 777 /unum/soft")
@@ -21,7 +21,7 @@ func TestSessionVolume(t *testing.T) {
 	t.Run("client", func(t *testing.T) { c.in(t).sessionClient(laptop) })
 	t.Run("jobs", func(t *testing.T) { c.in(t).sessionJobs() })
 	t.Run("failed close", func(t *testing.T) { c.in(t).sessionFailedClose() })
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		t.Run("power loss", func(t *testing.T) { c.in(t).sessionPowerLoss() })
 		t.Run("partition", func(t *testing.T) { c.in(t).sessionPartition() })
 	}

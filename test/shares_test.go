@@ -49,6 +49,7 @@ func (k accessKey) curl(args string) string {
 }
 
 func TestShares(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Gateways)
 	needRoot(t)
 	t.Parallel()
 	testenv.Program(t, "curl")

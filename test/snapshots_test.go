@@ -5,12 +5,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // Snapshots on three nodes: each has what had been done on any of them, and nothing that came
 // later; files come back from it by cp; it outlives the leader's death and the loss of power; and its
 // room comes back when it is deleted.
 func TestSnapshots(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
 	t.Parallel()
 	c := up(t, 3)
 	const big = 200 // MiB: some segments of the disks, for the last stays open

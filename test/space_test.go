@@ -2,10 +2,11 @@ package test
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // room is what df says of the tree, and what the nodes' disks hold, in MiB.
@@ -22,12 +23,13 @@ func (c *cluster) room(node, path string) (r room) {
 
 // TestSpaceComesBack writes and removes more than the disks hold, in turns. Each time the room comes
 // back within two minutes, on every disk; what was kept, and what others write and change meanwhile, is
-// whole, also when all lose their power while blocks are given back. With UNUM_TORTURE more than
+// whole, also when all lose their power while blocks are given back. In the torture tier more than
 // 40 GiB go through disks of 4 GiB.
 func TestSpaceComesBack(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	size, turns, each := "1G", 1, 400
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		size, turns, each = "4G", 17, 2500
 	}
 	c := up(t, 3, "--disk-size", size)
@@ -85,8 +87,9 @@ func TestSpaceComesBack(t *testing.T) {
 }
 
 // A scratch file is written and removed faster than collections come by themselves, and never meets a full disk.
-// With UNUM_TORTURE most of an open image is then punched out: the disks shrink to the live data, and the image does not change.
+// In the torture tier most of an open image is then punched out: the disks shrink to the live data, and the image does not change.
 func TestSpaceIsReused(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	c := up(t, 2, "--disk-size", "512M")
 	nodes := []string{"n1", "n2"}
@@ -95,7 +98,7 @@ func TestSpaceIsReused(t *testing.T) {
 		c.must(nodes[round/2], fmt.Sprintf("head -c %dM /dev/urandom > /unum/scratch && sync /unum/scratch && rm /unum/scratch", scratch))
 	}
 
-	if os.Getenv("UNUM_TORTURE") == "" { // it waits for two collections
+	if !testenv.Runs(testenv.Torture) { // it waits for two collections
 		return
 	}
 	const pieces, keep = 128, 64 << 10 // of 1 MiB; bytes that stay of each

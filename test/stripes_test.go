@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -57,9 +58,7 @@ func (c *cluster) converted(node string) bool {
 
 // TestStripesWithOtherFeatures uses quotas, snapshots, backups, a client and unum recover when only shards are left.
 func TestStripesWithOtherFeatures(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Storage)
 	t.Parallel()
 	c, laptop := upWithClient(t, 5)
 	dir := "T=" + t.TempDir() + "; cd /unum; "
@@ -98,9 +97,7 @@ UNUM volume receive found < $T/1 && UNUM volume receive found < $T/2 && cmp foun
 
 // TestStripesWiped wipes two of six nodes with 4+2 while all write, three times, until none of the first six is left.
 func TestStripesWiped(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Storage)
 	t.Parallel()
 	c := up(t, 6)
 	nodes := []string{"n1", "n2", "n3", "n4", "n5", "n6"}

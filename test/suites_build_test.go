@@ -35,9 +35,7 @@ find . -type f ! -name config.log | sort | xargs sha256sum`
 // TestDebianBuild: make spreads a real package's build over three nodes by its shell, in
 // which makes start makes, and the result is that of a local build, byte for byte.
 func TestDebianBuild(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run, with sources from the network: UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Files)
 	for _, p := range []string{"make", "gcc", "dpkg-source", "unshare"} {
 		testenv.Program(t, p)
 	}

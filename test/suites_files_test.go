@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 	"pgregory.net/rapid"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // filesAt is a worker that does operations on files of one mount.
@@ -199,7 +201,7 @@ func suiteFiles(t *testing.T, c *cluster) {
 	for _, n := range []string{"n1", "n2", "n3"} {
 		nodes = append(nodes, startFiles(t, n, c.worker(n, "files", "/unum/files")))
 	}
-	if f := flag.Lookup("rapid.checks"); !torture() && f.Value.String() == f.DefValue {
+	if f := flag.Lookup("rapid.checks"); !testenv.Runs(testenv.Torture) && f.Value.String() == f.DefValue {
 		// On a quiet machine these take 8 s.
 		if err := flag.Set(f.Name, "40"); err != nil {
 			t.Fatal(err)

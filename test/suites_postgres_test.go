@@ -18,7 +18,7 @@ func suitePostgres(t *testing.T, c *cluster) {
 		testenv.Missing(t, "needs postgresql")
 	}
 	rounds, load := 2, 2
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		rounds, load = 12, 8
 	}
 	pg := func(node, script string) string {
@@ -64,7 +64,7 @@ func suitePostgres(t *testing.T, c *cluster) {
 			pg(n, "pg_amcheck --heapallindexed --parent-check postgres; pg_ctl -w stop >/dev/null; pg_checksums --check")
 			break
 		}
-		power := torture() && i%3 == 2
+		power := testenv.Runs(testenv.Torture) && i%3 == 2
 		stop := fmt.Sprintf("sleep %d; kill -9 $(head -1 $PGDATA/postmaster.pid)", load)
 		if power {
 			stop = fmt.Sprintf("sleep %d", load)

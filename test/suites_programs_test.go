@@ -43,7 +43,7 @@ func (c *cluster) together(limit time.Duration, script string) []string {
 func suitePingPong(t *testing.T, c *cluster) {
 	testenv.Program(t, "ping_pong")
 	seconds, ways := 4, []string{"-rw", "-rwm"}
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		seconds, ways = 30, append(ways, "-c")
 	}
 	for _, how := range ways {
@@ -97,7 +97,7 @@ func suitePingPong(t *testing.T, c *cluster) {
 func suiteSqlite(t *testing.T, c *cluster) {
 	testenv.Program(t, "sqlite3")
 	rows := 12
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		rows = 300
 	}
 	const db = "/unum/sqlite/db"
@@ -133,7 +133,7 @@ func suiteSqlite(t *testing.T, c *cluster) {
 func suiteGit(t *testing.T, c *cluster) {
 	testenv.Program(t, "git")
 	commits := 3
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		commits = 90
 	}
 	const git = "HOME=/nonexistent git -c user.name=NODE -c user.email=NODE -c safe.directory=* -c gc.auto=0 "
@@ -146,7 +146,7 @@ func suiteGit(t *testing.T, c *cluster) {
 		do(labNodes[i%3], fmt.Sprintf(`cd /unum/git/tree && mkdir -p d%d && echo %d >>all && seq %d >d%[1]d/f%[2]d && GIT add . && GIT commit -qm %[2]d && [ -z "$(GIT status --porcelain)" ]`,
 			i%5, i, i*100))
 	}
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		do("n2", "cd /unum/git && GIT clone -q --bare tree bare && cd tree && GIT remote add origin ../bare")
 		for _, n := range labNodes { // each in a clone of its own
 			do(n, "cd /unum/git && GIT clone -q bare NODE && cd NODE && echo NODE >NODE && GIT add . && GIT commit -qm NODE && GIT push -q")
@@ -178,13 +178,13 @@ const longStressors = ` chdir dentry dir dirdeep filename link symlink`
 func suiteStress(t *testing.T, c *cluster) {
 	testenv.Program(t, "stress-ng")
 	all := strings.Fields(stressors)
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		all = strings.Fields(stressors + longStressors)
 	}
 	var wg sync.WaitGroup
 	for i, n := range labNodes {
 		var runs []string
-		if torture() {
+		if testenv.Runs(testenv.Torture) {
 			for j := range all {
 				runs = append(runs, fmt.Sprintf("--%s 4 -t 4s", all[(j+i*len(all)/3)%len(all)]))
 			}
@@ -214,7 +214,7 @@ func suiteStress(t *testing.T, c *cluster) {
 func suiteFio(t *testing.T, c *cluster) {
 	testenv.Program(t, "fio")
 	size := "4m"
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		size = "64m"
 	}
 	script := "mkdir -p /unum/fio/WHOSE && fio --directory=/unum/fio/WHOSE --bsrange=512-64k --size=" + size +

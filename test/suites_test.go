@@ -2,15 +2,18 @@ package test
 
 import (
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // TestSuites runs other people's programs and suites on the tree of one cluster,
 // one after the other. Each looks for its own faults: lost updates, wrong bytes,
-// damaged databases. UNUM_TORTURE=1 makes them long.
+// damaged databases. The torture tier makes them long.
 func TestSuites(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	size := "2G"
-	if torture() { // space is not collected yet
+	if testenv.Runs(testenv.Torture) { // space is not collected yet
 		size = "20G"
 	}
 	c := up(t, 3, "--disk-size", size)

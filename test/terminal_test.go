@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // seat is where a person sits: the other end of a terminal, with a shell on a node.
@@ -450,6 +452,7 @@ func (s *seat) job(state string) string {
 // unum run on the same node, and on another. Nothing may tell the three apart. Then many
 // commands run that last no time, and many that need each other.
 func TestAsIfTypedHere(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
 	c := up(t, 3)
 	c.must("n1", "mkdir /unum/term")
@@ -503,7 +506,7 @@ func loopsEnd(t *testing.T, c *cluster) {
 // the other, and 16 at once.
 func many(t *testing.T, c *cluster) {
 	n := 300
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		n = 10_000
 	}
 	for _, k := range []struct {

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // crowd buys seats through all nodes of a lab.
@@ -63,9 +65,7 @@ func (cr *crowd) sold() int {
 // TestTicketShop deploys examples/tickets as its README says. While a crowd buys, the database's node loses power
 // once a minute, five times.
 func TestTicketShop(t *testing.T) {
-	if !torture() {
-		t.Skip("takes six minutes: set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Services)
 	t.Parallel()
 	const buyers = 100
 	c := up(t, 3, "--disk-size", "4G")

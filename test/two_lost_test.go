@@ -9,15 +9,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // Two of five machines are lost for good while all write, again and again (20 times, or UNUM_ROUNDS), and others join in
 // their place. Nothing acknowledged is missing, and the three that are left get all copies by themselves.
-// How long that takes, and what goes over their network meanwhile, is logged. Only with UNUM_TORTURE.
+// How long that takes, and what goes over their network meanwhile, is logged.
 func TestTwoOfFiveLost(t *testing.T) {
-	if !torture() {
-		t.Skip("a long run: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Storage)
 	t.Parallel()
 	rounds := 20
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {

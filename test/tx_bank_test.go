@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // Each account file has a line "TRANSFER AMOUNT" for every change, and all amounts add up to zero.
@@ -23,9 +24,7 @@ const (
 
 // TestBankTransfers moves money between two volumes under faults, for ten minutes or UNUM_BANK_TIME.
 func TestBankTransfers(t *testing.T) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("set UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Tx)
 	length, err := time.ParseDuration(cmp.Or(os.Getenv("UNUM_BANK_TIME"), "10m"))
 	if err != nil {
 		t.Fatal(err)

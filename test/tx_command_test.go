@@ -31,11 +31,12 @@ func (c *cluster) inTx(node, script, want string) {
 	}
 }
 
-// TestTxCommand adds a client, large programs and a power loss with UNUM_TORTURE.
+// TestTxCommand adds a client, large programs and a power loss in the torture tier.
 func TestTxCommand(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Tx)
 	t.Parallel()
 	var c *cluster
-	long, faults := os.Getenv("UNUM_TORTURE") != "", []string{"restart"}
+	long, faults := testenv.Runs(testenv.Torture), []string{"restart"}
 	if long {
 		var laptop string
 		c, laptop = upWithClient(t, 3)
@@ -213,9 +214,7 @@ func init() {
 // TestLargeTransaction commits 150,000 files and 11 GiB, or UNUM_TX_PERCENT of that. No two blocks are equal, so it
 // needs that much disk space twice.
 func TestLargeTransaction(t *testing.T) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("set UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Tx)
 	percent, err := strconv.Atoi(cmp.Or(os.Getenv("UNUM_TX_PERCENT"), "100"))
 	if err != nil || percent < 1 {
 		t.Fatal("UNUM_TX_PERCENT must be a positive integer")

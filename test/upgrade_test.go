@@ -49,9 +49,7 @@ print(n, round(worst, 1))
 // The majority moves over: nothing is lost and nothing differs, and the disks shrink. Of one file only the
 // last node of the old release has a good copy: it cannot be read until that node follows, and is whole then.
 func TestUpgrade(t *testing.T) {
-	if !torture() {
-		t.Skip("builds a release and upgrades it: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
 	testenv.Root(t, "a lab")
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
 	defer cancel()
@@ -167,9 +165,7 @@ until [ -e resume ]; do sleep 0.2; done; echo $n >&3; exit 9`
 // appends to a file, starts jobs and puts keys. Nothing that was acknowledged is lost, and a checkpoint
 // of that release can be restored. The release is built from the history, unless UNUM_RELEASE names its binary.
 func TestUpgradeUnderLoad(t *testing.T) {
-	if !torture() {
-		t.Skip("builds a release and upgrades it: with UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
 	testenv.Root(t, "a lab")
 	now, old := builtBinary(t), os.Getenv("UNUM_RELEASE")
 	if old == "" {

@@ -4,9 +4,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func TestUserLimits(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
 	c := queueLab(t)
 	nodes := []string{"n1", "n2", "n3"}

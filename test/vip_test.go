@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/vip/claim"
 )
 
@@ -186,11 +187,9 @@ func (f floating) remove() {
 	})
 }
 
-// TestFloatingAddress injects each fault three times. Only with UNUM_TORTURE.
+// TestFloatingAddress injects each fault three times.
 func TestFloatingAddress(t *testing.T) {
-	if !torture() {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Gateways)
 	t.Parallel()
 	f := upFloating(t)
 	f.refusesUsedAddress()

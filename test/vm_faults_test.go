@@ -11,9 +11,6 @@ import (
 )
 
 func upForVMTorture(t *testing.T) moves {
-	if !torture() {
-		t.Skip("needs UNUM_TORTURE")
-	}
 	needRoot(t)
 	needQEMU(t)
 	return moves{up(t, 3)}
@@ -38,6 +35,7 @@ func mayReboot(f moveFault, step string) bool {
 // TestVirtualMachineFaults has each fault meet either side at each step of a move. One QEMU must be left, the disk must
 // never have had two writers, and the guest may boot again only if its owner has failed.
 func TestVirtualMachineFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.VM)
 	lab := upForVMTorture(t)
 	lab.tinyGuest("box")
 	for _, step := range vmMoveSteps {
@@ -74,6 +72,7 @@ func (c moves) vmFault(f moveFault, step, holder string) {
 // TestLinuxGuest moves a Linux guest ten times while it writes and verifies its disk and keeps a TCP connection. Then
 // its host loses power, and it must boot elsewhere with all that it had synced.
 func TestLinuxGuest(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.VM)
 	c := upForVMTorture(t)
 	if _, err := os.Stat("/opt/unum-guest/boot"); err != nil {
 		testenv.Missing(t, "needs the guest's kernel: scripts/deps torture")

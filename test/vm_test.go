@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // prints runs a script, whose output must match and whose success must be as wanted.
@@ -18,6 +20,7 @@ func (g guestVM) prints(node, script string, succeeds bool, pattern string) {
 
 // TestVirtualMachine follows an ordinary user's machine from its creation to its removal.
 func TestVirtualMachine(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.VM)
 	needRoot(t)
 	needQEMU(t)
 	t.Parallel()
@@ -90,6 +93,7 @@ func TestVirtualMachine(t *testing.T) {
 
 // TestVirtualMachineEnds has the slower ways in which a guest stops or leaves its node.
 func TestVirtualMachineEnds(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.VM)
 	c := upForVMTorture(t)
 	g := c.guestDisk("tiny", "box")
 	c.must("n1", "UNUM vm create box --disk /unum/box.img --mem 64M --grace 2s")
@@ -131,6 +135,7 @@ func TestVirtualMachineEnds(t *testing.T) {
 
 // TestVirtualMachineRivals creates one name twice at once, and then types into a guest whose node is lost.
 func TestVirtualMachineRivals(t *testing.T) {
+	testenv.Declare(t, testenv.Torture, testenv.VM)
 	c := upForVMTorture(t)
 	g := c.guestDisk("tiny", "box")
 	own := strings.Fields(c.must("n1", "getent hosts n1"))[0]

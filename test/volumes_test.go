@@ -8,12 +8,15 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // Volumes on three nodes: each is written and read everywhere, goes on when the node
 // that leads it dies, and is there when all power was lost; one that was being made or
 // deleted when its node died is brought to its end by another.
 func TestVolumes(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	c := up(t, 3)
 	type vol struct{ Name, State, Mount, Leader string }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // wasmModule assembles a WASI command from the code of _start. Functions 0 to 3 are fd_read, fd_write, proc_exit and
@@ -72,7 +74,7 @@ func wasmJobs(c images) {
 	c.says("$zora submit --wait --out ../wasm.out show.wasm > /dev/null; cat ../wasm.out", "text\n")
 	c.says(`j=$($zora run --detach --restart --not-on n1 spin.wasm); `+untilLogged("text")+
 		`{ unum migrate $j n1; unum checkpoint $j; } 2>&1 | grep -c 'neither migration nor checkpoints'; unum kill -USR1 $j; unum wait $j; echo $?`, "2\n138\n")
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		c.says("$zora service create module -- spin.wasm > /dev/null || exit; until $zora service logs module | grep -q text; do sleep 0.05; done; $zora service remove module > /dev/null", "")
 		onMachine(c.t, `GOOS=wasip1 GOARCH=wasm go build -o "$1/go.wasm" ./testdata/wasmguest`, c.home)
 		c.says(fmt.Sprintf("cd ..; cp %s/go.wasm .; INHERITED=no $zora run -e SET=yes go.wasm a --b", c.home), "[a --b] yes one+two [made/l made/sub] 67108864 <nil>\n")

@@ -6,9 +6,10 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-// TestWebDAV: rclone copies a tree to a floating address over TLS, and finds it there. With UNUM_TORTURE, the holder's
+// TestWebDAV: rclone copies a tree to a floating address over TLS, and finds it there. In the torture tier, the holder's
 // daemon is stopped in between.
 func TestWebDAV(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Gateways)
 	t.Parallel()
 	testenv.Program(t, "rclone")
 	c := upFloating(t)
@@ -20,7 +21,7 @@ func TestWebDAV(t *testing.T) {
 		export RCLONE_WEBDAV_URL=https://` + c.addr + ":7403/floats\n"
 	c.answers("n1")
 	c.must("n1", setup+"rclone copy --create-empty-src-dirs src :webdav:draft")
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		c.takeover("pause")
 	}
 	c.must("n1", setup+`rclone moveto :webdav:draft :webdav:tree

@@ -4,6 +4,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // ticker is a job that appends the time to a file 20 times a second while it runs on n2. It ends when /unum/q/end exists.
@@ -18,9 +20,7 @@ chmod +x tick; `
 
 // TestWorkstation takes most of a minute, because the shortest idle period is ten seconds.
 func TestWorkstation(t *testing.T) {
-	if !torture() {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Migration)
 	c := up(t, 3, "--resources", "cpus=2,mem=2GiB", "--lend", "idle=10s")
 	for _, n := range []string{"n1", "n2", "n3"} {
 		c.installCommands(n)

@@ -46,6 +46,7 @@ func (c world) fails(script string, code int, want string) {
 func untilThere(path string) string { return "until [ -e " + path + " ]; do sleep 0.02; done" }
 
 func TestSameWorld(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Images)
 	needRoot(t)
 	t.Parallel()
 	root := smallRoot(t)

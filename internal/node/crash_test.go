@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/datadir"
 )
@@ -241,10 +241,10 @@ func recovers(t *testing.T, s *story, cfg Config, d *disk.Mem, acked []state.Tok
 	}
 }
 
-// stride is of how many places one is tried: each, with UNUM_TORTURE set.
+// stride is of how many places one is tried: each, in the torture tier.
 func stride(n int64) int64 {
 	switch {
-	case os.Getenv("UNUM_TORTURE") != "":
+	case testenv.Runs(testenv.Torture):
 		return 1
 	case testing.Short():
 		return 7 * n

@@ -396,14 +396,6 @@ func nothingMissing(t *testing.T, what string, w *writer, boxes []*box) {
 	}
 }
 
-// torture returns n, or more with UNUM_TORTURE set.
-func torture(n, more int) int {
-	if os.Getenv("UNUM_TORTURE") != "" {
-		return more
-	}
-	return n
-}
-
 func seedOf(t *testing.T) uint64 {
 	seed := rand.Uint64()
 	if s := os.Getenv("UNUM_SEED"); s != "" {
@@ -514,7 +506,7 @@ func TestPowerFailsAtAnyMoment(t *testing.T) {
 	}
 	addVolume(t, ctx, boxes()[0].node(), "v") // its group goes through it all, too
 	kinds := map[string]int{}
-	for round := range torture(6, 400) {
+	for round := range testenv.Pick(6, 6, 400) {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 		defer cancel()
 		w.goOn(t, fmt.Sprint("before round ", round))

@@ -371,7 +371,7 @@ func TestRecoverWithoutVoters(t *testing.T) {
 	}
 	put(t, f.ctx, n4, 0, "after", bulk("after"))
 	readsBulk(t, f.ctx, n4, 0, "after")
-	if os.Getenv("UNUM_TORTURE") == "" { // the deletion first waits for the volume's leader
+	if !testenv.Runs(testenv.Torture) { // the deletion first waits for the volume's leader
 		return
 	}
 	if _, err := n4.fs.volumes.Delete(f.ctx, &api.DeleteVolumeRequest{Name: "v", Force: true}); err != nil {

@@ -2,13 +2,13 @@ package node
 
 import (
 	"math/rand/v2"
-	"os"
 	"slices"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
@@ -35,7 +35,7 @@ func TestRandomClientRequests(t *testing.T) {
 	before, c := committed(), r.liar()
 	inos, names := slices.Concat(protected, usable, usable, usable, []ids.Inode{meta.NoInode}), []string{"a", "a", "b", "c", "..", "", "user.x", meta.AccessList}
 	rng, rounds, accepted := rand.New(rand.NewPCG(34, 0)), 600, 0
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		rounds *= 30
 	}
 	ino, name := func() ids.Inode { return inos[rng.IntN(len(inos))] }, func() string { return names[rng.IntN(len(names))] }

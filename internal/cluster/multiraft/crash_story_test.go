@@ -15,6 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // story is an operation of a group during which one machine, the victim, loses
@@ -316,10 +317,10 @@ func (sc *scene) recover(st *stage) {
 }
 
 // places returns at which of n operations something happens: all of them with
-// UNUM_TORTURE, else so many, drawn evenly, but every second from the end of the
+// UNUM_TIER=torture, else so many, drawn evenly, but every second from the end of the
 // story, where there are promises.
 func places(n int64, some int, rng *rand.Rand) (out []int64) {
-	if os.Getenv("UNUM_TORTURE") != "" || n <= int64(some) {
+	if testenv.Runs(testenv.Torture) || n <= int64(some) {
 		for k := int64(1); k <= n+n/10; k++ { // the engine's own work varies
 			out = append(out, k)
 		}
@@ -355,7 +356,7 @@ func cuts(t *testing.T, some int, fault func(s *story, k int64) disk.Fault) {
 	if testing.Short() {
 		some = 2
 	}
-	all := os.Getenv("UNUM_TORTURE") != ""
+	all := testenv.Runs(testenv.Torture)
 	hits, stops := 0, 0
 	for _, s := range stories() {
 		t.Run(s.name, func(t *testing.T) {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -21,6 +20,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // crasher counts the writing operations on a disk and keeps, at the k-th, what
@@ -96,14 +96,11 @@ func (c *crasher) done() bool {
 	}
 }
 
-// torture reports whether the long runs are asked for.
-func torture() bool { return os.Getenv("UNUM_TORTURE") != "" }
-
 // stride is how far apart the places are that are tried: every one in a long
 // run, else one of n.
 func stride(_ *testing.T, n int64) int64 {
 	switch {
-	case torture():
+	case testenv.Runs(testenv.Torture):
 		return 1
 	case testing.Short():
 		return 3 * n
@@ -307,7 +304,7 @@ func TestCrashUnderLoad(t *testing.T) {
 		}()
 	}
 	crashes := 8
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		crashes = 60
 	}
 	for range crashes {

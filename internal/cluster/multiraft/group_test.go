@@ -14,6 +14,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func TestSingleVoter(t *testing.T) {
@@ -190,7 +191,7 @@ func TestReadsAreLinearizable(t *testing.T) {
 		}()
 	}
 	proposals := 120
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		proposals = 1000
 	}
 	for i := range proposals {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // withWitness starts the full voters n1 and n2 and the witness n3.
@@ -204,7 +205,7 @@ func TestAnyOneOfThreeDies(t *testing.T) {
 	last := time.Now()
 	var acked sync.Map
 	rounds := 9
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		rounds = 60
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience+time.Duration(rounds)*5*time.Second)

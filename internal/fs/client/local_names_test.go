@@ -16,6 +16,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -24,7 +25,7 @@ import (
 // ownSeed is what random tests begin with: always the same, but in the long run. UNUM_SEED repeats one.
 func ownSeed(t *testing.T) uint64 {
 	seed := uint64(1)
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		seed = uint64(time.Now().UnixNano())
 	}
 	if s := os.Getenv("UNUM_SEED"); s != "" {

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -42,7 +42,7 @@ func (w *world) all(c *Client, ops []meta.Op) {
 // many is how much of something there is in the tests below: some, or lots in the
 // long run.
 func many(some, lots int) int {
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		return lots
 	}
 	return some

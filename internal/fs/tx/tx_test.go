@@ -18,6 +18,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -343,7 +344,7 @@ func TestPowerLoss(t *testing.T) {
 	running := make(chan struct{}, points+2) // they mostly wait for elections
 	for point := int32(1); point <= points; point++ {
 		for _, all := range []bool{true, false} {
-			if !all && os.Getenv("UNUM_TORTURE") == "" && point != firstDecided-2 && point != firstDecided {
+			if !all && !testenv.Runs(testenv.Torture) && point != firstDecided-2 && point != firstDecided {
 				continue
 			}
 			running <- struct{}{}
@@ -461,10 +462,10 @@ func TestAwayWriter(t *testing.T) {
 	}
 }
 
-// TestManyFiles creates and removes 5,000 files, or 500,000 with UNUM_TORTURE, which UNUM_TX_PERCENT scales.
+// TestManyFiles creates and removes 5,000 files, or 500,000 in the torture tier, which UNUM_TX_PERCENT scales.
 func TestManyFiles(t *testing.T) {
 	c, root, thousands := start(t, 1), ids.Volume(1).Root(), 5
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		percent, err := strconv.Atoi(cmp.Or(os.Getenv("UNUM_TX_PERCENT"), "100"))
 		c.must(err)
 		thousands *= percent

@@ -3,7 +3,6 @@ package tx
 import (
 	"cmp"
 	"context"
-	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -106,9 +105,7 @@ func TestDuringCommit(t *testing.T) {
 
 // With the real time limits, operations outlast a slow commit, and fail behind one that has stopped.
 func TestLongWaits(t *testing.T) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("set UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Tx)
 	t.Parallel()
 	var wg sync.WaitGroup
 	for _, phase := range []string{"validation", "application", "stopped"} {

@@ -3,11 +3,11 @@ package sharefs_test
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"syscall"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
@@ -41,7 +41,7 @@ func (r *rig) page(v *sharefs.View, dir sharefs.ID, cookie uint64, attrs bool, n
 func TestListingOfAChangingDirectory(t *testing.T) {
 	r := newRig(t)
 	size := 5000
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		size = 100_000
 	}
 	rnd := rand.New(rand.NewPCG(1, 1))

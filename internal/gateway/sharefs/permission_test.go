@@ -53,7 +53,7 @@ func TestPermissionsEqualTheKernels(t *testing.T) {
 	protect, err := os.ReadFile("/proc/sys/fs/protected_hardlinks")
 	r.ok(err)
 	seeds := uint64(8)
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		seeds = 100
 	}
 	outcomes := map[string]int{}

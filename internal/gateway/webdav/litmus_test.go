@@ -1,7 +1,6 @@
 package webdav
 
 import (
-	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -12,9 +11,7 @@ import (
 
 // TestLitmus runs the conformance suite, of which only the test of shared locks may fail.
 func TestLitmus(t *testing.T) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("set UNUM_TORTURE=1")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.Gateways)
 	testenv.Program(t, "litmus")
 	r := newRig(t)
 	cmd := exec.CommandContext(t.Context(), "litmus", "--keep-going", r.ana.url+"/s/", "ana", "secret of ana")

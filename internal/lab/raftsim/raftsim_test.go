@@ -15,13 +15,15 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 var (
 	oneSeed  = flag.Uint64("seed", 0, "TestSeed runs this seed; with -v it prints the trace")
 	onePlant = flag.String("plant", "", "the bug planted in TestSeed, and the only one in TestPlantedBugsAreFound")
 	first    = flag.Uint64("first", 1, "where TestSeeds begins")
-	many     = flag.Uint64("seeds", 0, "how many seeds TestSeeds runs; 0: some hundreds, or 10,000 with UNUM_TORTURE=1")
+	many     = flag.Uint64("seeds", 0, "how many seeds TestSeeds runs; 0: some hundreds, or 10,000 in the torture tier")
 )
 
 func TestMain(m *testing.M) {
@@ -30,8 +32,6 @@ func TestMain(m *testing.M) {
 	debug.SetGCPercent(400) // a run is short and its databases small
 	os.Exit(m.Run())
 }
-
-func torture() bool { return os.Getenv("UNUM_TORTURE") != "" }
 
 // TestSeed runs one seed, and tells what came of it.
 func TestSeed(t *testing.T) {
@@ -102,7 +102,7 @@ func TestSeeds(t *testing.T) {
 	n := *many
 	switch {
 	case n > 0:
-	case torture():
+	case testenv.Runs(testenv.Torture):
 		n = 10_000
 	case testing.Short():
 		n = 40
@@ -123,7 +123,7 @@ func TestSeeds(t *testing.T) {
 			bad++
 			t.Error(repeat(r, ""))
 		}
-		if torture() && time.Since(told) > 5*time.Second {
+		if testenv.Runs(testenv.Torture) && time.Since(told) > 5*time.Second {
 			told = time.Now()
 			fmt.Printf("%v: %d of %d seeds, %d bad; %s\n", time.Since(began).Round(time.Second), done, n, bad, sum.brief())
 		}
@@ -151,7 +151,7 @@ func TestSeeds(t *testing.T) {
 // TestSameSeedSameBytes runs seeds twice, the second time while others run.
 func TestSameSeedSameBytes(t *testing.T) {
 	seeds := uint64(10)
-	if torture() {
+	if testenv.Runs(testenv.Torture) {
 		seeds = 100
 	}
 	var once sync.Map
@@ -190,7 +190,7 @@ func TestPlantedBugsAreFound(t *testing.T) {
 	each(0, uint64(len(plants)), func(i uint64) bool {
 		p, began := plants[i], time.Now()
 		var seeds []uint64
-		if !torture() {
+		if !testenv.Runs(testenv.Torture) {
 			seeds = finders[p]
 		}
 		for n := uint64(1); n <= limit; n++ {

@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -661,11 +662,11 @@ func (m *model) finish() {
 
 // TestFilesAgainstModel says that whatever is written, removed, kept in snapshots, given back and cleaned, and
 // whenever the disk is full, fails or loses its power: all files and snapshots read as they were written.
-// UNUM_ROUNDS says how many thousand operations there are, UNUM_TORTURE means a million. An operation is one
+// UNUM_ROUNDS says how many thousand operations there are, UNUM_TIER=torture means a million. An operation is one
 // of those that model.step lists.
 func TestFilesAgainstModel(t *testing.T) {
 	rounds := 10
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		rounds = 1000
 	}
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"syscall"
 	"testing"
@@ -18,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/store/disks"
 	"github.com/unum-os/unum/internal/store/erasure"
 	"github.com/unum-os/unum/internal/store/placement"
@@ -486,7 +486,7 @@ func TestConversionYieldsToPrograms(t *testing.T) {
 // collections. No block ever tolerates fewer than the two losses that all these layouts promise.
 func TestStripesKeepRedundancy(t *testing.T) {
 	seeds := uint64(4)
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		seeds = 200
 	}
 	for seed := range seeds {

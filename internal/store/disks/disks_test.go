@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -331,7 +330,7 @@ func TestRetirePowerLoss(t *testing.T) {
 	const few = 2
 	for at, fired := int64(1), true; fired && !t.Failed(); at++ {
 		seeds := []uint64{0} // drops everything that is not synced
-		if os.Getenv("UNUM_TORTURE") != "" {
+		if testenv.Runs(testenv.Torture) {
 			seeds = append(seeds, uint64(at), uint64(at)+1000)
 		}
 		for _, seed := range seeds {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // model does random things to a store and knows what must be in it.
@@ -159,10 +160,10 @@ func (m *model) check() {
 }
 
 // Random puts, sweeps, cleanings and ends of the process or the power, against a
-// map. UNUM_ROUNDS says how many rounds, UNUM_TORTURE means a thousand.
+// map. UNUM_ROUNDS says how many rounds, UNUM_TIER=torture means a thousand.
 func TestModel(t *testing.T) {
 	rounds := 12
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		rounds = 1000
 	}
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {

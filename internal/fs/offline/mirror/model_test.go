@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"path"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 	model "github.com/unum-os/unum/internal/fs/offline/offlinetest"
 )
 
@@ -24,10 +24,10 @@ type trial struct {
 	cluster *peer
 }
 
-// seeds runs a test with 100 seeds, or 10,000 under UNUM_TORTURE. -run selects one.
+// seeds runs a test with 100 seeds, or 10,000 in the torture tier. -run selects one.
 func seeds(t *testing.T, run func(*trial)) {
 	count := 100
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		count = 10_000
 	}
 	for seed := 0; seed < count && !t.Failed(); seed++ {

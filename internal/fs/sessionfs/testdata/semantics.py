@@ -2,7 +2,7 @@
 import ctypes, errno, fcntl, mmap, os, random, shutil, sqlite3, subprocess, sys, unittest
 from concurrent.futures import ThreadPoolExecutor
 
-ROUNDS = 100 if os.environ.get("UNUM_TORTURE") else 8
+ROUNDS = 100 if os.environ.get("UNUM_TIER") == "torture" else 8
 MIB = 1 << 20
 
 

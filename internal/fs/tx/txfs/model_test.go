@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -144,7 +145,7 @@ func (x *transaction) survey(p string) (looks []action, attrs []string) {
 // what a local file system gives when they run one after the other.
 func TestModel(t *testing.T) {
 	first, seeds := uint64(1), uint64(4)
-	if os.Getenv("UNUM_TORTURE") != "" {
+	if testenv.Runs(testenv.Torture) {
 		first, seeds = rand.Uint64()>>1, 200
 	}
 	if seed, err := strconv.ParseUint(os.Getenv("UNUM_SEED"), 10, 64); err == nil {

@@ -3,11 +3,11 @@ package txfs
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"syscall"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -128,7 +128,7 @@ func TestFragmentedFile(t *testing.T) {
 		x.do(action{verb: "truncate", off: 1 << 40})
 		clear(want[size:])
 		for off := range want {
-			if uint64(off) > 2*size && off%31 != 0 && os.Getenv("UNUM_TORTURE") == "" { // these reads skip many deleted extents
+			if uint64(off) > 2*size && off%31 != 0 && !testenv.Runs(testenv.Torture) { // these reads skip many deleted extents
 				continue
 			}
 			if got, err := x.read(x.slots[0].ino, uint64(off)<<16, 1); err != nil || got != digest(want[off:][:1]) {

@@ -106,7 +106,7 @@ func TestSeed(t *testing.T) {
 	if b, err := os.ReadFile(filepath.Join(dir, "META-DATA")); err != nil || !json.Valid(b) {
 		t.Errorf("%q, %v", b, err)
 	}
-	if os.Getenv("UNUM_TORTURE") == "" {
+	if !testenv.Runs(testenv.Torture) {
 		return
 	}
 	const cloudInit = "/opt/unum-guest/usr/lib/python3/dist-packages"

@@ -257,9 +257,7 @@ func TestDiskIsChecked(t *testing.T) {
 
 // A guest that rewrites 32 MiB without pause gets through a fast link. On a slow one it may stay, but it is intact.
 func TestBusyGuest(t *testing.T) {
-	if os.Getenv("UNUM_TORTURE") == "" {
-		t.Skip("needs UNUM_TORTURE")
-	}
+	testenv.Declare(t, testenv.Torture, testenv.VM)
 	for _, rate := range []time.Duration{100 << 20, 16 << 20} {
 		t.Run(fmt.Sprintf("%dMiB", rate>>20), func(t *testing.T) {
 			r := newRig(t)
