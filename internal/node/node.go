@@ -193,7 +193,7 @@ func (n *Node) open(undo *cleanup) error {
 		Leaver: n.leaver, Reconciler: n.reconciler, Segments: n.fs.segments, Blocks: n.fs.blocks, Files: n.fs.tree,
 		FUSE: n.fs.mount, Lost: n.fs.lost, Accounts: n.fs.accounts, Manager: n.job.manager, Mounted: n.fs.mounted.Load,
 		Shares: n.shares, UserMount: n.fs.user, Proxy: n.svc.proxy, Names: n.svc.names, Services: n.svc.controller,
-		MetricsError: func() error { return n.metrics.Err() }, FailingSchedules: n.svc.schedules.Failing,
+		MetricsError: func() error { return n.metrics.Err() }, FailingSchedules: n.svc.schedules.Failing, Loops: n.state.Loops(),
 	})
 	apiserver.Register(n.calls, n.apiConfig())
 	api.RegisterOfflineServer(n.calls, n.offlineAPI())
@@ -304,7 +304,7 @@ func (n *Node) openGroups(undo *cleanup) error {
 		return err
 	}
 	undo.add(n.replicas.Host().Close)
-	n.state.Attach(n.replicas.Host())
+	n.state.Attach(n.replicas.Host(), n.part("leader"))
 	if witness { // it leads only briefly, and sends file system clients on to the next leader
 		server.Serve(n.ep, func(ids.Group) *server.Server { return nil })
 	} else {

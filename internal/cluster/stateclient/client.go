@@ -3,6 +3,7 @@ package stateclient
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -31,6 +33,7 @@ type Client struct {
 	clock   clock.Clock
 	host    *multiraft.Host  // nil on a client node
 	group   *multiraft.Group // nil on a client node
+	loops   *leader.Runner   // nil on a client node
 	gate    Gate             // nil except on a storage node
 	changed notify.Broadcast
 
@@ -46,7 +49,13 @@ func New(ep *rpc.Endpoint, storageNodes func() []ids.Node, c clock.Clock) *Clien
 }
 
 // Attach gives the client the host's open replica of the cluster state, before its first use.
-func (cl *Client) Attach(h *multiraft.Host) { cl.host, cl.group = h, h.Group(ids.RecordGroup) }
+func (cl *Client) Attach(h *multiraft.Host, log *slog.Logger) {
+	cl.host, cl.group = h, h.Group(ids.RecordGroup)
+	cl.loops = leader.New(cl.group, log)
+}
+
+// Loops returns the runner of the leader's loops, or nil without a replica.
+func (cl *Client) Loops() *leader.Runner { return cl.loops }
 
 // Group returns the local replica, or nil.
 func (cl *Client) Group() *multiraft.Group { return cl.group }

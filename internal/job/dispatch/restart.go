@@ -3,11 +3,13 @@ package dispatch
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/agent"
 )
@@ -43,26 +45,15 @@ const (
 // Run assigns waiting jobs to nodes while this node leads the cluster state, and starts those that are assigned
 // to it.
 func (rt *Restarter) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		rt.cfg.State.Loops().Run(ctx, leader.Loop{Name: "restarts", Changed: rt.cfg.State.Changed,
+			Begin: func(*sync.WaitGroup) leader.Round { return rt.assign }})
+	})
 	for ctx.Err() == nil {
 		changed := rt.cfg.State.Changed()
-		js, err := rt.cfg.State.View().Waiting()
-		if err != nil {
-			rt.cfg.Log.Error("cannot read the jobs that need a restart", "err", err)
-		}
-		for i := range js {
-			var err error
-			switch r := js[i]; {
-			case r.Node == rt.cfg.Self:
-				err = rt.cfg.Manager.Again(r)
-			case r.Node == 0 && rt.cfg.State.Group().IsLeader():
-				c, cancel := context.WithTimeout(ctx, assignLimit)
-				err = rt.cfg.Home.Give(c, r)
-				cancel()
-			}
-			if err != nil && !errs.Has(err, errs.Stale) {
-				rt.cfg.Log.Debug("cannot restart a job yet", "job", uint64(js[i].ID), "err", err)
-			}
-		}
+		rt.startAssigned()
 		clock.Sleep(ctx, pollPause)
 		t := time.NewTimer(restartEvery)
 		select {
@@ -73,4 +64,39 @@ func (rt *Restarter) Run(ctx context.Context) error {
 		t.Stop()
 	}
 	return nil
+}
+
+// assign is the leader's round: it gives each waiting job a node.
+func (rt *Restarter) assign(ctx context.Context) (leader.Pace, error) {
+	js, failure := rt.cfg.State.View().Waiting()
+	for i := range js {
+		if js[i].Node != 0 || ctx.Err() != nil {
+			continue
+		}
+		c, cancel := context.WithTimeout(ctx, assignLimit)
+		err := rt.cfg.Home.Give(c, js[i])
+		cancel()
+		if errs.Has(err, errs.Busy) { // it is not due, or no node suits it
+			rt.cfg.Log.Debug("cannot restart a job yet", "job", uint64(js[i].ID), "err", err)
+		} else if err != nil && !errs.Has(err, errs.Stale) {
+			failure = err
+		}
+	}
+	return leader.Pace{Rest: pollPause, Wait: restartEvery}, failure
+}
+
+// startAssigned starts the waiting jobs that the leader has given to this node.
+func (rt *Restarter) startAssigned() {
+	js, err := rt.cfg.State.View().Waiting()
+	if err != nil {
+		rt.cfg.Log.Error("cannot read the jobs that need a restart", "err", err)
+	}
+	for i := range js {
+		if js[i].Node != rt.cfg.Self {
+			continue
+		}
+		if err := rt.cfg.Manager.Again(js[i]); err != nil && !errs.Has(err, errs.Stale) {
+			rt.cfg.Log.Debug("cannot restart a job yet", "job", uint64(js[i].ID), "err", err)
+		}
+	}
 }

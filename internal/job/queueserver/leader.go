@@ -3,6 +3,7 @@ package queueserver
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/backoff"
@@ -10,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -31,30 +33,21 @@ const (
 
 // Run schedules the queue while this node leads the cluster state.
 func (s *Server) Run(ctx context.Context) error {
-	var last []ids.Job
-	for swept, failing := clock.Now(), false; ctx.Err() == nil; {
-		changed, pause, wait := s.cfg.State.Changed(), idlePause, roundEvery
-		if s.cfg.State.Group().IsLeader() {
-			var err error
-			if pause, wait, err = s.round(ctx, &last); err != nil && !failing && ctx.Err() == nil && !errs.Has(err, errs.Stale) && !stateclient.Retryable(err) {
-				s.cfg.Log.Error("cannot schedule the queue", "err", err)
-			}
-			failing = err != nil
-			if clock.Now().Sub(swept) > sweepEvery {
-				swept = clock.Now()
-				s.sweepScripts(ctx)
-			}
-		}
-		clock.Sleep(ctx, pause)
-		t := time.NewTimer(wait - pause)
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		case <-t.C:
-		}
-		t.Stop()
-	}
+	s.cfg.State.Loops().Run(ctx, leader.Loop{Name: "queue", Changed: s.cfg.State.Changed, Begin: s.beginTerm})
 	return nil
+}
+
+func (s *Server) beginTerm(*sync.WaitGroup) leader.Round {
+	var last []ids.Job
+	swept := clock.Now()
+	return func(ctx context.Context) (leader.Pace, error) {
+		pause, wait, err := s.round(ctx, &last)
+		if clock.Now().Sub(swept) > sweepEvery {
+			swept = clock.Now()
+			s.sweepScripts(ctx)
+		}
+		return leader.Pace{Rest: pause, Wait: wait}, err
+	}
 }
 
 // lock takes the right to decide, unless ctx ends first.

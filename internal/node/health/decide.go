@@ -494,6 +494,9 @@ func (d *decision) machine() {
 	if in.Metrics != nil {
 		d.say(MetricsOff, d.self(), "", "cannot serve metrics: %v", in.Metrics)
 	}
+	for name, err := range in.FailingLoops {
+		d.say(LeaderFailing, name, "", "the leader %v cannot manage the %s: %.300s", d.here(), name, words(err))
+	}
 	d.services(in.Degraded)
 	d.serviceNetwork(in.ServiceNetwork)
 	if names := in.FailingSchedules; len(names) > 0 {

@@ -162,6 +162,7 @@ type Input struct {
 
 	People           map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
 	FailingSchedules []string              // as USER/NAME
+	FailingLoops     map[string]error      // of the leader, by name
 
 	Shares []ShareProblem
 	Narrow map[string]string // by volume: why its stripes lack nodes

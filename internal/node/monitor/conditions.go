@@ -15,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/gossip"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -82,6 +83,7 @@ type Config struct {
 	Proxy    *proxy.Proxy
 	Names    *names.Publisher
 	Services *controller.Controller
+	Loops    *leader.Runner
 
 	FailingSchedules func() []string
 }
@@ -185,6 +187,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 		in.Shares = mo.cfg.Shares.Problems()
 		in.ServiceNetwork = health.ServiceNetwork{Unreachable: mo.cfg.Proxy.LocalProblems(), Names: mo.cfg.Names.Problems()}
 		in.FailingSchedules = mo.cfg.FailingSchedules()
+		in.FailingLoops = mo.cfg.Loops.Failing()
 	}
 	if um := mo.cfg.UserMount; um != nil {
 		in.Client = &health.Client{Connected: len(mo.cfg.Tracker.Reachable()) > 0, LoginEnded: um.Ended(), MountError: um.Failure(),

@@ -15,22 +15,22 @@ import (
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
-// planPlacement updates the block placement in the cluster state, and reports whether it changed. A node that
+// planPlacement updates the block placement in the cluster state. A node that
 // has been unresponsive for the grace period keeps no blocks if enough others remain.
-func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member) bool {
+func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member) error {
 	if rc.cfg.Tracker.Uptime() < members.Settling {
-		return false
+		return nil
 	}
 	var disks []placement.Disk
 	for _, m := range current {
 		if !m.Keeps() || m.State != state.Active {
 			continue
 		}
-		since := rc.silent[m.ID]
+		since := rc.silentSince(m.ID)
 		d := placement.Disk{ID: m.ID, Domain: m.Labels["failure-domain"], Away: !since.IsZero() && time.Since(since) > rc.cfg.Tracker.Grace}
 		known := false
 		if d.Size, known = rc.diskSize(m.ID); !known && !d.Away {
-			return false // soon it is
+			return nil // soon it is
 		}
 		disks = append(disks, d)
 	}
@@ -40,7 +40,7 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 	}
 	copies, err := rc.cfg.Catalog.Copies()
 	if err != nil {
-		return false
+		return err
 	}
 	own := ownCopies(rc.cfg.Catalog.AllSettings(), copies)
 	least := copies
@@ -50,16 +50,16 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 		}
 	}
 	if len(old.Nodes) == 0 && len(disks) <= least { // all keep everything
-		return false
+		return nil
 	}
 	next := placement.Plan(old, disks, copies)
 	next.Volumes = own
 	if reflect.DeepEqual(next, old) {
-		return false
+		return nil
 	}
 	_, err = rc.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: rc.cfg.Self}, Put: &state.Put{Key: catalog.PlacementKey, Value: catalog.EncodeTable(next)}})
 	rc.cfg.Log.Info("changing the block placement", "nodes", len(next.Nodes), "copies", next.Copies, "err", err)
-	return err == nil
+	return err
 }
 
 // diskSize returns how many bytes of content a node's disk can hold, as last known.

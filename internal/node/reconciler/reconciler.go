@@ -2,6 +2,7 @@ package reconciler
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -11,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -52,10 +54,15 @@ type Reconciler struct {
 
 	removed atomic.Pointer[error]
 
-	// Only Run uses these.
-	silent      map[ids.Node]time.Time // since when a member has been unresponsive
+	passed notify.Signal // wakes the leader's round
+
+	mu     sync.Mutex             // only pass writes silent, so it reads without the lock
+	silent map[ids.Node]time.Time // since when a member has been unresponsive
+
+	disks map[ids.Node]uint64 // each member's last known capacity in bytes; only the leader's round uses it
+
+	// Only pass uses these.
 	marked      map[ids.Node]time.Time // when its jobs were last marked as lost
-	disks       map[ids.Node]uint64    // its last known capacity in bytes
 	asked       time.Time              // last membership check
 	seatChecked time.Time
 	spread      time.Time // last handover of a volume
@@ -63,7 +70,7 @@ type Reconciler struct {
 
 // New creates the Reconciler.
 func New(cfg Config) *Reconciler {
-	return &Reconciler{cfg: cfg, silent: map[ids.Node]time.Time{}, marked: map[ids.Node]time.Time{}}
+	return &Reconciler{cfg: cfg, passed: notify.NewSignal(), silent: map[ids.Node]time.Time{}, marked: map[ids.Node]time.Time{}}
 }
 
 // Removed returns the other nodes' refusal if this node is no longer a member, and otherwise nil.
@@ -96,6 +103,11 @@ func (rc *Reconciler) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	alone.Go(func() { rc.cfg.Recoverer.RunWithout(ctx) })
+	if rc.cfg.Role == state.RoleStore {
+		alone.Go(func() {
+			rc.cfg.State.Loops().Run(ctx, leader.Loop{Name: "members", Wake: rc.passed, Begin: func(*sync.WaitGroup) leader.Round { return rc.leaderRound }})
+		})
+	}
 	for ctx.Err() == nil {
 		if err := rc.cfg.Replicas.Reconcile(); errs.Has(err, errs.Corrupt) {
 			return rc.cfg.Dir.Damaged(datadir.DirGroups, err)
@@ -125,6 +137,7 @@ func (rc *Reconciler) pass(ctx context.Context) bool {
 		rc.seatChecked = time.Now()
 	}
 	current := rc.cfg.Catalog.Members()
+	rc.mu.Lock()
 	for _, m := range current {
 		if m.ID == rc.cfg.Self || rc.cfg.Tracker.Alive(m.ID) {
 			delete(rc.silent, m.ID)
@@ -132,6 +145,8 @@ func (rc *Reconciler) pass(ctx context.Context) bool {
 			rc.silent[m.ID] = time.Now()
 		}
 	}
+	rc.mu.Unlock()
+	defer rc.passed.Notify()
 	rc.checkMembership(ctx, current)
 	busy := false
 	for _, g := range rc.cfg.Replicas.All() {
@@ -148,8 +163,6 @@ func (rc *Reconciler) pass(ctx context.Context) bool {
 		rc.spreadLeaders(ctx)
 	}
 	if rc.cfg.State.Group() != nil && rc.cfg.State.Group().IsLeader() && rc.cfg.Role == state.RoleStore {
-		busy = rc.admit(ctx, current) || busy
-		busy = rc.planPlacement(ctx, current) || busy
 		if rc.cfg.Tracker.Uptime() > members.Settling {
 			rc.markJobsLost(ctx, current)
 		}
@@ -232,18 +245,28 @@ func (rc *Reconciler) markJobsLost(ctx context.Context, current []state.Member) 
 	}
 }
 
-// admit activates the joining members that have their replicas, and reports whether there were any.
-func (rc *Reconciler) admit(ctx context.Context, current []state.Member) bool {
-	did := false
+// silentSince returns since when a member has been unresponsive, or the zero time.
+func (rc *Reconciler) silentSince(n ids.Node) time.Time {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	return rc.silent[n]
+}
+
+// leaderRound admits members and plans the block placement.
+func (rc *Reconciler) leaderRound(ctx context.Context) (leader.Pace, error) {
+	err := rc.admit(ctx, rc.cfg.Catalog.Members())
+	return leader.Pace{Wait: tickEvery}, errors.Join(err, rc.planPlacement(ctx, rc.cfg.Catalog.Members()))
+}
+
+// admit activates the joining members that have their replicas.
+func (rc *Reconciler) admit(ctx context.Context, current []state.Member) (failure error) {
 	for _, m := range current {
 		if m.State != state.Joining || m.Role != state.RoleClient && !rc.cfg.Replicas.HaveMember(m.ID) {
 			continue
 		}
 		if _, err := rc.cfg.State.Do(ctx, state.Command{UpdateMember: &state.UpdateMember{Node: m.ID, State: state.Active}}); err != nil {
-			rc.cfg.Log.Debug("member not admitted yet", "member", m.ID.String(), "err", err)
-			continue
+			failure = errs.Wrap(err, "admit", m.ID.String())
 		}
-		did = true
 	}
-	return did
+	return failure
 }

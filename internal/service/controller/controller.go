@@ -6,7 +6,7 @@
 //   - A replica's job is created by the compare-and-swap that adds it to the record, so a former leader starts none.
 //   - A replica is stopped only after the record shows it as retiring. That is never undone, so any leader may go on.
 //
-// Locks: none. Only Run uses the fields of leader.
+// Locks: none. Only Run uses the fields of term.
 //
 // Failures: without a quorum nothing changes. A node that neither answers nor loses its session delays fencing, and
 // with it the next start of a single replica.
@@ -28,6 +28,7 @@ import (
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -81,19 +82,18 @@ const (
 
 // Run works until ctx ends.
 func (c *Controller) Run(ctx context.Context) error {
-	for clock.Sleep(ctx, busyEvery) {
-		if c.cfg.State.Group().IsLeader() {
-			c.lead(ctx)
-		}
-	}
+	wake := notify.NewSignal()
+	c.cfg.State.Loops().Run(ctx, leader.Loop{Name: "services", Changed: c.cfg.State.Changed, Wake: wake, Begin: func(workers *sync.WaitGroup) leader.Round {
+		return (&term{Controller: c, retiring: workers, wake: wake}).pacedRound
+	}})
 	return nil
 }
 
-// leader is the memory of one period of leadership.
-type leader struct {
+// term is the memory of one period of leadership.
+type term struct {
 	*Controller
 	services map[string]*tracked
-	retiring sync.WaitGroup
+	retiring *sync.WaitGroup
 	wake     notify.Signal
 }
 
@@ -105,31 +105,14 @@ type tracked struct {
 	nextClaim, nextMove, nextSpread clock.Instant
 }
 
-func (c *Controller) lead(ctx context.Context) {
-	l := &leader{Controller: c, wake: notify.NewSignal()}
-	ctx, cancel := context.WithCancel(ctx)
-	defer l.retiring.Wait()
-	defer cancel()
-	for failing := false; ctx.Err() == nil && c.cfg.State.Group().IsLeader(); {
-		changed, began := c.cfg.State.Changed(), time.Now()
-		wait, err := l.round(ctx)
-		if err != nil && !failing && ctx.Err() == nil {
-			c.cfg.Log.Error("cannot control the services", "err", err)
-		}
-		failing = err != nil
-		due := time.After(wait)
-		clock.Sleep(ctx, min(max(roundRest*time.Since(began), leastRest), busyEvery))
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		case <-l.wake:
-		case <-due:
-		}
-	}
+func (l *term) pacedRound(ctx context.Context) (leader.Pace, error) {
+	began := time.Now()
+	wait, err := l.round(ctx)
+	return leader.Pace{Rest: min(max(roundRest*time.Since(began), leastRest), busyEvery), Wait: wait}, err
 }
 
 // round takes one step for every service, and returns when the next is due at the latest.
-func (l *leader) round(ctx context.Context) (wait time.Duration, err error) {
+func (l *term) round(ctx context.Context) (wait time.Duration, err error) {
 	all, err := l.Observe(ctx, "")
 	if err != nil {
 		return idleEvery, err
@@ -151,7 +134,7 @@ func (l *leader) round(ctx context.Context) (wait time.Duration, err error) {
 	return wait, err
 }
 
-func (l *leader) step(ctx context.Context, s *Status, t *tracked) error {
+func (l *term) step(ctx context.Context, s *Status, t *tracked) error {
 	in := rollout.Inputs{Now: time.Duration(clock.Now()), Wall: l.cfg.Clock.Wall().UnixNano(), Disabled: s.Disabled, Replicas: s.Observed}
 	plan := t.planner.Step(s.Service, in)
 	if plan.Next.Failure.Count != s.Failure.Count { // explanations are too costly for every round

@@ -65,7 +65,7 @@ func (c *Controller) mustLeave(s *Status, n ids.Node) bool {
 
 // planMoves sets Observation.Move. It first makes sure that a node could take the successor, because some services
 // stop the old replica first.
-func (l *leader) planMoves(ctx context.Context, s *Status, t *tracked) {
+func (l *term) planMoves(ctx context.Context, s *Status, t *tracked) {
 	var moving []ids.Job
 	for _, r := range s.Replicas {
 		if !r.Retiring && !r.Replace && l.mustLeave(s, s.Observed[r.Job].Node) {

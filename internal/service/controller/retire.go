@@ -25,7 +25,7 @@ const (
 )
 
 // followRetirements begins to stop the replicas that the record shows as retiring, and notes those that are fenced.
-func (l *leader) followRetirements(ctx context.Context, s *Status, t *tracked) {
+func (l *term) followRetirements(ctx context.Context, s *Status, t *tracked) {
 	was := t.fenced
 	t.fenced = map[ids.Job]*atomic.Bool{}
 	for _, r := range s.Replicas {

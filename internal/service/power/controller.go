@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/sched/policy"
@@ -22,21 +23,15 @@ type controller struct {
 	*Service
 	planner    rules.Planner
 	signalling sync.Map // the nodes for which signalUntilAwake runs
-	wg         sync.WaitGroup
+	wg         *sync.WaitGroup
 }
 
-// lead runs rounds for as long as this node leads the cluster state.
-func (s *Service) lead(ctx context.Context) {
-	c := &controller{Service: s}
-	defer c.wg.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	for ctx.Err() == nil && s.cfg.State.Group().IsLeader() {
+func (s *Service) beginTerm(workers *sync.WaitGroup) leader.Round {
+	c := &controller{Service: s, wg: workers}
+	return func(ctx context.Context) (leader.Pace, error) {
 		began := time.Now()
-		if err := c.round(ctx); err != nil {
-			s.cfg.Log.Debug("a round of power management has failed", "err", err)
-		}
-		clock.Sleep(ctx, max(roundEvery, time.Since(began))) // a long queue thus takes at most half a processor
+		err := c.round(ctx)
+		return leader.Pace{Rest: max(roundEvery, time.Since(began))}, err // a long queue thus takes at most half a processor
 	}
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/metric"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -127,9 +128,7 @@ func (s *Service) Run(ctx context.Context) error {
 	if self := s.cfg.Cluster.Known()[s.cfg.Self]; !self.Keeps() {
 		wg.Go(func() { s.follow(ctx) })
 	}
-	for clock.Sleep(ctx, roundEvery) {
-		s.lead(ctx)
-	}
+	s.cfg.State.Loops().Run(ctx, leader.Loop{Name: "power saving", Begin: s.beginTerm})
 	wg.Wait()
 	return nil
 }

@@ -4,10 +4,11 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"sync"
 	"time"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
@@ -25,21 +26,19 @@ const (
 	maxProblem = 400
 )
 
-// Serve follows the schedules, and runs them while this node leads the cluster state.
+// Serve runs the schedules while this node leads the cluster state.
 func (s *Server) Serve(ctx context.Context) error {
-	defer s.workers.Wait()
-	for failing := false; clock.Sleep(ctx, roundEvery); {
-		err := s.round(ctx)
-		if err != nil && !failing && ctx.Err() == nil {
-			s.cfg.Log.Warn("cannot run the schedules yet", "err", err)
-		}
-		failing = err != nil
-	}
+	s.cfg.Store.State.Loops().Run(ctx, leader.Loop{Name: "schedules", Begin: func(workers *sync.WaitGroup) leader.Round {
+		s.workers = workers
+		return func(ctx context.Context) (leader.Pace, error) { return leader.Pace{Rest: roundEvery}, s.round(ctx) }
+	}})
 	return nil
 }
 
 // refresh decodes the schedules that have changed.
 func (s *Server) refresh() error {
+	s.refreshing.Lock()
+	defer s.refreshing.Unlock()
 	v := s.cfg.Store.State.View()
 	info, err := v.Info()
 	if err != nil || info.Objects == s.revision {
@@ -65,10 +64,7 @@ func (s *Server) refresh() error {
 }
 
 func (s *Server) round(ctx context.Context) (failure error) {
-	group := s.cfg.Store.State.Group()
-	if err := s.refresh(); !group.IsLeader() {
-		return nil // a new node has no state yet
-	} else if err != nil || len(*s.entries.Load()) == 0 {
+	if err := s.refresh(); err != nil || len(*s.entries.Load()) == 0 {
 		return err
 	}
 	now, err := s.cfg.Now(ctx)
@@ -76,7 +72,7 @@ func (s *Server) round(ctx context.Context) (failure error) {
 		return err
 	}
 	for _, e := range *s.entries.Load() {
-		if e.expr == nil || !group.IsLeader() {
+		if e.expr == nil || ctx.Err() != nil {
 			continue
 		}
 		if err := s.step(ctx, e, now); err != nil && !overtaken(err) {

@@ -42,10 +42,11 @@ type Server struct {
 	api.UnimplementedSchedulesServer
 	cfg Config
 
-	entries  atomic.Pointer[[]entry] // of the local replica; never modified
-	revision uint64                  // of entries; only Serve uses it
-	taking   sync.Map                // keys of the schedules whose snapshots this node is taking
-	workers  sync.WaitGroup
+	entries    atomic.Pointer[[]entry] // of the local replica; never modified
+	refreshing sync.Mutex              // guards revision
+	revision   uint64                  // of entries
+	taking     sync.Map                // keys of the schedules whose snapshots this node is taking
+	workers    *sync.WaitGroup         // of the current term
 }
 
 // New creates the Server.
@@ -108,6 +109,9 @@ func (e *entry) submission(v state.View) (queuestate.Submission, error) {
 
 // Failing names the schedules that have a problem, as USER/NAME. It does not wait for other nodes.
 func (s *Server) Failing() (names []string) {
+	if s.refresh() != nil {
+		return nil // a new node has no state yet
+	}
 	for _, e := range *s.entries.Load() {
 		if e.Problem != "" {
 			names = append(names, s.cfg.Store.Owner(e.object.Owner)+"/"+owned.Name(e.object))

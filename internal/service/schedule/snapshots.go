@@ -30,7 +30,7 @@ func (s *Server) startSnapshot(ctx context.Context, e entry) {
 	s.workers.Go(func() {
 		defer s.taking.Delete(e.object.Name)
 		err := s.rotate(ctx, &e)
-		if ctx.Err() != nil || !s.cfg.Store.State.Group().IsLeader() {
+		if ctx.Err() != nil {
 			return // the next leader repeats it
 		}
 		e.finish(err)
