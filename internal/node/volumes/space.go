@@ -136,8 +136,7 @@ type cachedAmounts struct {
 
 // of returns what there is now for a volume, as many copies as it has.
 func (sp *Space) of(v ids.Volume) amounts {
-	now := clock.Now()
-	if s, ok := sp.cache.Load(v); ok && now.Sub(s.(*cachedAmounts).at) < spaceFor {
+	if s, ok := sp.cache.Load(v); ok && clock.Now().Sub(s.(*cachedAmounts).at) < spaceFor {
 		return s.(*cachedAmounts).amounts
 	}
 	disk, m := sp.disks(), sp.cfg.Layout.Map()
@@ -149,7 +148,7 @@ func (sp *Space) of(v ids.Volume) amounts {
 		free, stored, known := disk(p)
 		return free - min(free, client.Reserve) + stored, known
 	})
-	s := &cachedAmounts{amounts{free + client.Reserve, all - min(all, free)}, now}
+	s := &cachedAmounts{amounts{free + client.Reserve, all - min(all, free)}, clock.Now()}
 	sp.cache.Store(v, s)
 	return s.amounts
 }

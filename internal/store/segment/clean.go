@@ -321,6 +321,7 @@ func (s *Store) removeSegment(num uint32) (int64, error) {
 	}
 	s.files.remove(num) // after the name: nobody opens it again
 	s.mu.Lock()
+	s.resize(num, 0)
 	delete(s.usage, num)
 	s.mu.Unlock()
 	if err := s.fs.Remove(s.indexPath(num)); err != nil && !errors.Is(err, fs.ErrNotExist) {

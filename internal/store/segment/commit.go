@@ -361,10 +361,7 @@ func (s *Store) write(a *active, run []*pending, end int64) error {
 func (s *Store) grown(a *active) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.usage[a.num] == nil {
-		s.usage[a.num] = &usage{}
-	}
-	s.usage[a.num].size = a.size
+	s.resize(a.num, a.size)
 }
 
 // failed cleans up after a failed write or sync of a, and returns why.

@@ -260,7 +260,7 @@ func (s *Store) recoverSealed(f, next *found) error {
 			}
 		}
 	}
-	s.usage[f.num] = &usage{size: min(limit, f.size), keep: keep}
+	s.resize(f.num, min(limit, f.size)).keep = keep
 	s.adopt(f.num, recs)
 	return nil
 }
@@ -307,7 +307,7 @@ func (s *Store) recoverTail(f *found) error {
 	if err := disk.SyncData(f.file); err != nil {
 		return errs.Wrap(err, "sync", s.segmentPath(f.num))
 	}
-	s.usage[f.num] = &usage{size: a.size, keep: f.err != nil || sc.unreadable}
+	s.resize(f.num, a.size).keep = f.err != nil || sc.unreadable
 	s.adopt(f.num, recs)
 	s.files.pin(f.num, f.file)
 	f.file = nil

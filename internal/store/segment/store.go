@@ -289,6 +289,18 @@ func (s *Store) Forget(name Name) {
 	}
 }
 
+// resize records the length of a segment, which may be new. mu is held, or nobody else has s yet.
+func (s *Store) resize(segment uint32, size int64) *usage {
+	u := s.usage[segment]
+	if u == nil {
+		u = &usage{}
+		s.usage[segment] = u
+	}
+	s.stats.Disk += size - u.size
+	u.size = size
+	return u
+}
+
 // enter makes the index say that the block lies at e. mu is held, or nobody else
 // has s yet.
 func (s *Store) enter(name Name, e entry) {
@@ -297,6 +309,7 @@ func (s *Store) enter(name Name, e entry) {
 	}
 	s.index[name] = e
 	s.usage[e.segment].live += e.span()
+	s.stats.Live += e.span()
 	s.stats.Bytes += int64(e.len.bytes())
 }
 
@@ -305,6 +318,7 @@ func (s *Store) enter(name Name, e entry) {
 func (s *Store) remove(name Name, e entry) {
 	delete(s.index, name)
 	s.usage[e.segment].live -= e.span()
+	s.stats.Live -= e.span()
 	s.stats.Bytes -= int64(e.len.bytes())
 }
 
@@ -341,16 +355,12 @@ func (s *Store) Damage() []Damage {
 	return append([]Damage(nil), s.damage...)
 }
 
-// Stats returns the counts.
+// Stats returns the counts. It takes constant time, because writes ask for it.
 func (s *Store) Stats() Stats {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	st := s.stats
 	st.Blocks = len(s.index)
-	for _, u := range s.usage {
-		st.Disk += u.size
-		st.Live += u.live
-	}
 	return st
 }
 
