@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 	"syscall"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/socket"
 )
@@ -46,10 +48,11 @@ type Client struct {
 	cc   *grpc.ClientConn
 	dial func(context.Context) (net.Conn, error)
 
-	mu     sync.Mutex // guards what follows
-	ready  net.Conn   // connected already, for the first call
-	heard  *heard     // the latest connection
-	failed error      // why there is none
+	mu     sync.Mutex    // guards what follows
+	ready  net.Conn      // connected already, for the first call
+	dialed clock.Instant // when ready was connected
+	heard  *heard        // the latest connection
+	failed error         // why there is none
 }
 
 // Dial connects to the daemon behind path. Nobody listening is an error of class
@@ -63,7 +66,7 @@ func Dial(ctx context.Context, path string) (*Client, error) {
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	c.ready = conn
+	c.ready, c.dialed = conn, clock.Now()
 	return c, nil
 }
 
@@ -104,11 +107,18 @@ func (c *Client) Close() error {
 	return err
 }
 
+// readyFor is how long the connection of Dial is kept for the first call. The daemon closes one that stays silent.
+const readyFor = time.Second
+
 func (c *Client) connect(ctx context.Context) (net.Conn, error) {
 	c.mu.Lock()
-	conn := c.ready
+	conn, age := c.ready, clock.Now().Sub(c.dialed)
 	c.ready = nil
 	c.mu.Unlock()
+	if conn != nil && age > readyFor {
+		conn.Close()
+		conn = nil
+	}
 	var err error
 	if conn == nil {
 		conn, err = c.dial(ctx)
