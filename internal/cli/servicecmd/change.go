@@ -2,6 +2,7 @@ package servicecmd
 
 import (
 	"cmp"
+	"os"
 	"strconv"
 	"strings"
 
@@ -20,7 +21,7 @@ func createCommand(exit Exit) *cobra.Command {
 		Long: `Create a service. Its replicas run as you, in the current directory, with a small standard environment
 instead of yours. Each has a private network if the service has ports, and $PORT is the first port to
 listen on. The command must stay in the foreground. A service that fails remains, and keeps trying.` + exitCodes,
-		Example: `  unum service create web --replicas 2 --port 8080:8000 --health / -- python3 -m http.server 8000
+		Example: `  unum service create web --replicas 2 --port 8080:8000 --health / --dir /unum/site -- python3 -m http.server 8000
   sudo unum service create db --user postgres --port 5432 -- /unum/shop/start-db`}
 	replicas := cmd.Flags().Uint32("replicas", 1, "number of replicas")
 	flags := newSpecFlags(cmd, false)
@@ -77,7 +78,25 @@ func (in *invocation) resolve(req *api.PutServiceRequest) error {
 		a.Program.Cwd = spec.Dir
 	}
 	req.Program = &api.ServiceProgram{Argv: a.Program.Argv, Env: a.Program.Env, Cwd: a.Program.Cwd, Root: a.Root, RootIsImage: a.Fixed}
-	return nil
+	if spec.Image == "" {
+		return nil
+	}
+	return errs.Wrap(in.warnOfVolumes(req.Name, a.Root), "use the image", spec.Image)
+}
+
+// warnOfVolumes names the directories in which the image at root expects its data to last.
+func (in *invocation) warnOfVolumes(service, root string) error {
+	f, err := os.Open(root + jobapi.ImageConfigSuffix)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	c, err := jobapi.ReadImageConfig(f)
+	if len(c.Volumes) > 0 {
+		printf(in.errOut, "unum: warning: what %s writes to its image's VOLUME (%s) is lost whenever a replica restarts; make the program keep its data under /unum\n",
+			service, strings.Join(c.Volumes, ", "))
+	}
+	return err
 }
 
 func (in *invocation) put(req *api.PutServiceRequest) error {

@@ -22,7 +22,8 @@ type ImageConfig struct {
 	WorkingDir string    `cbor:"4,keyasint,omitempty"`
 	User       idmap.IDs `cbor:"5,keyasint"` // counts only for root's jobs
 	Home       string    `cbor:"6,keyasint"`
-	Size       int64     `cbor:"7,keyasint"` // bytes of the files in all layers
+	Size       int64     `cbor:"7,keyasint"`           // bytes of the files in all layers
+	Volumes    []string  `cbor:"8,keyasint,omitempty"` // directories whose content the image expects to last
 }
 
 // ImageConfigSuffix turns the path of an image's directory into that of its ImageConfig.

@@ -187,12 +187,13 @@ func (p *pull) unpack(ctx context.Context, m *manifest, root string) ([]byte, er
 		}
 	}
 	c := &conf.Config
-	for _, dir := range append(slices.Sorted(maps.Keys(c.Volumes)), c.WorkingDir, "etc") {
+	volumes := slices.Sorted(maps.Keys(c.Volumes))
+	for _, dir := range append(volumes, c.WorkingDir, "etc") {
 		if _, err := t.find(dir, true); err != nil {
 			return nil, err
 		}
 	}
-	out := jobapi.ImageConfig{Entrypoint: c.Entrypoint, Cmd: c.Cmd, Env: c.Env, WorkingDir: c.WorkingDir, Size: t.bytes}
+	out := jobapi.ImageConfig{Entrypoint: c.Entrypoint, Cmd: c.Cmd, Env: c.Env, WorkingDir: c.WorkingDir, Size: t.bytes, Volumes: volumes}
 	if out.User, out.Home, err = resolveUser(c.User, t.text("etc/passwd"), t.text("etc/group")); err != nil {
 		return nil, err
 	}
