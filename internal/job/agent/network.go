@@ -26,6 +26,21 @@ var errNoAddresses = errs.E(errs.NotSupported, "", "", "this node assigns no add
 // DialJob connects to a TCP port of a job on this node, and returns a *net.TCPConn. For a job without its own
 // network, that is a port of the node's loopback.
 func (m *Manager) DialJob(ctx context.Context, id ids.Job, port uint16) (net.Conn, error) {
+	n, err := m.networkOf(id)
+	if err != nil {
+		return nil, err
+	}
+	return n.Dial(ctx, port)
+}
+
+// JobAccepts is jobnet.Network.Accepting for a job on this node.
+func (m *Manager) JobAccepts(id ids.Job, port uint16) bool {
+	n, err := m.networkOf(id)
+	return err == nil && n.Accepting(port)
+}
+
+// networkOf returns nil for a job in the node's network.
+func (m *Manager) networkOf(id ids.Job) (*jobnet.Network, error) {
 	j, err := m.running(id, 0)
 	if err != nil {
 		return nil, err
@@ -34,7 +49,7 @@ func (m *Manager) DialJob(ctx context.Context, id ids.Job, port uint16) (net.Con
 	if n == nil && j.record().Local.Net != nil {
 		return nil, errs.E(errs.Unavailable, "", "", "job %d has no network yet", id)
 	}
-	return n.Dial(ctx, port)
+	return n, nil
 }
 
 // MayHave reports whether this node has a job, or cannot tell yet.

@@ -23,14 +23,18 @@ const (
 )
 
 // check returns why a replica fails its health check, or nil.
-func check(ctx context.Context, dial Dialer, r *endpoints.Replica) error {
+func (c Config) check(ctx context.Context, r *endpoints.Replica) error {
 	if len(r.Ports) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkLimit)
 	defer cancel()
 	port := r.Ports[0].Target
-	conn, err := dial(ctx, r.Job, port)
+	// MariaDB and others block an address that keeps connecting without a login, and all clients share this one.
+	if r.Health == "" && c.Accepts != nil && c.Accepts(r.Job, port) {
+		return nil
+	}
+	conn, err := c.Dial(ctx, r.Job, port)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return fmt.Errorf("nothing listens on its port %d", port)
 	} else if err != nil {

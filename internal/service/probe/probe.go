@@ -48,7 +48,9 @@ type Config struct {
 	RPC      *rpc.Endpoint
 	Services *endpoints.Current
 	Dial     Dialer
-	Log      *slog.Logger
+	// Accepts reports, without connecting, that a job listens on a port and keeps up with its clients. It may be nil.
+	Accepts func(job ids.Job, port uint16) bool
+	Log     *slog.Logger
 }
 
 // Prober checks this node's replicas.
@@ -116,7 +118,7 @@ func (p *Prober) watch(ctx context.Context, job ids.Job, res *result) {
 			delays.Wait(ctx)
 			continue
 		}
-		err := check(ctx, p.cfg.Dial, r)
+		err := p.cfg.check(ctx, r)
 		p.mu.Lock()
 		changed := ctx.Err() == nil && res.note(err)
 		p.mu.Unlock()

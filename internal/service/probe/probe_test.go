@@ -46,9 +46,24 @@ func TestCheck(t *testing.T) {
 		{open, "/silent", "no response within"},
 	} {
 		dial := func(context.Context, ids.Job, uint16) (net.Conn, error) { return net.Dial("tcp", c.addr) }
-		err := check(ctx, dial, &endpoints.Replica{Ports: []servicestate.Port{{Public: 1, Target: 80}}, Health: c.path})
+		err := Config{Dial: dial}.check(ctx, &endpoints.Replica{Ports: []servicestate.Port{{Public: 1, Target: 80}}, Health: c.path})
 		if !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%q: got %v, want %s", c.path, err, c.want)
+		}
+	}
+}
+
+func TestOnlyADoubtfulPortIsDialed(t *testing.T) {
+	for _, c := range []struct {
+		path           string
+		accepts, dials bool
+	}{{"", true, false}, {"", false, true}, {"/", true, true}} {
+		cfg := Config{
+			Dial:    func(context.Context, ids.Job, uint16) (net.Conn, error) { return nil, errors.New("dialed") },
+			Accepts: func(ids.Job, uint16) bool { return c.accepts },
+		}
+		if err := cfg.check(t.Context(), &endpoints.Replica{Ports: []servicestate.Port{{Target: 80}}, Health: c.path}); (err != nil) != c.dials {
+			t.Errorf("%+v: %v", c, err)
 		}
 	}
 }
