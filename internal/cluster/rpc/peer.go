@@ -53,9 +53,9 @@ const (
 // stands for the rules by which replicas apply their logs: nodes with different ones
 // must not share a group. Version 1 knew no access lists, access times and volumes;
 // version 2 is that of the first release; version 3 could not compact blocks.
-var alpn = [numLanes]string{"unum-rpc/4", "unum-bulk/4", "unum-cast/4", "unum-mux/4", "unum-tunnel/4"}
+var alpn = [numLanes]string{"unum-rpc/5", "unum-bulk/5", "unum-cast/5", "unum-mux/5", "unum-tunnel/5"}
 
-const alpnJoin = "unum-join/4"
+const alpnJoin = "unum-join/5"
 
 // firstReleased is the version of the protocols that the first release speaks.
 const firstReleased = 2

@@ -193,7 +193,7 @@ func TestOtherVersions(t *testing.T) {
 	a := n.start(1, nil, nil)
 	heard := make(chan string, 16)
 	n.foreign(2, heard, "unum-rpc/2", "unum-bulk/2", "unum-cast/2", "unum-mux/2") // as the first release
-	n.foreign(3, heard, "unum-rpc/5", "unum-join/5")
+	n.foreign(3, heard, "unum-rpc/6", "unum-join/6")
 	n.foreign(4, heard, "unum-join/2")
 	ctx := within(t, 20*time.Second)
 	for to, older := range map[ids.Node]bool{2: true, 3: false} {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -65,13 +66,13 @@ func (lh *leaseHolder) onTakeover(ctx context.Context, from ids.Node, req []byte
 // dropTaken drops the leases that the leader gave to others while the session was away. It returns false if
 // that loses changes, and so the session.
 func (lh *leaseHolder) dropTaken(q *server.TakeoverRequest) bool {
-
+	losses := q.LossOf()
 	ins := lh.inodes.all()
 	for _, in := range ins {
-		_, taken := slices.BinarySearch(q.Taken, in.ino)
+		taken := losses[in.ino] != 0
 		in.mu.Lock()
 		// Pages that are not invalidated yet may still be written back.
-		if taken && (in.hold.MayComeBack() || in.changes.Uncommitted() || in.changes.Late != nil) {
+		if taken && (in.hold.MayComeBack() || in.changes.Uncommitted() || in.changes.Late != nil) || losses[in.ino] == meta.Unlocked {
 			in.mu.Unlock()
 			return false
 		}
@@ -80,5 +81,5 @@ func (lh *leaseHolder) dropTaken(q *server.TakeoverRequest) bool {
 		}
 		in.mu.Unlock()
 	}
-	return true
+	return len(q.Losses[meta.Unlocked]) == 0
 }

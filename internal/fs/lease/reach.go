@@ -132,3 +132,9 @@ func (t *Table) Reach(s ids.Session) (r Reach) {
 	}
 	return r
 }
+
+// Everywhere is the reach of a session whose leases are unknown.
+func Everywhere() Reach { return Reach{Write: Ranges{Shift: 63, Parts: []uint64{0, 1}}, Many: true} }
+
+// Unknown reports whether r is Everywhere.
+func (r Reach) Unknown() bool { return r.Write.Shift == 63 }

@@ -431,6 +431,12 @@ func (t *Table) Outstanding(s ids.Session) []Effect {
 	return es
 }
 
+// Changing reports whether a claim or a writer wants ino.
+func (t *Table) Changing(ino ids.Inode) bool {
+	in := t.inodes[ino]
+	return in != nil && in.closedToReaders()
+}
+
 // Counts returns the table in numbers.
 func (t *Table) Counts() Counts {
 	n := t.n

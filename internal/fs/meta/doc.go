@@ -44,6 +44,8 @@
 //	'h' domain ino         this domain holds locks on this inode
 //	'r'                    the latest Reach (CBOR)
 //	'q' session            Away: the session was not renewed in time (CBOR)
+//	'L' session ino        Loss of a session that is away (CBOR)
+//	'F' node               Fences (CBOR)
 //	'v' snapshot           snapshot, numbered by the log index that took it (CBOR)
 //	'k' snapshot key       the key's value at the snapshot, if it has changed since:
 //	                       1 and the value, or empty if the key did not exist

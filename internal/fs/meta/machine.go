@@ -110,14 +110,14 @@ func DecodeCommand(b []byte) (*Command, error) {
 	}
 	kinds := 0
 	for _, is := range []bool{c.Open != nil, c.End != 0, len(c.Ops) > 0 || c.Atomic, c.Barrier, c.Reach != nil, c.Away != nil, c.Back != 0, c.Collect != 0,
-		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil, c.Tx != nil} {
+		c.Snapshot != nil, c.DropSnapshot != "", len(c.Fold) > 0, c.Relocate != nil, c.Domain != nil, c.Tx != nil, c.Take != nil, c.FenceJob != nil} {
 		if is {
 			kinds++
 		}
 	}
 	switch {
 	case kinds != 1:
-		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate, domain, transaction; want one", kinds)
+		return nil, errs.E(errs.Invalid, "command", "", "%d of open, end, operations, barrier, reach, away, back, collect, snapshot, drop, fold, relocate, domain, transaction, take, fence; want one", kinds)
 	case c.Open != nil && c.Open.Node == 0:
 		return nil, errs.E(errs.Invalid, "command", "", "session of no node")
 	case c.Rules > Rules:
@@ -131,7 +131,7 @@ func DecodeCommand(b []byte) (*Command, error) {
 	case c.Snapshot != nil && (c.Snapshot.Time > maxTime || c.Snapshot.Time < -maxTime):
 		return nil, errs.E(errs.Invalid, "command", "", "time %d", c.Snapshot.Time)
 	}
-	if err := cmp.Or(c.checkAtomic(), c.checkTx()); err != nil {
+	if err := cmp.Or(c.checkAtomic(), c.checkTx(), c.checkAway()); err != nil {
 		return nil, err
 	}
 	for i := range c.Fold {
@@ -170,7 +170,9 @@ func (t *txn) command(cmd []byte) *Results {
 	case err != nil:
 		res = refused(errs.ClassOf(err), "%v", err)
 	case c.Open != nil:
-		res = t.open(c.Open)
+		if res = t.acknowledge(c.Open.Node, c.Heard); res == nil {
+			res = t.open(c.Open)
+		}
 	case c.End != 0:
 		res = t.end(c.End)
 	case c.Barrier:
@@ -184,8 +186,11 @@ func (t *txn) command(cmd []byte) *Results {
 			t.save(t.Key(tagAway, uint64(c.Away.Session)), c.Away)
 		}
 	case c.Back != 0:
-		t.delete(t.Key(tagAway, uint64(c.Back)))
-		res = &Results{}
+		res = t.back(c)
+	case c.Take != nil:
+		res = t.take(c.Take)
+	case c.FenceJob != nil:
+		res = t.fenceJob(c.FenceJob)
 	case c.Collect != 0:
 		if n := t.counts(); c.Collect == n.Collections+1 {
 			n.Collections++
@@ -233,6 +238,11 @@ func (t *txn) batch(c *Command) *Results {
 	}
 	if _, away := t.Get(t.Key(tagAway, uint64(c.Session))); away {
 		res := refused(errs.Busy, "session %d is away: it has to be renewed first", c.Session)
+		res.Index = t.index
+		return res
+	}
+	if c.Seq != 0 && c.At < s.Refused {
+		res := refused(errs.Busy, "command %d was sent before session %d refused a job's changes", c.Seq, c.Session)
 		res.Index = t.index
 		return res
 	}

@@ -45,7 +45,7 @@ func (t *txn) end(id ids.Session) *Results {
 	}
 	lo := t.Key(tagDone, uint64(id))
 	t.clear(lo, kv.After(lo))
-	t.delete(t.Key(tagAway, uint64(id)))
+	t.forgetAway(id)
 	t.delete(t.Key(tagAtomic, uint64(id)))
 	t.delete(t.Key(tagSession, uint64(id)))
 	if len(t.gone) > 0 {

@@ -38,6 +38,8 @@ const (
 	tagOutcome  = 'j'
 	tagDecided  = 'f'
 	tagLatest   = 'y'
+	tagLoss     = 'L'
+	tagFences   = 'F'
 )
 
 // clearOneByOne is how many keys are deleted singly before a range tombstone is
@@ -124,6 +126,8 @@ type session struct {
 
 	// Numbers are reserved for inodes that it makes, and used in order.
 	Numbers []numbers `cbor:"4,keyasint,omitempty"`
+
+	Refused int64 `cbor:"20,keyasint,omitempty"` // see Command.At
 }
 
 // numbers are those of inodes from First on, below End.

@@ -267,7 +267,7 @@ func (r *Result) AttrOf(ino ids.Inode) *Attr {
 }
 
 // Command is one entry of a volume's log. Exactly one of Open, End, Ops, Barrier, Reach,
-// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate, Domain, Tx.
+// Away, Back, Collect, Snapshot, DropSnapshot, Fold, Relocate, Domain, Tx, Take, FenceJob.
 type Command struct {
 	Open *OpenSession `cbor:"1,keyasint,omitempty"`
 	End  ids.Session  `cbor:"2,keyasint,omitempty"`
@@ -320,7 +320,15 @@ type Command struct {
 	// Fence aborts the session's atomic commands that have a lower Seq and arrive after this one.
 	Fence bool `cbor:"23,keyasint,omitempty"`
 	// Tx is a step of a transaction.
-	Tx *TxCommand `cbor:"24,keyasint,omitempty"`
+	Tx       *TxCommand `cbor:"24,keyasint,omitempty"`
+	Take     *Take      `cbor:"25,keyasint,omitempty"`
+	FenceJob *FenceJob  `cbor:"26,keyasint,omitempty"`
+	// Heard, with Open or Back, is the Index of the Fences that the node has enforced. If there are later ones, the
+	// command only returns them.
+	Heard uint64 `cbor:"27,keyasint,omitempty"`
+	// At is an instant of the client's clock. With Back, it is when the client refused a job's changes. Numbered Ops
+	// with an earlier one may contain such changes, and are refused with class Busy.
+	At int64 `cbor:"28,keyasint,omitempty"`
 	// User limits Ops to this user's rights. The leader sets it for the sessions of client nodes.
 	User *User `cbor:"30,keyasint,omitempty"`
 }
@@ -350,7 +358,7 @@ const StoredFor = 2
 type Away struct {
 	Session ids.Session `cbor:"1,keyasint"`
 	Leases  lease.Reach `cbor:"2,keyasint"`
-	Taken   []ids.Inode `cbor:"3,keyasint,omitempty"`
+	Taken   []ids.Inode `cbor:"3,keyasint,omitempty"` // of rules 1 and 2; see Take
 }
 
 // MaxTaken is how many there may be.
@@ -363,7 +371,8 @@ const MaxReserved = 1 << 16
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
 // the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
-const Rules = 2
+// 3 add Take and FenceJob.
+const Rules = 3
 
 // Reach says where the leases of one session can be, that of the leader's own
 // node. It stands until the next command that says so, of whatever session.
@@ -404,6 +413,8 @@ type Results struct {
 	Aborted *Result `cbor:"8,keyasint,omitempty"`
 	// Number is the node's stored Command.Number after an atomic command was applied.
 	Number uint64 `cbor:"9,keyasint,omitempty"`
+	// Fences are set if Open or Back had no effect: see Command.Heard.
+	Fences *Fences `cbor:"10,keyasint,omitempty"`
 	// Fingerprint is that of the operations that have results, if the command has a User.
 	Fingerprint []byte `cbor:"20,keyasint,omitempty"`
 	// Work is what a command with a User has cost beyond its size: see maxClientWork. It is not stored.

@@ -108,7 +108,7 @@ func (s *Server) apply(ctx context.Context, from ids.Node, q *ApplyRequest) (App
 	removed := s.keep(l, q)
 	// Not given up with the caller: until its fate is known nobody may be given a
 	// lease on the state before it.
-	res, err := l.propose(l.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, Stored: q.Stored, Ops: q.Ops})
+	res, err := l.propose(l.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, At: int64(q.At), Stored: q.Stored, Ops: q.Ops})
 	if err != nil {
 		if undecided(err) {
 			claim = 0 // kept for what is left of this role: the next leader may commit it

@@ -54,7 +54,7 @@ func (s *Server) commit(ctx context.Context, l *leadership, q *ApplyRequest) (Ap
 		return ApplyReply{}, err
 	}
 	removed := s.keep(l, q)
-	res, err := l.propose(l.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, Stored: q.Stored, Ops: q.Ops,
+	res, err := l.propose(l.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, At: int64(q.At), Stored: q.Stored, Ops: q.Ops,
 		Brief: true, Atomic: true, Guards: c.Guards, Number: c.Number, Fence: c.Fence})
 	if err != nil && undecided(err) {
 		claim = 0 // never released, because the next leader may commit the entry

@@ -71,13 +71,16 @@ type session struct {
 	node    ids.Node
 	renewed clock.Instant // of clock.Awake: it is silent when that is Term ago
 	away    bool          // its requests are refused: see apart
-	wanted  bool          // somebody wants a lock that it has, and it is silent
+	wanted  bool          // it is silent, and must end
 	steps   uint64        // of its last renewal
 	sent    uint64        // TakeoverReply.Sent
 	left    []ids.Inode   // the log keeps them for it, and it has none open; until sent is acknowledged it may open some yet
 	greeted bool          // its client knows this term: it is renewed
 	taken   bool          // its leases of earlier terms are in the table
 	ending  bool          // its end is being proposed
+
+	contested bool    // it is silent, and in somebody's way
+	refusal   Refusal // of its last TakeoverReply
 
 	client *clientSession // nil for a trusted node
 }

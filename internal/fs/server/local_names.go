@@ -25,7 +25,7 @@ func (s *Server) applyOwn(ctx context.Context, l *leadership, q *ApplyRequest) (
 		return ApplyReply{}, err
 	}
 	removed := s.keep(l, q)
-	res, err := l.propose(l.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, Stored: q.Stored, Ops: q.Ops, Brief: true})
+	res, err := l.propose(l.ctx, &meta.Command{Session: q.Session, Seq: q.Seq, Acked: q.Acked, At: int64(q.At), Stored: q.Stored, Ops: q.Ops, Brief: true})
 	if err == nil || !undecided(err) {
 		removed()
 	}

@@ -62,11 +62,7 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 		if err := l.confirm(ctx); err != nil { // no lease keeps locks as they are
 			return LockReply{}, err
 		}
-		c, err := s.cfg.State.getLock(q.Ino, q.Lock)
-		if err != nil || c.Type == syscall.F_UNLCK {
-			return LockReply{}, err
-		}
-		return LockReply{Conflict: &c}, nil
+		return l.testLock(ctx, q)
 	}
 	for circles := 0; ; {
 		l.mu.Lock()
@@ -86,8 +82,13 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 		if err != nil {
 			return LockReply{}, err
 		}
+		if again, err := l.breakLocks(ctx, conflict.Session, q.Ino, false); err != nil {
+			return LockReply{}, err
+		} else if again {
+			continue
+		}
 		l.mu.Lock()
-		dead := l.want(conflict.Session)
+		dead := l.contest(conflict.Session)
 		l.mu.Unlock()
 		if q.Lock.Kind == meta.LockFlock {
 			// As on Linux, what the owner has is given up before there is another: two that
@@ -128,8 +129,21 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 	}
 }
 
+// testLock answers which lock is in the way.
+func (l *leadership) testLock(ctx context.Context, q *LockRequest) (LockReply, error) {
+	for {
+		c, err := l.s.cfg.State.getLock(q.Ino, q.Lock)
+		if err != nil || c.Type == syscall.F_UNLCK {
+			return LockReply{}, err
+		}
+		if again, err := l.breakLocks(ctx, c.Session, q.Ino, true); !again || err != nil {
+			return LockReply{Conflict: &c}, err
+		}
+	}
+}
+
 // lockChanged waits until the locks of an inode have changed, or ctx ends. The session that has one in the way
-// ends if it falls silent meanwhile.
+// is contested if it falls silent meanwhile.
 func (l *leadership) lockChanged(ctx context.Context, changed <-chan struct{}, holder ids.Session) error {
 	look := time.NewTicker(RenewEvery)
 	defer look.Stop()
@@ -143,7 +157,7 @@ func (l *leadership) lockChanged(ctx context.Context, changed <-chan struct{}, h
 			return context.Cause(l.ctx)
 		case <-look.C:
 			l.mu.Lock()
-			l.want(holder)
+			l.contest(holder)
 			l.mu.Unlock()
 		}
 	}
@@ -156,7 +170,7 @@ func (l *leadership) awayWith(ino ids.Inode) bool {
 	if ss := l.sessions[l.locksOf(ino).told]; ss != nil && l.silent(ss) { // it is about to be
 		return true
 	}
-	a := l.barrier(Read, []ids.Inode{ino})
+	a := l.barrier(lockMode, []ids.Inode{ino})
 	return a != nil && a.away
 }
 
@@ -214,6 +228,9 @@ func (l *leadership) tellLocks(q *LockRequest) (r LockReply, err error) {
 	if r.Known {
 		r.Locks, err = l.s.cfg.State.locks(q.Ino)
 	}
+	if l.breakable(r.Locks) { // only the leader can break them
+		return LockReply{}, err
+	}
 	return r, err
 }
 
@@ -226,13 +243,13 @@ func (l *leadership) untellLocks(ctx context.Context, s ids.Session, ino ids.Ino
 	if k.told == s {
 		k.told = 0 // who asks has forgotten them
 	}
-	if l.barrier(Read, inos) == nil && !l.writes(k.told, ino) {
+	if l.barrier(lockMode, inos) == nil && !l.writes(k.told, ino) {
 		k.told = 0
 		l.mu.Unlock()
 		return 0, nil
 	}
 	l.mu.Unlock()
-	e, err := l.ask(ctx, s, Read, inos, func(now clock.Instant, ticket uint64) []lease.Effect {
+	e, err := l.ask(ctx, s, lockMode, inos, func(now clock.Instant, ticket uint64) []lease.Effect {
 		claim = ticket
 		return l.table.Claim(now, ticket, inos, s, nil)
 	})

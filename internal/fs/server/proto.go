@@ -108,6 +108,7 @@ type Caller struct {
 type OpenRequest struct {
 	Caller
 	Nonce uint64 `cbor:"3,keyasint"`
+	Heard uint64 `cbor:"4,keyasint,omitempty"` // as in meta.Command
 }
 
 // OpenReply gives the session; it lasts ClientTerm from when the request left.
@@ -116,6 +117,8 @@ type OpenReply struct {
 	Term    uint64      `cbor:"2,keyasint"` // the leader's raft term
 
 	Collections uint64 `cbor:"3,keyasint,omitempty"` // the volume's, as in RenewReply
+
+	Fences *meta.Fences `cbor:"4,keyasint,omitempty"` // instead of a session: the client enforces them and asks again
 }
 
 // RenewRequest prolongs a session.
@@ -288,6 +291,8 @@ type ApplyRequest struct {
 	Stored     uint64      `cbor:"13,keyasint,omitempty"` // as in meta.Command: an error of class BlockTooOld asks for all blocks once more
 	Commit     *Commit     `cbor:"14,keyasint,omitempty"` // all or nothing; Ops may be empty, and of the options only Stored counts
 
+	At clock.Instant `cbor:"15,keyasint,omitempty"` // when the client last checked Ops for refused changes; see meta.Command
+
 	pins map[ids.Inode]func(clock.Instant) []lease.Effect // at the leader: see relyOn
 }
 
@@ -393,9 +398,13 @@ type WhereReply struct {
 
 // FenceRequest asks for the end of a node's session, if that is silent: what was done there
 // and is in no log is to be refused for ever. The log says when it is so.
+//
+// With a Job, the session stays, and success means that the meta.FenceJob is committed.
 type FenceRequest struct {
 	Caller
-	Node ids.Node `cbor:"3,keyasint"`
+	Node ids.Node        `cbor:"3,keyasint"`
+	Job  ids.Job         `cbor:"4,keyasint,omitempty"`
+	UpTo ids.Incarnation `cbor:"5,keyasint,omitempty"`
 }
 
 // CollectRequest asks for another collection after number After: a storing node looks for
@@ -466,14 +475,27 @@ type RecallManyReply struct {
 // for at most Limit inodes (0: for all) after one, in order of their numbers.
 //
 // Away: the session was not renewed in time, and others were served meanwhile. Leases for
-// reading are void, and so are those for writing on what was Taken. If something had been
-// changed there that is not committed, the session is over.
+// reading are void, and Losses says what became of those for writing. A client that answers has dropped
+// all changes that conflict with Losses and Fences.
 type TakeoverRequest struct {
 	Caller
-	After ids.Inode   `cbor:"3,keyasint,omitempty"`
-	Limit int         `cbor:"4,keyasint,omitempty"`
-	Away  bool        `cbor:"5,keyasint,omitempty"`
-	Taken []ids.Inode `cbor:"6,keyasint,omitempty"`
+	After ids.Inode `cbor:"3,keyasint,omitempty"`
+	Limit int       `cbor:"4,keyasint,omitempty"`
+	Away  bool      `cbor:"5,keyasint,omitempty"`
+
+	Losses map[meta.Loss][]ids.Inode `cbor:"7,keyasint,omitempty"`
+	Fences meta.Fences               `cbor:"8,keyasint"`
+}
+
+// LossOf returns Losses by inode.
+func (q *TakeoverRequest) LossOf() map[ids.Inode]meta.Loss {
+	all := losses{}
+	for loss, inos := range q.Losses {
+		for _, ino := range inos {
+			all[ino] = loss
+		}
+	}
+	return all
 }
 
 // Reclaimed is a lease that a client holds when a new leader takes over.
@@ -493,6 +515,14 @@ type TakeoverReply struct {
 	Held    []Reclaimed `cbor:"3,keyasint,omitempty"`
 	More    ids.Inode   `cbor:"4,keyasint,omitempty"` // there may be more after this one; 0: there are none
 	Sent    uint64      `cbor:"5,keyasint,omitempty"` // the last ApplyRequest.Seq so far: what is in those without an answer may be opened yet
+
+	Refusal Refusal `cbor:"6,keyasint"`
+}
+
+// Refusal says that a returning client has dropped the changes of some jobs.
+type Refusal struct {
+	At     clock.Instant `cbor:"1,keyasint,omitempty"` // earlier requests may still contain them
+	Unlock []ids.Inode   `cbor:"2,keyasint,omitempty"` // files on which the session's locks end
 }
 
 // Empty is a reply with nothing to say.

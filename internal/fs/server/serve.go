@@ -29,9 +29,12 @@ func (s *Server) openAs(ctx context.Context, from ids.Node, uid uint32, q *OpenR
 	if err != nil {
 		return OpenReply{}, err
 	}
-	r, err := l.propose(ctx, &meta.Command{Open: &meta.OpenSession{Node: from, Nonce: q.Nonce, UID: uid}})
+	r, err := l.propose(ctx, &meta.Command{Open: &meta.OpenSession{Node: from, Nonce: q.Nonce, UID: uid}, Heard: q.Heard})
 	if err != nil {
 		return OpenReply{}, err
+	}
+	if r.Fences != nil {
+		return OpenReply{Fences: r.Fences}, nil
 	}
 	l.mu.Lock()
 	var old []ids.Session
@@ -103,8 +106,8 @@ func (s *Server) renew(ctx context.Context, from ids.Node, q *RenewRequest) (Ren
 		return RenewReply{}, errs.E(errs.Busy, "renew", "", "a recall has not been answered")
 	}
 	ss.renewed = max(ss.renewed, awake)
-	if ss.wanted { // it was silent for a moment, and nobody is to wait for its end
-		ss.wanted = false
+	if ss.wanted || ss.contested { // it was silent for a moment, and nobody is to wait for its end
+		ss.wanted, ss.contested = false, false
 		wakeAll(l.locks)
 	}
 	l.grown(q.Session, q.Acked)

@@ -90,7 +90,9 @@ type Config struct {
 	FoldBlock int
 	// DomainTerm replaces the constant of that name, unless it is zero.
 	DomainTerm time.Duration
-	Log        *slog.Logger
+	// Patience returns the cluster's setting. Nil means 0.
+	Patience func() time.Duration
+	Log      *slog.Logger
 }
 
 // Server serves the clients of one group whenever this node leads it.
@@ -117,6 +119,9 @@ func New(cfg Config) *Server {
 	}
 	if cfg.DomainTerm == 0 {
 		cfg.DomainTerm = DomainTerm
+	}
+	if cfg.Patience == nil {
+		cfg.Patience = func() time.Duration { return 0 }
 	}
 	s := &Server{cfg: cfg, nudge: make(chan struct{}, 1), count: newCounts()}
 	s.Freed(FreedUnknown)

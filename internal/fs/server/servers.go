@@ -15,6 +15,8 @@ import (
 type Servers struct {
 	FoldAfter time.Duration // as in Config, of groups that are added from then on
 
+	Patience func() time.Duration // as in Config; set before the first Add
+
 	self  ids.Node
 	peers Peers
 	left  func(ids.Node) bool
@@ -55,7 +57,7 @@ func (s *Servers) of(g ids.Group) *Server {
 
 // Add serves a group whenever its replica here leads. The blocks are its volume's.
 func (s *Servers) Add(g ids.Group, r Replica, state State, b Blocks) {
-	x := &serving{Server: New(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, Clients: s.clients, FoldAfter: s.FoldAfter, Log: s.log})}
+	x := &serving{Server: New(Config{Self: s.self, Group: g, Replica: r, State: state, Peers: s.peers, Left: s.left, Blocks: b, Clients: s.clients, FoldAfter: s.FoldAfter, Patience: s.Patience, Log: s.log})}
 	x.count = s.count
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -17,20 +17,35 @@ import (
 // is taken from it but what others want. The log knows that it is away, where its leases
 // for writing are, and which were taken; and so does every later leader. When the client
 // is there again it hears what was taken, and goes on unless it had changed just that.
-//
-// Locks cannot be taken by halves, for programs go by them: who wants one ends the session.
+
+// lockMode is the mode in which a lock request meets sessions apart. Like Read it ignores their read leases, and
+// like Write it takes their write leases.
+const lockMode = Write + 1
+
+// losses says what other nodes have done while a session was away.
+type losses = map[ids.Inode]meta.Loss
+
+// lossBy returns what a request of mode m costs a session that is away.
+func lossBy(m Mode) meta.Loss {
+	if m == Read {
+		return meta.Seen
+	}
+	return meta.Taken
+}
 
 // apart is a session whose leases are not in the table: of the node that led before, which
 // is asked for them as all are, but need not have answered before others are served; or
 // one that is away.
 type apart struct {
-	ss    *session
-	reach lease.Reach
-	next  ids.Inode   // no inode had this number yet, nor a greater one
-	away  bool        // its leases for reading are void, those for writing can be taken
-	taken []ids.Inode // sorted
-	kept  []ids.Inode // files that others have removed and that are kept for it
-	over  bool        // it has named its leases, or has ended
+	ss     *session
+	reach  lease.Reach
+	next   ids.Inode // no inode had this number yet, nor a greater one
+	away   bool      // its leases for reading are void, those for writing can be taken
+	losses losses
+	kept   []ids.Inode // files that others have removed and that are kept for it
+	over   bool        // it has named its leases, or has ended
+
+	returning bool // it is naming its leases, which may include those on inodes that were only seen
 
 	change  chan struct{} // closed when one of these three changed
 	there   chan struct{} // poked when its client is there, or it is wanted
@@ -61,11 +76,13 @@ func poke(c chan struct{}) {
 // bars reports whether the session may have a lease that excludes one of mode m on ino.
 func (a *apart) bars(m Mode, ino ids.Inode) bool {
 	if a.away {
-		_, taken := slices.BinarySearch(a.taken, ino)
-		return !taken && ino < a.next && a.reach.Covers(ino, Write)
+		loss := a.losses[ino]
+		return (loss < lossBy(m) || loss == meta.Seen && a.returning) && a.mayWrite(ino)
 	}
 	return ino < a.next && a.reach.Bars(ino, m)
 }
+
+func (a *apart) mayWrite(ino ids.Inode) bool { return ino < a.next && a.reach.Covers(ino, Write) }
 
 // changed tells those who wait for news of it. The caller holds the leadership's mu.
 func (a *apart) changed() {
@@ -74,8 +91,8 @@ func (a *apart) changed() {
 }
 
 // isAway notes that it is, and what was taken. The caller holds the leadership's mu.
-func (a *apart) isAway(taken []ids.Inode) {
-	a.away, a.taken, a.ss.away = true, taken, true
+func (a *apart) isAway(all losses) {
+	a.away, a.losses, a.ss.away = true, all, true
 	a.changed()
 }
 
@@ -154,7 +171,7 @@ func (l *leadership) settled(ctx context.Context, s ids.Session, m Mode, inos []
 			continue
 		}
 		l.mu.Unlock()
-		err := l.take(ctx, a, inos)
+		err := l.take(ctx, a, inos, lossBy(m))
 		l.mu.Lock()
 		if err != nil {
 			return err
@@ -191,46 +208,54 @@ func (l *leadership) alone(ctx context.Context, a *apart, f func() error) error 
 	return f()
 }
 
-// say has the log say that a session apart is away, and what was taken from it. Its caller
-// is alone with it.
-func (l *leadership) say(a *apart, taken []ids.Inode) error {
-	if _, err := l.propose(l.ctx, &meta.Command{Away: &meta.Away{Session: a.ss.id, Leases: a.reach, Taken: taken}}); err != nil {
+// say has the log say that a session apart is away. Its caller is alone with it.
+func (l *leadership) say(a *apart) error {
+	if _, err := l.propose(l.ctx, &meta.Command{Away: &meta.Away{Session: a.ss.id, Leases: a.reach}}); err != nil {
 		return err
 	}
 	l.mu.Lock()
-	if !a.away { // a part of its leases may have been named
-		l.answer(l.table.SessionEnded(clock.Now(), a.ss.id))
-	}
-	a.isAway(taken)
-	l.mu.Unlock()
+	defer l.mu.Unlock()
+	l.answer(l.table.SessionEnded(clock.Now(), a.ss.id)) // a part of its leases may have been named
+	a.isAway(losses{})
+	wakeAll(l.locks)
 	return nil
 }
 
-// take takes leases on inos from a session that is away.
-func (l *leadership) take(ctx context.Context, a *apart, inos []ids.Inode) error {
+// take takes leases or locks on inos from a session that is away.
+func (l *leadership) take(ctx context.Context, a *apart, inos []ids.Inode, loss meta.Loss) error {
 	return l.alone(ctx, a, func() error {
 		l.mu.Lock()
-		taken := slices.Clone(a.taken)
-		for _, ino := range inos {
-			if !a.over && a.bars(Read, ino) {
-				taken = append(taken, ino)
-			}
-		}
-		more := len(taken) > len(a.taken)
+		inos = slices.DeleteFunc(slices.Clone(inos), func(ino ids.Inode) bool {
+			return a.over || loss != meta.Unlocked && (a.losses[ino] >= loss || !a.mayWrite(ino))
+		})
 		l.mu.Unlock()
-		switch {
-		case !more:
-			return nil
-		case len(taken) > meta.MaxTaken:
-			return l.endSession(a.ss, "not renewed, and other nodes need many of its leases")
-		}
-		slices.Sort(taken)
-		return l.say(a, taken)
+		return l.record(a.ss, a.losses, inos, loss)
 	})
 }
 
+// record adds to the losses of a session that is away, first in the log. If they become too many, it ends the session.
+// Only one caller at a time changes them.
+func (l *leadership) record(ss *session, all losses, inos []ids.Inode, loss meta.Loss) error {
+	if len(inos) == 0 {
+		return nil
+	}
+	if len(all)+len(inos) > meta.MaxTakes {
+		return l.endSession(ss, "not renewed, and other nodes need many of its leases")
+	}
+	if _, err := l.propose(l.ctx, &meta.Command{Take: &meta.Take{Session: ss.id, Inos: inos, Loss: loss}}); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, ino := range inos {
+		all[ino] = max(all[ino], loss)
+		wake(l.locks, ino)
+	}
+	return nil
+}
+
 // await has a session apart name its leases as soon as its client is there, or ends it if
-// somebody wants its locks.
+// it is wanted.
 func (l *leadership) await(a *apart) error {
 	for {
 		l.mu.Lock()
@@ -243,9 +268,9 @@ func (l *leadership) await(a *apart) error {
 		case l.ctx.Err() != nil:
 			return context.Cause(l.ctx)
 		case away && wanted:
-			return l.endSession(a.ss, "not renewed, and another node needs its locks or is waiting for it to end")
+			return l.endSession(a.ss, "not renewed, and the cluster cannot wait for it any longer")
 		case !away && left <= 0:
-			err = l.alone(l.ctx, a, func() error { return l.say(a, nil) })
+			err = l.alone(l.ctx, a, func() error { return l.say(a) })
 		case !away:
 			err = l.welcome(a)
 			clock.Sleep(l.ctx, 100*time.Millisecond)
@@ -266,10 +291,26 @@ func (l *leadership) await(a *apart) error {
 // welcome has a session apart name its leases, all of them or none. If it does not answer,
 // that is no error.
 func (l *leadership) welcome(a *apart) error {
+	fences, err := l.s.cfg.State.fences(a.ss.node)
+	if err != nil {
+		return err
+	}
 	l.mu.Lock()
-	req := TakeoverRequest{Caller: Caller{Group: l.s.cfg.Group, Session: a.ss.id, Term: l.term}, Limit: takeoverPage, Away: a.away, Taken: a.taken}
+	req := TakeoverRequest{Caller: Caller{Group: l.s.cfg.Group, Session: a.ss.id, Term: l.term}, Limit: takeoverPage, Away: a.away,
+		Losses: map[meta.Loss][]ids.Inode{}, Fences: fences}
+	for ino, loss := range a.losses {
+		req.Losses[loss] = append(req.Losses[loss], ino)
+	}
+	a.returning = true
 	wanted := a.ss.wanted || a.over
 	l.mu.Unlock()
+	defer func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if a.returning = false; req.Away && !a.over { // what it has named counts for nothing
+			l.answer(l.table.SessionEnded(clock.Now(), a.ss.id))
+		}
+	}()
 	if wanted && req.Away {
 		return nil
 	}
@@ -284,31 +325,29 @@ func (l *leadership) welcome(a *apart) error {
 		case why != "":
 			return l.endSession(a.ss, why)
 		case answered && req.After == 0:
-			return l.back(a)
+			return l.back(a, fences.Index)
 		case !answered:
-			if req.Away { // what it has named counts for nothing
-				l.mu.Lock()
-				l.answer(l.table.SessionEnded(clock.Now(), a.ss.id))
-				l.mu.Unlock()
-			}
 			return nil
 		}
 	}
 }
 
-// back makes a session apart one like the others. Its leases are in the table.
-func (l *leadership) back(a *apart) error {
+// back makes a session apart one like the others, unless it has not heard of all fences. Its leases are in the table.
+func (l *leadership) back(a *apart, heard uint64) error {
 	ss := a.ss
 	var orphans []ids.Inode
 	if a.away {
-		if _, err := l.propose(l.ctx, &meta.Command{Back: ss.id}); err != nil {
+		if err := l.record(ss, a.losses, ss.refusal.Unlock, meta.Unlocked); err != nil {
 			return err
 		}
-		var err error
+		r, err := l.propose(l.ctx, &meta.Command{Back: ss.id, Heard: heard, At: int64(ss.refusal.At)})
+		if err != nil || r.Fences != nil {
+			return err
+		}
 		if orphans, err = l.s.cfg.State.orphans(ss.id); err != nil {
 			return err
 		}
-		l.s.cfg.Log.Info("session resumed", "session", uint64(ss.id), "node", ss.node.String(), "taken", len(a.taken))
+		l.s.cfg.Log.Info("session resumed", "session", uint64(ss.id), "node", ss.node.String(), "taken", len(a.losses))
 	}
 	if ss.node == l.s.cfg.Self { // what it holds now is to be known as its other leases are
 		l.telling <- struct{}{}
@@ -347,20 +386,19 @@ func (l *leadership) expire() {
 		if !ss.taken || ss.ending || ss.away || !l.silent(ss) {
 			continue
 		}
-		do := l.dismiss
-		if ss.node == l.s.cfg.Self {
-			if !ss.wanted && len(l.table.Outstanding(ss.id)) == 0 {
-				continue
-			}
-			do = func(ss *session) error { return l.endSession(ss, "not renewed, and another node needs what it holds") }
-			ss.ending = true
-		} else {
-			ss.away = true
+		if ss.node == l.s.cfg.Self && !ss.wanted && !ss.contested && len(l.table.Outstanding(ss.id)) == 0 {
+			continue
 		}
+		ss.away = true
 		l.begin(func() {
-			for do(ss) != nil && clock.Sleep(l.ctx, 100*time.Millisecond) {
+			for l.dismiss(ss) != nil && clock.Sleep(l.ctx, 100*time.Millisecond) {
 			}
 		})
+	}
+	for _, a := range l.apart { // each inode that others use costs them a log entry
+		if a.reach.Unknown() && clock.Awake().Sub(l.began) > l.s.cfg.Patience() {
+			l.want(a.ss.id)
+		}
 	}
 }
 
@@ -370,64 +408,60 @@ func (l *leadership) dismiss(ss *session) error {
 	if err != nil {
 		return err
 	}
-	c := meta.Away{Session: ss.id}
-	for {
-		l.mu.Lock()
-		c.Leases, c.Taken = l.reachOf(ss.id).Leases, l.wantedOf(ss.id)
-		l.mu.Unlock()
-		if len(c.Taken) > meta.MaxTaken {
-			return l.endSession(ss, "not renewed, and other nodes need many of its leases")
+	l.mu.Lock()
+	reach := l.reachOf(ss.id).Leases
+	l.mu.Unlock()
+	// Only the clients of other volumes let their sessions expire on purpose.
+	if reach.Size() == 0 && (l.s.cfg.Group != ids.RootGroup || l.s.cfg.Patience() == 0) {
+		if any, err := l.s.cfg.State.keeps(ss.id); err != nil || !any {
+			return l.endSession(ss, "not renewed, and it holds nothing")
 		}
-		if c.Leases.Size() == 0 {
-			if any, err := l.s.cfg.State.keeps(ss.id); err != nil || !any {
-				return l.endSession(ss, "not renewed, and it holds nothing")
+	}
+	if _, err := l.propose(l.ctx, &meta.Command{Away: &meta.Away{Session: ss.id, Leases: reach}}); err != nil {
+		return err
+	}
+	for all := (losses{}); ; {
+		l.mu.Lock()
+		wanted := l.wantedOf(ss.id, all)
+		if len(wanted) == 0 {
+			l.setAway(ss, reach, next, all)
+			l.mu.Unlock()
+			return nil
+		}
+		l.mu.Unlock()
+		for loss, inos := range wanted {
+			if err := l.record(ss, all, inos, loss); err != nil {
+				return err
 			}
 		}
-		if _, err := l.propose(l.ctx, &meta.Command{Away: &c}); err != nil {
-			return err
-		}
-		l.mu.Lock()
-		if subset(l.wantedOf(ss.id), c.Taken) { // else somebody has come to want more
-			break
-		}
-		l.mu.Unlock()
 	}
-	defer l.mu.Unlock()
-	if l.sessions[ss.id] != ss { // its node has opened another
-		return nil
+}
+
+// setAway drops the leases of a session that the log has marked away. The caller holds l.mu.
+func (l *leadership) setAway(ss *session, reach lease.Reach, next ids.Inode, all losses) {
+	if l.sessions[ss.id] != ss { // it has ended meanwhile
+		return
 	}
-	l.part(ss, c.Leases, next).isAway(c.Taken)
+	l.part(ss, reach, next).isAway(all)
 	l.answer(l.table.SessionEnded(clock.Now(), ss.id))
 	wakeAll(l.freed)
+	wakeAll(l.locks)
 	l.s.cfg.Log.Info("session not renewed: other nodes may take over its leases", "session", uint64(ss.id), "node", ss.node.String())
-	return nil
 }
 
-// wantedOf returns, in order, the inodes of which a session is to give leases for writing
-// up. The caller holds l.mu.
-func (l *leadership) wantedOf(id ids.Session) (inos []ids.Inode) {
+// wantedOf returns what the requests that wait for a session's write leases add to its losses. The caller holds l.mu.
+func (l *leadership) wantedOf(id ids.Session, known losses) map[meta.Loss][]ids.Inode {
+	wanted := map[meta.Loss][]ids.Inode{}
 	for _, e := range l.table.Outstanding(id) {
-		if h, held := l.table.Find(id, e.Ino); held && h.Mode == Write {
-			inos = append(inos, e.Ino)
+		loss := meta.Seen
+		if l.table.Changing(e.Ino) {
+			loss = meta.Taken
+		}
+		if l.writes(id, e.Ino) && known[e.Ino] < loss {
+			wanted[loss] = append(wanted[loss], e.Ino)
 		}
 	}
-	return inos
-}
-
-// fence ends a silent node's session.
-func (s *Server) fence(_ context.Context, _ ids.Node, q *FenceRequest) (Empty, error) {
-	l, err := s.leading()
-	if err != nil {
-		return Empty{}, err
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for id, ss := range l.sessions {
-		if ss.node == q.Node && !l.want(id) {
-			return Empty{}, errs.E(errs.Busy, "fence", "", "%v is still responsive", q.Node)
-		}
-	}
-	return Empty{}, nil
+	return wanted
 }
 
 // bury ends the sessions of nodes that will not come back.

@@ -208,3 +208,9 @@ func (s State) dropping() ([]meta.Snapshot, error) {
 func (s State) totals() (meta.Usage, error) {
 	return read(s, func(v meta.View) (meta.Usage, error) { return v.Stat() })
 }
+
+func (s State) losses(id ids.Session) (map[ids.Inode]meta.Loss, error) {
+	return read(s, func(v meta.View) (map[ids.Inode]meta.Loss, error) { return v.Losses(id) })
+}
+
+func (s State) fences(n ids.Node) (meta.Fences, error) { return meta.NewView(s.db, s.space).Fences(n) }

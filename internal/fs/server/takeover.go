@@ -2,11 +2,13 @@ package server
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lease"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -39,15 +41,20 @@ func (l *leadership) takeover() error {
 		if si.Node == l.s.cfg.Self {
 			own = si.ID
 		}
+		losses, err := l.s.cfg.State.losses(si.ID)
+		if err != nil {
+			errc <- err
+			break
+		}
 		l.mu.Lock()
 		l.sessions[si.ID] = ss
 		switch {
 		case si.Away != nil:
-			l.part(ss, si.Away.Leases, next).isAway(si.Away.Taken)
+			l.part(ss, si.Away.Leases, next).isAway(losses)
 		case si.ID == former.Session && si.ID != own:
 			l.part(ss, former.Leases, next)
 		default:
-			wg.Go(func() { errc <- l.takeSession(ss) })
+			wg.Go(func() { errc <- l.takeSession(ss, next) })
 		}
 		l.mu.Unlock()
 	}
@@ -67,17 +74,17 @@ func (l *leadership) takeover() error {
 	return l.announce(r)
 }
 
-// takeSession has one session name its leases, or ends it when it has been silent for too
+// takeSession has one session name its leases, or marks it away when it has been silent for too
 // long. Once it has begun, which takes as long as it has leases, it is renewed as any other.
-func (l *leadership) takeSession(ss *session) error {
+func (l *leadership) takeSession(ss *session, next ids.Inode) error {
 	req := TakeoverRequest{Caller: Caller{Group: l.s.cfg.Group, Session: ss.id, Term: l.term}, Limit: takeoverPage}
 	for l.ctx.Err() == nil {
 		l.mu.Lock()
 		left := l.patience(ss)
-		ss.ending = left <= 0
+		ss.away = left <= 0
 		l.mu.Unlock()
 		if left <= 0 {
-			return l.endSession(ss, "unresponsive when a new leader took over")
+			return l.dismissUnknown(ss, next)
 		}
 		switch answered, why := l.greet(ss, &req, left); {
 		case why != "":
@@ -88,6 +95,20 @@ func (l *leadership) takeSession(ss *session) error {
 		}
 	}
 	return context.Cause(l.ctx)
+}
+
+// dismissUnknown marks a session away that has not named its leases, so that it may hold any.
+func (l *leadership) dismissUnknown(ss *session, next ids.Inode) error {
+	if l.s.cfg.Patience() == 0 {
+		return l.endSession(ss, "unresponsive when a new leader took over")
+	}
+	if _, err := l.propose(l.ctx, &meta.Command{Away: &meta.Away{Session: ss.id, Leases: lease.Everywhere()}}); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.setAway(ss, lease.Everywhere(), next, losses{})
+	return nil
 }
 
 // patience is for how long a session is still waited for that has to name its leases. The
@@ -113,11 +134,44 @@ func (l *leadership) greet(ss *session, req *TakeoverRequest, limit time.Duratio
 		return true, refused.Error()
 	case r.Unknown:
 		return true, "its node does not recognize it"
+	case req.Away && !l.recallReaders(ctx, ss, r.Held):
+		return false, ""
 	case !l.reclaim(ss, &r):
 		return true, falseClaim
 	}
 	req.After = r.More
 	return true, ""
+}
+
+// recallReaders recalls the read leases that others have got on inodes whose write lease a returning session keeps.
+// It reports whether none is left.
+func (l *leadership) recallReaders(ctx context.Context, ss *session, held []Reclaimed) bool {
+	var inos []ids.Inode
+	l.mu.Lock()
+	a := l.apartOf(ss.id)
+	for _, h := range held {
+		if a != nil && ss.client == nil && a.losses[h.Ino] == meta.Seen {
+			inos = append(inos, h.Ino)
+		}
+	}
+	unknown := slices.ContainsFunc(l.apart, func(b *apart) bool { return !b.away })
+	l.mu.Unlock()
+	if len(inos) == 0 {
+		return true
+	}
+	select {
+	case <-l.ready:
+	default:
+		unknown = true
+	}
+	if unknown { // not all readers have named their leases yet
+		return false
+	}
+	e, err := l.ask(ctx, 0, Write, nil, func(now clock.Instant, ticket uint64) []lease.Effect {
+		return l.table.Claim(now, ticket, inos, 0, nil)
+	})
+	l.unclaim(e.Ticket) // apart.returning keeps new readers out
+	return err == nil
 }
 
 // reclaim puts what a session holds into the table. It cannot meet a conflict
@@ -150,5 +204,8 @@ func (l *leadership) reclaim(ss *session, r *TakeoverReply) bool {
 		l.table.NoteOpen(ss.id, ino)
 	}
 	ss.taken, ss.sent = r.More == 0, r.Sent
+	if ss.client == nil {
+		ss.refusal = r.Refusal
+	}
 	return true
 }

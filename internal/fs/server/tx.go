@@ -67,7 +67,7 @@ func (s *Server) txRecall(ctx context.Context, _ ids.Node, q *TxRecallRequest) (
 			return Empty{}, err
 		}
 	}
-	mode := Read
+	mode := lockMode
 	if q.All {
 		mode = Write
 	}

@@ -87,7 +87,7 @@ const (
 	// so that an older daemon would take harm, adds one. Version 2 had no sum, version
 	// 3 no operations on access lists, access times and volumes in the logs; version 4 is
 	// that of the first release. docs/internals/formats.md has the list.
-	Version  = 6
+	Version  = 7
 	sumBlank = "--------"
 	sumKey   = `"sum": "`
 )
