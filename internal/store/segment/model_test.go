@@ -148,10 +148,16 @@ func (m *model) check() {
 	for _, e := range s.index {
 		live[e.segment] += e.span()
 	}
+	var sum Stats
 	for num, u := range s.usage {
+		sum.Disk += u.size
+		sum.Live += u.live
 		if u.live != live[num] {
 			m.t.Fatalf("%s: %d bytes live in segment %d, counted %d", m.step, live[num], num, u.live)
 		}
+	}
+	if st := s.Stats(); st.Disk != sum.Disk || st.Live != sum.Live {
+		m.t.Fatalf("%s: the totals are %+v, but the segments have %d bytes, %d of them live", m.step, st, sum.Disk, sum.Live)
 	}
 	if s.last < m.last {
 		m.t.Fatalf("%s: the newest segment is %d, it was %d", m.step, s.last, m.last)

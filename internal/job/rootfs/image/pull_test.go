@@ -115,7 +115,7 @@ func pullTags(p puller) {
 	p.report = func(now Progress) { last = now }
 	dir := must(p.pull(p.Context(), p.reg.Host+"/app:1", "amd64"))
 	c := must(jobapi.ReadImageConfig(bytes.NewReader(must(os.ReadFile(dir + jobapi.ImageConfigSuffix)))))
-	if got := fmt.Sprint(names(dir), c.User.UID, c.User.GID, c.Home); got != "[data etc new work] 33 34/srv" {
+	if got := fmt.Sprint(names(dir), c.User.UID, c.User.GID, c.Home, c.Volumes); got != "[data etc new work] 33 34/srv[/data]" {
 		p.Errorf("the image: %s", got)
 	}
 	if size := int64(len(baseLayer) + len(topLayer)); last != (Progress{2, 2, size, size, true}) {
