@@ -61,19 +61,29 @@ func (c *cluster) cases(node, dir string) (map[string]string, []byte) {
 	return verdicts, out
 }
 
-// TestPosix runs all of posixtest on three nodes, and on ext4 beside them: each case
-// ends here as it ends there, or passes where ext4 has not what it takes.
+// failsOnLinux is the one case that no Linux file system passes: it expects a process's
+// POSIX locks to conflict with each other.
+const failsOnLinux = "FcntlFlockLocksFile"
+
+// TestPosix runs all of posixtest on three nodes. A case may be skipped only if ext4 skips it too.
 func TestPosix(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Files)
 	t.Parallel()
 	c := up(t, 3)
 	local, _ := c.cases("n2", c.plain("n2"))
 	shared, out := c.cases("n2", "/unum/posix")
+	if got := local[failsOnLinux]; got != "FAIL" {
+		t.Errorf("%s on ext4: %q, want FAIL", failsOnLinux, got)
+	}
 	for name, verdict := range shared {
-		if verdict != local[name] && !(verdict == "PASS" && local[name] == "SKIP") {
-			t.Errorf("%s: %s, on ext4 %s:\n%s", name, verdict, local[name], out)
-		} else if verdict != "PASS" {
-			t.Logf("%s: %s, as on ext4", name, verdict)
+		want := "PASS"
+		if name == failsOnLinux {
+			want = "FAIL"
+		}
+		if verdict == "SKIP" && local[name] == "SKIP" {
+			t.Logf("%s is skipped, as on ext4", name)
+		} else if verdict != want {
+			t.Errorf("%s: %s, want %s; on ext4 %s:\n%s", name, verdict, want, local[name], out)
 		}
 	}
 }

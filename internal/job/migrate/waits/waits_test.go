@@ -308,10 +308,14 @@ func TestTimeBeforeTheFreezeCounts(t *testing.T) {
 
 	const slept = time.Second
 	time.Sleep(slept)
-	clock := schedulerClock(all)
-	if clock == 0 {
-		t.Skip("this kernel has no /proc/PID/sched, or the machine is too busy")
+	if _, err := os.Stat("/proc/self/sched"); err != nil {
+		testenv.Missing(t, "needs a kernel with /proc/PID/sched")
 	}
+	var clock time.Duration
+	testenv.Await(t, "the scheduler's clock shows the sleep", func() bool {
+		clock = schedulerClock(all) // 0 if a CPU is too busy
+		return slices.ContainsFunc(s.threads, func(tid int) bool { return ran[tid] > 0 && clock-ran[tid] >= slept/2 })
+	})
 	s.freeze(criu.Dumped, func(_ *criu.Images, waits []Wait) {
 		n := 0
 		for _, w := range waits {
