@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"syscall"
 	"testing"
 
@@ -336,23 +334,9 @@ func places(n int64, some int, rng *rand.Rand) (out []int64) {
 	return out
 }
 
-// seedOf returns a seed, or the one of UNUM_SEED, and prints it.
-func seedOf(t *testing.T) uint64 {
-	seed := rand.Uint64N(1 << 32)
-	if s := os.Getenv("UNUM_SEED"); s != "" {
-		n, err := strconv.ParseUint(s, 10, 64)
-		if err != nil {
-			t.Fatal(err)
-		}
-		seed = n
-	}
-	t.Logf("UNUM_SEED=%d", seed)
-	return seed
-}
-
 // cuts plays each story with a fault at each of its places.
 func cuts(t *testing.T, some int, fault func(s *story, k int64) disk.Fault) {
-	seed := seedOf(t)
+	seed := testenv.Seed(t)
 	if testing.Short() {
 		some = 2
 	}
@@ -421,7 +405,7 @@ func TestFailInEachStory(t *testing.T) {
 // TestPlantedFaultsAreCut shows that the stories find what they are for: a host
 // with a fault planted breaks a promise when its power fails.
 func TestPlantedFaultsAreCut(t *testing.T) {
-	seed := seedOf(t)
+	seed := testenv.Seed(t)
 	for _, c := range []struct {
 		name  string
 		fault Fault

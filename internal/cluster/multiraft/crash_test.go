@@ -257,8 +257,7 @@ func TestDiskFullAtEveryWrite(t *testing.T) {
 // Nodes lose power at random writes under load and come back: everything
 // acknowledged stays, each number was given once, all replicas are equal.
 func TestCrashUnderLoad(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
+	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	n := newNetwork()
 	nodes := make([]*node, 3)
@@ -276,6 +275,7 @@ func TestCrashUnderLoad(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(testCtx(t))
 	var acked sync.Map
+	var anyAcked atomic.Bool
 	var wg sync.WaitGroup
 	for k := range 6 {
 		wg.Add(1)
@@ -295,6 +295,7 @@ func TestCrashUnderLoad(t *testing.T) {
 					if old, twice := acked.LoadOrStore(v, cmd); twice {
 						t.Errorf("number %d for %.20q and %.20q", v, cmd, old)
 					}
+					anyAcked.Store(true)
 				case errs.Has(err, errs.NotLeader), errs.Has(err, errs.Unavailable):
 					wctx, cancel := context.WithTimeout(ctx, testPause)
 					_ = g.wait(wctx, "wait", func(st Status) bool { return st.Role == Leader })
@@ -303,11 +304,17 @@ func TestCrashUnderLoad(t *testing.T) {
 			}
 		}()
 	}
-	crashes := 8
-	if testenv.Runs(testenv.Torture) {
-		crashes = 60
+	crashes := testenv.Pick(8, 8, 60)
+	reopen := func(h *Host) { // the crash may have preceded or interrupted the bootstrap
+		if err := h.Bootstrap(tg, []ids.Node{1, 2, 3}); err != nil && !errs.Has(err, errs.Exists) {
+			t.Fatal(err)
+		}
+		open(t, h)
 	}
-	for range crashes {
+	for crashes > 0 {
+		if anyAcked.Load() { // earlier crashes have nothing to lose
+			crashes--
+		}
 		// Whoever reaches its write first crashes.
 		var i int
 		select {
@@ -322,16 +329,7 @@ func TestCrashUnderLoad(t *testing.T) {
 		}
 		n.remove(ids.Node(i + 1))
 		nodes[i].stop()
-		begin(i, crashers[i].clone, func(h *Host) {
-			if len(h.Groups()) == 0 { // it crashed before it had anything
-				bootstrap(t, h, 1, 2, 3)
-				return
-			}
-			if err := h.Bootstrap(tg, []ids.Node{1, 2, 3}); err != nil && !errs.Has(err, errs.Exists) {
-				t.Fatal(err)
-			}
-			open(t, h)
-		})
+		begin(i, crashers[i].clone, reopen)
 	}
 	for _, c := range crashers { // no more crashes
 		if c.n.Swap(1<<40) >= c.k {
@@ -344,7 +342,7 @@ func TestCrashUnderLoad(t *testing.T) {
 		if c.done() {
 			n.remove(ids.Node(i + 1))
 			nodes[i].stop()
-			nodes[i] = start(t, n, ids.Node(i+1), c.clone, func(h *Host) { open(t, h) })
+			nodes[i] = start(t, n, ids.Node(i+1), c.clone, reopen)
 		}
 	}
 	same(t, nodes)

@@ -197,8 +197,7 @@ func TestBareSnapshotsAreForWitnesses(t *testing.T) {
 // Any one of two nodes and a witness dies, again and again, at random moments
 // under load: writes go on, and nothing acknowledged is missing.
 func TestAnyOneOfThreeDies(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
+	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	n, nodes := withWitness(t, nil)
 	var mu sync.Mutex // of nodes and last
