@@ -26,7 +26,7 @@ func upSized(t *testing.T, nodes int, size string) *cluster {
 			t.Errorf("lab down: %d %s", code, errOut)
 		}
 	})
-	if _, errOut, code := c.unum(90*time.Second, "lab", "up", "--name", c.name, "--nodes", strconv.Itoa(nodes), "--disk-size", size); code != 0 {
+	if _, errOut, code := c.unum(90*time.Second, "lab", "up", "--name", c.name, "--nodes", strconv.Itoa(nodes), "--private-tmp", "--disk-size", size); code != 0 {
 		t.Fatalf("lab up: %d %s", code, errOut)
 	}
 	return c

@@ -287,8 +287,10 @@ func badDirectory(t *testing.T, c *cluster) {
 	if strings.TrimSpace(r.out) != "32 0" {
 		t.Errorf("a directory, a program, a TMPDIR of one node: %v", r)
 	}
-	if left, _ := exec.Command("sh", "-c", "ls -d /tmp/unum-gone*").Output(); len(left) > 0 {
-		t.Errorf("left: %s", left)
+	for _, n := range three {
+		if left := c.must(n, "find /tmp -maxdepth 1 -name 'unum-gone*'"); left != "" {
+			t.Errorf("left on %s: %s", n, left)
+		}
 	}
 }
 

@@ -12,9 +12,7 @@ import (
 func balanceLab(t *testing.T) *cluster {
 	t.Helper()
 	testenv.CRIU(t, criu.Find)
-	c := queueLab(t)
-	moves{c}.ownTemp(three...)
-	return c
+	return queueLab(t)
 }
 
 func (c *cluster) wantWhy(job string, words ...string) {

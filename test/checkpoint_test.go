@@ -122,7 +122,6 @@ func restoresOnLaterNode(c moves) {
 	c.goesOn("/unum/saved/one", 1)
 	c.kill(job)
 	c.lab("add")
-	c.ownTemp("n4")
 	job = c.restore("--on n4 /unum/saved/one")
 	c.refuses("flock -n /unum/later/lock true", 1, "")
 	c.must("n4", "UNUM lost list | grep -q 'after its checkpoint'")

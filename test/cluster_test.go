@@ -76,7 +76,7 @@ func upBinary(t *testing.T, bin string, env []string, nodes int, flags ...string
 			t.Errorf("lab down: %d %s", code, errOut)
 		}
 	})
-	args := append([]string{"lab", "up", "--name", c.name, "--nodes", strconv.Itoa(nodes), "--disk-size", "2G"}, flags...)
+	args := append([]string{"lab", "up", "--name", c.name, "--nodes", strconv.Itoa(nodes), "--disk-size", "2G", "--private-tmp"}, flags...)
 	if _, errOut, code := c.unumWith(env, 90*time.Second, args...); code != 0 {
 		t.Fatalf("lab up: %d %s", code, errOut)
 	}
@@ -158,6 +158,8 @@ func TestThreeNodesAreOneComputer(t *testing.T) {
 	if got := c.must("n2", "cat /unum/d/f"); got != "one\n" {
 		t.Fatalf("n2 reads %q", got)
 	}
+	c.must("n1", "touch /tmp/"+c.name)
+	c.must("n2", "test ! -e /tmp/"+c.name) // the lab's --private-tmp
 	// Rewritten in place and by rename, read at once elsewhere: never stale.
 	for i := range 20 {
 		want := fmt.Sprintf("round %d\n", i)

@@ -20,8 +20,6 @@ func TestDrainAndBalance(t *testing.T) {
 	testenv.CRIU(t, criu.Find)
 	const slow = time.Minute
 	c := up(t, 3)
-	// A job takes along what its user has lately written to /tmp, which the nodes share with all tests.
-	moves{c}.ownTemp(three...)
 	c.must("n1", `mkdir -m 777 /unum/d && cd /unum/d && echo 'i=0; : > ready-$1
 		until [ -e stop ]; do echo $i; echo $i >> file-$1; i=$((i+1)); sleep 0.1; done; echo end $i' > count`)
 	begin := func(script string) (*exec.Cmd, *lines) {
@@ -105,7 +103,6 @@ func TestDrainAndBalance(t *testing.T) {
 
 	c.lab("kill", "n2")
 	c.lab("start", "n2")
-	moves{c}.ownTemp("n2")
 	if got := drained("n2"); got != "n2" {
 		t.Errorf("drained after the start: %q", got)
 	}

@@ -397,11 +397,7 @@ func TestFiveNodesDieAndReturn(t *testing.T) {
 	if testenv.Runs(testenv.Torture) {
 		sizes, rounds = []int{5, 7}, 20
 	}
-	seed := rand.Uint64()
-	if s, err := strconv.ParseUint(os.Getenv("UNUM_SEED"), 10, 64); err == nil {
-		seed = s
-	}
-	t.Logf("UNUM_SEED=%d", seed)
+	seed := testenv.Seed(t)
 	for _, size := range sizes {
 		t.Run(fmt.Sprint(size), func(t *testing.T) { dieAndReturn(t, size, rounds, rand.New(rand.NewPCG(seed, uint64(size)))) })
 	}

@@ -15,7 +15,6 @@ import (
 func TestGoInstall(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	needRoot(t)
-	t.Parallel()
 	dir, err := os.MkdirTemp("/var/tmp", "unum-install-")
 	if err != nil {
 		t.Fatal(err)
@@ -26,6 +25,7 @@ func TestGoInstall(t *testing.T) {
 	if out, err := exec.Command("go", "build", "-tags=grpcnotrace", "-o", bin, "../cmd/unum").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
+	t.Parallel() // only now, so that no cluster runs beside the compiler
 	c := upBinary(t, bin, nil, 2)
 	c.must("n1", "echo shared > /unum/f")
 	if got := c.must("n2", "cat /unum/f"); got != "shared\n" {

@@ -48,7 +48,6 @@ func upLAN(t *testing.T) lanLab {
 	c.must("n1", "UNUM record put settings/net-pool "+c.host(220)+"-"+c.host(221))
 	testenv.Self(t, c.program())
 	t.Cleanup(func() { os.Remove(c.program()) })
-	c.ownTemp(three...)
 	return c
 }
 

@@ -103,7 +103,7 @@ func TestJobsUnderFaults(t *testing.T) {
 	if testenv.Runs(testenv.Torture) {
 		rounds = 100
 	}
-	rng := rand.New(rand.NewPCG(seed(t), 0))
+	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
 	c := up(t, 3)
 	var told, again []time.Duration
 	for round := range rounds {

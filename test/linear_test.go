@@ -252,7 +252,7 @@ func TestLinearizableInPeace(t *testing.T) {
 func linearizable(t *testing.T, faults []recFault) {
 	t.Helper()
 	run := linRun(t)
-	n := seed(t)
+	n := testenv.Seed(t)
 	c, client := upWithClient(t, 3)
 	c.must("n1", "mkdir -m 777 /unum/linear && sync /unum/linear")
 	s := newStorm(t, c, []string{"n1", "n2", "n3", client}, n, run.longest, c.linear)
@@ -339,15 +339,15 @@ func TestLinearCheckSeesIncoherence(t *testing.T) {
 // a product whose leader leaves a recall out, without any fault of the world.
 func TestLinearCheckSeesAMissingRecall(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
-	t.Parallel()
 	needRoot(t)
 	core := filepath.Join(t.TempDir(), "unum-core")
 	if out, err := exec.Command("go", "build", "-tags", "grpcnotrace,plant", "-ldflags", "-s -w", "-o", core, "../cmd/unum-core").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+	t.Parallel() // only now, so that no cluster runs beside the compiler
 	nodes := []string{"n1", "n2", "n3"}
 	c := upWith(t, []string{"UNUM_CORE=" + core}, len(nodes))
-	s := newStorm(t, c, nodes, seed(t), 0, c.linear)
+	s := newStorm(t, c, nodes, testenv.Seed(t), 0, c.linear)
 	time.Sleep(5 * time.Second) // the length of the run
 	h := s.files()
 	illegal, unknown := h.check()

@@ -31,7 +31,6 @@ func TestMovesBetweenDeviceNumbers(t *testing.T) {
 	t.Parallel()
 	testenv.CRIU(t, criu.Find)
 	c := moves{up(t, 2)}
-	c.ownTemp("n1", "n2")
 	c.must("n1", "cat > /unum/uses.py <<'END'\n"+usesFile+"END")
 	jobs := map[string]string{"flock": c.begin("flock", "RUN flock x sh -c 'touch ready; until [ -e stop ]; do sleep 0.1; done'")}
 	for _, how := range []string{"idle", "shared", "private"} {

@@ -136,7 +136,6 @@ func (c moves) strike(f moveFault, hog bool) (mend func()) {
 		c.lab("kill", f.node)
 		end = func() {
 			c.lab("start", f.node)
-			c.ownTemp(f.node)
 		}
 	case "memory":
 		end = c.squeeze(hog)

@@ -25,7 +25,6 @@ func TestOrphansAndTerminalsMove(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.must("n1", "cp -r "+src+" /unum/bin")
-	c.ownTemp("n1", "n2")
 	const user = "exec 9<UNUM; setpriv --reuid 1234 --regid 1234 --clear-groups /proc/self/fd/9 run --detach --on n2 "
 	for _, p := range []struct {
 		name, command, want string

@@ -25,7 +25,6 @@ func TestProcessState(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.must("n1", "cp -r "+src+" /unum/bin && cd /unum/bin && for c in *.c; do gcc -w -pthread -o ${c%.c} $c || exit; done")
-	c.ownTemp("n1", "n2")
 	for name, f := range map[string]func(moves){"carried": stateIsCarried, "lost": stateIsLost, "refused": stateIsRefused,
 		"programs": programsKeepState, "keys": privateKeysAreRefused, "terminal": lostTerminalIsARisk, "copies": copiesAreNamed, "watched": psOpensNothing} {
 		t.Run(name, func(t *testing.T) { f(c.within(t)) })

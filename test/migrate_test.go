@@ -44,19 +44,7 @@ func upForMoves(t *testing.T) moves {
 		t.Fatal(err)
 	}
 	c.must("n1", "cp "+self+" /unum/bin/worker")
-	c.ownTemp(three...)
 	return c
-}
-
-// ownTemp gives nodes a /tmp of their own, as machines have. If the program is there, it stays.
-func (c moves) ownTemp(nodes ...string) {
-	keep := ""
-	if below, is := strings.CutPrefix(filepath.Dir(c.bin), "/tmp/"); is {
-		keep = fmt.Sprintf(" && mkdir -p /tmp/%s && mount --bind /run/tmp/%[1]s /tmp/%[1]s", below)
-	}
-	for _, n := range nodes {
-		c.must(n, "mkdir /run/tmp && mount --bind /tmp /run/tmp && mount -t tmpfs tmp /tmp"+keep)
-	}
 }
 
 // within is the lab for a subtest.

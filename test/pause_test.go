@@ -251,9 +251,8 @@ func TestClusterPauses(t *testing.T) {
 	t.Parallel()
 	pauses := []time.Duration{7 * time.Second, 1500 * time.Millisecond}
 	if testenv.Runs(testenv.Torture) {
-		seed := time.Now().UnixNano()
-		t.Logf("seed %d", seed)
-		r := rand.New(rand.NewPCG(uint64(seed), 0))
+		seed := testenv.Seed(t)
+		r := rand.New(rand.NewPCG(seed, 0))
 		for pauses = nil; len(pauses) < 100; {
 			pauses = append(pauses, time.Second+time.Duration(r.Int64N(int64(59*time.Second))))
 		}

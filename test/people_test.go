@@ -288,13 +288,12 @@ func peopleMove(m moves) {
 	c.gets("n1", "stat -c %U people/last; cat people/last", "ana mine")
 }
 
-// TestUpgradeKeepsOwners has a cluster of the release before whose machines differ, and upgrades the oldest last.
+// TestUpgradeKeepsOwners has a cluster of the first release whose machines differ, and upgrades the oldest last.
 func TestUpgradeKeepsOwners(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
-	needRoot(t)
-	dir, now := t.TempDir(), builtBinary(t)
-	onMachine(t, `git -C .. archive --prefix=old/ "$1" | tar -x -C "$2"; make -C "$2/old" build; chmod 755 "$2" "$2/.."`, released, dir)
-	c := folk{&cluster{t, filepath.Join(dir, "old/bin/unum"), fmt.Sprintf("p%d", os.Getpid())}}
+	old, now := release(t, firstRelease), builtBinary(t)
+	t.Parallel()
+	c := folk{&cluster{t, old, fmt.Sprintf("p%d", os.Getpid())}}
 	t.Cleanup(func() { c.lab("down") })
 	c.lab("up", "--nodes", "3")
 	c.account("n1", "ana", 41001)

@@ -214,11 +214,7 @@ func TestPowerLosses(t *testing.T) {
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {
 		rounds = n
 	}
-	seed := rand.Uint64()
-	if s, err := strconv.ParseUint(os.Getenv("UNUM_SEED"), 10, 64); err == nil {
-		seed = s
-	}
-	t.Logf("UNUM_SEED=%d", seed)
+	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	size := "2G"
 	if long { // in most rounds there is no time to give anything back

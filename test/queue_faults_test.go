@@ -10,16 +10,11 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-func longQueueLab(t *testing.T) *cluster {
-	t.Helper()
-	return queueLab(t)
-}
-
 // TestQueueUnderFaults runs 2,000 tasks in four dependent arrays while a node loses power every 20 s. Each run of a task
 // appends two lines to one file, which orders them.
 func TestQueueUnderFaults(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Queue)
-	c := longQueueLab(t)
+	c := queueLab(t)
 	const arrays, tasks = 4, 500
 	last := c.q("n1", fmt.Sprintf(`cat > task <<'END'
 #!/bin/sh
@@ -79,7 +74,7 @@ END
 // TestQueuePromises checks the promises of fairness and of deadlines beside 5,000 long jobs.
 func TestQueuePromises(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Queue)
-	c := longQueueLab(t)
+	c := queueLab(t)
 	flood := func(uid int) string {
 		return c.q("n1", asUser(uid)+`unum submit --array 1-5000 sh -c 'echo $UNUM_ARRAY $UNUM_TASK >> started; exec sleep 3600'`)
 	}
@@ -120,7 +115,7 @@ func TestQueuePromises(t *testing.T) {
 
 func TestQueueFaults(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Queue)
-	c := longQueueLab(t)
+	c := queueLab(t)
 	t.Run("clock jumps near a deadline", func(t *testing.T) {
 		c := c.in(t)
 		leader := c.stateLeader("n1")

@@ -12,7 +12,7 @@ import (
 // TestJobScripts runs job scripts as people write them for Slurm and PBS.
 func TestJobScripts(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Queue)
-	c := longQueueLab(t)
+	c := queueLab(t)
 	dir, _ := filepath.Abs("../internal/cli/submit/testdata")
 	c.q("n1", "cp "+dir+"/*.sh .")
 	run := func(script string) string {
@@ -49,7 +49,7 @@ func TestJobScripts(t *testing.T) {
 // TestSubmissionRunsOnce withholds the daemon's answer until sbatch times out and repeats its request.
 func TestSubmissionRunsOnce(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Queue)
-	c := longQueueLab(t)
+	c := queueLab(t)
 	proxy, _ := filepath.Abs("testdata/lose_answer.py")
 	out := c.q("n2", "python3 "+proxy+" sbatch --parsable --wait -J lose-this-answer --wrap 'echo $SLURM_JOB_ID >> runs'")
 	id, attempts, _ := strings.Cut(out, "\n")
@@ -62,7 +62,7 @@ func TestSubmissionRunsOnce(t *testing.T) {
 // TestSlurmCommands uses the forms that workflow tools use, on jobs in each state.
 func TestSlurmCommands(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Queue)
-	c := longQueueLab(t)
+	c := queueLab(t)
 	id := c.q("n1", `printf '#!/bin/sh\ntrap "echo USR1" USR1\necho run ${SLURM_RESTART_COUNT:-0} $A $PWD\nwhile :; do sleep 1; done\n' |
 		sbatch --parsable -J fit --array=0-4%2 --comment c --wckey k --export=ALL,A=a --open-mode=append -D /unum -o q/fit-%a`)
 	for _, step := range []struct{ script, want string }{
@@ -97,7 +97,7 @@ const driversEnv = "/opt/unum-drivers"
 // TestSlurmDrivers runs workflow tools and Open MPI as they would run on Slurm.
 func TestSlurmDrivers(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Queue)
-	c := longQueueLab(t)
+	c := queueLab(t)
 	dir, _ := filepath.Abs("testdata/drivers")
 	c.q("n1", "cp "+dir+"/* .")
 	t.Run("Open MPI", func(t *testing.T) {

@@ -3,9 +3,7 @@ package test
 import (
 	"encoding/json"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -22,20 +20,6 @@ type recRun struct {
 	longest time.Duration // pause
 }
 
-// seed is the seed of a test's choices; UNUM_SEED sets it.
-func seed(t *testing.T) uint64 {
-	t.Helper()
-	n := uint64(time.Now().UnixNano()) % 1e9
-	if s := os.Getenv("UNUM_SEED"); s != "" {
-		var err error
-		if n, err = strconv.ParseUint(s, 10, 64); err != nil {
-			t.Fatal(err)
-		}
-	}
-	t.Logf("seed %d; again with UNUM_SEED=%d", n, n)
-	return n
-}
-
 // TestRecordLinearizable records what clients on five nodes see of a few keys of
 // the record while nodes lose power, are cut off, hear nobody or are not heard,
 // are stopped, and lose their daemons: it is what one copy would have given, and
@@ -48,7 +32,7 @@ func TestRecordLinearizable(t *testing.T) {
 	} else {
 		t.Parallel()
 	}
-	n := seed(t)
+	n := testenv.Seed(t)
 	nodes := []string{"n1", "n2", "n3", "n4", "n5"}
 	c := up(t, len(nodes))
 	recStaleIsSeen(t, c, nodes)

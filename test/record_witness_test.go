@@ -104,7 +104,7 @@ func TestTwoAndAWitness(t *testing.T) {
 	} else {
 		t.Parallel()
 	}
-	rng := rand.New(rand.NewPCG(seed(t), 6))
+	rng := rand.New(rand.NewPCG(testenv.Seed(t), 6))
 	c := up(t, 2, "--witness")
 	nodes, storing := []string{"n1", "n2", "n3"}, []string{"n1", "n2"}
 	rec := newRecorder(t)

@@ -10,14 +10,10 @@ import (
 	"github.com/unum-os/unum/internal/job/view"
 )
 
-func tortureServiceLab(t *testing.T) *cluster {
-	return serviceLab(t)
-}
-
 // TestSingleReplicaNeverRunsTwice ends a replica in every way that a user can.
 func TestSingleReplicaNeverRunsTwice(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Services)
-	c := tortureServiceLab(t)
+	c := serviceLab(t)
 	const create = "unum service create single -- sh single.sh"
 	c.q("n1", create)
 	runs := 1
@@ -47,7 +43,7 @@ func TestSingleReplicaNeverRunsTwice(t *testing.T) {
 
 func TestServiceMaintenance(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Services)
-	c := tortureServiceLab(t)
+	c := serviceLab(t)
 	c.q("n1", "unum service create web --replicas 3 --port 8080:80 -e V=one"+webReplica)
 	web := c.awaitSpread("n1", "web", 3, "")
 	c.qFails("n1", fmt.Sprint("unum why ", web.Replicas[2].Job), 0, "more replicas of the service")
@@ -74,7 +70,7 @@ func TestServiceMaintenance(t *testing.T) {
 
 func TestServiceFailures(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Services)
-	c := tortureServiceLab(t)
+	c := serviceLab(t)
 	c.step("crash loop", func(c *cluster) {
 		c.qFails("n1", "unum service create loop -- sh -c 'echo broken >&2; exit 7'", 1, "exited with code 7", "| broken", "keeps trying")
 		c.awaitService("n2", "loop", "pausing", func(s view.ServiceJSON) bool {

@@ -73,7 +73,6 @@ func (c *cluster) sessionClient(laptop string) {
 func (c *cluster) sessionJobs() {
 	c.soft("n1", "UNUM submit --wait --on n2 --out job.out sh -c 'echo out; echo err >&2' >/dev/null; cat job.out", "out err")
 	testenv.CRIU(c.t, criu.Find)
-	moves{c}.ownTemp("n1", "n2", "n3")
 	id := strings.TrimSpace(c.must("n1", inSoft+`echo 0 >count; UNUM run --detach --on n1 sh -c '`+inSoft+
 		`exec 3<count; mkdir holds; await close; exec 3<&-; mkdir closed; await go; echo 1 >>count'`))
 	for _, verb := range []string{"migrate " + id + " n2", "checkpoint " + id + " /unum/saved"} {

@@ -71,7 +71,7 @@ func suitePostgres(t *testing.T, c *cluster) {
 		}
 		// pgbench writes a line for each transaction that was acknowledged, to a disk of
 		// the machine: the node may die.
-		log := fmt.Sprintf("/tmp/%s-%d", c.name, i)
+		log := fmt.Sprintf("/var/tmp/%s-%d", c.name, i)
 		pg(n, fmt.Sprintf("(pgbench -n -c 4 -T 100 -l --log-prefix=%s >/dev/null 2>&1 &) ; %s", log, stop))
 		if power {
 			c.lab("kill", n)

@@ -13,10 +13,8 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/migrate/criu"
 )
-
-// released is the commit of the release before.
-const released = "091ccdd"
 
 // tell prints all of a tree as programs see it, a line each.
 const tell = `
@@ -44,16 +42,16 @@ while time.time() < end:
 print(n, round(worst, 1))
 `
 
-// TestUpgrade has a cluster of the release before, with files of all kinds, volumes and
+// TestUpgrade has a cluster of the first release, with files of all kinds, volumes and
 // jobs, and replaces its daemons by this version one after the other, while programs write.
 // The majority moves over: nothing is lost and nothing differs, and the disks shrink. Of one file only the
 // last node of the old release has a good copy: it cannot be read until that node follows, and is whole then.
 func TestUpgrade(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
-	testenv.Root(t, "a lab")
+	old, lab := release(t, firstRelease), fmt.Sprintf("u%d", os.Getpid())
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
 	defer cancel()
-	dir := t.TempDir()
 	run := func(name string, arg ...string) string {
 		t.Helper()
 		c := exec.CommandContext(ctx, name, arg...)
@@ -65,8 +63,6 @@ func TestUpgrade(t *testing.T) {
 		}
 		return strings.TrimSpace(string(out))
 	}
-	run("sh", "-c", fmt.Sprintf("git -C .. archive --prefix=old/ %s | tar -x -C %s && make -C %s/old build", released, dir, dir))
-	old, lab := filepath.Join(dir, "old/bin/unum"), fmt.Sprintf("u%d", os.Getpid())
 	now, err := filepath.Abs("../bin/unum")
 	if err != nil {
 		t.Fatal(err)
@@ -140,9 +136,6 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
-// secondRelease is the commit of the release with data directory format 5.
-const secondRelease = "0502f17"
-
 // submit starts detached jobs and puts keys until its standard input ends, and prints those that
 // were acknowledged. Its argument names the node.
 const submit = `
@@ -161,24 +154,31 @@ done`
 const remembers = `n=$(od -An -N8 -tx8 /dev/urandom); exec 3>>remembered; echo $n >&3; touch ready
 until [ -e resume ]; do sleep 0.2; done; echo $n >&3; exit 9`
 
-// TestUpgradeUnderLoad upgrades a cluster of the second release node by node, while every node
-// appends to a file, starts jobs and puts keys. Nothing that was acknowledged is lost, and a checkpoint
-// of that release can be restored. The release is built from the history, unless UNUM_RELEASE names its binary.
+func TestUpgradeFromLatestRelease(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Upgrade)
+	upgradeUnderLoad(t, latestRelease)
+}
+
 func TestUpgradeUnderLoad(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
-	testenv.Root(t, "a lab")
-	now, old := builtBinary(t), os.Getenv("UNUM_RELEASE")
-	if old == "" {
-		dir := t.TempDir()
-		if out, err := exec.Command("sh", "-ec", `git -C .. archive --prefix=old/ "$0" | tar -x -C "$1"; make -C "$1/old" build`, secondRelease, dir).CombinedOutput(); err != nil {
-			t.Fatalf("build %s: %v\n%s", secondRelease, err, out)
-		}
-		old = filepath.Join(dir, "old/bin/unum")
-	}
-	c := &cluster{t: t, bin: old, name: fmt.Sprintf("v%d", os.Getpid())}
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
+	upgradeUnderLoad(t, secondRelease)
+}
+
+// upgradeUnderLoad upgrades a cluster of a release node by node, while every node appends to a file, starts
+// jobs and puts keys. Nothing that was acknowledged is lost, and a checkpoint of that release can be restored.
+func upgradeUnderLoad(t *testing.T, commit string) {
+	testenv.CRIU(t, criu.Find)
+	now, old := builtBinary(t), release(t, commit)
+	t.Parallel()
+	c := &cluster{t: t, bin: old, name: fmt.Sprintf("v%d-%s", os.Getpid(), commit)}
 	t.Cleanup(func() { c.lab("down") })
 	c.lab("up", "--nodes", "3")
 	nodes := []string{"n3", "n2", "n1"}
+	// The releases' labs lack --private-tmp, and a checkpoint includes its user's recent files in /tmp.
+	for _, n := range nodes {
+		c.must(n, "cp "+now+" /run/unum-new && mount -t tmpfs tmp /tmp")
+	}
+	now = "/run/unum-new"
 	c.must("n1", `cd /unum && mkdir d && UNUM volume create vol && cd d && for i in $(seq 50); do echo file $i > f$i; done && ln f1 hard && ln -s f2 soft &&
 		setfacl -m u:12:r f3 && head -c 5000000 /dev/urandom > big && cp -a . ../vol/d && sync && UNUM volume snapshot vol s && rm ../vol/d/big && sync`)
 	state := func(node string) string {

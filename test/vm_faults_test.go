@@ -10,7 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-func upForVMTorture(t *testing.T) moves {
+func upForVMs(t *testing.T) moves {
 	needRoot(t)
 	needQEMU(t)
 	return moves{up(t, 3)}
@@ -36,7 +36,7 @@ func mayReboot(f moveFault, step string) bool {
 // never have had two writers, and the guest may boot again only if its owner has failed.
 func TestVirtualMachineFaults(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.VM)
-	lab := upForVMTorture(t)
+	lab := upForVMs(t)
 	lab.tinyGuest("box")
 	for _, step := range vmMoveSteps {
 		for _, what := range []string{"qemu", "daemon", "cut", "power"} {
@@ -73,7 +73,7 @@ func (c moves) vmFault(f moveFault, step, holder string) {
 // its host loses power, and it must boot elsewhere with all that it had synced.
 func TestLinuxGuest(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.VM)
-	c := upForVMTorture(t)
+	c := upForVMs(t)
 	if _, err := os.Stat("/opt/unum-guest/boot"); err != nil {
 		testenv.Missing(t, "needs the guest's kernel: scripts/deps torture")
 	}

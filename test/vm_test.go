@@ -94,7 +94,7 @@ func TestVirtualMachine(t *testing.T) {
 // TestVirtualMachineEnds has the slower ways in which a guest stops or leaves its node.
 func TestVirtualMachineEnds(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.VM)
-	c := upForVMTorture(t)
+	c := upForVMs(t)
 	g := c.guestDisk("tiny", "box")
 	c.must("n1", "UNUM vm create box --disk /unum/box.img --mem 64M --grace 2s")
 	key := func(letter string) {
@@ -136,7 +136,7 @@ func TestVirtualMachineEnds(t *testing.T) {
 // TestVirtualMachineRivals creates one name twice at once, and then types into a guest whose node is lost.
 func TestVirtualMachineRivals(t *testing.T) {
 	testenv.Declare(t, testenv.Torture, testenv.VM)
-	c := upForVMTorture(t)
+	c := upForVMs(t)
 	g := c.guestDisk("tiny", "box")
 	own := strings.Fields(c.must("n1", "getent hosts n1"))[0]
 	subnet := own[:strings.LastIndex(own, ".")]

@@ -5,6 +5,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -12,9 +14,18 @@ import (
 // UNUM_TEST_WORKER set: tests that act inside a node, where the lab's /unum is.
 var workers = map[string]func(args []string) int{}
 
+// sharedTmp is the temporary directory that the host and all nodes share.
+const sharedTmp = "/var/tmp"
+
 func TestMain(m *testing.M) {
 	if w := workers[os.Getenv("UNUM_TEST_WORKER")]; w != nil {
 		os.Exit(w(os.Args[1:]))
+	}
+	// Nodes have a private /tmp, but must see this binary and the tests' temporary directories.
+	os.Setenv("GOTMPDIR", sharedTmp)
+	if self, _ := os.Executable(); strings.HasPrefix(self, "/tmp/") {
+		const runCopy = `dir=$(mktemp -dp "$GOTMPDIR"); trap 'rm -r "$dir"' EXIT; cp "$0" "$dir"; "$dir/${0##*/}" "$@"`
+		panic(syscall.Exec("/bin/sh", append([]string{"sh", "-ec", runCopy, self}, os.Args[1:]...), os.Environ()))
 	}
 	os.Exit(m.Run())
 }

@@ -196,7 +196,6 @@ print(open("count").read().split() == [str(k + 1) for k in range(i)], old.readli
 const goesOn = "n=$(wc -l < count); until [ $(wc -l < count) -gt $n ]; do sleep 0.02; done; "
 
 func movesWithFiles(c world) {
-	moves{c.cluster}.ownTemp("n1") // root's jobs would take along what other tests write there
 	testenv.CRIU(c.t, criu.Find)
 	c.says("j=$(unum run --on n1 --detach "+counts+"); "+untilThere("count")+"; for to in n2 n3 n1 n2; do unum migrate $j $to > /dev/null || exit; "+goesOn+
 		"done; unum why $j | grep -c 'those of node n1'; touch stop; unum wait $j; unum logs $j; rm stop count", "1\nTrue #!/usr/bin/env python3\n")

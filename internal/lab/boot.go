@@ -37,6 +37,8 @@ type initSpec struct {
 	Root    string // directory to show as /; empty: the machine's
 	Program string // to show in Root
 
+	PrivateTmp bool
+
 	Neighbours map[string]string // the other nodes' hardware addresses
 
 	// The rest is for relays.
@@ -215,7 +217,7 @@ func (s *state) boot(ctx context.Context, nodes []*nodeState, before func() erro
 		b, err := s.spawn(initSpec{
 			Lab: s.Name, Member: n.Name, Cgroups: cg, Image: s.image(n.Name), DataDir: s.DataDir, Extra: s.extraDisks(n), Mount: s.Mount,
 			Hosts: s.hostsFile(n), Addr: fmt.Sprintf("%s/%d", n.Addr, s.Subnet.Bits()), Neighbours: others,
-			Root: n.Root, Program: s.program,
+			Root: n.Root, Program: s.program, PrivateTmp: s.PrivateTmp,
 		}, unix.CLONE_NEWPID|unix.CLONE_NEWNS|unix.CLONE_NEWNET|unix.CLONE_NEWUTS|unix.CLONE_NEWIPC, sock)
 		sock.Close()
 		if err != nil {

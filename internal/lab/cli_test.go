@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 func TestCommandLine(t *testing.T) {
@@ -270,9 +271,8 @@ func TestManyNodes(t *testing.T) {
 // The maker of a lab is killed, or interrupted, at random moments.
 func TestMakerDies(t *testing.T) {
 	needRoot(t)
-	seed := time.Now().UnixNano()
-	t.Logf("seed %d", seed)
-	rng := rand.New(rand.NewSource(seed))
+	seed := testenv.Seed(t)
+	rng := rand.New(rand.NewSource(int64(seed)))
 	rounds := 24
 	if testing.Short() {
 		rounds = 4

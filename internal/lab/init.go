@@ -188,6 +188,11 @@ func setUpNode(spec initSpec) error {
 	if err := unix.Mount("tmpfs", "/run", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755"); err != nil {
 		return fmt.Errorf("/run: %w", err)
 	}
+	if spec.PrivateTmp && spec.Root == "" {
+		if err := mountPrivateTmp(spec.Program, spec.Image, spec.DataDir, spec.Mount); err != nil {
+			return err
+		}
+	}
 	if err := mountExtraDisks(spec.Extra); err != nil {
 		return err
 	}

@@ -110,6 +110,8 @@ type Config struct {
 
 	Roots map[string]string // by node: the directory that it sees as /, and never changes
 
+	PrivateTmp bool // each node has its own /tmp, in memory
+
 	Resources string // the setting "resources" of every node; empty: detected
 	Lend      string // the setting "lend" of the workstation; empty: always
 

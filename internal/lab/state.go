@@ -74,6 +74,8 @@ type state struct {
 	Paused     map[string]string `json:",omitempty"` // pausedNode or pausedDaemon
 	Clocks     map[string]Clock  `json:",omitempty"`
 
+	PrivateTmp bool `json:",omitempty"` // as in Config
+
 	Resources string `json:",omitempty"` // as in Config
 	Lend      string `json:",omitempty"` // as in Config
 

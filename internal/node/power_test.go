@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -396,19 +395,6 @@ func nothingMissing(t *testing.T, what string, w *writer, boxes []*box) {
 	}
 }
 
-func seedOf(t *testing.T) uint64 {
-	seed := rand.Uint64()
-	if s := os.Getenv("UNUM_SEED"); s != "" {
-		n, err := strconv.ParseUint(s, 10, 64)
-		if err != nil {
-			t.Fatal(err)
-		}
-		seed = n
-	}
-	t.Logf("UNUM_SEED=%d", seed)
-	return seed
-}
-
 // The power fails at any moment of joining, which is a snapshot and mostly a
 // change of the voters too, and of leaving: on the machine that does it, on the
 // leader, on another or on all. All come back, what was begun is brought to its
@@ -416,7 +402,7 @@ func seedOf(t *testing.T) uint64 {
 // acknowledged.
 func TestPowerFailsAtAnyMoment(t *testing.T) {
 	t.Parallel()
-	seed := seedOf(t)
+	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	ctx := t.Context()
 	var mu sync.Mutex
@@ -681,7 +667,7 @@ func leaveAgain(t *testing.T, ctx context.Context, what string, b *box) {
 // returns; then all lose it, and return in any order.
 func TestOneToSeven(t *testing.T) {
 	t.Parallel()
-	seed := seedOf(t)
+	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 2))
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()

@@ -200,7 +200,7 @@ func TestStoppedAlone(t *testing.T) {
 func TestDaemonsDie(t *testing.T) {
 	dir, start, kill, unum := twoAlone(t)
 	const size, kills = 48 << 20, 9
-	seed := uint64(time.Now().UnixNano())
+	seed := testenv.Seed(t)
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	c := unum("sh", "-c", "cat; echo the end >&2; exit 7")
 	var stderr strings.Builder

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/store/placement"
 	"github.com/unum-os/unum/internal/store/segment"
 )
@@ -181,8 +182,7 @@ func TestNeverFewerCopies(t *testing.T) {
 func neverFewerCopies(t *testing.T, nodes int, copies []int) {
 	const blocks, changes = 30, 12
 	volumes := []ids.Volume{0, 5}
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	some := func() int { return copies[rng.IntN(len(copies))] }
 	node := func() ids.Node { return ids.Node(1 + rng.IntN(nodes)) }

@@ -1,0 +1,32 @@
+package test
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// The commits of the releases.
+const (
+	firstRelease  = "091ccdd"
+	secondRelease = "0502f17"
+	latestRelease = "74940c2"
+)
+
+// release returns a release's binary. It may have to compile it, so call it before t.Parallel.
+func release(t *testing.T, commit string) string {
+	t.Helper()
+	needRoot(t)
+	var messages strings.Builder
+	cmd := exec.Command("../scripts/build-release", commit)
+	cmd.Stderr = &messages
+	out, err := cmd.Output()
+	if cmd.ProcessState.ExitCode() == 3 {
+		testenv.Missing(t, "%s", &messages)
+	} else if err != nil {
+		t.Fatalf("build release %s: %v\n%s", commit, err, &messages)
+	}
+	return strings.TrimSpace(string(out))
+}
