@@ -76,6 +76,7 @@ type Node struct {
 	job     jobParts
 	svc     serviceParts
 	console consoleParts
+	events  eventParts
 
 	tls    *pki.ServerCerts // nil unless this is a storage node
 	shares *shares.Service  // likewise
@@ -162,7 +163,7 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	if d.Role == state.RoleStore {
-		for _, open := range []func(*cleanup) error{n.openFiles, n.openReliability, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
+		for _, open := range []func(*cleanup) error{n.openFiles, n.openEvents, n.openReliability, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}
@@ -296,7 +297,7 @@ func (n *Node) openGroups(undo *cleanup) error {
 	witness := n.file.Role == state.RoleWitness
 	var machine multiraft.Machine // a witness has none
 	if !witness {
-		machine = &state.Machine{OnChange: func(uint64) { n.catalog.Refresh(); n.state.NotifyChanged() }}
+		machine = &state.Machine{OnChange: func(uint64) { n.catalog.Refresh(); n.state.NotifyChanged() }, OnInterruption: n.events.interruptions.Add}
 	}
 	err := n.replicas.Open(multiraft.Config{Log: n.part("raft"), Witness: witness, IsWitness: n.catalog.IsWitness, Tick: n.cfg.tick,
 		FS: vfs.OnDiskFull(n.cfg.FS, n.ballast.Release), Unknown: func(ids.Group) { n.tracker.Hurry() }}, machine, n.recovery.CheckWithout)
@@ -364,6 +365,7 @@ func (n *Node) parts() []part {
 	}
 	f, j := &n.fs, &n.job
 	return append(ps, []part{
+		{"events", n.events.recorder.Run},
 		{"disks", n.runDisks}, {"blocks", f.blocks.Run}, {"fileserver", f.servers.Run}, {"lostfound", f.lostChanges.Run}, {"shutdown", n.shutdown.Run},
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.gc.Compact}, {"repair speed", f.reliability.Run},
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
@@ -373,7 +375,7 @@ func (n *Node) parts() []part {
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
-		{"services", n.svc.controller.Run},
+		{"services", n.svc.controller.Run}, {"observer", n.events.observer.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes
 	}...)
 }

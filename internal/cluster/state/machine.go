@@ -25,6 +25,8 @@ type Machine struct {
 	// revision; 0 when it is not known (after a snapshot was installed, or at
 	// start). It must not block. Nil: nobody is told.
 	OnChange func(revision uint64)
+	// OnInterruption is called while a command is applied, also again after a crash. It must not block, and may be nil.
+	OnInterruption func(Interruption)
 
 	applied  uint64 // index of the last command applied here
 	revision uint64 // after it
@@ -53,7 +55,7 @@ func (m *Machine) Applied(index uint64) {
 // ApplyTo does one command at index; b is an indexed batch, all reads and
 // writes go through it. It returns a *Result, or panics if the replica must stop.
 func (m *Machine) ApplyTo(b *pebble.Batch, space Space, index uint64, cmd []byte) *Result {
-	t := &txn{store: newStore(b, b, space), index: index}
+	t := &txn{store: newStore(b, b, space), index: index, onInterruption: m.OnInterruption}
 	t.Load(t.Key(tagCounters), &t.count)
 	m.checkRules(t.count.Rules) // a snapshot may have raised it
 	was := t.count
@@ -188,6 +190,8 @@ type txn struct {
 
 	charges     map[bucket]*queuestate.Usage // not stored yet
 	pruneBudget int                          // old entries of the queue's history, and of usage, that it may remove
+
+	onInterruption func(Interruption)
 }
 
 // set, save and delete record changes to watched keys as they write, so that none is forgotten.

@@ -32,9 +32,11 @@ const (
 	SecretObject   ObjectKind = 3 // its value is encrypted
 	PowerObject    ObjectKind = 4
 	AddressObject  ObjectKind = 8 // a job's claim to the address that is its name; only daemons change it
+	EventObject    ObjectKind = 9 // a page of the history of events
+	AlertObject    ObjectKind = 10
 )
 
-// String returns the kind's name.
+// String returns the kind's name. The machine stores it, so naming a later kind needs a rule version.
 func (k ObjectKind) String() string {
 	if k == AddressObject {
 		return "address claim"

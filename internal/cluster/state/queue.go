@@ -227,6 +227,7 @@ func (t *txn) storeEffect(s *submission, a *queuestate.Active, was *jobstate.Job
 	t.count.Queue.Tasks--
 	t.chargeEnd(s.UID, 0)
 	t.addRecord(s, e.Record)
+	t.noteInterruption(&a.Record, was, e.Record.Outcome == queuestate.NodeFailed)
 	if e.Record.Outcome == queuestate.Completed {
 		t.learn(s, e.Used)
 	}

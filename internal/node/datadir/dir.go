@@ -52,6 +52,7 @@ const (
 	DirLost       = "lost"         // unflushed changes of lost sessions
 	FileFollowed  = "followed"     // the jobs whose changes are logged for checkpoints
 	FileHistory   = "history"      // the nodes' load in the last day, for the console
+	FileEvents    = "events"       // events that are not in the cluster state yet
 	FileHosts     = shim.HostsFile // what jobs with an image see as /etc/hosts
 )
 
@@ -169,7 +170,7 @@ func (dir Dir) purge() error {
 		return err
 	}
 	failed := disks.Wipe(dir.FS, dir.Path, dir.Log)
-	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileHistory, FileHosts, FileRepairSpeed, logcopy.DirName} {
+	for _, p := range []string{DirBlocks, DirCache, DirVersions, DirOffline, DirIdentity, DirGroups, DirLogins, FileCatalog, fileBallast, FileFollowed, FileEvents, FileHistory, FileHosts, FileRepairSpeed, logcopy.DirName} {
 		failed = errors.Join(failed, dir.FS.RemoveAll(dir.Join(p)))
 	}
 	if failed = errors.Join(failed, disk.SyncDir(dir.FS, dir.Path)); failed != nil {

@@ -98,10 +98,14 @@ type Monitor struct {
 	clocks clocks
 }
 
+// MethodConditions returns a node's []health.Condition.
+const MethodConditions = "node.conditions"
+
 // New creates the Monitor and registers its handlers.
 func New(cfg Config) *Monitor {
 	mo := &Monitor{cfg: cfg, ClockEvery: defaultClockEvery}
 	cfg.RPC.Handle(members.MethodReport, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) { return mo.Report(), nil, nil })
+	cfg.RPC.Handle(MethodConditions, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) { return mo.Conditions(), nil, nil })
 	cfg.RPC.Handle(members.MethodClock, func(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
 		return clockReply{cfg.Clock.Wall().UnixNano()}, nil, nil
 	})

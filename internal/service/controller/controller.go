@@ -16,6 +16,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"reflect"
 	"sync"
@@ -27,6 +28,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
@@ -51,6 +53,7 @@ type Config struct {
 	Registry  *dispatch.Registry
 	Home      *agent.Home
 	Manager   *agent.Manager
+	Events    *events.Recorder
 
 	Alive func(ids.Node) bool
 	// Health returns the health of a node's replicas.
@@ -159,6 +162,7 @@ func (l *term) step(ctx context.Context, s *Status, t *tracked) error {
 		return nil
 	}
 	next.Failure.Why = state.Cut(next.Failure.Why, proto.MaxReason)
+	next.Restarts.Why = state.Cut(next.Restarts.Why, proto.MaxReason)
 	change.Object = next.Object()
 	_, err := l.cfg.State.Do(ctx, state.ObjectCommand(change))
 	if err != nil && release != nil {
@@ -166,8 +170,22 @@ func (l *term) step(ctx context.Context, s *Status, t *tracked) error {
 	}
 	if f := next.Failure; err == nil && f.Count != s.Failure.Count {
 		l.cfg.Log.Warn("a replica failed", "service", s.Name, "version", f.Version, "job", uint64(f.Job), "rolled_back", f.RolledBack)
+		l.cfg.Events.Record(failureEvent(next))
 	}
 	return err
+}
+
+// failureEvent describes a service's latest failure. The cause is private, because it may quote the health check.
+func failureEvent(s *servicestate.Service) events.Event {
+	f, what := s.Failure, "a replica "
+	if f.RolledBack {
+		what = fmt.Sprintf("version %d was rolled back, because a replica ", f.Version)
+	}
+	e := events.Event{Kind: events.ReplicaFailed, Node: f.Node, Subject: s.Subject(), Text: what + "failed", Private: what + f.Why, Owner: s.Owner}
+	if f.Job != 0 {
+		e.Jobs = []ids.Job{f.Job}
+	}
+	return e
 }
 
 // claimEvery is how often a replica that exceeds its user's limit is tried again.

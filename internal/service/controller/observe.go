@@ -63,7 +63,7 @@ func (c *Controller) recorded(name string) (all []*Status, err error) {
 
 // observe interprets a job's record, which is zero if the job is forgotten.
 func observe(s *servicestate.Service, r *servicestate.Replica, j *jobstate.Job) rollout.Observation {
-	o := rollout.Observation{Condition: rollout.Ended, Node: j.Node}
+	o := rollout.Observation{Condition: rollout.Ended, Node: j.Node, Restarts: uint64(max(j.Runs(), 1) - 1), Past: j.Past}
 	switch v := s.VersionOf(r); {
 	case j.State == jobstate.Waiting && j.Node != 0 && len(j.Before) > 0:
 		o.Condition, o.Why = rollout.Waiting, fmt.Sprintf("it starts once it has certainly stopped on %v", j.Before[len(j.Before)-1])

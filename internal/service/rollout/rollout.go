@@ -57,6 +57,9 @@ type Observation struct {
 	Why       string // it waits, is unhealthy or has ended
 	Clean     bool   // it has exited with code 0
 	Move      bool   // it should leave its node, and another could take it
+
+	Restarts uint64 // of its job
+	Past     string // the cause of the latest
 }
 
 // Inputs are the facts for one step.
@@ -146,6 +149,10 @@ func (p *Planner) judge(s step) (stable bool) {
 	for i := range s.Replicas {
 		r := &s.Replicas[i]
 		o := s.in.Replicas[r.Job]
+		if o.Restarts > r.Restarts && !r.Retiring {
+			s.countRestarts(o.Restarts-r.Restarts, o.Past)
+			r.Restarts = o.Restarts
+		}
 		if r.Retiring || o.Condition == Unknown && r.Ready {
 			continue
 		}
@@ -198,12 +205,19 @@ func (s step) fail(r *servicestate.Replica, why string) {
 	if r.Retiring = true; r.Version != s.Current.Number {
 		return
 	}
+	if r.Job != 0 {
+		s.countRestarts(1, "a replica "+why)
+	}
 	s.Crashes++
 	s.Failure = servicestate.Failure{Count: s.Failure.Count + 1, Version: r.Version, Job: r.Job, Node: s.in.Replicas[r.Job].Node, Why: why, Time: s.in.Wall}
 	if s.onTrial(r.Version) {
 		s.Current.Failed = true
 		s.Failure.RolledBack = s.Previous != nil && !s.Previous.Failed && Rollback(s.Service)
 	}
+}
+
+func (s step) countRestarts(n uint64, why string) {
+	s.Restarts = servicestate.Restarts{Count: s.Restarts.Count + n, Why: why, Time: s.in.Wall}
 }
 
 // converge retires the replicas that are no longer needed, and reports whether there is room and need for a new one.

@@ -28,6 +28,23 @@ type Service struct {
 	Failure Failure `cbor:"9,keyasint,omitzero"`   // the latest
 	Crashes uint32  `cbor:"10,keyasint,omitempty"` // since the service was last stable; they lengthen the pause before a start
 	Blocked string  `cbor:"11,keyasint,omitempty"` // why the user may not start another replica
+
+	Restarts Restarts `cbor:"20,keyasint,omitzero"`
+}
+
+// Restarts counts the replicas that have failed or lost their node, and describes the latest.
+type Restarts struct {
+	Count uint64 `cbor:"1,keyasint"`
+	Why   string `cbor:"2,keyasint"`
+	Time  int64  `cbor:"3,keyasint"` // Unix nanoseconds; only shown
+}
+
+// Subject names the service in an event.
+func (s *Service) Subject() string {
+	if s.VM {
+		return "vm " + s.Name
+	}
+	return "service " + s.Name
 }
 
 // Version is what an update replaces.
@@ -82,9 +99,10 @@ type Port struct {
 type Replica struct {
 	Job      ids.Job `cbor:"1,keyasint"`
 	Version  uint64  `cbor:"2,keyasint"`
-	Retiring bool    `cbor:"3,keyasint,omitempty"` // it gets no new connections, and is then stopped; never reset
-	Ready    bool    `cbor:"4,keyasint,omitempty"` // it has been healthy for a while, at some time
-	Replace  bool    `cbor:"5,keyasint,omitempty"` // it is to make way for a replica on another node
+	Retiring bool    `cbor:"3,keyasint,omitempty"`  // it gets no new connections, and is then stopped; never reset
+	Ready    bool    `cbor:"4,keyasint,omitempty"`  // it has been healthy for a while, at some time
+	Replace  bool    `cbor:"5,keyasint,omitempty"`  // it is to make way for a replica on another node
+	Restarts uint64  `cbor:"10,keyasint,omitempty"` // of its job, as far as Service.Restarts counts them
 }
 
 // Failure describes a replica that ended, stayed unhealthy or could not start.

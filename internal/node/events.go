@@ -1,0 +1,30 @@
+package node
+
+import (
+	"github.com/unum-os/unum/internal/cluster/events"
+	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/observer"
+)
+
+// eventParts tell people what has happened. Only storage nodes have them.
+type eventParts struct {
+	interruptions observer.Interruptions
+	recorder      *events.Recorder
+	observer      *observer.Observer
+}
+
+// openEvents builds them, after openFiles.
+func (n *Node) openEvents(*cleanup) error {
+	e, history := &n.events, events.NewLog(n.state)
+	e.recorder = events.NewRecorder(events.RecorderConfig{
+		Self: n.id, Log: n.part("events"), Clock: n.cfg.Clock, History: history, FS: n.cfg.FS, Path: n.cfg.dir().Join(datadir.FileEvents),
+	})
+	e.observer = observer.New(observer.Config{
+		Self: n.id, Clock: n.cfg.Clock, RPC: n.ep, State: n.state, Catalog: n.catalog, Tracker: n.tracker, Blocks: n.fs.blocks,
+		Lost: n.fs.lost, History: history, Recorder: e.recorder, Interruptions: &e.interruptions,
+	})
+	if _, err := n.state.View().Member(n.id); err == nil { // a new node has no state yet
+		e.recorder.Record(events.Event{Kind: events.NodeRestarted, Text: "the daemon of " + n.id.String() + " (" + n.cfg.Hostname + ") has started again"})
+	}
+	return nil
+}
