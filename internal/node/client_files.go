@@ -52,7 +52,7 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 		}
 	}
 	files := client.NewTree(client.Config{Self: n.id, Peers: storage, Members: n.catalog.StorageNodes, Own: configure,
-		Log: n.part("fileclient"), SetAside: quarantine}, n.catalog.AwaitVolume)
+		Log: n.part("fileclient"), SetAside: quarantine, Patience: n.filePatience}, n.catalog.AwaitVolume)
 	mirrored, err := n.openOffline(u, files)
 	if err != nil {
 		return nil, err
@@ -68,7 +68,8 @@ func (n *Node) openUserFiles(u *usermount.User) (*usermount.Stack, error) {
 	s.Sessions, s.Parts = sessions, append(s.Parts, sessions.Run)
 
 	local := userfs.New(sessions, userfs.Config{Account: u.Account, User: u.IDs, Map: u.Map})
-	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true, Passthrough: true})
+	s.Mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: local, Log: n.part("fusefs"), Guard: true, Unprivileged: true, Passthrough: true,
+		Patience: n.catalog.Patience})
 	mirrored.SetKernel(treeKernel{sessions.Attach(s.Mount), func() idmap.Map { return u.Map }})
 	s.Collectors = slices.Concat(s.Collectors, files.Collectors(), s.Mount.Collectors())
 	return s, nil

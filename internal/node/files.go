@@ -17,6 +17,7 @@ import (
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/client"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/fs/idmapfs"
@@ -115,9 +116,10 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 		return known && !m.State.Belongs()
 	}, n.part("fileserver"))
 	f.servers.FoldAfter = cfg.fold
+	f.servers.Patience = n.catalog.Patience
 	f.servers.ServeClients(server.Clients{Gate: n.gate, Storage: f.space.ForClients(), Secret: f.key})
 	n.replicaAdded(n.replicas.Root())
-	f.tx = f.space.Transactions(n.file.Cluster, n.part("tx"))
+	f.tx = f.space.Transactions(n.file.Cluster, n.filePatience, n.part("tx"))
 	if f.lost, err = lostfound.Open(cfg.FS, dir.Join(datadir.DirLost), n.part("lostfound")); err != nil {
 		return err
 	}
@@ -131,7 +133,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	}
 	undo.add(f.kept.Close)
 	f.tree = client.NewTree(client.Config{Self: n.id, Peers: n.ep, Own: f.space.Configure, Memory: f.kept.Memory, Lost: f.kept.Lost,
-		Members: n.catalog.StorageNodes, Used: f.space.Used, Storing: f.layout.Writable, Log: n.part("fileclient"),
+		Members: n.catalog.StorageNodes, Used: f.space.Used, Storing: f.layout.Writable, Log: n.part("fileclient"), Patience: n.filePatience,
 		SetAside: f.lostChanges.Keep, Evict: func(why string) { f.rollback.Lost(); n.job.manager.Evict(why) }}, n.catalog.FindVolume)
 	f.direct = inproc.New(f.tree)
 	f.rollback = rollback.New(rollback.Config{Self: n.id, Venus: f.tree, Direct: f.direct, FS: cfg.FS, File: dir.Join(datadir.FileFollowed),
@@ -192,7 +194,8 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 		return err
 	}
 	undo.add(f.exports.Close)
-	snapshots := snapshot.New(snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Memory: f.kept.Memory})
+	waits := opctx.Policy{Patience: n.filePatience}
+	snapshots := snapshot.New(snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Memory: f.kept.Memory, Waits: waits})
 	proc := procfs.New(procfs.Config{Below: f.rollback, Disks: f.people.Disks(f.disks, procfs.Disks, f.accounts.PublishAt), Past: snapshots,
 		Jobs: n.job.home, Members: n.catalog.Members, Volumes: n.catalog.AllVolumes, Load: n.tracker.Load, Volume: f.volumes.Describe,
 		Node: func(ctx context.Context, m state.Member) *api.Member { return n.monitor.Member(ctx, m) }})
@@ -202,12 +205,12 @@ func (n *Node) openMount(undo *cleanup) (err error) {
 		return err
 	}
 	f.mount = fusefs.New(fusefs.Config{Dir: n.cfg.Mount, Tree: f.people.Local(f.sessions), Log: n.part("fusefs"), Guard: true, Keep: f.kept,
-		Device: fusefs.TreeDevice, Passthrough: true})
+		Device: fusefs.TreeDevice, Passthrough: true, Patience: n.catalog.Patience})
 	kernel := f.sessions.Attach(f.mount)
 	f.tree.SetKernel(treeKernel{kernel, f.people.Map})
 	f.direct.SetKernel(kernel)
 	f.shared = sharefs.New(sharefs.Config{Files: f.direct.Over(f.rollback), Client: f.tree, MountEntry: n.catalog.MountEntry,
-		Snapshots: snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks}})
+		Snapshots: snapshot.Config{Look: n.replicas.View, Barrier: n.replicas.Sync, Blocks: f.blocks, Waits: waits}})
 	return nil
 }
 

@@ -11,7 +11,7 @@ import (
 func (n *Node) openTransactions() *txserver.Server {
 	f := &n.fs
 	s := txserver.New(txserver.Config{Engine: f.tx, Mount: n.cfg.Mount, Log: n.part("tx"),
-		View:  txfs.Config{Used: f.rollback.Used, StatFS: f.tree.StatFS},
+		View:  txfs.Config{Used: f.rollback.Used, StatFS: f.tree.StatFS, Patience: n.filePatience},
 		Local: func(view vfs.Tree) vfs.Tree { return f.people.Local(view) }})
 	api.RegisterTransactionsServer(n.calls, s)
 	n.ctl.Admit = s.Admit

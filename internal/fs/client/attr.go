@@ -6,7 +6,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -16,7 +15,7 @@ import (
 // GetAttr returns attributes from the cache or, without a lease, from the leader. For a removed inode that a
 // descriptor still refers to (a directory, or any inode opened with O_PATH), it returns the last known ones.
 func (c *Client) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.Entry, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	e, err := c.leases.getAttr(ctx, req, ino)
 	if err == nil && e.Attr.Mode&syscall.S_IFMT == syscall.S_IFDIR && c.kernel.waitsOut() {
@@ -67,7 +66,7 @@ const perAnswer = 64 << 10
 // SetAttr changes attributes. It changes a file's locally under a write lease, and may send a directory's to the
 // leader.
 func (c *Client) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, a vfs.SetAttr) (vfs.Entry, error) {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	if err := c.handles.get(fh).check(); err != nil {
 		return vfs.Entry{}, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -93,6 +94,8 @@ type Config struct {
 	// process served resume only when it returns true. It may be nil.
 	Storing func() bool
 	Log     *slog.Logger
+	// Patience returns how long operations wait for an outage to pass. It must not block, and may be nil.
+	Patience func() time.Duration
 	// SetAside quarantines the unflushed changes of a lost session, and takes ownership of the files. If it is
 	// nil, the changes are dropped.
 	SetAside func(lostfound.Rest, []lostfound.File)
@@ -148,7 +151,7 @@ func New(config Config) *Client {
 	if cfg.slot == nil {
 		cfg.slot = cfg.Memory.Take(slotSession, uint64(cfg.Group))
 	}
-	sess := session.New(session.Config{Group: cfg.Group, Peers: cfg.Peers, Members: cfg.Members, Storing: cfg.Storing, Rests: cfg.Rests, Slot: cfg.slot, Log: cfg.Log})
+	sess := session.New(session.Config{Group: cfg.Group, Peers: cfg.Peers, Members: cfg.Members, Storing: cfg.Storing, Rests: cfg.Rests, Slot: cfg.slot, Log: cfg.Log, Patience: c.patience})
 	c.sess = sess
 	c.inodes = newInodeTable(cfg)
 	c.handles = &handleTable{cfg: cfg, byNumber: map[uint64]*handle{}}

@@ -45,7 +45,7 @@ func (c *Client) newBatch(ctx context.Context) (*Batch, error) {
 	b := &Batch{c: c}
 	ctx, leave := b.enter(ctx)
 	defer leave()
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	s, err := c.sess.Await(ctx)
 	if err != nil {
@@ -58,7 +58,7 @@ func (c *Client) newBatch(ctx context.Context) (*Batch, error) {
 // enter bounds a call, and keeps the session from resting until batchIdle after it.
 func (b *Batch) enter(ctx context.Context) (_ context.Context, leave func()) {
 	b.c.sess.Enter()
-	ctx, cancel := context.WithTimeout(ctx, batchLimit)
+	ctx, cancel := context.WithTimeout(ctx, max(batchLimit, b.c.sess.Limit()))
 	return ctx, func() {
 		cancel()
 		time.AfterFunc(batchIdle, b.c.sess.Leave)
@@ -156,7 +156,7 @@ func (t *Tree) LastCommit(ctx context.Context, v ids.Volume) (number uint64, err
 
 // lastCommit fences the current session. Opening that has ended the node's earlier ones.
 func (c *Client) lastCommit(ctx context.Context) (uint64, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	for {
 		s, err := c.sess.Await(ctx)

@@ -5,10 +5,11 @@ import (
 	"context"
 	"sync/atomic"
 	"syscall"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -135,6 +136,31 @@ func (cc *contentCache) borrow(ctx context.Context, p *piece) (data []byte, done
 	return data, func() {}, err
 }
 
+// yieldAfter is how long a read that waits for a block may delay a recall. A longer delay could cost the session.
+const yieldAfter = 3 * time.Second
+
+// awaitRead is readAt that waits for the nodes that store the blocks.
+func (cc *contentCache) awaitRead(ctx context.Context, req vfs.Request, in *inode, off uint64, buf []byte) (n int, err error) {
+	var recalled clock.Instant
+	err = cc.sess.Retry(ctx, func() (err error) {
+		if n, err = cc.readAt(ctx, req, in, off, buf); err == nil || !session.Retryable(err) {
+			return err
+		}
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		switch {
+		case !in.hold.Recalled() || !cc.sess.Alive():
+			recalled = 0
+		case recalled == 0:
+			recalled = clock.Now()
+		case clock.Now().Sub(recalled) >= yieldAfter:
+			return errs.E(errs.IO, "read", "", "another node needs the file: %v", err)
+		}
+		return err
+	})
+	return n, err
+}
+
 // readAt fills buf from off up to the file's end, or lends the data to the request. The caller is admitted.
 func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, off uint64, buf []byte) (int, error) {
 	if err := cc.load(ctx, in); err != nil {
@@ -206,7 +232,7 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 // Seek finds data or a hole.
 func (c *Client) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, whence uint32) (uint64, error) {
 	const seekData, seekHole = 3, 4
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	in := c.inodes.get(ino)
 	// Of what is committed and not changed since: flush first.
@@ -257,7 +283,7 @@ func (c *Client) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 // Fallocate grows the file, or makes a hole in it.
 func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off, length uint64, mode uint32) error {
 	const keepSize, punchHole, zeroRange = 1, 2, 16
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	if err := c.handles.get(fh).check(); err != nil {
 		return err

@@ -6,7 +6,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -45,7 +44,7 @@ func (c *Client) ReleaseDir(ino ids.Inode, fh uint64) {
 // ReadDir emits entries of the listing that was taken when the handle last read from the start. A cookie is a
 // position in that listing.
 func (c *Client) ReadDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh, cookie uint64, plus bool, emit func(meta.Dirent, uint64, *vfs.Entry) bool) error {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	h := c.handles.get(fh)
 	if h == nil {
@@ -198,12 +197,17 @@ func (nc *nameCache) readPage(ctx context.Context, d *inode, after string) (serv
 
 // StatFS returns the volume's totals and the free space of the fullest storage node.
 func (c *Client) StatFS(ctx context.Context, _ vfs.Request, _ ids.Inode) (vfs.StatFS, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	r, _, err := session.Ask[server.StatReply](ctx, c.sess, server.MethodStat, func(k server.Caller) any { return server.StatRequest{Caller: k} })
 	if err != nil {
 		return vfs.StatFS{}, err
 	}
+	return c.spaceWith(r), nil
+}
+
+// spaceWith combines the leader's totals with what this node knows of the disks.
+func (c *Client) spaceWith(r server.StatReply) vfs.StatFS {
 	const bs = 4096
 	free := c.cfg.Space()
 	avail, used := free-min(free, Reserve), r.Bytes
@@ -213,5 +217,5 @@ func (c *Client) StatFS(ctx context.Context, _ vfs.Request, _ ids.Inode) (vfs.St
 	return vfs.StatFS{
 		Blocks: (used + avail) / bs, Free: avail / bs, Avail: avail / bs,
 		Files: r.Inodes + 1<<32, FilesFree: 1 << 32, BlockSize: bs, NameLen: meta.MaxName,
-	}, nil
+	}
 }

@@ -107,7 +107,7 @@ func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session
 	defer prometheus.NewTimer(fl.count.flushes).ObserveDuration()
 	// Others rely on the flush from here on, so it continues if its caller gives up. After an abort
 	// (vfs.Abortable), as after a timeout, the next flush sends the changes again.
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := fl.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	defer fl.progress.Extend(ctx)()
 	ops, err := fl.pack(ctx, s, &b, b.Files)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/journal"
@@ -102,7 +101,7 @@ func (fl *flusher) resend(ctx context.Context, req vfs.Request, first session.St
 		fl.forgetUnanswered(nf)
 		return nil
 	}
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := fl.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	defer fl.progress.Extend(ctx)()
 	if nf.ops == nil {

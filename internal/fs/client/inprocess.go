@@ -7,7 +7,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -20,14 +19,14 @@ import (
 var inProcess = vfs.Request{InProcess: true}
 
 func (t *Tree) getAttrInProcess(ctx context.Context, ino ids.Inode) (vfs.Entry, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	e, err := on(t, ctx, ino, func(c *Client) (vfs.Entry, error) { return c.leases.getAttr(ctx, inProcess, ino) })
 	return vfs.Entry{Attr: e.Attr}, err
 }
 
 func (t *Tree) lookupInProcess(ctx context.Context, dir ids.Inode, name string) (vfs.Entry, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	e, err := on(t, ctx, dir, func(c *Client) (vfs.Entry, error) {
 		e, err := c.names.lookup(ctx, inProcess, c.inodes.get(dir), name)
@@ -48,7 +47,7 @@ func (t *Tree) readDirInProcess(ctx context.Context, dir ids.Inode, cookie uint6
 
 // Entries lists a directory, in order of names.
 func (t *Tree) Entries(ctx context.Context, dir ids.Inode) ([]meta.Dirent, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	return on(t, ctx, dir, func(c *Client) ([]meta.Dirent, error) {
 		list, _, err := c.names.listing(ctx, c.inodes.get(dir))
@@ -73,7 +72,7 @@ func (t *Tree) Publish(ctx context.Context, ino, dir ids.Inode, name string, old
 	if err := crosses("link", ino, dir); err != nil {
 		return meta.Attr{}, err
 	}
-	ctx, cancel := opctx.Uninterruptible(ctx, inProcess)
+	ctx, cancel := t.root.sess.Uninterruptible(ctx, inProcess)
 	defer cancel()
 	return on(t, ctx, dir, func(c *Client) (meta.Attr, error) {
 		link := meta.Op{Kind: meta.OpLink, Ino: ino, Parent: dir, Name: name, Time: now()}

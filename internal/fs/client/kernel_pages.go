@@ -56,7 +56,7 @@ func (kc *kernelCache) dropPages(in *inode) {
 	in.hold.Flush()
 	in.revoked = clock.Now()
 	for in.hold.InUse() {
-		in.wait(context.Background()) // each ends: those that wait for a leader do so within opctx.Limit
+		in.wait(context.Background()) // each ends: those that wait for a leader do so within their time limit
 	}
 	in.hold.Pages.SetPaged(false) // later reads set it again
 	in.mu.Unlock()
@@ -78,7 +78,7 @@ func (kc *kernelCache) purge(in *inode) {
 		return
 	}
 	for in.hold.InUse() {
-		in.wait(context.Background()) // each ends: those that wait for a leader do so within opctx.Limit
+		in.wait(context.Background()) // each ends: those that wait for a leader do so within their time limit
 	}
 	in.forget()
 	if in.isDir() {

@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -28,7 +27,7 @@ func (t *Tree) Tag(ctx context.Context, ino ids.Inode, name string) ([]byte, err
 		return value, nil
 	}
 	return on(t, ctx, ino, func(c *Client) ([]byte, error) {
-		ctx, cancel := opctx.Bounded(ctx)
+		ctx, cancel := t.root.sess.Bounded(ctx)
 		defer cancel()
 		_, values, err := c.leases.getXattrs(ctx, ino)
 		return values[name], err
@@ -49,7 +48,7 @@ func (t *Tree) KnownTag(ino ids.Inode, name string) (value []byte, known bool) {
 
 // admitted calls f while holding the file's write lease.
 func (t *Tree) admitted(ctx context.Context, ino ids.Inode, back bool, f func(context.Context, *Client, *inode) error) error {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	return t.do(ctx, ino, func(c *Client) error {
 		in := c.inodes.get(ino)
@@ -64,7 +63,7 @@ func (t *Tree) admitted(ctx context.Context, ino ids.Inode, back bool, f func(co
 // Peek is Read for a caller that is about to change the file.
 func (t *Tree) Peek(ctx context.Context, ino ids.Inode, off uint64, buf []byte, back bool) (n int, err error) {
 	err = t.admitted(ctx, ino, back, func(ctx context.Context, c *Client, in *inode) (err error) {
-		n, err = c.content.readAt(ctx, vfs.Request{}, in, off, buf)
+		n, err = c.content.awaitRead(ctx, vfs.Request{}, in, off, buf)
 		return err
 	})
 	return n, err
@@ -141,7 +140,7 @@ func (t *Tree) Standing(ino ids.Inode) Standing {
 
 // SecureVolume is Secure for one volume.
 func (t *Tree) SecureVolume(ctx context.Context, v ids.Volume, since clock.Instant) error {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	return t.do(ctx, v.Root(), func(c *Client) error { return c.Secure(ctx, since) })
 }

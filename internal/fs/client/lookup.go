@@ -8,7 +8,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -32,7 +31,7 @@ type nameCache struct {
 
 // Lookup resolves one name from the directory's cached entries, or asks the leader, whose reply grants leases.
 func (c *Client) Lookup(ctx context.Context, req vfs.Request, parent ids.Inode, name string) (vfs.Entry, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	if len(name) > meta.MaxName {
 		return vfs.Entry{}, errs.E(errs.TooLong, "lookup", "", "%d bytes, limit %d", len(name), meta.MaxName)

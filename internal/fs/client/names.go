@@ -7,7 +7,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -121,14 +120,14 @@ func (ns *namespace) createdBefore(ctx context.Context, req vfs.Request, op *met
 
 // Create makes and opens a regular file.
 func (c *Client) Create(ctx context.Context, req vfs.Request, parent ids.Inode, name string, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	return c.createOpen(ctx, req, meta.Op{Parent: parent, Name: name, Mode: syscall.S_IFREG | mode&07777}, flags)
 }
 
 // Tmpfile makes and opens a regular file without a name.
 func (c *Client) Tmpfile(ctx context.Context, req vfs.Request, parent ids.Inode, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	return c.createOpen(ctx, req, meta.Op{Parent: parent, Flags: meta.CreateTmpfile, Mode: syscall.S_IFREG | mode&07777}, flags)
 }
@@ -211,7 +210,7 @@ func judged(a *meta.Attr, uid, flags uint32) bool {
 }
 
 func (c *Client) make(ctx context.Context, req vfs.Request, op meta.Op) (vfs.Entry, error) {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	in, unpin, a, err := c.namespace.create(ctx, req, op, false)
 	defer unpin()
@@ -246,7 +245,7 @@ func (c *Client) Symlink(ctx context.Context, req vfs.Request, parent ids.Inode,
 
 // Link makes another name of a file.
 func (c *Client) Link(ctx context.Context, req vfs.Request, ino, parent ids.Inode, name string) (vfs.Entry, error) {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	if len(name) > meta.MaxName {
 		return vfs.Entry{}, errs.TooLong.Err()
@@ -298,7 +297,7 @@ func (c *Client) Rmdir(ctx context.Context, req vfs.Request, parent ids.Inode, n
 
 // remove removes a name, locally or at the leader.
 func (ns *namespace) remove(ctx context.Context, req vfs.Request, op meta.Op) error {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := ns.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	op.Time = now()
 	ns.writer.removed.Store(int64(clock.Now()))
@@ -347,7 +346,7 @@ func judgedBy(req vfs.Request, d *inode, name string) (ids.Inode, bool) {
 
 // Rename moves a name.
 func (c *Client) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, name string, newParent ids.Inode, newName string, flags uint32) error {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	if len(newName) > meta.MaxName {
 		return errs.TooLong.Err()
@@ -404,7 +403,7 @@ func (c *Client) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, 
 
 // Readlink returns a symbolic link's target.
 func (c *Client) Readlink(ctx context.Context, _ vfs.Request, ino ids.Inode) (string, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	in := c.inodes.get(ino)
 	var target string

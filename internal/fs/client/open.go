@@ -9,7 +9,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/journal"
@@ -21,7 +20,7 @@ const accMode = syscall.O_ACCMODE
 
 // Open opens a file; for writing, under a write lease from the start.
 func (c *Client) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (vfs.Opened, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	in := c.inodes.get(ino)
 	if req.InProcess && flags&accMode == syscall.O_RDONLY { // the reader's attributes must show writes to mappings
@@ -163,7 +162,7 @@ func (lh *leaseHolder) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
 	in.open.closing = done
 	in.mu.Unlock()
 	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), opctx.Limit)
+		ctx, cancel := lh.sess.Bounded(context.Background())
 		defer cancel()
 		// What is pending on it must not come after its end.
 		err := lh.flusher.flush(ctx, vfs.Request{})
@@ -195,17 +194,17 @@ func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
 }
 
 // Flush is close: it reports what was lost, and ends the process's locks.
-func (c *Client) Flush(ctx context.Context, _ vfs.Request, ino ids.Inode, fh, owner uint64) error {
+func (c *Client) Flush(ctx context.Context, req vfs.Request, ino ids.Inode, fh, owner uint64) error {
 	h := c.handles.get(fh)
 	if h != nil {
-		c.locks.Close(lockable{h.in}, &h.locks, owner)
+		c.locks.Close(req, lockable{h.in}, &h.locks, owner)
 	}
 	return h.check()
 }
 
 // Fsync makes everything this node did so far durable.
 func (c *Client) Fsync(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, _ bool) error {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	in, h := c.inodes.get(ino), c.handles.get(fh)
 	if err := cmp.Or(in.takeDamage(), h.check()); err != nil {
@@ -221,7 +220,7 @@ func (c *Client) FsyncDir(ctx context.Context, req vfs.Request, ino ids.Inode, f
 
 // Read reads content under a lease.
 func (c *Client) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, buf []byte) (int, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	in, h := c.inodes.get(ino), c.handles.get(fh)
 	if err := h.check(); err != nil {
@@ -245,14 +244,14 @@ func (c *Client) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 	if h != nil {
 		c.flusher.atimes.touch(in, h.flags)
 	}
-	return c.content.readAt(ctx, req, in, off, buf)
+	return c.content.awaitRead(ctx, req, in, off, buf)
 }
 
 // reportOpen tells the leader of a new session which inodes are open, so that it keeps them if they are
 // removed.
 func (lh *leaseHolder) reportOpen(ctx context.Context) {
 	open := lh.handles.all()
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := lh.sess.Bounded(ctx)
 	defer cancel()
 	for _, h := range open {
 		in := h.in

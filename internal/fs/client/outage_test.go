@@ -44,7 +44,7 @@ func TestLookingIsNotWaiting(t *testing.T) {
 	err = tree.ReadDir(ctx, who, ids.RootInode, o.Handle, 0, false, func(meta.Dirent, uint64, *vfs.Entry) bool { return true })
 	w.refused(err, errs.Timeout)
 	_, err = tree.GetXattr(ctx, who, ids.RootInode, meta.AccessList)
-	w.refused(err, errs.NotSupported)
+	w.refused(err, errs.NoData)
 	if e, err := tree.GetAttr(ctx, who, ids.RootInode); err != nil || e.Attr != root.Attr || e.Until != 0 {
 		t.Errorf("the root is %+v, %v; it was %+v", e, err, root)
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -28,7 +27,7 @@ const (
 // EntriesAfter returns a directory's next entries after a name, in byte order, and whether more may follow. They
 // include all changes that were complete before the call.
 func (t *Tree) EntriesAfter(ctx context.Context, dir ids.Inode, after string) (list []meta.Dirent, more bool, err error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	err = t.do(ctx, dir, func(c *Client) error {
 		d := c.inodes.get(dir)
@@ -63,7 +62,7 @@ func (c *Client) commitNames(ctx context.Context, d *inode) error {
 // Removed names have inode 0. The version is 0 if the leader cannot tell. Other nodes' pending changes are
 // included only if the caller has read the directory's attributes since they were made.
 func (t *Tree) ChangedNames(ctx context.Context, dir ids.Inode, since uint64) (list []meta.Dirent, version uint64, err error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	err = t.do(ctx, dir, func(c *Client) error {
 		d := c.inodes.get(dir)
@@ -88,7 +87,7 @@ func (t *Tree) ChangedNames(ctx context.Context, dir ids.Inode, since uint64) (l
 // Prefetch obtains the attributes of up to server.MaxAttrs entries of a directory with one request, and records
 // their names for Place. It reports no errors, because GetAttr asks again for what is missing.
 func (t *Tree) Prefetch(ctx context.Context, dir ids.Inode, list []meta.Dirent) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	_ = t.do(ctx, dir, func(c *Client) error {
 		c.names.fetchLeases(ctx, list, min(len(list), server.MaxAttrs))

@@ -7,7 +7,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/locks"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/journal"
@@ -143,7 +142,7 @@ func (bl *backlog) redoName(op *meta.Op) {
 // replay flushes the name changes of the previous process. All programs wait for that, so the session is
 // given up if it takes longer than an operation may.
 func (fl *flusher) replay(s session.State) {
-	ctx, cancel := opctx.Bounded(context.Background())
+	ctx, cancel := fl.sess.Bounded(context.Background())
 	defer cancel()
 	for fl.sess.Epoch() == s.Epoch {
 		err := fl.flushIn(ctx, vfs.Request{}, s)

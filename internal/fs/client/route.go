@@ -72,9 +72,11 @@ func (t *Tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs
 	if req.InProcess {
 		return t.getAttrInProcess(ctx, ino)
 	}
-	e, err := looked(t, ctx, ino, func(ctx context.Context, c *Client) (vfs.Entry, error) { return c.GetAttr(ctx, req, ino) })
-	if ino == ids.RootInode {
-		return t.lastRoot(e, err)
+	e, err := orLast(t, ctx, req, ino, t.lastRoot, func(ctx context.Context, c *Client) (vfs.Entry, error) { return c.GetAttr(ctx, req, ino) })
+	if ino == ids.RootInode && err == nil {
+		t.known.mu.Lock()
+		defer t.known.mu.Unlock()
+		t.known.root = vfs.Entry{Attr: e.Attr}
 	}
 	return e, err
 }
@@ -247,7 +249,7 @@ func (t *Tree) ReleaseDir(ino ids.Inode, fh uint64) {
 
 // StatFS returns the root volume's totals and the cluster's free space, limited by the quota of ino's volume.
 func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.StatFS, error) {
-	s, err := t.lastSpace(t.root.StatFS(opctx.ReadOnly(ctx), req, ino))
+	s, err := t.space(ctx, req)
 	if quota, left := t.quotaOf(ino); quota > 0 && err == nil {
 		bs := uint64(s.BlockSize)
 		s.Free, s.Avail = min(left/bs, s.Free), min(left/bs, s.Avail)
@@ -258,7 +260,22 @@ func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.
 
 // GetXattr returns one extended attribute.
 func (t *Tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string) ([]byte, error) {
-	b, err := looked(t, ctx, ino, func(ctx context.Context, c *Client) ([]byte, error) { return c.GetXattr(ctx, req, ino, name) })
+	present := true
+	last := func() ([]byte, bool) {
+		_, values, known := t.lastXattrs()
+		root, described := t.lastRoot()
+		if _, present = values[name]; present && name == meta.AccessList {
+			return meta.ListWithMode(values[name], root.Attr.Mode), described
+		}
+		return values[name], known
+	}
+	b, err := orLast(t, ctx, req, ino, last, func(ctx context.Context, c *Client) ([]byte, error) {
+		present = true
+		return c.GetXattr(ctx, req, ino, name)
+	})
+	if !present {
+		return nil, errs.NoData.Err()
+	}
 	return b, t.noList(ino, err)
 }
 
@@ -269,7 +286,8 @@ func (t *Tree) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 
 // ListXattr returns the names of all extended attributes.
 func (t *Tree) ListXattr(ctx context.Context, req vfs.Request, ino ids.Inode) ([]string, error) {
-	names, err := looked(t, ctx, ino, func(ctx context.Context, c *Client) ([]string, error) { return c.ListXattr(ctx, req, ino) })
+	last := func() ([]string, bool) { names, _, known := t.lastXattrs(); return names, known }
+	names, err := orLast(t, ctx, req, ino, last, func(ctx context.Context, c *Client) ([]string, error) { return c.ListXattr(ctx, req, ino) })
 	return names, t.noList(ino, err)
 }
 

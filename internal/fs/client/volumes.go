@@ -13,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/locks"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -144,9 +143,9 @@ func (t *Tree) put(v ids.Volume, c *Client) {
 func (t *Tree) use(ctx context.Context, v ids.Volume) (*Client, error) {
 	c, known := (*t.by.Load())[v]
 	if !known {
-		ctx, cancel := opctx.Bounded(ctx)
+		ctx, cancel := t.root.sess.Bounded(ctx)
 		defer cancel()
-		if err := t.find(ctx, v); err != nil {
+		if err := t.root.sess.Retry(ctx, func() error { return t.find(ctx, v) }); err != nil {
 			return nil, err
 		}
 		t.mu.Lock()
@@ -209,6 +208,8 @@ func (t *Tree) Settle(ctx context.Context) error {
 // Secure makes all changes since an instant durable, in all volumes. It fails if any of them were lost with a
 // session.
 func (t *Tree) Secure(ctx context.Context, since clock.Instant) error {
+	ctx, cancel := t.root.sess.Bounded(ctx)
+	defer cancel()
 	if err := t.Settle(ctx); err != nil {
 		return err
 	}

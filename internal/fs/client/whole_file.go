@@ -6,7 +6,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -17,7 +16,7 @@ import (
 // Version returns a file's attributes and extents as of one instant. Unlike Content it needs only a read lease.
 // Blocks are immutable, so ReadExtent yields that version until they are collected.
 func (t *Tree) Version(ctx context.Context, ino ids.Inode) (a meta.Attr, es []meta.Extent, err error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	err = t.do(ctx, ino, func(c *Client) (err error) {
 		in := c.inodes.get(ino)
@@ -56,10 +55,15 @@ func (t *Tree) ReadExtent(ctx context.Context, ino ids.Inode, e meta.Extent, dst
 		clear(dst[copy(dst, e.Data):])
 		return nil
 	}
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	return t.do(ctx, ino, func(c *Client) error {
-		b, done, err := c.content.borrow(ctx, &piece{name: *e.Block, from: e.From, dst: dst, at: Place{ino, e.Off, e.Len}})
+		var b []byte
+		var done func()
+		err := c.sess.Retry(ctx, func() (err error) {
+			b, done, err = c.content.borrow(ctx, &piece{name: *e.Block, from: e.From, dst: dst, at: Place{ino, e.Off, e.Len}})
+			return err
+		})
 		if err != nil {
 			return err
 		}
@@ -74,7 +78,7 @@ func (t *Tree) ReadExtent(ctx context.Context, ino ids.Inode, e meta.Extent, dst
 
 // CheckGrowth returns the error that a write would get if it added n bytes to a file.
 func (t *Tree) CheckGrowth(ctx context.Context, ino ids.Inode, n uint64) error {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := t.root.sess.Bounded(ctx)
 	defer cancel()
 	return t.do(ctx, ino, func(c *Client) error {
 		if err := c.writer.checkSpace(ctx, vfs.Request{}, int(n)); err != nil {

@@ -7,7 +7,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -20,7 +19,7 @@ const heldBack = 10 * time.Millisecond
 // Write changes content under a write lease. The change is pending when Write returns, unless it must be
 // synchronous and no Fsync will follow.
 func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, data []byte, w vfs.WriteInfo) (int, error) {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	in, h := c.inodes.get(ino), c.handles.get(fh)
 	if err := h.check(); err != nil && !(w.FromCache && in.purging()) { // otherwise the page is quarantined with the handle's lost changes

@@ -52,7 +52,7 @@ func (kc *kernelCache) storePages(ctx context.Context, in *inode, flushing *jour
 func (in *inode) awaitStored(req vfs.Request) {
 	for in.hold.Storing() {
 		req.Waits()
-		in.wait(context.Background()) // a copy waits only for reads, which end within opctx.Limit
+		in.wait(context.Background()) // a copy waits only for reads, which end within their time limit
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -50,7 +49,7 @@ func (lh *leaseHolder) getXattrs(ctx context.Context, ino ids.Inode) ([]string, 
 
 // GetXattr returns one extended attribute.
 func (c *Client) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string) ([]byte, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	_, values, err := c.leases.getXattrs(ctx, ino)
 	if err != nil {
@@ -69,7 +68,7 @@ func (c *Client) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, n
 
 // ListXattr returns the names of all extended attributes.
 func (c *Client) ListXattr(ctx context.Context, _ vfs.Request, ino ids.Inode) ([]string, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	names, _, err := c.leases.getXattrs(ctx, ino)
 	return names, err
@@ -94,7 +93,7 @@ func (c *Client) RemoveXattr(ctx context.Context, req vfs.Request, ino ids.Inode
 
 // changeXattr sets or removes an extended attribute, locally or at the leader.
 func (ns *namespace) changeXattr(ctx context.Context, req vfs.Request, op meta.Op) error {
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := ns.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	if was, err := ns.sess.DoneBefore(ctx, req); was || err != nil {
 		return err

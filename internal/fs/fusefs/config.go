@@ -21,10 +21,11 @@ const (
 	// readAhead is what the kernel reads ahead, in KiB: two blocks, for two processors. Its
 	// own default of 128 would cut each block in eight requests. A program that touches a
 	// mapping here and there pays: so much is read for each of its first hundred touches.
-	readAhead       = 2048
-	defaultRequests = 512              // Config.MaxRequests: requests carried out at once
-	defaultPatience = 15 * time.Second // Config.Patience: how long a call goes on after a signal that its program survives
-	defaultGrace    = 2 * time.Second  // Config.Grace: how long a clean unmount is tried while programs use the mount
+	readAhead          = 2048
+	defaultRequests    = 512              // Config.MaxRequests: requests carried out at once
+	defaultParked      = 4096             // Config.MaxParked
+	defaultSignalDelay = 15 * time.Second // Config.SignalDelay
+	defaultGrace       = 2 * time.Second  // Config.Grace: how long a clean unmount is tried while programs use the mount
 )
 
 // Config says what to mount and where.
@@ -36,10 +37,14 @@ type Config struct {
 	// those that must get through. Zero: 512, more than any program needs and
 	// few enough that their 1 MiB buffers fit.
 	MaxRequests int
-	// Patience is how long a call may go on after its program got a signal that
-	// it survives. Zero: 15 s, longer than a call takes while a leader dies: few
-	// programs are prepared for stat or open to fail because a child ended.
-	Patience time.Duration
+	// MaxParked is how many more requests may be blocked in the Tree. If MaxRequests is zero, it is 4096.
+	MaxParked int
+	// SignalDelay is the least time that a call gets despite a signal that its program handles. Zero: 15 s,
+	// longer than a call takes while a leader dies.
+	SignalDelay time.Duration
+	// Patience returns the cluster's patience. It prolongs SignalDelay for harmless signals, and the wait for
+	// the next process. Nil: 0.
+	Patience func() time.Duration
 	// Grace is how long Run tries to unmount cleanly while programs still use
 	// the mount; then it cuts them off. Zero: 2 s.
 	Grace time.Duration

@@ -29,8 +29,10 @@
 // # Signals
 //
 // A signal to a blocked program causes an INTERRUPT. Lock waits end at once, as do all calls of a
-// program that is being killed. Other calls get Config.Patience to finish, because programs do not
-// expect stat or open to fail when a child exits or a timer fires. vfs.Request.Killable lifts that limit.
+// program that is being killed. A handled SIGINT, SIGTERM or SIGQUIT ends a call that has waited for
+// Config.SignalDelay. Other handled signals add the patience, because programs do not expect stat or open to
+// fail when a child exits or a timer fires. vfs.Request.Killable lifts both limits. Stopping or freezing a
+// program fails no call.
 //
 // # Lock order
 //

@@ -49,7 +49,7 @@ const (
 	// guardLook is how often the guard looks. The kernel tells of a process's
 	// end only when its last thread has gone, which is too late.
 	guardLook = 500 * time.Millisecond
-	// KeepFor is how long programs wait for the next process: longer than a
+	// KeepFor is how long programs wait for the next process at least: longer than a
 	// supervisor and a start take.
 	KeepFor = 30 * time.Second
 	// dyingFor is how long a killed process may take to end until the connection
@@ -149,6 +149,10 @@ func outlive(pid int, keep time.Duration) {
 	var st unix.Stat_t
 	if err := unix.Fstat(guardFuse, &st); err != nil || st.Rdev != fuseDevice {
 		return // there is none: the number is another file's, or no file's
+	}
+	var patience [8]byte
+	if _, err := unix.Pread(guardMemory, patience[:], headPatience*8); err == nil {
+		keep = max(keep, time.Duration(binary.NativeEndian.Uint64(patience[:])))
 	}
 	t := time.NewTicker(guardBeat)
 	defer t.Stop()

@@ -30,7 +30,7 @@ import (
 // once more when another process has asked for "wanted", which is not answered either.
 func stuckServer(dir string) error {
 	tree := newMemTree()
-	cfg := Config{Dir: dir, Tree: tree, Guard: os.Getenv("FUSEFS_TEST_GUARD") != "", Patience: time.Hour}
+	cfg := Config{Dir: dir, Tree: tree, Guard: os.Getenv("FUSEFS_TEST_GUARD") != "", SignalDelay: time.Hour}
 	leaves := os.Getenv("FUSEFS_TEST_GUARD") == "leave"
 	if leaves {
 		keepFor = time.Second

@@ -19,6 +19,16 @@ func (m *Mount) memory() *Memory {
 	return m.cfg.Keep.Memory
 }
 
+// savePatienceEvery is how soon the guard learns a new patience.
+const savePatienceEvery = time.Second
+
+// savePatience tells the guard, and that of a successor which dies before it serves, how long to keep the mount.
+func (m *Mount) savePatience() {
+	if memory := m.memory(); memory != nil {
+		memory.head[headPatience].Store(uint64(m.cfg.Patience()))
+	}
+}
+
 // keep starts the guard. What cannot be asked for again (before Linux 6.9) is not
 // kept: requests that this process had read when it was killed would hang.
 func (m *Mount) keep() (*guard, error) {
@@ -38,7 +48,7 @@ func (m *Mount) Lasts() bool {
 }
 
 // Leave is called before this process ends without unmounting. If nobody takes the mount
-// over within KeepFor it is gone then.
+// over within KeepFor or the patience, it is gone then.
 func (m *Mount) Leave() error {
 	told := make(chan error, 1)
 	select {

@@ -10,28 +10,30 @@ import (
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
-// interrupt ends a request's context, at once or after a while (see Signals in
-// doc.go). It reports false if the request is not known.
-func (t *requestTable) interrupt(unique uint64, patience time.Duration) bool {
+// killLook is how often an interrupted caller's signals are read, because the kernel reports only the first.
+const killLook = 200 * time.Millisecond
+
+// interrupt ends a request's context when its caller's signals call for that (see Signals in doc.go). It reports
+// false if the request is not known.
+func (t *requestTable) interrupt(unique uint64, cfg *Config) bool {
 	t.mu.Lock()
 	r := t.running[unique]
 	t.mu.Unlock()
 	if r == nil {
 		return false
 	}
-	if r.op == opSetlkw || dying(r.pid) {
+	if r.op == opSetlkw { // the kernel restarts it, unless a handler asks for EINTR
 		r.cancel()
+	}
+	start, look := clock.Now(), min(killLook, cfg.SignalDelay)
+	if r.heed(start, cfg) {
 		return true
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.running[unique] == r && r.timer == nil {
-		// The kernel tells of the first signal only: whether one that kills has
-		// followed must be looked for.
-		start, look := clock.Now(), min(killLook, patience)
 		r.timer = time.AfterFunc(look, func() {
-			if clock.Now().Sub(start) >= patience && !r.killable.Load() || dying(r.pid) {
-				r.cancel()
+			if r.heed(start, cfg) {
 				return
 			}
 			t.mu.Lock()
@@ -44,12 +46,48 @@ func (t *requestTable) interrupt(unique uint64, patience time.Duration) bool {
 	return true
 }
 
-// killLook is how soon a call ends when its program is killed after another
-// signal.
-const killLook = 200 * time.Millisecond
+// heed abandons a request that was interrupted at an instant if it is time to, and reports whether it did.
+func (r *request) heed(since clock.Instant, cfg *Config) bool {
+	delay := cfg.SignalDelay
+	switch u := urgencyOf(procinfo.StatusOf(int(r.pid))); {
+	case u == fatal:
+		delay = 0
+	case u == paused || r.killable.Load():
+		return false
+	case u == handled:
+		delay += cfg.Patience()
+	case r.waiting.Load() != 0 && r.op != opSetlkw && cfg.Patience() > 0:
+		since = min(since, clock.Instant(r.waiting.Load()))
+	}
+	if clock.Now().Sub(since) < delay {
+		return false
+	}
+	r.abandoned.Store(true)
+	r.cancel()
+	return true
+}
 
-// dumping are the signals that end a process with a core dump if it does nothing about them.
-var dumping = signals(unix.SIGQUIT, unix.SIGILL, unix.SIGTRAP, unix.SIGABRT, unix.SIGFPE, unix.SIGSEGV, unix.SIGBUS, unix.SIGSYS, unix.SIGXCPU, unix.SIGXFSZ)
+// Abandoned also covers the closes of a killed process, which the kernel does not interrupt.
+func (r *request) Abandoned() bool {
+	return r.abandoned.Load() || r.op == opFlush && procinfo.StatOf(int(r.pid)).Killed()
+}
+
+// urgency is what a thread's pending signals mean for its call.
+type urgency int
+
+const (
+	paused  urgency = iota // no handler will run: the thread is being stopped, frozen or traced
+	handled                // a handler will run
+	urgent                 // the handler of a request to terminate will run
+	fatal                  // the process will end, or is not visible
+)
+
+var (
+	// benign are the signals whose default action does not end a process.
+	benign = signals(unix.SIGCHLD, unix.SIGURG, unix.SIGWINCH, unix.SIGCONT, unix.SIGSTOP, unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU)
+	// terminating lacks SIGHUP, on which daemons reload their configuration.
+	terminating = signals(unix.SIGINT, unix.SIGTERM, unix.SIGQUIT)
+)
 
 // signals returns a set of signals as the kernel shows it.
 func signals(ss ...syscall.Signal) (set uint64) {
@@ -59,11 +97,20 @@ func signals(ss ...syscall.Signal) (set uint64) {
 	return set
 }
 
-// dying reports whether a thread is being killed, or is not to be seen. A signal that
-// ends a process is turned into SIGKILL for each of its threads, but for one that dumps
-// core: that waits until the call is over.
-func dying(tid uint32) bool {
-	s := procinfo.StatusOf(int(tid))
-	ends := dumping &^ (s.Bits("SigBlk") | s.Bits("SigIgn") | s.Bits("SigCgt"))
-	return s == "" || s.Bits("SigPnd")&signals(unix.SIGKILL) != 0 || (s.Bits("SigPnd")|s.Bits("ShdPnd"))&ends != 0
+// urgencyOf looks at all pending signals. The kernel turns a fatal one into SIGKILL only if it dumps no core and
+// no other signal is pending.
+func urgencyOf(s procinfo.Status) urgency {
+	pending := (s.Bits("SigPnd") | s.Bits("ShdPnd")) &^ (s.Bits("SigBlk") | s.Bits("SigIgn"))
+	switch caught := pending & s.Bits("SigCgt"); {
+	case s == "" || pending&^(caught|benign) != 0:
+		return fatal
+	case caught&terminating != 0:
+		return urgent
+	case caught != 0:
+		return handled
+	}
+	return paused
 }
+
+// dying reports whether a thread is being killed, or is not visible.
+func dying(tid uint32) bool { return urgencyOf(procinfo.StatusOf(int(tid))) == fatal }

@@ -69,6 +69,8 @@ const (
 	headHeirs  = 5 // so many processes have taken it up since one lasted
 	headOwner  = 6 // a hash of whose mount it is
 	headInit   = 7 // what was said at INIT: its length, then its bytes
+
+	headPatience = pageSize/8 - 1 // in nanoseconds; earlier releases leave it 0
 )
 
 // Slot is a record of eight words. The first says what it is; 0 is free.
@@ -259,7 +261,7 @@ func (m *Memory) Slots() iter.Seq[*Slot] {
 
 // saveInit keeps the kernel's INIT request, and what it was answered.
 func (m *Memory) saveInit(request, answer []byte) {
-	b := m.b[(headInit+1)*8 : pageSize]
+	b := m.b[(headInit+1)*8 : headPatience*8]
 	binary.NativeEndian.PutUint64(b, uint64(len(request)))
 	n := copy(b[8:], request)
 	n += copy(b[8+n:], answer)
@@ -268,7 +270,7 @@ func (m *Memory) saveInit(request, answer []byte) {
 
 // init returns what saveInit has kept; nothing if that cannot be.
 func (m *Memory) init() (request, answer []byte) {
-	b := m.b[(headInit+1)*8 : pageSize]
+	b := m.b[(headInit+1)*8 : headPatience*8]
 	n := m.head[headInit].Load()
 	if n < 8 || n > uint64(len(b)) || binary.NativeEndian.Uint64(b) > n-8 {
 		return nil, nil

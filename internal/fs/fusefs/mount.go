@@ -34,6 +34,7 @@ type Mount struct {
 
 	ctx     context.Context // ends when the connection does
 	slots   chan struct{}   // one token per request being carried out
+	parked  chan struct{}   // or here, if it has been blocked for long
 	post    post
 	workers sync.WaitGroup
 	pool    sync.Pool // *worker
@@ -55,10 +56,13 @@ func New(cfg Config) *Mount {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	if cfg.MaxRequests == 0 {
-		cfg.MaxRequests = defaultRequests
+		cfg.MaxRequests, cfg.MaxParked = defaultRequests, defaultParked
 	}
-	if cfg.Patience == 0 {
-		cfg.Patience = defaultPatience
+	if cfg.SignalDelay == 0 {
+		cfg.SignalDelay = defaultSignalDelay
+	}
+	if cfg.Patience == nil {
+		cfg.Patience = func() time.Duration { return 0 }
 	}
 	if cfg.Grace == 0 {
 		cfg.Grace = defaultGrace
@@ -70,6 +74,7 @@ func New(cfg Config) *Mount {
 		leaving:  make(chan chan error),
 		dead:     make(chan struct{}),
 		slots:    make(chan struct{}, cfg.MaxRequests),
+		parked:   make(chan struct{}, cfg.MaxParked),
 		buffers:  bufferPool{rest: make(chan *buffer, 16)},
 		requests: requestTable{running: map[uint64]*request{}, lookups: map[uint32]lookups{}},
 		absence:  absenceTrial{done: make(chan struct{})},
@@ -119,6 +124,7 @@ func (m *Mount) Run(ctx context.Context) error {
 	var stop context.CancelFunc
 	m.ctx, stop = context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
+	m.savePatience()
 	var g *guard
 	if inherited {
 		g = m.cfg.Keep.guard
@@ -174,6 +180,8 @@ func (m *Mount) Run(ctx context.Context) error {
 	var err error
 	lasts := time.NewTimer(lastsFrom)
 	defer lasts.Stop()
+	save := time.NewTicker(savePatienceEvery)
+	defer save.Stop()
 	var again <-chan time.Time // when another guard is started
 	for serving := true; serving; {
 		select {
@@ -187,7 +195,10 @@ func (m *Mount) Run(ctx context.Context) error {
 			serving = false
 		case <-lasts.C:
 			m.memory().lasts()
+		case <-save.C:
+			m.savePatience()
 		case told := <-m.leaving:
+			m.savePatience()
 			if g == nil {
 				told <- errs.E(errs.Unavailable, "", "", "there is no guard")
 				continue

@@ -206,7 +206,7 @@ func TestRequestsBeyondTheMaximumWait(t *testing.T) {
 	tree := newMemTree()
 	b := newBlocker("open")
 	tree.hook = b.hook
-	_, dir := up(t, tree, func(c *Config) { c.MaxRequests, c.Patience = 2, time.Hour })
+	_, dir := up(t, tree, func(c *Config) { c.MaxRequests, c.SignalDelay = 2, time.Hour })
 	p := filepath.Join(dir, "blocked")
 	if err := os.WriteFile(p, []byte("x"), 0o644); err != nil {
 		t.Fatal(err)
@@ -295,7 +295,7 @@ func TestInterrupt(t *testing.T) {
 			tree := newMemTree()
 			b := newBlocker("open")
 			tree.hook = b.hook
-			_, dir := up(t, tree, func(cfg *Config) { cfg.Patience = c.patience })
+			_, dir := up(t, tree, func(cfg *Config) { cfg.SignalDelay = c.patience })
 			p := filepath.Join(dir, "blocked")
 			if err := os.WriteFile(p, []byte("x"), 0o644); err != nil {
 				t.Fatal(err)
@@ -318,7 +318,7 @@ func TestSignalDoesNotBreakCallsThatFinishSoon(t *testing.T) {
 	tree := newMemTree()
 	b := newBlocker("open")
 	tree.hook = b.hook
-	m, dir := up(t, tree, func(c *Config) { c.Patience = time.Hour })
+	m, dir := up(t, tree, func(c *Config) { c.SignalDelay = time.Hour })
 	p := filepath.Join(dir, "blocked")
 	if err := os.WriteFile(p, []byte("x"), 0o644); err != nil {
 		t.Fatal(err)
@@ -359,7 +359,7 @@ func TestWaitForLockIsInterruptedAtOnce(t *testing.T) {
 	tree := newMemTree()
 	b := newBlocker("setlk")
 	tree.hook = b.hook
-	_, dir := up(t, tree, func(c *Config) { c.Patience = time.Hour })
+	_, dir := up(t, tree, func(c *Config) { c.SignalDelay = time.Hour })
 	p := filepath.Join(dir, "blocked")
 	if err := os.WriteFile(p, []byte("x"), 0o644); err != nil {
 		t.Fatal(err)

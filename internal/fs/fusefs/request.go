@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -14,13 +15,18 @@ import (
 // request is a kernel request in progress. It is both the context and the vfs.Origin of the calls to the Tree.
 type request struct {
 	head
-	lazyContext             // derived from the mount's
-	mount       *Mount      // nil in tests
-	turn        uint64      // of the worker that carries it out
-	timer       *time.Timer // cancels it when patience ends; guarded by requestTable.mu
-	killable    atomic.Bool // patience never ends
-	own         bool        // it comes of Refresh
-	before      lookups     // of the same thread, just before
+	lazyContext              // derived from the mount's
+	mount       *Mount       // nil in tests
+	turn        uint64       // of the worker that carries it out
+	timer       *time.Timer  // reads an interrupted caller's signals; guarded by requestTable.mu
+	killable    atomic.Bool  // only a fatal signal ends it
+	abandoned   atomic.Bool  // a signal has ended it
+	waiting     atomic.Int64 // the clock.Instant of its first wait, or 0
+	own         bool         // it comes of Refresh
+	before      lookups      // of the same thread, just before
+
+	place   atomic.Pointer[chan struct{}] // Mount.slots or Mount.parked, while it is admitted
+	scanned bool                          // by Mount.park; guarded by requestTable.mu
 
 	memory *Memory
 	slot   *Slot    // what is noted of it; nil: nothing
@@ -45,6 +51,9 @@ func (r *request) Done() <-chan struct{} {
 }
 
 func (r *request) Waits() {
+	if r.waiting.Load() == 0 {
+		r.waiting.Store(int64(clock.Now()))
+	}
 	if r.mount != nil {
 		r.mount.relieve(r.turn)
 	}
@@ -133,6 +142,7 @@ type requestTable struct {
 	running     map[uint64]*request // by the kernel's unique number
 	lookups     map[uint32]lookups  // by thread, if its latest request was a lookup
 	manyLookups int                 // the size of lookups at which old entries are dropped
+	scanned     clock.Instant       // by Mount.park
 }
 
 func (t *requestTable) enter(r *request) {

@@ -160,7 +160,7 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 	}
 	switch h.op {
 	case opInterrupt:
-		if len(b) >= inHeaderSize+8 && !m.requests.interrupt(binary.NativeEndian.Uint64(b[inHeaderSize:]), m.cfg.Patience) {
+		if len(b) >= inHeaderSize+8 && !m.requests.interrupt(binary.NativeEndian.Uint64(b[inHeaderSize:]), &m.cfg) {
 			// Not known yet: the worker that has read it has not come to enter
 			// it. The kernel asks again, or knows by then that it was answered.
 			w.fail(h.unique, syscall.EAGAIN)
@@ -183,17 +183,11 @@ func (w *worker) handle(in *buffer, n int, noted *Slot) {
 	m.requests.enter(r)
 	defer m.requests.leave(r)
 	if !own && !exempt(h.op, b) { // a request that is being carried out waits for our own
-		select {
-		case m.slots <- struct{}{}:
-		default:
-			select {
-			case m.slots <- struct{}{}:
-			case <-r.Done():
-				w.fail(h.unique, syscall.EINTR)
-				return
-			}
+		if !m.admit(r) {
+			w.fail(h.unique, syscall.EINTR)
+			return
 		}
-		defer func() { <-m.slots }()
+		defer r.vacate()
 	}
 
 	out, size := w.out, replySize(h.op, b)

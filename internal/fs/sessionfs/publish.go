@@ -28,7 +28,7 @@ func (t *Tree) publishAll(req vfs.Request, d *draft, fh uint64) error {
 }
 
 // publish makes the draft the file's content, atomically and durably. It skips a file without a name unless
-// nameless is set. Signals do not stop it, because a close cannot be repeated.
+// nameless is set. Signals stop it only during an outage, because a close cannot be repeated. The release then tries again.
 func (t *Tree) publish(req vfs.Request, d *draft, fh uint64, nameless bool) error {
 	req.Waits()
 	d.mu.Lock()
@@ -36,7 +36,9 @@ func (t *Tree) publish(req vfs.Request, d *draft, fh uint64, nameless bool) erro
 	if d.over || !d.copy.Unpublished() {
 		return nil
 	}
-	ctx, ino := req.Connection(), d.view.file.ino
+	ino := d.view.file.ino
+	ctx, cancel := opctx.Until(req.Connection(), req, func() bool { return t.cfg.Client.Waits(ino.Volume()).Outage() && req.Abandoned() })
+	defer cancel()
 	a, err := t.stat(ctx, ino)
 	if err == nil && a.Nlink == 0 && !nameless {
 		return nil
@@ -100,7 +102,7 @@ func (t *Tree) commit(ctx context.Context, d *draft, whole bool) error {
 	if err != nil {
 		return err
 	}
-	bounded, cancel := opctx.Bounded(ctx)
+	bounded, cancel := t.cfg.Client.Waits(ino.Volume()).Bounded(ctx)
 	defer cancel()
 	results, err := batch.Commit(bounded, 0, guards, ops)
 	if err != nil {

@@ -186,7 +186,7 @@ func (w *world) node(id ids.Node, name string, passthrough bool) *node {
 		Session: func(ids.Volume) bool { return !exists(filepath.Join(w.dir, "unix")) },
 		Copies:  copies.Config{Dir: dir + ".cache", Limit: func() int64 { return 8 << 20 }, Reserve: func(int64) {}}})
 	w.ok(err)
-	m := fusefs.New(fusefs.Config{Dir: dir, Tree: n, Guard: true, Passthrough: passthrough, Patience: w.patience, Log: log})
+	m := fusefs.New(fusefs.Config{Dir: dir, Tree: n, Guard: true, Passthrough: passthrough, SignalDelay: w.patience, Log: log})
 	c.SetKernel(n.Attach(m))
 	w.start(m.Run)
 	select {

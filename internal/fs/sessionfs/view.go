@@ -7,7 +7,6 @@ import (
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/sessionfs/copies"
@@ -184,7 +183,7 @@ func (t *Tree) settle(ctx context.Context, v *view) error {
 		}
 	}
 	if resized {
-		ctx, cancel := opctx.Bounded(ctx)
+		ctx, cancel := t.cfg.Client.Waits(v.file.ino.Volume()).Bounded(ctx)
 		defer cancel()
 		if _, err := t.mount.Refresh(ctx, v.id); err != nil {
 			return err

@@ -41,7 +41,13 @@ func extents(v meta.View, ino ids.Inode, off uint64, f func(e *meta.Extent) bool
 }
 
 // Read fills buf from off as far as the file reaches.
-func (t *Tree) Read(ctx context.Context, _ vfs.Request, ino ids.Inode, _, off uint64, buf []byte) (int, error) {
+func (t *Tree) Read(ctx context.Context, _ vfs.Request, ino ids.Inode, _, off uint64, buf []byte) (n int, err error) {
+	err = t.cfg.Waits.Retry(ctx, func() (err error) { n, err = t.readMoved(ctx, ino, off, buf); return err })
+	return n, err
+}
+
+// readMoved is read that follows relocated content.
+func (t *Tree) readMoved(ctx context.Context, ino ids.Inode, off uint64, buf []byte) (int, error) {
 	var missed *ids.BlockName
 	for {
 		n, block, err := t.read(ctx, ino, off, buf)

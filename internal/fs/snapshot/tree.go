@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -27,8 +28,7 @@ const (
 	keptFor = time.Hour
 	// ownedFor is how long it may go by the attributes, as in the volumes: whose a number is does change.
 	ownedFor = server.ClientTerm
-	// barrierLimit bounds the waiting for what others may just have done: as long as any call
-	// on the tree may take.
+	// barrierLimit bounds one attempt at a barrier.
 	barrierLimit = 20 * time.Second
 	// pageNames is how many names of a directory are read at a time.
 	pageNames = 256
@@ -43,6 +43,7 @@ type Config struct {
 	Barrier func(ctx context.Context, v ids.Volume) error
 	Blocks  Blocks
 	Memory  *fusefs.Memory // keeps the numbers that the kernel was given; nil if the Tree is not mounted
+	Waits   opctx.Policy
 }
 
 // Tree has the snapshots of all volumes.
@@ -93,9 +94,13 @@ func (t *Tree) find(ctx context.Context, v ids.Volume, is func(meta.Snapshot) bo
 }
 
 func (t *Tree) barrier(ctx context.Context, v ids.Volume) error {
-	ctx, cancel := context.WithTimeout(ctx, barrierLimit)
+	ctx, cancel := t.cfg.Waits.Bounded(ctx)
 	defer cancel()
-	return t.cfg.Barrier(ctx, v)
+	return t.cfg.Waits.Retry(ctx, func() error {
+		ctx, cancel := context.WithTimeout(ctx, barrierLimit)
+		defer cancel()
+		return t.cfg.Barrier(ctx, v)
+	})
 }
 
 // see calls f with the volume as it was, and the inode's number in it.

@@ -79,7 +79,7 @@ func withoutRoot(volumes []ids.Volume) []ids.Volume {
 // awaitApplied returns a moment at which no volume has a transaction that is committed but not completely applied.
 func (m *Manager) awaitApplied(ctx context.Context, volumes []ids.Volume) (snap *pebble.Snapshot, err error) {
 	seen := map[ids.Volume]uint64{}
-	err = retry(ctx, func(ctx context.Context) error {
+	err = m.retry(ctx, func(ctx context.Context) error {
 		snap = m.cfg.Host.State().NewSnapshot()
 		for _, v := range volumes {
 			c, err := view(snap, v).TxCounts()

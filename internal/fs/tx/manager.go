@@ -50,7 +50,9 @@ type Config struct {
 	Quota func(ids.Volume) uint64
 	// RequireSpace fails unless the disks have space for that many more bytes.
 	RequireSpace func(ctx context.Context, v ids.Volume, bytes uint64) error
-	Log          *slog.Logger
+	// Patience returns how long transactions wait for an outage to pass. Nil: 0.
+	Patience func() time.Duration
+	Log      *slog.Logger
 }
 
 // Manager is a storage node's transaction coordinator.
@@ -66,6 +68,9 @@ type Manager struct {
 
 // New returns a manager and registers its handler.
 func New(cfg Config) *Manager {
+	if cfg.Patience == nil {
+		cfg.Patience = func() time.Duration { return 0 }
+	}
 	m := &Manager{cfg: cfg, timing: timing{resolveEvery, preparedSilence, preparedStall},
 		duration: metric.Durations("unum_tx_commit_seconds", "Duration of the commits that this node coordinated."),
 		commits:  prometheus.NewCounterVec(prometheus.CounterOpts{Name: "unum_tx_commits_total", Help: "Commits that this node coordinated, by outcome."}, []string{"outcome"})}
@@ -110,15 +115,15 @@ func transient(err error) bool {
 	return false
 }
 
-// retry repeats f after transient errors, for callLimit since the last answer of class Busy.
-func retry(ctx context.Context, f func(context.Context) error) error {
+// retry repeats f after transient errors, for callLimit or the patience since the last answer of class Busy.
+func (m *Manager) retry(ctx context.Context, f func(context.Context) error) error {
 	for delay, answered := backoff.New(retryFirst, retryMost), clock.Awake(); ctx.Err() == nil; delay.Wait(ctx) {
 		attempt, cancel := context.WithTimeout(ctx, callLimit)
 		err := f(attempt)
 		if cancel(); errs.Has(err, errs.Busy) {
 			answered = clock.Awake()
 		}
-		if err == nil || ctx.Err() == nil && (!transient(err) || clock.Awake().Sub(answered) >= callLimit) {
+		if err == nil || ctx.Err() == nil && (!transient(err) || clock.Awake().Sub(answered) >= max(callLimit, m.cfg.Patience())) {
 			return err
 		}
 	}
@@ -127,7 +132,7 @@ func retry(ctx context.Context, f func(context.Context) error) error {
 
 // onReplica retries f with a volume's local replica. Class NotFound means that the volume was deleted.
 func (m *Manager) onReplica(ctx context.Context, v ids.Volume, f func(context.Context, *multiraft.Group) error) error {
-	return retry(ctx, func(ctx context.Context) error {
+	return m.retry(ctx, func(ctx context.Context) error {
 		if m.cfg.Deleted(v) {
 			return errs.E(errs.NotFound, "", "", "volume %d no longer exists", v)
 		}

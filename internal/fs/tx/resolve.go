@@ -130,7 +130,7 @@ func (m *Manager) abandoned(ctx context.Context, v ids.Volume, id meta.TxID, w *
 	case err != nil && w.prepared:
 		return now.Sub(w.heard) >= m.timing.silence
 	case err != nil:
-		return now.Sub(w.heard) >= openSilence
+		return now.Sub(w.heard) >= max(openSilence, m.cfg.Patience())
 	case !a.Running:
 		return true
 	case !wasPrepared || !w.prepared:

@@ -29,7 +29,7 @@ var ErrUnknown = errors.New("the cluster has not confirmed the commit")
 
 var (
 	errEnded   = errs.E(errs.Stale, "", "", "the transaction has ended")
-	errTooLong = errs.E(errs.Timeout, "", "", "the transaction has waited for %v", waitLimit)
+	errTooLong = errs.E(errs.Timeout, "", "", "the transaction has waited for at least %v", waitLimit)
 )
 
 // Conflict says that an inode, or with Name that name in the directory, has changed since the base or is locked.
@@ -87,7 +87,7 @@ func (m *Manager) Begin(ctx context.Context, owner uint32) (*Tx, error) {
 }
 
 func (t *Tx) begin(ctx context.Context) error {
-	if err := retry(ctx, func(ctx context.Context) (err error) { t.volumes, err = t.m.cfg.Volumes(ctx); return err }); err != nil {
+	if err := t.m.retry(ctx, func(ctx context.Context) (err error) { t.volumes, err = t.m.cfg.Volumes(ctx); return err }); err != nil {
 		return err
 	}
 	if err := each(t.volumes, func(v ids.Volume) error {
@@ -115,7 +115,7 @@ func (t *Tx) do(ctx context.Context, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(t.ctx, func() { cancel(context.Cause(t.ctx)) })()
-	defer time.AfterFunc(waitLimit, func() { cancel(errTooLong) }).Stop()
+	defer time.AfterFunc(max(waitLimit, t.m.cfg.Patience()), func() { cancel(errTooLong) }).Stop()
 	return f(ctx)
 }
 
@@ -185,7 +185,7 @@ func (t *Tx) Store(ctx context.Context, v ids.Volume, data []byte) (name ids.Blo
 		for {
 			u, err := t.m.local(v).Stat()
 			if err == nil {
-				err = retry(ctx, func(ctx context.Context) (err error) { name, err = t.m.cfg.Blocks.Put(ctx, v, data); return err })
+				err = t.m.retry(ctx, func(ctx context.Context) (err error) { name, err = t.m.cfg.Blocks.Put(ctx, v, data); return err })
 			}
 			if err != nil {
 				return err
@@ -223,7 +223,7 @@ func (t *Tx) charge(ctx context.Context, v ids.Volume, n uint64) error {
 // caller must not change them.
 func (t *Tx) Read(ctx context.Context, ino ids.Inode, e meta.Extent) (data []byte, err error) {
 	err = t.do(ctx, func(ctx context.Context) error {
-		return retry(ctx, func(ctx context.Context) (err error) {
+		return t.m.retry(ctx, func(ctx context.Context) (err error) {
 			if data, err = t.m.read(ctx, e); err == nil {
 				return nil
 			}

@@ -50,6 +50,7 @@ type Origin interface {
 	Recorded() Progress
 	Waits()
 	Killable()
+	Abandoned() bool
 	Connection() context.Context
 	AfterReply(f func())
 	Lend(buf, data []byte) bool
@@ -118,6 +119,10 @@ func (r Request) Killable() {
 		r.Origin.Killable()
 	}
 }
+
+// Abandoned reports whether a signal has ended the caller's wait, so that even a change should not outwait an
+// outage. It is too slow for calls that have not waited yet.
+func (r Request) Abandoned() bool { return r.Origin != nil && r.Origin.Abandoned() }
 
 // Connection returns a context that ends when the reply can no longer be delivered. Unlike the
 // request's context, it does not end when the caller is interrupted.

@@ -52,7 +52,8 @@ func (s *Server) hold(stream api.Transactions_RunServer) (*api.TransactionRespon
 	cfg := s.cfg.View
 	cfg.Source, cfg.Memory = txn, func(bytes int) error { return s.resize(t, bytes) }
 	view := txfs.New(ctx, cfg)
-	mount, err := fusefs.ServeDetached(fusefs.Config{Dir: s.cfg.Mount, Tree: s.cfg.Local(view), Log: s.cfg.Log, MaxRequests: maxRequests})
+	mount, err := fusefs.ServeDetached(fusefs.Config{Dir: s.cfg.Mount, Tree: s.cfg.Local(view), Log: s.cfg.Log, MaxRequests: maxRequests,
+		Patience: s.cfg.View.Patience})
 	if err != nil {
 		return nil, err
 	}

@@ -47,6 +47,9 @@ func NewShutdown(cfg ShutdownConfig) *Shutdown {
 // Begin notes that this node's daemon has begun to stop.
 func (sd *Shutdown) Begin() { sd.stopping.Store(true) }
 
+// Begun reports whether Begin was called.
+func (sd *Shutdown) Begun() bool { return sd.stopping.Load() }
+
 // MethodStopping announces that the caller's daemon is stopping: nothing -> nothing. The answer comes when the
 // caller is no longer needed.
 const MethodStopping = "node.going"

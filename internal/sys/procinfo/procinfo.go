@@ -27,6 +27,13 @@ type Stat struct {
 
 	CPU        time.Duration // used by the process and by the children that it has reaped
 	ExitSignal int           // that its parent gets
+	ExitStatus int           // as wait(2) reports it, once the process is exiting
+}
+
+// Killed reports whether the process is exiting because of a signal.
+func (s Stat) Killed() bool {
+	const exiting, signalBits = 0x4, 0x7f // PF_EXITING; WTERMSIG
+	return s.Flags&exiting != 0 && s.ExitStatus&signalBits != 0
 }
 
 // StatOf returns that of a process.
@@ -52,7 +59,7 @@ func parseStat(b []byte) Stat {
 	for i := 11; i < 15; i++ { // utime, stime, cutime, cstime
 		cpu += time.Duration(min(number(i), 1<<36)) * tick
 	}
-	return Stat{State: f[0][0], Parent: int(number(1)), Terminal: number(4), Flags: number(6), Threads: number(17), Born: number(19), RSS: number(21), CPU: cpu, ExitSignal: int(number(35))}
+	return Stat{State: f[0][0], Parent: int(number(1)), Terminal: number(4), Flags: number(6), Threads: number(17), Born: number(19), RSS: number(21), CPU: cpu, ExitSignal: int(number(35)), ExitStatus: int(number(49))}
 }
 
 // Status is the text of /proc/PID/status.

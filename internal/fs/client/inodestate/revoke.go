@@ -51,6 +51,9 @@ func (h *Inode) Recall(seq, epoch uint64) bool {
 // is promised to the kernel meanwhile.
 func (h *Inode) Revoking() bool { return h.phase != idle }
 
+// Recalled is Revoking, except for a flush of the pages, which keeps the lease.
+func (h *Inode) Recalled() bool { return h.Revoking() && h.phase != flushing }
+
 // Gated reports whether requests for content wait.
 func (h *Inode) Gated() bool { return h.gated }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -71,7 +70,7 @@ type Client struct {
 
 // Get returns the first lock that conflicts with l, or l as an unlock.
 func (c *Client) Get(ctx context.Context, req vfs.Request, in Inode, l meta.Lock) (meta.Lock, error) {
-	ctx, cancel := opctx.Bounded(ctx)
+	ctx, cancel := c.Session.Bounded(ctx)
 	defer cancel()
 	in.Lock()
 	if f := in.File(); f.local && c.Cache.MayChange(in) {
@@ -109,6 +108,15 @@ func (c *Client) Set(ctx context.Context, req vfs.Request, in Inode, fh uint64, 
 
 // set is Set. If from is not nil, the lock is inherited from that one.
 func (c *Client) set(ctx context.Context, req vfs.Request, in Inode, fh uint64, l meta.Lock, wait bool, from *meta.Lock) (err error) {
+	if wait { // nothing has been sent yet, so any signal may end this wait
+		if _, err := c.Session.Await(ctx); err != nil {
+			return err
+		}
+	} else {
+		var cancel context.CancelFunc
+		ctx, cancel = c.Session.Bounded(ctx)
+		defer cancel()
+	}
 	in.Lock()
 	// The kernel may give a new open file the owner of a closed one and report the close later, which would
 	// end the new lock.
@@ -138,7 +146,7 @@ func (c *Client) set(ctx context.Context, req vfs.Request, in Inode, fh uint64, 
 		turn, cancel := context.WithTimeout(ctx, waitTurn)
 		if !wait {
 			cancel()
-			turn, cancel = opctx.Uninterruptible(context.WithoutCancel(ctx), req) // an abandoned request may be granted
+			turn, cancel = c.Session.Uninterruptible(context.WithoutCancel(ctx), req) // an abandoned request may be granted
 		}
 		r, s, err := c.ask(turn, req, in, method, server.LockRequest{Lock: l, Wait: method == server.MethodAwait})
 		cancel()
@@ -148,7 +156,7 @@ func (c *Client) set(ctx context.Context, req vfs.Request, in Inode, fh uint64, 
 		case wait && ctx.Err() != nil:
 			// The lock may have been granted at the last moment, replacing one that the owner held. A
 			// request that does not wait settles the outcome.
-			bg, cancel := context.WithTimeout(context.Background(), opctx.Limit)
+			bg, cancel := c.Session.Uninterruptible(context.Background(), req)
 			defer cancel()
 			r, _, err := c.ask(bg, vfs.Request{}, in, server.MethodLock, server.LockRequest{Lock: l})
 			if err == nil && r.Conflict != nil {
@@ -216,7 +224,7 @@ func (c *Client) setLocal(ctx context.Context, req vfs.Request, in Inode, l meta
 	if !local {
 		return false, nil
 	}
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.Session.Uninterruptible(ctx, req)
 	defer cancel()
 	l.Session = c.Session.ID()
 	ch := &Change{file: f, lock: l, wait: wait, limited: c.Limited}
@@ -256,17 +264,28 @@ func (c *Client) ask(ctx context.Context, req vfs.Request, in Inode, method stri
 }
 
 // Close releases a process's locks when it closes a descriptor of the open file h.
-func (c *Client) Close(in Inode, h *Handle, owner uint64) {
+func (c *Client) Close(req vfs.Request, in Inode, h *Handle, owner uint64) {
 	in.Lock()
 	h.closed = clock.Now()
 	f := in.File()
 	o, locked := f.owners[owner]
 	delete(f.owners, owner)
 	in.Unlock()
-	if locked {
-		c.unlockAll(in, meta.LockPosix, owner)
-		c.Memory.Free(o.slot)
+	if !locked {
+		return
 	}
+	if c.unlockAll(req, in, o.slot) == nil {
+		c.Memory.Free(o.slot)
+		return
+	}
+	in.Lock()
+	defer in.Unlock()
+	if _, again := f.owners[owner]; again { // another thread has locked meanwhile, and its close releases all
+		c.Memory.Free(o.slot)
+		return
+	}
+	f.releasing++
+	go c.release(in, o.slot)
 }
 
 // Release starts to release the locks of an open file: its OFD locks and, if flocked, owner's flock. It
@@ -304,10 +323,18 @@ func (c *Client) Restore(in Inode, s *fusefs.Slot) (release func()) {
 	return func() { c.release(in, s) }
 }
 
-// release releases the locks of the recorded owners, and decrements File.releasing.
+// release releases the locks of the recorded owners, and decrements File.releasing. It keeps trying,
+// because a session can resume with its locks after an outage of any length.
 func (c *Client) release(in Inode, slots ...*fusefs.Slot) {
+	epoch := c.Session.Epoch()
 	for _, s := range slots {
-		c.unlockAll(in, meta.LockKind(s[slotKind].Load()), s[slotOwner].Load())
+		err := c.unlockAll(vfs.Request{}, in, s)
+		for errs.Has(err, errs.Timeout) && c.Session.Epoch() == epoch && !c.Session.Stopped() {
+			err = c.unlockAll(vfs.Request{}, in, s)
+		}
+		if err != nil {
+			c.Log.Warn("locks not released", "inode", uint64(in.Number()), "err", err)
+		}
 		c.Memory.Free(s)
 	}
 	in.Lock()
@@ -317,15 +344,13 @@ func (c *Client) release(in Inode, slots ...*fusefs.Slot) {
 }
 
 // unlockAll releases an owner's locks on a file.
-func (c *Client) unlockAll(in Inode, kind meta.LockKind, owner uint64) {
-	ctx, cancel := context.WithTimeout(context.Background(), opctx.Limit)
+func (c *Client) unlockAll(req vfs.Request, in Inode, owner *fusefs.Slot) error {
+	ctx, cancel := c.Session.Uninterruptible(context.Background(), req)
 	defer cancel()
-	l := meta.Lock{Kind: kind, Owner: owner, Start: 0, End: 1<<63 - 1, Type: syscall.F_UNLCK}
+	l := meta.Lock{Kind: meta.LockKind(owner[slotKind].Load()), Owner: owner[slotOwner].Load(), Start: 0, End: 1<<63 - 1, Type: syscall.F_UNLCK}
 	done, err := c.setLocal(ctx, vfs.Request{}, in, l, false)
 	if !done {
 		_, _, err = c.ask(ctx, vfs.Request{}, in, server.MethodLock, server.LockRequest{Lock: l})
 	}
-	if err != nil {
-		c.Log.Warn("locks not released", "inode", uint64(in.Number()), "err", err)
-	}
+	return err
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -147,7 +146,7 @@ func (c *Client) Inherit(ctx context.Context, req vfs.Request, h *Inheritance, i
 	g := gs[i]
 	g.asked, g.owner, g.fh = true, l.Owner, fh
 	h.mu.Unlock()
-	ctx, cancel := opctx.Uninterruptible(ctx, req)
+	ctx, cancel := c.Session.Uninterruptible(ctx, req)
 	defer cancel()
 	from := &g.from
 	if from.Session == 0 {

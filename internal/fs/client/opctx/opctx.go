@@ -1,6 +1,7 @@
 // Package opctx creates the contexts of file system operations, which bound their waits (P7).
 //
-// An operation may wait for Limit. Only time in which the process runs counts, so operations continue
+// An operation may wait for Limit, or under a Policy for the cluster's patience.
+// Only time in which the process runs counts, so operations continue
 // after a pause of the whole cluster. The clock starts at the first wait, because most operations never
 // wait and a timer would cost more than they do.
 package opctx
@@ -29,18 +30,20 @@ func Ran(last time.Time) (time.Duration, time.Time) {
 	return min(now.Sub(last), 2*Tick), now
 }
 
-// Bounded returns a context that ends with ctx or after Limit. Its cause tells which.
-func Bounded(ctx context.Context) (context.Context, context.CancelFunc) { return bounded(ctx, Limit) }
-
-func bounded(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	o := &operation{Context: ctx, left: d}
-	return o, o.stop
+// Bounded is Policy.Bounded without patience, for work that is repeated or can be dropped.
+func Bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+	return impatient.Bounded(ctx)
 }
 
-// Uninterruptible is Bounded for an operation whose outcome would be unknown if a signal stopped it
-// halfway. It ends with the request's connection instead of ctx, unless ctx is vfs.Abortable.
+// Uninterruptible is Policy.Uninterruptible without patience.
 func Uninterruptible(ctx context.Context, req vfs.Request) (context.Context, context.CancelFunc) {
-	o := &operation{Context: ctx, left: Limit, detached: !req.Aborts(ctx), origin: req.Origin}
+	return impatient.Uninterruptible(ctx, req)
+}
+
+// Until returns a context that ends with ctx, or times out at the first Tick at which expired returns true.
+// Operations within it run for req's program.
+func Until(ctx context.Context, req vfs.Request, expired func() bool) (context.Context, context.CancelFunc) {
+	o := &operation{Context: ctx, until: expired, origin: req.Origin}
 	return o, o.stop
 }
 
@@ -103,7 +106,7 @@ func (p *Progress) Extend(ctx context.Context) (end func()) {
 func Restart(ctx context.Context) {
 	if o, ok := ctx.Value(operationKey{}).(*operation); ok {
 		o.mu.Lock()
-		o.left = Limit
+		o.waited = 0
 		o.mu.Unlock()
 		Restart(o.Context)
 	}
@@ -117,16 +120,18 @@ type (
 
 // operation is a context that ends after some running time.
 type operation struct {
-	context.Context            // the caller's
-	detached        bool       // the caller's context does not end it
-	origin          vfs.Origin // if detached; may be nil
+	context.Context // the caller's
+	policy          *Policy
+	until           func() bool // if set, it replaces the policy
+	detached        bool        // the caller's context does not end it
+	origin          vfs.Origin  // may be nil
 	running         atomic.Pointer[running]
 
-	mu    sync.Mutex
-	left  time.Duration
-	last  time.Time
-	timer *time.Timer // nil before the first wait and after stop
-	over  bool
+	mu     sync.Mutex
+	waited time.Duration // without progress
+	last   time.Time
+	timer  *time.Timer // nil before the first wait and after stop
+	over   bool
 
 	awaited []awaited // see Extend
 }
@@ -196,7 +201,7 @@ func (o *operation) start() *running {
 	if o.detached {
 		r.unwatch = context.AfterFunc(req.Connection(), o.stop)
 	}
-	o.last, o.timer = time.Now(), time.AfterFunc(min(o.left, Tick), o.tick)
+	o.last, o.timer = time.Now(), time.AfterFunc(Tick, o.tick)
 	return r
 }
 
@@ -207,17 +212,18 @@ func (o *operation) tick() {
 		return
 	}
 	did, now := Ran(o.last)
+	o.waited, o.last = o.waited+did, now
 	for i, a := range o.awaited {
 		if steps := a.work.steps.Load(); steps != a.seen {
-			o.awaited[i].seen, o.left, did = steps, Limit, 0
+			o.awaited[i].seen, o.waited = steps, 0
 			Restart(o.Context)
 		}
 	}
-	if o.left, o.last = o.left-did, now; o.left <= 0 {
+	if o.expired(o.waited) {
 		o.running.Load().cancel(context.DeadlineExceeded)
 		return
 	}
-	o.timer.Reset(min(o.left, Tick))
+	o.timer.Reset(Tick)
 }
 
 func (o *operation) stop() {

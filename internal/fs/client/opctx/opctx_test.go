@@ -12,7 +12,7 @@ import (
 
 // Time in which the process was paused does not count.
 func TestRunningTime(t *testing.T) {
-	ctx, stop := bounded(t.Context(), Tick/10)
+	ctx, stop := Until(t.Context(), vfs.Request{}, func() bool { return true })
 	defer stop()
 	select {
 	case <-ctx.Done():
@@ -22,7 +22,7 @@ func TestRunningTime(t *testing.T) {
 	if context.Cause(ctx) != context.DeadlineExceeded || !errs.Has(Err(ctx, "x"), errs.Timeout) {
 		t.Errorf("it ended by %v", context.Cause(ctx))
 	}
-	ctx, stop = bounded(t.Context(), time.Hour)
+	ctx, stop = Bounded(t.Context())
 	stop()
 	if !errors.Is(context.Cause(ctx), context.Canceled) {
 		t.Errorf("stopped, it ended by %v", context.Cause(ctx))

@@ -6,7 +6,6 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -162,7 +161,7 @@ func (s *Session) Missed() time.Duration { return time.Duration(s.missed.Load())
 
 // Futile reports whether the leader has been unresponsive for as long as an operation may take. Read-only
 // operations then fail at once, so that a login or "ls /" does not hang.
-func (s *Session) Futile() bool { return s.Missed() >= opctx.Limit-server.ClientTerm }
+func (s *Session) Futile() bool { return s.Missed() >= s.Limit()-server.ClientTerm }
 
 // MarkGone records that the volume was deleted, so that no session opens again. It reports whether that
 // is news.

@@ -45,6 +45,8 @@ type Config struct {
 	Rests   bool              // whether Rest may release the session
 	Slot    *fusefs.Slot      // outlives the process
 	Log     *slog.Logger
+
+	Patience func() time.Duration // see opctx.Policy
 }
 
 // Hooks connect a Session to the state that depends on it. All are required.
@@ -78,6 +80,8 @@ type State struct {
 
 // Session is a node's succession of sessions with one volume.
 type Session struct {
+	opctx.Policy // of the volume's operations
+
 	cfg   Config
 	hooks Hooks
 
@@ -88,6 +92,7 @@ type Session struct {
 	users   atomic.Int64  // operations in progress, if cfg.Rests
 
 	resting   atomic.Bool // no session is needed
+	stopped   atomic.Bool
 	gone      atomic.Bool // the volume was deleted
 	resuming  atomic.Bool // the session is the previous process's, and may have ended
 	replaying atomic.Bool // see BeginReplay
@@ -111,8 +116,20 @@ type Session struct {
 
 // New returns a Session that opens a session when it runs.
 func New(cfg Config) *Session {
-	return &Session{cfg: cfg, changed: make(chan struct{}), inFlight: map[uint64]struct{}{}}
+	s := &Session{cfg: cfg, changed: make(chan struct{}), inFlight: map[uint64]struct{}{}}
+	s.Policy = opctx.Policy{Patience: s.patience, Outage: func() bool { return !s.Alive() }}
+	return s
 }
+
+func (s *Session) patience() time.Duration {
+	if s.cfg.Patience == nil || s.Stopped() {
+		return 0
+	}
+	return s.cfg.Patience()
+}
+
+// Stopped reports whether Run has ended, so that the session is never renewed again.
+func (s *Session) Stopped() bool { return s.stopped.Load() }
 
 // SetHooks must be called once, before any other method.
 func (s *Session) SetHooks(h Hooks) { s.hooks = h }
@@ -121,6 +138,7 @@ func (s *Session) SetHooks(h Hooks) { s.hooks = h }
 func (s *Session) Run(ctx context.Context) {
 	var opened sync.WaitGroup
 	defer opened.Wait()
+	defer s.stopped.Store(true)
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		wait, changed := s.losing || s.resting.Load() || s.gone.Load(), s.changed

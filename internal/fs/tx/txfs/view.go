@@ -47,6 +47,8 @@ type Config struct {
 	// Used is called before a file of the base is first opened or changed. xattr reads the base.
 	Used   func(ctx context.Context, ino ids.Inode, xattr func(ids.Inode, string) ([]byte, error)) error
 	StatFS func(context.Context, vfs.Request, ids.Inode) (vfs.StatFS, error)
+	// Patience returns how long the Source may wait for an outage to pass. Nil: 0.
+	Patience func() time.Duration
 }
 
 // View is the vfs.Tree of one transaction.
@@ -114,9 +116,17 @@ func (v *View) fatal(err error) error {
 // call runs a call of the Source, which must succeed. It does not end with the request, because a killed process
 // need not abort its transaction.
 func (v *View) call(f func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(v.ctx, sourceLimit)
+	ctx, cancel := v.within(sourceLimit)
 	defer cancel()
 	return v.fatal(f(ctx))
+}
+
+// within returns a context that ends with the view, or after the patience and limit together.
+func (v *View) within(limit time.Duration) (context.Context, context.CancelFunc) {
+	if v.cfg.Patience != nil {
+		limit += v.cfg.Patience()
+	}
+	return context.WithTimeout(v.ctx, limit)
 }
 
 // do runs a request on the volume of an inode, under v.mu.

@@ -65,7 +65,7 @@ func (v *View) volume(id ids.Volume) (*volume, error) {
 	if vol := v.volumes[id]; vol != nil {
 		return vol, nil
 	}
-	ctx, cancel := context.WithTimeout(v.ctx, sourceLimit)
+	ctx, cancel := v.within(sourceLimit)
 	defer cancel()
 	base, err := v.cfg.Source.Base(ctx, id)
 	if err != nil {
