@@ -28,7 +28,8 @@ func (c *cluster) wantWhy(job string, words ...string) {
 
 // TestBalanceDrawsJobToItsData has a job read the disk of n2 from another node, on an otherwise idle cluster.
 func TestBalanceDrawsJobToItsData(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Migration)
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
 	c := balanceLab(t)
 	c.q("n2", "head -c 8M /dev/urandom > /var/lib/unum/input; unum drain n2")
 	sum := c.q("n2", "cksum < /var/lib/unum/input")
@@ -54,7 +55,8 @@ func TestBalanceDrawsJobToItsData(t *testing.T) {
 
 // TestBalanceSubmitted crowds n1 with two submitted jobs. One moves without unum balance on.
 func TestBalanceSubmitted(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Migration)
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
 	c := balanceLab(t)
 	c.q("n1", "unum drain n2; unum drain n3")
 	const submit = `sbatch --parsable --wrap 'until [ -e enough ]; do i=0; while [ $((i+=1)) -lt 10000 ]; do :; done; done; hostname'`
@@ -68,7 +70,8 @@ func TestBalanceSubmitted(t *testing.T) {
 
 // TestQueueMovesTaskToMakeRoom leaves one CPU free on each of two nodes, and submits a job that needs two on one node.
 func TestQueueMovesTaskToMakeRoom(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Migration)
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
 	c := balanceLab(t)
 	c.q("n1", "unum balance off; unum drain n2; unum drain n3")
 	counter := c.q("n1", `unum submit --out count sh -c 'i=0; until [ -e enough ]; do echo $((i+=1)); sleep 0.05; done; hostname > where'`)

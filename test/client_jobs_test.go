@@ -79,7 +79,7 @@ func TestClientJobs(t *testing.T) {
 
 // TestClientRoams gives a client a slow link, a link that flaps, and a new address.
 func TestClientRoams(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Laptop)
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	t.Parallel()
 	c := clientJobsLab(t)
 	for _, a := range atTerminals { // root's PATH may have programs that ana cannot run
@@ -106,7 +106,7 @@ func TestClientRoams(t *testing.T) {
 
 	c.must("n3", "cd /; (UNUM run sleep 601; echo $? >/run/ended) >/dev/null 2>&1 &")
 	c.qUntil("n1", "unum ps | grep -c 'sleep 601'", "1")
-	for i := range 10 {
+	for i := range testenv.Pick(1, 1, 10) {
 		c.lab("cut", "n3")
 		await("the client notices the cut", func() bool { return len(links()) == 0 })
 		if i == 0 {
@@ -141,12 +141,13 @@ func TestClientRoams(t *testing.T) {
 	c.lab("delay", "n3", "50ms")
 	c.lab("rate", "n3", "1mbit")
 	before := links()
-	c.q("n1", "head -c 2500000 /dev/urandom >down; sync down")
-	c.must("n3", "head -c 2500000 /dev/urandom >/run/in")
-	for _, script := range []string{"UNUM run wc -c </run/in", "UNUM run head -c 2500000 /dev/urandom | wc -c", "UNUM run cat </run/in | wc -c",
+	size := testenv.Pick("250000", "250000", "2500000")
+	c.q("n1", "head -c "+size+" /dev/urandom >down; sync down")
+	c.must("n3", "head -c "+size+" /dev/urandom >/run/in")
+	for _, script := range []string{"UNUM run wc -c </run/in", "UNUM run head -c " + size + " /dev/urandom | wc -c", "UNUM run cat </run/in | wc -c",
 		"cat /unum/q/down | wc -c", "cp /run/in /unum/q/up && UNUM run stat -c %s /unum/q/up"} {
 		began := time.Now()
-		if out := c.must("n3", "cd /; "+script+" & for i in 1 2 3; do UNUM ps >/dev/null || exit; done; wait $!"); out != "2500000\n" {
+		if out := c.must("n3", "cd /; "+script+" & for i in 1 2 3; do UNUM ps >/dev/null || exit; done; wait $!"); out != size+"\n" {
 			t.Errorf("%s printed %q", script, out)
 		}
 		t.Logf("%s took %v", script, time.Since(began))

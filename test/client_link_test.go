@@ -10,7 +10,7 @@ import (
 
 // TestClientOnSlowLink works in a strict volume at 1 Mbit/s and 100 ms, while a storage node recalls the writer's lease.
 func TestClientOnSlowLink(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Laptop)
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	t.Parallel()
 	c, laptop := upWithClient(t, 1)
 	sum := strings.TrimSpace(c.must("n1", "head -c 3M /dev/urandom | tee /unum/ana/down | cksum"))

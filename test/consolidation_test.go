@@ -77,12 +77,14 @@ func TestConsolidation(t *testing.T) {
 }
 
 func TestConsolidationFaults(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Migration)
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	for name, test := range map[string]func(powerLab){
 		"obstacles": powerLab.obstacles, "packing": powerLab.packing, "demand": powerLab.demand, "failures": powerLab.failures,
 		"command": powerLab.wakeCommand, "replicas": powerLab.replicas,
 	} {
-		t.Run(name, func(t *testing.T) { test(upPowerLab(t)) })
+		if name == "demand" || testenv.Runs(testenv.Torture) {
+			t.Run(name, func(t *testing.T) { test(upPowerLab(t)) })
+		}
 	}
 }
 

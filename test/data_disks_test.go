@@ -50,7 +50,7 @@ func dataDiskFails(t *testing.T, c *cluster) {
 
 // TestDataDiskProcedures follows the manual on a lone node, where each block has one copy.
 func TestDataDiskProcedures(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Storage)
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	c := up(t, 1, "--extra-disks", "2")
 	c.must("n1", writeOverDisks)
@@ -78,7 +78,7 @@ func TestDataDiskProcedures(t *testing.T) {
 
 // TestDataDiskReplaced: a disk vanishes, an empty one takes its place, and leaving erases that.
 func TestDataDiskReplaced(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Storage)
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	c := up(t, 3, "--extra-disks", "1")
 	c.must("n3", writeOverDisks+" && umount -l /run/disks/1")

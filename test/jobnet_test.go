@@ -194,10 +194,10 @@ func (c lanLab) interruptMove(job string, k moveCase) {
 
 // TestAddressSurvivesFailedMoves has each fault that may not cost the job happen at each step.
 func TestAddressSurvivesFailedMoves(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Migration)
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	lab := upLAN(t)
-	for _, step := range moveSteps {
+	for _, step := range testenv.Sample(t, 1, moveSteps) {
 		for _, f := range moveFaults {
 			if k := (moveCase{step[0], f, false}); !k.mayCost() && f.what != "memory" {
 				t.Run(k.String(), func(t *testing.T) {
@@ -217,7 +217,7 @@ func TestAddressSurvivesFailedMoves(t *testing.T) {
 // TestAddressHasOneHolder asks by ARP from n1 and by TCP from the failing node, which a partition does not separate
 // from its own job.
 func TestAddressHasOneHolder(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Migration)
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := upLAN(t)
 	addr := c.host(220)
@@ -234,7 +234,7 @@ func TestAddressHasOneHolder(t *testing.T) {
 	c.lab("start", "n2")
 	c.healthyOn(t, "after the power loss", three...)
 
-	for round := range 30 {
+	for round := range testenv.Pick(3, 3, 30) {
 		fault := [][]string{{"cut"}, {"pause", "--daemon"}, {"pause"}}[round%3]
 		t.Run(fmt.Sprint(round, strings.Join(fault, "")), func(t *testing.T) { lanLab{c.within(t)}.failOver(addr, fault) })
 	}

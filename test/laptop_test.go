@@ -162,7 +162,8 @@ func (c *cluster) sameRights(store, client string) {
 
 // TestLaptopFaults loses a client's changes, daemon, mount, credential and certificate.
 func TestLaptopFaults(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Laptop)
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
 	c, laptop := upWithClient(t, 1)
 	works := func(word string) {
 		t.Helper()

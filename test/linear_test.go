@@ -245,13 +245,16 @@ func TestLinearizable(t *testing.T) {
 
 // TestLinearizableInPeace is the same without faults, and then no session is lost.
 func TestLinearizableInPeace(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Files)
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	linearizable(t, nil)
 }
 
 func linearizable(t *testing.T, faults []recFault) {
 	t.Helper()
 	run := linRun(t)
+	if len(faults) == 0 && !testenv.Runs(testenv.Torture) {
+		run.length /= 3
+	}
 	n := testenv.Seed(t)
 	c, client := upWithClient(t, 3)
 	c.must("n1", "mkdir -m 777 /unum/linear && sync /unum/linear")

@@ -11,7 +11,8 @@ import (
 
 // TestOfflineRefusals returns to volumes that are closed to the user, full, restored or deleted.
 func TestOfflineRefusals(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Laptop)
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
 	c, laptop := upWithClient(t, 1)
 	volumes := []string{"closed", "full", "restored", "deleted"}
 	for _, v := range volumes {
@@ -57,17 +58,19 @@ func TestOfflineRefusals(t *testing.T) {
 // TestOfflineUnsteadyLinks keeps a program at work while the link flaps, the laptop sleeps, the majority is lost and the
 // link becomes slow. The laptop's clock is a day behind.
 func TestOfflineUnsteadyLinks(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Laptop)
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
 	c, laptop := upWithClient(t, 3)
 	c.offlineVolume("cold", "echo remote > f")
 	c.offlineVolume("work", "touch log", laptop)
 	c.lab("clock", laptop, "-24h")
 	stop := c.keepWriting(laptop, "work")
-	for range 7 {
+	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	for range testenv.Pick(2, 2, 7) {
 		c.lab("cut", laptop)
-		time.Sleep(rand.N(7 * time.Second)) // the length of the fault
+		time.Sleep(time.Duration(rng.IntN(7000)) * time.Millisecond) // the length of the fault
 		c.lab("heal")
-		time.Sleep(rand.N(3 * time.Second))
+		time.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
 	}
 	c.awaitOffline(laptop, "work", "connected")
 	c.anaSees("n1", "work", "flock -n log true || echo locked", "locked")
@@ -93,7 +96,8 @@ func TestOfflineUnsteadyLinks(t *testing.T) {
 
 // TestOfflineTwoLaptops has one user change a file on two laptops. One of them holds a lock that keeps it from connecting.
 func TestOfflineTwoLaptops(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Laptop)
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
 	c := up(t, 1, "--clients", "2")
 	c.lab("login")
 	c.offlineVolume("work", "echo 0 > f; echo 0 > locked", "n2", "n3")

@@ -152,7 +152,8 @@ func (c *cluster) keepWriting(laptop, volume string) (stop func() string) {
 
 // TestOfflineBehaviours checks what a user can rely on in a volume that allows offline work, with and without a network.
 func TestOfflineBehaviours(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Laptop)
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
 	c, laptop := upWithClient(t, 1)
 	c.offlineVolume("work", "true", laptop)
 	c.behaveAsUser("n1", laptop, "/unum/work/connected", func() {})
@@ -163,13 +164,14 @@ func TestOfflineBehaviours(t *testing.T) {
 	}, "times of access", "holes") // the guide lists both limits
 }
 
-// TestOfflineModel checks 20 seeds of random work on both sides of a partition.
+// TestOfflineModel checks up to 20 seeds of random work on both sides of a partition.
 func TestOfflineModel(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Laptop)
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
 	c, laptop := upWithClient(t, 3)
 	c.offlineVolume("work", "true", laptop)
-	first := rand.Uint64N(1 << 32)
-	for round := range uint64(4) {
+	first := testenv.Seed(t)
+	for round := range testenv.Pick[uint64](1, 1, 4) {
 		merges, sources := map[string]*model.Merge{}, map[string]*rand.Rand{}
 		for seed := first + 5*round; len(merges) < 5; seed++ {
 			dir := fmt.Sprint("work/", seed)

@@ -31,10 +31,10 @@ func takeTurns(t *testing.T, log string) int {
 	return len(turns)
 }
 
-// TestOneHolder aims 30 partitions and pauses at the holders of an address, a single instance and a VM's disk. Each
+// TestOneHolder aims partitions and pauses at the holders of an address, a single instance and a VM's disk. Each
 // fault lasts until another node has taken over.
 func TestOneHolder(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Gateways)
+	testenv.Declare(t, testenv.Full, testenv.Gateways)
 	t.Parallel()
 	f := watchAddress(up(t, 3))
 	// One log is outside /unum, so it also shows an instance that runs although its writes are fenced.
@@ -54,8 +54,9 @@ func TestOneHolder(t *testing.T) {
 		},
 	}
 	faults := [][]string{{"cut"}, {"pause", "--daemon"}, {"pause"}}
-	for round := range 30 {
-		holder, fault := holders[round%3], faults[round/3%3]
+	rounds := testenv.Pick(3, 3, 30)
+	for round := range rounds {
+		holder, fault := holders[round%3], faults[(round+round/3)%3]
 		was := holder("n1", "")
 		other := three[(slices.Index(three, was)+1)%3]
 		f.lab(fault[0], append(fault[1:], was)...)
@@ -77,7 +78,7 @@ func TestOneHolder(t *testing.T) {
 		}
 	}
 	g.writes("n1")
-	if n := takeTurns(t, f.must("n1", "cat /unum/runs")); n < 10 {
+	if n := takeTurns(t, f.must("n1", "cat /unum/runs")); n < max(2, rounds/3) {
 		t.Errorf("only %d instances have written", n)
 	}
 }

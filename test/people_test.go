@@ -290,7 +290,7 @@ func peopleMove(m moves) {
 
 // TestUpgradeKeepsOwners has a cluster of the first release whose machines differ, and upgrades the oldest last.
 func TestUpgradeKeepsOwners(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	old, now := release(t, firstRelease), builtBinary(t)
 	t.Parallel()
 	c := folk{&cluster{t, old, fmt.Sprintf("p%d", os.Getpid())}}

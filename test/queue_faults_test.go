@@ -10,12 +10,14 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-// TestQueueUnderFaults runs 2,000 tasks in four dependent arrays while a node loses power every 20 s. Each run of a task
+// TestQueueUnderFaults runs up to 2,000 tasks in four dependent arrays while a node loses power every 20 s. Each run of a task
 // appends two lines to one file, which orders them.
 func TestQueueUnderFaults(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Queue)
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
 	c := queueLab(t)
-	const arrays, tasks = 4, 500
+	const arrays = 4
+	tasks := testenv.Pick(60, 60, 500)
 	last := c.q("n1", fmt.Sprintf(`cat > task <<'END'
 #!/bin/sh
 note() { echo "$1 $2 $UNUM_TASK $UNUM_STARTS" | dd of=events oflag=append conv=notrunc,fsync status=none; }
@@ -64,7 +66,7 @@ END
 		}
 		latest[k], phase = run, k.array
 	}
-	if len(ended) != arrays*tasks || kills < 3 || repeated == 0 {
+	if len(ended) != arrays*tasks || kills < testenv.Pick(1, 1, 3) || repeated == 0 {
 		t.Errorf("%d tasks ended, want %d; %d nodes were killed and %d runs repeated", len(ended), arrays*tasks, kills, repeated)
 	}
 	c.qWant("n1", "sacct -X -n -P -o State | sort | uniq -c | xargs", fmt.Sprintf("%d COMPLETED", arrays*tasks))
@@ -73,7 +75,7 @@ END
 
 // TestQueuePromises checks the promises of fairness and of deadlines beside 5,000 long jobs.
 func TestQueuePromises(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Queue)
+	testenv.Declare(t, testenv.Full, testenv.Queue)
 	c := queueLab(t)
 	flood := func(uid int) string {
 		return c.q("n1", asUser(uid)+`unum submit --array 1-5000 sh -c 'echo $UNUM_ARRAY $UNUM_TASK >> started; exec sleep 3600'`)
@@ -90,7 +92,7 @@ func TestQueuePromises(t *testing.T) {
 	}
 
 	deadlines := map[string]int64{}
-	for i := 0; len(deadlines) < 50; i++ {
+	for i := 0; len(deadlines) < testenv.Pick(4, 4, 50); i++ {
 		at := time.Now().Add(time.Duration(20+3*i) * time.Second)
 		out, code := c.sh("n3", fmt.Sprintf("%s%sunum submit --time 5s --deadline %s sh -c 'sleep 2; date +%%s.%%N > ended-$UNUM_JOB'",
 			inQueue, asUser(4001), at.Format("2006-01-02T15:04:05")))
@@ -114,7 +116,8 @@ func TestQueuePromises(t *testing.T) {
 }
 
 func TestQueueFaults(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Queue)
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
 	c := queueLab(t)
 	t.Run("clock jumps near a deadline", func(t *testing.T) {
 		c := c.in(t)

@@ -11,7 +11,8 @@ import (
 
 // TestJobScripts runs job scripts as people write them for Slurm and PBS.
 func TestJobScripts(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Queue)
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
 	c := queueLab(t)
 	dir, _ := filepath.Abs("../internal/cli/submit/testdata")
 	c.q("n1", "cp "+dir+"/*.sh .")
@@ -48,7 +49,8 @@ func TestJobScripts(t *testing.T) {
 
 // TestSubmissionRunsOnce withholds the daemon's answer until sbatch times out and repeats its request.
 func TestSubmissionRunsOnce(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Queue)
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
 	c := queueLab(t)
 	proxy, _ := filepath.Abs("testdata/lose_answer.py")
 	out := c.q("n2", "python3 "+proxy+" sbatch --parsable --wait -J lose-this-answer --wrap 'echo $SLURM_JOB_ID >> runs'")
@@ -61,7 +63,8 @@ func TestSubmissionRunsOnce(t *testing.T) {
 
 // TestSlurmCommands uses the forms that workflow tools use, on jobs in each state.
 func TestSlurmCommands(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Queue)
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
 	c := queueLab(t)
 	id := c.q("n1", `printf '#!/bin/sh\ntrap "echo USR1" USR1\necho run ${SLURM_RESTART_COUNT:-0} $A $PWD\nwhile :; do sleep 1; done\n' |
 		sbatch --parsable -J fit --array=0-4%2 --comment c --wckey k --export=ALL,A=a --open-mode=append -D /unum -o q/fit-%a`)
@@ -96,7 +99,8 @@ const driversEnv = "/opt/unum-drivers"
 
 // TestSlurmDrivers runs workflow tools and Open MPI as they would run on Slurm.
 func TestSlurmDrivers(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Queue)
+	testenv.Declare(t, testenv.Full, testenv.Queue)
+	t.Parallel()
 	c := queueLab(t)
 	dir, _ := filepath.Abs("testdata/drivers")
 	c.q("n1", "cp "+dir+"/* .")
@@ -115,6 +119,9 @@ func TestSlurmDrivers(t *testing.T) {
 		}
 		c.qFails("n1", "srun -n2 ./allreduce </dev/null", 1, "is an MPI program", "try: mpirun ./allreduce")
 	})
+	if !testenv.Runs(testenv.Torture) { // the others need R and packages from conda-forge
+		return
+	}
 	const python = "PATH=$PATH:" + driversEnv + "/bin " + driversEnv + "/bin/python "
 	for _, d := range []struct{ name, needs, command, want string }{
 		{"submitit", driversEnv, python + "use_submitit.py",

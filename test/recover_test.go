@@ -82,7 +82,7 @@ func TestMajorityLost(t *testing.T) {
 // Three of five machines lose power under load, and the survivors keep running. After the
 // recovery every file has its content or is listed, and files that were open give errors.
 func TestThreeOfFiveLost(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Cluster)
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	c := up(t, 5)
 	until(t, "blocks are spread over the nodes", time.Minute, func() bool { _, code := c.sh("n1", "UNUM record get settings/placement"); return code == 0 })

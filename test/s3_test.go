@@ -2,6 +2,7 @@ package test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -65,8 +66,13 @@ func TestS3WithRclone(t *testing.T) {
 
 // TestS3Clients makes round trips with other clients, and cuts the power after an acknowledged write.
 func TestS3Clients(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Gateways)
-	for _, program := range []string{"/usr/bin/aws", currentAWS, "s3cmd", "rclone", "restic", "curl"} {
+	testenv.Declare(t, testenv.Full, testenv.Gateways)
+	t.Parallel()
+	versions := []string{"/usr/bin/aws"}
+	if testenv.Runs(testenv.Torture) {
+		versions = append(versions, currentAWS)
+	}
+	for _, program := range append([]string{"s3cmd", "rclone", "restic", "curl"}, versions...) {
 		testenv.Program(t, program)
 	}
 	c := upWithS3(t)
@@ -74,7 +80,7 @@ func TestS3Clients(t *testing.T) {
 		return `via() { node=$1; shift; ` + program + ` --endpoint-url https://$node --ca-bundle ca.pem "$@"; }
 		`
 	}
-	for _, program := range []string{"/usr/bin/aws", currentAWS} {
+	for _, program := range versions {
 		c.client(aws(program)+`via $n1 s3 sync --only-show-errors tree s3://data/t; diff -r tree /unum/data/t
 			via $n2 s3 sync --only-show-errors s3://data/t s3://data/copy
 			via $n1 s3 sync --only-show-errors --page-size 2 s3://data/copy back; diff -r tree back; rm -r back
@@ -82,12 +88,14 @@ func TestS3Clients(t *testing.T) {
 			via $n1 s3 cp --sse AES256 tree/d.txt s3://data/secret 2>&1 | grep -o NotImplemented
 			via $n2 s3 rm --only-show-errors --recursive s3://data; ls -A /unum/data`, "odd\nNotImplemented\n")
 	}
-	c.client(aws(currentAWS)+`for sum in CRC32 CRC32C CRC64NVME SHA1 SHA256; do
+	if slices.Contains(versions, currentAWS) {
+		c.client(aws(currentAWS)+`for sum in CRC32 CRC32C CRC64NVME SHA1 SHA256; do
 			via $n1 s3 cp --only-show-errors --recursive --checksum-algorithm $sum tree/d s3://data/d; diff -r tree/d /unum/data/d
 			via $n2 s3 cp --only-show-errors --recursive --checksum-mode ENABLED s3://data/d back; diff -r tree/d back; rm -r back
 		done
 		via $n2 s3api put-object --bucket data --key d/large --if-none-match '*' 2>&1 | grep -o PreconditionFailed
 		rm -r /unum/data/d`, "PreconditionFailed\n")
+	}
 	c.client(`via() { node=$1; shift; s3cmd -q --host $node --host-bucket $node --ca-certs ca.pem "$@" 2>&1; }
 		via $n1 sync tree/ s3://data/t/; diff -r tree /unum/data/t; via $n2 cp s3://data/t/d.txt s3://data/copy; cat /unum/data/copy
 		echo program > /unum/data/t/native; mkdir back; via $n2 sync s3://data/t/ back/; diff -r /unum/data/t back; rm -r back

@@ -11,7 +11,7 @@ import (
 
 // TestSamba runs the guide's configuration in a node.
 func TestSamba(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Gateways)
+	testenv.Declare(t, testenv.Full, testenv.Gateways)
 	t.Parallel()
 	testenv.Program(t, "smbd")
 	testenv.Program(t, "smbclient")

@@ -12,7 +12,8 @@ import (
 
 // TestSingleReplicaNeverRunsTwice ends a replica in every way that a user can.
 func TestSingleReplicaNeverRunsTwice(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Services)
+	testenv.Declare(t, testenv.Full, testenv.Services)
+	t.Parallel()
 	c := serviceLab(t)
 	const create = "unum service create single -- sh single.sh"
 	c.q("n1", create)
@@ -42,7 +43,8 @@ func TestSingleReplicaNeverRunsTwice(t *testing.T) {
 }
 
 func TestServiceMaintenance(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Services)
+	testenv.Declare(t, testenv.Full, testenv.Services)
+	t.Parallel()
 	c := serviceLab(t)
 	c.q("n1", "unum service create web --replicas 3 --port 8080:80 -e V=one"+webReplica)
 	web := c.awaitSpread("n1", "web", 3, "")
@@ -69,7 +71,8 @@ func TestServiceMaintenance(t *testing.T) {
 }
 
 func TestServiceFailures(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Services)
+	testenv.Declare(t, testenv.Full, testenv.Services)
+	t.Parallel()
 	c := serviceLab(t)
 	c.step("crash loop", func(c *cluster) {
 		c.qFails("n1", "unum service create loop -- sh -c 'echo broken >&2; exit 7'", 1, "exited with code 7", "| broken", "keeps trying")

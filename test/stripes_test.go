@@ -58,7 +58,7 @@ func (c *cluster) converted(node string) bool {
 
 // TestStripesWithOtherFeatures uses quotas, snapshots, backups, a client and unum recover when only shards are left.
 func TestStripesWithOtherFeatures(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Storage)
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	c, laptop := upWithClient(t, 5)
 	dir := "T=" + t.TempDir() + "; cd /unum; "
@@ -95,9 +95,9 @@ UNUM volume receive found < $T/1 && UNUM volume receive found < $T/2 && cmp foun
 	awaitOutput(c, "n4", "UNUM fsck --read root > /run/out && ! grep fetched /run/out && cat /run/out", "copies of blocks")
 }
 
-// TestStripesWiped wipes two of six nodes with 4+2 while all write, three times, until none of the first six is left.
+// TestStripesWiped wipes two of six nodes with 4+2 while all write; in the torture tier, until none of the first six is left.
 func TestStripesWiped(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Storage)
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	c := up(t, 6)
 	nodes := []string{"n1", "n2", "n3", "n4", "n5", "n6"}
@@ -123,7 +123,7 @@ func TestStripesWiped(t *testing.T) {
 		c.must(on, "cd /unum && for f in old new*; do dd if=$f iflag=nocache count=0 status=none; done && sha256sum --quiet -c sums")
 		t.Logf("%s: %s: everything is read back", time.Now().Format(time.TimeOnly), what)
 	}
-	for round := range 3 {
+	for round := range testenv.Pick(1, 1, 3) {
 		dead, on := nodes[2*round:2*round+2], nodes[(2*round+2)%6]
 		what := fmt.Sprintf("round %d, %v wiped", round, dead)
 		for _, l := range ledgers {

@@ -63,11 +63,11 @@ func (cr *crowd) sold() int {
 }
 
 // TestTicketShop deploys examples/tickets as its README says. While a crowd buys, the database's node loses power
-// once a minute, five times.
+// once; in the torture tier, every minute for five minutes.
 func TestTicketShop(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Services)
+	testenv.Declare(t, testenv.Full, testenv.Services)
 	t.Parallel()
-	const buyers = 100
+	buyers := testenv.Pick(10, 10, 100)
 	c := up(t, 3, "--disk-size", "4G")
 	c.lab("connect")
 	example, _ := filepath.Abs("../examples/tickets")
@@ -89,12 +89,14 @@ func TestTicketShop(t *testing.T) {
 	}
 	sells()
 	minute := time.Tick(time.Minute)
-	for range 5 {
+	for range testenv.Pick(1, 1, 5) {
 		victim := c.hostOf("n1", "tickets-db", "")
 		c.lab("kill", victim)
 		sells()
 		c.lab("start", victim)
-		<-minute
+		if testenv.Runs(testenv.Torture) {
+			<-minute
+		}
 		t.Logf("%s lost power; %d seats are sold", victim, cr.sold())
 	}
 	leave()

@@ -13,13 +13,14 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-// Two of five machines are lost for good while all write, again and again (20 times, or UNUM_ROUNDS), and others join in
+// Two of five machines are lost for good while all write, again and again (up to 20 times, or UNUM_ROUNDS), and others join in
 // their place. Nothing acknowledged is missing, and the three that are left get all copies by themselves.
 // How long that takes, and what goes over their network meanwhile, is logged.
 func TestTwoOfFiveLost(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Storage)
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
-	rounds := 20
+	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	rounds := testenv.Pick(1, 1, 20)
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {
 		rounds = n
 	}
@@ -33,9 +34,9 @@ func TestTwoOfFiveLost(t *testing.T) {
 	c.must("n1", "mkdir /unum/much")
 	for round := range rounds {
 		c.must("n1", fmt.Sprintf("cd /unum/much && for i in 1 2 3 4 5; do head -c 12M /dev/urandom > %d-$i; done && sha256sum %d-* >> sums && sync sums", round, round))
-		dead := []string{nodes[rand.IntN(5)], ""}
+		dead := []string{nodes[rng.IntN(5)], ""}
 		for dead[1] == "" || dead[1] == dead[0] {
-			dead[1] = nodes[rand.IntN(5)]
+			dead[1] = nodes[rng.IntN(5)]
 		}
 		alive := slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return slices.Contains(dead, n) })
 		what := fmt.Sprintf("round %d, %v lost", round, dead)

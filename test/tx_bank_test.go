@@ -22,10 +22,11 @@ const (
 	printTotal   = `awk "{n += \$2} END {print \"total=\" n+0 \".\"}" ` + accountFiles
 )
 
-// TestBankTransfers moves money between two volumes under faults, for ten minutes or UNUM_BANK_TIME.
+// TestBankTransfers moves money between two volumes under faults, for up to ten minutes or UNUM_BANK_TIME.
 func TestBankTransfers(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Tx)
-	length, err := time.ParseDuration(cmp.Or(os.Getenv("UNUM_BANK_TIME"), "10m"))
+	testenv.Declare(t, testenv.Full, testenv.Tx)
+	t.Parallel()
+	length, err := time.ParseDuration(cmp.Or(os.Getenv("UNUM_BANK_TIME"), testenv.Pick("30s", "30s", "10m")))
 	if err != nil {
 		t.Fatal(err)
 	}

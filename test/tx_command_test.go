@@ -211,11 +211,11 @@ func init() {
 	}
 }
 
-// TestLargeTransaction commits 150,000 files and 11 GiB, or UNUM_TX_PERCENT of that. No two blocks are equal, so it
-// needs that much disk space twice.
+// TestLargeTransaction commits 150,000 files and 11 GiB, or UNUM_TX_PERCENT of that (1 in the full tier).
+// No two blocks are equal, so it needs that much disk space twice.
 func TestLargeTransaction(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Tx)
-	percent, err := strconv.Atoi(cmp.Or(os.Getenv("UNUM_TX_PERCENT"), "100"))
+	testenv.Declare(t, testenv.Full, testenv.Tx)
+	percent, err := strconv.Atoi(cmp.Or(os.Getenv("UNUM_TX_PERCENT"), testenv.Pick("1", "1", "100")))
 	if err != nil || percent < 1 {
 		t.Fatal("UNUM_TX_PERCENT must be a positive integer")
 	}

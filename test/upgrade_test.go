@@ -47,7 +47,7 @@ print(n, round(worst, 1))
 // The majority moves over: nothing is lost and nothing differs, and the disks shrink. Of one file only the
 // last node of the old release has a good copy: it cannot be read until that node follows, and is whole then.
 func TestUpgrade(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	old, lab := release(t, firstRelease), fmt.Sprintf("u%d", os.Getpid())
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)

@@ -187,13 +187,13 @@ func (f floating) remove() {
 	})
 }
 
-// TestFloatingAddress injects each fault three times.
+// TestFloatingAddress injects each fault, three times in the torture tier.
 func TestFloatingAddress(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Gateways)
+	testenv.Declare(t, testenv.Full, testenv.Gateways)
 	t.Parallel()
 	f := upFloating(t)
 	f.refusesUsedAddress()
-	for _, fault := range slices.Repeat([]string{"pause", "cut", "kill", "down"}, 3) {
+	for _, fault := range slices.Repeat([]string{"pause", "cut", "kill", "down"}, testenv.Pick(1, 1, 3)) {
 		f.takeover(fault)
 	}
 	kept := 0

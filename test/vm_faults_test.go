@@ -35,11 +35,12 @@ func mayReboot(f moveFault, step string) bool {
 // TestVirtualMachineFaults has each fault meet either side at each step of a move. One QEMU must be left, the disk must
 // never have had two writers, and the guest may boot again only if its owner has failed.
 func TestVirtualMachineFaults(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.VM)
+	testenv.Declare(t, testenv.Full, testenv.VM)
+	t.Parallel()
 	lab := upForVMs(t)
 	lab.tinyGuest("box")
-	for _, step := range vmMoveSteps {
-		for _, what := range []string{"qemu", "daemon", "cut", "power"} {
+	for _, step := range testenv.Sample(t, 1, vmMoveSteps) {
+		for _, what := range testenv.Sample(t, 2, []string{"qemu", "daemon", "cut", "power"}) {
 			for _, node := range []string{"n2", "n3"} {
 				t.Run(what+"-"+node+"-at-"+step[0], func(t *testing.T) { lab.within(t).vmFault(moveFault{what, node}, step[0], step[1]) })
 			}
@@ -69,13 +70,13 @@ func (c moves) vmFault(f moveFault, step, holder string) {
 	g.writes("n1") // while the fault lasts
 }
 
-// TestLinuxGuest moves a Linux guest ten times while it writes and verifies its disk and keeps a TCP connection. Then
+// TestLinuxGuest moves a Linux guest up to ten times while it writes and verifies its disk and keeps a TCP connection. Then
 // its host loses power, and it must boot elsewhere with all that it had synced.
 func TestLinuxGuest(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.VM)
+	testenv.Declare(t, testenv.Full, testenv.VM)
 	c := upForVMs(t)
 	if _, err := os.Stat("/opt/unum-guest/boot"); err != nil {
-		testenv.Missing(t, "needs the guest's kernel: scripts/deps torture")
+		testenv.Missing(t, "needs the guest's kernel: scripts/deps full")
 	}
 	g := c.guestDisk("linux", "tux")
 	own := strings.Fields(c.must("n1", "getent hosts n1"))[0]
@@ -101,7 +102,7 @@ func TestLinuxGuest(t *testing.T) {
 	}
 	ask := connect(address + " 7")
 	last := ask()
-	for i := range 10 {
+	for i := range testenv.Pick(2, 2, 10) {
 		m := c.move(job, three[2-i%2])
 		last = ask()
 		t.Logf("to %s: paused for %.0f ms; %+v", m.To, m.Freeze, last)
@@ -121,6 +122,9 @@ func TestLinuxGuest(t *testing.T) {
 	g.prints("n1", "echo 'echo I am $(hostname)' | UNUM vm console tux", true, "I am tux")
 	g.prints("n1", "UNUM vm remove tux && UNUM wait "+job+" && UNUM logs "+job, true, "power button")
 
+	if !testenv.Runs(testenv.Torture) {
+		return
+	}
 	// The same system as qcow2, behind a port.
 	c.must("n1", "cd /unum; qemu-img convert -O qcow2 tux.img tux.qcow2 && "+create+"--disk tux.qcow2 --port 7007:7")
 	for _, node := range []string{"n3", "n1", "n3"} {

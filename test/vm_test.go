@@ -93,7 +93,8 @@ func TestVirtualMachine(t *testing.T) {
 
 // TestVirtualMachineEnds has the slower ways in which a guest stops or leaves its node.
 func TestVirtualMachineEnds(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.VM)
+	testenv.Declare(t, testenv.Full, testenv.VM)
+	t.Parallel()
 	c := upForVMs(t)
 	g := c.guestDisk("tiny", "box")
 	c.must("n1", "UNUM vm create box --disk /unum/box.img --mem 64M --grace 2s")
@@ -135,7 +136,8 @@ func TestVirtualMachineEnds(t *testing.T) {
 
 // TestVirtualMachineRivals creates one name twice at once, and then types into a guest whose node is lost.
 func TestVirtualMachineRivals(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.VM)
+	testenv.Declare(t, testenv.Full, testenv.VM)
+	t.Parallel()
 	c := upForVMs(t)
 	g := c.guestDisk("tiny", "box")
 	own := strings.Fields(c.must("n1", "getent hosts n1"))[0]

@@ -20,7 +20,8 @@ chmod +x tick; `
 
 // TestWorkstation takes most of a minute, because the shortest idle period is ten seconds.
 func TestWorkstation(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Migration)
+	testenv.Declare(t, testenv.Full, testenv.Migration)
+	t.Parallel()
 	c := up(t, 3, "--resources", "cpus=2,mem=2GiB", "--lend", "idle=10s")
 	for _, n := range []string{"n1", "n2", "n3"} {
 		c.installCommands(n)
@@ -56,7 +57,7 @@ func TestWorkstation(t *testing.T) {
 	for _, name := range []string{"task", "stays", "attached", "nested"} {
 		at, err := strconv.ParseFloat(c.q("n1", "awk -v t="+strconv.FormatFloat(typed, 'f', 3, 64)+" '$1 > t && $1 - last > 1 {exit} {last = $1} END {print last}' "+name), 64)
 		took := time.Duration((at - typed) * float64(time.Second))
-		if t.Logf("%s last ran %v after the key", name, took); err != nil || took > time.Second {
+		if t.Logf("%s last ran %v after the key", name, took); err != nil || took > testenv.Pick(2*time.Second, 2*time.Second, time.Second) { // torture tests run alone
 			t.Errorf("%s ran for %v after the key (%v)", name, took, err)
 		}
 	}

@@ -160,7 +160,7 @@ func TestBehindUntilLayoutIsPlaced(t *testing.T) {
 
 // TestReleasesConvertToStripes adds two nodes to the data directory of each release, and reads everything from shards.
 func TestReleasesConvertToStripes(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Upgrade)
+	testenv.Declare(t, testenv.Full, testenv.Upgrade)
 	t.Parallel()
 	lists, _ := filepath.Glob("testdata/*.txt")
 	for _, list := range lists {
@@ -199,7 +199,7 @@ func TestReleasesConvertToStripes(t *testing.T) {
 // TestStripesCompaction overwrites half of each striped block. Compaction must read the rest from shards, and the
 // disks end with little more than the shards of the live data.
 func TestStripesCompaction(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Storage)
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()

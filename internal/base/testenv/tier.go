@@ -87,6 +87,17 @@ func Runs(tier Tier) bool { return current() >= tier }
 // Pick returns the value for the tier being run, such as a number of rounds.
 func Pick[T any](quick, full, torture T) T { return []T{quick, full, torture}[current()] }
 
+// Sample returns all cases in the torture tier, and otherwise n of them, chosen by Seed.
+func Sample[T any](t testing.TB, n int, cases []T) []T {
+	t.Helper()
+	if Runs(Torture) {
+		return cases
+	}
+	cases = slices.Clone(cases)
+	rand.New(rand.NewPCG(Seed(t), 0)).Shuffle(len(cases), func(i, j int) { cases[i], cases[j] = cases[j], cases[i] })
+	return cases[:min(n, len(cases))]
+}
+
 // Seed returns and logs the seed for a test's random choices: UNUM_SEED if set, otherwise
 // a fixed one in the quick tier and a new one in the others.
 func Seed(t testing.TB) uint64 {

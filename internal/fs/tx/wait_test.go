@@ -105,7 +105,7 @@ func TestDuringCommit(t *testing.T) {
 
 // With the real time limits, operations outlast a slow commit, and fail behind one that has stopped.
 func TestLongWaits(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Tx)
+	testenv.Declare(t, testenv.Full, testenv.Tx)
 	t.Parallel()
 	var wg sync.WaitGroup
 	for _, phase := range []string{"validation", "application", "stopped"} {

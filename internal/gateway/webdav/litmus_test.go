@@ -11,7 +11,7 @@ import (
 
 // TestLitmus runs the conformance suite, of which only the test of shared locks may fail.
 func TestLitmus(t *testing.T) {
-	testenv.Declare(t, testenv.Torture, testenv.Gateways)
+	testenv.Declare(t, testenv.Full, testenv.Gateways)
 	testenv.Program(t, "litmus")
 	r := newRig(t)
 	cmd := exec.CommandContext(t.Context(), "litmus", "--keep-going", r.ana.url+"/s/", "ana", "secret of ana")
