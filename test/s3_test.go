@@ -67,7 +67,6 @@ func TestS3WithRclone(t *testing.T) {
 // TestS3Clients makes round trips with other clients, and cuts the power after an acknowledged write.
 func TestS3Clients(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Gateways)
-	t.Parallel()
 	versions := []string{"/usr/bin/aws"}
 	if testenv.Runs(testenv.Torture) {
 		versions = append(versions, currentAWS)
