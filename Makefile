@@ -1,4 +1,4 @@
-# make build: bin/unum. make test: everything. make demo: see it work.
+# make build: bin/unum. make test, make test-full: the quick and the full tier. make demo: see it work.
 # make deb: a Debian package. make torture: the long runs. make bench-economy: the
 # figures and plots of docs/reference/performance.md. With GOARCH=arm64, build and deb are for that processor.
 GO ?= go
@@ -14,7 +14,7 @@ TAGS = grpcnotrace,embedcore
 # Tests and linters get the same flags, so that each package is compiled once.
 export GOFLAGS += -trimpath -tags=$(TAGS)
 
-.PHONY: limits lint build test test-race test-guests torture demo unit cluster deps clean check deb proto bench-economy
+.PHONY: limits lint build test test-full test-race test-guests torture demo unit cluster deps clean check deb proto bench-economy
 
 build: bin/unum
 
@@ -29,10 +29,17 @@ FORCE:
 deps:
 	@scripts/deps
 
+# test, test-full and torture take FEATURE=a,b, STAGE=a,b and ONLY=REGEXP (docs/internals/testing.md).
+SELECT = GO="$(GO)" FEATURE='$(FEATURE)' STAGE='$(STAGE)' ONLY='$(value ONLY)'
+unexport ONLY
+
 test: build
 	@scripts/deps test
-	@[ "$$(id -u)" = 0 ] && echo "as root: the tests on real clusters run" || echo "as $$(id -un): tests that need root are skipped, and named at the end"
-	@GO="$(GO)" scripts/test $(TESTFLAGS)
+	@$(SELECT) scripts/test quick $(TESTFLAGS)
+
+test-full: build
+	@scripts/deps full
+	@$(SELECT) scripts/test full $(TESTFLAGS)
 
 # The package on two emulated Debian 12 machines. Needs root; not part of CI.
 GUESTS ?= /var/cache/unum-guests
@@ -46,7 +53,9 @@ RACE = $(addprefix ./internal/,cluster/rpc cluster/gossip cluster/multiraft stor
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -short -count=1 -timeout 30m -p 3 $(RACE)
 
-SCRIPTS = .ci/run scripts/lint-js scripts/test scripts/torture scripts/deps scripts/demo bench/files/run bench/files/rivals bench/console/run bench/offline/run bench/session/run bench/client/run bench/net/run bench/nfs/run bench/s3/run bench/services/run bench/queue/run bench/slowdown/run bench/stripes/run bench/vm/run bench/tx/run test/testdata/vm/mkdisk test/guests/mkimage internal/node/testdata/make-sample internal/fs/backup/testdata/0502f17/list.sh
+# Every shell script, except the job scripts that the tests take as input.
+HASH := \#
+SCRIPTS = $(shell git grep --untracked -InE '^$(HASH)!.*\b(ba)?sh\b' -- . ':!internal/cli/submit/testdata' | awk -F: '$$2 == 1 { print $$1 }')
 lint:
 	@test -z "$$(gofmt -l .)" || { echo "gofmt:"; gofmt -l .; exit 1; }
 	scripts/proto --check
@@ -66,7 +75,7 @@ proto:
 	@scripts/proto
 
 torture: deps build
-	GO="$(GO)" scripts/torture $(if $(value ONLY),'$(value ONLY)')
+	@$(SELECT) scripts/torture
 
 bench-economy: build
 	bench/economy

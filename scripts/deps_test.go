@@ -19,17 +19,17 @@ func TestDeps(t *testing.T) {
 		want, not                     string
 		ok                            bool
 	}{
-		{name: "to build", uid: "0", want: "iproute2", not: "ctdb", ok: true},
-		{name: "to test, as root", args: "test", uid: "0", want: "iproute2 stress-ng ctdb", ok: true},
-		{name: "no network, only tests lack something", args: "test", has: "all", uid: "0", broken: true, want: "ctdb", ok: true},
-		{name: "the same in CI", args: "test", has: "all", require: "1", uid: "0", broken: true, want: "ctdb"},
+		{name: "to build", uid: "0", want: "iproute2", not: "rclone", ok: true},
+		{name: "to test, as root", args: "test", uid: "0", want: "iproute2 rclone", not: "stress-ng", ok: true},
+		{name: "no network, only tests lack something", args: "test", has: "all", uid: "0", broken: true, want: "rclone", ok: true},
+		{name: "the same in CI", args: "test", has: "all", require: "1", uid: "0", broken: true, want: "rclone"},
 		{name: "no network, to build", uid: "0", broken: true, want: "iproute2"},
-		{name: "a user, only tests lack something", args: "test", has: "all", uid: "1000", not: "ctdb", ok: true},
-		{name: "no CRIU", args: "test", uid: "0", noCRIU: true, want: "CRIU ctdb", ok: true},
+		{name: "a user, only tests lack something", args: "test", has: "all", uid: "1000", not: "rclone", ok: true},
+		{name: "no CRIU", args: "test", uid: "0", noCRIU: true, want: "CRIU rclone", ok: true},
 		{name: "no CRIU, to build", uid: "0", noCRIU: true, not: "CRIU", ok: true},
 		{name: "CRIU is there", args: "test", uid: "0", not: "CRIU", ok: true},
-		{name: "no CRIU, no network", args: "test", has: "all", uid: "0", noCRIU: true, broken: true, want: "CRIU ctdb", ok: true},
-		{name: "no CRIU, no network, in CI", args: "test", require: "1", uid: "0", noCRIU: true, broken: true, want: "CRIU", not: "ctdb"},
+		{name: "no CRIU, no network", args: "test", has: "all", uid: "0", noCRIU: true, broken: true, want: "CRIU rclone", ok: true},
+		{name: "no CRIU, no network, in CI", args: "test", require: "1", uid: "0", noCRIU: true, broken: true, want: "CRIU", not: "rclone"},
 		{name: "no CRIU, a user", args: "test", has: "all", uid: "1000", noCRIU: true, not: "CRIU", ok: true},
 		{name: "a user, to build", uid: "1000", not: "iproute2"},
 	} {

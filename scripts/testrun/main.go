@@ -1,0 +1,57 @@
+// Testrun selects tests by tier and feature, compiles them, runs them in stages, and prints the events of go test -json.
+// It runs in the root of the source tree; scripts/test and scripts/torture call it. See docs/internals/testing.md.
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+func main() {
+	var sel selection
+	flag.Func("tier", "quick, full or torture", func(name string) (err error) {
+		sel.tier, err = testenv.ParseTier(name)
+		return err
+	})
+	flag.StringVar(&sel.features, "feature", "", "only these features, separated by commas")
+	flag.StringVar(&sel.stages, "stage", "", "only these stages, separated by commas")
+	flag.StringVar(&sel.only, "only", "", "only the tests that match this regular expression")
+	flag.IntVar(&sel.clusters, "clusters", 3, "how many cluster tests run at once")
+	list := flag.Bool("list", false, "print each package with its selected tests, and run nothing")
+	flag.Parse()
+	if err := run(sel, *list); err != nil {
+		if !errors.Is(err, errFailed) {
+			fmt.Fprintln(os.Stderr, "testrun:", err)
+		}
+		os.Exit(1)
+	}
+}
+
+func run(sel selection, list bool) error {
+	root, err := os.Getwd()
+	if err != nil {
+		return err
+	}
+	tests, err := scan(root)
+	if err != nil {
+		return err
+	}
+	stages, err := plan(tests, sel)
+	if err != nil {
+		return err
+	}
+	if !list {
+		return (&runner{root: root, out: os.Stdout}).run(stages)
+	}
+	for _, s := range stages {
+		for _, u := range s.suites {
+			fmt.Println("./"+u.dir, strings.Join(u.names, " "))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,67 @@
+package main
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// The lists in this file name directories, without the prefix internal/.
+
+const (
+	clusterTests = "test"        // the tests on real clusters
+	guestTests   = "test/guests" // run by make test-guests
+)
+
+// featureTrees gives the feature of tests that declare none. The deepest directory that matches decides.
+var featureTrees = map[testenv.Feature][]string{
+	testenv.Files:     {"fs"},
+	testenv.Storage:   {"store", "base/disk", "node/fsck", "node/reliabilityapi", "cli/reliabilitycmd"},
+	testenv.Backup:    {"fs/backup", "fs/snapshot"},
+	testenv.Tx:        {"fs/tx", "job/txserver"},
+	testenv.Jobs:      {"job", "sched", "exec", "cli/each", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},
+	testenv.Images:    {"job/rootfs", "job/driver/wasm"},
+	testenv.Migration: {"job/migrate", "job/checkpoint", "job/jobnet", "job/ipam", "sched/lend", "sched/power", "service/power"},
+	testenv.Queue:     {"sched/queue", "cluster/queuestate", "job/batch", "job/queueserver", "job/taskrunner", "cli/queueview", "cli/slurm", "cli/submit"},
+	testenv.Services:  {"service", "cli/servicecmd", "cli/schedulecmd"},
+	testenv.VM:        {"job/driver/vm", "cli/vmcmd"},
+	testenv.Laptop:    {"fs/offline", "node/offlineapi", "cli/offlinecmd"},
+	testenv.Gateways:  {"gateway", "cluster/vip", "node/shares"},
+	testenv.Console:   {"gateway/console"},
+	testenv.Upgrade:   {"node/datadir"},
+}
+
+// computing are the packages that keep a processor busy. They would starve the timers of other tests.
+var computing = []string{
+	"lab/raftsim", "lab/schedsim", "fs/meta", "cluster/state", "store/segment", "fs/backup", "job/rootfs/image", "sched/policy",
+	"fs/lease", "fs/client/inodestate", "fs/journal", "auth/idmap", "store/placement", "cluster/voters", "lab/chart",
+	"job/checkpoint/pagestore", "internal",
+}
+
+// longest are started first in their stage, or they would finish alone.
+var longest = []string{"fs/client", "node", "job/agent", "lab", "cluster/multiraft", "store/block", "fs/fusefs", "lab/raftsim", "fs/meta"}
+
+// raceTrees run under the race detector in the full tier. The Makefile lists those of make test-race.
+var raceTrees = []string{"fs/client", "fs/offline", "job/agent", "gateway"}
+
+// labMakers stay in the host's namespaces, where labs are registered. Their nodes have their own.
+var labMakers = []string{clusterTests, "lab"}
+
+func short(dir string) string { return strings.TrimPrefix(dir, "internal/") }
+
+func within(dir string, trees ...string) bool {
+	return slices.ContainsFunc(trees, func(tree string) bool { return strings.HasPrefix(short(dir)+"/", tree+"/") })
+}
+
+func featureOf(dir string) testenv.Feature {
+	found, deepest := testenv.Cluster, ""
+	for feature, trees := range featureTrees {
+		for _, tree := range trees {
+			if within(dir, tree) && len(tree) > len(deepest) {
+				found, deepest = feature, tree
+			}
+		}
+	}
+	return found
+}

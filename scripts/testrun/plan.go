@@ -1,0 +1,106 @@
+package main
+
+import (
+	"fmt"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// selection is what the command line asks for.
+type selection struct {
+	tier     testenv.Tier
+	features string // separated by commas; empty: all
+	only     string // a regular expression for names
+	stages   string // separated by commas; empty: all
+	clusters int    // how many run at once
+}
+
+// suite is one run of a package's test binary.
+type suite struct {
+	dir    string
+	names  []string
+	binary string // set by compile
+}
+
+// stage is a set of suites that may share the machine.
+type stage struct {
+	name     string
+	tier     testenv.Tier
+	race     bool
+	width    int // suites at once
+	parallel int // tests at once in each suite
+	suites   []*suite
+}
+
+func (s *stage) add(t test) {
+	i := slices.IndexFunc(s.suites, func(u *suite) bool { return u.dir == t.dir })
+	if i < 0 {
+		if i = len(s.suites); slices.Contains(longest, short(t.dir)) {
+			i = 0
+		}
+		s.suites = slices.Insert(s.suites, i, &suite{dir: t.dir})
+	}
+	s.suites[i].names = append(s.suites[i].names, t.name)
+}
+
+// choose parses a list of names. An empty list means all of them.
+func choose[T ~string](kind, list string, all []T) ([]T, error) {
+	if list == "" {
+		return all, nil
+	}
+	var chosen []T
+	for name := range strings.SplitSeq(list, ",") {
+		if !slices.Contains(all, T(name)) {
+			return nil, fmt.Errorf("unknown %s %q; choose from %v", kind, name, all)
+		}
+		chosen = append(chosen, T(name))
+	}
+	return chosen, nil
+}
+
+// plan divides the selected tests into stages.
+func plan(tests []test, sel selection) ([]*stage, error) {
+	compute := &stage{name: "compute", tier: sel.tier, width: runtime.GOMAXPROCS(0), parallel: 2}
+	packages := &stage{name: "packages", tier: sel.tier, width: 4, parallel: 4}
+	clusters := &stage{name: "clusters", tier: sel.tier, width: 1, parallel: sel.clusters}
+	race := &stage{name: "race", tier: testenv.Quick, race: true, width: 2, parallel: 2}
+
+	wanted, err := choose("stage", sel.stages, []string{compute.name, packages.name, clusters.name, race.name})
+	if err != nil {
+		return nil, err
+	}
+	features, err := choose("feature", sel.features, testenv.Features)
+	if err != nil {
+		return nil, err
+	}
+	only, err := regexp.Compile(sel.only)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range tests {
+		switch {
+		case t.tier > sel.tier || !slices.Contains(features, t.feature) || !only.MatchString(t.name):
+			continue
+		case t.dir == clusterTests:
+			clusters.add(t)
+		case slices.Contains(computing, short(t.dir)):
+			compute.add(t)
+		default:
+			packages.add(t)
+		}
+		if sel.tier == testenv.Full && t.tier == race.tier && within(t.dir, raceTrees...) {
+			race.add(t)
+		}
+	}
+	stages := slices.DeleteFunc([]*stage{compute, packages, clusters, race}, func(s *stage) bool {
+		return len(s.suites) == 0 || !slices.Contains(wanted, s.name)
+	})
+	if len(stages) == 0 {
+		return nil, fmt.Errorf("no test of the %s tier matches the selection", sel.tier)
+	}
+	return stages, nil
+}

@@ -1,0 +1,180 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// errFailed means that the events already show a failure.
+var errFailed = errors.New("tests failed")
+
+// runner compiles and runs stages.
+type runner struct {
+	root string // of the source tree, absolute
+
+	namespaces, privateTmp bool // what this machine allows
+
+	mu  sync.Mutex // of out
+	out io.Writer  // gets the events, and a line of text after each stage
+}
+
+func (r *runner) printf(format string, args ...any) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	fmt.Fprintf(r.out, format, args...)
+}
+
+// run compiles everything, and then runs one stage after the other, also after a failure.
+func (r *runner) run(stages []*stage) error {
+	began := time.Now()
+	finished := func(what string) {
+		r.printf("== %s took %v\n", what, time.Since(began).Round(time.Second))
+		began = time.Now()
+	}
+	if _, err := r.goCommand(nil, "build", "-o", r.bin("test2json"), "cmd/test2json"); err != nil {
+		return err
+	}
+	for _, s := range stages {
+		if err := r.compile(s); err != nil {
+			return err
+		}
+	}
+	finished("compilation")
+	needed, err := r.goCommand(nil, "env", "GOMOD", "GOROOT", "GOCACHE", "GOMODCACHE", "GOTMPDIR")
+	if err != nil {
+		return err
+	}
+	r.namespaces = exec.Command("unshare", "--mount", "--net", "ip", "link", "set", "lo", "up").Run() == nil
+	r.privateTmp = !strings.Contains("\n"+needed+os.TempDir(), "\n/tmp/")
+
+	var failed atomic.Bool
+	for _, s := range stages {
+		var wg sync.WaitGroup
+		slots := make(chan struct{}, s.width)
+		for _, u := range s.suites {
+			slots <- struct{}{}
+			wg.Go(func() {
+				if err := r.report(s, u); err != nil {
+					r.printf("%s: %v\n", u.dir, err)
+					failed.Store(true)
+				}
+				<-slots
+			})
+		}
+		wg.Wait()
+		finished(s.name)
+	}
+	if failed.Load() {
+		return errFailed
+	}
+	return nil
+}
+
+// bin returns a path for a compiled program. They are kept, so that only changed ones are linked again.
+func (r *runner) bin(name string) string { return filepath.Join(r.root, "bin", "tests", name) }
+
+func (r *runner) goCommand(env []string, args ...string) (string, error) {
+	cmd := exec.Command(cmp.Or(os.Getenv("GO"), "go"), args...)
+	cmd.Dir = r.root
+	cmd.Env = append(cmd.Environ(), env...)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("go %s: %w\n%s", args[0], err, out)
+	}
+	return string(out), nil
+}
+
+// compile builds a stage's binaries. Packages with the same base name need separate directories.
+func (r *runner) compile(s *stage) error {
+	batches, seen := map[string][]string{}, map[string]int{}
+	for _, u := range s.suites {
+		name := filepath.Base(u.dir)
+		dir := r.bin(fmt.Sprint(s.name, seen[name]))
+		seen[name]++
+		u.binary = filepath.Join(dir, name+".test")
+		batches[dir] = append(batches[dir], "./"+u.dir)
+	}
+	for dir, packages := range batches {
+		var env []string
+		args := []string{"test", "-c", "-vet=off", "-ldflags=-s -w", "-o", dir + "/"} // make lint runs vet
+		if s.race {
+			env, args = []string{"CGO_ENABLED=1"}, append(args, "-race")
+		}
+		if _, err := r.goCommand(env, append(args, packages...)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// report runs a suite and converts its output to events.
+func (r *runner) report(s *stage, u *suite) error {
+	label := u.dir
+	if s.race {
+		label += "(race)"
+	}
+	// test2json could start the binary itself, but the tests would inherit its ignored signals.
+	output, w := io.Pipe()
+	convert := exec.Command(r.bin("test2json"), "-t", "-p", label)
+	convert.Stdin = output
+	events, err := convert.StdoutPipe()
+	if err == nil {
+		err = convert.Start()
+	}
+	if err != nil {
+		return err
+	}
+	result := make(chan error, 1)
+	go func() {
+		err := r.execute(s, u, w)
+		if err != nil { // a binary that crashed has printed no verdict
+			fmt.Fprintf(w, "%v\n\x16FAIL\n", err)
+		}
+		w.Close()
+		result <- err
+	}()
+	lines := bufio.NewScanner(events) // test2json splits long lines
+	for lines.Scan() {
+		r.printf("%s\n", lines.Bytes())
+	}
+	return errors.Join(lines.Err(), convert.Wait(), output.Close(), <-result)
+}
+
+// execute runs a suite's binary, if possible with its own mounts, ports and /tmp.
+func (r *runner) execute(s *stage, u *suite, out io.Writer) error {
+	argv := []string{u.binary, "-test.v=test2json", "-test.paniconexit0", "-test.timeout=90m", fmt.Sprint("-test.short=", s.race),
+		fmt.Sprint("-test.parallel=", s.parallel), "-test.run=^(" + strings.Join(u.names, "|") + ")$"}
+	if r.namespaces && !slices.Contains(labMakers, short(u.dir)) {
+		tmp, err := os.MkdirTemp("", "unum-test-")
+		if err != nil {
+			return err
+		}
+		defer os.RemoveAll(tmp)
+		setUp := "ip link set lo up"
+		if r.privateTmp {
+			setUp += `; mkdir -m 1777 "$0"; mount --bind "$0" /tmp`
+		}
+		argv = append([]string{"unshare", "--mount", "--net", "sh", "-ec", setUp + `; exec "$@"`, tmp + "/tmp"}, argv...)
+	}
+	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd.Dir = filepath.Join(r.root, u.dir)
+	cmd.Env = append(cmd.Environ(), "UNUM_TIER="+s.tier.String())
+	cmd.Stdout, cmd.Stderr = out, out
+	cmd.WaitDelay = time.Minute // for a leaked process that holds the output open
+	err := cmd.Run()
+	if cmd.ProcessState != nil {
+		fmt.Fprintf(out, "CPU time: %.1fs\n", (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds())
+	}
+	return err
+}
