@@ -30,7 +30,7 @@ func (m *Manager) newMigration() {
 	m.moves = migrate.New(migrate.Config{Self: cfg.Self, Node: jobTable{m}, RPC: cfg.RPC, Registry: cfg.Registry, People: cfg.People, Log: cfg.Log, Clock: cfg.Clock,
 		Dir: cfg.Dir, Tree: cfg.Tree, Mount: cfg.Mount, Undo: cfg.Shelf, Accept: cfg.Accept, OtherRoots: m.lendsRoots(), ScratchTag: cfg.scratchTag(), GiveUp: m.late, Reach: cfg.Reach})
 	m.checkpoints = checkpoint.New(checkpoint.Config{Self: cfg.Self, RPC: cfg.RPC, Registry: cfg.Registry, Log: cfg.Log, Clock: cfg.Clock, Dir: cfg.Dir, Mount: cfg.Mount,
-		Store: cfg.Shelf, Migrate: m.moves, Stopping: m.stopping, Gone: cfg.Gone, Stores: cfg.Stores,
+		Store: cfg.Shelf, Migrate: m.moves, Stopping: m.stopping, Patiently: m.patiently, Gone: cfg.Gone, Stores: cfg.Stores,
 		Running: func(id ids.Job, uid uint32) (checkpoint.Job, error) {
 			j, err := m.running(id, uid)
 			return movable{j}, err

@@ -18,14 +18,14 @@ import (
 func (m *Manager) newDrivers() (err error) {
 	cfg := &m.cfg
 	m.process, err = process.New(process.Config{Self: cfg.Self, Log: cfg.Log, Dir: cfg.Dir, Exe: cfg.Exe, Cgroup: cfg.Cgroup, CgroupParent: cfg.CgroupParent,
-		Socket: cfg.Socket, Mount: cfg.Mount, Output: cfg.Output, GrantPIDs: cfg.Numbers, Jobs: m.jobCount,
+		Socket: cfg.Socket, Mount: cfg.Mount, Output: cfg.Output, GrantPIDs: cfg.Numbers, Jobs: m.jobCount, Patience: cfg.Patience,
 		Ended: func(ctx context.Context, id ids.Job) bool {
 			r, err := cfg.Registry.Get(ctx, id)
 			return errs.Has(err, errs.NotFound) || err == nil && r.State != jobstate.Running
 		}})
 	m.drivers = map[string]driver.Driver{
 		"":                m.process,
-		vm.Name:           &vm.Driver{Self: cfg.Self, Process: m.process, Mount: cfg.Mount, Local: func(ino ids.Inode) bool { return cfg.Tree != nil && cfg.Tree.Local(ino) }},
+		vm.Name:           &vm.Driver{Self: cfg.Self, Process: m.process, Patience: cfg.Patience, Mount: cfg.Mount, Local: func(ino ids.Inode) bool { return cfg.Tree != nil && cfg.Tree.Local(ino) }},
 		jobapi.WasmDriver: wasm.Driver{Driver: m.process},
 	}
 	return err

@@ -121,7 +121,7 @@ func (j *job) claimAddress() error {
 	} else if j.m.cfg.Addresses == nil {
 		return errNoAddresses
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), driver.StartTimeout)
+	ctx, cancel := j.m.patiently(context.Background(), driver.StartTimeout)
 	defer cancel()
 	ctx, stop := j.alive(ctx)
 	defer stop()

@@ -23,7 +23,7 @@ func (m *Manager) published(ctx context.Context, sandbox int, since clock.Instan
 	if m.cfg.Published == nil || sandbox == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, proto.FlushTimeout)
+	ctx, cancel := m.patiently(ctx, proto.FlushTimeout)
 	defer cancel()
 	return m.cfg.Published(ctx, sandbox, since, ended)
 }

@@ -105,7 +105,7 @@ func neverSaved(l *proto.Launch, err error) bool {
 // Fits returns nil if a job that has or will have a checkpoint can run on this node, and otherwise why not. With
 // decided, no other check is needed.
 func (m *Service) Fits(l *proto.Launch) (e *proto.Ending, decided bool) {
-	ctx, cancel := context.WithTimeout(context.Background(), driver.StartTimeout)
+	ctx, cancel := m.cfg.Patiently(context.Background(), driver.StartTimeout)
 	defer cancel()
 	var c Saved
 	var err error

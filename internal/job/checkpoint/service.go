@@ -17,6 +17,7 @@ package checkpoint
 import (
 	"context"
 	"log/slog"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -53,6 +54,8 @@ type Config struct {
 	Running func(id ids.Job, uid uint32) (Job, error)
 	// Stopping reports whether the daemon is stopping.
 	Stopping func() bool
+	// Patiently bounds a wait by the patience, or by least if that is longer.
+	Patiently func(ctx context.Context, least time.Duration) (context.Context, context.CancelFunc)
 	// Gone reports whether a node certainly has no session with the shared file system.
 	Gone func(context.Context, ids.Node) bool
 	// Stores returns the live storage nodes. It may be nil.

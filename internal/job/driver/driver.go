@@ -242,8 +242,19 @@ type Migratable interface {
 }
 
 // StartTimeout bounds Task.Start and Driver.Check, so that a working directory on an unresponsive file server
-// does not hold the caller forever.
+// does not hold the caller forever. A longer patience replaces it.
 const StartTimeout = 20 * time.Second
+
+// Patience returns the cluster's patience. Nil means 0.
+type Patience func() time.Duration
+
+// AtLeast returns the limit for a wait whose failure would cost a job.
+func (p Patience) AtLeast(least time.Duration) time.Duration {
+	if p == nil {
+		return least
+	}
+	return max(least, p())
+}
 
 // MaxQueued bounds the signals that wait for a program that is starting or moving.
 const MaxQueued = 64

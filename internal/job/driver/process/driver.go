@@ -55,6 +55,8 @@ type Config struct {
 	Mount  string     // the mount point of the shared file system
 	Output logs.Bound // how much output of a detached job is kept
 
+	Patience driver.Patience
+
 	// GrantPIDs makes this node own that many pages of PIDs, new ones below the given page. It returns all
 	// pages that the node owns, which may be fewer. Nil: the node gets none.
 	GrantPIDs func(ctx context.Context, pages, below uint32) ([]uint32, error)
@@ -190,7 +192,10 @@ func (d *Driver) Check(id ids.Job, spec *driver.Spec) error {
 	if spec.Limits.Memory > 0 && box.cg.with(unified.Dir.HasMemory) == "" {
 		return d.cannotLimit("memory", errNoMemoryController)
 	}
-	box.link.SetDeadline(time.Now().Add(driver.StartTimeout))
+	box.link.SetDeadline(d.startDeadline())
+	if base := d.serving(); base != nil { // nothing else ends a check when the daemon stops
+		defer context.AfterFunc(base, func() { box.link.SetDeadline(time.Unix(1, 0)) })()
+	}
 	s := shimSpec(spec)
 	s.Look, s.Only = true, true
 	var from shim.FromShim
@@ -204,6 +209,10 @@ func (d *Driver) Check(id ids.Job, spec *driver.Spec) error {
 		return d.explain(spec, from.Failed)
 	}
 	return nil
+}
+
+func (d *Driver) startDeadline() time.Time {
+	return time.Now().Add(d.cfg.Patience.AtLeast(driver.StartTimeout))
 }
 
 func shimSpec(s *driver.Spec) *shim.Spec {

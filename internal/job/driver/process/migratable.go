@@ -111,7 +111,7 @@ func (t *task) Resume(door *shim.Door, streams shim.Streams, lease clock.Instant
 		return err
 	}
 	var from shim.FromShim
-	t.link.SetReadDeadline(time.Now().Add(driver.StartTimeout))
+	t.link.SetReadDeadline(t.d.startDeadline())
 	if err := shim.Read(t.link, &from); err != nil || from.Started == 0 {
 		return errs.E(errs.IO, "", "", "the shim did not accept the job")
 	}

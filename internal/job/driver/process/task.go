@@ -120,12 +120,13 @@ func (t *task) Start(spec *driver.Spec) (driver.Started, error) {
 			return driver.Started{}, err
 		}
 		s.Deadline = t.extend(spec.Lease)
-		link.SetDeadline(time.Now().Add(driver.StartTimeout))
+		link.SetDeadline(t.d.startDeadline())
 		err = t.give(link, s, spec)
 		t.connect()
 	} else {
 		t.sending.Lock()
 		s.Deadline = t.extend(spec.Lease) // the shim has ignored renewals meanwhile
+		t.link.SetDeadline(t.d.startDeadline())
 		err = shim.Give(t.link, shim.ToShim{Spec: s}, nil)
 		t.sending.Unlock()
 	}

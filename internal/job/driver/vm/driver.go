@@ -42,9 +42,10 @@ const (
 
 // Driver implements driver.Driver.
 type Driver struct {
-	Self    ids.Node
-	Process driver.Driver // runs QEMU; its owner opens, serves and closes it
-	Mount   string        // of the shared file system
+	Self     ids.Node
+	Process  driver.Driver // runs QEMU; its owner opens, serves and closes it
+	Mount    string        // of the shared file system
+	Patience driver.Patience
 	// Local reports whether a file is open from a copy that only this node has.
 	Local func(ids.Inode) bool
 }

@@ -221,7 +221,8 @@ func (t *task) Claim(cpu time.Duration) error {
 }
 
 func (t *task) Halted(ctx context.Context) (bool, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, errs.E(errs.Timeout, "", "", "QEMU did not end its migration within %v", callTimeout))
+	limit := t.d.Patience.AtLeast(callTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, errs.E(errs.Timeout, "", "", "QEMU did not end its migration within %v", limit))
 	defer cancel()
 	for ; ctx.Err() == nil; time.Sleep(settleEvery) {
 		var p progress

@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/job/driver"
 )
 
 const (
@@ -22,7 +23,7 @@ const (
 	// messageRate bounds the messages that the daemon parses for one QEMU in a second. A message counts once more for
 	// each KiB.
 	messageRate = 2000
-	// callTimeout bounds a QMP command. QEMU does not answer while it waits for its disk, for example during an election.
+	// callTimeout bounds a QMP command, unless the patience is longer. QEMU does not answer while it waits for its disk.
 	callTimeout = 30 * time.Second
 	// maxText bounds, in bytes, what an error quotes from QEMU.
 	maxText = 400
@@ -42,9 +43,10 @@ type message struct {
 
 // monitor is a QMP connection.
 type monitor struct {
-	conn   *net.UnixConn
-	closed chan struct{}
-	events notify.Broadcast
+	conn     *net.UnixConn
+	patience driver.Patience
+	closed   chan struct{}
+	events   notify.Broadcast
 	// signalled says that a signal has ended QEMU. It may be read once closed is.
 	signalled bool
 
@@ -54,8 +56,8 @@ type monitor struct {
 	stopped time.Time // when the guest last stopped, according to QEMU
 }
 
-func newMonitor(conn *net.UnixConn) *monitor {
-	m := &monitor{conn: conn, closed: make(chan struct{}), waiting: map[uint64]chan message{}}
+func newMonitor(conn *net.UnixConn, patience driver.Patience) *monitor {
+	m := &monitor{conn: conn, patience: patience, closed: make(chan struct{}), waiting: map[uint64]chan message{}}
 	go m.read()
 	return m
 }
@@ -95,7 +97,8 @@ func (m *monitor) read() {
 
 // call executes a command and decodes its result, unless result is nil. QEMU receives copies of the descriptors.
 func (m *monitor) call(ctx context.Context, command string, args object, result any, fds ...int) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, errs.E(errs.Timeout, "", "", "QEMU did not answer %s within %v", command, callTimeout))
+	limit := m.patience.AtLeast(callTimeout)
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, errs.E(errs.Timeout, "", "", "QEMU did not answer %s within %v", command, limit))
 	defer cancel()
 	answer := make(chan message, 1)
 	m.mu.Lock()

@@ -36,7 +36,7 @@ func ask(t *testing.T, answer []byte, hangUp bool) error {
 			peer.Close()
 		}
 	}()
-	return newMonitor(conn).call(t.Context(), "query-migrate", nil, new(progress))
+	return newMonitor(conn, nil).call(t.Context(), "query-migrate", nil, new(progress))
 }
 
 func TestMonitorBounds(t *testing.T) {

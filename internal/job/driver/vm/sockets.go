@@ -56,7 +56,7 @@ func (t *task) monitor(ctx context.Context) (*monitor, error) {
 	if err != nil {
 		return nil, errGone
 	}
-	m := newMonitor(conn)
+	m := newMonitor(conn, t.d.Patience)
 	if err := m.call(ctx, "qmp_capabilities", nil, nil); err != nil {
 		conn.Close()
 		return nil, err

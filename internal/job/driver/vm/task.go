@@ -81,7 +81,8 @@ func (t *task) start(spec *driver.Spec) error {
 	if err := t.execute(spec, &b); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeoutCause(context.Background(), driver.StartTimeout, errs.E(errs.Timeout, "", "", "QEMU was not ready after %v", driver.StartTimeout))
+	limit := t.d.Patience.AtLeast(driver.StartTimeout)
+	ctx, cancel := context.WithTimeoutCause(context.Background(), limit, errs.E(errs.Timeout, "", "", "QEMU was not ready after %v", limit))
 	defer cancel()
 	if err := t.checkDisk(ctx, b.Machine.Disk); err != nil || spec.Incoming != nil {
 		return t.explain(err)
