@@ -112,10 +112,11 @@ func (n *Node) ShutDown(ctx context.Context, reason string) error {
 	return n.job.drainer.ShutDown(ctx, reason)
 }
 
-// KillJobs kills the jobs that run on this node, and records why.
+// KillJobs kills the jobs that run on this node, except for replicas, and records why.
 func (n *Node) KillJobs(why string) {
 	if n.job.manager != nil {
-		n.job.manager.KillAll(why)
+		n.job.manager.RefuseJobs()
+		n.job.manager.KillJobs(why)
 	}
 }
 

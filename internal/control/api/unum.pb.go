@@ -138,7 +138,7 @@ func (x Job_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Job_State.Descriptor instead.
 func (Job_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{45, 0}
+	return file_unum_proto_rawDescGZIP(), []int{47, 0}
 }
 
 type Dependency_Condition int32
@@ -187,7 +187,7 @@ func (x Dependency_Condition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_Condition.Descriptor instead.
 func (Dependency_Condition) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{141, 0}
+	return file_unum_proto_rawDescGZIP(), []int{143, 0}
 }
 
 type QueueEntry_State int32
@@ -260,7 +260,7 @@ func (x QueueEntry_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use QueueEntry_State.Descriptor instead.
 func (QueueEntry_State) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147, 0}
+	return file_unum_proto_rawDescGZIP(), []int{149, 0}
 }
 
 type ChangeQueueRequest_Op int32
@@ -315,7 +315,7 @@ func (x ChangeQueueRequest_Op) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueueRequest_Op.Descriptor instead.
 func (ChangeQueueRequest_Op) EnumDescriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148, 0}
+	return file_unum_proto_rawDescGZIP(), []int{150, 0}
 }
 
 // Failure is the detail of every error status: what failed, on what, why, and
@@ -1198,6 +1198,95 @@ func (*HandOverResponse) Descriptor() ([]byte, []int) {
 	return file_unum_proto_rawDescGZIP(), []int{16}
 }
 
+type StopClusterRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StopClusterRequest) Reset() {
+	*x = StopClusterRequest{}
+	mi := &file_unum_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StopClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StopClusterRequest) ProtoMessage() {}
+
+func (x *StopClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StopClusterRequest.ProtoReflect.Descriptor instead.
+func (*StopClusterRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{17}
+}
+
+type StopClusterResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Text  string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
+	// The text names a node that did not stop cleanly.
+	Problem       bool `protobuf:"varint,2,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StopClusterResponse) Reset() {
+	*x = StopClusterResponse{}
+	mi := &file_unum_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StopClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StopClusterResponse) ProtoMessage() {}
+
+func (x *StopClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StopClusterResponse.ProtoReflect.Descriptor instead.
+func (*StopClusterResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *StopClusterResponse) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *StopClusterResponse) GetProblem() bool {
+	if x != nil {
+		return x.Problem
+	}
+	return false
+}
+
 type LoadsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1206,7 +1295,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1218,7 +1307,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[17]
+	mi := &file_unum_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1231,7 +1320,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{17}
+	return file_unum_proto_rawDescGZIP(), []int{19}
 }
 
 type LoadsResponse struct {
@@ -1247,7 +1336,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1259,7 +1348,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[18]
+	mi := &file_unum_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1272,7 +1361,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{18}
+	return file_unum_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LoadsResponse) GetNode() uint64 {
@@ -1319,7 +1408,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1420,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[19]
+	mi := &file_unum_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1433,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{19}
+	return file_unum_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResolveRequest) GetNames() []string {
@@ -1363,7 +1452,7 @@ type ResolveResponse struct {
 
 func (x *ResolveResponse) Reset() {
 	*x = ResolveResponse{}
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1464,7 @@ func (x *ResolveResponse) String() string {
 func (*ResolveResponse) ProtoMessage() {}
 
 func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[20]
+	mi := &file_unum_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1477,7 @@ func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveResponse.ProtoReflect.Descriptor instead.
 func (*ResolveResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{20}
+	return file_unum_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResolveResponse) GetNodes() []uint64 {
@@ -1421,7 +1510,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1522,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[21]
+	mi := &file_unum_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +1535,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{21}
+	return file_unum_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Load) GetNode() uint64 {
@@ -1556,7 +1645,7 @@ type DigestRequest struct {
 
 func (x *DigestRequest) Reset() {
 	*x = DigestRequest{}
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1568,7 +1657,7 @@ func (x *DigestRequest) String() string {
 func (*DigestRequest) ProtoMessage() {}
 
 func (x *DigestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[22]
+	mi := &file_unum_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1581,7 +1670,7 @@ func (x *DigestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestRequest.ProtoReflect.Descriptor instead.
 func (*DigestRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{22}
+	return file_unum_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DigestRequest) GetGroup() uint64 {
@@ -1601,7 +1690,7 @@ type DigestResponse struct {
 
 func (x *DigestResponse) Reset() {
 	*x = DigestResponse{}
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1613,7 +1702,7 @@ func (x *DigestResponse) String() string {
 func (*DigestResponse) ProtoMessage() {}
 
 func (x *DigestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[23]
+	mi := &file_unum_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1626,7 +1715,7 @@ func (x *DigestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DigestResponse.ProtoReflect.Descriptor instead.
 func (*DigestResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{23}
+	return file_unum_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DigestResponse) GetIndex() uint64 {
@@ -1652,7 +1741,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1664,7 +1753,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[24]
+	mi := &file_unum_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1677,7 +1766,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{24}
+	return file_unum_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StatusRequest) GetLocal() bool {
@@ -1704,7 +1793,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1805,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[25]
+	mi := &file_unum_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1818,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{25}
+	return file_unum_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StatusResponse) GetNode() uint64 {
@@ -1810,7 +1899,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1911,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[26]
+	mi := &file_unum_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1924,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{26}
+	return file_unum_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Condition) GetCode() string {
@@ -1900,7 +1989,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +2001,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[27]
+	mi := &file_unum_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2014,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{27}
+	return file_unum_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Member) GetId() uint64 {
@@ -2076,7 +2165,7 @@ type Self struct {
 
 func (x *Self) Reset() {
 	*x = Self{}
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2088,7 +2177,7 @@ func (x *Self) String() string {
 func (*Self) ProtoMessage() {}
 
 func (x *Self) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[28]
+	mi := &file_unum_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2101,7 +2190,7 @@ func (x *Self) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Self.ProtoReflect.Descriptor instead.
 func (*Self) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{28}
+	return file_unum_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Self) GetMounted() bool {
@@ -2214,7 +2303,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2315,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[29]
+	mi := &file_unum_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2328,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{29}
+	return file_unum_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Restore) GetBlocks() uint64 {
@@ -2315,7 +2404,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2327,7 +2416,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[30]
+	mi := &file_unum_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2340,7 +2429,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{30}
+	return file_unum_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Group) GetId() uint64 {
@@ -2407,7 +2496,7 @@ type HealthyRequest struct {
 
 func (x *HealthyRequest) Reset() {
 	*x = HealthyRequest{}
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2419,7 +2508,7 @@ func (x *HealthyRequest) String() string {
 func (*HealthyRequest) ProtoMessage() {}
 
 func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[31]
+	mi := &file_unum_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2432,7 +2521,7 @@ func (x *HealthyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyRequest.ProtoReflect.Descriptor instead.
 func (*HealthyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{31}
+	return file_unum_proto_rawDescGZIP(), []int{33}
 }
 
 type HealthyResponse struct {
@@ -2443,7 +2532,7 @@ type HealthyResponse struct {
 
 func (x *HealthyResponse) Reset() {
 	*x = HealthyResponse{}
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2455,7 +2544,7 @@ func (x *HealthyResponse) String() string {
 func (*HealthyResponse) ProtoMessage() {}
 
 func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[32]
+	mi := &file_unum_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2468,7 +2557,7 @@ func (x *HealthyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthyResponse.ProtoReflect.Descriptor instead.
 func (*HealthyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{32}
+	return file_unum_proto_rawDescGZIP(), []int{34}
 }
 
 type TokenRequest struct {
@@ -2482,7 +2571,7 @@ type TokenRequest struct {
 
 func (x *TokenRequest) Reset() {
 	*x = TokenRequest{}
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2583,7 @@ func (x *TokenRequest) String() string {
 func (*TokenRequest) ProtoMessage() {}
 
 func (x *TokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[33]
+	mi := &file_unum_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2596,7 @@ func (x *TokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenRequest.ProtoReflect.Descriptor instead.
 func (*TokenRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{33}
+	return file_unum_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TokenRequest) GetUses() uint32 {
@@ -2541,7 +2630,7 @@ type TokenResponse struct {
 
 func (x *TokenResponse) Reset() {
 	*x = TokenResponse{}
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2553,7 +2642,7 @@ func (x *TokenResponse) String() string {
 func (*TokenResponse) ProtoMessage() {}
 
 func (x *TokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[34]
+	mi := &file_unum_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2566,7 +2655,7 @@ func (x *TokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenResponse.ProtoReflect.Descriptor instead.
 func (*TokenResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{34}
+	return file_unum_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *TokenResponse) GetToken() string {
@@ -2591,7 +2680,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2603,7 +2692,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[35]
+	mi := &file_unum_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2616,7 +2705,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{35}
+	return file_unum_proto_rawDescGZIP(), []int{37}
 }
 
 type TokensResponse struct {
@@ -2628,7 +2717,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +2729,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[36]
+	mi := &file_unum_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +2742,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{36}
+	return file_unum_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *TokensResponse) GetTokens() []*JoinToken {
@@ -2676,7 +2765,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +2777,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[37]
+	mi := &file_unum_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +2790,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{37}
+	return file_unum_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *JoinToken) GetId() string {
@@ -2741,7 +2830,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2842,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[38]
+	mi := &file_unum_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2855,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{38}
+	return file_unum_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RevokeRequest) GetToken() string {
@@ -2784,7 +2873,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2796,7 +2885,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[39]
+	mi := &file_unum_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2809,7 +2898,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{39}
+	return file_unum_proto_rawDescGZIP(), []int{41}
 }
 
 type VersionRequest struct {
@@ -2820,7 +2909,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +2921,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[40]
+	mi := &file_unum_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +2934,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{40}
+	return file_unum_proto_rawDescGZIP(), []int{42}
 }
 
 type VersionResponse struct {
@@ -2860,7 +2949,7 @@ type VersionResponse struct {
 
 func (x *VersionResponse) Reset() {
 	*x = VersionResponse{}
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2872,7 +2961,7 @@ func (x *VersionResponse) String() string {
 func (*VersionResponse) ProtoMessage() {}
 
 func (x *VersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[41]
+	mi := &file_unum_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2885,7 +2974,7 @@ func (x *VersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionResponse.ProtoReflect.Descriptor instead.
 func (*VersionResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{41}
+	return file_unum_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VersionResponse) GetMajor() uint32 {
@@ -2924,7 +3013,7 @@ type ConfigRequest struct {
 
 func (x *ConfigRequest) Reset() {
 	*x = ConfigRequest{}
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3025,7 @@ func (x *ConfigRequest) String() string {
 func (*ConfigRequest) ProtoMessage() {}
 
 func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[42]
+	mi := &file_unum_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3038,7 @@ func (x *ConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigRequest.ProtoReflect.Descriptor instead.
 func (*ConfigRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{42}
+	return file_unum_proto_rawDescGZIP(), []int{44}
 }
 
 type ConfigResponse struct {
@@ -2961,7 +3050,7 @@ type ConfigResponse struct {
 
 func (x *ConfigResponse) Reset() {
 	*x = ConfigResponse{}
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2973,7 +3062,7 @@ func (x *ConfigResponse) String() string {
 func (*ConfigResponse) ProtoMessage() {}
 
 func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[43]
+	mi := &file_unum_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2986,7 +3075,7 @@ func (x *ConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigResponse.ProtoReflect.Descriptor instead.
 func (*ConfigResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{43}
+	return file_unum_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ConfigResponse) GetSettings() []*Setting {
@@ -3008,7 +3097,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3109,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[44]
+	mi := &file_unum_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3122,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{44}
+	return file_unum_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Setting) GetName() string {
@@ -3096,7 +3185,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3108,7 +3197,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[45]
+	mi := &file_unum_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3121,7 +3210,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{45}
+	return file_unum_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Job) GetId() uint64 {
@@ -3330,7 +3419,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3342,7 +3431,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[46]
+	mi := &file_unum_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3355,7 +3444,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{46}
+	return file_unum_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListJobsRequest) GetAll() bool {
@@ -3385,7 +3474,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3397,7 +3486,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[47]
+	mi := &file_unum_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3410,7 +3499,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{47}
+	return file_unum_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListJobsResponse) GetJobs() []*Job {
@@ -3444,7 +3533,7 @@ type KillRequest struct {
 
 func (x *KillRequest) Reset() {
 	*x = KillRequest{}
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3456,7 +3545,7 @@ func (x *KillRequest) String() string {
 func (*KillRequest) ProtoMessage() {}
 
 func (x *KillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[48]
+	mi := &file_unum_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3469,7 +3558,7 @@ func (x *KillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillRequest.ProtoReflect.Descriptor instead.
 func (*KillRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{48}
+	return file_unum_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *KillRequest) GetJob() uint64 {
@@ -3494,7 +3583,7 @@ type KillResponse struct {
 
 func (x *KillResponse) Reset() {
 	*x = KillResponse{}
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3595,7 @@ func (x *KillResponse) String() string {
 func (*KillResponse) ProtoMessage() {}
 
 func (x *KillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[49]
+	mi := &file_unum_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3608,7 @@ func (x *KillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillResponse.ProtoReflect.Descriptor instead.
 func (*KillResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{49}
+	return file_unum_proto_rawDescGZIP(), []int{51}
 }
 
 type MigrateRequest struct {
@@ -3533,7 +3622,7 @@ type MigrateRequest struct {
 
 func (x *MigrateRequest) Reset() {
 	*x = MigrateRequest{}
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3545,7 +3634,7 @@ func (x *MigrateRequest) String() string {
 func (*MigrateRequest) ProtoMessage() {}
 
 func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[50]
+	mi := &file_unum_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3558,7 +3647,7 @@ func (x *MigrateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateRequest.ProtoReflect.Descriptor instead.
 func (*MigrateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{50}
+	return file_unum_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MigrateRequest) GetJob() uint64 {
@@ -3600,7 +3689,7 @@ type MigrateResponse struct {
 
 func (x *MigrateResponse) Reset() {
 	*x = MigrateResponse{}
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3612,7 +3701,7 @@ func (x *MigrateResponse) String() string {
 func (*MigrateResponse) ProtoMessage() {}
 
 func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[51]
+	mi := &file_unum_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3625,7 +3714,7 @@ func (x *MigrateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateResponse.ProtoReflect.Descriptor instead.
 func (*MigrateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{51}
+	return file_unum_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MigrateResponse) GetFrom() uint64 {
@@ -3708,7 +3797,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3720,7 +3809,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[52]
+	mi := &file_unum_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3733,7 +3822,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{52}
+	return file_unum_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CheckpointRequest) GetJob() uint64 {
@@ -3774,7 +3863,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3786,7 +3875,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[53]
+	mi := &file_unum_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3799,7 +3888,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{53}
+	return file_unum_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CheckpointResponse) GetDir() []byte {
@@ -3919,7 +4008,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3931,7 +4020,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[54]
+	mi := &file_unum_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3944,7 +4033,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{54}
+	return file_unum_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RestoreRequest) GetJob() uint64 {
@@ -3988,7 +4077,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4000,7 +4089,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[55]
+	mi := &file_unum_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4013,7 +4102,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{55}
+	return file_unum_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RestoreResponse) GetJob() uint64 {
@@ -4060,7 +4149,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4161,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[56]
+	mi := &file_unum_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4174,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{56}
+	return file_unum_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ForgetRequest) GetJob() uint64 {
@@ -4103,7 +4192,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4115,7 +4204,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[57]
+	mi := &file_unum_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4128,7 +4217,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{57}
+	return file_unum_proto_rawDescGZIP(), []int{59}
 }
 
 type WaitRequest struct {
@@ -4140,7 +4229,7 @@ type WaitRequest struct {
 
 func (x *WaitRequest) Reset() {
 	*x = WaitRequest{}
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4152,7 +4241,7 @@ func (x *WaitRequest) String() string {
 func (*WaitRequest) ProtoMessage() {}
 
 func (x *WaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[58]
+	mi := &file_unum_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4165,7 +4254,7 @@ func (x *WaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitRequest.ProtoReflect.Descriptor instead.
 func (*WaitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{58}
+	return file_unum_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WaitRequest) GetJob() uint64 {
@@ -4184,7 +4273,7 @@ type WaitResponse struct {
 
 func (x *WaitResponse) Reset() {
 	*x = WaitResponse{}
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4196,7 +4285,7 @@ func (x *WaitResponse) String() string {
 func (*WaitResponse) ProtoMessage() {}
 
 func (x *WaitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[59]
+	mi := &file_unum_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4209,7 +4298,7 @@ func (x *WaitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitResponse.ProtoReflect.Descriptor instead.
 func (*WaitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{59}
+	return file_unum_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WaitResponse) GetJob() *Job {
@@ -4233,7 +4322,7 @@ type LogsRequest struct {
 
 func (x *LogsRequest) Reset() {
 	*x = LogsRequest{}
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4245,7 +4334,7 @@ func (x *LogsRequest) String() string {
 func (*LogsRequest) ProtoMessage() {}
 
 func (x *LogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[60]
+	mi := &file_unum_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4258,7 +4347,7 @@ func (x *LogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsRequest.ProtoReflect.Descriptor instead.
 func (*LogsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{60}
+	return file_unum_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LogsRequest) GetJob() uint64 {
@@ -4312,7 +4401,7 @@ type LogsResponse struct {
 
 func (x *LogsResponse) Reset() {
 	*x = LogsResponse{}
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4324,7 +4413,7 @@ func (x *LogsResponse) String() string {
 func (*LogsResponse) ProtoMessage() {}
 
 func (x *LogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[61]
+	mi := &file_unum_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4337,7 +4426,7 @@ func (x *LogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsResponse.ProtoReflect.Descriptor instead.
 func (*LogsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{61}
+	return file_unum_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LogsResponse) GetFd() int32 {
@@ -4385,7 +4474,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4397,7 +4486,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[62]
+	mi := &file_unum_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4410,7 +4499,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{62}
+	return file_unum_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *WhyRequest) GetJob() uint64 {
@@ -4436,7 +4525,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4448,7 +4537,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[63]
+	mi := &file_unum_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4461,7 +4550,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{63}
+	return file_unum_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *WhyResponse) GetText() string {
@@ -4486,7 +4575,7 @@ type Key struct {
 
 func (x *Key) Reset() {
 	*x = Key{}
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4498,7 +4587,7 @@ func (x *Key) String() string {
 func (*Key) ProtoMessage() {}
 
 func (x *Key) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[64]
+	mi := &file_unum_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4511,7 +4600,7 @@ func (x *Key) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Key.ProtoReflect.Descriptor instead.
 func (*Key) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{64}
+	return file_unum_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Key) GetKey() string {
@@ -4566,7 +4655,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +4667,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[65]
+	mi := &file_unum_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4591,7 +4680,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{65}
+	return file_unum_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -4618,7 +4707,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4719,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[66]
+	mi := &file_unum_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4732,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{66}
+	return file_unum_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetResponse) GetKey() *Key {
@@ -4671,7 +4760,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4683,7 +4772,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[67]
+	mi := &file_unum_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4696,7 +4785,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{67}
+	return file_unum_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PutRequest) GetKey() string {
@@ -4729,7 +4818,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +4830,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[68]
+	mi := &file_unum_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +4843,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{68}
+	return file_unum_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PutResponse) GetMod() uint64 {
@@ -4774,7 +4863,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +4875,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[69]
+	mi := &file_unum_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +4888,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{69}
+	return file_unum_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DeleteRequest) GetKey() string {
@@ -4825,7 +4914,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4837,7 +4926,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[70]
+	mi := &file_unum_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4850,7 +4939,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{70}
+	return file_unum_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DeleteResponse) GetRevision() uint64 {
@@ -4872,7 +4961,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4884,7 +4973,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[71]
+	mi := &file_unum_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4897,7 +4986,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{71}
+	return file_unum_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -4939,7 +5028,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4951,7 +5040,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[72]
+	mi := &file_unum_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4964,7 +5053,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{72}
+	return file_unum_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListResponse) GetKeys() []*Key {
@@ -4999,7 +5088,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5011,7 +5100,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[73]
+	mi := &file_unum_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5024,7 +5113,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{73}
+	return file_unum_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WatchRequest) GetAfter() uint64 {
@@ -5060,7 +5149,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5072,7 +5161,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[74]
+	mi := &file_unum_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5085,7 +5174,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{74}
+	return file_unum_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *WatchResponse) GetRevision() uint64 {
@@ -5113,7 +5202,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5125,7 +5214,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[75]
+	mi := &file_unum_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5138,7 +5227,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{75}
+	return file_unum_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Event) GetKind() string {
@@ -5173,7 +5262,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5185,7 +5274,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[76]
+	mi := &file_unum_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5198,7 +5287,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{76}
+	return file_unum_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *AuditRequest) GetAfter() uint64 {
@@ -5231,7 +5320,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5243,7 +5332,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[77]
+	mi := &file_unum_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5256,7 +5345,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{77}
+	return file_unum_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AuditResponse) GetEntries() []*AuditEntry {
@@ -5282,7 +5371,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5383,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[78]
+	mi := &file_unum_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5396,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{78}
+	return file_unum_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AuditEntry) GetSeq() uint64 {
@@ -5381,7 +5470,7 @@ type Person struct {
 
 func (x *Person) Reset() {
 	*x = Person{}
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5393,7 +5482,7 @@ func (x *Person) String() string {
 func (*Person) ProtoMessage() {}
 
 func (x *Person) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[79]
+	mi := &file_unum_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5406,7 +5495,7 @@ func (x *Person) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Person.ProtoReflect.Descriptor instead.
 func (*Person) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{79}
+	return file_unum_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Person) GetName() string {
@@ -5459,7 +5548,7 @@ type PeopleRequest struct {
 
 func (x *PeopleRequest) Reset() {
 	*x = PeopleRequest{}
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5471,7 +5560,7 @@ func (x *PeopleRequest) String() string {
 func (*PeopleRequest) ProtoMessage() {}
 
 func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[80]
+	mi := &file_unum_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5484,7 +5573,7 @@ func (x *PeopleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeopleRequest.ProtoReflect.Descriptor instead.
 func (*PeopleRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{80}
+	return file_unum_proto_rawDescGZIP(), []int{82}
 }
 
 type PeopleResponse struct {
@@ -5499,7 +5588,7 @@ type PeopleResponse struct {
 
 func (x *PeopleResponse) Reset() {
 	*x = PeopleResponse{}
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5511,7 +5600,7 @@ func (x *PeopleResponse) String() string {
 func (*PeopleResponse) ProtoMessage() {}
 
 func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[81]
+	mi := &file_unum_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5524,7 +5613,7 @@ func (x *PeopleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeopleResponse.ProtoReflect.Descriptor instead.
 func (*PeopleResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{81}
+	return file_unum_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PeopleResponse) GetPeople() []*Person {
@@ -5559,7 +5648,7 @@ type MapUserRequest struct {
 
 func (x *MapUserRequest) Reset() {
 	*x = MapUserRequest{}
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5571,7 +5660,7 @@ func (x *MapUserRequest) String() string {
 func (*MapUserRequest) ProtoMessage() {}
 
 func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[82]
+	mi := &file_unum_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5584,7 +5673,7 @@ func (x *MapUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapUserRequest.ProtoReflect.Descriptor instead.
 func (*MapUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{82}
+	return file_unum_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *MapUserRequest) GetName() string {
@@ -5617,7 +5706,7 @@ type MapUserResponse struct {
 
 func (x *MapUserResponse) Reset() {
 	*x = MapUserResponse{}
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5629,7 +5718,7 @@ func (x *MapUserResponse) String() string {
 func (*MapUserResponse) ProtoMessage() {}
 
 func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[83]
+	mi := &file_unum_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5642,7 +5731,7 @@ func (x *MapUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapUserResponse.ProtoReflect.Descriptor instead.
 func (*MapUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{83}
+	return file_unum_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MapUserResponse) GetWas() string {
@@ -5666,7 +5755,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5678,7 +5767,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[84]
+	mi := &file_unum_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5691,7 +5780,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{84}
+	return file_unum_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *User) GetName() string {
@@ -5744,7 +5833,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5756,7 +5845,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[85]
+	mi := &file_unum_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5769,7 +5858,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{85}
+	return file_unum_proto_rawDescGZIP(), []int{87}
 }
 
 type ListUsersResponse struct {
@@ -5781,7 +5870,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5793,7 +5882,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[86]
+	mi := &file_unum_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5806,7 +5895,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{86}
+	return file_unum_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -5825,7 +5914,7 @@ type PutUserRequest struct {
 
 func (x *PutUserRequest) Reset() {
 	*x = PutUserRequest{}
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5837,7 +5926,7 @@ func (x *PutUserRequest) String() string {
 func (*PutUserRequest) ProtoMessage() {}
 
 func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[87]
+	mi := &file_unum_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5850,7 +5939,7 @@ func (x *PutUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserRequest.ProtoReflect.Descriptor instead.
 func (*PutUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{87}
+	return file_unum_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *PutUserRequest) GetUser() *User {
@@ -5868,7 +5957,7 @@ type PutUserResponse struct {
 
 func (x *PutUserResponse) Reset() {
 	*x = PutUserResponse{}
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5880,7 +5969,7 @@ func (x *PutUserResponse) String() string {
 func (*PutUserResponse) ProtoMessage() {}
 
 func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[88]
+	mi := &file_unum_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5893,7 +5982,7 @@ func (x *PutUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutUserResponse.ProtoReflect.Descriptor instead.
 func (*PutUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{88}
+	return file_unum_proto_rawDescGZIP(), []int{90}
 }
 
 type DropUserRequest struct {
@@ -5905,7 +5994,7 @@ type DropUserRequest struct {
 
 func (x *DropUserRequest) Reset() {
 	*x = DropUserRequest{}
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5917,7 +6006,7 @@ func (x *DropUserRequest) String() string {
 func (*DropUserRequest) ProtoMessage() {}
 
 func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[89]
+	mi := &file_unum_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5930,7 +6019,7 @@ func (x *DropUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserRequest.ProtoReflect.Descriptor instead.
 func (*DropUserRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{89}
+	return file_unum_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *DropUserRequest) GetName() string {
@@ -5948,7 +6037,7 @@ type DropUserResponse struct {
 
 func (x *DropUserResponse) Reset() {
 	*x = DropUserResponse{}
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5960,7 +6049,7 @@ func (x *DropUserResponse) String() string {
 func (*DropUserResponse) ProtoMessage() {}
 
 func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[90]
+	mi := &file_unum_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5973,7 +6062,7 @@ func (x *DropUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropUserResponse.ProtoReflect.Descriptor instead.
 func (*DropUserResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{90}
+	return file_unum_proto_rawDescGZIP(), []int{92}
 }
 
 type InviteRequest struct {
@@ -5986,7 +6075,7 @@ type InviteRequest struct {
 
 func (x *InviteRequest) Reset() {
 	*x = InviteRequest{}
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5998,7 +6087,7 @@ func (x *InviteRequest) String() string {
 func (*InviteRequest) ProtoMessage() {}
 
 func (x *InviteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[91]
+	mi := &file_unum_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6011,7 +6100,7 @@ func (x *InviteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteRequest.ProtoReflect.Descriptor instead.
 func (*InviteRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{91}
+	return file_unum_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *InviteRequest) GetUser() string {
@@ -6037,7 +6126,7 @@ type InviteResponse struct {
 
 func (x *InviteResponse) Reset() {
 	*x = InviteResponse{}
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6049,7 +6138,7 @@ func (x *InviteResponse) String() string {
 func (*InviteResponse) ProtoMessage() {}
 
 func (x *InviteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[92]
+	mi := &file_unum_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6062,7 +6151,7 @@ func (x *InviteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InviteResponse.ProtoReflect.Descriptor instead.
 func (*InviteResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{92}
+	return file_unum_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *InviteResponse) GetToken() string {
@@ -6082,7 +6171,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +6183,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[93]
+	mi := &file_unum_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +6196,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{93}
+	return file_unum_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *LoginRequest) GetToken() string {
@@ -6136,7 +6225,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6148,7 +6237,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[94]
+	mi := &file_unum_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6161,7 +6250,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{94}
+	return file_unum_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -6201,7 +6290,7 @@ type LogoutRequest struct {
 
 func (x *LogoutRequest) Reset() {
 	*x = LogoutRequest{}
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6213,7 +6302,7 @@ func (x *LogoutRequest) String() string {
 func (*LogoutRequest) ProtoMessage() {}
 
 func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[95]
+	mi := &file_unum_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6226,7 +6315,7 @@ func (x *LogoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutRequest.ProtoReflect.Descriptor instead.
 func (*LogoutRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{95}
+	return file_unum_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *LogoutRequest) GetAccount() uint32 {
@@ -6244,7 +6333,7 @@ type LogoutResponse struct {
 
 func (x *LogoutResponse) Reset() {
 	*x = LogoutResponse{}
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6256,7 +6345,7 @@ func (x *LogoutResponse) String() string {
 func (*LogoutResponse) ProtoMessage() {}
 
 func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[96]
+	mi := &file_unum_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6269,7 +6358,7 @@ func (x *LogoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogoutResponse.ProtoReflect.Descriptor instead.
 func (*LogoutResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{96}
+	return file_unum_proto_rawDescGZIP(), []int{98}
 }
 
 type WhoamiRequest struct {
@@ -6280,7 +6369,7 @@ type WhoamiRequest struct {
 
 func (x *WhoamiRequest) Reset() {
 	*x = WhoamiRequest{}
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6292,7 +6381,7 @@ func (x *WhoamiRequest) String() string {
 func (*WhoamiRequest) ProtoMessage() {}
 
 func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[97]
+	mi := &file_unum_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6305,7 +6394,7 @@ func (x *WhoamiRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiRequest.ProtoReflect.Descriptor instead.
 func (*WhoamiRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{97}
+	return file_unum_proto_rawDescGZIP(), []int{99}
 }
 
 type WhoamiResponse struct {
@@ -6320,7 +6409,7 @@ type WhoamiResponse struct {
 
 func (x *WhoamiResponse) Reset() {
 	*x = WhoamiResponse{}
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6332,7 +6421,7 @@ func (x *WhoamiResponse) String() string {
 func (*WhoamiResponse) ProtoMessage() {}
 
 func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[98]
+	mi := &file_unum_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6345,7 +6434,7 @@ func (x *WhoamiResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoamiResponse.ProtoReflect.Descriptor instead.
 func (*WhoamiResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{98}
+	return file_unum_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *WhoamiResponse) GetPrincipal() string {
@@ -6384,7 +6473,7 @@ type ListLostRequest struct {
 
 func (x *ListLostRequest) Reset() {
 	*x = ListLostRequest{}
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6396,7 +6485,7 @@ func (x *ListLostRequest) String() string {
 func (*ListLostRequest) ProtoMessage() {}
 
 func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[99]
+	mi := &file_unum_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6409,7 +6498,7 @@ func (x *ListLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostRequest.ProtoReflect.Descriptor instead.
 func (*ListLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{99}
+	return file_unum_proto_rawDescGZIP(), []int{101}
 }
 
 type ListLostResponse struct {
@@ -6421,7 +6510,7 @@ type ListLostResponse struct {
 
 func (x *ListLostResponse) Reset() {
 	*x = ListLostResponse{}
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6433,7 +6522,7 @@ func (x *ListLostResponse) String() string {
 func (*ListLostResponse) ProtoMessage() {}
 
 func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[100]
+	mi := &file_unum_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6446,7 +6535,7 @@ func (x *ListLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLostResponse.ProtoReflect.Descriptor instead.
 func (*ListLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{100}
+	return file_unum_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ListLostResponse) GetRests() []*LostRest {
@@ -6473,7 +6562,7 @@ type LostRest struct {
 
 func (x *LostRest) Reset() {
 	*x = LostRest{}
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6485,7 +6574,7 @@ func (x *LostRest) String() string {
 func (*LostRest) ProtoMessage() {}
 
 func (x *LostRest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[101]
+	mi := &file_unum_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6498,7 +6587,7 @@ func (x *LostRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRest.ProtoReflect.Descriptor instead.
 func (*LostRest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{101}
+	return file_unum_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *LostRest) GetId() uint64 {
@@ -6567,7 +6656,7 @@ type ReadLostRequest struct {
 
 func (x *ReadLostRequest) Reset() {
 	*x = ReadLostRequest{}
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6579,7 +6668,7 @@ func (x *ReadLostRequest) String() string {
 func (*ReadLostRequest) ProtoMessage() {}
 
 func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[102]
+	mi := &file_unum_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6592,7 +6681,7 @@ func (x *ReadLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostRequest.ProtoReflect.Descriptor instead.
 func (*ReadLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{102}
+	return file_unum_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ReadLostRequest) GetId() uint64 {
@@ -6622,7 +6711,7 @@ type ReadLostResponse struct {
 
 func (x *ReadLostResponse) Reset() {
 	*x = ReadLostResponse{}
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6634,7 +6723,7 @@ func (x *ReadLostResponse) String() string {
 func (*ReadLostResponse) ProtoMessage() {}
 
 func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[103]
+	mi := &file_unum_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6647,7 +6736,7 @@ func (x *ReadLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLostResponse.ProtoReflect.Descriptor instead.
 func (*ReadLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{103}
+	return file_unum_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ReadLostResponse) GetFile() *LostFile {
@@ -6701,7 +6790,7 @@ type LostFile struct {
 
 func (x *LostFile) Reset() {
 	*x = LostFile{}
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6713,7 +6802,7 @@ func (x *LostFile) String() string {
 func (*LostFile) ProtoMessage() {}
 
 func (x *LostFile) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[104]
+	mi := &file_unum_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6726,7 +6815,7 @@ func (x *LostFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostFile.ProtoReflect.Descriptor instead.
 func (*LostFile) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{104}
+	return file_unum_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *LostFile) GetPath() []byte {
@@ -6815,7 +6904,7 @@ type DropLostRequest struct {
 
 func (x *DropLostRequest) Reset() {
 	*x = DropLostRequest{}
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6827,7 +6916,7 @@ func (x *DropLostRequest) String() string {
 func (*DropLostRequest) ProtoMessage() {}
 
 func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[105]
+	mi := &file_unum_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6840,7 +6929,7 @@ func (x *DropLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostRequest.ProtoReflect.Descriptor instead.
 func (*DropLostRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{105}
+	return file_unum_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DropLostRequest) GetId() uint64 {
@@ -6858,7 +6947,7 @@ type DropLostResponse struct {
 
 func (x *DropLostResponse) Reset() {
 	*x = DropLostResponse{}
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6870,7 +6959,7 @@ func (x *DropLostResponse) String() string {
 func (*DropLostResponse) ProtoMessage() {}
 
 func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[106]
+	mi := &file_unum_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6883,7 +6972,7 @@ func (x *DropLostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLostResponse.ProtoReflect.Descriptor instead.
 func (*DropLostResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{106}
+	return file_unum_proto_rawDescGZIP(), []int{108}
 }
 
 type CheckRequest struct {
@@ -6898,7 +6987,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6910,7 +6999,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[107]
+	mi := &file_unum_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6923,7 +7012,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{107}
+	return file_unum_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *CheckRequest) GetVolumes() []string {
@@ -6966,7 +7055,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6978,7 +7067,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[108]
+	mi := &file_unum_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6991,7 +7080,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{108}
+	return file_unum_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CheckResponse) GetDoing() string {
@@ -7033,7 +7122,7 @@ type Fault struct {
 
 func (x *Fault) Reset() {
 	*x = Fault{}
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7045,7 +7134,7 @@ func (x *Fault) String() string {
 func (*Fault) ProtoMessage() {}
 
 func (x *Fault) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[109]
+	mi := &file_unum_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7058,7 +7147,7 @@ func (x *Fault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fault.ProtoReflect.Descriptor instead.
 func (*Fault) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{109}
+	return file_unum_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Fault) GetVolume() string {
@@ -7138,7 +7227,7 @@ type CheckedVolume struct {
 
 func (x *CheckedVolume) Reset() {
 	*x = CheckedVolume{}
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7150,7 +7239,7 @@ func (x *CheckedVolume) String() string {
 func (*CheckedVolume) ProtoMessage() {}
 
 func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[110]
+	mi := &file_unum_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7163,7 +7252,7 @@ func (x *CheckedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedVolume.ProtoReflect.Descriptor instead.
 func (*CheckedVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{110}
+	return file_unum_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *CheckedVolume) GetName() string {
@@ -7216,7 +7305,7 @@ type RoomRequest struct {
 
 func (x *RoomRequest) Reset() {
 	*x = RoomRequest{}
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7228,7 +7317,7 @@ func (x *RoomRequest) String() string {
 func (*RoomRequest) ProtoMessage() {}
 
 func (x *RoomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[111]
+	mi := &file_unum_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7241,7 +7330,7 @@ func (x *RoomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomRequest.ProtoReflect.Descriptor instead.
 func (*RoomRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{111}
+	return file_unum_proto_rawDescGZIP(), []int{113}
 }
 
 type RoomResponse struct {
@@ -7260,7 +7349,7 @@ type RoomResponse struct {
 
 func (x *RoomResponse) Reset() {
 	*x = RoomResponse{}
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7272,7 +7361,7 @@ func (x *RoomResponse) String() string {
 func (*RoomResponse) ProtoMessage() {}
 
 func (x *RoomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[112]
+	mi := &file_unum_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7285,7 +7374,7 @@ func (x *RoomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoomResponse.ProtoReflect.Descriptor instead.
 func (*RoomResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{112}
+	return file_unum_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *RoomResponse) GetDisks() []*Disk {
@@ -7352,7 +7441,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7364,7 +7453,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[113]
+	mi := &file_unum_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7377,7 +7466,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{113}
+	return file_unum_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Disk) GetNode() uint64 {
@@ -7435,7 +7524,7 @@ type VolumeRoom struct {
 
 func (x *VolumeRoom) Reset() {
 	*x = VolumeRoom{}
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7447,7 +7536,7 @@ func (x *VolumeRoom) String() string {
 func (*VolumeRoom) ProtoMessage() {}
 
 func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[114]
+	mi := &file_unum_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7460,7 +7549,7 @@ func (x *VolumeRoom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRoom.ProtoReflect.Descriptor instead.
 func (*VolumeRoom) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{114}
+	return file_unum_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *VolumeRoom) GetVolume() *Volume {
@@ -7503,7 +7592,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7515,7 +7604,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[115]
+	mi := &file_unum_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7528,7 +7617,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{115}
+	return file_unum_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *UsageRequest) GetPaths() [][]byte {
@@ -7569,7 +7658,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7581,7 +7670,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[116]
+	mi := &file_unum_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7594,7 +7683,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{116}
+	return file_unum_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *UsageResponse) GetEntries() []*UsageEntry {
@@ -7620,7 +7709,7 @@ type UsageEntry struct {
 
 func (x *UsageEntry) Reset() {
 	*x = UsageEntry{}
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7632,7 +7721,7 @@ func (x *UsageEntry) String() string {
 func (*UsageEntry) ProtoMessage() {}
 
 func (x *UsageEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[117]
+	mi := &file_unum_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7645,7 +7734,7 @@ func (x *UsageEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageEntry.ProtoReflect.Descriptor instead.
 func (*UsageEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{117}
+	return file_unum_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *UsageEntry) GetAsked() uint32 {
@@ -7711,7 +7800,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7723,7 +7812,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[118]
+	mi := &file_unum_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7736,7 +7825,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{118}
+	return file_unum_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *Snapshot) GetVolume() string {
@@ -7794,7 +7883,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7806,7 +7895,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[119]
+	mi := &file_unum_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7819,7 +7908,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{119}
+	return file_unum_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *SnapshotRequest) GetVolume() string {
@@ -7861,7 +7950,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7873,7 +7962,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[120]
+	mi := &file_unum_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7886,7 +7975,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{120}
+	return file_unum_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SnapshotResponse) GetSnapshot() *Snapshot {
@@ -7912,7 +8001,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7924,7 +8013,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[121]
+	mi := &file_unum_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7937,7 +8026,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{121}
+	return file_unum_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -7956,7 +8045,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7968,7 +8057,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[122]
+	mi := &file_unum_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7981,7 +8070,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{122}
+	return file_unum_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -8001,7 +8090,7 @@ type DeleteSnapshotRequest struct {
 
 func (x *DeleteSnapshotRequest) Reset() {
 	*x = DeleteSnapshotRequest{}
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8013,7 +8102,7 @@ func (x *DeleteSnapshotRequest) String() string {
 func (*DeleteSnapshotRequest) ProtoMessage() {}
 
 func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[123]
+	mi := &file_unum_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8026,7 +8115,7 @@ func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{123}
+	return file_unum_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *DeleteSnapshotRequest) GetVolume() string {
@@ -8051,7 +8140,7 @@ type DeleteSnapshotResponse struct {
 
 func (x *DeleteSnapshotResponse) Reset() {
 	*x = DeleteSnapshotResponse{}
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8063,7 +8152,7 @@ func (x *DeleteSnapshotResponse) String() string {
 func (*DeleteSnapshotResponse) ProtoMessage() {}
 
 func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[124]
+	mi := &file_unum_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8076,7 +8165,7 @@ func (x *DeleteSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{124}
+	return file_unum_proto_rawDescGZIP(), []int{126}
 }
 
 type SendRequest struct {
@@ -8091,7 +8180,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8103,7 +8192,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[125]
+	mi := &file_unum_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8116,7 +8205,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{125}
+	return file_unum_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SendRequest) GetVolume() string {
@@ -8156,7 +8245,7 @@ type SendResponse struct {
 
 func (x *SendResponse) Reset() {
 	*x = SendResponse{}
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8168,7 +8257,7 @@ func (x *SendResponse) String() string {
 func (*SendResponse) ProtoMessage() {}
 
 func (x *SendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[126]
+	mi := &file_unum_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8181,7 +8270,7 @@ func (x *SendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendResponse.ProtoReflect.Descriptor instead.
 func (*SendResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{126}
+	return file_unum_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SendResponse) GetData() []byte {
@@ -8202,7 +8291,7 @@ type CompareRequest struct {
 
 func (x *CompareRequest) Reset() {
 	*x = CompareRequest{}
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8214,7 +8303,7 @@ func (x *CompareRequest) String() string {
 func (*CompareRequest) ProtoMessage() {}
 
 func (x *CompareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[127]
+	mi := &file_unum_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8227,7 +8316,7 @@ func (x *CompareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareRequest.ProtoReflect.Descriptor instead.
 func (*CompareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{127}
+	return file_unum_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *CompareRequest) GetVolume() string {
@@ -8261,7 +8350,7 @@ type CompareResponse struct {
 
 func (x *CompareResponse) Reset() {
 	*x = CompareResponse{}
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8273,7 +8362,7 @@ func (x *CompareResponse) String() string {
 func (*CompareResponse) ProtoMessage() {}
 
 func (x *CompareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[128]
+	mi := &file_unum_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8286,7 +8375,7 @@ func (x *CompareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareResponse.ProtoReflect.Descriptor instead.
 func (*CompareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{128}
+	return file_unum_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *CompareResponse) GetDiffers() bool {
@@ -8327,7 +8416,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8339,7 +8428,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[129]
+	mi := &file_unum_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8352,7 +8441,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{129}
+	return file_unum_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *Volume) GetId() uint32 {
@@ -8479,7 +8568,7 @@ type Stripes struct {
 
 func (x *Stripes) Reset() {
 	*x = Stripes{}
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8491,7 +8580,7 @@ func (x *Stripes) String() string {
 func (*Stripes) ProtoMessage() {}
 
 func (x *Stripes) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[130]
+	mi := &file_unum_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8504,7 +8593,7 @@ func (x *Stripes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stripes.ProtoReflect.Descriptor instead.
 func (*Stripes) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{130}
+	return file_unum_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *Stripes) GetData() uint32 {
@@ -8536,7 +8625,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8548,7 +8637,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[131]
+	mi := &file_unum_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8561,7 +8650,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{131}
+	return file_unum_proto_rawDescGZIP(), []int{133}
 }
 
 type ListVolumesResponse struct {
@@ -8573,7 +8662,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8585,7 +8674,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[132]
+	mi := &file_unum_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8598,7 +8687,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{132}
+	return file_unum_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -8618,7 +8707,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8630,7 +8719,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[133]
+	mi := &file_unum_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8643,7 +8732,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{133}
+	return file_unum_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -8676,7 +8765,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8688,7 +8777,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[134]
+	mi := &file_unum_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8701,7 +8790,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{134}
+	return file_unum_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -8762,7 +8851,7 @@ type SetVolumeResponse struct {
 
 func (x *SetVolumeResponse) Reset() {
 	*x = SetVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8774,7 +8863,7 @@ func (x *SetVolumeResponse) String() string {
 func (*SetVolumeResponse) ProtoMessage() {}
 
 func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[135]
+	mi := &file_unum_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8787,7 +8876,7 @@ func (x *SetVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SetVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{135}
+	return file_unum_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *SetVolumeResponse) GetVolume() *Volume {
@@ -8806,7 +8895,7 @@ type CreateVolumeResponse struct {
 
 func (x *CreateVolumeResponse) Reset() {
 	*x = CreateVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8818,7 +8907,7 @@ func (x *CreateVolumeResponse) String() string {
 func (*CreateVolumeResponse) ProtoMessage() {}
 
 func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[136]
+	mi := &file_unum_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8831,7 +8920,7 @@ func (x *CreateVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeResponse.ProtoReflect.Descriptor instead.
 func (*CreateVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{136}
+	return file_unum_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *CreateVolumeResponse) GetVolume() *Volume {
@@ -8851,7 +8940,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8863,7 +8952,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[137]
+	mi := &file_unum_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8876,7 +8965,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{137}
+	return file_unum_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *DeleteVolumeRequest) GetName() string {
@@ -8901,7 +8990,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8913,7 +9002,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[138]
+	mi := &file_unum_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8926,7 +9015,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{138}
+	return file_unum_proto_rawDescGZIP(), []int{140}
 }
 
 // Amount is what a node has, or what a job needs on each of its nodes.
@@ -8941,7 +9030,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8953,7 +9042,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[139]
+	mi := &file_unum_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8966,7 +9055,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{139}
+	return file_unum_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *Amount) GetMilliCpus() int64 {
@@ -9002,7 +9091,7 @@ type IndexRange struct {
 
 func (x *IndexRange) Reset() {
 	*x = IndexRange{}
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9014,7 +9103,7 @@ func (x *IndexRange) String() string {
 func (*IndexRange) ProtoMessage() {}
 
 func (x *IndexRange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[140]
+	mi := &file_unum_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9027,7 +9116,7 @@ func (x *IndexRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexRange.ProtoReflect.Descriptor instead.
 func (*IndexRange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{140}
+	return file_unum_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *IndexRange) GetFirst() uint32 {
@@ -9062,7 +9151,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9074,7 +9163,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[141]
+	mi := &file_unum_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9087,7 +9176,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{141}
+	return file_unum_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *Dependency) GetJob() uint64 {
@@ -9122,7 +9211,7 @@ type ResourceLimit struct {
 
 func (x *ResourceLimit) Reset() {
 	*x = ResourceLimit{}
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9134,7 +9223,7 @@ func (x *ResourceLimit) String() string {
 func (*ResourceLimit) ProtoMessage() {}
 
 func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[142]
+	mi := &file_unum_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9147,7 +9236,7 @@ func (x *ResourceLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceLimit.ProtoReflect.Descriptor instead.
 func (*ResourceLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{142}
+	return file_unum_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ResourceLimit) GetResource() int32 {
@@ -9226,7 +9315,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9238,7 +9327,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[143]
+	mi := &file_unum_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9251,7 +9340,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{143}
+	return file_unum_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *SubmitRequest) GetToken() []byte {
@@ -9551,7 +9640,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9563,7 +9652,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[144]
+	mi := &file_unum_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9576,7 +9665,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{144}
+	return file_unum_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *SubmitResponse) GetJob() uint64 {
@@ -9606,7 +9695,7 @@ type ListQueueRequest struct {
 
 func (x *ListQueueRequest) Reset() {
 	*x = ListQueueRequest{}
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9618,7 +9707,7 @@ func (x *ListQueueRequest) String() string {
 func (*ListQueueRequest) ProtoMessage() {}
 
 func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[145]
+	mi := &file_unum_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9631,7 +9720,7 @@ func (x *ListQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueRequest.ProtoReflect.Descriptor instead.
 func (*ListQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{145}
+	return file_unum_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *ListQueueRequest) GetJobs() []uint64 {
@@ -9664,7 +9753,7 @@ type ListQueueResponse struct {
 
 func (x *ListQueueResponse) Reset() {
 	*x = ListQueueResponse{}
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9676,7 +9765,7 @@ func (x *ListQueueResponse) String() string {
 func (*ListQueueResponse) ProtoMessage() {}
 
 func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[146]
+	mi := &file_unum_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9689,7 +9778,7 @@ func (x *ListQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueueResponse.ProtoReflect.Descriptor instead.
 func (*ListQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{146}
+	return file_unum_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *ListQueueResponse) GetEntries() []*QueueEntry {
@@ -9744,7 +9833,7 @@ type QueueEntry struct {
 
 func (x *QueueEntry) Reset() {
 	*x = QueueEntry{}
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9756,7 +9845,7 @@ func (x *QueueEntry) String() string {
 func (*QueueEntry) ProtoMessage() {}
 
 func (x *QueueEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[147]
+	mi := &file_unum_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9769,7 +9858,7 @@ func (x *QueueEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueEntry.ProtoReflect.Descriptor instead.
 func (*QueueEntry) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{147}
+	return file_unum_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *QueueEntry) GetJob() uint64 {
@@ -10021,7 +10110,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10033,7 +10122,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[148]
+	mi := &file_unum_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10046,7 +10135,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{148}
+	return file_unum_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *ChangeQueueRequest) GetOp() ChangeQueueRequest_Op {
@@ -10078,7 +10167,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10090,7 +10179,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[149]
+	mi := &file_unum_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10103,7 +10192,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{149}
+	return file_unum_proto_rawDescGZIP(), []int{151}
 }
 
 type QueueNodesRequest struct {
@@ -10114,7 +10203,7 @@ type QueueNodesRequest struct {
 
 func (x *QueueNodesRequest) Reset() {
 	*x = QueueNodesRequest{}
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10126,7 +10215,7 @@ func (x *QueueNodesRequest) String() string {
 func (*QueueNodesRequest) ProtoMessage() {}
 
 func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[150]
+	mi := &file_unum_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10139,7 +10228,7 @@ func (x *QueueNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesRequest.ProtoReflect.Descriptor instead.
 func (*QueueNodesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{150}
+	return file_unum_proto_rawDescGZIP(), []int{152}
 }
 
 type QueueNodesResponse struct {
@@ -10151,7 +10240,7 @@ type QueueNodesResponse struct {
 
 func (x *QueueNodesResponse) Reset() {
 	*x = QueueNodesResponse{}
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10163,7 +10252,7 @@ func (x *QueueNodesResponse) String() string {
 func (*QueueNodesResponse) ProtoMessage() {}
 
 func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[151]
+	mi := &file_unum_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10176,7 +10265,7 @@ func (x *QueueNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNodesResponse.ProtoReflect.Descriptor instead.
 func (*QueueNodesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{151}
+	return file_unum_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *QueueNodesResponse) GetNodes() []*QueueNode {
@@ -10200,7 +10289,7 @@ type QueueNode struct {
 
 func (x *QueueNode) Reset() {
 	*x = QueueNode{}
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10212,7 +10301,7 @@ func (x *QueueNode) String() string {
 func (*QueueNode) ProtoMessage() {}
 
 func (x *QueueNode) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[152]
+	mi := &file_unum_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10225,7 +10314,7 @@ func (x *QueueNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueNode.ProtoReflect.Descriptor instead.
 func (*QueueNode) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{152}
+	return file_unum_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *QueueNode) GetNode() uint64 {
@@ -10281,7 +10370,7 @@ type UserLimitsRequest struct {
 
 func (x *UserLimitsRequest) Reset() {
 	*x = UserLimitsRequest{}
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10293,7 +10382,7 @@ func (x *UserLimitsRequest) String() string {
 func (*UserLimitsRequest) ProtoMessage() {}
 
 func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[153]
+	mi := &file_unum_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10306,7 +10395,7 @@ func (x *UserLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsRequest.ProtoReflect.Descriptor instead.
 func (*UserLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{153}
+	return file_unum_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *UserLimitsRequest) GetUid() uint32 {
@@ -10333,7 +10422,7 @@ type UserLimitsResponse struct {
 
 func (x *UserLimitsResponse) Reset() {
 	*x = UserLimitsResponse{}
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10345,7 +10434,7 @@ func (x *UserLimitsResponse) String() string {
 func (*UserLimitsResponse) ProtoMessage() {}
 
 func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[154]
+	mi := &file_unum_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10358,7 +10447,7 @@ func (x *UserLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimitsResponse.ProtoReflect.Descriptor instead.
 func (*UserLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{154}
+	return file_unum_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *UserLimitsResponse) GetLimits() []*UserLimit {
@@ -10391,7 +10480,7 @@ type UserLimit struct {
 
 func (x *UserLimit) Reset() {
 	*x = UserLimit{}
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10403,7 +10492,7 @@ func (x *UserLimit) String() string {
 func (*UserLimit) ProtoMessage() {}
 
 func (x *UserLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[155]
+	mi := &file_unum_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10416,7 +10505,7 @@ func (x *UserLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserLimit.ProtoReflect.Descriptor instead.
 func (*UserLimit) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{155}
+	return file_unum_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *UserLimit) GetUid() uint32 {
@@ -10479,7 +10568,7 @@ type Holding struct {
 
 func (x *Holding) Reset() {
 	*x = Holding{}
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10491,7 +10580,7 @@ func (x *Holding) String() string {
 func (*Holding) ProtoMessage() {}
 
 func (x *Holding) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[156]
+	mi := &file_unum_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10504,7 +10593,7 @@ func (x *Holding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holding.ProtoReflect.Descriptor instead.
 func (*Holding) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{156}
+	return file_unum_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *Holding) GetJobs() uint32 {
@@ -10531,7 +10620,7 @@ type AccountsRequest struct {
 
 func (x *AccountsRequest) Reset() {
 	*x = AccountsRequest{}
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10543,7 +10632,7 @@ func (x *AccountsRequest) String() string {
 func (*AccountsRequest) ProtoMessage() {}
 
 func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[157]
+	mi := &file_unum_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10556,7 +10645,7 @@ func (x *AccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsRequest.ProtoReflect.Descriptor instead.
 func (*AccountsRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{157}
+	return file_unum_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *AccountsRequest) GetSince() *timestamppb.Timestamp {
@@ -10582,7 +10671,7 @@ type AccountsResponse struct {
 
 func (x *AccountsResponse) Reset() {
 	*x = AccountsResponse{}
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10594,7 +10683,7 @@ func (x *AccountsResponse) String() string {
 func (*AccountsResponse) ProtoMessage() {}
 
 func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[158]
+	mi := &file_unum_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10607,7 +10696,7 @@ func (x *AccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountsResponse.ProtoReflect.Descriptor instead.
 func (*AccountsResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{158}
+	return file_unum_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *AccountsResponse) GetAccounts() []*Account {
@@ -10634,7 +10723,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10646,7 +10735,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[159]
+	mi := &file_unum_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10659,7 +10748,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{159}
+	return file_unum_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *Account) GetHour() *timestamppb.Timestamp {
@@ -10733,7 +10822,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10745,7 +10834,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[160]
+	mi := &file_unum_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10758,7 +10847,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{160}
+	return file_unum_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *Share) GetName() string {
@@ -10867,7 +10956,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10879,7 +10968,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[161]
+	mi := &file_unum_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10892,7 +10981,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{161}
+	return file_unum_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ShareServer) GetNode() uint64 {
@@ -10946,7 +11035,7 @@ type AddShareRequest struct {
 
 func (x *AddShareRequest) Reset() {
 	*x = AddShareRequest{}
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10958,7 +11047,7 @@ func (x *AddShareRequest) String() string {
 func (*AddShareRequest) ProtoMessage() {}
 
 func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[162]
+	mi := &file_unum_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10971,7 +11060,7 @@ func (x *AddShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareRequest.ProtoReflect.Descriptor instead.
 func (*AddShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{162}
+	return file_unum_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *AddShareRequest) GetShare() *Share {
@@ -10990,7 +11079,7 @@ type AddShareResponse struct {
 
 func (x *AddShareResponse) Reset() {
 	*x = AddShareResponse{}
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11002,7 +11091,7 @@ func (x *AddShareResponse) String() string {
 func (*AddShareResponse) ProtoMessage() {}
 
 func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[163]
+	mi := &file_unum_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11015,7 +11104,7 @@ func (x *AddShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddShareResponse.ProtoReflect.Descriptor instead.
 func (*AddShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{163}
+	return file_unum_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *AddShareResponse) GetShare() *Share {
@@ -11033,7 +11122,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11045,7 +11134,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[164]
+	mi := &file_unum_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11058,7 +11147,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{164}
+	return file_unum_proto_rawDescGZIP(), []int{166}
 }
 
 type ListSharesResponse struct {
@@ -11070,7 +11159,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11082,7 +11171,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[165]
+	mi := &file_unum_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11095,7 +11184,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{165}
+	return file_unum_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -11114,7 +11203,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11126,7 +11215,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11139,7 +11228,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -11157,7 +11246,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11169,7 +11258,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11182,7 +11271,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -11202,7 +11291,7 @@ type AccessKey struct {
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11214,7 +11303,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11227,7 +11316,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *AccessKey) GetId() string {
@@ -11296,7 +11385,7 @@ type CreateAccessKeyRequest struct {
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11308,7 +11397,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11321,7 +11410,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -11348,7 +11437,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11360,7 +11449,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11373,7 +11462,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -11398,7 +11487,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11410,7 +11499,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11423,7 +11512,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 type ListAccessKeysResponse struct {
@@ -11435,7 +11524,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11447,7 +11536,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11460,7 +11549,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -11479,7 +11568,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11491,7 +11580,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11504,7 +11593,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -11522,7 +11611,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11534,7 +11623,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11547,7 +11636,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 type ShareCertificateRequest struct {
@@ -11558,7 +11647,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11570,7 +11659,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11583,7 +11672,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 type ShareCertificateResponse struct {
@@ -11595,7 +11684,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11607,7 +11696,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11620,7 +11709,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -11638,7 +11727,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11650,7 +11739,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11663,7 +11752,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 type ConsoleLoginResponse struct {
@@ -11676,7 +11765,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11688,7 +11777,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11701,7 +11790,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -11726,7 +11815,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11738,7 +11827,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11751,7 +11840,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 type OfflineResponse struct {
@@ -11762,7 +11851,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11774,7 +11863,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11787,7 +11876,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 type OfflineData struct {
@@ -11799,7 +11888,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11811,7 +11900,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11824,7 +11913,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -11845,7 +11934,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11857,7 +11946,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11870,7 +11959,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -11910,7 +11999,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11922,7 +12011,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11935,7 +12024,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -12007,7 +12096,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12019,7 +12108,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12032,7 +12121,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -12079,7 +12168,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12091,7 +12180,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12104,7 +12193,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -12124,7 +12213,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12136,7 +12225,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12149,7 +12238,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -12178,7 +12267,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12190,7 +12279,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12203,7 +12292,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -12236,7 +12325,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12248,7 +12337,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12261,7 +12350,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -12280,7 +12369,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12292,7 +12381,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12305,7 +12394,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -12324,7 +12413,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12336,7 +12425,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12349,7 +12438,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -12375,7 +12464,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12387,7 +12476,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12400,7 +12489,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -12469,7 +12558,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12481,7 +12570,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12494,7 +12583,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -12521,7 +12610,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12533,7 +12622,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12546,7 +12635,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -12580,7 +12669,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12592,7 +12681,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12605,7 +12694,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -12727,7 +12816,11 @@ const file_unum_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1a\n" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\"\x11\n" +
 	"\x0fHandOverRequest\"\x12\n" +
-	"\x10HandOverResponse\"\x0e\n" +
+	"\x10HandOverResponse\"\x14\n" +
+	"\x12StopClusterRequest\"C\n" +
+	"\x13StopClusterResponse\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\bR\aproblem\"\x0e\n" +
 	"\fLoadsRequest\"\x90\x01\n" +
 	"\rLoadsResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
@@ -13670,7 +13763,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x05STORE\x10\x01\x12\n" +
 	"\n" +
 	"\x06CLIENT\x10\x02\x12\v\n" +
-	"\aWITNESS\x10\x032\xb8\b\n" +
+	"\aWITNESS\x10\x032\x84\t\n" +
 	"\x04Node\x129\n" +
 	"\x06Status\x12\x16.unum.v1.StatusRequest\x1a\x17.unum.v1.StatusResponse\x12<\n" +
 	"\aHealthy\x12\x17.unum.v1.HealthyRequest\x1a\x18.unum.v1.HealthyResponse\x126\n" +
@@ -13683,7 +13776,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x06Remove\x12\x16.unum.v1.RemoveRequest\x1a\x17.unum.v1.RemoveResponse\x12<\n" +
 	"\aRecover\x12\x17.unum.v1.RecoverRequest\x1a\x18.unum.v1.RecoverResponse\x123\n" +
 	"\x04Meet\x12\x14.unum.v1.MeetRequest\x1a\x15.unum.v1.MeetResponse\x12?\n" +
-	"\bHandOver\x12\x18.unum.v1.HandOverRequest\x1a\x19.unum.v1.HandOverResponse\x126\n" +
+	"\bHandOver\x12\x18.unum.v1.HandOverRequest\x1a\x19.unum.v1.HandOverResponse\x12J\n" +
+	"\vStopCluster\x12\x1b.unum.v1.StopClusterRequest\x1a\x1c.unum.v1.StopClusterResponse0\x01\x126\n" +
 	"\x05Loads\x12\x15.unum.v1.LoadsRequest\x1a\x16.unum.v1.LoadsResponse\x12<\n" +
 	"\aResolve\x12\x17.unum.v1.ResolveRequest\x1a\x18.unum.v1.ResolveResponse\x129\n" +
 	"\x06Digest\x12\x16.unum.v1.DigestRequest\x1a\x17.unum.v1.DigestResponse\x128\n" +
@@ -13782,7 +13876,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 204)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 206)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                        // 0: unum.v1.Role
 	(Job_State)(0),                   // 1: unum.v1.Job.State
@@ -13806,489 +13900,493 @@ var file_unum_proto_goTypes = []any{
 	(*MeetResponse)(nil),             // 19: unum.v1.MeetResponse
 	(*HandOverRequest)(nil),          // 20: unum.v1.HandOverRequest
 	(*HandOverResponse)(nil),         // 21: unum.v1.HandOverResponse
-	(*LoadsRequest)(nil),             // 22: unum.v1.LoadsRequest
-	(*LoadsResponse)(nil),            // 23: unum.v1.LoadsResponse
-	(*ResolveRequest)(nil),           // 24: unum.v1.ResolveRequest
-	(*ResolveResponse)(nil),          // 25: unum.v1.ResolveResponse
-	(*Load)(nil),                     // 26: unum.v1.Load
-	(*DigestRequest)(nil),            // 27: unum.v1.DigestRequest
-	(*DigestResponse)(nil),           // 28: unum.v1.DigestResponse
-	(*StatusRequest)(nil),            // 29: unum.v1.StatusRequest
-	(*StatusResponse)(nil),           // 30: unum.v1.StatusResponse
-	(*Condition)(nil),                // 31: unum.v1.Condition
-	(*Member)(nil),                   // 32: unum.v1.Member
-	(*Self)(nil),                     // 33: unum.v1.Self
-	(*Restore)(nil),                  // 34: unum.v1.Restore
-	(*Group)(nil),                    // 35: unum.v1.Group
-	(*HealthyRequest)(nil),           // 36: unum.v1.HealthyRequest
-	(*HealthyResponse)(nil),          // 37: unum.v1.HealthyResponse
-	(*TokenRequest)(nil),             // 38: unum.v1.TokenRequest
-	(*TokenResponse)(nil),            // 39: unum.v1.TokenResponse
-	(*TokensRequest)(nil),            // 40: unum.v1.TokensRequest
-	(*TokensResponse)(nil),           // 41: unum.v1.TokensResponse
-	(*JoinToken)(nil),                // 42: unum.v1.JoinToken
-	(*RevokeRequest)(nil),            // 43: unum.v1.RevokeRequest
-	(*RevokeResponse)(nil),           // 44: unum.v1.RevokeResponse
-	(*VersionRequest)(nil),           // 45: unum.v1.VersionRequest
-	(*VersionResponse)(nil),          // 46: unum.v1.VersionResponse
-	(*ConfigRequest)(nil),            // 47: unum.v1.ConfigRequest
-	(*ConfigResponse)(nil),           // 48: unum.v1.ConfigResponse
-	(*Setting)(nil),                  // 49: unum.v1.Setting
-	(*Job)(nil),                      // 50: unum.v1.Job
-	(*ListJobsRequest)(nil),          // 51: unum.v1.ListJobsRequest
-	(*ListJobsResponse)(nil),         // 52: unum.v1.ListJobsResponse
-	(*KillRequest)(nil),              // 53: unum.v1.KillRequest
-	(*KillResponse)(nil),             // 54: unum.v1.KillResponse
-	(*MigrateRequest)(nil),           // 55: unum.v1.MigrateRequest
-	(*MigrateResponse)(nil),          // 56: unum.v1.MigrateResponse
-	(*CheckpointRequest)(nil),        // 57: unum.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),       // 58: unum.v1.CheckpointResponse
-	(*RestoreRequest)(nil),           // 59: unum.v1.RestoreRequest
-	(*RestoreResponse)(nil),          // 60: unum.v1.RestoreResponse
-	(*ForgetRequest)(nil),            // 61: unum.v1.ForgetRequest
-	(*ForgetResponse)(nil),           // 62: unum.v1.ForgetResponse
-	(*WaitRequest)(nil),              // 63: unum.v1.WaitRequest
-	(*WaitResponse)(nil),             // 64: unum.v1.WaitResponse
-	(*LogsRequest)(nil),              // 65: unum.v1.LogsRequest
-	(*LogsResponse)(nil),             // 66: unum.v1.LogsResponse
-	(*WhyRequest)(nil),               // 67: unum.v1.WhyRequest
-	(*WhyResponse)(nil),              // 68: unum.v1.WhyResponse
-	(*Key)(nil),                      // 69: unum.v1.Key
-	(*GetRequest)(nil),               // 70: unum.v1.GetRequest
-	(*GetResponse)(nil),              // 71: unum.v1.GetResponse
-	(*PutRequest)(nil),               // 72: unum.v1.PutRequest
-	(*PutResponse)(nil),              // 73: unum.v1.PutResponse
-	(*DeleteRequest)(nil),            // 74: unum.v1.DeleteRequest
-	(*DeleteResponse)(nil),           // 75: unum.v1.DeleteResponse
-	(*ListRequest)(nil),              // 76: unum.v1.ListRequest
-	(*ListResponse)(nil),             // 77: unum.v1.ListResponse
-	(*WatchRequest)(nil),             // 78: unum.v1.WatchRequest
-	(*WatchResponse)(nil),            // 79: unum.v1.WatchResponse
-	(*Event)(nil),                    // 80: unum.v1.Event
-	(*AuditRequest)(nil),             // 81: unum.v1.AuditRequest
-	(*AuditResponse)(nil),            // 82: unum.v1.AuditResponse
-	(*AuditEntry)(nil),               // 83: unum.v1.AuditEntry
-	(*Person)(nil),                   // 84: unum.v1.Person
-	(*PeopleRequest)(nil),            // 85: unum.v1.PeopleRequest
-	(*PeopleResponse)(nil),           // 86: unum.v1.PeopleResponse
-	(*MapUserRequest)(nil),           // 87: unum.v1.MapUserRequest
-	(*MapUserResponse)(nil),          // 88: unum.v1.MapUserResponse
-	(*User)(nil),                     // 89: unum.v1.User
-	(*ListUsersRequest)(nil),         // 90: unum.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),        // 91: unum.v1.ListUsersResponse
-	(*PutUserRequest)(nil),           // 92: unum.v1.PutUserRequest
-	(*PutUserResponse)(nil),          // 93: unum.v1.PutUserResponse
-	(*DropUserRequest)(nil),          // 94: unum.v1.DropUserRequest
-	(*DropUserResponse)(nil),         // 95: unum.v1.DropUserResponse
-	(*InviteRequest)(nil),            // 96: unum.v1.InviteRequest
-	(*InviteResponse)(nil),           // 97: unum.v1.InviteResponse
-	(*LoginRequest)(nil),             // 98: unum.v1.LoginRequest
-	(*LoginResponse)(nil),            // 99: unum.v1.LoginResponse
-	(*LogoutRequest)(nil),            // 100: unum.v1.LogoutRequest
-	(*LogoutResponse)(nil),           // 101: unum.v1.LogoutResponse
-	(*WhoamiRequest)(nil),            // 102: unum.v1.WhoamiRequest
-	(*WhoamiResponse)(nil),           // 103: unum.v1.WhoamiResponse
-	(*ListLostRequest)(nil),          // 104: unum.v1.ListLostRequest
-	(*ListLostResponse)(nil),         // 105: unum.v1.ListLostResponse
-	(*LostRest)(nil),                 // 106: unum.v1.LostRest
-	(*ReadLostRequest)(nil),          // 107: unum.v1.ReadLostRequest
-	(*ReadLostResponse)(nil),         // 108: unum.v1.ReadLostResponse
-	(*LostFile)(nil),                 // 109: unum.v1.LostFile
-	(*DropLostRequest)(nil),          // 110: unum.v1.DropLostRequest
-	(*DropLostResponse)(nil),         // 111: unum.v1.DropLostResponse
-	(*CheckRequest)(nil),             // 112: unum.v1.CheckRequest
-	(*CheckResponse)(nil),            // 113: unum.v1.CheckResponse
-	(*Fault)(nil),                    // 114: unum.v1.Fault
-	(*CheckedVolume)(nil),            // 115: unum.v1.CheckedVolume
-	(*RoomRequest)(nil),              // 116: unum.v1.RoomRequest
-	(*RoomResponse)(nil),             // 117: unum.v1.RoomResponse
-	(*Disk)(nil),                     // 118: unum.v1.Disk
-	(*VolumeRoom)(nil),               // 119: unum.v1.VolumeRoom
-	(*UsageRequest)(nil),             // 120: unum.v1.UsageRequest
-	(*UsageResponse)(nil),            // 121: unum.v1.UsageResponse
-	(*UsageEntry)(nil),               // 122: unum.v1.UsageEntry
-	(*Snapshot)(nil),                 // 123: unum.v1.Snapshot
-	(*SnapshotRequest)(nil),          // 124: unum.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),         // 125: unum.v1.SnapshotResponse
-	(*ListSnapshotsRequest)(nil),     // 126: unum.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),    // 127: unum.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),    // 128: unum.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil),   // 129: unum.v1.DeleteSnapshotResponse
-	(*SendRequest)(nil),              // 130: unum.v1.SendRequest
-	(*SendResponse)(nil),             // 131: unum.v1.SendResponse
-	(*CompareRequest)(nil),           // 132: unum.v1.CompareRequest
-	(*CompareResponse)(nil),          // 133: unum.v1.CompareResponse
-	(*Volume)(nil),                   // 134: unum.v1.Volume
-	(*Stripes)(nil),                  // 135: unum.v1.Stripes
-	(*ListVolumesRequest)(nil),       // 136: unum.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),      // 137: unum.v1.ListVolumesResponse
-	(*CreateVolumeRequest)(nil),      // 138: unum.v1.CreateVolumeRequest
-	(*SetVolumeRequest)(nil),         // 139: unum.v1.SetVolumeRequest
-	(*SetVolumeResponse)(nil),        // 140: unum.v1.SetVolumeResponse
-	(*CreateVolumeResponse)(nil),     // 141: unum.v1.CreateVolumeResponse
-	(*DeleteVolumeRequest)(nil),      // 142: unum.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),     // 143: unum.v1.DeleteVolumeResponse
-	(*Amount)(nil),                   // 144: unum.v1.Amount
-	(*IndexRange)(nil),               // 145: unum.v1.IndexRange
-	(*Dependency)(nil),               // 146: unum.v1.Dependency
-	(*ResourceLimit)(nil),            // 147: unum.v1.ResourceLimit
-	(*SubmitRequest)(nil),            // 148: unum.v1.SubmitRequest
-	(*SubmitResponse)(nil),           // 149: unum.v1.SubmitResponse
-	(*ListQueueRequest)(nil),         // 150: unum.v1.ListQueueRequest
-	(*ListQueueResponse)(nil),        // 151: unum.v1.ListQueueResponse
-	(*QueueEntry)(nil),               // 152: unum.v1.QueueEntry
-	(*ChangeQueueRequest)(nil),       // 153: unum.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),      // 154: unum.v1.ChangeQueueResponse
-	(*QueueNodesRequest)(nil),        // 155: unum.v1.QueueNodesRequest
-	(*QueueNodesResponse)(nil),       // 156: unum.v1.QueueNodesResponse
-	(*QueueNode)(nil),                // 157: unum.v1.QueueNode
-	(*UserLimitsRequest)(nil),        // 158: unum.v1.UserLimitsRequest
-	(*UserLimitsResponse)(nil),       // 159: unum.v1.UserLimitsResponse
-	(*UserLimit)(nil),                // 160: unum.v1.UserLimit
-	(*Holding)(nil),                  // 161: unum.v1.Holding
-	(*AccountsRequest)(nil),          // 162: unum.v1.AccountsRequest
-	(*AccountsResponse)(nil),         // 163: unum.v1.AccountsResponse
-	(*Account)(nil),                  // 164: unum.v1.Account
-	(*Share)(nil),                    // 165: unum.v1.Share
-	(*ShareServer)(nil),              // 166: unum.v1.ShareServer
-	(*AddShareRequest)(nil),          // 167: unum.v1.AddShareRequest
-	(*AddShareResponse)(nil),         // 168: unum.v1.AddShareResponse
-	(*ListSharesRequest)(nil),        // 169: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),       // 170: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),       // 171: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),      // 172: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                // 173: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),   // 174: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),  // 175: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),    // 176: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),   // 177: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),   // 178: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),  // 179: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),  // 180: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil), // 181: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),      // 182: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),     // 183: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),           // 184: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),          // 185: unum.v1.OfflineResponse
-	(*OfflineData)(nil),              // 186: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),   // 187: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),            // 188: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),            // 189: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),           // 190: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),              // 191: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),       // 192: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),            // 193: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),           // 194: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),             // 195: unum.v1.HoardRequest
-	(*KeptPath)(nil),                 // 196: unum.v1.KeptPath
-	(*MissingPath)(nil),              // 197: unum.v1.MissingPath
-	(*ConflictRequest)(nil),          // 198: unum.v1.ConflictRequest
-	(*Conflict)(nil),                 // 199: unum.v1.Conflict
-	nil,                              // 200: unum.v1.Member.LabelsEntry
-	nil,                              // 201: unum.v1.Person.AccountsEntry
-	nil,                              // 202: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                              // 203: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                              // 204: unum.v1.Amount.ResourcesEntry
-	nil,                              // 205: unum.v1.SubmitRequest.TagsEntry
-	nil,                              // 206: unum.v1.SubmitRequest.LabelsEntry
-	nil,                              // 207: unum.v1.QueueEntry.TagsEntry
-	nil,                              // 208: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),      // 209: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 210: google.protobuf.Timestamp
+	(*StopClusterRequest)(nil),       // 22: unum.v1.StopClusterRequest
+	(*StopClusterResponse)(nil),      // 23: unum.v1.StopClusterResponse
+	(*LoadsRequest)(nil),             // 24: unum.v1.LoadsRequest
+	(*LoadsResponse)(nil),            // 25: unum.v1.LoadsResponse
+	(*ResolveRequest)(nil),           // 26: unum.v1.ResolveRequest
+	(*ResolveResponse)(nil),          // 27: unum.v1.ResolveResponse
+	(*Load)(nil),                     // 28: unum.v1.Load
+	(*DigestRequest)(nil),            // 29: unum.v1.DigestRequest
+	(*DigestResponse)(nil),           // 30: unum.v1.DigestResponse
+	(*StatusRequest)(nil),            // 31: unum.v1.StatusRequest
+	(*StatusResponse)(nil),           // 32: unum.v1.StatusResponse
+	(*Condition)(nil),                // 33: unum.v1.Condition
+	(*Member)(nil),                   // 34: unum.v1.Member
+	(*Self)(nil),                     // 35: unum.v1.Self
+	(*Restore)(nil),                  // 36: unum.v1.Restore
+	(*Group)(nil),                    // 37: unum.v1.Group
+	(*HealthyRequest)(nil),           // 38: unum.v1.HealthyRequest
+	(*HealthyResponse)(nil),          // 39: unum.v1.HealthyResponse
+	(*TokenRequest)(nil),             // 40: unum.v1.TokenRequest
+	(*TokenResponse)(nil),            // 41: unum.v1.TokenResponse
+	(*TokensRequest)(nil),            // 42: unum.v1.TokensRequest
+	(*TokensResponse)(nil),           // 43: unum.v1.TokensResponse
+	(*JoinToken)(nil),                // 44: unum.v1.JoinToken
+	(*RevokeRequest)(nil),            // 45: unum.v1.RevokeRequest
+	(*RevokeResponse)(nil),           // 46: unum.v1.RevokeResponse
+	(*VersionRequest)(nil),           // 47: unum.v1.VersionRequest
+	(*VersionResponse)(nil),          // 48: unum.v1.VersionResponse
+	(*ConfigRequest)(nil),            // 49: unum.v1.ConfigRequest
+	(*ConfigResponse)(nil),           // 50: unum.v1.ConfigResponse
+	(*Setting)(nil),                  // 51: unum.v1.Setting
+	(*Job)(nil),                      // 52: unum.v1.Job
+	(*ListJobsRequest)(nil),          // 53: unum.v1.ListJobsRequest
+	(*ListJobsResponse)(nil),         // 54: unum.v1.ListJobsResponse
+	(*KillRequest)(nil),              // 55: unum.v1.KillRequest
+	(*KillResponse)(nil),             // 56: unum.v1.KillResponse
+	(*MigrateRequest)(nil),           // 57: unum.v1.MigrateRequest
+	(*MigrateResponse)(nil),          // 58: unum.v1.MigrateResponse
+	(*CheckpointRequest)(nil),        // 59: unum.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),       // 60: unum.v1.CheckpointResponse
+	(*RestoreRequest)(nil),           // 61: unum.v1.RestoreRequest
+	(*RestoreResponse)(nil),          // 62: unum.v1.RestoreResponse
+	(*ForgetRequest)(nil),            // 63: unum.v1.ForgetRequest
+	(*ForgetResponse)(nil),           // 64: unum.v1.ForgetResponse
+	(*WaitRequest)(nil),              // 65: unum.v1.WaitRequest
+	(*WaitResponse)(nil),             // 66: unum.v1.WaitResponse
+	(*LogsRequest)(nil),              // 67: unum.v1.LogsRequest
+	(*LogsResponse)(nil),             // 68: unum.v1.LogsResponse
+	(*WhyRequest)(nil),               // 69: unum.v1.WhyRequest
+	(*WhyResponse)(nil),              // 70: unum.v1.WhyResponse
+	(*Key)(nil),                      // 71: unum.v1.Key
+	(*GetRequest)(nil),               // 72: unum.v1.GetRequest
+	(*GetResponse)(nil),              // 73: unum.v1.GetResponse
+	(*PutRequest)(nil),               // 74: unum.v1.PutRequest
+	(*PutResponse)(nil),              // 75: unum.v1.PutResponse
+	(*DeleteRequest)(nil),            // 76: unum.v1.DeleteRequest
+	(*DeleteResponse)(nil),           // 77: unum.v1.DeleteResponse
+	(*ListRequest)(nil),              // 78: unum.v1.ListRequest
+	(*ListResponse)(nil),             // 79: unum.v1.ListResponse
+	(*WatchRequest)(nil),             // 80: unum.v1.WatchRequest
+	(*WatchResponse)(nil),            // 81: unum.v1.WatchResponse
+	(*Event)(nil),                    // 82: unum.v1.Event
+	(*AuditRequest)(nil),             // 83: unum.v1.AuditRequest
+	(*AuditResponse)(nil),            // 84: unum.v1.AuditResponse
+	(*AuditEntry)(nil),               // 85: unum.v1.AuditEntry
+	(*Person)(nil),                   // 86: unum.v1.Person
+	(*PeopleRequest)(nil),            // 87: unum.v1.PeopleRequest
+	(*PeopleResponse)(nil),           // 88: unum.v1.PeopleResponse
+	(*MapUserRequest)(nil),           // 89: unum.v1.MapUserRequest
+	(*MapUserResponse)(nil),          // 90: unum.v1.MapUserResponse
+	(*User)(nil),                     // 91: unum.v1.User
+	(*ListUsersRequest)(nil),         // 92: unum.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),        // 93: unum.v1.ListUsersResponse
+	(*PutUserRequest)(nil),           // 94: unum.v1.PutUserRequest
+	(*PutUserResponse)(nil),          // 95: unum.v1.PutUserResponse
+	(*DropUserRequest)(nil),          // 96: unum.v1.DropUserRequest
+	(*DropUserResponse)(nil),         // 97: unum.v1.DropUserResponse
+	(*InviteRequest)(nil),            // 98: unum.v1.InviteRequest
+	(*InviteResponse)(nil),           // 99: unum.v1.InviteResponse
+	(*LoginRequest)(nil),             // 100: unum.v1.LoginRequest
+	(*LoginResponse)(nil),            // 101: unum.v1.LoginResponse
+	(*LogoutRequest)(nil),            // 102: unum.v1.LogoutRequest
+	(*LogoutResponse)(nil),           // 103: unum.v1.LogoutResponse
+	(*WhoamiRequest)(nil),            // 104: unum.v1.WhoamiRequest
+	(*WhoamiResponse)(nil),           // 105: unum.v1.WhoamiResponse
+	(*ListLostRequest)(nil),          // 106: unum.v1.ListLostRequest
+	(*ListLostResponse)(nil),         // 107: unum.v1.ListLostResponse
+	(*LostRest)(nil),                 // 108: unum.v1.LostRest
+	(*ReadLostRequest)(nil),          // 109: unum.v1.ReadLostRequest
+	(*ReadLostResponse)(nil),         // 110: unum.v1.ReadLostResponse
+	(*LostFile)(nil),                 // 111: unum.v1.LostFile
+	(*DropLostRequest)(nil),          // 112: unum.v1.DropLostRequest
+	(*DropLostResponse)(nil),         // 113: unum.v1.DropLostResponse
+	(*CheckRequest)(nil),             // 114: unum.v1.CheckRequest
+	(*CheckResponse)(nil),            // 115: unum.v1.CheckResponse
+	(*Fault)(nil),                    // 116: unum.v1.Fault
+	(*CheckedVolume)(nil),            // 117: unum.v1.CheckedVolume
+	(*RoomRequest)(nil),              // 118: unum.v1.RoomRequest
+	(*RoomResponse)(nil),             // 119: unum.v1.RoomResponse
+	(*Disk)(nil),                     // 120: unum.v1.Disk
+	(*VolumeRoom)(nil),               // 121: unum.v1.VolumeRoom
+	(*UsageRequest)(nil),             // 122: unum.v1.UsageRequest
+	(*UsageResponse)(nil),            // 123: unum.v1.UsageResponse
+	(*UsageEntry)(nil),               // 124: unum.v1.UsageEntry
+	(*Snapshot)(nil),                 // 125: unum.v1.Snapshot
+	(*SnapshotRequest)(nil),          // 126: unum.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),         // 127: unum.v1.SnapshotResponse
+	(*ListSnapshotsRequest)(nil),     // 128: unum.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),    // 129: unum.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),    // 130: unum.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil),   // 131: unum.v1.DeleteSnapshotResponse
+	(*SendRequest)(nil),              // 132: unum.v1.SendRequest
+	(*SendResponse)(nil),             // 133: unum.v1.SendResponse
+	(*CompareRequest)(nil),           // 134: unum.v1.CompareRequest
+	(*CompareResponse)(nil),          // 135: unum.v1.CompareResponse
+	(*Volume)(nil),                   // 136: unum.v1.Volume
+	(*Stripes)(nil),                  // 137: unum.v1.Stripes
+	(*ListVolumesRequest)(nil),       // 138: unum.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),      // 139: unum.v1.ListVolumesResponse
+	(*CreateVolumeRequest)(nil),      // 140: unum.v1.CreateVolumeRequest
+	(*SetVolumeRequest)(nil),         // 141: unum.v1.SetVolumeRequest
+	(*SetVolumeResponse)(nil),        // 142: unum.v1.SetVolumeResponse
+	(*CreateVolumeResponse)(nil),     // 143: unum.v1.CreateVolumeResponse
+	(*DeleteVolumeRequest)(nil),      // 144: unum.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),     // 145: unum.v1.DeleteVolumeResponse
+	(*Amount)(nil),                   // 146: unum.v1.Amount
+	(*IndexRange)(nil),               // 147: unum.v1.IndexRange
+	(*Dependency)(nil),               // 148: unum.v1.Dependency
+	(*ResourceLimit)(nil),            // 149: unum.v1.ResourceLimit
+	(*SubmitRequest)(nil),            // 150: unum.v1.SubmitRequest
+	(*SubmitResponse)(nil),           // 151: unum.v1.SubmitResponse
+	(*ListQueueRequest)(nil),         // 152: unum.v1.ListQueueRequest
+	(*ListQueueResponse)(nil),        // 153: unum.v1.ListQueueResponse
+	(*QueueEntry)(nil),               // 154: unum.v1.QueueEntry
+	(*ChangeQueueRequest)(nil),       // 155: unum.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),      // 156: unum.v1.ChangeQueueResponse
+	(*QueueNodesRequest)(nil),        // 157: unum.v1.QueueNodesRequest
+	(*QueueNodesResponse)(nil),       // 158: unum.v1.QueueNodesResponse
+	(*QueueNode)(nil),                // 159: unum.v1.QueueNode
+	(*UserLimitsRequest)(nil),        // 160: unum.v1.UserLimitsRequest
+	(*UserLimitsResponse)(nil),       // 161: unum.v1.UserLimitsResponse
+	(*UserLimit)(nil),                // 162: unum.v1.UserLimit
+	(*Holding)(nil),                  // 163: unum.v1.Holding
+	(*AccountsRequest)(nil),          // 164: unum.v1.AccountsRequest
+	(*AccountsResponse)(nil),         // 165: unum.v1.AccountsResponse
+	(*Account)(nil),                  // 166: unum.v1.Account
+	(*Share)(nil),                    // 167: unum.v1.Share
+	(*ShareServer)(nil),              // 168: unum.v1.ShareServer
+	(*AddShareRequest)(nil),          // 169: unum.v1.AddShareRequest
+	(*AddShareResponse)(nil),         // 170: unum.v1.AddShareResponse
+	(*ListSharesRequest)(nil),        // 171: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),       // 172: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),       // 173: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),      // 174: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                // 175: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),   // 176: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),  // 177: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),    // 178: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),   // 179: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),   // 180: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),  // 181: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),  // 182: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil), // 183: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),      // 184: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),     // 185: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),           // 186: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),          // 187: unum.v1.OfflineResponse
+	(*OfflineData)(nil),              // 188: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),   // 189: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),            // 190: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),            // 191: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),           // 192: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),              // 193: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),       // 194: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),            // 195: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),           // 196: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),             // 197: unum.v1.HoardRequest
+	(*KeptPath)(nil),                 // 198: unum.v1.KeptPath
+	(*MissingPath)(nil),              // 199: unum.v1.MissingPath
+	(*ConflictRequest)(nil),          // 200: unum.v1.ConflictRequest
+	(*Conflict)(nil),                 // 201: unum.v1.Conflict
+	nil,                              // 202: unum.v1.Member.LabelsEntry
+	nil,                              // 203: unum.v1.Person.AccountsEntry
+	nil,                              // 204: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                              // 205: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                              // 206: unum.v1.Amount.ResourcesEntry
+	nil,                              // 207: unum.v1.SubmitRequest.TagsEntry
+	nil,                              // 208: unum.v1.SubmitRequest.LabelsEntry
+	nil,                              // 209: unum.v1.QueueEntry.TagsEntry
+	nil,                              // 210: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),      // 211: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 212: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	209, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
-	26,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	209, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
-	32,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
-	31,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
-	33,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	209, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	200, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
-	35,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	209, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	210, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
-	34,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	209, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	209, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	209, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	209, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	211, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	28,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
+	211, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	34,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
+	33,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
+	35,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
+	211, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	202, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	37,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
+	211, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	212, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	36,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
+	211, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	211, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	211, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	211, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
-	42,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
+	44,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	210, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
-	49,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
+	212, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	51,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	210, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	210, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	209, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
-	50,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	209, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	209, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	210, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	209, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
-	50,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
-	69,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
-	69,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
-	80,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
-	83,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	210, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	201, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
-	84,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	202, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	203, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
-	89,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
-	89,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	209, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
-	89,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	210, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
-	89,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	210, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
-	106, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	210, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	109, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	210, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	210, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	114, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	115, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	118, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	119, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	134, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	122, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	210, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	210, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	123, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	123, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	210, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	135, // 63: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
-	134, // 64: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	134, // 65: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	134, // 66: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	204, // 67: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	212, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	212, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	211, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	52,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
+	211, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	211, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	212, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	211, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	52,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
+	71,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
+	71,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
+	82,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
+	85,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
+	212, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	203, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	86,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
+	204, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	205, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	91,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
+	91,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
+	211, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	91,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
+	212, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	91,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
+	212, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	108, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
+	212, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	111, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	212, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	212, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	116, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	117, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	120, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	121, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	136, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	124, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	212, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	212, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	125, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	125, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	212, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	137, // 63: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
+	136, // 64: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	136, // 65: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	136, // 66: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	206, // 67: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
 	2,   // 68: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	147, // 69: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	205, // 70: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	144, // 71: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	209, // 72: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	206, // 73: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	145, // 74: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	146, // 75: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	210, // 76: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	210, // 77: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	209, // 78: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	209, // 79: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	210, // 80: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	152, // 81: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	145, // 82: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	149, // 69: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	207, // 70: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	146, // 71: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	211, // 72: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	208, // 73: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	147, // 74: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	148, // 75: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	212, // 76: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	212, // 77: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	211, // 78: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	211, // 79: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	212, // 80: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	154, // 81: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	147, // 82: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
 	3,   // 83: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	207, // 84: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	144, // 85: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	209, // 86: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	146, // 87: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	210, // 88: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	210, // 89: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	210, // 90: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	210, // 91: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	209, // 92: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	209, // 93: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	209, // 84: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	146, // 85: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	211, // 86: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	148, // 87: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	212, // 88: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	212, // 89: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	212, // 90: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	212, // 91: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	211, // 92: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	211, // 93: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
 	4,   // 94: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	145, // 95: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	157, // 96: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	144, // 97: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	144, // 98: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	208, // 99: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	160, // 100: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	161, // 101: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	161, // 102: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	144, // 103: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	210, // 104: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	210, // 105: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	164, // 106: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	210, // 107: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	210, // 108: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	166, // 109: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	165, // 110: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	165, // 111: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	165, // 112: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	210, // 113: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	210, // 114: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	209, // 115: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	173, // 116: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	173, // 117: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	210, // 118: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	188, // 119: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	197, // 120: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	210, // 121: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	29,  // 122: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	36,  // 123: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	38,  // 124: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	40,  // 125: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	43,  // 126: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	45,  // 127: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	47,  // 128: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	147, // 95: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	159, // 96: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	146, // 97: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	146, // 98: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	210, // 99: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	162, // 100: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	163, // 101: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	163, // 102: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	146, // 103: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	212, // 104: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	212, // 105: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	166, // 106: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	212, // 107: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	212, // 108: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	168, // 109: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	167, // 110: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	167, // 111: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	167, // 112: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	212, // 113: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	212, // 114: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	211, // 115: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	175, // 116: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	175, // 117: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	212, // 118: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	190, // 119: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	199, // 120: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	212, // 121: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	31,  // 122: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	38,  // 123: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	40,  // 124: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	42,  // 125: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	45,  // 126: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	47,  // 127: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	49,  // 128: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
 	12,  // 129: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
 	14,  // 130: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
 	15,  // 131: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
 	18,  // 132: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
 	20,  // 133: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	22,  // 134: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	24,  // 135: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	27,  // 136: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	6,   // 137: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	8,   // 138: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	10,  // 139: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	51,  // 140: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	53,  // 141: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	61,  // 142: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	63,  // 143: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	65,  // 144: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	67,  // 145: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	55,  // 146: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	57,  // 147: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	57,  // 148: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	59,  // 149: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	70,  // 150: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	72,  // 151: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	74,  // 152: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	76,  // 153: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	78,  // 154: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	81,  // 155: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	90,  // 156: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	92,  // 157: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	94,  // 158: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	96,  // 159: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	98,  // 160: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	100, // 161: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	102, // 162: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	85,  // 163: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	87,  // 164: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	104, // 165: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	107, // 166: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	110, // 167: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	136, // 168: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	138, // 169: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	142, // 170: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	139, // 171: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	124, // 172: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	126, // 173: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	128, // 174: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	112, // 175: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	116, // 176: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	120, // 177: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	130, // 178: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	132, // 179: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	148, // 180: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	150, // 181: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	153, // 182: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	155, // 183: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	162, // 184: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	158, // 185: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	167, // 186: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	169, // 187: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	171, // 188: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	174, // 189: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	176, // 190: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	178, // 191: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	180, // 192: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	182, // 193: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	184, // 194: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	184, // 195: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	184, // 196: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	184, // 197: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	190, // 198: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	191, // 199: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	184, // 200: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	193, // 201: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	195, // 202: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	184, // 203: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	198, // 204: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	198, // 205: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	30,  // 206: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	37,  // 207: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	39,  // 208: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	41,  // 209: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	44,  // 210: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	46,  // 211: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	48,  // 212: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	13,  // 213: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	17,  // 214: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	16,  // 215: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	19,  // 216: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	21,  // 217: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	23,  // 218: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	25,  // 219: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	28,  // 220: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	7,   // 221: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	9,   // 222: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	11,  // 223: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	52,  // 224: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	54,  // 225: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	62,  // 226: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	64,  // 227: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	66,  // 228: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	68,  // 229: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	56,  // 230: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	58,  // 231: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	58,  // 232: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	60,  // 233: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	71,  // 234: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	73,  // 235: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	75,  // 236: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	77,  // 237: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	79,  // 238: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	82,  // 239: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	91,  // 240: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	93,  // 241: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	95,  // 242: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	97,  // 243: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	99,  // 244: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	101, // 245: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	103, // 246: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	86,  // 247: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	88,  // 248: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	105, // 249: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	108, // 250: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	111, // 251: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	137, // 252: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	141, // 253: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	143, // 254: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	140, // 255: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	125, // 256: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	127, // 257: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	129, // 258: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	113, // 259: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	117, // 260: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	121, // 261: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	131, // 262: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	133, // 263: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	149, // 264: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	151, // 265: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	154, // 266: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	156, // 267: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	163, // 268: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	159, // 269: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	168, // 270: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	170, // 271: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	172, // 272: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	175, // 273: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	177, // 274: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	179, // 275: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	181, // 276: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	183, // 277: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	187, // 278: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	189, // 279: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	185, // 280: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	186, // 281: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	185, // 282: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	185, // 283: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	192, // 284: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	194, // 285: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	196, // 286: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	199, // 287: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	186, // 288: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	185, // 289: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	206, // [206:290] is the sub-list for method output_type
-	122, // [122:206] is the sub-list for method input_type
+	22,  // 134: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	24,  // 135: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	26,  // 136: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	29,  // 137: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	6,   // 138: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	8,   // 139: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	10,  // 140: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	53,  // 141: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	55,  // 142: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	63,  // 143: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	65,  // 144: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	67,  // 145: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	69,  // 146: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	57,  // 147: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	59,  // 148: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	59,  // 149: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	61,  // 150: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	72,  // 151: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	74,  // 152: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	76,  // 153: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	78,  // 154: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	80,  // 155: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	83,  // 156: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	92,  // 157: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	94,  // 158: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	96,  // 159: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	98,  // 160: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	100, // 161: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	102, // 162: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	104, // 163: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	87,  // 164: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	89,  // 165: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	106, // 166: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	109, // 167: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	112, // 168: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	138, // 169: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	140, // 170: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	144, // 171: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	141, // 172: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	126, // 173: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	128, // 174: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	130, // 175: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	114, // 176: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	118, // 177: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	122, // 178: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	132, // 179: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	134, // 180: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	150, // 181: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	152, // 182: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	155, // 183: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	157, // 184: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	164, // 185: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	160, // 186: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	169, // 187: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	171, // 188: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	173, // 189: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	176, // 190: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	178, // 191: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	180, // 192: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	182, // 193: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	184, // 194: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	186, // 195: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	186, // 196: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	186, // 197: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	186, // 198: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	192, // 199: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	193, // 200: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	186, // 201: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	195, // 202: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	197, // 203: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	186, // 204: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	200, // 205: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	200, // 206: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	32,  // 207: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	39,  // 208: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	41,  // 209: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	43,  // 210: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	46,  // 211: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	48,  // 212: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	50,  // 213: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	13,  // 214: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	17,  // 215: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	16,  // 216: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	19,  // 217: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	21,  // 218: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	23,  // 219: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	25,  // 220: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	27,  // 221: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	30,  // 222: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	7,   // 223: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	9,   // 224: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	11,  // 225: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	54,  // 226: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	56,  // 227: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	64,  // 228: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	66,  // 229: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	68,  // 230: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	70,  // 231: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	58,  // 232: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	60,  // 233: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	60,  // 234: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	62,  // 235: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	73,  // 236: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	75,  // 237: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	77,  // 238: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	79,  // 239: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	81,  // 240: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	84,  // 241: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	93,  // 242: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	95,  // 243: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	97,  // 244: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	99,  // 245: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	101, // 246: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	103, // 247: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	105, // 248: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	88,  // 249: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	90,  // 250: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	107, // 251: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	110, // 252: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	113, // 253: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	139, // 254: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	143, // 255: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	145, // 256: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	142, // 257: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	127, // 258: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	129, // 259: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	131, // 260: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	115, // 261: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	119, // 262: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	123, // 263: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	133, // 264: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	135, // 265: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	151, // 266: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	153, // 267: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	156, // 268: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	158, // 269: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	165, // 270: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	161, // 271: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	170, // 272: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	172, // 273: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	174, // 274: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	177, // 275: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	179, // 276: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	181, // 277: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	183, // 278: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	185, // 279: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	189, // 280: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	191, // 281: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	187, // 282: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	188, // 283: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	187, // 284: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	187, // 285: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	194, // 286: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	196, // 287: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	198, // 288: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	201, // 289: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	188, // 290: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	187, // 291: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	207, // [207:292] is the sub-list for method output_type
+	122, // [122:207] is the sub-list for method input_type
 	122, // [122:122] is the sub-list for extension type_name
 	122, // [122:122] is the sub-list for extension extendee
 	0,   // [0:122] is the sub-list for field type_name
@@ -14299,23 +14397,23 @@ func file_unum_proto_init() {
 	if File_unum_proto != nil {
 		return
 	}
-	file_unum_proto_msgTypes[67].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[69].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[93].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[71].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[95].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[134].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[141].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[147].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[153].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[97].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[136].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[143].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[149].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[155].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[185].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[157].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[187].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   204,
+			NumMessages:   206,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

@@ -26,24 +26,25 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Node_Status_FullMethodName   = "/unum.v1.Node/Status"
-	Node_Healthy_FullMethodName  = "/unum.v1.Node/Healthy"
-	Node_Token_FullMethodName    = "/unum.v1.Node/Token"
-	Node_Tokens_FullMethodName   = "/unum.v1.Node/Tokens"
-	Node_Revoke_FullMethodName   = "/unum.v1.Node/Revoke"
-	Node_Version_FullMethodName  = "/unum.v1.Node/Version"
-	Node_Config_FullMethodName   = "/unum.v1.Node/Config"
-	Node_Leave_FullMethodName    = "/unum.v1.Node/Leave"
-	Node_Remove_FullMethodName   = "/unum.v1.Node/Remove"
-	Node_Recover_FullMethodName  = "/unum.v1.Node/Recover"
-	Node_Meet_FullMethodName     = "/unum.v1.Node/Meet"
-	Node_HandOver_FullMethodName = "/unum.v1.Node/HandOver"
-	Node_Loads_FullMethodName    = "/unum.v1.Node/Loads"
-	Node_Resolve_FullMethodName  = "/unum.v1.Node/Resolve"
-	Node_Digest_FullMethodName   = "/unum.v1.Node/Digest"
-	Node_Drain_FullMethodName    = "/unum.v1.Node/Drain"
-	Node_Undrain_FullMethodName  = "/unum.v1.Node/Undrain"
-	Node_Balance_FullMethodName  = "/unum.v1.Node/Balance"
+	Node_Status_FullMethodName      = "/unum.v1.Node/Status"
+	Node_Healthy_FullMethodName     = "/unum.v1.Node/Healthy"
+	Node_Token_FullMethodName       = "/unum.v1.Node/Token"
+	Node_Tokens_FullMethodName      = "/unum.v1.Node/Tokens"
+	Node_Revoke_FullMethodName      = "/unum.v1.Node/Revoke"
+	Node_Version_FullMethodName     = "/unum.v1.Node/Version"
+	Node_Config_FullMethodName      = "/unum.v1.Node/Config"
+	Node_Leave_FullMethodName       = "/unum.v1.Node/Leave"
+	Node_Remove_FullMethodName      = "/unum.v1.Node/Remove"
+	Node_Recover_FullMethodName     = "/unum.v1.Node/Recover"
+	Node_Meet_FullMethodName        = "/unum.v1.Node/Meet"
+	Node_HandOver_FullMethodName    = "/unum.v1.Node/HandOver"
+	Node_StopCluster_FullMethodName = "/unum.v1.Node/StopCluster"
+	Node_Loads_FullMethodName       = "/unum.v1.Node/Loads"
+	Node_Resolve_FullMethodName     = "/unum.v1.Node/Resolve"
+	Node_Digest_FullMethodName      = "/unum.v1.Node/Digest"
+	Node_Drain_FullMethodName       = "/unum.v1.Node/Drain"
+	Node_Undrain_FullMethodName     = "/unum.v1.Node/Undrain"
+	Node_Balance_FullMethodName     = "/unum.v1.Node/Balance"
 )
 
 // NodeClient is the client API for Node service.
@@ -82,6 +83,9 @@ type NodeClient interface {
 	// HandOver has the daemon make ready to be replaced, without its programs and commands
 	// hearing of it, and fails if that cannot be. The caller ends it then. Root only.
 	HandOver(ctx context.Context, in *HandOverRequest, opts ...grpc.CallOption) (*HandOverResponse, error)
+	// StopCluster stops the work of all nodes, and then the other daemons. The caller ends this one,
+	// which otherwise exits after 30 seconds. Cancelling the call has no effect. Root only.
+	StopCluster(ctx context.Context, in *StopClusterRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StopClusterResponse], error)
 	// Loads says how busy the nodes are that take commands, as this one knows it now:
 	// what prices are made of. Only storing nodes know.
 	Loads(ctx context.Context, in *LoadsRequest, opts ...grpc.CallOption) (*LoadsResponse, error)
@@ -238,6 +242,25 @@ func (c *nodeClient) HandOver(ctx context.Context, in *HandOverRequest, opts ...
 	return out, nil
 }
 
+func (c *nodeClient) StopCluster(ctx context.Context, in *StopClusterRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StopClusterResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Node_ServiceDesc.Streams[1], Node_StopCluster_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[StopClusterRequest, StopClusterResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Node_StopClusterClient = grpc.ServerStreamingClient[StopClusterResponse]
+
 func (c *nodeClient) Loads(ctx context.Context, in *LoadsRequest, opts ...grpc.CallOption) (*LoadsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoadsResponse)
@@ -270,7 +293,7 @@ func (c *nodeClient) Digest(ctx context.Context, in *DigestRequest, opts ...grpc
 
 func (c *nodeClient) Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Node_ServiceDesc.Streams[1], Node_Drain_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Node_ServiceDesc.Streams[2], Node_Drain_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -299,7 +322,7 @@ func (c *nodeClient) Undrain(ctx context.Context, in *UndrainRequest, opts ...gr
 
 func (c *nodeClient) Balance(ctx context.Context, in *BalanceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BalanceResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Node_ServiceDesc.Streams[2], Node_Balance_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Node_ServiceDesc.Streams[3], Node_Balance_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -352,6 +375,9 @@ type NodeServer interface {
 	// HandOver has the daemon make ready to be replaced, without its programs and commands
 	// hearing of it, and fails if that cannot be. The caller ends it then. Root only.
 	HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error)
+	// StopCluster stops the work of all nodes, and then the other daemons. The caller ends this one,
+	// which otherwise exits after 30 seconds. Cancelling the call has no effect. Root only.
+	StopCluster(*StopClusterRequest, grpc.ServerStreamingServer[StopClusterResponse]) error
 	// Loads says how busy the nodes are that take commands, as this one knows it now:
 	// what prices are made of. Only storing nodes know.
 	Loads(context.Context, *LoadsRequest) (*LoadsResponse, error)
@@ -414,6 +440,9 @@ func (UnimplementedNodeServer) Meet(context.Context, *MeetRequest) (*MeetRespons
 }
 func (UnimplementedNodeServer) HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method HandOver not implemented")
+}
+func (UnimplementedNodeServer) StopCluster(*StopClusterRequest, grpc.ServerStreamingServer[StopClusterResponse]) error {
+	return status.Error(codes.Unimplemented, "method StopCluster not implemented")
 }
 func (UnimplementedNodeServer) Loads(context.Context, *LoadsRequest) (*LoadsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Loads not implemented")
@@ -663,6 +692,17 @@ func _Node_HandOver_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Node_StopCluster_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(StopClusterRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(NodeServer).StopCluster(m, &grpc.GenericServerStream[StopClusterRequest, StopClusterResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Node_StopClusterServer = grpc.ServerStreamingServer[StopClusterResponse]
+
 func _Node_Loads_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LoadsRequest)
 	if err := dec(in); err != nil {
@@ -829,6 +869,11 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Leave",
 			Handler:       _Node_Leave_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "StopCluster",
+			Handler:       _Node_StopCluster_Handler,
 			ServerStreams: true,
 		},
 		{

@@ -132,6 +132,9 @@ func (m *Manager) explain(l *proto.Launch, home ids.Node, f *driver.StartError) 
 
 // fits returns nil if this node has what a job needs, and otherwise why not.
 func (m *Manager) fits(l proto.Launch, home ids.Node) *proto.Ending {
+	if m.refusing.Load() {
+		return &proto.Ending{Code: jobapi.CodeFailed, Text: errs.Line(m.errShuttingDown()), Lacks: true}
+	}
 	if err := cmp.Or(m.checkDriver(l.Driver), m.become(&l, home)); errs.Has(err, errs.Permission) && l.Assigned() {
 		return nil // the node that gets the job ends it, and says why
 	} else if err != nil {

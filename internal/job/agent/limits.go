@@ -122,6 +122,14 @@ func (j *job) overTime() *proto.Ending {
 
 // terminate sends TERM, and KILL after a grace period. The job ends as why says, whatever its exit status is.
 func (j *job) terminate(why *proto.Ending) {
+	grace := killAfter
+	if j.queued {
+		grace = queuedGrace
+	}
+	j.terminateWithin(why, grace)
+}
+
+func (j *job) terminateWithin(why *proto.Ending, grace time.Duration) {
 	j.mu.Lock()
 	skip := closed(j.over) || j.overruled || j.frozen != nil // a move or a suspension has stopped its clock
 	if !skip && j.why == nil {
@@ -132,10 +140,6 @@ func (j *job) terminate(why *proto.Ending) {
 		return
 	}
 	j.saveChange() // the program may exit with 0 while no daemon runs
-	grace := killAfter
-	if j.queued {
-		grace = queuedGrace
-	}
 	j.signalAll(int(unix.SIGTERM))
 	j.signalAll(int(unix.SIGCONT)) // a stopped process hears it too
 	t := time.NewTimer(grace)

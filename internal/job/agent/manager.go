@@ -146,6 +146,7 @@ type Manager struct {
 
 	late chan struct{} // closed proto.KillTimeout after Run was told to end
 
+	refusing      atomic.Bool // see shutdown.go
 	reclaimed     atomic.Bool // see guests.go
 	guestsChanged chan struct{}
 
@@ -254,7 +255,7 @@ func (m *Manager) flush(ctx context.Context, since clock.Instant) error {
 	if m.cfg.Secure == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, proto.FlushTimeout)
+	ctx, cancel := m.patiently(ctx, proto.FlushTimeout)
 	defer cancel()
 	return m.cfg.Secure(ctx, since)
 }
@@ -381,6 +382,8 @@ func (m *Manager) enter(j *job) (ctx context.Context, leave func(), err error) {
 	switch {
 	case m.base == nil:
 		return nil, nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", m.cfg.Self)
+	case m.refusing.Load():
+		return nil, nil, m.errShuttingDown()
 	case uid != 0 && m.users[uid] >= maxUserJobs:
 		return nil, nil, errs.E(errs.Busy, "", "", "user %d runs %d jobs on node %v, which is the per-user limit", uid, m.users[uid], m.cfg.Self)
 	case uid != 0 && len(m.jobs) >= maxJobs-rootJobs:

@@ -40,15 +40,6 @@ func (m *Manager) liveJobs() (jobs []*job) {
 	return jobs
 }
 
-// KillAll kills every job of this node, and returns when their ends are recorded.
-func (m *Manager) KillAll(why string) {
-	var wg sync.WaitGroup
-	for _, j := range m.liveJobs() {
-		wg.Go(func() { j.killAndWait(why) })
-	}
-	wg.Wait()
-}
-
 func (j *job) killAndWait(why string) {
 	j.kill(j.m.killed(why))
 	select {
@@ -59,23 +50,25 @@ func (j *job) killAndWait(why string) {
 
 // leaveMount pauses or kills the detached jobs, because the mount is about to end.
 func (m *Manager) leaveMount() {
-	if m.cfg.MountState == nil {
-		return
-	}
 	var wg sync.WaitGroup
 	for _, j := range m.liveJobs() {
-		if !j.record().Spec.Detached || j.paused() {
-			continue
+		if j.record().Spec.Detached {
+			wg.Go(j.leaveMount)
 		}
-		wg.Go(func() {
-			if err := j.pause(); err != nil {
-				j.killAndWait(fmt.Sprintf("the daemon was stopped, which unmounts %s, and %v", m.cfg.Mount, err))
-			} else {
-				m.cfg.Log.Info("job paused until the next daemon has mounted the file system", "job", j.l.Job)
-			}
-		})
 	}
 	wg.Wait()
+}
+
+func (j *job) leaveMount() {
+	cfg := &j.m.cfg
+	if cfg.MountState == nil || j.paused() {
+		return
+	}
+	if err := j.pause(); err != nil {
+		j.killAndWait(fmt.Sprintf("the daemon was stopped, which unmounts %s, and %v", cfg.Mount, err))
+	} else {
+		cfg.Log.Info("job paused until the next daemon has mounted the file system", "job", j.l.Job)
+	}
 }
 
 // remounted reports whether jobs that the previous daemon left running have lost their mount.
