@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/alertcmd"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
 	"github.com/unum-os/unum/internal/cli/imagecmd"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
@@ -105,7 +106,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 	group("offline", "Work without a network", offlinecmd.Commands(exit)...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())
-	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), doctorCommand(),
+	group("inspect", "Inspect the cluster", statusCommand(), nodesCommand(), topCommand(), eventsCommand(), alertcmd.Command(asks, complete(alertcmd.Names)), doctorCommand(),
 		configCommand(), recordCommand())
 	root.AddCommand(versionCommand(), manCommand())
 	root.InitDefaultCompletionCmd()

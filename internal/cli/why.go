@@ -16,7 +16,7 @@ func whyCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "why ID", Short: "Explain why a job waits, or why it runs on its node", Args: cobra.ExactArgs(1),
 		Long: `Explain why a job runs on its node. For a submitted job that waits, give the main reason and, if
 they are known, its likely start and what would make it start sooner. 12_3 is the task with
-index 3 of array 12.`,
+index 3 of array 12. The text ends with the job's freezes and restarts, and their causes.`,
 		Example: "  unum why 41\n  unum why 12_3\n  unum why --json 41",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return exit(runWhy(cmd.Context(), socket.Path(), os.Stdout, os.Stderr, asJSON, args[0]))
@@ -38,6 +38,9 @@ func runWhy(ctx context.Context, sock string, out, errOut io.Writer, asJSON bool
 		id, err := ref.Resolve(queueLister(ctx, c))
 		if err == nil {
 			w, err = c.Jobs.Why(ctx, &api.WhyRequest{Job: id, Json: asJSON})
+		}
+		if err == nil && !asJSON {
+			w.Text += jobHistory(ctx, c, id)
 		}
 		return err
 	}); err != nil {

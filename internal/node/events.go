@@ -2,7 +2,10 @@ package node
 
 import (
 	"github.com/unum-os/unum/internal/cluster/events"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/node/alert"
 	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/eventapi"
 	"github.com/unum-os/unum/internal/node/observer"
 )
 
@@ -11,6 +14,7 @@ type eventParts struct {
 	interruptions observer.Interruptions
 	recorder      *events.Recorder
 	observer      *observer.Observer
+	alerts        *alert.Service
 }
 
 // openEvents builds them, after openFiles.
@@ -23,6 +27,12 @@ func (n *Node) openEvents(*cleanup) error {
 		Self: n.id, Clock: n.cfg.Clock, RPC: n.ep, State: n.state, Catalog: n.catalog, Tracker: n.tracker, Blocks: n.fs.blocks,
 		Lost: n.fs.lost, History: history, Recorder: e.recorder, Interruptions: &e.interruptions,
 	})
+	e.alerts = alert.New(alert.Config{
+		Self: n.id, Cluster: n.file.Cluster, Log: n.part("alerts"), Clock: n.cfg.Clock, Key: n.fs.key, State: n.state, Callers: n.callers,
+		History: history, Recorder: e.recorder, NodeName: n.catalog.Name, HasQuorum: e.observer.HasQuorum, LiveStores: n.tracker.LiveStores,
+	})
+	api.RegisterAlertsServer(n.calls, e.alerts)
+	api.RegisterEventsServer(n.calls, &eventapi.Server{State: n.state, Callers: n.callers, Recorder: e.recorder, HasQuorum: e.observer.HasQuorum})
 	if _, err := n.state.View().Member(n.id); err == nil { // a new node has no state yet
 		e.recorder.Record(events.Event{Kind: events.NodeRestarted, Text: "the daemon of " + n.id.String() + " (" + n.cfg.Hostname + ") has started again"})
 	}

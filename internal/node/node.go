@@ -375,7 +375,7 @@ func (n *Node) parts() []part {
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},
-		{"services", n.svc.controller.Run}, {"observer", n.events.observer.Run},
+		{"services", n.svc.controller.Run}, {"observer", n.events.observer.Run}, {"alerts", n.events.alerts.Run},
 		{"shares", n.shares.Run}, // stops early, so that a floating address moves while this node still votes
 	}...)
 }

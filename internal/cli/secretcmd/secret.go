@@ -73,7 +73,7 @@ Running jobs and replicas keep the value with which they started.`,
 			if err := cmp.Or(err, owned.CheckName(args[0])); err != nil {
 				return err
 			}
-			value, err := readValue(cmd.Context(), file, cmd.ErrOrStderr())
+			value, err := ReadValue(cmd.Context(), "Value", file, cmd.ErrOrStderr())
 			if err != nil {
 				return err
 			}

@@ -17,8 +17,8 @@ import (
 // maxLine is the length in bytes at which a terminal silently cuts a line.
 const maxLine = 4095
 
-// readValue reads a file, or for "-" standard input. It reads one byte too many, so that the daemon refuses a long value.
-func readValue(ctx context.Context, file string, stderr io.Writer) (_ []byte, err error) {
+// ReadValue reads a file, or for "-" standard input. It reads one byte too many, so that the daemon refuses a long value.
+func ReadValue(ctx context.Context, label, file string, stderr io.Writer) (_ []byte, err error) {
 	in := os.Stdin
 	if file != "-" {
 		if in, err = os.Open(file); err != nil {
@@ -35,7 +35,7 @@ func readValue(ctx context.Context, file string, stderr io.Writer) (_ []byte, er
 		}
 		// This also discards the rest of a pasted key, which the shell would otherwise read.
 		defer unix.IoctlSetTermios(int(in.Fd()), unix.TCSETSF, mode)
-		read = func() ([]byte, error) { return prompt(bufio.NewReader(in), stderr) }
+		read = func() ([]byte, error) { return prompt(bufio.NewReader(in), stderr, label) }
 	}
 	var value []byte
 	done := make(chan error, 1)
@@ -52,9 +52,9 @@ func readValue(ctx context.Context, file string, stderr io.Writer) (_ []byte, er
 	}
 }
 
-func prompt(in *bufio.Reader, out io.Writer) ([]byte, error) {
+func prompt(in *bufio.Reader, out io.Writer, label string) ([]byte, error) {
 	var lines [2][]byte
-	for i, question := range []string{"Value: ", "Again: "} {
+	for i, question := range []string{label + ": ", "Again: "} {
 		fmt.Fprint(out, question)
 		line, err := in.ReadBytes('\n')
 		if err != nil {

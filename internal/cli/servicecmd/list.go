@@ -23,7 +23,7 @@ func listCommand(exit Exit) *cobra.Command {
 	cmd := &cobra.Command{Use: "list [NAME]", Short: "List the services, or show the replicas of one", Args: cobra.MaximumNArgs(1),
 		SuggestFor: []string{"status", "show", "inspect"},
 		Long: `List the services. With a name, also show that service's settings, its replicas with their nodes and health,
-why it waits, and its last failure with the end of that replica's output.`,
+why it waits, why it last restarted, and its last failure with the end of that replica's output.`,
 		Example: "  unum service list\n  unum service list web --json"}
 	asJSON := cmd.Flags().Bool("json", false, "as JSON")
 	cmd.RunE = run(exit, func(in *invocation, args []string) error {
@@ -47,10 +47,10 @@ why it waits, and its last failure with the end of that replica's output.`,
 			return e.Encode(list)
 		}
 		w := table.New(in.out)
-		printf(w, "NAME\tOWNER\tSTATE\tHEALTHY\tVERSION\tPORTS\tCOMMAND\n")
+		printf(w, "NAME\tOWNER\tSTATE\tHEALTHY\tVERSION\tPORTS\tRESTARTS\tCOMMAND\n")
 		for i, s := range list {
-			printf(w, "%s\t%s\t%s\t%d/%d\t%d\t%s\t%s\n", s.Name, s.Owner, s.State, s.Healthy, s.Wanted, s.Version,
-				cmp.Or(strings.Join(s.Ports, ","), "-"), strings.TrimSpace(s.Image+" "+view.Command(resp.Services[i].Spec.Command)))
+			printf(w, "%s\t%s\t%s\t%d/%d\t%d\t%s\t%d\t%s\n", s.Name, s.Owner, s.State, s.Healthy, s.Wanted, s.Version,
+				cmp.Or(strings.Join(s.Ports, ","), "-"), s.Restarts, strings.TrimSpace(s.Image+" "+view.Command(resp.Services[i].Spec.Command)))
 		}
 		if len(args) > 0 {
 			printDetails(w, resp.Services[0], &list[0])
@@ -80,6 +80,9 @@ func printDetails(w io.Writer, p *api.Service, s *view.ServiceJSON) {
 	}
 	for _, r := range s.Replicas {
 		printf(w, "%d\t%s\t%d\t%s\n", r.Job, cmp.Or(r.Node, "-"), r.Version, strings.TrimSuffix(r.State+": "+r.Why, ": "))
+	}
+	if r := s.LastRestart; r != nil && (s.Failure == nil || !r.Time.Equal(s.Failure.Time)) {
+		printf(w, "\nlast restart, %v ago: %s\n", max(time.Since(r.Time), 0).Round(time.Second), r.Why)
 	}
 	if f := s.Failure; f != nil {
 		printf(w, "\nlast failure, %v ago: ", max(time.Since(f.Time), 0).Round(time.Second))

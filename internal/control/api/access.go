@@ -148,6 +148,12 @@ var access = map[string]rule{
 	VMs_Remove_FullMethodName:  everyone,
 	VMs_Console_FullMethodName: everyone,
 
+	Events_List_FullMethodName:   everyone,
+	Alerts_Add_FullMethodName:    everyone, // the service admits the cluster's administrators
+	Alerts_List_FullMethodName:   everyone,
+	Alerts_Remove_FullMethodName: everyone,
+	Alerts_Test_FullMethodName:   everyone,
+
 	Console_Login_FullMethodName: everyone,
 
 	grpc_reflection_v1.ServerReflection_ServerReflectionInfo_FullMethodName:      everyone,

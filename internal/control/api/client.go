@@ -42,6 +42,8 @@ type Client struct {
 
 	Secrets   SecretsClient
 	Schedules SchedulesClient
+	Events    EventsClient
+	Alerts    AlertsClient
 
 	Transactions TransactionsClient
 
@@ -84,6 +86,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	}
 	c.Node, c.Jobs, c.Record, c.Users, c.Lost = NewNodeClient(c.cc), NewJobsClient(c.cc), NewRecordClient(c.cc), NewUsersClient(c.cc), NewLostClient(c.cc)
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
+	c.Events, c.Alerts = NewEventsClient(c.cc), NewAlertsClient(c.cc)
 	c.Reliability = NewReliabilityClient(c.cc)
 	c.Power = NewPowerClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)

@@ -15,7 +15,7 @@ import (
 // relayed lists the methods that a storage node answers for the users of client nodes. It calls them as if the
 // user were local, so none may change members, users, volumes, shares or credentials.
 var relayed = []string{
-	Node_Loads_FullMethodName, Images_Uses_FullMethodName,
+	Node_Loads_FullMethodName, Images_Uses_FullMethodName, Events_List_FullMethodName,
 	Jobs_List_FullMethodName, Jobs_Kill_FullMethodName, Jobs_Forget_FullMethodName, Jobs_Wait_FullMethodName,
 	Jobs_Logs_FullMethodName, Jobs_Why_FullMethodName,
 	Queue_Submit_FullMethodName, Queue_List_FullMethodName, Queue_Change_FullMethodName, Queue_Nodes_FullMethodName,

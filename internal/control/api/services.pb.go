@@ -737,9 +737,12 @@ type Service struct {
 	PreviousVersion uint64                 `protobuf:"varint,8,opt,name=previous_version,json=previousVersion,proto3" json:"previous_version,omitempty"`
 	Spec            *ServiceSpec           `protobuf:"bytes,9,opt,name=spec,proto3" json:"spec,omitempty"` // others than the owner and administrators get no env, secrets or health
 	Replicas        []*ServiceReplica      `protobuf:"bytes,10,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	Failure         *ServiceFailure        `protobuf:"bytes,11,opt,name=failure,proto3" json:"failure,omitempty"`   // the latest
-	Waiting         string                 `protobuf:"bytes,12,opt,name=waiting,proto3" json:"waiting,omitempty"`   // why no replica is started
-	Problems        []string               `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"` // of its ports and address
+	Failure         *ServiceFailure        `protobuf:"bytes,11,opt,name=failure,proto3" json:"failure,omitempty"`                         // the latest
+	Waiting         string                 `protobuf:"bytes,12,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // why no replica is started
+	Problems        []string               `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"`                       // of its ports and address
+	Restarts        uint64                 `protobuf:"varint,14,opt,name=restarts,proto3" json:"restarts,omitempty"`                      // of replicas that failed or lost their node
+	RestartWhy      string                 `protobuf:"bytes,15,opt,name=restart_why,json=restartWhy,proto3" json:"restart_why,omitempty"` // of the latest
+	RestartTime     *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=restart_time,json=restartTime,proto3" json:"restart_time,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -861,6 +864,27 @@ func (x *Service) GetWaiting() string {
 func (x *Service) GetProblems() []string {
 	if x != nil {
 		return x.Problems
+	}
+	return nil
+}
+
+func (x *Service) GetRestarts() uint64 {
+	if x != nil {
+		return x.Restarts
+	}
+	return 0
+}
+
+func (x *Service) GetRestartWhy() string {
+	if x != nil {
+		return x.RestartWhy
+	}
+	return ""
+}
+
+func (x *Service) GetRestartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.RestartTime
 	}
 	return nil
 }
@@ -1214,7 +1238,7 @@ const file_services_proto_rawDesc = "" +
 	"\x06output\x18\x02 \x01(\bR\x06output\"Z\n" +
 	"\x14ListServicesResponse\x12,\n" +
 	"\bservices\x18\x01 \x03(\v2\x10.unum.v1.ServiceR\bservices\x12\x14\n" +
-	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x9a\x03\n" +
+	"\x05stale\x18\x02 \x01(\bR\x05stale\"\x96\x04\n" +
 	"\aService\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x14\n" +
@@ -1229,7 +1253,11 @@ const file_services_proto_rawDesc = "" +
 	" \x03(\v2\x17.unum.v1.ServiceReplicaR\breplicas\x121\n" +
 	"\afailure\x18\v \x01(\v2\x17.unum.v1.ServiceFailureR\afailure\x12\x18\n" +
 	"\awaiting\x18\f \x01(\tR\awaiting\x12\x1a\n" +
-	"\bproblems\x18\r \x03(\tR\bproblems\"x\n" +
+	"\bproblems\x18\r \x03(\tR\bproblems\x12\x1a\n" +
+	"\brestarts\x18\x0e \x01(\x04R\brestarts\x12\x1f\n" +
+	"\vrestart_why\x18\x0f \x01(\tR\n" +
+	"restartWhy\x12=\n" +
+	"\frestart_time\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\vrestartTime\"x\n" +
 	"\x0eServiceReplica\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
@@ -1305,24 +1333,25 @@ var file_services_proto_depIdxs = []int32{
 	1,  // 7: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
 	11, // 8: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
 	12, // 9: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
-	16, // 10: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
-	4,  // 11: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
-	8,  // 12: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
-	7,  // 13: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
-	6,  // 14: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
-	6,  // 15: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
-	13, // 16: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
-	5,  // 17: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	9,  // 18: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	5,  // 19: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	5,  // 20: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	5,  // 21: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	14, // 22: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	17, // [17:23] is the sub-list for method output_type
-	11, // [11:17] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	16, // 10: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
+	16, // 11: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
+	4,  // 12: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
+	8,  // 13: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
+	7,  // 14: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
+	6,  // 15: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
+	6,  // 16: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
+	13, // 17: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
+	5,  // 18: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	9,  // 19: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	5,  // 20: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	5,  // 21: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	5,  // 22: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	14, // 23: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	18, // [18:24] is the sub-list for method output_type
+	12, // [12:18] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_services_proto_init() }

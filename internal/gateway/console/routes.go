@@ -47,6 +47,7 @@ func (s *Server) newRoutes() *http.ServeMux {
 		{"GET /api/session", queryLimit, getSession},
 		{"GET /api/health", queryLimit, getHealth},
 		{"GET /api/history", queryLimit, getHistory},
+		{"GET /api/events", queryLimit, listEvents},
 		{"GET /api/nodes", queryLimit, getNodes},
 		{"POST /api/nodes/{node}/drain", untilDone, drainNode},
 		{"POST /api/nodes/{node}/undrain", changeLimit, undrainNode},

@@ -53,7 +53,7 @@ interface ServiceFailure { version: number; why: string; time: string; rolled_ba
 interface Service {
   name: string; owner: string; managed: boolean; state: string; wanted: number; healthy: number; version: number; previous_version?: number;
   command_line: string; image?: string; secrets?: string[]; ports: string[]; address?: string; health?: string; replicas: Replica[];
-  failure?: ServiceFailure; waiting?: string; problems?: string[];
+  failure?: ServiceFailure; waiting?: string; problems?: string[]; restarts: number; last_restart?: { why: string; time: string };
 }
 interface VM {
   name: string; owner: string; managed: boolean; state: string; why?: string; job?: number; node?: string; cpus: number; memory: number;
@@ -63,3 +63,5 @@ interface Schedule {
   name: string; user: string; uid: number; when: string; tz: string; action: string; problem?: string; next?: string;
   last?: { planned?: string; result: string; job?: number };
 }
+interface ClusterEvent { id: string; time: string; kind: string; summary: string; jobs?: number[]; severity?: string }
+interface EventList { events: ClusterEvent[]; total: number; stale: boolean }

@@ -39,6 +39,14 @@ type ServiceJSON struct {
 	Failure         *ServiceFailureJSON  `json:"failure,omitempty"`
 	Waiting         string               `json:"waiting,omitempty"`
 	Problems        []string             `json:"problems,omitempty"`
+	Restarts        uint64               `json:"restarts"`
+	LastRestart     *ServiceRestartJSON  `json:"last_restart,omitempty"`
+}
+
+// ServiceRestartJSON is the latest restart of a ServiceJSON.
+type ServiceRestartJSON struct {
+	Why  string    `json:"why"`
+	Time time.Time `json:"time"`
 }
 
 // ServiceReplicaJSON is one replica of a ServiceJSON.
@@ -88,6 +96,9 @@ func ToServiceJSON(p *api.Service) ServiceJSON {
 	}
 	for _, r := range p.Replicas {
 		s.Replicas = append(s.Replicas, ServiceReplicaJSON{r.Job, node(r.Node), r.Version, r.State, r.Why})
+	}
+	if s.Restarts = p.Restarts; s.Restarts > 0 {
+		s.LastRestart = &ServiceRestartJSON{p.RestartWhy, p.RestartTime.AsTime()}
 	}
 	if f := p.Failure; f != nil {
 		s.Failure = &ServiceFailureJSON{f.Count, f.Version, f.Job, node(f.Node), f.Why, f.Time.AsTime(), f.RolledBack, string(f.Output)}

@@ -2,48 +2,29 @@ package power
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"os"
-	"os/exec"
 	"os/signal"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/sys/shell"
 )
 
-const (
-	// keptOutput is how many bytes of a failed command's output are logged.
-	keptOutput = 1024
-	// leastSleep is the shortest suspend that is told from the time between two readings of the clocks.
-	leastSleep = 500 * time.Millisecond
-)
+// leastSleep is the shortest suspend that is told from the time between two readings of the clocks.
+const leastSleep = 500 * time.Millisecond
 
-// head keeps the first bytes that are written to it.
-type head []byte
-
-func (h *head) Write(b []byte) (int, error) {
-	*h = append(*h, b[:min(len(b), keptOutput-len(*h))]...)
-	return len(b), nil
-}
-
-// shell runs an administrator's command. Its output goes only to the log, because all users may see the error.
-func shell(ctx context.Context, log *slog.Logger, setting, command string, env ...string) error {
-	var out head
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", "umask 022\n"+command) // the daemon's is 0
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = "/", append(os.Environ(), env...), &out, &out
-	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, pollEvery
-	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
-	err := cmd.Run()
-	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
+// runSetting runs an administrator's command. Its output goes only to the log, because all users may see the error.
+func runSetting(ctx context.Context, log *slog.Logger, setting, command string, env ...string) error {
+	out, err := shell.Run(ctx, command, "", env...)
+	if err == nil {
 		return nil
 	}
 	if len(out) > 0 {
-		log.Warn("output of a failed command", "setting", setting, "output", string(out))
+		log.Warn("output of a failed command", "setting", setting, "output", out)
 	}
 	return errs.E(errs.IO, "", "", "%s failed: %v", setting, err)
 }
@@ -58,7 +39,7 @@ func suspend(ctx context.Context, log *slog.Logger, command string, timeout time
 	defer cancel()
 	boot, running, awake := clock.Now(), time.Now(), clock.Awake()
 	ended := make(chan error, 1)
-	go func() { ended <- shell(ctx, log, "suspend-command", command) }()
+	go func() { ended <- runSetting(ctx, log, "suspend-command", command) }()
 	for slept := false; ; {
 		var err error
 		select {

@@ -96,7 +96,7 @@ func (s *Service) serveSignal(ctx context.Context, _ ids.Node, b, _ []byte) (any
 	case req.Check:
 		return nil, nil, nil
 	}
-	return nil, nil, shell(ctx, s.cfg.Log, "wake-command", s.cfg.WakeCommand, "UNUM_WAKE_NODE="+req.Node.String(),
+	return nil, nil, runSetting(ctx, s.cfg.Log, "wake-command", s.cfg.WakeCommand, "UNUM_WAKE_NODE="+req.Node.String(),
 		"UNUM_WAKE_HOST="+s.cfg.Cluster.Known()[req.Node].Hostname, "UNUM_WAKE_ADDR="+req.Target.Addr.String())
 }
 

@@ -228,3 +228,20 @@ func TestSpread(t *testing.T) {
 		t.Errorf("ranks in the host's network %v", r)
 	}
 }
+
+func TestRestartsAreCountedOnce(t *testing.T) {
+	w := newWorld(t, 1, "good")
+	w.wantSettled(1)
+	w.in.Replicas[1] = Observation{Condition: Waiting, Restarts: 1, Past: "n2 died"}
+	w.run(5)
+	w.planner = Planner{} // a new leader
+	if w.wantSettled(1); w.s.Restarts != (servicestate.Restarts{Count: 1, Why: "n2 died"}) {
+		t.Errorf("after a failover: %+v", w.s.Restarts)
+	}
+	w.in.Replicas[1] = Observation{Condition: Ended, Restarts: 1, Why: "crashed"}
+	w.wantSettled(1)
+	w.update("good")
+	if w.wantSettled(2); w.s.Restarts != (servicestate.Restarts{Count: 2, Why: "a replica crashed"}) {
+		t.Errorf("after a crash and an update: %+v", w.s.Restarts)
+	}
+}

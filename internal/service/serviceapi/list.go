@@ -101,6 +101,9 @@ func (sv *Server) describe(s *controller.Status, private bool) *api.Service {
 		p.Failure = &api.ServiceFailure{Count: f.Count, Version: f.Version, Job: uint64(f.Job), Node: uint64(f.Node), Why: cmp.Or(why(f.Why), "failed"),
 			Time: timestamppb.New(time.Unix(0, f.Time)), RolledBack: f.RolledBack}
 	}
+	if r := s.Restarts; r.Count > 0 {
+		p.Restarts, p.RestartWhy, p.RestartTime = r.Count, cmp.Or(why(r.Why), "a replica failed or lost its node"), timestamppb.New(time.Unix(0, r.Time))
+	}
 	p.State = serviceState(s, p.Healthy)
 	return p
 }

@@ -5,6 +5,7 @@ import { attempt, toast } from "./dialogs.js";
 import { h, render } from "./dom.js";
 import { clock, sentence } from "./format.js";
 import { poll } from "./live.js";
+import { eventsPage } from "./pages/events.js";
 import { filesPage } from "./pages/files.js";
 import { jobPage } from "./pages/job.js";
 import { jobsPage } from "./pages/jobs.js";
@@ -28,6 +29,7 @@ const sections = [
   { name: "services", title: "Services", icon: "services", page: (context) => (context.path.length > 1 ? servicePage(context) : servicesPage(context)) },
   { name: "vms", title: "VMs", icon: "vms", page: vmsPage },
   { name: "schedules", title: "Schedules", icon: "schedules", page: schedulesPage },
+  { name: "events", title: "Events", icon: "history", page: eventsPage },
   { name: "usage", title: "Usage", icon: "usage", page: usagePage },
   { name: "storage", title: "Storage", icon: "storage", page: storagePage },
   { name: "files", title: "Files", icon: "directory", page: filesPage },

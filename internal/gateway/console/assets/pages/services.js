@@ -35,6 +35,7 @@ export function servicesPage({ signal }) {
       ["Owner", (s) => s.owner, "wide"],
       ["Ports", endpoints, "wide"],
       ["Version", (s) => s.version, "number wide"],
+      ["Restarts", (s) => s.restarts, "number wide"],
       ["Healthy", (s) => `${s.healthy} of ${s.wanted}`, "number"],
       ["State", serviceBadge],
     ]);
@@ -106,6 +107,7 @@ function failureCard(f) {
 function details(s) {
   const facts = {
     Image: s.image, Owner: s.owner, Version: s.version,
+    "Last restart": s.last_restart && `${time(s.last_restart.time)}: ${s.last_restart.why}`,
     Ports: (s.ports.length > 0 || s.address) && endpoints(s), "Health check": s.health, Secrets: s.secrets?.join(", "),
   };
   return h("dl", { class: "facts" }, Object.entries(facts).map(([label, value]) => value && h("div", {}, h("dt", {}, label), h("dd", {}, value))),

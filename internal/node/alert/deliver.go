@@ -1,0 +1,114 @@
+package alert
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cluster/events"
+	"github.com/unum-os/unum/internal/cluster/leader"
+	"github.com/unum-os/unum/internal/cluster/state"
+)
+
+const (
+	// roundEvery is how often the leader looks for events to send.
+	roundEvery = 2 * time.Second
+	// firstRetry is the pause after a failed delivery. It doubles up to longestRetry.
+	firstRetry   = 2 * time.Second
+	longestRetry = 5 * time.Minute
+	// confirmLimit bounds the check that this node still has a majority.
+	confirmLimit = 5 * time.Second
+)
+
+// Run delivers until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	wg.Go(func() { s.watchQuorum(ctx) })
+	known := deliveries{} // outlives a term, so that a leader that is elected again repeats nothing
+	s.cfg.State.Loops().Run(ctx, leader.Loop{Name: "alerts", Begin: func(*sync.WaitGroup) leader.Round {
+		return func(ctx context.Context) (leader.Pace, error) {
+			all, err := s.records()
+			return leader.Pace{Rest: roundEvery}, errors.Join(err, known.each(all, func(r *record, d *delivery) error { return s.deliver(ctx, r, d) }))
+		}
+	}})
+	wg.Wait()
+	return nil
+}
+
+// delivery is a node's memory of one alert.
+type delivery struct {
+	seq   uint64 // of the last event that it has delivered
+	pause time.Duration
+	retry time.Time
+}
+
+func (d *delivery) due() bool { return !time.Now().Before(d.retry) }
+
+func (d *delivery) failed() {
+	d.pause = min(max(2*d.pause, firstRetry), longestRetry)
+	d.retry = time.Now().Add(d.pause)
+}
+
+// deliveries is keyed by the sealed target, so an alert that is added again starts afresh.
+type deliveries map[string]*delivery
+
+// each calls f for all alerts at once, and forgets those that were removed.
+func (ds *deliveries) each(all []record, f func(*record, *delivery) error) error {
+	var wg sync.WaitGroup
+	next, failures := deliveries{}, make([]error, len(all))
+	for i := range all {
+		key := string(all[i].Sealed)
+		d := cmp.Or((*ds)[key], &delivery{})
+		next[key] = d
+		wg.Go(func() { failures[i] = f(&all[i], d) })
+	}
+	wg.Wait()
+	*ds = next
+	return errors.Join(failures...)
+}
+
+// deliver sends what one alert has not had yet, and stores the outcome.
+func (s *Service) deliver(ctx context.Context, r *record, d *delivery) error {
+	ring, err := s.cfg.History.Read(events.Health)
+	if err != nil {
+		return err
+	}
+	was := *r
+	if from := max(r.Seq, d.seq); from < ring.Seq && d.due() {
+		if err := s.confirm(ctx, r); err != nil {
+			return err
+		}
+		if err := s.send(ctx, r, ring.After(from)); err != nil {
+			d.failed()
+			r.Problem = state.Cut(errs.Line(err), state.MaxText)
+		} else {
+			*d = delivery{seq: ring.Seq}
+		}
+	}
+	if d.seq > r.Seq {
+		r.Seq, r.Sent, r.Problem = d.seq, s.cfg.Clock.Wall().Unix(), ""
+	}
+	if r.Seq != was.Seq || r.Problem != was.Problem {
+		_, err = s.cfg.State.Do(ctx, state.ObjectCommand(state.ObjectChange{Object: r.object()}))
+	}
+	if r.Problem != "" || err != nil { // all users can see this text
+		return errs.E(errs.Unavailable, "", "", "a delivery is incomplete; unum alert list shows why")
+	}
+	return nil
+}
+
+// confirm fails unless this node leads and r is current. A new leader's replica may lack its predecessor's last delivery.
+func (s *Service) confirm(ctx context.Context, r *record) error {
+	ctx, cancel := context.WithTimeout(ctx, confirmLimit)
+	defer cancel()
+	if err := s.cfg.State.Sync(ctx); err != nil {
+		return err
+	}
+	if o, _ := s.cfg.State.View().Object(state.AlertObject, prefix+r.name); o.Mod != r.mod || !s.cfg.State.Group().IsLeader() {
+		return errs.E(errs.Stale, "", "", "an alert or the leader has changed")
+	}
+	return nil
+}

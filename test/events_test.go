@@ -1,0 +1,107 @@
+package test
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/job/view"
+)
+
+// awaitReport repeats a script until its output has a text. Alerts are deliberately slow.
+func (c *cluster) awaitReport(node, script, text string) string {
+	c.t.Helper()
+	for end := time.Now().Add(2 * time.Minute); ; time.Sleep(time.Second) {
+		if out, _ := c.sh(node, script); strings.Contains(out, text) {
+			return out
+		} else if time.Now().After(end) {
+			c.t.Fatalf("%s on %s lacks %q:\n%s", script, node, text, out)
+		}
+	}
+}
+
+func TestEventsAndAlerts(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
+	t.Parallel()
+	c, dir := up(t, 3, "--patience", "0"), t.TempDir()
+	c.must("n1", "UNUM alert add log --command 'cat >>"+dir+"/box/sent' && cd /unum && UNUM service create web -- sleep 9999")
+	for script, want := range map[string]string{
+		unumAs(4321) + "alert list": "administrator", unumAs(4321) + "alert test log": "administrator", "UNUM alert test log": "exit status",
+		"UNUM alert add log --command true": "alert log exists", "echo nonsense | UNUM alert add chat": "https://HOST", "UNUM events --since never": "--since",
+		"UNUM user add ben --uid 4322 --admin; " + unumAs(4322) + "alert add mine --command true": "only root",
+	} {
+		if out, code := c.sh("n1", script); code == 0 || !strings.Contains(out, want) {
+			t.Errorf("%s: exit %d: %s", script, code, out)
+		}
+	}
+	replica := c.awaitService("n1", "web", "it runs", func(s view.ServiceJSON) bool { return s.Healthy == 1 }).Replicas[0]
+	victim := replica.Node
+	rest := slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(n string) bool { return n == victim })
+	c.must(victim, "cd / && setsid -f UNUM events -f --json >"+dir+"/followed 2>/dev/null </dev/null")
+
+	c.lab("cut", victim)
+	c.awaitReport(victim, "cd / && UNUM events", "quorum-lost")
+	c.awaitReport(rest[0], fmt.Sprint("UNUM why ", replica.Job), fmt.Sprintf("service web: job %d on %s: ", replica.Job, victim))
+	t.Log(c.awaitReport(rest[0], "UNUM service list web", "last restart"))
+	t.Log(c.awaitReport(rest[0], "UNUM alert list", "exit status"))
+	if err := os.Mkdir(dir+"/box", 0o755); err != nil {
+		t.Fatal(err)
+	}
+	sent := "cat " + dir + "/box/sent"
+	c.awaitReport(rest[0], sent, "member-dead: "+victim)
+	c.awaitReport(rest[0], sent, "no-quorum: "+victim)
+	c.awaitReport(rest[0], "UNUM alert list --json", `"waiting": 0`)
+
+	c.lab("restart", rest...) // one of them leads
+	healed := time.Now()
+	c.lab("heal")
+	c.awaitReport(rest[0], sent, "no-quorum: resolved: "+victim)
+	messages := c.awaitReport(rest[0], sent, "member-dead: resolved: "+victim)
+	if t.Log(messages); strings.Count(messages, "member-dead: "+victim) != 1 || strings.Count(messages, "no-quorum: "+victim) != 1 {
+		t.Error("a change was sent twice")
+	}
+	wantOutage(t, c.must(rest[1], unumAs(4321)+"events --json"), victim, healed)
+	wantOutage(t, c.awaitReport(victim, "cat "+dir+"/followed", "health-cleared"), victim, healed)
+
+	c.must(rest[0], fmt.Sprint("UNUM alert test log && UNUM alert remove log && UNUM kill ", replica.Job))
+	t.Log(c.awaitReport(rest[0], "UNUM events", "a replica was ended by signal"))
+	if out := c.must(rest[0], unumAs(4321)+"events"); !strings.Contains(out, "a replica failed") || strings.Contains(out, "by signal") {
+		t.Errorf("another user sees:\n%s", out)
+	}
+	c.awaitService(rest[0], "web", "both restarts count", func(s view.ServiceJSON) bool { return s.Restarts >= 2 && strings.Contains(s.LastRestart.Why, "signal") })
+}
+
+// wantOutage checks that the output of unum events --json tells of one cut of a node.
+func wantOutage(t *testing.T, lines, node string, healed time.Time) {
+	t.Helper()
+	seen := map[string]int{}
+	for line := range strings.Lines(lines) {
+		var e view.EventJSON
+		if err := json.Unmarshal([]byte(line), &e); err != nil {
+			t.Fatal(err, line)
+		}
+		if e.Node == node && (e.Time.Before(healed) || e.Duration > 15) {
+			seen[e.Kind]++
+		}
+	}
+	for _, kind := range []string{"node-unresponsive", "node-back", "quorum-lost", "quorum-back", "failover"} {
+		if seen[kind] != 1 {
+			t.Errorf("%d events %s of %s in:\n%s", seen[kind], kind, node, lines)
+		}
+	}
+}
+
+func consoleEvents(u *consoleUser) {
+	job := u.line("cd /unum && UNUM submit --retries 1 false")
+	u.click("Events")
+	u.see("job restarted", "attempt 1 of 2 exited with code 1")
+	u.inspect("events")
+	u.count(`a[href="#/jobs/`+job+`"]`, 1)
+	u.click("Outages")
+	u.miss("job restarted")
+}
