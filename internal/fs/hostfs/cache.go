@@ -23,7 +23,7 @@ const (
 	followPause = 5 * time.Millisecond
 	// followLimit bounds one such question.
 	followLimit = changesWait + 2*time.Second
-	// giveUpAfter is how long a node may be silent until its views end: time for its daemon to restart.
+	// giveUpAfter is how long a node may be silent without patience until its views end: time for its daemon to restart.
 	giveUpAfter = 10 * time.Second
 )
 
@@ -217,12 +217,12 @@ func (v *view) expireStale(ctx context.Context) error {
 }
 
 // afterLock is called when a program has got a lock: it is to read what the last holder has written. The lock is
-// the program's by now, so this fails only with the view.
-func (v *view) afterLock() error {
+// the program's by now, so this fails only with the view, or when the program gives up.
+func (v *view) afterLock(abandoned func() bool) error {
 	for {
 		err := v.sync(context.Background())
-		if err == nil {
-			return nil
+		if err == nil || abandoned() {
+			return err
 		}
 		select {
 		case <-time.After(askAgain):

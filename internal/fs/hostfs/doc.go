@@ -37,5 +37,5 @@
 // Every request returns in bounded time, although its system call may hang on an unresponsive disk
 // and complete later. A node that is down gives EHOSTDOWN, immediately if that is known. Files that
 // were open when the connection broke are stale. A change that failed with EIO may or may not have
-// taken effect.
+// taken effect. A view instead waits for the patience, and keeps its open files and locks (outage.go).
 package hostfs

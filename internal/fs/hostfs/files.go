@@ -130,7 +130,7 @@ func (v *view) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 	last := f != nil && f.users == 1
 	v.mu.Unlock()
 	if unlock || last {
-		v.unlock(ino, func(l *lockKey, via uint64) bool { return last && via == fh || unlock && l.flock && l.owner == owner })
+		v.unlock(vfs.Request{}, ino, func(l *lockKey, via uint64) bool { return last && via == fh || unlock && l.flock && l.owner == owner })
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()

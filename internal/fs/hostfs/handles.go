@@ -46,7 +46,7 @@ func (t *Tree) drop(fh uint64) {
 	}
 	t.mu.Unlock()
 	if h != nil {
-		go t.ask(context.Background(), h.node, request{Op: opClose, Handle: fh}, nil) // without it the node closes it when this one is gone
+		go t.closeThere(h.node, fh)
 	}
 }
 

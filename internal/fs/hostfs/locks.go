@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -95,7 +96,7 @@ func (ls *locks) put(ino ids.Inode, key lockKey, l locker) {
 }
 
 // unlock ends all locks of some owners, and returns when the other node has.
-func (v *view) unlock(ino ids.Inode, is func(key *lockKey, via uint64) bool) {
+func (v *view) unlock(req vfs.Request, ino ids.Inode, is func(key *lockKey, via uint64) bool) {
 	var handles []uint64
 	v.locks.mu.Lock()
 	for key, l := range v.locks.of[ino] {
@@ -110,19 +111,21 @@ func (v *view) unlock(ino ids.Inode, is func(key *lockKey, via uint64) bool) {
 	}
 	v.locks.mu.Unlock()
 	for _, fh := range handles {
-		v.use(context.Background(), fh, request{Op: opClose}, nil) // else drop tries again
+		ctx, cancel := opctx.Until(context.Background(), req, req.Abandoned)
+		v.use(ctx, fh, request{Op: opClose}, nil) // else drop tries again
+		cancel()
 		v.drop(fh)
 	}
 }
 
 // Flush is close: what was written is with the other node, and the owner's record locks end.
-func (v *view) Flush(_ context.Context, _ vfs.Request, ino ids.Inode, _, owner uint64) error {
-	v.unlock(ino, func(key *lockKey, _ uint64) bool { return *key == lockKey{owner: owner} })
+func (v *view) Flush(_ context.Context, req vfs.Request, ino ids.Inode, _, owner uint64) error {
+	v.unlock(req, ino, func(key *lockKey, _ uint64) bool { return *key == lockKey{owner: owner} })
 	return nil
 }
 
 // SetLock takes, changes or releases a lock.
-func (v *view) SetLock(ctx context.Context, _ vfs.Request, ino ids.Inode, via uint64, l meta.Lock, wait bool) error {
+func (v *view) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, via uint64, l meta.Lock, wait bool) error {
 	if l.Type == unix.F_UNLCK {
 		via = 0
 	}
@@ -136,7 +139,7 @@ func (v *view) SetLock(ctx context.Context, _ vfs.Request, ino ids.Inode, via ui
 		}
 	}
 	if err == nil && l.Type != unix.F_UNLCK {
-		return v.afterLock()
+		return v.afterLock(req.Abandoned)
 	}
 	return err
 }

@@ -129,6 +129,7 @@ type request struct {
 	Wait  bool       `cbor:"18,keyasint,omitempty"` // for a change
 	Lock  *meta.Lock `cbor:"19,keyasint,omitempty"`
 	Now   bool       `cbor:"20,keyasint,omitempty"` // the times of Set are about the present, which who may write may set
+	Seq   sequence   `cbor:"21,keyasint,omitzero"`
 }
 
 type answer struct {
@@ -147,6 +148,7 @@ type answer struct {
 	Changes  []change    `cbor:"11,keyasint,omitempty"`
 	Space    *vfs.StatFS `cbor:"12,keyasint,omitempty"`
 	Lock     *meta.Lock  `cbor:"13,keyasint,omitempty"`
+	Session  uint64      `cbor:"14,keyasint,omitempty"` // changes when the server has forgotten the guest
 }
 
 type entry struct {

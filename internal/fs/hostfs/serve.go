@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math/rand/v2"
 	"os"
 	"path"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -43,6 +45,8 @@ type ServerConfig struct {
 	// Keep remembers another access.
 	Keep func(Access) error
 	Log  *slog.Logger // nil: nothing is logged
+	// Patience returns how long the files of a disconnected view stay open. Nil: 0.
+	Patience func() time.Duration
 }
 
 // Server gives this node's disk to the nodes that may ask its endpoint for it.
@@ -62,6 +66,11 @@ type guest struct {
 	id   uint64
 	held map[uint64]*held // by handle; guarded by Server.mu
 	gone bool             // likewise
+
+	session uint64                // see answer.Session
+	slots   map[uint32]*execution // guarded by Server.mu
+	absent  *time.Timer           // runs while it is disconnected; guarded by Server.mu
+	views   atomic.Bool           // it has a view
 
 	contents atomic.Int32 // reads and writes in hand
 }
@@ -83,15 +92,14 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if err != nil {
 		return nil, errs.Wrap(err, "export this node's disk", cfg.Root)
 	}
+	if cfg.Patience == nil {
+		cfg.Patience = noPatience
+	}
 	s := &Server{cfg: cfg, root: root, guests: map[ids.Node]*guest{}}
 	s.watcher.log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	cfg.RPC.Handle(methodDo, s.serve)
 	cfg.RPC.Handle(methodRead, s.serve)
-	cfg.RPC.OnPeer(func(n ids.Node, up bool) {
-		if !up {
-			s.drop(n)
-		}
-	})
+	cfg.RPC.OnPeer(s.onPeer)
 	return s, nil
 }
 
@@ -106,19 +114,10 @@ func (s *Server) Close() error {
 	return errors.Join(unix.Close(s.root), s.mounts.close())
 }
 
-// drop closes what a node has open.
-func (s *Server) drop(n ids.Node) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if g := s.guests[n]; g != nil {
-		delete(s.guests, n)
-		s.leave(g)
-	}
-}
-
 // leave closes what a guest has open. The caller holds s.mu.
 func (s *Server) leave(g *guest) {
 	g.gone = true
+	g.present()
 	for _, h := range g.held {
 		go h.close() // somebody may be using it
 	}
@@ -143,9 +142,10 @@ func (s *Server) guest(n ids.Node, id uint64) *guest {
 		if g != nil {
 			s.leave(g)
 		}
-		g = &guest{id: id, held: map[uint64]*held{}}
+		g = &guest{id: id, held: map[uint64]*held{}, session: rand.Uint64() | 1, slots: map[uint32]*execution{}}
 		s.guests[n] = g
 	}
+	g.present()
 	return g
 }
 
@@ -319,6 +319,9 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 		}
 	}
 	g := s.guest(from, q.Guest)
+	if q.Seq.Number != 0 || q.As != nil {
+		g.views.Store(true)
+	}
 	if n := s.hung.Load(); n >= maxHung && q.Op != opClose {
 		return nil, nil, errs.E(errs.Busy, "", "", "%d requests are unanswered: a disk is unresponsive", n)
 	}
@@ -334,7 +337,7 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 	}
 	done := make(chan result, 1)
 	go func() {
-		a, out, err := s.answer(ctx, g, &q, data)
+		a, out, err := s.answerOnce(ctx, g, &q, data)
 		if q.Op.content() {
 			g.contents.Add(-1)
 		}
@@ -346,10 +349,14 @@ func (s *Server) serve(ctx context.Context, from ids.Node, req, data []byte) (an
 			}
 			a = answer{Errno: uint32(no), At: a.At, DirWatch: a.DirWatch}
 		}
+		a.Session = g.session
 		done <- result{a, out}
 	}()
 	select {
 	case r := <-done:
+		if q.Seq.Number != 0 && ctx.Err() != nil { // r may not be the outcome
+			return nil, nil, errUnfinished
+		}
 		return r.a, r.out, nil
 	case <-ctx.Done():
 		s.hung.Add(1)

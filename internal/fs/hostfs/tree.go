@@ -35,6 +35,8 @@ type Config struct {
 	// First is the number of an inode from which on 1<<56 are this package's. That of
 	// the root of node n's disk is First + n.
 	First ids.Inode
+	// Patience returns how long views wait for an unresponsive node or disk. Nil: 0.
+	Patience func() time.Duration
 }
 
 // Tree has the disks of all nodes.
@@ -45,6 +47,7 @@ type Tree struct {
 	view    *view     // that it is the Tree of, if any
 	places  *sync.Map // of each node a channel, with a token for each read and write in hand
 	readers *readers
+	changes sequencer // of all the guest's views
 
 	mu      sync.Mutex // guards what follows, and the fields of inodes
 	inodes  map[ids.Inode]*inode
@@ -92,6 +95,9 @@ var _ vfs.Tree = (*Tree)(nil)
 // process mean nothing to this one, but for the roots.
 func New(cfg Config) *Tree {
 	cfg.RPC.Bulk(methodRead)
+	if cfg.Patience == nil {
+		cfg.Patience = noPatience
+	}
 	return newTree(cfg, rand.Uint64(), &sync.Map{}, &readers{})
 }
 

@@ -1,6 +1,7 @@
 package hostfs
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -35,6 +37,10 @@ type view struct {
 
 	answered atomic.Bool // since guard has looked
 	down     atomic.Bool // the last question had no answer
+
+	sequencer *sequencer
+	session   atomic.Uint64              // of the last answer
+	space     atomic.Pointer[vfs.StatFS] // the root's last
 
 	locks    locks
 	applying chan struct{} // a lock, held from when changes are known until the kernel is rid of the inodes that they outdate
@@ -63,7 +69,7 @@ type kernel interface {
 func newView(disks *Tree, node ids.Node, p Person, memory *fusefs.Memory, log *fusefs.Log) *view {
 	cfg := disks.cfg
 	cfg.First = ids.RootInode - ids.Inode(node)
-	v := &view{Tree: newTree(cfg, disks.guest, disks.places, disks.readers), node: node, as: p.There, owners: p.owners(), lost: make(chan struct{}),
+	v := &view{Tree: newTree(cfg, disks.guest, disks.places, disks.readers), sequencer: &disks.changes, node: node, as: p.There, owners: p.owners(), lost: make(chan struct{}),
 		applying: make(chan struct{}, 1), naming: make(chan struct{}, 1), stale: map[dirName]bool{},
 		known: map[ids.Inode]*known{}, watches: map[int32][]ids.Inode{}, files: map[uint64]*file{}}
 	v.memory, v.diary = memory, diary{log: log, first: memo{Node: node, Person: &p}, most: 2*log.Size() + logSlack}
@@ -71,7 +77,7 @@ func newView(disks *Tree, node ids.Node, p Person, memory *fusefs.Memory, log *f
 	return v
 }
 
-// ask is Tree.ask of a view. It bears with a daemon that restarts at the other node.
+// ask is Tree.ask of a view. It waits for an outage or a restart of the other node's daemon.
 func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out []byte, err error) {
 	if q.As == nil {
 		q.As = &v.as
@@ -81,16 +87,28 @@ func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out [
 		set.Uid, set.Gid = v.owners.users.toThere(set.Uid), v.owners.groups.toThere(set.Gid)
 		q.Set = &set
 	}
-	for reopened := false; ; {
-		if err = syscall.EHOSTDOWN; q.repeatable() || !v.down.Load() && !v.cfg.Down(v.node) { // else it is not sent in vain
-			a, out, err = v.try(ctx, q, data)
-			if err == syscall.ESTALE && q.onHandle() && !reopened {
-				if reopened = true; v.reopen(ctx, q.Handle) {
-					continue
-				}
+	if a, out, err = v.deliver(ctx, q, data); err == syscall.ESTALE && q.onHandle() && v.reopen(ctx, q.Handle) {
+		a, out, err = v.deliver(ctx, q, data)
+	}
+	v.owners.show(&a.Attr)
+	return a, out, err
+}
+
+// deliver sends a request until it is answered, if that is safe.
+func (v *view) deliver(ctx context.Context, q request, data []byte) (a answer, out []byte, err error) {
+	patience, began := v.cfg.Patience(), clock.Awake()
+	if patience > 0 && q.changes() {
+		q.Seq = v.sequencer.take()
+		defer v.sequencer.put(q.Seq)
+	}
+	for {
+		if err = syscall.EHOSTDOWN; q.repeatable() || q.Seq.Resent != 0 || !v.down.Load() && !v.cfg.Down(v.node) { // else it is not sent in vain
+			session := v.session.Load()
+			if a, out, err = v.try(ctx, q, data); q.Seq.Number != 0 {
+				q.Seq.Resent = cmp.Or(q.Seq.Resent, session)
 			}
-			if err != syscall.EHOSTDOWN || !q.repeatable() {
-				v.owners.show(&a.Attr)
+			unanswered := err == syscall.EHOSTDOWN && a.Session == 0 || slow(err) && clock.Awake().Sub(began) < patience
+			if !unanswered || !q.repeatable() && q.Seq.Resent == 0 {
 				return a, out, err
 			}
 		}
@@ -99,6 +117,9 @@ func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out [
 		case <-v.lost:
 			return a, nil, err
 		case <-ctx.Done():
+			if q.Seq.Resent != 0 && !q.repeatable() && q.Op != opLock { // after EINTR the program would repeat it
+				return a, nil, err
+			}
 			return a, nil, ctx.Err()
 		}
 	}
@@ -107,6 +128,9 @@ func (v *view) ask(ctx context.Context, q request, data []byte) (a answer, out [
 // try asks once, and notes whether the node is there.
 func (v *view) try(ctx context.Context, q request, data []byte) (a answer, out []byte, err error) {
 	a, out, err = v.call(ctx, v.node, q, data)
+	if a.Session != 0 {
+		v.session.Store(a.Session)
+	}
 	if _, said := err.(syscall.Errno); said || err == nil {
 		if v.down.Store(err == syscall.EHOSTDOWN); err != syscall.EHOSTDOWN {
 			v.answered.Store(true)
@@ -121,7 +145,7 @@ func (v *view) guard(ctx context.Context) error {
 	const look = time.Second
 	tick := time.NewTicker(look)
 	defer tick.Stop()
-	for silent := time.Duration(0); silent < giveUpAfter; {
+	for silent := time.Duration(0); silent < max(giveUpAfter, v.cfg.Patience()); {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -134,7 +158,7 @@ func (v *view) guard(ctx context.Context) error {
 			go v.try(ctx, request{Op: opChanges}, nil)
 		}
 	}
-	return errs.E(errs.Unavailable, "", "", "the node has been unresponsive for %v", giveUpAfter)
+	return errs.E(errs.Unavailable, "", "", "the node has been unresponsive for %v", max(giveUpAfter, v.cfg.Patience()))
 }
 
 // creator returns as whom something is made. Only root's processes can be somebody else: what they make is that one's.
@@ -242,7 +266,13 @@ func (v *view) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 
 // StatFS tells of the file system that has an inode there.
 func (v *view) StatFS(ctx context.Context, _ vfs.Request, ino ids.Inode) (vfs.StatFS, error) {
+	if last := v.space.Load(); ino == ids.RootInode && v.down.Load() { // df lists the mount, and must not wait
+		return *cmp.Or(last, &vfs.StatFS{}), nil
+	}
 	a, _, err := v.do(ctx, ino, request{Op: opStatFS}, nil)
+	if ino == ids.RootInode && a.Space != nil {
+		v.space.Store(a.Space)
+	}
 	if err != nil || a.Space == nil {
 		return vfs.StatFS{}, err
 	}

@@ -182,7 +182,7 @@ func (vs *Views) mount(key, dir string, view *view, keep *fusefs.Keep, cached ou
 		}
 	})
 	vs.all[key] = v
-	mount := fusefs.New(fusefs.Config{Dir: dir, Tree: view, Log: vs.log, Guard: true, Keep: keep, Grace: askAgain})
+	mount := fusefs.New(fusefs.Config{Dir: dir, Tree: view, Log: vs.log, Guard: true, Keep: keep, Grace: askAgain, Patience: view.cfg.Patience})
 	view.kernel = mount
 	vs.wg.Go(func() { vs.serve(ctx, key, v, mount, cached) })
 	return v
