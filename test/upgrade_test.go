@@ -100,6 +100,7 @@ func TestUpgrade(t *testing.T) {
 	// n3 does not get this file, and n2's copy is damaged.
 	alone := on("n1", "sh", "-c", "{ echo only on n1; head -c 3000000 /dev/urandom; } | tee /unum/log-alone | sha256sum && sync /unum/log-alone")
 	replace("n2", true, `cd /var/lib/unum/blocks && grep -Hboa 'only on n1' *.seg | { IFS=: read seg at _ && printf X | dd of=$seg bs=1 seek=$at conv=notrunc; }`)
+	on("n3", now, "patience", "0") // or the read would wait for n1
 	if got := on("n3", "sh", "-c", "timeout 60 head -c 10 /unum/log-alone 2>&1 || true"); !strings.Contains(got, "Input/output error") {
 		t.Errorf("what only the old release has reads as %q", got)
 	}

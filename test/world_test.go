@@ -225,6 +225,7 @@ func daemonsRestart(c world) {
 
 func homeDies(c world) {
 	const waits = " sh -c 'read word < /tmp/fifo; echo $word'"
+	c.must("n1", "unum patience 0")
 	c.says("$away mkfifo /tmp/fifo /tmp/fifo2", "")
 	out, _ := c.at("$away --detach sh -c 'while :; do echo x >> busy; ls > /dev/null; done'; $away --detach --root root.tgz" + waits +
 		"; cd /unum/w; $away --detach --restart cat /tmp/fifo2")

@@ -138,7 +138,7 @@ func (n *Node) openFiles(undo *cleanup) (err error) {
 	f.direct = inproc.New(f.tree)
 	f.rollback = rollback.New(rollback.Config{Self: n.id, Venus: f.tree, Direct: f.direct, FS: cfg.FS, File: dir.Join(datadir.FileFollowed),
 		Mount: cfg.Mount, Entry: n.catalog.MountEntry, SetAside: f.lostChanges.Put, Log: n.part("rollback")})
-	f.disks = hostfs.New(hostfs.Config{RPC: n.ep, First: procfs.Disks, Down: n.tracker.Down})
+	f.disks = hostfs.New(hostfs.Config{RPC: n.ep, First: procfs.Disks, Down: n.tracker.Down, Patience: n.catalog.Patience})
 	f.views = hostfs.NewViews(f.disks, cfg.Socket+".views", owner, n.part("views"))
 	f.volumes = volumes.NewService(volumes.ServiceConfig{
 		Self: n.id, Mount: n.cfg.Mount, Log: n.cfg.Log, RPC: n.ep, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
@@ -187,7 +187,7 @@ func (n *Node) openAccounts() (err error) {
 // openMount exports this machine's disk, and stacks the trees that the kernel sees.
 func (n *Node) openMount(undo *cleanup) (err error) {
 	f := &n.fs
-	f.exports, err = hostfs.NewServer(hostfs.ServerConfig{RPC: n.ep, Root: "/", Log: n.part("exportfs"),
+	f.exports, err = hostfs.NewServer(hostfs.ServerConfig{RPC: n.ep, Root: "/", Log: n.part("exportfs"), Patience: n.catalog.Patience,
 		Access: func() hostfs.Access { return n.file.Info().Access },
 		Keep:   func(a hostfs.Access) error { return n.file.Update(func(d *datadir.Info) { d.Access = a }) }})
 	if err != nil {
@@ -299,25 +299,37 @@ const handOverLimit = 3 * time.Second
 
 // HandOver flushes all changes, including those in memory mappings. If it succeeds, the process may exit as if
 // killed, and the next daemon takes over the mount, the jobs and any later changes.
-func (n *Node) HandOver() error {
+func (n *Node) HandOver() error { return n.handOver(false) }
+
+// HandOverForRestart is HandOver when the next daemon is certain to start. With patience, it leaves the changes
+// that cannot be flushed now to that daemon.
+func (n *Node) HandOverForRestart() error { return n.handOver(n.catalog.Patience() > 0) }
+
+func (n *Node) handOver(unflushed bool) error {
 	if !n.fs.mounted.Load() || !n.fs.mount.Lasts() || n.leaver.Committed() {
 		return errs.E(errs.NotSupported, "hand over", n.cfg.Mount, "there is nothing that the next daemon could take over")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), handOverLimit)
 	defer cancel()
-	done := make(chan error, 1)
+	done, synced := make(chan error, 1), make(chan struct{})
 	go func() {
 		n.fs.mount.Sync()
-		err := n.fs.tree.Settle(ctx)
-		if err == nil {
-			err = n.fs.mount.Leave()
-		}
-		done <- err
+		close(synced)
+		done <- n.fs.tree.Settle(ctx)
 	}()
+	var err error
 	select {
-	case err := <-done:
-		return err
+	case err = <-done:
 	case <-ctx.Done():
-		return errs.E(errs.Timeout, "hand over", n.cfg.Mount, "pending changes could not be flushed within %v", handOverLimit)
+		err = errs.E(errs.Timeout, "hand over", n.cfg.Mount, "pending changes could not be flushed within %v", handOverLimit)
+	}
+	if err != nil && !unflushed {
+		return err
+	}
+	select {
+	case <-synced:
+		return n.fs.mount.Leave()
+	case <-time.After(handOverLimit): // a thread that waits in the mount would make the guard abort it
+		return err
 	}
 }

@@ -84,7 +84,7 @@ func (fw *fileWriter) withinQuota(ctx context.Context, req vfs.Request, in *inod
 	}
 	err := change()
 	for began := time.Now(); err == errQuota && time.Since(began) < removedWithin && ctx.Err() == nil; err = change() {
-		if err := fw.flusher.flush(ctx, req); err != nil {
+		if err := fw.makeRoom(ctx, req); err != nil {
 			return err
 		}
 		clock.Sleep(ctx, removedWithin/20)

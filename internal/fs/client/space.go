@@ -38,9 +38,18 @@ func (fw *fileWriter) checkSpace(ctx context.Context, req vfs.Request, more int)
 	}
 	if fw.backlog.bytes.Load() > fw.backlog.limit.Load() {
 		defer fw.cfg.yieldToRecalls(ctx, clock.Now())
-		return fw.flusher.flush(ctx, req)
+		return fw.makeRoom(ctx, req)
 	}
 	return nil
+}
+
+// makeRoom flushes on behalf of a write. It does not wait for a lost session's successor, because the recovery
+// may be waiting for a page that the write has locked.
+func (fw *fileWriter) makeRoom(ctx context.Context, req vfs.Request) error {
+	if s, _ := fw.sess.Current(); s.ID != 0 && !fw.sess.Replaying() || fw.sess.Losing() {
+		return fw.flusher.flushIn(ctx, req, s)
+	}
+	return fw.flusher.flush(ctx, req)
 }
 
 // couldFit reports whether so many bytes might fit if all stored content were garbage.

@@ -205,7 +205,7 @@ func (vol *volume) extents(ino ids.Inode, off uint64, f func(meta.Extent) bool) 
 }
 
 // Read reads content.
-func (v *View) Read(_ context.Context, _ vfs.Request, ino ids.Inode, _, off uint64, buf []byte) (n int, err error) {
+func (v *View) Read(_ context.Context, req vfs.Request, ino ids.Inode, _, off uint64, buf []byte) (n int, err error) {
 	var parts []meta.Extent // a later one overrides
 	err = v.do(ino, func(vol *volume) error {
 		a, err := vol.draft.GetAttr(ino)
@@ -239,7 +239,7 @@ func (v *View) Read(_ context.Context, _ vfs.Request, ino ids.Inode, _, off uint
 	for _, e := range parts {
 		data := e.Data
 		if e.Block != nil {
-			if err := v.call(func(ctx context.Context) (err error) { data, err = v.cfg.Source.Read(ctx, ino, e); return err }); err != nil {
+			if err := v.callFor(req, func(ctx context.Context) (err error) { data, err = v.cfg.Source.Read(ctx, ino, e); return err }); err != nil {
 				return 0, err
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -119,6 +120,21 @@ func (v *View) call(f func(context.Context) error) error {
 	ctx, cancel := v.within(sourceLimit)
 	defer cancel()
 	return v.fatal(f(ctx))
+}
+
+// callFor is call for a request that has changed nothing yet, so that a signal can end a long wait.
+func (v *View) callFor(req vfs.Request, f func(context.Context) error) error {
+	var interrupted error
+	err := v.call(func(ctx context.Context) error {
+		ctx, cancel := opctx.Until(ctx, req, req.Abandoned)
+		defer cancel()
+		err := f(ctx)
+		if err != nil && ctx.Err() != nil && req.Abandoned() {
+			err, interrupted = nil, errs.Interrupted.Err()
+		}
+		return err
+	})
+	return cmp.Or(err, interrupted)
 }
 
 // within returns a context that ends with the view, or after the patience and limit together.

@@ -211,7 +211,7 @@ func (vol *volume) create(req vfs.Request, op meta.Op) (vfs.Entry, error) {
 	}
 	if vol.draft.Next() == 0 {
 		var first ids.Inode
-		if err := vol.view.call(func(ctx context.Context) (err error) {
+		if err := vol.view.callFor(req, func(ctx context.Context) (err error) {
 			first, err = vol.view.cfg.Source.Reserve(ctx, vol.id, vol.reserve)
 			return err
 		}); err != nil {
