@@ -15,28 +15,34 @@ import (
 	"github.com/unum-os/unum/internal/store/placement"
 )
 
-// planPlacement updates the block placement in the cluster state. A node that
-// has been unresponsive for the grace period keeps no blocks if enough others remain.
+// planPlacement updates the block placement in the cluster state. An absent node keeps no blocks if enough others remain.
 func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member) error {
 	if rc.cfg.Tracker.Uptime() < members.Settling {
 		return nil
 	}
+	var old placement.Table
+	var place *placement.Map
+	if p := rc.cfg.Catalog.Placement(); p != nil {
+		old, place = p.Table, p.Map
+	}
+	silent := map[ids.Node]time.Duration{}
+	for _, m := range current {
+		if since := rc.silentSince(m.ID); m.Keeps() && !since.IsZero() {
+			silent[m.ID] = time.Since(since)
+		}
+	}
+	away := absent(place, silent, rc.cfg.Tracker.Grace, rc.cfg.Catalog.Patience())
 	var disks []placement.Disk
 	for _, m := range current {
 		if !m.Keeps() || m.State != state.Active {
 			continue
 		}
-		since := rc.silentSince(m.ID)
-		d := placement.Disk{ID: m.ID, Domain: m.Labels["failure-domain"], Away: !since.IsZero() && time.Since(since) > rc.cfg.Tracker.Grace}
+		d := placement.Disk{ID: m.ID, Domain: m.Labels["failure-domain"], Away: away[m.ID]}
 		known := false
 		if d.Size, known = rc.diskSize(m.ID); !known && !d.Away {
 			return nil // soon it is
 		}
 		disks = append(disks, d)
-	}
-	var old placement.Table
-	if p := rc.cfg.Catalog.Placement(); p != nil {
-		old = p.Table
 	}
 	copies, err := rc.cfg.Catalog.Copies()
 	if err != nil {
@@ -60,6 +66,28 @@ func (rc *Reconciler) planPlacement(ctx context.Context, current []state.Member)
 	_, err = rc.cfg.State.Do(ctx, state.Command{Who: principal.Principal{Node: rc.cfg.Self}, Put: &state.Put{Key: catalog.PlacementKey, Value: catalog.EncodeTable(next)}})
 	rc.cfg.Log.Info("changing the block placement", "nodes", len(next.Nodes), "copies", next.Copies, "err", err)
 	return err
+}
+
+// absent returns the unresponsive nodes whose blocks are to be rebuilt elsewhere. While every block would survive one
+// more loss, they have the patience to return, so that a reboot copies nothing. place may be nil.
+func absent(place *placement.Map, silent map[ids.Node]time.Duration, grace, patience time.Duration) map[ids.Node]bool {
+	away := map[ids.Node]bool{}
+	if place != nil {
+		if len(silent) < place.Margin() {
+			grace = max(grace, patience)
+		}
+		for _, n := range place.Table().Nodes {
+			if _, still := silent[n.ID]; still && n.Away { // only its return undoes a repair
+				away[n.ID] = true
+			}
+		}
+	}
+	for n, lasted := range silent {
+		if lasted > grace {
+			away[n] = true
+		}
+	}
+	return away
 }
 
 // diskSize returns how many bytes of content a node's disk can hold, as last known.
