@@ -34,6 +34,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
@@ -92,6 +93,13 @@ type Cmd struct {
 	// WaitDelay limits how long Wait blocks after the context is done or the command has
 	// exited; zero means no limit.
 	WaitDelay time.Duration
+
+	// Patience limits how long the command waits for an outage to pass; nil means the cluster's setting.
+	Patience *time.Duration
+	// Waiting, if set, is called from another goroutine when an outage has delayed the command for five seconds, with
+	// what it waits for, and with "" when the delay is over. Nothing is written to Stderr. During such a delay, SIGINT,
+	// SIGTERM, SIGQUIT and Kill give the command up: Wait returns, and the command is killed when contact returns.
+	Waiting func(what string)
 
 	Process      *Process      // set by Start
 	ProcessState *ProcessState // set by Wait
@@ -281,9 +289,12 @@ func (c *Cmd) Start() (err error) {
 
 // ask is what the daemon is asked, with the streams made ready.
 func (c *Cmd) ask() (*jobapi.Ask, error) {
-	a := &jobapi.Ask{On: c.On, NotOn: c.NotOn, Root: c.Root, Name: c.Name, Timeout: int64(c.Timeout), CPUs: c.CPUs, Memory: c.Memory}
+	a := &jobapi.Ask{On: c.On, NotOn: c.NotOn, Root: c.Root, Name: c.Name, Timeout: int64(c.Timeout), CPUs: c.CPUs, Memory: c.Memory, Waiting: c.Waiting}
 	if !(c.CPUs >= 0 && c.CPUs < jobapi.MaxCPUs) {
 		return nil, fmt.Errorf("CPUs is %v: want 0 or more, and less than %d", c.CPUs, int(jobapi.MaxCPUs))
+	}
+	if c.Patience != nil {
+		a.Patience = patience.Of(*c.Patience)
 	}
 	p := &a.Program
 	if err := frontend.Surroundings(p); err != nil {

@@ -1,15 +1,20 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/spf13/cobra"
 
 	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
 
@@ -31,11 +36,18 @@ Its input stays empty. To watch a job without forwarding signals, use unum logs 
 func runAttach(ctx context.Context, sock string, out, errOut io.Writer, signals <-chan os.Signal, job string) int {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	outages := watchOutages(ctx, sock, errOut, "attach", job)
+	defer outages.stop()
+	var interrupted atomic.Int32 // the exit code
 	go func() {
 		for {
 			select {
 			case s := <-signals:
-				if n, ok := s.(syscall.Signal); ok {
+				if n, ok := s.(syscall.Signal); ok && frontend.EndsWait(n) && outages.waiting.Load() {
+					fmt.Fprintf(errOut, "unum: attach: stopped waiting; job %s did not get the signal, and may still run\n", job)
+					interrupted.Store(jobapi.CodeSignal + int32(n))
+					cancel()
+				} else if ok {
 					runKill(ctx, sock, errOut, strconv.Itoa(int(n)), []string{job})
 				}
 			case <-ctx.Done():
@@ -43,9 +55,9 @@ func runAttach(ctx context.Context, sock string, out, errOut io.Writer, signals 
 			}
 		}
 	}()
-	if code := printOutput(ctx, sock, out, errOut, "attach", true, job); code != 0 {
-		return code
+	code := printOutput(ctx, sock, out, errOut, "attach", true, job)
+	if code == 0 {
+		code, _ = await(ctx, sock, errOut, "attach", job)
 	}
-	code, _ := await(ctx, sock, errOut, "attach", job)
-	return code
+	return cmp.Or(int(interrupted.Load()), code)
 }

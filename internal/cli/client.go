@@ -13,14 +13,15 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
 const (
 	// askTimeout bounds the questions that are answered at once.
 	askTimeout = 15 * time.Second
-	// awayLimit is how long who waits for a job does so without a daemon: detached jobs
-	// outlive theirs, and it may be starting anew. It is looked for every awayPause.
+	// awayLimit is how long a waiting command tolerates an absent daemon, unless the patience is longer.
+	// It dials every awayPause.
 	awayLimit = time.Minute
 	awayPause = 100 * time.Millisecond
 )
@@ -49,20 +50,25 @@ func withDaemon(ctx context.Context, sock string, f func(c *api.Client) error) e
 // persist is withDaemon for who waits for a detached job: that outlives its daemon, and the next
 // one is asked.
 func persist(ctx context.Context, sock string, f func(c *api.Client) error) error {
-	there := false
+	var limit time.Duration // it never shrinks, because a detached job also outlasts a daemon that was stopped
 	for away := time.Duration(0); ; away += awayPause {
 		began := time.Now()
+		patience := socket.Patience(sock, 0)
+		limit = max(limit, patience)
 		err := withDaemon(ctx, sock, func(c *api.Client) error {
-			there = true
+			limit = max(limit, awayLimit)
 			return f(c)
 		})
-		if time.Since(began) > awayPause { // it went away while this waited
+		if took := time.Since(began); !errs.Has(err, errs.Unavailable) { // such as a relay without a quorum
+			if away += took; away >= patience {
+				return err
+			}
+		} else if took > awayPause { // it went away while this waited
 			away = 0
 		}
-		if err == nil || !errs.Has(err, errs.Unavailable) || !there || away >= awayLimit {
+		if !jobapi.Transient(err) || away >= limit || !clock.Sleep(ctx, awayPause) {
 			return err
 		}
-		clock.Sleep(ctx, awayPause)
 	}
 }
 

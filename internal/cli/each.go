@@ -89,6 +89,7 @@ to the commands, and a second signal ends them all immediately.`,
 	f.BoolVar(&cfg.JSON, "json", false, "print each command's result as one line of JSON, with the keys line, input, node, code, signal, error, seconds, cpu_seconds, tries, stdout and stderr")
 	f.IntVarP(&cfg.Jobs, "jobs", "j", 0, "run this many commands at once, on the cheapest nodes (default: as many as the idle CPUs allow)")
 	f.IntVar(&cfg.Retries, "retries", 3, "how many times to retry a command whose node was lost")
+	f.Var(&cfg.Patience, "patience", "wait at most this long for an unreachable node before retrying its commands (default: unum patience)")
 	f.Var(units.DurationFlag(&cfg.Timeout, 0), "timeout", "end each command after this time, as in 90s or 2h (code 124)")
 	f.StringVar(&cfg.Resume, "resume", "", "record progress in this file, and skip the commands that it lists as successful")
 	f.Float64Var(&cfg.Demand.CPUs, "cpus", 0, "CPUs that each command keeps busy (default 1)")

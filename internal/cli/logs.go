@@ -36,6 +36,9 @@ such as "==> 12_3 <==". 12_3 is the task with index 3 of array 12, and 12_[4-9] 
 // with follow until it ends. When ctx ends it returns 125 without a word: the
 // caller knows which signal it was.
 func runLogs(ctx context.Context, sock string, out, errOut io.Writer, follow bool, job string) int {
+	if follow {
+		defer watchOutages(ctx, sock, errOut, "logs", job).stop()
+	}
 	return printOutput(ctx, sock, out, errOut, "logs", follow, job)
 }
 

@@ -36,7 +36,9 @@ func runWait(ctx context.Context, sock string, errOut io.Writer, jobs []string) 
 	code, failed := 0, 0
 	for i, job := range jobs {
 		var ended bool
-		if code, ended = await(ctx, sock, errOut, "wait", job); ctx.Err() != nil {
+		outages := watchOutages(ctx, sock, errOut, "wait", job)
+		code, ended = await(ctx, sock, errOut, "wait", job)
+		if outages.stop(); ctx.Err() != nil {
 			break
 		}
 		if code == 0 || i == len(jobs)-1 {

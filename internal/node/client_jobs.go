@@ -25,6 +25,7 @@ func (n *Node) openRelayServer() {
 func (n *Node) openRelayClient() {
 	relay.NewClient(relay.ClientConfig{
 		Self: n.id, Dial: n.ep.Dial, Homes: n.homes, Login: n.callers.Principal, BeforeJob: n.beforeJob,
+		Patience: n.catalog.Patience, IsMember: func(p ids.Node) bool { return slices.Contains(n.catalog.StorageNodes(), p) },
 	}).Register(n.ctl, n.calls)
 }
 
@@ -38,7 +39,7 @@ func (n *Node) beforeJob(ctx context.Context) error {
 	return n.fs.user.Settle(ctx)
 }
 
-// homes lists the storage nodes to which a client is connected. Attached jobs end with their home, so nodes that
+// homes lists the storage nodes to which a client is connected. Attached jobs need their home, so nodes that
 // may soon go away come last. Different clients start at different nodes.
 func (n *Node) homes() []ids.Node {
 	var steady, others []ids.Node

@@ -361,7 +361,7 @@ func (n *Node) parts() []part {
 		ps = append(ps, part{"diskcache", n.fs.cache.Run})
 	}
 	if n.file.Role != state.RoleStore {
-		return append(ps, part{"discovery", n.seek}, part{"follow", n.tracker.Follow}, part{"reconciler", n.reconciler.Run}, part{"control", n.ctl.Run})
+		return append(ps, part{"discovery", n.seek}, part{"follow", n.tracker.Follow}, part{"reconciler", n.reconciler.Run}, part{"control", n.runControl})
 	}
 	f, j := &n.fs, &n.job
 	return append(ps, []part{
@@ -370,7 +370,7 @@ func (n *Node) parts() []part {
 		{"fileclient", f.tree.Run}, {"final flush", n.leaver.RunFlush}, {"compaction", f.gc.Compact}, {"repair speed", f.reliability.Run},
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
-		{"control", n.ctl.Run}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"views", f.views.Run},
+		{"control", n.runControl}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"views", f.views.Run},
 		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},

@@ -13,7 +13,7 @@
 // Invariants:
 //   - A task's output is printed whole, once, and never interleaved with another's.
 //   - A task whose worker is lost is retried a bounded number of times, and its earlier
-//     output is discarded.
+//     output is discarded. A worker that is cut off counts as lost only when its lease has ended.
 //   - A result enters the resume file only after it has been printed.
 //
 // If the daemon goes away and no other replaces it in time, the job array and its commands

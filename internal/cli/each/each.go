@@ -9,11 +9,14 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/taskrunner"
+	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
 
@@ -33,6 +36,7 @@ type Config struct {
 	Jobs     int       // so many at once wherever it costs least; 0: as the nodes have room
 	Retries  int       // how often a task is run again whose worker was lost
 	Timeout  time.Duration
+	Patience patience.Choice
 	Demand   policy.Demand
 	On       []string // these nodes only, by number or host name
 	NotOn    []string
@@ -93,16 +97,11 @@ func Run(ctx context.Context, cfg Config) (int, error) {
 		defer resume.close()
 		s.printer.resume = resume
 	}
-	c, err := api.Dial(ctx, socket.Path())
-	if err != nil {
-		return 0, err
-	}
 	room := func(c *api.Client) (int64, error) { return askRoom(ctx, c, cfg.Demand) }
-	if err = s.placer.discover(ctx, c); err == nil {
-		s.pool.room, err = room(c)
-	}
-	if err != nil {
-		c.Close()
+	c, err := s.connect(ctx)
+	if s.stopped != 0 {
+		return jobapi.CodeSignal + s.stopped, nil
+	} else if err != nil {
 		return 0, err
 	}
 	if s.pool.limited = s.pool.room != noLimit; !s.pool.limited {
@@ -110,7 +109,7 @@ func Run(ctx context.Context, cfg Config) (int, error) {
 	}
 	loads := make(chan loadReport, 1)
 	go s.input.read(ctx, cfg.Input, cfg.Null)
-	go watchLoads(ctx, c, room, loads)
+	go watchLoads(ctx, c, cfg.Patience, room, loads)
 	go s.pool.relayPauses(ctx)
 	err = s.loop(ctx, loads)
 	s.printer.bar.clear()
@@ -127,6 +126,40 @@ func Run(ctx context.Context, cfg Config) (int, error) {
 		return jobapi.CodeSignal + s.stopped, nil
 	}
 	return s.printer.summarize(), nil
+}
+
+// connect asks the daemon for the first loads and the user's room. It waits for an outage to pass, until a signal arrives.
+func (s *run) connect(ctx context.Context) (c *api.Client, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for began := time.Now(); ; {
+			if c, err = api.Dial(ctx, socket.Path()); err == nil {
+				if err = s.placer.discover(ctx, c); err == nil {
+					s.pool.room, err = askRoom(ctx, c, s.cfg.Demand)
+				}
+				if err != nil {
+					c.Close()
+				}
+			}
+			if !jobapi.Transient(err) || time.Since(began) >= socket.Patience(socket.Path(), s.cfg.Patience) || !clock.Sleep(ctx, load.Every) {
+				return
+			}
+		}
+	}()
+	for notice := time.After(jobapi.NoticeAfter); ; {
+		select {
+		case <-done:
+			return c, err
+		case <-notice:
+			s.printer.warn("waiting for the daemon to report the nodes' loads; Ctrl-C gives up")
+		case sig := <-s.cfg.Signals:
+			s.stop(int(sig.(syscall.Signal)))
+			cancel()
+		}
+	}
 }
 
 // loop handles one event at a time, until no task is left.
@@ -248,6 +281,8 @@ func (s *run) handle(e event) error {
 		if t := w.tasks[e.out.N]; t != nil {
 			return s.printer.spool.add(&t.wrote, e.out.FD, e.data)
 		}
+	case e.waits != nil:
+		s.delay(w, *e.waits)
 	case e.told != 0:
 		s.stop(e.told) // a signal to one worker is meant for the whole job array
 	case e.done != nil:
@@ -278,6 +313,16 @@ func (s *run) handle(e event) error {
 	return nil
 }
 
+// delay notes what a worker waits for. Its tasks may still run, so they stay with it, unless it has not started.
+func (s *run) delay(w *worker, what string) {
+	if what != "" && len(w.tasks) > 0 && !slices.ContainsFunc(s.pool.workers, func(o *worker) bool { return o.waits == what && len(o.tasks) > 0 }) {
+		s.printer.warn("waiting for " + what + "; Ctrl-C gives up")
+	}
+	if w.waits = what; what != "" && (s.stopped != 0 || !w.started.Load() && !s.placer.available[w.node]) {
+		w.abandon()
+	}
+}
+
 // release takes a task from its node.
 func (s *run) release(t *task) {
 	s.out--
@@ -298,7 +343,7 @@ func (s *run) retry(t *task) bool {
 func (s *run) lose(w *worker, err error) error {
 	w.close()
 	started := w.started.Load()
-	if !started {
+	if !started && w.waits == "" {
 		s.pool.refused++
 		s.pool.room = 0 // the user's other jobs may have taken it
 	}
@@ -330,6 +375,8 @@ func (s *run) stop(sig int) {
 		s.stopped = sig
 	}
 	for _, w := range s.pool.workers {
-		w.signal(syscall.Signal(sig))
+		if w.signal(syscall.Signal(sig)); w.waits != "" {
+			w.abandon()
+		}
 	}
 }

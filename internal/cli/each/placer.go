@@ -12,9 +12,10 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
-	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/sched/load"
 	"github.com/unum-os/unum/internal/sched/policy"
 )
@@ -38,15 +39,17 @@ type placer struct {
 	tasksOn func(ids.Node) int  // the number of our tasks on a node
 	admits  func(ids.Node) bool // the user's limit allows another task there
 	allowed func(ids.Node) bool
+	waiting func(ids.Node) bool
 
-	self    ids.Node
-	limit   float64
-	policy  policy.Policy
-	table   *load.Table
-	avoided map[ids.Node]*penalty
-	turn    uint64
-	pace    time.Duration // the moving average of a task's duration
-	stall   *stall        // nil: none
+	self      ids.Node
+	limit     float64
+	policy    policy.Policy
+	table     *load.Table
+	available map[ids.Node]bool
+	avoided   map[ids.Node]*penalty
+	turn      uint64
+	pace      time.Duration // the moving average of a task's duration
+	stall     *stall        // nil: none
 }
 
 // penalty says how long a node is avoided.
@@ -63,7 +66,7 @@ type stall struct {
 }
 
 func newPlacer(cfg *Config, pool *pool) *placer {
-	return &placer{cfg: cfg, tasksOn: pool.tasksOn, admits: pool.admits, table: load.NewTable(), avoided: map[ids.Node]*penalty{}}
+	return &placer{cfg: cfg, tasksOn: pool.tasksOn, admits: pool.admits, waiting: pool.waiting, table: load.NewTable(), avoided: map[ids.Node]*penalty{}}
 }
 
 // discover fetches the first loads and resolves the names of the allowed nodes.
@@ -111,6 +114,7 @@ func (p *placer) update(r *api.LoadsResponse) map[ids.Node]bool {
 			p.table.Remove(l.Node)
 		}
 	}
+	p.available = seen
 	return seen
 }
 
@@ -129,7 +133,7 @@ func (p *placer) choose(t *task) ids.Node {
 	home := t.last && slices.ContainsFunc(loads, func(l policy.Load) bool { return l.Node == p.self && p.able(l) })
 	var not []ids.Node
 	for _, l := range loads {
-		if r := p.avoided[l.Node]; !p.allowed(l.Node) || r != nil && time.Now().Before(r.until) || !p.hasCapacity(l) || !p.admits(l.Node) ||
+		if r := p.avoided[l.Node]; !p.allowed(l.Node) || r != nil && time.Now().Before(r.until) || !p.hasCapacity(l) || !p.admits(l.Node) || p.waiting(l.Node) ||
 			slices.Contains(t.not, l.Node) || home && l.Node != p.self {
 			not = append(not, l.Node)
 		}
@@ -191,9 +195,9 @@ func (p *placer) stalled(warn func(string)) error {
 		w.hope = now
 	}
 	switch {
-	case now.Sub(w.hope) > idleLimit && len(loads) == 0:
+	case now.Sub(w.hope) > idleLimit && len(loads) == 0 && now.Sub(w.hope) > socket.Patience(socket.Path(), p.cfg.Patience):
 		return errs.E(errs.Unavailable, "", "", "none of the nodes that may run the commands is available").WithRemedy("unum nodes")
-	case now.Sub(w.hope) > idleLimit:
+	case now.Sub(w.hope) > idleLimit && len(loads) > 0:
 		return errs.E(errs.Busy, "", "", "none of the nodes that may run the commands has enough memory").WithRemedy("unum nodes, and a smaller --mem")
 	case now.Sub(w.since) > idleLimit && !w.warned:
 		w.warned = true
@@ -213,23 +217,25 @@ type loadReport struct {
 
 // watchLoads reports the nodes' loads, and the result of room unless that is nil, until ctx ends. It then closes c.
 // If the daemon goes away, it asks the next one, which takes over the workers if it starts in time.
-func watchLoads(ctx context.Context, c *api.Client, room func(*api.Client) (int64, error), to chan<- loadReport) {
+func watchLoads(ctx context.Context, c *api.Client, own patience.Choice, room func(*api.Client) (int64, error), to chan<- loadReport) {
 	defer func() { c.Close() }()
 	t := time.NewTicker(load.Every)
 	defer t.Stop()
-	for heard := time.Now(); ctx.Err() == nil; {
+	for away := time.Duration(0); ctx.Err() == nil; {
 		var more int64
+		asked := time.Now()
 		r, err := c.Node.Loads(ctx, &api.LoadsRequest{})
 		if err == nil && room != nil {
 			more, err = room(c)
 		}
-		if errs.Has(err, errs.Unavailable) && time.Since(heard) < frontend.Patience {
+		if jobapi.Transient(err) && away < jobapi.GiveUpAfter(socket.Patience(socket.Path(), own)) {
+			away += max(load.Every, min(time.Since(asked), jobapi.NoticeAfter)) // this process may have been stopped
 			if next, derr := api.Dial(ctx, socket.Path()); derr == nil {
 				c.Close()
 				c = next
 			}
 		} else {
-			heard = time.Now()
+			away = 0
 			select {
 			case to <- loadReport{r, more, err}:
 			case <-ctx.Done():

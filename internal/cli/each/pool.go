@@ -45,9 +45,20 @@ func (p *pool) worker(ctx context.Context, n ids.Node, remote bool) (*worker, er
 	}
 	w := &worker{node: n, tasks: map[uint64]*task{}, paused: make(chan struct{}, 1)}
 	w.cond = sync.NewCond(&w.mu)
-	cmd := exec.CommandContext(ctx, taskrunner.Self, p.cfg.Argv...)
+	var job context.Context
+	job, w.abandon = context.WithCancel(ctx)
+	cmd := exec.CommandContext(job, taskrunner.Self, p.cfg.Argv...)
+	cmd.Waiting = func(what string) {
+		select {
+		case p.events <- event{w: w, waits: &what}:
+		case <-job.Done():
+		}
+	}
 	cmd.Args[0] = taskrunner.Name
 	cmd.On, cmd.Env, cmd.Root = n.String(), p.cfg.Env, p.cfg.Root
+	if p.cfg.Patience != 0 {
+		cmd.Patience = new(p.cfg.Patience.Or(0))
+	}
 	if p.limited {
 		cmd.CPUs, cmd.Memory = p.cfg.Demand.CPUs, p.cfg.Demand.Memory
 		p.room--
@@ -67,6 +78,7 @@ func (p *pool) worker(ctx context.Context, n ids.Node, remote bool) (*worker, er
 	p.running.Store(w, nil)
 	go func() {
 		defer p.running.Delete(w)
+		defer w.abandon()
 		err := cmd.Start()
 		if err == nil {
 			w.started.Store(true)
@@ -106,6 +118,11 @@ func (p *pool) tasksOn(n ids.Node) (tasks int) {
 		}
 	}
 	return tasks
+}
+
+// waiting reports whether an outage delays a worker on a node.
+func (p *pool) waiting(n ids.Node) bool {
+	return slices.ContainsFunc(p.workers, func(w *worker) bool { return w.node == n && w.waits != "" })
 }
 
 // busy returns the number of nodes that have tasks.

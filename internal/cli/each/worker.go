@@ -19,9 +19,11 @@ import (
 // worker is the job array's job on one node.
 type worker struct {
 	node    ids.Node
-	tasks   map[uint64]*task // that it has; of the loop
-	started atomic.Bool      // its job has started
-	paused  chan struct{}    // it has stopped its tasks
+	tasks   map[uint64]*task   // that it has; of the loop
+	started atomic.Bool        // its job has started
+	paused  chan struct{}      // it has stopped its tasks
+	abandon context.CancelFunc // gives its job up
+	waits   string             // what an outage makes it wait for, or ""; of the loop
 
 	mu   sync.Mutex // guards what follows
 	cond *sync.Cond
@@ -29,15 +31,16 @@ type worker struct {
 	over bool
 }
 
-// event is a message from a worker, or its end. One of out, done, told and gone is set.
+// event is a message from a worker, or its end. One of out, done, told, waits and gone is set.
 type event struct {
-	w    *worker
-	out  *taskrunner.Output
-	data []byte
-	done *taskrunner.Done
-	told int
-	gone bool
-	err  error
+	w     *worker
+	out   *taskrunner.Output
+	data  []byte
+	done  *taskrunner.Done
+	told  int
+	waits *string
+	gone  bool
+	err   error
 }
 
 // workerError says why a worker has ended, and on which node.

@@ -22,6 +22,7 @@ import (
 	"github.com/unum-os/unum/internal/cli/slurm/step"
 	"github.com/unum-os/unum/internal/cli/submit"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/sys/signals"
 )
@@ -31,7 +32,7 @@ const (
 	firstLook = 10 * time.Millisecond
 	// longestLook bounds that pause, and so the delay of a job's first output.
 	longestLook = 500 * time.Millisecond
-	// awayLimit is how long srun waits for a daemon that does not answer. It covers a restart.
+	// awayLimit is how long srun waits for a daemon that does not answer, unless the patience is longer.
 	awayLimit = time.Minute
 )
 
@@ -147,7 +148,7 @@ func (c *call) follow(ctx context.Context, id uint64) (job, error) {
 				fmt.Fprintf(c.errOut, "srun: job %d queued and waiting for resources\n", id)
 				announced = true
 			}
-		} else if time.Since(answered) > awayLimit {
+		} else if time.Since(answered) > max(awayLimit, socket.Patience(socket.Path(), 0)) {
 			return job{}, err
 		}
 		if !clock.Sleep(ctx, pause) {

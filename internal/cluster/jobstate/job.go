@@ -115,12 +115,23 @@ type Local struct {
 
 	InTransaction bool `cbor:"140,keyasint,omitempty"`
 
+	Caller *Caller `cbor:"160,keyasint,omitempty"` // of an attached job with patience
+
 	// Checkpoints.
 	Every   int64    `cbor:"33,keyasint,omitempty"` // interval in nanoseconds; 0: only on request
 	Saves   uint64   `cbor:"37,keyasint,omitempty"` // number of the latest
 	Saved   int64    `cbor:"34,keyasint,omitempty"` // time of the latest
 	Unsaved string   `cbor:"35,keyasint,omitempty"` // why the attempt after it failed
 	Resumed *Resumed `cbor:"36,keyasint,omitempty"`
+}
+
+// Caller identifies the process that waits for an attached job.
+type Caller struct {
+	Daemon      uint64          `cbor:"1,keyasint"`           // a random number of the home's daemon that started the job
+	PID         int             `cbor:"2,keyasint,omitempty"` // on the home; 0 for a client's process
+	Born        uint64          `cbor:"3,keyasint,omitempty"` // its start time, in clock ticks
+	Incarnation ids.Incarnation `cbor:"4,keyasint,omitempty"` // of Local.Parent, if that job restarts
+	Bound       bool            `cbor:"5,keyasint,omitempty"` // some ancestor restarts, so the job may run only while that one may
 }
 
 // Replica marks a job that a service has started.

@@ -33,14 +33,18 @@ type attachment struct {
 	begun chan struct{} // closed when the program runs
 	done  chan struct{} // closed, under mu, when the home needs nothing more
 
-	mu    sync.Mutex   // guards what follows
-	talk  *proto.Conn  // the control stream
-	set   *ringbuf.Set // nil before the start, and after disconnect
-	flows [ringbuf.Streams]*flow
+	confirmed chan struct{} // closed, under mu, at the home's first answer
+
+	mu     sync.Mutex   // guards what follows
+	talk   *proto.Conn  // the control stream
+	set    *ringbuf.Set // nil before the start, and after disconnect
+	flows  [ringbuf.Streams]*flow
+	seq    uint64        // of the caller's last message
+	permit clock.Instant // until when a bound job may run
 }
 
 func newAttachment(j *job) *attachment {
-	return &attachment{j: j, begun: make(chan struct{}), done: make(chan struct{})}
+	return &attachment{j: j, begun: make(chan struct{}), done: make(chan struct{}), confirmed: make(chan struct{})}
 }
 
 func (a *attachment) launch(ctx, base context.Context, t *proto.Conn, leave func()) {
@@ -55,7 +59,8 @@ func (a *attachment) launch(ctx, base context.Context, t *proto.Conn, leave func
 // run starts the job and supervises it to its end.
 func (a *attachment) run(base context.Context) {
 	j, stop, drained := a.j, a.killWith(base), false
-	if j.start() == nil {
+	confirmed := a.awaitConfirmation()
+	if confirmed && j.start() == nil {
 		t := time.AfterFunc(tellAfter, func() {
 			if !closed(j.over) && j.move.Status() == "" { // otherwise the cluster state knows more already
 				j.m.cfg.Registry.Put(j.record())
@@ -64,6 +69,8 @@ func (a *attachment) run(base context.Context) {
 		})
 		drained = a.attend(base)
 		t.Stop()
+	} else if confirmed && j.l.Caller != nil {
+		a.awaitHome(base, nil) // it may learn why only after an outage
 	}
 	stop()
 	a.disconnect()
@@ -82,13 +89,19 @@ func (a *attachment) supervise(base context.Context) {
 	}
 }
 
-// killWith kills the job when base ends, until the returned function is called.
-func (a *attachment) killWith(base context.Context) func() bool {
-	return context.AfterFunc(base, func() {
+// killWith kills the job when base ends or its caller has gone, until the returned function is called.
+func (a *attachment) killWith(base context.Context) func() {
+	ctx, cancel := context.WithCancel(base)
+	go a.watchCaller(ctx)
+	stop := context.AfterFunc(base, func() {
 		if j := a.j; j.here() { // the memory of one that has moved may still be needed
 			j.kill(proto.Killed(fmt.Sprintf("the job was killed: the daemon of node %v was stopped", j.m.cfg.Self)))
 		}
 	})
+	return func() {
+		stop()
+		cancel()
+	}
 }
 
 // attend waits for the job's end, and then until the home has all output or the lease has expired. It reports
@@ -96,6 +109,7 @@ func (a *attachment) killWith(base context.Context) func() bool {
 func (a *attachment) attend(base context.Context) (drained bool) {
 	j := a.j
 	close(a.begun)
+	a.runUntil(0)
 	exit, _ := j.await(context.Background(), a.stopped)
 	if !j.moved() {
 		if exit.Draining == nil { // nobody else will say where the output ends
@@ -280,7 +294,12 @@ func (a *attachment) serve(ctx context.Context, t *proto.Conn) {
 			if t.Recv(&msg) != nil {
 				return
 			}
-			a.obey(msg)
+			if !a.repeated(msg.Seq) {
+				a.obey(msg)
+			}
+			if msg.Seq != 0 {
+				t.Send(proto.ToHome{Delivered: msg.Seq}) // the next beat notices a failure
+			}
 		}
 	}()
 	say := func(m proto.ToHome) {
@@ -305,7 +324,7 @@ func (a *attachment) serve(ctx context.Context, t *proto.Conn) {
 	}
 	tick := time.NewTicker(proto.LeaseBeat)
 	defer tick.Stop()
-	say(proto.ToHome{Time: int64(clock.Now())})
+	say(a.beat())
 	for {
 		select {
 		case <-begun:
@@ -322,7 +341,7 @@ func (a *attachment) serve(ctx context.Context, t *proto.Conn) {
 			}
 			say(proto.ToHome{End: a.j.fate})
 		case <-tick.C:
-			say(proto.ToHome{Time: int64(clock.Now())})
+			say(a.beat())
 		case <-gone:
 			if over == nil && a.j.fate.Moved != nil {
 				a.obey(proto.ToNode{Done: true})
@@ -332,11 +351,33 @@ func (a *attachment) serve(ctx context.Context, t *proto.Conn) {
 	}
 }
 
+// beat asks the home to renew the lease.
+func (a *attachment) beat() proto.ToHome {
+	return proto.ToHome{Time: int64(clock.Now()), Confirms: true, Flushing: closed(a.j.task.Done()) && !closed(a.j.over)}
+}
+
+// repeated reports whether a numbered message of the caller has arrived before.
+func (a *attachment) repeated(seq uint64) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	last := a.seq
+	a.seq = max(last, seq)
+	return seq != 0 && seq <= last
+}
+
+func (a *attachment) closeOnce(c chan struct{}) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !closed(c) {
+		close(c)
+	}
+}
+
 // obey does what a message of the home says.
 func (a *attachment) obey(msg proto.ToNode) {
 	switch {
 	case msg.Echo != 0:
-		now, until := clock.Now(), clock.Instant(msg.Echo).Add(proto.LeaseTerm)
+		now, until := clock.Now(), clock.Instant(msg.Echo).Add(a.j.leaseTerm())
 		if clock.Instant(msg.Echo) > now {
 			return // not a time this clock has shown
 		}
@@ -344,6 +385,11 @@ func (a *attachment) obey(msg proto.ToNode) {
 		a.j.leaseEnd = max(a.j.leaseEnd, until)
 		a.j.mu.Unlock()
 		a.j.task.Renew(until)
+		if msg.Permit != 0 {
+			until = clock.Instant(msg.Echo).Add(time.Duration(msg.Permit))
+		}
+		a.runUntil(until)
+		a.closeOnce(a.confirmed)
 	case msg.Signal != 0 || msg.Window != nil || msg.Front:
 		a.j.tell(jobapi.Tell{Signal: msg.Signal, Window: msg.Window, Front: msg.Front, Turn: msg.Turn})
 	case msg.Gone == 1 || msg.Gone == 2:
@@ -354,10 +400,6 @@ func (a *attachment) obey(msg proto.ToNode) {
 		if !closed(a.j.over) {
 			a.j.kill(proto.Killed("the job's caller disconnected"))
 		}
-		a.mu.Lock()
-		if !closed(a.done) {
-			close(a.done)
-		}
-		a.mu.Unlock()
+		a.closeOnce(a.done)
 	}
 }

@@ -11,12 +11,12 @@
 // orders.go).
 //
 // Invariants:
-//   - A job has at most one live incarnation. Once its start was sent to a node and not
+//   - A job has at most one live incarnation. Once its start was committed and not
 //     refused, it is never offered to another. On a restart, the cluster state names the current
 //     incarnation, which waits until the previous one has ended (restart.go). During a
 //     migration, the cluster state names the owning node (package migrate).
 //   - An attached job needs a lease. The manager sends its own time, the home echoes it, and
-//     the job may run for three seconds from that time. A pause on either side therefore never
+//     the job may run for its patience from that time. A pause on either side therefore never
 //     extends the lease. The shim enforces it even while the manager is stopped.
 //   - An exit status is reported once, after all output written before the job's namespace
 //     ended. If some output was lost in transit, code 125 and a message are reported instead.
@@ -27,7 +27,7 @@
 //
 // Failures: if a node refuses a job, is unreachable before the start is sent, or lacks what the
 // command needs, the next candidate is tried, and finally the home node. If the node becomes
-// unresponsive later, the job is lost, and its caller gets code 125 within five seconds. If the
+// unresponsive later, the job is lost, and its caller gets code 125 when the lease has ended. If the
 // home node becomes unresponsive, the leases of its attached jobs expire. Jobs survive a crash
 // of the daemon. The next daemon finds detached jobs itself. An attached job must be reattached
 // by its shim and claimed by its home within its lease; its streams are in ring buffers

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math/rand/v2"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/checkpoint"
@@ -60,6 +63,10 @@ type HomeConfig struct {
 	Admit AdmitFunc
 	// Crowding returns Candidate.Crowding for a replica of a service.
 	Crowding func(service string, job ids.Job) map[ids.Node]int
+	// Patience returns the cluster's patience. Nil: 0.
+	Patience func() time.Duration
+	// Degraded reports whether Place may lack a node because of an outage. Nil: never.
+	Degraded func() bool
 }
 
 const (
@@ -87,6 +94,7 @@ type Home struct {
 	cfg       HomeConfig
 	sleepers  Sleepers     // may be nil
 	attending atomic.Int32 // calls of Run
+	callers   callers
 }
 
 // NewHome returns the home side. It starts nothing.
@@ -94,7 +102,12 @@ func NewHome(cfg HomeConfig) *Home {
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Real
 	}
-	return &Home{cfg: cfg}
+	if cfg.Patience == nil {
+		cfg.Patience = func() time.Duration { return 0 }
+	}
+	h := &Home{cfg: cfg, callers: callers{daemon: rand.Uint64(), jobs: map[ownedJob]*callerEntry{}, absent: map[uint32]int{}}}
+	cfg.RPC.Handle(proto.MethodAbandoned, h.callers.handleAbandoned)
+	return h
 }
 
 // nodeName is how a node appears in sentences.
@@ -110,11 +123,49 @@ func (h *Home) nodeName(n ids.Node) string {
 // Run runs a command for the user peer and tells how it ended, which is always
 // something to tell the caller; for a detached one it tells that it has started. set
 // are the streams of an attached one, whose start is told too. Messages of the caller
-// come through tells. The end of ctx is the caller's going away, and kills the command.
+// come through tells. The end of ctx is the caller's going away, and kills the command; but see
+// ErrCallerAway. tell may be called concurrently.
 func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ringbuf.Set, tells <-chan jobapi.Tell, tell func(jobapi.Event)) {
 	h.attending.Add(1)
 	defer h.attending.Add(-1)
-	r := &run{h: h, ask: a, set: set, tells: tells, tell: tell, began: h.cfg.Clock.Wall().UnixNano()}
+	limit, began, again := h.patienceOf(a), clock.Awake(), a.Again
+	var notice *Notice
+	if limit > 0 {
+		notice = NewNotice(tell)
+		defer notice.End()
+	}
+	// Each attempt has its own job ID, because a node may still hold the previous one.
+	for pause, retry := RetryPauses(), false; ; again, retry = nil, true {
+		ask := *a
+		ask.Again = again
+		r := &run{h: h, ask: &ask, set: set, tells: tells, tell: tell, began: h.cfg.Clock.Wall().UnixNano(), patience: limit, notice: notice}
+		if !retry {
+			notice.Begin(aMajority, 0)
+		}
+		ev, ok := r.prepare(ctx, peer)
+		attempt, leave := ctx, func() {}
+		if ok {
+			if !retry {
+				notice.End() // waking a node is no outage
+			}
+			attempt, leave = h.callers.attend(ctx, r)
+			ev = r.attempt(attempt)
+		}
+		waited := clock.Awake().Sub(began)
+		if r.awaits == "" || waited >= limit || attempt.Err() != nil {
+			r.end(attempt, ev)
+			leave()
+			return
+		}
+		leave()
+		notice.Begin(r.awaits, waited)
+		pause.Wait(ctx)
+	}
+}
+
+// prepare fills in the launch, or returns why it cannot.
+func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok bool) {
+	h, a := r.h, r.ask
 	r.l = proto.Launch{Incarnation: 1, UID: peer.UID, GID: peer.GID, Groups: peer.Groups, Program: a.Program,
 		Detach: a.Detach, Name: a.Name, Timeout: a.Timeout, Pinned: a.On != "", Memory: a.Memory, Every: a.Every, Patience: a.Patience, Limits: a.Limits()}
 	if peer.Client != 0 {
@@ -122,25 +173,50 @@ func (h *Home) Run(ctx context.Context, peer socket.Cred, a *jobapi.Ask, set *ri
 	} else {
 		r.l.Parent, r.l.Guest, r.launcher = parent(a.Program.Env), h.cfg.Here.inGuest(peer.PID), NewLauncher(a, peer)
 	}
-	var ev jobapi.Event
-	if err := h.vouch(ctx, &r.l); err != nil {
-		ev = failed(err)
-	} else if a.Again != nil {
-		r.l.Job, r.begun = ids.Job(a.Again.Job), true
-		ev, _ = r.on(ctx, ids.Node(a.Again.Node))
-	} else if err := r.pinTransaction(); err != nil {
-		ev = failed(err)
-	} else if err := r.chooseRoot(); err != nil {
-		ev = failed(err)
-	} else if err := r.chooseNetwork(ctx, peer); err != nil {
-		ev = failed(err)
-	} else if id, err := h.cfg.Registry.NewID(ctx); err != nil {
-		ev = failed(errs.Wrap(err, "allocate a job ID", ""))
-	} else {
-		r.l.Job = id
-		ev = r.start(ctx, a.CPUs, a.Memory)
+	if !a.Detach {
+		r.l.Patience = patience.Of(r.patience)
 	}
-	r.end(ev)
+	if r.patience > 0 {
+		r.l.Caller = r.describeCaller(peer)
+	}
+	err := h.vouch(ctx, &r.l)
+	if a.Again != nil {
+		for pause, began := RetryPauses(), clock.Awake(); jobapi.Transient(err) && clock.Awake().Sub(began) < r.patience && pause.Wait(ctx); {
+			err = h.vouch(ctx, &r.l)
+		}
+		if err != nil {
+			return failed(err), false // a retry would start the command again
+		}
+		r.l.Job, r.committed = ids.Job(a.Again.Job), true
+	} else if err != nil {
+		return r.hindered(err, aMajority), false
+	} else if err := r.pinTransaction(); err != nil {
+		return failed(err), false
+	} else if err := r.chooseRoot(); err != nil {
+		return failed(err), false
+	} else if err := r.chooseNetwork(ctx, peer); err != nil {
+		return r.hindered(err, aMajority), false
+	} else if r.l.Job, err = h.cfg.Registry.NewID(ctx); err != nil {
+		return r.hindered(errs.Wrap(err, "allocate a job ID", ""), aMajority), false
+	}
+	return jobapi.Event{}, true
+}
+
+// attempt starts the command or reattaches to it, and returns its end.
+func (r *run) attempt(ctx context.Context) jobapi.Event {
+	switch at := r.ask.Again; {
+	case at == nil:
+		return r.start(ctx, r.ask.CPUs, r.ask.Memory)
+	case at.Abandon: // its node will ask
+		return failed(errCallerGone)
+	}
+	r.begun = !r.ask.Patient // a patient caller may have reattached before the start
+	ev, err := r.on(ctx, ids.Node(r.ask.Again.Node))
+	if err != nil {
+		r.awaits = anyNode
+		return failed(err)
+	}
+	return ev
 }
 
 // parent returns the job in which a command was typed, 0 if in none.
@@ -178,15 +254,23 @@ type run struct {
 	release func(started bool) // see AdmitFunc
 
 	launcher Launcher
+
+	patience  time.Duration
+	notice    *Notice
+	committed bool   // a node may have started the command
+	awaits    string // if set, the attempt has started nothing, and may succeed once this is available
+	torn      bool   // the previous course lost a stream, so mere contact is no progress
+	delivered uint64 // the last Tell.Seq that was confirmed
 }
 
 // end tells the caller how the command ended, once. What has come of its output is
 // then all: no stream of a course may still be open, unless it is at its end.
-func (r *run) end(ev jobapi.Event) {
-	if r.ended {
+func (r *run) end(ctx context.Context, ev jobapi.Event) {
+	if r.ended || r.callerAway(ctx) {
 		return
 	}
 	r.ended = true
+	r.notice.End()
 	EndStreams(r.set)
 	r.h.cfg.Here.refresh(r.l.Parent)
 	ev.Job, ev.Node = uint64(r.l.Job), uint64(r.node)
@@ -213,7 +297,8 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 		r.l.Wants = wants
 	}
 	var last error
-	var lack []ids.Node // those that do not seem to have what the command needs
+	unreachable := false // some node did not answer
+	var lack []ids.Node  // those that do not seem to have what the command needs
 	for began, busy := clock.Now(), 0; busy < maxOffers; {
 		var node ids.Node
 		var err error
@@ -231,6 +316,9 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 			}
 		} else if node, r.l.Receipt, err = r.placeOrWake(ctx, d, len(lack) == 0); err != nil {
 			if len(lack) == 0 {
+				if unreachable || h.cfg.Degraded != nil && h.cfg.Degraded() {
+					r.awaits = anyNode
+				}
 				return failed(errors.Join(err, last))
 			}
 			// One starts it all the same, and it runs, or fails as it would without Unum: the node
@@ -245,6 +333,9 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 			return ev
 		}
 		last = fmt.Errorf("%s: %w", h.nodeName(node), err)
+		if unreachable = unreachable || jobapi.Transient(err); err == errUnanswered {
+			return r.hindered(last, "node "+h.nodeName(node))
+		}
 		if r.ask.On != "" && errs.Has(err, errs.Unavailable) && clock.Now().Sub(began) < proto.DialTimeout && slices.Contains(h.cfg.Members(), node) {
 			select {
 			case <-time.After(goOn): // it lives, and has much to do, or its daemon starts
@@ -253,7 +344,7 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 			}
 		}
 		if r.l.Pinned || ctx.Err() != nil {
-			return failed(last)
+			return r.hindered(last, "node "+h.nodeName(node))
 		}
 		if errors.As(err, new(lacking)) {
 			lack = append(lack, node)
@@ -265,7 +356,7 @@ func (r *run) place(ctx context.Context) jobapi.Event {
 			r.l.Declined = strings.TrimPrefix(r.l.Declined+"; "+more, "; ")
 		}
 	}
-	return failed(fmt.Errorf("none of the %d nodes asked took the command; the last was %w", len(d.Not), last))
+	return r.hindered(fmt.Errorf("none of the %d nodes asked took the command; the last was %w", len(d.Not), last), anyNode)
 }
 
 // lacking is the refusal of a node that does not have what a command needs: its directory,
@@ -279,6 +370,8 @@ var (
 	errBroken = errors.New("the connection broke")
 	// errTorn says that a stream ended before its end.
 	errTorn = errors.New("part of the output was lost in transit")
+
+	errCallerGone = errs.E(errs.Interrupted, "", "", "the caller disconnected")
 )
 
 // goOn is the pause before a way that broke is opened again: its node, or the daemon
@@ -286,7 +379,7 @@ var (
 const goOn = 50 * time.Millisecond
 
 // on runs the command on node. When the way there breaks, an attached command goes on
-// by another one, as long as the node would not have been given up for its silence. An
+// by another one, until its lease has certainly ended. An
 // error means that the node has certainly not started it: another may be asked.
 func (r *run) on(ctx context.Context, node ids.Node) (jobapi.Event, error) {
 	r.node, r.good = node, clock.Awake()
@@ -297,36 +390,51 @@ func (r *run) on(ctx context.Context, node ids.Node) (jobapi.Event, error) {
 	if r.ask.Again != nil {
 		first = goes()
 	}
-	for {
+	for pause := RetryPauses(); ; first = goes() {
 		ev, err := r.offer(ctx, r.node, first)
 		broke := err == errBroken || err == errTorn
-		switch {
+		silence := clock.Awake().Sub(r.good)
+		switch r.torn = err == errTorn; {
 		case err == nil:
 			return ev, nil
+		case broke && !r.committed:
+			return ev, errUnanswered
 		case err == errGone, (broke || first.Again != nil) && !r.ask.Detach && r.found(ctx):
-			first = goes()
 			continue
-		case first.Launch != nil && !broke:
+		case first.Launch != nil && !broke, errors.As(err, new(lacking)):
+			r.withdraw()
 			return ev, err
 		case errs.Has(err, errs.NotFound), errs.Has(err, errs.Permission):
 			return failed(err), nil
-		case r.ask.Detach, clock.Awake().Sub(r.good) > proto.Silence:
+		case r.ask.Detach, silence > jobapi.GiveUpAfter(r.patience), silence > proto.Silence && r.removed():
 			return r.lost(err), nil
+		case silence < proto.Silence:
+			pause.Reset()
 		}
-		first = goes()
-		select {
-		case <-time.After(goOn):
-		case <-ctx.Done():
+		r.notice.Begin("node "+r.h.nodeName(r.node), silence)
+		if !pause.Wait(ctx) {
 			return failed(ctx.Err()), nil
 		}
 	}
 }
 
+// dial opens a control stream. A new command loses its patience if the node's release has none.
+func (r *run) dial(ctx context.Context, node ids.Node, launch bool) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, proto.DialTimeout)
+	defer cancel()
+	if launch && r.patience > 0 {
+		conn, err := r.h.cfg.RPC.Dial(ctx, node, proto.StreamOffer)
+		if !errs.Has(err, errs.NotSupported) {
+			return conn, err
+		}
+		r.patience, r.l.Patience, r.l.Caller = 0, patience.Of(0), nil
+	}
+	return r.h.cfg.RPC.Dial(ctx, node, proto.StreamJob)
+}
+
 // offer opens a way to the node and follows the command there to its end.
 func (r *run) offer(ctx context.Context, node ids.Node, first proto.ToNode) (jobapi.Event, error) {
-	dctx, cancel := context.WithTimeout(ctx, proto.DialTimeout)
-	conn, err := r.h.cfg.RPC.Dial(dctx, node, proto.StreamJob)
-	cancel()
+	conn, err := r.dial(ctx, node, first.Launch != nil)
 	if err != nil && first.Again != nil {
 		err = errBroken // whatever the reason: it may be starting
 	}
@@ -335,6 +443,11 @@ func (r *run) offer(ctx context.Context, node ids.Node, first proto.ToNode) (job
 	}
 	defer conn.Close()
 	t := &proto.Conn{Conn: conn}
+	if first.Launch != nil && r.patience == 0 { // the node will not wait for a confirmation
+		if err := r.commit(ctx); err != nil {
+			return jobapi.Event{}, err
+		}
+	}
 	if err := t.Send(first); err != nil {
 		if errs.Has(err, errs.TooLarge) {
 			return failed(errs.E(errs.TooLarge, "", "", "arguments and environment exceed %d bytes", proto.MaxMessage)), nil
@@ -367,7 +480,9 @@ func (r *run) offer(ctx context.Context, node ids.Node, first proto.ToNode) (job
 		if ctx.Err() == nil {
 			r.free()
 		}
-		r.end(ev)
+		r.end(ctx, ev)
+	}
+	if (err == nil || errors.As(err, new(lacking))) && r.set != nil && !r.callerAway(ctx) {
 		t.Send(proto.ToNode{Done: true})
 	}
 	return ev, err
@@ -390,7 +505,7 @@ func (r *run) remark(m *proto.ToHome) string {
 	switch {
 	case m.Borrows != 0 && r.ask.Detach:
 		return fmt.Sprintf("the job runs on node %s with the files of %s, and ends if that node goes down; --root here or a root in /unum avoids this", r.h.nodeName(r.node), r.h.nodeName(m.Borrows))
-	case m.Borrows != 0, r.l.Root != nil && r.l.Like == nil:
+	case r.ask.Again != nil, m.Borrows != 0, r.l.Root != nil && r.l.Like == nil:
 		return ""
 	case r.l.Like != nil && r.l.Like.Dir != "": // it is the same directory
 		return differs
@@ -418,6 +533,8 @@ func (r *run) lost(why error) jobapi.Event {
 		text = fmt.Sprintf("node %s became unresponsive: it is unknown whether the command was started; see unum ps", name)
 	case why == errTorn:
 		text = fmt.Sprintf("%v from node %s", errTorn, name)
+	case r.patience > 0 && r.removed():
+		text = fmt.Sprintf("node %s became unresponsive and was removed from the cluster: whether the command ended there is unknown", name)
 	}
 	if !r.ask.Detach && r.ask.Again == nil { // whose job that is only its node knows, which tells the record, as who buries the node does
 		now := r.h.cfg.Clock.Wall().UnixNano()
@@ -438,6 +555,10 @@ type course struct {
 	msgs  chan proto.ToHome
 	ended chan ended
 	wg    sync.WaitGroup
+
+	beats    int
+	confirms bool   // the node confirms numbered messages
+	sent     uint64 // the number of the last one
 }
 
 // ended is a stream of a course that is over.
@@ -453,7 +574,7 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 		end     *proto.Ending
 		started bool
 		flowing bool
-		beats   int
+		tells   <-chan jobapi.Tell               // set once the node has answered
 		fins    [ringbuf.Streams]bool            // the node has said how long it is
 		over    [ringbuf.Streams]bool            // nothing more comes this way
 		torn    [ringbuf.Streams]bool            // and the node has not closed it
@@ -497,16 +618,18 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 			}
 			switch {
 			case m.Time != 0:
-				if beats++; beats > 1 {
-					r.good = heard
+				if !r.committed && r.commit(ctx) != nil {
+					return failed(errCallerGone), nil
+				}
+				if c.beat(&m) {
+					say(proto.ToNode{Echo: m.Time, Permit: int64(r.h.cfg.Here.permitOf(r.l.Parent))})
 				}
 				if !flowing && r.set != nil {
-					flowing = true
+					flowing, tells = true, r.tells
 					c.flow(sctx)
 				}
-				if beats > 1 || !c.fresh { // else the node has better to do: it starts the command
-					say(proto.ToNode{Echo: m.Time})
-				}
+			case m.Delivered != 0:
+				r.confirm(m.Delivered)
 			case m.Refused != nil:
 				return jobapi.Event{}, errs.E(errs.Class(m.Refused.Class), "", "", "%s", m.Refused.Text)
 			case m.Started && r.ask.Detach:
@@ -525,7 +648,8 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 				fins[m.Fin.Stream] = true
 				r.set.Rings[m.Fin.Stream].End(m.Fin.Length)
 			case m.End != nil && m.End.Moved != nil:
-				if r.follows(m.End.Moved) {
+				r.confirm(c.sent) // the old node forwards it
+				if r.follows(ctx, m.End.Moved) {
 					return jobapi.Event{}, errGone
 				}
 				return jobapi.Event{}, errBroken
@@ -542,13 +666,13 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 		case <-gone[2]:
 			gone[2] = nil
 			say(proto.ToNode{Gone: 2})
-		case tell, ok := <-r.tells:
+		case tell, ok := <-tells:
 			if !ok {
-				r.tells = nil
-				continue
+				tells = nil
+			} else if c.forwards(tell.Seq) {
+				r.launcher.Says(tell)
+				say(proto.ToNode{Signal: tell.Signal, Window: tell.Window, Front: tell.Front, Turn: tell.Turn, Seq: tell.Seq})
 			}
-			r.launcher.Says(tell)
-			say(proto.ToNode{Signal: tell.Signal, Window: tell.Window, Front: tell.Front, Turn: tell.Turn})
 		case <-tick.C:
 			if started && r.launcher.NewlyStopped() {
 				say(proto.ToNode{Signal: int(syscall.SIGSTOP)})
@@ -556,16 +680,42 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 			if clock.Awake().Sub(heard) < proto.Silence {
 				quiet = 0
 			} else if quiet++; quiet > 1 {
-				if r.found(ctx) {
-					return jobapi.Event{}, errGone
-				}
-				return r.lost(errBroken), nil
+				return jobapi.Event{}, errBroken
 			}
 		case <-ctx.Done():
-			c.t.Send(proto.ToNode{Done: true})
-			return failed(errs.E(errs.Interrupted, "", "", "the caller disconnected")), nil
+			return failed(errCallerGone), nil
 		}
 	}
+}
+
+// beat notes a request to renew the lease, and reports whether to grant it. With patience, every renewal restarts the
+// home's wait, which therefore outlasts the lease.
+func (c *course) beat(m *proto.ToHome) (renew bool) {
+	r := c.r
+	c.beats++
+	if c.confirms = m.Confirms; c.beats == 1 && (r.patience == 0 || r.torn) {
+		return r.patience == 0 && !c.fresh // a fresh lease needs no renewal
+	}
+	if r.good = clock.Awake(); m.Flushing {
+		r.notice.Begin("node "+r.h.nodeName(r.node)+" to store the command's writes", 0)
+	} else {
+		r.notice.End()
+	}
+	return true
+}
+
+// forwards reports whether a message of the caller is new to this course.
+func (c *course) forwards(seq uint64) bool {
+	switch {
+	case seq == 0:
+		return true
+	case seq <= c.r.delivered, seq == c.sent:
+		return false
+	}
+	if c.sent = seq; !c.confirms {
+		c.r.confirm(seq)
+	}
+	return true
 }
 
 func (c *course) event(e *proto.Ending) jobapi.Event {
@@ -610,6 +760,9 @@ func (c *course) carry(ctx context.Context, fd int) error {
 	}
 	conn.SetWriteDeadline(time.Time{})
 	r := c.r.set.Rings[fd]
+	if fd > 0 && c.r.l.Client != 0 {
+		return proto.RelayRing(ctx, r, conn)
+	}
 	if fd > 0 {
 		return proto.ReceiveRing(ctx, r, conn)
 	}

@@ -39,12 +39,12 @@ func (r *run) start(ctx context.Context, cpus float64, memory uint64) jobapi.Eve
 	}
 	release, err := r.h.cfg.Admit(ctx, a)
 	if err != nil {
-		return failed(err)
+		return r.hindered(err, aMajority)
 	}
 	r.release = release
 	ev := r.place(ctx)
 	// ctx also ends with the daemon, which detached and started jobs survive.
-	if ev.Ended && (ctx.Err() == nil || !r.begun && !r.ask.Detach) {
+	if ev.Ended && (ctx.Err() == nil || !r.begun && !r.ask.Detach && !(r.committed && r.callerAway(ctx))) {
 		r.free()
 	}
 	return ev

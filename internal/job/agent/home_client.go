@@ -21,8 +21,6 @@ func CheckFromClient(a *jobapi.Ask) error {
 	p := &a.Program
 	chosen := a.Root != "" || a.On != "" && string(p.Argv[0]) != taskrunner.Name // the user has said whose files are meant
 	switch {
-	case a.Again != nil:
-		return errs.E(errs.NotSupported, "", "", "the command was killed: on a client node, it does not survive a restart of the daemon")
 	case a.Root == jobapi.RootHome:
 		return errs.E(errs.NotSupported, "", "", "--root home is not available on a client node: jobs cannot see its files").
 			WithRemedy("--root with a directory in /unum, or an archive")

@@ -127,12 +127,14 @@ func (h *Home) at(ctx context.Context, id ids.Job, f func(*jobstate.Job) error) 
 var errGone = errors.New("the job has moved")
 
 // follows has a command be looked for where it has moved, if that is news.
-func (r *run) follows(to *proto.Location) bool {
+func (r *run) follows(ctx context.Context, to *proto.Location) bool {
 	if to.Incarnation <= r.l.Incarnation {
 		return false
 	}
 	r.node, r.l.Incarnation, r.good = to.Node, to.Incarnation, clock.Awake()
-	if r.begun {
+	if r.ask.Patient {
+		r.commit(ctx) // the next offer notices the end of ctx
+	} else if r.begun {
 		r.tell(jobapi.Event{Job: uint64(r.l.Job), Node: uint64(r.node)}) // for the next daemon
 	}
 	return true
@@ -146,5 +148,5 @@ func (r *run) found(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, recordLook)
 	defer cancel()
 	rec, err := r.h.cfg.Registry.Get(ctx, r.l.Job)
-	return err == nil && rec.Moves > 0 && rec.Node != r.node && r.follows(&proto.Location{Node: rec.Node, Incarnation: rec.Incarnation})
+	return err == nil && rec.Moves > 0 && rec.Node != r.node && r.follows(ctx, &proto.Location{Node: rec.Node, Incarnation: rec.Incarnation})
 }

@@ -73,6 +73,13 @@ func serveRun(ctx context.Context, c *socket.Conn, a *jobapi.Ask, run RunFunc) e
 			if wire.Unmarshal(b, &t) != nil {
 				continue
 			}
+			if t.Ping {
+				tell(jobapi.Event{Status: &jobapi.Status{}})
+				continue
+			}
+			if t.Seq != 0 && len(tells) == cap(tells) { // it will be repeated, and pings must not wait behind it
+				continue
+			}
 			select {
 			case tells <- t:
 			case <-rctx.Done():
@@ -141,7 +148,11 @@ func streams(ctx context.Context, c *socket.Conn, a *jobapi.Ask) (*ringbuf.Set, 
 	if err != nil {
 		return nil, err
 	}
-	err = c.Send(wire.MustMarshal(jobapi.Event{}), files...)
+	var greeting jobapi.Event
+	if a.Patient {
+		greeting.Status = &jobapi.Status{}
+	}
+	err = c.Send(wire.MustMarshal(greeting), files...)
 	ringbuf.Close(files)
 	if err == nil && a.Again != nil {
 		_, err = c.Recv(ctx)

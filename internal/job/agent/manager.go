@@ -143,6 +143,7 @@ type Manager struct {
 	checkpoints *checkpoint.Service
 	copies      *logcopy.Copier
 	networks    *jobnet.Host
+	strays      strays
 
 	late chan struct{} // closed proto.KillTimeout after Run was told to end
 
@@ -214,6 +215,7 @@ func (m *Manager) Run(until context.Context) error {
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(until))
 	m.recoverAll(ctx)
+	m.findStrays()
 	for _, d := range m.drivers {
 		d.Serve(ctx)
 	}
@@ -522,6 +524,7 @@ func (m *Manager) arrives(id ids.Job) bool {
 // attached returns a running attached job of that home; the error is of class
 // NotFound if it is over, of class Stale if it has moved, of class Unavailable if it may still turn up.
 func (m *Manager) attached(from ids.Node, id ids.Job, inc ids.Incarnation) (*attachment, error) {
+	final := m.strays.none() && !m.arrives(id) // first, because the job may turn up meanwhile
 	j, rec, known := m.find(id)
 	if j != nil && j.home == from {
 		if a, ok := j.supervisor.(*attachment); ok {
@@ -534,9 +537,11 @@ func (m *Manager) attached(from ids.Node, id ids.Job, inc ids.Incarnation) (*att
 	case known && j == nil && rec.Home == from && rec.Incarnation >= inc:
 		why := rec.Text
 		if why == "" {
-			why = fmt.Sprintf("its home node was unresponsive for %v", proto.LeaseTerm)
+			why = fmt.Sprintf("its home node was unresponsive for %v", jobapi.Lease(rec.Spec.Patience.Or(0)))
 		}
 		return nil, errs.E(errs.NotFound, "", "", "job %d has ended (%v) and its streams are closed: %s", id, rec.State, why)
+	case final && !known:
+		return nil, errs.E(errs.NotFound, "", "", "node %v was unresponsive and no longer has job %d: whether the command ended there is unknown", m.cfg.Self, id)
 	}
 	return nil, errs.E(errs.Unavailable, "", "", "node %v no longer has job %d", m.cfg.Self, id)
 }

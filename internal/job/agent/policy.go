@@ -25,7 +25,7 @@ import (
 func (j *job) choosePolicies() {
 	switch spec := &j.rec.Spec; {
 	case !spec.Detached:
-		j.supervisor, j.lease = newAttachment(j), homeLease{}
+		j.supervisor, j.lease = newAttachment(j), homeLease{j: j}
 	case !spec.Restart:
 		j.supervisor, j.lease = &detachment{j: j}, noLease{}
 	default:
@@ -80,16 +80,21 @@ func (noLease) renew(context.Context, <-chan struct{}) {}
 func (noLease) expired() string                        { return "" }
 
 // homeLease lets a job live while its home answers. The answers renew it (attachment.obey).
-type homeLease struct{ noLease }
+type homeLease struct {
+	noLease
+	j *job
+}
 
 // arrivalLease is the first lease of an attached job that has moved here. If the source dies just then, the
 // home needs time to notice.
 const arrivalLease = 2 * proto.LeaseTerm
 
-func (homeLease) first(now clock.Instant) clock.Instant { return now.Add(proto.LeaseTerm) }
-func (homeLease) resumed(clock.Instant) clock.Instant   { return clock.Now().Add(arrivalLease) }
-func (homeLease) expired() string {
-	return fmt.Sprintf("its home node was unresponsive for %v", proto.LeaseTerm)
+func (h homeLease) first(now clock.Instant) clock.Instant { return now.Add(h.j.leaseTerm()) }
+func (h homeLease) resumed(clock.Instant) clock.Instant {
+	return clock.Now().Add(max(arrivalLease, h.j.leaseTerm()))
+}
+func (h homeLease) expired() string {
+	return fmt.Sprintf("its home node was unresponsive for %v", h.j.leaseTerm())
 }
 
 // sessionLease lets a job live during its node's session with the shared file system, so that another node

@@ -197,6 +197,7 @@ func (m *Manager) reattach(ctx context.Context, c *socket.Conn, req []byte) erro
 		set.Close()
 		return err
 	}
+	m.strays.adopted(c.Peer.PID)
 	j.recoverNetwork()
 	if m.remounted() {
 		j.kill(m.killed(m.mountLost()))

@@ -1,8 +1,10 @@
 package frontend
 
 import (
+	"cmp"
 	"context"
 	"io"
+	"os"
 	"sync"
 	"time"
 
@@ -13,26 +15,32 @@ import (
 	"github.com/unum-os/unum/internal/job/ringbuf"
 )
 
-const (
-	// Patience is how long a command is held on to while no daemon runs: longer than
-	// its lease, after which its node has killed it.
-	Patience = 4 * time.Second
-	// callAgain is the pause before a daemon is looked for again.
-	callAgain = 100 * time.Millisecond
-)
+// callAgain is the pause before a daemon is looked for again.
+const callAgain = 100 * time.Millisecond
+
+var errCanceled = errs.E(errs.Interrupted, "", "", "the command was canceled")
 
 // Call is a command that this process has asked its daemon to run. An attached one
-// that has started goes on when the daemon dies and the next one comes in time.
+// goes on when the daemon dies and the next one comes within the patience.
 type Call struct {
-	// Streams are an attached command's; this process is their keeper.
+	// Streams are an attached command's; this process is their keeper. They may be replaced until it has started.
 	Streams *ringbuf.Set
 
-	ask *jobapi.Ask
+	ctx    context.Context // ends, with a cause, when the command is given up
+	cancel context.CancelCauseFunc
+	news   chan struct{} // wakes watch
 
-	mu     sync.Mutex     // guards what follows; one Send at a time
-	c      *socket.Client // written by Next alone
-	late   []jobapi.Tell  // what no daemon could be told
-	closed bool
+	mu      sync.Mutex // guards what follows; one Send at a time. Only Begin and Next write the first four.
+	ask     *jobapi.Ask
+	c       *socket.Client
+	ready   bool // c has accepted the request
+	patient bool // its daemon sends jobapi.Status
+
+	due     bool          // the daemon owes an answer
+	silence time.Duration // for so long
+	awaited string        // what the daemon waits for
+	pending []jobapi.Tell // not yet delivered
+	seq     uint64
 }
 
 // Begin asks for a command. The end of ctx ends only this.
@@ -40,30 +48,85 @@ func Begin(ctx context.Context, a *jobapi.Ask) (*Call, error) {
 	if err := ResolveRoot(ctx, a); err != nil {
 		return nil, err
 	}
-	c, err := socket.Dial(ctx, socket.Path())
-	if err != nil {
-		return nil, err
+	k := &Call{ask: a, news: make(chan struct{}, 1)}
+	k.ctx, k.cancel = context.WithCancelCause(context.Background())
+	defer context.AfterFunc(ctx, k.Close)()
+	if a.Patient = !a.Detach; a.Patient {
+		go k.watch()
 	}
-	began := time.Now()
-	describe(a)                        // only now: it may look into the tree, which waits while there is no daemon
-	if time.Since(began) > callAgain { // the daemon does not wait long for who says nothing
-		c.Close()
-		if c, err = socket.Dial(ctx, socket.Path()); err != nil {
-			return nil, err
+	described := false
+	err := k.connect(func() error {
+		if !described {
+			began := time.Now()
+			described = true
+			k.heard(&jobapi.Event{})
+			describe(a)                        // only now: it may look into the tree, which waits while there is no daemon
+			if time.Since(began) > callAgain { // the daemon does not wait long for who says nothing
+				if err := k.dial(); err != nil {
+					return err
+				}
+			}
 		}
-	}
-	defer context.AfterFunc(ctx, func() { c.Close() })()
-	k := &Call{ask: a, c: c}
-	if err := k.open(c); err != nil {
-		c.Close()
+		return k.open()
+	})
+	if err != nil {
+		k.Close()
 		return nil, err
 	}
 	return k, nil
 }
 
-// open asks the daemon at c for the command, or to go on with it, and has its streams go
-// where that one carries them.
-func (k *Call) open(c *socket.Client) error {
+// patience returns how long the command waits for a daemon.
+func (k *Call) patience() time.Duration {
+	switch a := k.ask; {
+	case a.Detach, a.Again != nil && a.Again.Patience == 0:
+		return 0
+	case a.Again != nil:
+		return socket.Patience(socket.Path(), a.Again.Patience)
+	}
+	return socket.Patience(socket.Path(), k.ask.Patience)
+}
+
+// connect dials the daemon and calls open, until that succeeds or the patience ends. It counts pauses, so that a caller
+// that was stopped or frozen still tries.
+func (k *Call) connect(open func() error) error {
+	for waited := time.Duration(0); ; waited += callAgain {
+		err := k.dial()
+		if err == nil {
+			if err = open(); err == nil {
+				return nil
+			}
+		}
+		runs, patience := k.ask.Again != nil, k.patience()
+		switch {
+		case k.ctx.Err() != nil:
+			return context.Cause(k.ctx)
+		case !jobapi.Transient(err) && !(runs && errs.Has(err, errs.Busy)), !runs && waited >= patience:
+			return err
+		case waited >= jobapi.GiveUpAfter(patience):
+			return errs.E(errs.Unavailable, "", "", "the daemon went away and did not come back within %v, so the command is killed", waited.Truncate(time.Second))
+		}
+		time.Sleep(callAgain)
+	}
+}
+
+// dial replaces the connection to the daemon.
+func (k *Call) dial() error {
+	c, err := socket.Dial(k.ctx, socket.Path())
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.c != nil {
+		k.c.Close()
+	}
+	if k.c, k.ready, k.due = c, false, true; c != nil && k.ctx.Err() != nil {
+		c.Close()
+	}
+	return err
+}
+
+// open asks the daemon for the command, or to go on with it, and has its streams go
+// where that one carries them. If it fails, that daemon has not started an attached command.
+func (k *Call) open() error {
 	req, err := wire.Marshal(k.ask)
 	if err != nil {
 		return err
@@ -72,48 +135,71 @@ func (k *Call) open(c *socket.Client) error {
 	if k.ask.Limit {
 		verb = jobapi.VerbLimited
 	}
-	if err := c.Start(verb, req); err != nil || k.ask.Detach {
+	k.mu.Lock()
+	k.due = true
+	k.mu.Unlock()
+	if err := k.c.Start(verb, req); err != nil || k.ask.Detach {
 		return err
 	}
-	_, files, err := c.Recv()
+	b, files, err := k.c.Recv()
 	if err != nil {
 		return err
 	}
-	if k.ask.Again == nil {
-		k.Streams, err = ringbuf.Open(files)
+	var greeting jobapi.Event
+	if err := cmp.Or(k.takeStreams(files), wire.Unmarshal(b, &greeting)); err != nil {
 		return err
 	}
-	if err := k.Streams.Move(files); err != nil {
-		return err
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.ready, k.patient, k.due, k.silence, k.awaited = true, greeting.Status != nil, false, 0, ""
+	k.flushLocked()
+	return nil
+}
+
+func (k *Call) takeStreams(files []*os.File) error {
+	if k.ask.Again != nil {
+		if err := k.Streams.Move(files); err != nil {
+			return err
+		}
+		return k.c.Send(nil)
 	}
-	return c.Send(nil)
+	set, err := ringbuf.Open(files)
+	if err != nil {
+		return errs.E(errs.IO, "", "", "%w", err) // not transient, because the daemon has the request
+	}
+	if k.Streams != nil {
+		k.Streams.Close()
+	}
+	k.Streams = set
+	return nil
 }
 
 // Next returns what is heard next of the command: an Event that is not Ended says that
 // it has started. After an error its streams are over.
 func (k *Call) Next() (ev jobapi.Event, err error) {
-	for {
+	for err == nil {
 		var b []byte
+		ev = jobapi.Event{}
 		if b, _, err = k.c.Recv(); err == nil {
 			err = wire.Unmarshal(b, &ev)
 		}
-		if err == nil {
-			if k.Streams != nil && !ev.Ended {
-				k.ask.Again = &jobapi.Again{Job: ev.Job, Node: ev.Node}
+		switch {
+		case err == nil:
+			if k.heard(&ev); ev.Ended {
+				k.cancel(errCanceled)
 			}
-			return ev, nil
-		}
-		if err == io.EOF {
+			if ev.Status == nil {
+				return ev, nil
+			}
+		case k.ctx.Err() != nil:
+			err = context.Cause(k.ctx)
+		case err == io.EOF:
 			err = errs.E(errs.Corrupt, "", "", "the daemon's answer is malformed")
-		}
-		if k.ask.Again != nil && errs.Has(err, errs.Unavailable) && !k.given() {
-			err = k.again()
-		}
-		if err != nil {
-			break
+		case errs.Has(err, errs.Unavailable) && (k.ask.Again != nil || k.patient && k.patience() > 0):
+			err = k.connect(k.open)
 		}
 	}
-	if k.Streams != nil {
+	if k.Close(); k.Streams != nil {
 		k.Streams.Rings[0].Refuse()
 		for _, out := range k.Streams.Rings[1:] {
 			out.End(out.At())
@@ -122,64 +208,15 @@ func (k *Call) Next() (ev jobapi.Event, err error) {
 	return ev, err
 }
 
-// again gives the command to the next daemon.
-func (k *Call) again() error {
-	for end := time.Now().Add(Patience); time.Now().Before(end); time.Sleep(callAgain) {
-		c, err := socket.Dial(context.Background(), socket.Path())
-		if err != nil {
-			continue
-		}
-		c.SetDeadline(end)
-		if err := k.open(c); err != nil {
-			c.Close()
-			if errs.Has(err, errs.Unavailable) || errs.Has(err, errs.Busy) || errs.Has(err, errs.Timeout) {
-				continue
-			}
-			return err
-		}
-		c.SetDeadline(time.Time{})
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		k.c.Close()
-		k.c = c
-		if k.closed {
-			c.Close()
-			return errs.E(errs.Interrupted, "", "", "the command was canceled")
-		}
-		late := k.late
-		k.late = nil
-		for _, t := range late {
-			k.tellLocked(t)
-		}
-		return nil
-	}
-	return errs.E(errs.Unavailable, "", "", "the daemon went away and did not come back within %v, so the command is killed", Patience)
-}
-
-// Tell sends a message to the command, if need be when a daemon is there again.
-func (k *Call) Tell(t jobapi.Tell) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.tellLocked(t)
-}
-
-func (k *Call) tellLocked(t jobapi.Tell) {
-	if k.c.Send(wire.MustMarshal(t)) != nil {
-		k.late = append(k.late, t)
-	}
-}
-
-// given reports whether the command was given up.
-func (k *Call) given() bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.closed
-}
-
 // Close gives the command up; the daemon kills it if it runs.
 func (k *Call) Close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.closed = true
-	k.c.Close()
+	k.closeLocked(errCanceled)
+}
+
+func (k *Call) closeLocked(cause error) {
+	if k.cancel(cause); k.c != nil {
+		k.c.Close()
+	}
 }

@@ -12,8 +12,9 @@
 //   - If the command is stopped, or ended by INT or QUIT, this process raises the same signal. If the
 //     command has the terminal, the rest of this process group receives it too.
 //
-// Failures: if there is no daemon, or none for longer than the command's lease, the exit code is 125
-// with a message. Output that cannot be written breaks the command's pipe, as it would locally.
+// Failures: an attached command waits for an outage to pass (outage.go). If no daemon is expected, or the
+// patience ends, the exit code is 125 with a message.
+// Output that cannot be written breaks the command's pipe, as it would locally.
 //
 // The front end binary initializes this package and its imports at every start, so they must stay
 // cheap to initialize.

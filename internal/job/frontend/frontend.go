@@ -132,7 +132,7 @@ func execute(o *options) int {
 			}
 		}
 	}
-	s.shown = newScreen(s.term)
+	s.shown, a.Waiting = newScreen(s.term), s.announce
 	go s.pass(signals)
 	var err error
 	if s.call, err = Begin(context.Background(), a); err != nil {
@@ -298,7 +298,7 @@ func (s *session) foreground() bool {
 	s.readTTY.Do(func() {
 		var typed io.Reader = &descriptor{fd: 0}
 		if s.term != nil {
-			typed = s.term
+			typed = keyboard{s.term, s.term.original.Cc[unix.VINTR], s.call}
 		}
 		go s.call.Streams.Rings[0].Fill(typed)
 	})
@@ -461,6 +461,13 @@ func (s *session) conclude() int {
 	}
 	if s.o.ask.Detach && errs.Has(err, errs.Unavailable) { // the daemon's end is not the command's
 		err = fmt.Errorf("%w: %s", err, unknown)
+	}
+	if stop, ok := errors.AsType[interruption](err); ok {
+		fail(err)
+		if stop.signal != unix.SIGTERM { // as if the signal had ended the command; see below
+			Raise(stop.signal, s.term != nil)
+		}
+		return jobapi.CodeSignal + int(stop.signal)
 	}
 	if err != nil {
 		return fail(err)

@@ -220,6 +220,11 @@ type Ask struct {
 	Limit bool `cbor:"41,keyasint,omitempty"`
 	// Transaction is the ID of the caller's open transaction, in whose view the command runs.
 	Transaction string `cbor:"42,keyasint,omitempty"`
+
+	// Patient says that the caller understands Status. Otherwise an attached command has no patience.
+	Patient bool `cbor:"131,keyasint,omitempty"`
+	// Waiting, if set, is called by the front end with each change of Status.Waiting.
+	Waiting func(what string) `cbor:"-"`
 }
 
 // MaxCPUs bounds Ask.CPUs, exclusively.
@@ -241,6 +246,13 @@ func (a *Ask) Limits() jobstate.Limits {
 type Again struct {
 	Job  uint64 `cbor:"1,keyasint"`
 	Node uint64 `cbor:"2,keyasint"`
+
+	Patience patience.Choice `cbor:"3,keyasint,omitempty"` // that the job was started with
+
+	// The rest is for a client's daemon.
+	Home    uint64    `cbor:"4,keyasint,omitempty"`
+	Offsets [3]uint64 `cbor:"5,keyasint,omitzero"`  // where the streams resume
+	Abandon bool      `cbor:"6,keyasint,omitempty"` // the caller has gone, so the job must end
 }
 
 // Label is one label of a node.
@@ -253,6 +265,9 @@ type Tell struct {
 	Window *Window `cbor:"2,keyasint,omitempty"`
 	Front  bool    `cbor:"3,keyasint,omitempty"` // the command has its terminal, which it loses when it stops
 	Turn   int     `cbor:"4,keyasint,omitempty"` // with SIGCONT: how often the command line has been continued
+
+	Seq  uint64 `cbor:"5,keyasint,omitempty"` // if not 0, it is repeated until Status.Delivered, and takes effect once
+	Ping bool   `cbor:"6,keyasint,omitempty"` // it only asks the local daemon for an empty Status
 }
 
 // Stopped says that the command was stopped, as by Ctrl-Z.
@@ -279,6 +294,9 @@ type Event struct {
 	Cause string `cbor:"9,keyasint,omitempty"` // with Signal: what a person at a terminal is told
 
 	Peeks bool `cbor:"40,keyasint,omitempty"` // at its start: Program.Peeks is heeded, which an older daemon does not
+
+	// Status makes the other fields void. It is also set in the message that carries the streams, if Ask.Patient is heeded.
+	Status *Status `cbor:"41,keyasint,omitempty"`
 }
 
 // Exit codes that are Unum's own, not the command's.

@@ -38,7 +38,8 @@ type Launch struct {
 	Every       int64            `cbor:"18,keyasint,omitempty"` // as in jobstate.Local
 	From        *Origin          `cbor:"19,keyasint,omitempty"` // it does not begin, but goes on from a checkpoint
 
-	Patience patience.Choice `cbor:"130,keyasint,omitempty"` // as in jobstate.Spec
+	Patience patience.Choice  `cbor:"130,keyasint,omitempty"` // as in jobstate.Spec
+	Caller   *jobstate.Caller `cbor:"160,keyasint,omitempty"` // if set, the job starts only after the home's first Echo
 
 	Driver  string `cbor:"50,keyasint,omitempty"` // that executes it; "": Linux processes
 	Options []byte `cbor:"90,keyasint,omitempty"` // in the driver's own format

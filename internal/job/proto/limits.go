@@ -1,14 +1,16 @@
 package proto
 
-import "time"
+import (
+	"time"
 
-// The lease of an attached job. A node that ran the job and cannot reach its
-// home kills the job LeaseTerm after it last asked successfully; the home gives
-// up silence later than that, and tells its caller within five seconds in all.
+	"github.com/unum-os/unum/internal/job/jobapi"
+)
+
+// The lease of an attached job. Patience extends it: see jobapi.Lease and jobapi.GiveUpAfter.
 const (
-	LeaseTerm = 3 * time.Second        // an attached job's life after its node last asked its home with success; shorter than any node's silence
-	LeaseBeat = 500 * time.Millisecond // between two such questions
-	Silence   = 4 * time.Second        // how long a node may be silent until the home gives its jobs up; longer than any node's LeaseTerm
+	LeaseTerm = jobapi.MinLease                // how long a job without patience lives after its node last asked its home with success
+	LeaseBeat = 500 * time.Millisecond         // between two such questions
+	Silence   = LeaseTerm + jobapi.LeaseMargin // how long a home waits for one until it closes the connection
 )
 
 // DialTimeout bounds the opening of a control stream.

@@ -27,6 +27,9 @@ const (
 
 	MethodForget = "job.forget"
 	MethodFits   = "job.fits"
+
+	StreamOffer     = "job.offer" // StreamJob for a Launch with a Caller, which release 74940c2 would ignore
+	MethodAbandoned = "job.abandoned"
 )
 
 // ToNode is a message of the home. One field is set, but for those of a jobapi.Tell.
@@ -40,7 +43,9 @@ type ToNode struct {
 	Gone   uint8          `cbor:"5,keyasint,omitempty"` // nobody reads this descriptor's output any more
 	Again  *Reattach      `cbor:"6,keyasint,omitempty"` // the first message of a control stream that takes the place of a broken one
 	Fin    *Fin           `cbor:"7,keyasint,omitempty"`
-	Done   bool           `cbor:"8,keyasint,omitempty"` // the caller has everything, or went away
+	Done   bool           `cbor:"8,keyasint,omitempty"`  // the caller has everything, or went away
+	Seq    uint64         `cbor:"11,keyasint,omitempty"` // as in jobapi.Tell
+	Permit int64          `cbor:"12,keyasint,omitempty"` // with Echo, if not 0: nanoseconds for which the caller's job may still run
 }
 
 // Reattach names an attached job that runs.
@@ -48,6 +53,13 @@ type Reattach struct {
 	Job         ids.Job         `cbor:"1,keyasint"`
 	Incarnation ids.Incarnation `cbor:"2,keyasint"`
 	UID         uint32          `cbor:"3,keyasint"` // whose it must be
+}
+
+// AbandonedReq asks a home whether an attached job's caller has given it up. The answer is a bool.
+type AbandonedReq struct {
+	Job    ids.Job         `cbor:"1,keyasint"`
+	UID    uint32          `cbor:"2,keyasint"`
+	Caller jobstate.Caller `cbor:"3,keyasint"`
 }
 
 // Fin says how long a stream is that has ended.
@@ -70,6 +82,10 @@ type ToHome struct {
 	Stopped *jobapi.Stopped `cbor:"7,keyasint,omitempty"`
 
 	Used uint64 `cbor:"40,keyasint,omitempty"` // of its input (ringbuf.Use): alone, and with the others, for one may be lost
+
+	Delivered uint64 `cbor:"41,keyasint,omitempty"` // confirms a Seq
+	Confirms  bool   `cbor:"42,keyasint,omitempty"` // with Time: this node sends Delivered
+	Flushing  bool   `cbor:"43,keyasint,omitempty"` // with Time: the program has ended, and its writes are not yet durable
 }
 
 // Refusal is an error in a message.

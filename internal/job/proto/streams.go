@@ -27,7 +27,7 @@ func SendRing(ctx context.Context, r *ringbuf.Ring, conn net.Conn, fin func(leng
 	defer cancel()
 	at, err := readOffset(conn)
 	if err == nil {
-		err = r.Take(at)
+		err = r.Skip(ctx, at) // a client that has reattached repeats input
 	}
 	if err != nil {
 		close(heard)
@@ -69,10 +69,26 @@ func SendRing(ctx context.Context, r *ringbuf.Ring, conn net.Conn, fin func(leng
 // begin, and from time to time what it may forget. The end of what it sends is
 // io.EOF: only its word on the control stream tells whether that is all.
 func ReceiveRing(ctx context.Context, r *ringbuf.Ring, conn net.Conn) error {
+	return receive(ctx, r, conn, 0, func(at uint64) error { return writeOffset(conn, at) })
+}
+
+// RelayRing is ReceiveRing for a ring without a keeper that outlives the daemon. The sender may forget only what has
+// been taken from the ring.
+func RelayRing(ctx context.Context, r *ringbuf.Ring, conn net.Conn) error {
+	return receive(ctx, r, conn, ringbuf.Size/4, func(at uint64) error {
+		if err := r.AwaitTaken(ctx, at); err != nil {
+			return err
+		}
+		return writeOffset(conn, at)
+	})
+}
+
+// receive acknowledges where it begins, and from time to time all but the last lag bytes.
+func receive(ctx context.Context, r *ringbuf.Ring, conn net.Conn, lag uint64, acknowledge func(at uint64) error) error {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	at := r.At()
 	said := at
-	if err := writeOffset(conn, at); err != nil {
+	if err := acknowledge(at); err != nil {
 		return err
 	}
 	var head [pieceHead]byte
@@ -94,11 +110,11 @@ func ReceiveRing(ctx context.Context, r *ringbuf.Ring, conn net.Conn) error {
 		if err != nil {
 			return err
 		}
-		if at-said >= ringbuf.Size/4 {
-			if err := writeOffset(conn, at); err != nil {
+		if at-said >= ringbuf.Size/4+lag {
+			if err := acknowledge(at - lag); err != nil {
 				return err
 			}
-			said = at
+			said = at - lag
 		}
 	}
 }

@@ -13,6 +13,9 @@ const (
 	maxPiece = 32 << 10
 	// window is how many pieces of a stream may be in transit. A signal waits behind them, for 2 s at 1 Mbit/s.
 	window = 8
+	// maxHeld bounds, in bytes, the credited input that the job's node has not acknowledged. The client thus always has
+	// room for more, and that node gets enough to acknowledge.
+	maxHeld = ringbuf.Size / 2
 )
 
 // bridge copies an attached job's streams between the rings of the client and those of the home. Each stream has
@@ -20,6 +23,7 @@ const (
 type bridge struct {
 	conn    *conn
 	set     *ringbuf.Set
+	home    bool
 	streams [ringbuf.Streams]stream
 	cancel  context.CancelFunc
 	outputs sync.WaitGroup // until stdout and stderr are copied or refused
@@ -28,7 +32,7 @@ type bridge struct {
 
 // stream has either the fields of a sender or that of a receiver.
 type stream struct {
-	inTransit chan struct{}
+	inTransit chan uint64 // the offsets at which the pieces end
 	abandon   context.CancelFunc
 
 	received chan message
@@ -36,7 +40,7 @@ type stream struct {
 
 // newBridge starts copying. The caller passes received frames to handle, and calls stop before it closes set.
 func newBridge(ctx context.Context, c *conn, set *ringbuf.Set, home bool) *bridge {
-	b := &bridge{conn: c, set: set}
+	b := &bridge{conn: c, set: set, home: home}
 	ctx, b.cancel = context.WithCancel(ctx)
 	for fd := range uint8(ringbuf.Streams) {
 		s, group := &b.streams[fd], &b.outputs
@@ -45,7 +49,7 @@ func newBridge(ctx context.Context, c *conn, set *ringbuf.Set, home bool) *bridg
 		}
 		if home == (fd > 0) {
 			sending, abandon := context.WithCancel(ctx)
-			s.inTransit, s.abandon = make(chan struct{}, window), abandon
+			s.inTransit, s.abandon = make(chan uint64, window), abandon
 			group.Go(func() { b.check(b.transmit(sending, fd)) })
 		} else {
 			s.received = make(chan message, window+1) // and frameEnd
@@ -78,12 +82,7 @@ func (b *bridge) send(m message) error {
 
 func (b *bridge) transmit(ctx context.Context, fd uint8) error {
 	r := b.set.Rings[fd]
-	for at := uint64(0); ; {
-		select {
-		case b.streams[fd].inTransit <- struct{}{}:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	for at := r.Taken(); ; {
 		p, err := r.Next(ctx, at)
 		if err == io.EOF {
 			return b.send(message{typ: frameEnd, Stream: fd})
@@ -92,10 +91,12 @@ func (b *bridge) transmit(ctx context.Context, fd uint8) error {
 		}
 		p = p[:min(len(p), maxPiece)]
 		at += uint64(len(p))
-		if err := b.send(message{typ: frameData, Stream: fd, More: r.More(at), body: p}); err != nil {
-			return err
+		select {
+		case b.streams[fd].inTransit <- at:
+		case <-ctx.Done():
+			return ctx.Err()
 		}
-		if err := r.Take(at); err != nil {
+		if err := b.send(message{typ: frameData, Stream: fd, More: r.More(at), body: p}); err != nil {
 			return err
 		}
 	}
@@ -125,7 +126,14 @@ func (b *bridge) receive(ctx context.Context, fd uint8) error {
 			p = p[n:]
 			r.PutPart(n, m.More || len(p) > 0)
 		}
-		b.send(message{typ: frameCredit, Stream: fd}) // even if this fails, the pieces that have arrived are due
+		credit := message{typ: frameCredit, Stream: fd}
+		if at := r.At(); b.home {
+			if err := r.AwaitTaken(ctx, at-min(at, maxHeld)); err != nil {
+				return err
+			}
+			credit.Held = at - r.Taken()
+		}
+		b.send(credit) // even if this fails, the pieces that have arrived are due
 	}
 }
 
@@ -158,8 +166,8 @@ func (b *bridge) handle(m message) error {
 		}
 	case m.typ == frameCredit:
 		select {
-		case <-s.inTransit:
-			return nil
+		case end := <-s.inTransit:
+			return b.set.Rings[m.Stream].Take(end - m.Held)
 		default:
 		}
 	case m.typ == frameGone && s.abandon != nil:

@@ -2,10 +2,10 @@ package relay
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"slices"
-	"sync"
-	"syscall"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -42,13 +42,20 @@ type ClientConfig struct {
 	// BeforeJob is called before a job is started or submitted, to send the changes that it may need. An error
 	// refuses the job.
 	BeforeJob func(context.Context) error
+	// Patience returns the cluster's patience.
+	Patience func() time.Duration
+	// IsMember reports whether a node still belongs to the cluster.
+	IsMember func(ids.Node) bool
 }
 
 // Client relays the requests of a client node's users.
-type Client struct{ cfg ClientConfig }
+type Client struct {
+	cfg        ClientConfig
+	abandoning atomic.Int32 // jobs whose home has yet to learn that their caller has gone
+}
 
 // NewClient returns a Client.
-func NewClient(cfg ClientConfig) *Client { return &Client{cfg} }
+func NewClient(cfg ClientConfig) *Client { return &Client{cfg: cfg} }
 
 // Register adds the relayed requests to the control socket and its API.
 func (c *Client) Register(s *socket.Server, calls *api.Server) {
@@ -75,14 +82,13 @@ func (c *Client) homes(ctx context.Context) ([]ids.Node, error) {
 	}
 }
 
-// prepare precedes a job. Its errors have class IO, because unum submit takes a transient class for an unknown
-// outcome.
+// prepare precedes a job.
 func (c *Client) prepare(ctx context.Context) error {
 	if _, err := c.homes(ctx); err != nil {
-		return errs.E(errs.IO, "", "", "%s", err)
+		return err
 	}
 	if err := c.cfg.BeforeJob(ctx); err != nil {
-		return errs.E(errs.IO, "", "", "the job was not started, because this client's changes to /unum have not reached the cluster: %s", err)
+		return fmt.Errorf("the job was not started, because this client's changes to /unum have not reached the cluster: %w", err)
 	}
 	return nil
 }
@@ -117,6 +123,10 @@ func (c *Client) open(ctx context.Context, caller socket.Cred, method string, bo
 	if err != nil {
 		return nil, err
 	}
+	return c.openAt(ctx, homes, caller, method, body)
+}
+
+func (c *Client) openAt(ctx context.Context, homes []ids.Node, caller socket.Cred, method string, body []byte) (*reply, error) {
 	_, proof, err := c.cfg.Login(caller)
 	if err != nil {
 		return nil, err
@@ -174,7 +184,7 @@ func (c *Client) call(ctx context.Context, m api.Method, req proto.Message, send
 	if submit, ok := req.(*api.SubmitRequest); ok {
 		submit.On, submit.NotOn = c.absolute(submit.On...), c.absolute(submit.NotOn...)
 		if err := c.prepare(ctx); err != nil {
-			return err
+			return errs.E(errs.IO, "", "", "%s", err) // unum submit takes a transient class for an unknown outcome
 		}
 	}
 	mapUIDs(req, swap(caller.UID, who.UID))
@@ -217,16 +227,13 @@ func (c *Client) run(ctx context.Context, caller socket.Cred, a *jobapi.Ask, set
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	a.On, a.NotOn, a.Like = c.absolute(a.On)[0], c.absolute(a.NotOn...), nil
-	var r *reply
 	var ev jobapi.Event
-	err := c.prepare(ctx)
-	if err == nil {
-		r, err = c.open(ctx, caller, jobapi.Verb, wire.MustMarshal(a))
-	}
-	if err == nil && a.Detach {
-		ev, err = r.started()
-	} else if err == nil {
-		ev, err = r.follow(ctx, agent.NewLauncher(a, caller), set, tells, tell)
+	var err error
+	if a.Detach {
+		ev, err = c.detach(ctx, caller, a)
+	} else {
+		job := &attached{c: c, caller: caller, ask: a, set: set, tells: tells, tell: tell, launcher: agent.NewLauncher(a, caller)}
+		ev, err = job.run(ctx)
 	}
 	if err != nil {
 		ev.Ended, ev.Code, ev.Text = true, jobapi.CodeFailed, err.Error()
@@ -235,8 +242,15 @@ func (c *Client) run(ctx context.Context, caller socket.Cred, a *jobapi.Ask, set
 	tell(ev)
 }
 
-// started returns the answer for a detached job.
-func (r *reply) started() (jobapi.Event, error) {
+// detach starts a detached job.
+func (c *Client) detach(ctx context.Context, caller socket.Cred, a *jobapi.Ask) (jobapi.Event, error) {
+	if err := c.prepare(ctx); err != nil {
+		return jobapi.Event{}, err
+	}
+	r, err := c.open(ctx, caller, jobapi.Verb, wire.MustMarshal(a))
+	if err != nil {
+		return jobapi.Event{}, err
+	}
 	m, err := r.next()
 	if err != nil {
 		return jobapi.Event{}, errs.E(errs.Unavailable, "", "", "%w: it is unknown whether the command was started; see unum ps", err)
@@ -252,65 +266,4 @@ func (m message) refusal() error {
 		return unexpected(m)
 	}
 	return m.Failure.err()
-}
-
-// follow carries an attached job's streams, signals and events, and returns the last event.
-func (r *reply) follow(ctx context.Context, l agent.Launcher, set *ringbuf.Set, tells <-chan jobapi.Tell, tell func(jobapi.Event)) (jobapi.Event, error) {
-	b := newBridge(ctx, r.conn, set, false)
-	events := make(chan jobapi.Event)
-	var wg sync.WaitGroup
-	wg.Go(func() { r.control(l, events, tells, tell) })
-	defer func() {
-		r.Close()
-		close(events)
-		wg.Wait()
-		b.stop()
-	}()
-	for {
-		m, err := r.next()
-		if err != nil {
-			return jobapi.Event{}, errs.E(errs.Unavailable, "", "", "%w: whether the command ended is unknown; if it still runs, it is killed", err).
-				WithRemedy("unum run --detach or unum submit, for jobs that outlast a connection")
-		}
-		set.Rings[0].Use(m.Used)
-		switch {
-		case m.typ == frameDone:
-			return jobapi.Event{}, m.refusal()
-		case m.typ != frameEvent:
-			if err := b.handle(m); err != nil {
-				return jobapi.Event{}, err
-			}
-		case m.Event.Ended:
-			if b.outputs.Wait(); ctx.Err() != nil {
-				return jobapi.Event{}, ctx.Err()
-			}
-			return m.Event, nil
-		default:
-			events <- m.Event
-		}
-	}
-}
-
-// control passes events to the caller and its signals to the home, until events is closed.
-func (r *reply) control(l agent.Launcher, events <-chan jobapi.Event, tells <-chan jobapi.Tell, tell func(jobapi.Event)) {
-	tick := time.NewTicker(pollEvery)
-	defer tick.Stop()
-	for started := false; ; {
-		select {
-		case ev, ok := <-events:
-			if !ok {
-				return
-			}
-			if started = true; ev.Stopped == nil || l.Hears(ev.Stopped) {
-				tell(ev)
-			}
-		case t := <-tells:
-			l.Says(t)
-			r.send(message{typ: frameTell, Tell: t}) // follow reports a lost connection
-		case <-tick.C:
-			if started && l.NewlyStopped() {
-				r.send(message{typ: frameTell, Tell: jobapi.Tell{Signal: int(syscall.SIGSTOP)}})
-			}
-		}
-	}
 }

@@ -29,6 +29,7 @@ const (
 	frameCredit                   // the receiver has room for another piece of Stream
 	frameGone                     // Stream has no reader
 	frameUsed                     // nothing but Used
+	frameAck                      // a patient client has the job's location, or its end and all output
 )
 
 // maxSmallFrame bounds all frames of a client but its request.
@@ -46,8 +47,9 @@ type message struct {
 	Event    jobapi.Event    `cbor:"5,keyasint,omitzero"`
 	Tell     jobapi.Tell     `cbor:"6,keyasint,omitzero"`
 	Stream   uint8           `cbor:"7,keyasint,omitempty"`
-	More     bool            `cbor:"8,keyasint,omitempty"` // see ringbuf.Ring.More
-	Used     uint64          `cbor:"9,keyasint,omitempty"` // how much input the job has read
+	More     bool            `cbor:"8,keyasint,omitempty"`  // see ringbuf.Ring.More
+	Used     uint64          `cbor:"9,keyasint,omitempty"`  // how much input the job has read
+	Held     uint64          `cbor:"10,keyasint,omitempty"` // with a credit: the sender must keep this many bytes before the piece's end
 }
 
 type failure struct {

@@ -12,5 +12,7 @@
 //
 // # Failure
 //
-// A request ends with its stream. An attached job is then killed, and its caller gets exit code 125.
+// A request ends with its stream. The client then reattaches an attached job with a new request to the same home, until
+// the job's patience ends (attached.go). The home holds nothing that this needs: the client keeps input until the job's
+// node has it, and that node keeps output and the exit status until the client has them.
 package relay

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	protobuf "google.golang.org/protobuf/proto"
@@ -44,6 +45,8 @@ const (
 	syncLimit = 4 * time.Second
 	// recheckEvery is how soon a request in progress ends after its user is disabled.
 	recheckEvery = time.Second
+	// maxTells bounds the signals that wait for a job's node. Beyond it, those that will be repeated are dropped.
+	maxTells = 64
 )
 
 // ServerConfig holds the dependencies of a Server.
@@ -330,7 +333,10 @@ func (s *Server) run(ctx context.Context, r *request) error {
 	if err := agent.Confine(&a, r.cred); err != nil {
 		return err
 	}
-	if a.Detach {
+	if a.Again != nil && a.Again.Job == 0 { // see attached.start
+		a.Again = nil
+	}
+	if a.Detach || a.Again != nil && a.Again.Abandon {
 		s.cfg.Home.Run(ctx, r.cred, &a, nil, nil, func(ev jobapi.Event) { r.send(message{typ: frameEvent, Event: ev}) })
 		return nil
 	}
@@ -344,31 +350,65 @@ func (s *Server) run(ctx context.Context, r *request) error {
 		return err
 	}
 	defer keeper.Close()
+	if a.Again != nil {
+		for fd, at := range a.Again.Offsets {
+			keeper.Rings[fd].Seed(at, nil) // cannot fail without bytes
+		}
+	}
+	return s.attend(ctx, r, &a, set, keeper)
+}
+
+// attend serves an attached job until it ends or the client's connection does.
+func (s *Server) attend(ctx context.Context, r *request, a *jobapi.Ask, set, keeper *ringbuf.Set) error {
 	b := newBridge(ctx, r.conn, keeper, true)
 	defer b.stop()
-	tells, ended := make(chan jobapi.Tell), make(chan struct{})
+	var reported, finished atomic.Bool // the job's end was sent, and has arrived
+	tells, acks, ended := make(chan jobapi.Tell, maxTells), make(chan struct{}, 1), make(chan struct{})
 	ctx, stop := r.listen(ctx, func(ctx context.Context, m message) error {
-		if m.typ != frameTell {
+		switch {
+		case m.typ == frameAck && len(acks) == 0:
+			finished.Store(reported.Load())
+			acks <- struct{}{}
+		case m.typ != frameTell:
 			return b.handle(m)
-		}
-		select {
-		case tells <- m.Tell:
-		case <-ended:
-		case <-ctx.Done():
+		case m.Tell.Seq == 0 || len(tells) < cap(tells):
+			select {
+			case tells <- m.Tell:
+			case <-ended:
+			case <-ctx.Done():
+			}
 		}
 		return nil
 	})
 	defer stop()
-	context.AfterFunc(ctx, b.cancel)
-	var last jobapi.Event
-	s.cfg.Home.Run(ctx, r.cred, &a, set, tells, func(ev jobapi.Event) {
-		if last = ev; !ev.Ended {
-			b.send(message{typ: frameEvent, Event: ev}) // a client that went away ends ctx
+	job, leave := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer leave(nil)
+	defer context.AfterFunc(ctx, func() {
+		if _, err := s.cfg.State.View().Rights(r.who); err == nil && !finished.Load() {
+			leave(agent.ErrCallerAway)
+		}
+		leave(nil)
+		b.cancel()
+	})()
+	s.cfg.Home.Run(job, r.cred, a, set, tells, func(ev jobapi.Event) {
+		if ev.Ended {
+			close(ended)
+			if b.outputs.Wait(); ctx.Err() != nil {
+				<-job.Done()
+				return
+			}
+			reported.Store(true)
+		}
+		b.send(message{typ: frameEvent, Event: ev}) // a client that went away ends ctx
+		if a.Patient && (ev.Ended || locates(ev)) {
+			select {
+			case <-acks:
+			case <-job.Done():
+			}
 		}
 	})
-	close(ended)
-	if b.outputs.Wait(); ctx.Err() != nil {
-		return errs.E(errs.Interrupted, "", "", "the command's streams were interrupted")
+	if !reported.Load() {
+		return errs.E(errs.Unavailable, "", "", "the command's streams were interrupted")
 	}
-	return b.send(message{typ: frameEvent, Event: last})
+	return nil
 }

@@ -427,6 +427,36 @@ func (r *Ring) Take(at uint64) (err error) {
 	return err
 }
 
+// Taken is the offset up to which the room has been given up.
+func (r *Ring) Taken() (at uint64) {
+	r.read(func(h *head) { at = h.taken.Load() })
+	return at
+}
+
+// AwaitTaken waits until Taken has reached the offset. It fails with ErrGone if that will not happen.
+func (r *Ring) AwaitTaken(ctx context.Context, at uint64) error {
+	err := r.await(ctx, func(h *head) bool { return h.taken.Load() >= at || h.gone.Load() != 0 })
+	if err == nil && r.Taken() < at {
+		return ErrGone
+	}
+	return err
+}
+
+// Skip is Take for an offset whose bytes may be still to come.
+func (r *Ring) Skip(ctx context.Context, to uint64) error {
+	for {
+		at := min(to, r.At())
+		if err := r.Take(at); err != nil || at == to {
+			return err
+		}
+		if _, err := r.Next(ctx, at); err == io.EOF {
+			return ErrBroken
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
 // Refuse says that nobody takes more, which Room fails with on either side.
 func (r *Ring) Refuse() {
 	r.read(func(h *head) { h.gone.Store(1) })

@@ -396,7 +396,7 @@ func (w *worker) settler() {
 // settle makes safe what was written since then. If the daemon goes away it asks the next
 // one, which has what the last had.
 func settle(since time.Time, checkOnly bool) (err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), settleLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), settleLimit+socket.Patience(socket.Path(), 0))
 	defer cancel()
 	for {
 		if err = ask(ctx, since, checkOnly); !errs.Has(err, errs.Unavailable) {

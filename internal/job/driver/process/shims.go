@@ -39,6 +39,13 @@ func CountJobs(key, value string) (n int) {
 	return n
 }
 
+// Shims returns the start times, by PID, of the shims that eachShim finds.
+func Shims(key, value string) map[int]uint64 {
+	shims := map[int]uint64{}
+	eachShim(key, value, func(p *os.Process) { shims[p.Pid] = born(p.Pid) })
+	return shims
+}
+
 // eachShim calls f for the shims with this process's root and mount namespace whose variable key
 // has the value. Shims of earlier releases have no variables, and always match.
 func eachShim(key, value string, f func(*os.Process)) {

@@ -1,0 +1,138 @@
+package test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// waiter is a script in the background of a node. Its output and exit code are in files there, outside /unum.
+type waiter struct {
+	c          *cluster
+	node, path string
+}
+
+func (c *cluster) waiter(node, name, script string) waiter {
+	c.t.Helper()
+	w := waiter{c, node, "/run/waiter-" + name}
+	c.must(node, fmt.Sprintf("cd /; (%s; echo $? >%s.code) </dev/null >%[2]s.out 2>%[2]s.err &", script, w.path))
+	return w
+}
+
+func (w waiter) read(file string) string {
+	out, _ := w.c.sh(w.node, "cat "+w.path+"."+file+" 2>/dev/null")
+	return strings.TrimSpace(out)
+}
+
+// says waits until stderr has a text.
+func (w waiter) says(text string) {
+	w.c.t.Helper()
+	has := func() bool { return strings.Contains(w.read("err"), text) }
+	if holds(hangLimit, func() bool { return has() || w.read("code") != "" }); !has() {
+		w.c.t.Fatalf("%s says %q; want %q", w.path, w.read("err"), text)
+	}
+}
+
+func (w waiter) ends(code, out string) {
+	w.c.t.Helper()
+	holds(hangLimit, func() bool { return w.read("code") != "" })
+	if w.read("code") != code || w.read("out") != out {
+		w.c.t.Fatalf("%s: exit code %q, %q, %q; want %s, %q", w.path, w.read("code"), w.read("out"), w.read("err"), code, out)
+	}
+}
+
+const untilGo = "until [ -e /run/go ]; do sleep 0.2; done"
+
+// TestClientCommandRidesOutOutages streams through a job while each link and each daemon on the way fails.
+func TestClientCommandRidesOutOutages(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	t.Parallel()
+	c := clientJobsLab(t)
+	var streams []waiter
+	for _, n := range []string{"n1", "n2"} { // one of them is the home
+		streams = append(streams, c.waiter("n3", n, `i=0; until [ -e /run/go ]; do seq $i $((i+9999)); i=$((i+10000)); sleep 0.1; done | tee /run/in-`+n+
+			` | { UNUM run --on `+n+` sh -c 'echo started >&2; cat; exit 7' >/run/out-`+n+`; echo $?; }; cmp /run/in-`+n+` /run/out-`+n))
+	}
+	flows := func(after string) {
+		t.Helper()
+		for i, w := range streams { // more than a ring holds
+			c.must("n3", fmt.Sprintf(`size() { stat -c %%s /run/out-n%d; }; goal=$(($(size)+1200000))
+				until [ $(size) -gt $goal ]; do [ ! -e %s.code ] || { echo after %s; cat %[2]s.err; exit 1; }; sleep 0.2; done`, i+1, w.path, after))
+		}
+	}
+	given := c.waiter("n3", "given", `sh -c 'echo $$ >/run/pid; exec UNUM run sh -c "echo started >&2; exec sleep 601"'`)
+	for _, w := range append(streams, given) {
+		w.says("started")
+	}
+	flows("the start")
+
+	c.lab("cut", "n3")
+	late := c.waiter("n3", "late", "UNUM sh -c 'echo new'")
+	for _, w := range append(streams, given, late) {
+		w.says("waiting for")
+	}
+	c.must("n3", "kill $(cat /run/pid)")
+	given.ends("143", "")
+	c.lab("heal")
+	late.ends("0", "new")
+	c.qUntil("n1", "unum ps | grep -c 'sleep 601'", "0")
+	flows("a cut")
+
+	for _, n := range []string{"n1", "n2", "n3"} {
+		c.lab("restart", n)
+		flows("a restart of " + n)
+	}
+	c.must("n3", "touch /run/go")
+	for _, w := range streams {
+		w.ends("0", "7")
+	}
+}
+
+// TestCommandsRideOutOutages covers the commands that build on attached jobs or follow detached ones.
+func TestCommandsRideOutOutages(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
+	t.Parallel()
+	c := up(t, 3)
+	id := strings.TrimSpace(c.must("n1", "cd /; UNUM run --detach --on n3 sh -c 'echo a; "+untilGo+"; echo b; exit 7'"))
+	wait, logs, attach := c.waiter("n1", "wait", "UNUM wait "+id), c.waiter("n1", "logs", "UNUM logs -f "+id), c.waiter("n1", "attach", "UNUM attach "+id)
+	each := c.waiter("n1", "each", "seq 2 | UNUM each -k --jobs 2 --on n3 sh -c 'echo >>/run/starts; "+untilGo+"; echo $0' {}")
+	borrows := c.waiter("n1", "borrows", "UNUM run --on n3 --root home sh -c 'echo >>/run/starts; "+untilGo+"; expr 1 + 2'")
+	tx := c.waiter("n1", "tx", "UNUM tx sh -c 'echo kept >/unum/f; echo started >&2; "+untilGo+"' && cat /unum/f")
+	tx.says("started")
+	c.must("n3", "until [ $(cat /run/starts | wc -l) = 3 ]; do sleep 0.1; done")
+
+	c.lab("cut", "n3")
+	for _, w := range []waiter{wait, logs, attach, each, borrows} {
+		w.says("waiting for")
+	}
+	c.waiter("n1", "elsewhere", "UNUM sh -c 'echo new'").ends("0", "new")
+	c.lab("pause", "--daemon", "n1") // n2 has no majority now
+	stalled, minority := c.waiter("n1", "stalled", "UNUM sh -c 'echo new'"), c.waiter("n2", "minority", "UNUM run --not-on n2 echo new")
+	for _, w := range []waiter{each, borrows, tx, stalled} {
+		w.says("waiting for this machine's daemon")
+	}
+	minority.says("waiting for")
+	c.must("n3", "touch /run/go")
+	c.lab("resume", "n1")
+	c.lab("heal")
+
+	wait.ends("7", "")
+	logs.ends("0", "a\nb")
+	attach.ends("7", "a\nb")
+	each.ends("0", "1\n2")
+	borrows.ends("0", "3")
+	stalled.ends("0", "new")
+	minority.ends("0", "new")
+	c.must("n1", "touch /run/go")
+	tx.ends("0", "kept")
+	c.must("n3", "[ $(wc -l </run/starts) = 3 ]")
+
+	removed := c.waiter("n1", "removed", "UNUM run --on n3 sh -c 'echo started >&2; sleep 1000'")
+	removed.says("started")
+	c.lab("kill", "n3")
+	removed.says("waiting for node n3")
+	c.must("n1", "UNUM remove --force n3")
+	removed.ends("125", "")
+}
