@@ -62,7 +62,7 @@ lint:
 	$(GO) vet ./...
 	$(GO) vet -tags=grpcnotrace ./cmd/unum
 	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
-	shellcheck $(SCRIPTS) examples/*/*.sh
+	shellcheck $(SCRIPTS)
 	/usr/bin/mypy --strict --cache-dir /dev/null examples bench/*/*.py
 	scripts/lint-js
 
