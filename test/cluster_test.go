@@ -151,7 +151,7 @@ func (c *cluster) lab(verb string, args ...string) {
 }
 
 func TestThreeNodesAreOneComputer(t *testing.T) {
-	testenv.Declare(t, testenv.Quick, testenv.Cluster)
+	testenv.Declare(t, testenv.Quick, testenv.Jobs)
 	t.Parallel()
 	c := up(t, 3)
 	c.must("n1", "mkdir /unum/d && echo one > /unum/d/f")

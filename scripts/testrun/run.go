@@ -87,7 +87,7 @@ func (r *runner) bin(name string) string { return filepath.Join(r.root, "bin", "
 func (r *runner) goCommand(env []string, args ...string) (string, error) {
 	cmd := exec.Command(cmp.Or(os.Getenv("GO"), "go"), args...)
 	cmd.Dir = r.root
-	cmd.Env = append(cmd.Environ(), env...)
+	cmd.Env = append(cmd.Environ(), append(env, "GOGC=400")...) // the compiler and linker trade memory for time
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("go %s: %w\n%s", args[0], err, out)
