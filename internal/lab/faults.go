@@ -2,6 +2,7 @@ package lab
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"time"
@@ -116,11 +117,17 @@ func stop(pid int, deadline time.Time) {
 func threads(pid int) (going []int) {
 	const exiting = 0x4 // PF_EXITING
 	for _, tid := range procinfo.Threads(pid) {
-		if st := procinfo.StatOf(tid); (st.State == 'R' || st.State == 'S') && st.Flags&exiting == 0 {
+		if st := procinfo.StatOf(tid); (st.State == 'R' || st.State == 'S') && st.Flags&exiting == 0 && !frozen(tid) {
 			going = append(going, tid)
 		}
 	}
 	return going
+}
+
+// frozen reports whether a thread is in the cgroup freezer. It obeys SIGSTOP as soon as it is thawed.
+func frozen(tid int) bool {
+	where, _ := os.ReadFile(fmt.Sprintf("/proc/%d/wchan", tid))
+	return string(where) == "do_freezer_trap" || string(where) == "get_signal"
 }
 
 // SignalDaemon sends sig to the process of node's daemon.

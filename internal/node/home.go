@@ -20,6 +20,7 @@ func (n *Node) openHome(shelf *checkpoint.Store) {
 		Here: j.manager, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: n.catalog.Patience, Degraded: n.lacksLoads,
 		Crowding: func(service string, job ids.Job) map[ids.Node]int { return n.svc.controller.Crowding(service, job) },
 		RunsJobs: func(p ids.Node) bool { return p == n.id || n.catalog.Known()[p].Role == state.RoleStore }})
+	j.judge.Home = j.home
 	j.home.Register(n.ctl)
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/job/ipam"
 	"github.com/unum-os/unum/internal/job/logs"
 	"github.com/unum-os/unum/internal/job/migrate"
+	"github.com/unum-os/unum/internal/job/outage"
 	"github.com/unum-os/unum/internal/job/queueserver"
 	"github.com/unum-os/unum/internal/job/relay"
 	"github.com/unum-os/unum/internal/sched/lend"
@@ -34,6 +35,7 @@ type jobParts struct {
 	owner     *lend.Monitor
 	balancer  *dispatch.Balancer
 	drainer   *dispatch.Drainer
+	judge     *outage.Judge
 	restarter *dispatch.Restarter
 	runner    *dispatch.Runner
 	queue     *queueserver.Server
@@ -53,7 +55,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 	j.manager, err = agent.NewManager(agent.ManagerConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("agent"),
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
 		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: n.secretValues, Transactions: n.openTransactions(),
-		Accept: j.scheduler.Accept, Patience: n.catalog.Patience, Drained: func() bool { return n.catalog.Drained(n.id) },
+		Accept: j.scheduler.Accept, Events: n.events.recorder, Patience: n.catalog.Patience, Drained: func() bool { return n.catalog.Drained(n.id) },
 		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: j.registry.GrantPIDs,
 		Published:  jobFiles{f.tree, f}.Published,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: f.mounted.Load},
@@ -62,6 +64,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 		return err
 	}
 	j.registry.Recorded = j.manager.Recorded
+	n.openOutages()
 	n.openHome(shelf)
 	j.manager.Register(n.ctl)
 	j.meter = load.New(load.Config{Node: n.id, Dir: cfg.Dir, Share: cfg.Share, Resources: cfg.Resources,

@@ -185,7 +185,7 @@ func (n *Node) open(undo *cleanup) error {
 	n.reconciler = reconciler.New(reconciler.Config{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, Dir: n.cfg.dir(), RPC: n.ep, State: n.state, Catalog: n.catalog,
 		Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert,
-		Recoverer: n.recovery, Leaver: n.leaver, Manager: n.job.manager, Wake: n.wake,
+		Recoverer: n.recovery, Leaver: n.leaver, Wake: n.wake,
 	})
 	n.monitor = monitor.New(monitor.Config{
 		Self: n.id, Role: n.file.Role, Build: n.cfg.Build, Mount: n.cfg.Mount, Clock: n.cfg.Clock, File: n.file,
@@ -371,7 +371,7 @@ func (n *Node) parts() []part {
 		{"transactions", f.tx.Run}, {"discovery", n.seek}, {"reconciler", n.reconciler.Run}, {"refused peers", n.gate.RunSummaries},
 		{"jobs", j.registry.Outbox.Run}, {"load", n.runMeter}, {"idmap", f.people.Run},
 		{"control", n.runControl}, {"copies", f.sessions.Run}, {"mount", n.runMount}, {"views", f.views.Run},
-		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
+		{"manager", j.manager.Run}, {"restarter", j.restarter.Run}, {"outages", j.judge.Run}, {"drainer", j.drainer.Run}, {"balancer", j.balancer.Run}, {"power", n.svc.power.Run},
 		{"lend", j.owner.Run}, {"guests", n.tendGuests}, {"runner", j.runner.Run}, {"queue", j.queue.Run}, {"relay", j.relay.Run},
 		{"schedules", n.svc.schedules.Serve}, {"history", n.console.history.Run}, {"console", n.console.server.Run},
 		{"endpoints", n.svc.endpoints.Run}, {"probe", n.svc.probe.Run}, {"names", n.svc.names.Run}, {"proxy", n.svc.proxy.Run},

@@ -4,12 +4,13 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/wire"
 )
 
 // A Job has two released encodings, both flat CBOR maps. Agents use the one given by the field tags,
 // between nodes and on disk. The cluster state's log and database use the stored encoding, which omits
-// Local and numbers the fields and the states differently.
+// most of Local and numbers the fields and the states differently.
 
 type untagged Job // without the methods, which would recurse
 
@@ -63,6 +64,9 @@ type stored struct {
 	Came        string          `cbor:"29,keyasint,omitempty"`
 	Peak        int64           `cbor:"30,keyasint,omitempty"`
 	Cause       Cause           `cbor:"31,keyasint,omitempty"`
+
+	Patience patience.Choice `cbor:"32,keyasint,omitempty"`
+	Saved    int64           `cbor:"33,keyasint,omitempty"`
 }
 
 // storedStates lists the states by their stored numbers. Higher numbers are the same in both encodings.
@@ -78,7 +82,7 @@ func (j *Job) stored() stored {
 		User: s.User, UID: s.UID, Argv: s.Argv, Cwd: string(s.Cwd), Name: s.Name, Detached: s.Detached, Restart: s.Restart, Again: s.Again,
 		State: state, Start: j.Start, End: j.End, Code: int32(j.Code), Signal: uint32(j.Signal), CPU: j.CPU, Text: j.Text, FinishedAt: j.FinishedAt,
 		Receipt: j.Receipt, Declined: j.Declined, Differs: j.Differs, Past: j.Past, Before: j.Before,
-		Move: j.Move, Moves: j.Moves, Offer: j.Offer, Came: j.Came, Peak: j.Peak, Cause: j.Cause,
+		Move: j.Move, Moves: j.Moves, Offer: j.Offer, Came: j.Came, Peak: j.Peak, Cause: j.Cause, Patience: s.Patience, Saved: j.Local.Saved,
 	}
 }
 
@@ -89,10 +93,10 @@ func (s *stored) job() Job {
 	}
 	return Job{
 		ID: s.ID, Incarnation: s.Incarnation, Home: s.Home, Node: s.Node,
-		Spec:  Spec{User: s.User, UID: s.UID, Argv: s.Argv, Cwd: []byte(s.Cwd), Name: s.Name, Detached: s.Detached, Restart: s.Restart, Again: s.Again},
+		Spec:  Spec{User: s.User, UID: s.UID, Argv: s.Argv, Cwd: []byte(s.Cwd), Name: s.Name, Detached: s.Detached, Restart: s.Restart, Again: s.Again, Patience: s.Patience},
 		State: state, Start: s.Start, End: s.End, Code: int(s.Code), Signal: int(s.Signal), CPU: s.CPU, Text: s.Text, FinishedAt: s.FinishedAt,
 		Receipt: s.Receipt, Declined: s.Declined, Differs: s.Differs, Past: s.Past, Before: s.Before,
-		Move: s.Move, Moves: s.Moves, Offer: s.Offer, Came: s.Came, Peak: s.Peak, Cause: s.Cause,
+		Move: s.Move, Moves: s.Moves, Offer: s.Offer, Came: s.Came, Peak: s.Peak, Cause: s.Cause, Local: Local{Saved: s.Saved},
 	}
 }
 

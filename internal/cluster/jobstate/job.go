@@ -94,7 +94,7 @@ type Spec struct {
 }
 
 // Local is what only the job's node knows. It follows the job through migrations, checkpoints and
-// daemon restarts, but is not part of the cluster state.
+// daemon restarts, but only Saved is part of the cluster state.
 type Local struct {
 	Parent    ids.Job `cbor:"18,keyasint,omitempty"` // the job that started it, according to its environment
 	Wants     *Demand `cbor:"29,keyasint,omitempty"`

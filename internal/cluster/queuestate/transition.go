@@ -114,7 +114,9 @@ func (a *Active) Report(s *Submission, report jobstate.Job, from ids.Node, now i
 	if report.State == jobstate.Waiting {
 		return Effect{}, &jobstate.Refusal{Class: errs.Stale, Why: fmt.Sprintf("job %d is queued, so only the scheduler places it", a.Job)}
 	}
+	patience := report.Spec.Patience // only the node reads the launch specification
 	report.Home, report.Spec = a.Record.Home, a.Record.Spec
+	report.Spec.Patience = patience
 	if len(report.Receipt) == 0 {
 		report.Receipt = a.Record.Receipt
 	}

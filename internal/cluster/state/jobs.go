@@ -15,6 +15,9 @@ import (
 // command, and keeps a job far below MaxCommand.
 const ReportedArgv = 64 << 10
 
+// outageRules is the rule version that records a job's patience and the time of its last checkpoint.
+const outageRules = 2
+
 // Report returns the command that reports jobs. It truncates fields that exceed their limits, because
 // recording the job's state matters more than a complete text.
 func Report(jobs ...jobstate.Job) Command {
@@ -104,6 +107,9 @@ func (t *txn) putJob(report jobstate.Job) Refusal {
 	if r := t.mayPutJob(&report, &was); r.refused() {
 		return r
 	}
+	if t.count.Rules < outageRules {
+		report.Spec.Patience, report.Local.Saved = 0, 0
+	}
 	if !t.hasQueue() {
 		report.Peak, report.Cause = 0, 0 // an older release does not decode them
 	} else if a, ok := t.task(report.ID); ok {
@@ -135,6 +141,7 @@ func (t *txn) storeJob(j, was *jobstate.Job) {
 		t.uncount(was)
 	}
 	t.count.Revision++
+	t.noteInterruption(j, was, j.State == jobstate.Lost)
 	j.FinishedAt = 0
 	if j.State.Finished() {
 		j.FinishedAt = t.count.Revision

@@ -93,6 +93,13 @@ func (v View) Waiting() (out []jobstate.Job, err error) {
 	return out, nil
 }
 
+// Again returns the launch specification of an unfinished job outside the queue, or nil if it cannot restart.
+func (v View) Again(id ids.Job) (launch []byte, err error) {
+	defer kv.Catch(&err)
+	launch, _ = v.s.Get(v.s.Key(tagAgain, uint64(id)))
+	return launch, nil
+}
+
 // Restartable calls f with the launch specification of each unfinished job that can restart. f must not keep it.
 func (v View) Restartable(f func(job uint64, launch []byte)) (err error) {
 	defer kv.Catch(&err)

@@ -149,9 +149,7 @@ func TestNodeDead(t *testing.T) {
 	r := newRig(t)
 	r.reg.Put(jobstate.Job{ID: 90, Incarnation: 1, Node: 7, State: jobstate.Running, Spec: jobstate.Spec{Detached: true}})
 	r.reg.Put(jobstate.Job{ID: 91, Incarnation: 1, Node: 7, State: jobstate.Exited, Code: 3})
-	if err := r.mgrs[1].NodeDead(context.Background(), 7); err != nil {
-		t.Fatal(err)
-	}
+	r.lose(7)
 	if j := r.wait(90); j.State != jobstate.Lost || j.ExitCode() != 125 {
 		t.Errorf("%+v", j)
 	}
@@ -213,9 +211,7 @@ func TestOrphans(t *testing.T) {
 func TestLostButAlive(t *testing.T) {
 	r := newRig(t)
 	id := r.detach("sleep", "1000")
-	if err := r.mgrs[1].NodeDead(context.Background(), 2); err != nil {
-		t.Fatal(err)
-	}
+	r.lose(2)
 	if j, err := r.reg.Get(context.Background(), id); err != nil || j.State != jobstate.Lost {
 		t.Fatalf("%+v, %v", j, err)
 	}
@@ -419,9 +415,7 @@ func TestFollowedOverRestart(t *testing.T) {
 	r.reg.Put(jobstate.Job{ID: 500, Incarnation: 1, Node: 7, State: jobstate.Running, Spec: jobstate.Spec{Detached: true}})
 	ended := make(chan error, 1)
 	go func() { ended <- r.home.Logs(r.ctx(), 500, 0, true, nil) }()
-	if err := r.mgrs[1].NodeDead(r.ctx(), 7); err != nil {
-		t.Fatal(err)
-	}
+	r.lose(7)
 	if err := <-ended; !errs.Has(err, errs.IO) || !strings.Contains(err.Error(), "has ended (lost)") {
 		t.Error(err)
 	}

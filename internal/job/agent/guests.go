@@ -79,6 +79,8 @@ func (m *Manager) errReclaimed() error {
 // frozenWhy says why the job is suspended, or returns "".
 func (j *job) frozenWhy() string {
 	switch {
+	case !j.suspended() && j.lapsed():
+		return j.lapseWhy()
 	case !j.suspended():
 		return ""
 	case j.queued && !j.unwelcome():

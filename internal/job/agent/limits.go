@@ -77,10 +77,10 @@ func (j *job) batch() *proto.Batch {
 
 // warn sends Batch.Signal once. If the job migrates instead, its next node does that.
 func (j *job) warn() {
-	moving := j.move.Busy()
+	moving, lapsed := j.move.Busy(), j.lapsed()
 	j.mu.Lock()
 	a, b := &j.alarms, j.l.Batch
-	due := a.on && !a.warned && j.frozen == nil && !closed(j.over)
+	due := a.on && !a.warned && j.frozen == nil && !lapsed && !closed(j.over)
 	if due && moving {
 		a.pending = append(a.pending[:1], time.AfterFunc(orderRetry, j.warn))
 	} else if due {
@@ -113,7 +113,11 @@ func isShellWithChildren(pid int) bool {
 }
 
 // expire terminates a job whose time is up.
-func (j *job) expire() { j.terminate(j.overTime()) }
+func (j *job) expire() {
+	if !j.lapsed() { // otherwise extendLease sets the alarm again
+		j.terminate(j.overTime())
+	}
+}
 
 // overTime returns the end of a job that has exceeded its time limit.
 func (j *job) overTime() *proto.Ending {

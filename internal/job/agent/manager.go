@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/hostfs"
@@ -81,6 +82,8 @@ type ManagerConfig struct {
 	Gone func(ctx context.Context, n ids.Node) bool
 	// Patience returns the cluster's patience. Nil: 0.
 	Patience func() time.Duration
+	// Events may be nil.
+	Events *events.Recorder
 	// Clock gives the times of jobs; nil: the machine's.
 	Clock clock.Clock
 	// Numbers sees to it that this node owns so many pages of process numbers, new ones
@@ -324,39 +327,6 @@ func (m *Manager) Outputs() string {
 }
 
 func (m *Manager) jobDir(id ids.Job) string { return jobdir.Path(m.cfg.Dir, id) }
-
-// NodeDead records the unfinished jobs of n as lost, so those that restart do so. It is idempotent. A node that was
-// only cut off reports later how they ended.
-func (m *Manager) NodeDead(ctx context.Context, n ids.Node) error { return m.markLost(ctx, n, true) }
-
-// NodeSilent is NodeDead for a node whose daemon may only be restarting. It spares the queue's tasks, which would lose
-// their work. It spares all jobs if the node answers: one that returns from a partition spreads false deaths by gossip.
-func (m *Manager) NodeSilent(ctx context.Context, n ids.Node) error {
-	probe, cancel := context.WithTimeout(ctx, silenceProbe)
-	defer cancel()
-	if _, err := m.cfg.RPC.Call(probe, n, proto.MethodList, proto.ListReq{Job: ^ids.Job(0)}, nil, nil); err == nil { // no job has that ID
-		return nil
-	}
-	return m.markLost(ctx, n, false)
-}
-
-// silenceProbe is how long NodeSilent waits for that answer.
-const silenceProbe = 500 * time.Millisecond
-
-func (m *Manager) markLost(ctx context.Context, n ids.Node, tasks bool) error {
-	rs, err := m.cfg.Registry.List(ctx)
-	if err != nil {
-		return errs.Wrap(err, "mark jobs lost", n.String())
-	}
-	for _, r := range rs {
-		if r.Node == n && !r.State.Finished() && (tasks || !r.Local.Queued) {
-			r.State, r.End = jobstate.Lost, m.cfg.Clock.Wall().UnixNano()
-			r.Text = fmt.Sprintf("node %v died", n)
-			m.cfg.Registry.Put(r)
-		}
-	}
-	return nil
-}
 
 // Jobs returns the jobs running here, by id.
 func (m *Manager) Jobs() []proto.JobInfo {

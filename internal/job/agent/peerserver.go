@@ -43,6 +43,7 @@ func (s peerServer) register(rpc proto.RPC) {
 	rpc.Handle(proto.MethodList, s.handleList)
 	rpc.Handle(proto.MethodKill, s.handleKill)
 	rpc.Handle(proto.MethodWait, s.handleWait)
+	rpc.Handle(proto.MethodPresent, s.handlePresent)
 	rpc.Handle(proto.MethodOver, s.handleOver)
 	rpc.Handle(proto.MethodForget, s.handleForget)
 	rpc.Handle(proto.MethodFits, s.handleFits)

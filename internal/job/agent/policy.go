@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -95,63 +94,6 @@ func (h homeLease) resumed(clock.Instant) clock.Instant {
 }
 func (h homeLease) expired() string {
 	return fmt.Sprintf("its home node was unresponsive for %v", h.j.leaseTerm())
-}
-
-// sessionLease lets a job live during its node's session with the shared file system, so that another node
-// can restart the job once that session has ended (restart.go).
-type sessionLease struct {
-	noLease
-	j *job
-}
-
-func (sessionLease) within(session clock.Instant) clock.Instant { return session }
-
-func (s sessionLease) arriving() (clock.Instant, error) { return s.j.m.cfg.liveSession() }
-
-func (s sessionLease) resumed(lease clock.Instant) clock.Instant {
-	if clock.Now() < lease { // it is still the same session
-		return max(lease, s.j.m.cfg.Session())
-	}
-	return lease
-}
-
-// renew first asks the cluster state if the job is an earlier daemon's or its lease has lapsed, because the job
-// may have been given to another node meanwhile.
-func (s sessionLease) renew(ctx context.Context, done <-chan struct{}) {
-	j := s.j
-	tick := time.NewTicker(proto.LeaseBeat)
-	defer tick.Stop()
-	for mine, last := !j.recovered, j.leasedUntil(); ; {
-		if until := j.m.cfg.Session(); until > clock.Now() && j.here() { // read before the cluster state is asked
-			if mine = mine && clock.Now() < last; !mine { // otherwise it is the same session
-				err := j.reportRunning(ctx)
-				if mine = err == nil; errs.Has(err, errs.Stale) {
-					j.kill(proto.Killed("the job was declared lost"))
-					return
-				}
-			}
-			if mine {
-				last = until
-				if err := j.task.Renew(until); err != nil {
-					j.m.cfg.Log.Warn("cannot renew job lease", "job", j.l.Job, "err", err)
-				} else {
-					j.mu.Lock()
-					j.leaseEnd = max(j.leaseEnd, until)
-					j.mu.Unlock()
-				}
-				if err := j.network.Load().Renew(until); err != nil {
-					j.m.cfg.Log.Warn("cannot renew the lease of a job's address", "job", j.l.Job, "err", err)
-				}
-			}
-		}
-		select {
-		case <-tick.C:
-		case <-done:
-			return
-		case <-ctx.Done():
-			return
-		}
-	}
 }
 
 // restartPolicy says whether a job runs again. The node only reports an incarnation as lost; the cluster state

@@ -90,7 +90,7 @@ func (j *job) pause() error {
 	switch rec := j.record(); {
 	case !pausable:
 		return errors.New("the job's driver cannot pause it")
-	case j.restart != never:
+	case j.restart != never && (j.patience() == 0 || rec.Local.Replica != nil):
 		return errors.New("the job restarts rather than waits")
 	case rec.Local.Root != nil:
 		return errors.New("the job has a root of its own")
@@ -102,9 +102,9 @@ func (j *job) pause() error {
 	return task.Pause()
 }
 
-// unpause resumes a paused job once the new mount exists.
+// unpause resumes a paused job once the new mount exists and the job may run.
 func (j *job) unpause(ctx context.Context) {
-	for !j.m.cfg.MountState.Up() {
+	for !j.m.cfg.MountState.Up() || j.lapsed() {
 		select {
 		case <-time.After(mountPoll):
 		case <-j.task.Done():

@@ -20,9 +20,8 @@ import (
 // that the one before is over when the next begins:
 //
 //   - The record says that an incarnation runs on a node before it does.
-//   - It lives within that node's session with the tree. When that is over the shim stops
-//     or kills it, whatever became of the daemon. It lives on in another session only if
-//     the record says that it is still the one.
+//   - It lives within that node's session with the tree. When that expires the shim freezes
+//     it, whatever became of the daemon. It thaws only if the cluster state confirms it.
 //   - The next one begins when the node of the one before has said that it is dead and
 //     its changes are in the tree, or when the tree's log says that the node has no
 //     session: what it had not shipped is then never applied.
@@ -200,17 +199,24 @@ func (j *job) reportRunning(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
 	defer cancel()
 	r := j.record()
+	if closed(j.over) {
+		return errs.E(errs.NotFound, "", "", "job %d has ended or moved", r.ID)
+	}
+	// Only the first report creates the record. A job that was frozen for long may have ended elsewhere and been pruned.
+	first := r.Incarnation == 1 && r.State != jobstate.Running && !j.recovered && !j.queued && r.Local.Replica == nil
 	r.State, r.Offer = jobstate.Running, j.offered
-	if r.Spec.Restart && r.Incarnation == 1 && !j.recovered && !j.queued && r.Local.Replica == nil {
+	if r.Spec.Restart && first {
 		r.Spec.Again = wire.MustMarshal(j.l)
 	}
-	if err := j.m.cfg.Registry.Commit(ctx, r); errs.Has(err, errs.Invalid) && r.Local.Replica != nil {
+	if err := j.m.cfg.Registry.Commit(ctx, r); errs.Has(err, errs.Invalid) && !first {
 		return errs.E(errs.Stale, "", "", "job %d has ended and is forgotten", r.ID)
 	} else if err != nil {
 		return err
 	}
 	j.mu.Lock()
-	j.rec.State = jobstate.Running
+	if !closed(j.over) {
+		j.rec.State = jobstate.Running
+	}
 	j.mu.Unlock()
 	return nil
 }

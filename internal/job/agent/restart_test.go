@@ -18,7 +18,6 @@ import (
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/jobdir"
 	"github.com/unum-os/unum/internal/job/proto"
-	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // again does what a node does about a job that waits: its leader gives it a place, and
@@ -54,7 +53,7 @@ func (r *rig) runs(id ids.Job, inc ids.Incarnation, on ids.Node) func() bool {
 }
 
 // TestRestart: a job whose node is lost runs again on another; not before the first
-// incarnation is over, which ends by itself when its node's session does, with nobody
+// incarnation is over, which freezes by itself when its node's session expires, with nobody
 // there who could be asked.
 func TestRestart(t *testing.T) {
 	r := newRig(t)
@@ -63,15 +62,9 @@ func TestRestart(t *testing.T) {
 	if !r.runs(id, 1, 2)() {
 		t.Fatal("it does not run on n2")
 	}
-	fd, err := unix.PidfdOpen(r.only().task.PID(), 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer unix.Close(fd)
+	old := r.only()
 	r.f.cut.Store(true)
-	if err := r.mgrs[1].NodeDead(context.Background(), 2); err != nil {
-		t.Fatal(err)
-	}
+	r.lose(2)
 	if rec := r.again(id); rec.Node != 1 || rec.Incarnation != 2 || rec.Past != "node n2 died" {
 		t.Fatalf("%+v", rec)
 	}
@@ -81,9 +74,7 @@ func TestRestart(t *testing.T) {
 		t.Fatalf("two incarnations: %+v", j)
 	}
 	r.silent.Store(true)
-	if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 10_000); n != 1 {
-		t.Fatalf("the first incarnation outlives its node's session: %v", err)
-	}
+	until(t, "the first incarnation is frozen", func() bool { return isFrozen(old.task.PID()) })
 	r.silent.Store(false)
 	r.gone.Store(2)
 	until(t, "it runs on n1", r.runs(id, 2, 1))
@@ -123,9 +114,7 @@ func TestGivenUpAlive(t *testing.T) {
 	r := newRig(t)
 	id := r.detach("--restart", "sleep", "1000")
 	old := r.only()
-	if err := r.mgrs[1].NodeDead(context.Background(), 2); err != nil {
-		t.Fatal(err)
-	}
+	r.lose(2)
 	r.again(id)
 	until(t, "it runs on n1", r.runs(id, 2, 1))
 	select {
@@ -273,14 +262,7 @@ func TestRestartAfterPause(t *testing.T) {
 	}
 	r.silent.Store(true)
 	until(t, "the session has been over for a while", func() bool { return clock.Now().Sub(clock.Instant(r.until.Load())) > time.Second })
-	stopped := func(p *os.Process) bool {
-		for _, pid := range procinfo.Children(p.Pid) {
-			if state := procinfo.StatOf(pid).State; state != 0 {
-				return state == 'T'
-			}
-		}
-		return false
-	}
+	stopped := func(p *os.Process) bool { return isFrozen(p.Pid) }
 	for _, p := range shims {
 		p.Signal(unix.SIGCONT)
 		until(t, "the job stands still", func() bool { return stopped(p) })

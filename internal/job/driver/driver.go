@@ -96,7 +96,8 @@ type Spec struct {
 	// View is a detached mount that replaces the one at its Name for the task; the caller closes it.
 	View *os.File
 
-	// Lease is when the task must die unless it is renewed, even if the daemon hangs or is gone; 0: never.
+	// Lease is when the task must stop running unless it is renewed, even if the daemon hangs or is gone; 0: never.
+	// An attached task dies then. A detached one is frozen until the next renewal.
 	Lease clock.Instant
 	// Secrets are files for the task alone, by name. They must not reach a disk.
 	Secrets map[string][]byte
@@ -167,6 +168,15 @@ type Handle struct {
 	PID, Program      int           // the sandbox and the program, in the daemon's namespace; 0: unknown
 	Born, ProgramBorn uint64        // their start times; 0: unknown, or in an earlier boot
 	PastCPU           time.Duration // CPU time of the sandbox that is not the job's
+}
+
+// Freezable is a Task that offers more control over the freeze at the end of a lease.
+type Freezable interface {
+	// RunUntil freezes an attached task at that time, even without a daemon. A later time thaws it. Calls
+	// before Start has returned may be lost.
+	RunUntil(clock.Instant) error
+	// InheritedLease returns the end of the lease that a recovered task has, or 0 if that is unknown.
+	InheritedLease() clock.Instant
 }
 
 // Recyclable is a Task whose sandbox can serve another job.

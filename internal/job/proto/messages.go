@@ -24,6 +24,8 @@ const (
 	MethodKill = "job.kill"
 	MethodWait = "job.wait"
 	MethodOver = "job.over"
+	// MethodPresent has no request or response. It fails on a node without a session with the shared file system.
+	MethodPresent = "job.present"
 
 	MethodForget = "job.forget"
 	MethodFits   = "job.fits"

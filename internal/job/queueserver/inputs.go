@@ -28,6 +28,9 @@ type reader struct {
 	released map[ids.Node]int64  // when a task last left each node
 }
 
+// Inputs returns the scheduler's inputs from the local replica as it is now.
+func (s *Server) Inputs() (*queue.Inputs, error) { return s.inputs(new(reader)) }
+
 // inputs returns the scheduler's inputs from one view of the cluster state.
 func (r *reader) inputs(s *Server, v state.View) (*queue.Inputs, error) {
 	q, err := s.queue.Read(v)

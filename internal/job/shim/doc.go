@@ -29,8 +29,8 @@
 //   - Exited is sent once to each manager, after the program was reaped.
 //   - An attached job never outlives its lease, whatever happens to the daemon. The shim watches the
 //     boot-time clock itself, so the lease also expires while the machine is suspended.
-//   - A detached job has a lease if it can restart elsewhere. Any daemon can renew it through a file
-//     in the job's directory.
+//   - A detached job has a lease if it can restart elsewhere. It is frozen while that has lapsed (permit.go).
+//     A later daemon renews the lease through a file in the job's directory.
 //
 // Failures: a failed start is reported with the step and the errno. If the manager goes away, the job
 // keeps running. An attached job is offered to the next daemon until its lease expires. The exit status

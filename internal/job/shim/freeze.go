@@ -22,32 +22,32 @@ const (
 	frozenLook = 200 * time.Millisecond
 )
 
-// freeze stops all processes of the job but this one, so that nothing of it is done by an
-// incarnation that may be over. What was stopped already is left as it is. The function it
-// returns has them go on.
-func (s *shim) freeze() (thaw func()) {
-	s.mu.Lock()
-	s.frozen = true // that the program is stopped is nobody's affair
-	s.mu.Unlock()
-	var stopped []int
+// stopAll stops the job's processes with signals, and returns those that were not stopped already.
+func (s *shim) stopAll() (stopped []int) {
+	s.frozen.Store(true)      // so that the caller is not told
 	for more := true; more; { // until no new one has been started meanwhile
 		more = false
 		for _, pid := range s.procs.running() {
 			if !slices.Contains(stopped, pid) && unix.Kill(pid, unix.SIGSTOP) == nil {
 				stopped, more = append(stopped, pid), true
+				// The kernel may have chosen a thread that waits for the file system, and the others would run on.
+				for _, tid := range s.procs.list(strconv.Itoa(pid) + "/task") {
+					unix.Tgkill(pid, tid, unix.SIGSTOP)
+				}
 			}
 		}
 	}
-	return func() {
-		// Children first: a shell that went on before its command would take that for stopped.
-		slices.SortFunc(stopped, func(a, b int) int { return b - a })
-		for _, pid := range stopped {
-			unix.Kill(pid, unix.SIGCONT)
-		}
-		s.mu.Lock()
-		s.frozen = false
-		s.mu.Unlock()
+	return stopped
+}
+
+// continueAll undoes stopAll.
+func (s *shim) continueAll(stopped []int) {
+	// Children first: a shell that continued before its command would take that for stopped.
+	slices.SortFunc(stopped, func(a, b int) int { return b - a })
+	for _, pid := range stopped {
+		unix.Kill(pid, unix.SIGCONT)
 	}
+	s.frozen.Store(false)
 }
 
 // procs is the job's /proc. Only the thread that starts the program has it by name.
@@ -60,8 +60,11 @@ func openProcs() (procs, error) {
 }
 
 // live returns the numbers of the job's processes.
-func (p procs) live() (pids []int) {
-	fd, err := unix.Openat(int(p.dir.Fd()), ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+func (p procs) live() []int { return p.list(".") }
+
+// list returns the numeric names in a directory.
+func (p procs) list(dir string) (pids []int) {
+	fd, err := unix.Openat(int(p.dir.Fd()), dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil
 	}

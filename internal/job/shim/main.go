@@ -2,7 +2,6 @@ package shim
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"io"
 	"os"
@@ -10,12 +9,12 @@ import (
 	"runtime"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -73,6 +72,10 @@ type shim struct {
 	own    map[string]string // Tool.Mounts of its restore
 	pts    devpts            // of a job that arrives, until it runs
 	renew  func(int64)       // moves the end of the lease
+	permit *permit           // nil: the job is never frozen
+
+	frozen  atomic.Bool // by stopAll
+	forking atomic.Bool // the program is being started
 
 	mu      sync.Mutex // guards what follows, and writes on link
 	program int        // its pid
@@ -82,7 +85,6 @@ type shim struct {
 	turn    int        // of the last jobapi.Tell that continued it
 	halts   int        // counts its stops and continues
 	stopped *jobapi.Stopped
-	frozen  bool // by freeze
 	ending  bool // the program has ended
 	leaving *leaving
 }
@@ -149,22 +151,27 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 	}
 	s.nums = number(s.spec.Numbers, s.procs)
 	s.mu.Lock() // until the program exists
-	if s.spec.Deadline != 0 {
-		if s.renew, err = s.timer.watch(s.spec.Deadline, s.noted, s.freeze); err != nil {
-			s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: "lease timer: " + err.Error()})
-		}
+	if err := s.enforceLease(); err != nil {
+		s.fail(&Failed{Step: StepSetup, Errno: int(errno(err)), Text: "lease timer: " + err.Error()})
 	}
+	permit := s.permit
 	go s.listen()
 	var host sync.WaitGroup
 	host.Go(func() {
 		<-arrived
 		s.host(over)
 	})
+	if permit != nil && !s.spec.Arrives { // the start may have been slow
+		permit.await()
+	}
 	s.run()
 	streams = <-s.next // the streams are kept until the manager has no more need of them, or the lease ends
 	close(over)
 	host.Wait()
 	s.timer.close()
+	if s.permit != nil {
+		s.permit.close()
+	}
 	s.procs.dir.Close()
 	s.ends.free(s.set)
 	s.set.Close()
@@ -303,115 +310,6 @@ func setup() error {
 	return nil
 }
 
-// timer wakes on the boot-time clock.
-type timer struct {
-	fd int
-	f  *os.File
-	wg sync.WaitGroup // who waits for it
-}
-
-// close returns when the timer can end nothing any more.
-func (t *timer) close() {
-	t.f.Close()
-	t.wg.Wait()
-}
-
-func newTimer() (*timer, error) {
-	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC)
-	if err != nil {
-		return nil, err
-	}
-	return &timer{fd: fd, f: os.NewFile(uintptr(fd), "lease")}, nil
-}
-
-// noted returns the end of the lease as the job's directory says it; 0: it does not.
-func (s *shim) noted() int64 {
-	if s.dir < 0 {
-		return 0
-	}
-	fd, err := unix.Openat(s.dir, LeaseFile, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return 0
-	}
-	defer unix.Close(fd)
-	var b [8]byte
-	if n, err := unix.Pread(fd, b[:], 0); err != nil || n < len(b) {
-		return 0
-	}
-	return int64(binary.LittleEndian.Uint64(b[:]))
-}
-
-// watch ends the shim, and with it the job, when the time is over and noted does not know a
-// later one; the function it returns moves that time. Where the shim stood still itself, its
-// home may not have been silent: then the job stands still for a while, in which the time
-// can be moved.
-func (t *timer) watch(deadline int64, noted func() int64, freeze func() (thaw func())) (func(int64), error) {
-	fd, f := t.fd, t.f
-	set := func(at int64) error {
-		if at < 1 {
-			at = 1 // zero would disarm it
-		}
-		it := unix.ItimerSpec{Value: unix.NsecToTimespec(at)}
-		return unix.TimerfdSettime(fd, unix.TFD_TIMER_ABSTIME, &it, nil)
-	}
-	var mu sync.Mutex
-	last, next := deadline, firstLook(deadline)
-	if err := set(next); err != nil {
-		return nil, err
-	}
-	var stood bool        // since the time was moved last
-	var thaw func()       // not nil: the job stands still
-	var end clock.Instant // of that
-	t.wg.Go(func() {
-		var b [8]byte
-		for {
-			_, err := f.Read(b[:])
-			if errors.Is(err, os.ErrClosed) {
-				return // the job is over
-			}
-			later := noted()
-			mu.Lock()
-			now := clock.Now()
-			stood = stood || now.Sub(clock.Instant(next)) > frozenLook
-			if later > last { // it may be over as well: who stood still did not see it coming
-				last, stood = later, stood && now >= clock.Instant(later)
-			}
-			over := now >= clock.Instant(last)
-			switch {
-			case err != nil, over && !stood, over && thaw != nil && now >= end:
-				quit(nil) // what it has in /tmp is for the daemon to put away
-			case over && thaw == nil:
-				thaw, end = freeze(), now.Add(frozenFor)
-			case !over && thaw != nil:
-				thaw()
-				thaw = nil
-			}
-			if next = min(last, int64(now.Add(leaseLook))); thaw != nil {
-				next = int64(now.Add(frozenLook))
-			}
-			set(next)
-			mu.Unlock()
-		}
-	})
-	return func(at int64) {
-		mu.Lock()
-		defer mu.Unlock()
-		if at <= last {
-			return
-		}
-		if last = at; thaw == nil {
-			next, stood = firstLook(at), false
-			set(next)
-		}
-	}, nil
-}
-
-// firstLook is when the shim looks whether it stands still itself, while it hears of no
-// later end of the lease; then every leaseLook.
-func firstLook(deadline int64) int64 {
-	return min(deadline, max(deadline-int64(2*leaseLook), int64(clock.Now().Add(leaseLook))))
-}
-
 // listen obeys the manager, and after the death of a daemon the next one's. Signals come
 // when the program exists.
 func (s *shim) listen() {
@@ -420,6 +318,9 @@ func (s *shim) listen() {
 		r := &receiver{link: s.link}
 		if err := Read(r, &m); err != nil {
 			if s.dir >= 0 {
+				if s.permit != nil {
+					s.permit.note()
+				}
 				return
 			}
 			s.back()
@@ -431,6 +332,9 @@ func (s *shim) listen() {
 		}
 		if m.Deadline != 0 {
 			s.renew(m.Deadline)
+		}
+		if m.RunUntil != 0 {
+			s.runUntil(m.RunUntil)
 		}
 		if m.Window != nil {
 			s.ends.resize(m.Window)
@@ -544,11 +448,13 @@ func (s *shim) run() {
 	pid, size := s.program, int64(0)
 	if !s.spec.Arrives {
 		var failed *Failed
+		s.forking.Store(true)
 		if pid, size, failed = start(&s.spec, s.share); failed != nil {
 			s.mu.Unlock()
 			s.fail(failed)
 		}
 	}
+	s.forking.Store(false)
 	closeFiles(s.spec.Files)
 	s.program, s.pgid, s.size = pid, pid, size
 	Write(s.link, FromShim{Started: pid, Size: size, Crowded: s.nums.crowded()})
@@ -572,11 +478,12 @@ func (s *shim) run() {
 		p := 0
 		if err == nil {
 			s.mu.Lock() // a stop that a signal of ours has ended is none
+			frozen := s.frozen.Load()
 			switch p, err = syscall.Wait4(-1, &ws, unix.WNOHANG|unix.WUNTRACED, &ru); {
 			case p != pid:
 			case !ws.Stopped():
 				s.ending = true
-			case s.dir >= 0 || s.frozen:
+			case s.dir >= 0 || frozen || s.frozen.Load():
 			case s.leaving == nil:
 				s.halted(ws.StopSignal())
 			case s.leaving.stopped == nil: // else it is the shim's own

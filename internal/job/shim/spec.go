@@ -44,9 +44,18 @@ type Back struct {
 // leaves when the program ended: one CBOR Exited.
 const ExitFile = "exit"
 
-// LeaseFile is the name, in the job's directory, of the end of a detached job's lease, if
-// it has one: a clock.Instant in eight bytes, little endian. Any daemon may put it off.
-const LeaseFile = "lease"
+// Files in the directory of a detached job.
+const (
+	// LeaseFile holds the end of the lease once the link has ended: a clock.Instant in eight bytes, little endian.
+	LeaseFile = "lease"
+	// SuspendedFile exists from before the daemon suspends the job until after it has continued it.
+	SuspendedFile = "suspended"
+	// PausedFile exists while the job waits for the next mount.
+	PausedFile = "paused"
+)
+
+// GroupSuffix turns the name of a job's cgroup into that of the sibling to which its shim moves.
+const GroupSuffix = ".init"
 
 // Spec says what to start and as whom.
 type Spec struct {
@@ -60,6 +69,7 @@ type Spec struct {
 	Numbers  Numbers        `cbor:"8,keyasint"`
 	Output   logs.Bound     `cbor:"12,keyasint"`            // how much is kept of what a detached job prints
 	Hosts    string         `cbor:"130,keyasint,omitempty"` // the path of HostsFile
+	Cgroup   string         `cbor:"150,keyasint,omitempty"` // the job's directory in the unified hierarchy, if it has one
 
 	Secrets map[string][]byte `cbor:"110,keyasint,omitempty"` // by file name
 
@@ -89,6 +99,7 @@ type ToShim struct {
 	Front    bool           `cbor:"5,keyasint,omitempty"`
 	Turn     int            `cbor:"6,keyasint,omitempty"`
 	Next     bool           `cbor:"7,keyasint,omitempty"` // this job is done with; the descriptors of a ringbuf.Set for the next one come with it
+	RunUntil int64          `cbor:"8,keyasint,omitempty"` // an attached job is frozen from then on, until a later time arrives
 }
 
 // FromShim is a message of the shim: one of its fields is set, but for Size and Crowded.

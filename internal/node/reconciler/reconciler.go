@@ -16,7 +16,6 @@ import (
 	"github.com/unum-os/unum/internal/cluster/rpc"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
-	"github.com/unum-os/unum/internal/job/agent"
 	"github.com/unum-os/unum/internal/node/access"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
@@ -43,9 +42,6 @@ type Config struct {
 	Recoverer   *recovery.Recoverer
 	Leaver      *leave.Leaver
 	Wake        notify.Signal // triggers a pass
-
-	// These are nil unless this is a storage node.
-	Manager *agent.Manager
 }
 
 // Reconciler is the loop that moves the cluster towards its desired state.
@@ -62,15 +58,14 @@ type Reconciler struct {
 	disks map[ids.Node]uint64 // each member's last known capacity in bytes; only the leader's round uses it
 
 	// Only pass uses these.
-	marked      map[ids.Node]time.Time // when its jobs were last marked as lost
-	asked       time.Time              // last membership check
+	asked       time.Time // last membership check
 	seatChecked time.Time
 	spread      time.Time // last handover of a volume
 }
 
 // New creates the Reconciler.
 func New(cfg Config) *Reconciler {
-	return &Reconciler{cfg: cfg, passed: notify.NewSignal(), silent: map[ids.Node]time.Time{}, marked: map[ids.Node]time.Time{}}
+	return &Reconciler{cfg: cfg, passed: notify.NewSignal(), silent: map[ids.Node]time.Time{}}
 }
 
 // Removed returns the other nodes' refusal if this node is no longer a member, and otherwise nil.
@@ -82,12 +77,6 @@ func (rc *Reconciler) Removed() error {
 }
 
 const (
-	// markLostEvery is how often a dead node's jobs are marked again. The first attempt may have preceded some job's
-	// report, or its leader may have died.
-	markLostEvery = 5 * time.Second
-	// taskGrace is how long the queue's tasks are spared after their node was found dead. They live as long as its session,
-	// so they survive a restart of its daemon, and could not start elsewhere much sooner.
-	taskGrace = 4500 * time.Millisecond
 	// tickEvery is the interval between passes when nothing wakes the reconciler.
 	tickEvery = time.Second
 	// busyPause is the interval between passes while a change is underway.
@@ -162,11 +151,6 @@ func (rc *Reconciler) pass(ctx context.Context) bool {
 	if !busy && time.Since(rc.spread) >= spreadEvery {
 		rc.spreadLeaders(ctx)
 	}
-	if rc.cfg.State.Group() != nil && rc.cfg.State.Group().IsLeader() && rc.cfg.Role == state.RoleStore {
-		if rc.cfg.Tracker.Uptime() > members.Settling {
-			rc.markJobsLost(ctx, current)
-		}
-	}
 	return busy
 }
 
@@ -208,40 +192,6 @@ func (rc *Reconciler) checkMembership(ctx context.Context, current []state.Membe
 	rc.asked = time.Now()
 	if (errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.Stale)) && rc.removed.Swap(&err) == nil {
 		rc.cfg.Log.Error("this node is no longer a member", "err", err)
-	}
-}
-
-// markJobsLost marks the jobs of dead members as lost, repeatedly while they are dead, and those of former
-// members once.
-func (rc *Reconciler) markJobsLost(ctx context.Context, current []state.Member) {
-	for _, m := range rc.cfg.Catalog.Known() { // those that were put out may have died with jobs
-		if m.State == state.Left || m.State == state.Removed {
-			current = append(current, m)
-		}
-	}
-	for _, m := range current {
-		if m.Role != state.RoleStore || m.State.Belongs() && rc.silent[m.ID].IsZero() || !m.State.Belongs() && !rc.marked[m.ID].IsZero() {
-			if m.State.Belongs() {
-				delete(rc.marked, m.ID)
-			}
-			continue
-		}
-		mark, graceEnd := rc.cfg.Manager.NodeDead, rc.silent[m.ID].Add(taskGrace)
-		if m.State.Belongs() && time.Now().Before(graceEnd) {
-			mark = rc.cfg.Manager.NodeSilent
-		} else if m.State.Belongs() && rc.marked[m.ID].Before(graceEnd) {
-			delete(rc.marked, m.ID)
-		}
-		if time.Since(rc.marked[m.ID]) < markLostEvery {
-			continue
-		}
-		rc.marked[m.ID] = time.Now()
-		if err := mark(ctx, m.ID); err != nil && ctx.Err() == nil {
-			if !m.State.Belongs() { // else this would have been its one time
-				delete(rc.marked, m.ID)
-			}
-			rc.cfg.Log.Warn("cannot mark a member's jobs as lost yet", "member", m.ID.String(), "err", err)
-		}
 	}
 }
 

@@ -186,15 +186,9 @@ func (r *round) down(id ids.Node) bool {
 	return n.Status == Down || !member && len(r.in.Nodes) > 0
 }
 
-// watch ends a gang that has lost a node. The loss of the first node ends it like any job.
+// watch explains a placed task that has not started yet.
 func (r *round) watch(t *task) {
-	if t.Want != queuestate.Run {
-		return
-	}
-	if i := slices.IndexFunc(t.Nodes, r.down); i > 0 && !r.full() {
-		r.order(queuestate.Order{Job: t.Job, Lost: true, Why: fmt.Sprintf("node %v of its gang is down", t.Nodes[i])})
-	}
-	if t.given.Record.State == jobstate.Waiting {
+	if t.Want == queuestate.Run && t.given.Record.State == jobstate.Waiting {
 		r.note(t.Job, func() Reason { return r.starting(t.Nodes) })
 	}
 }

@@ -190,11 +190,6 @@ func (c *cluster) apply(d qs.Decision) (words []string) {
 	c.t.Helper()
 	for _, o := range d.Orders {
 		a := c.task(o.Job)
-		if o.Lost {
-			words = append(words, fmt.Sprintf("lose %d: %s", o.Job, o.Why))
-			c.requeue(o.Job, o.Why)
-			continue
-		}
 		if o.Want == a.Want || a.Want > qs.Suspend || firm(c.owner(o.Job)) && o.Why != ownerIsBack && a.Want != qs.Suspend || o.Want != qs.Run && a.Record.State != jobstate.Running {
 			c.t.Fatalf("order %+v for %+v", o, a.Task)
 		}

@@ -207,8 +207,28 @@ func TestGangLosesANode(t *testing.T) {
 	c.settle()
 	other := c.task(job).Nodes[1]
 	c.kill(other)
-	c.expect("lose 1: node " + other.String() + " of its gang is down")
+	c.expect("")
+	if NewSpare(&c.Inputs, nil).Take(job, true) {
+		t.Error("one node could take a gang of two")
+	}
+	c.requeue(job, "lost")
 	c.reason(job, NodesDown, "waits for "+other.String()+", which is down")
+}
+
+func TestSpare(t *testing.T) {
+	c := equal(t, 2, 2)
+	on := map[ids.Node][]ids.Job{}
+	for range 4 {
+		job := c.submit(alice, hour)
+		c.settle()
+		n := c.task(job).Nodes[0]
+		on[n] = append(on[n], job)
+	}
+	c.finish(on[2][0], Succeeded)
+	s := NewSpare(&c.Inputs, []ids.Node{1})
+	if first, second, later := s.Take(on[1][0], false), s.Take(on[1][1], false), s.Take(on[1][1], true); !first || second || !later {
+		t.Errorf("with one free CPU: first %v, second %v, second later %v", first, second, later)
+	}
 }
 
 func TestOrder(t *testing.T) {

@@ -30,9 +30,6 @@ const (
 	maxWeight = 100
 )
 
-// shimSuffix turns the name of a job's cgroup into that of the sibling to which its shim moves.
-const shimSuffix = ".init"
-
 // oomGroupFile, in cgroup v2, makes the kernel kill all processes of a group if it must kill one.
 const oomGroupFile = "memory.oom.group"
 

@@ -73,7 +73,7 @@ func (t *task) CreateFresh() (*ringbuf.Set, error) {
 	}
 	t.occupy(box)
 	t.sending.Lock()
-	t.link = box.link
+	t.link, t.restoring = box.link, true
 	t.sending.Unlock()
 	return box.set, nil
 }
@@ -107,7 +107,10 @@ func (t *task) Resume(door *shim.Door, streams shim.Streams, lease clock.Instant
 		return err
 	}
 	_ = t.escapeLimits() // watch tries again, and reports a failure
-	if _, err := door.Do(shim.Order{Run: &shim.Run{Program: t.program, Deadline: deadline(lease), Note: note, Streams: streams}}); err != nil {
+	t.sending.Lock()
+	t.restoring = false
+	t.sending.Unlock()
+	if _, err := door.Do(shim.Order{Run: &shim.Run{Program: t.program, Deadline: t.extend(lease), Note: note, Streams: streams}}); err != nil {
 		return err
 	}
 	var from shim.FromShim

@@ -15,9 +15,6 @@ import (
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
-// pausedFile exists in the directory of a job that waits for the next mount.
-const pausedFile = "paused"
-
 func (t *task) Paused() bool { return t.marked(pausedFile) }
 
 func (t *task) Pause() error {

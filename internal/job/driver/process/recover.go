@@ -35,6 +35,9 @@ func (d *Driver) Recover(id ids.Job, dir string, h driver.Handle) (driver.Task, 
 	t := d.newTask(id, dir)
 	t.cg = d.cg.find(h.PID, h.PastCPU)
 	t.limited = t.cg.hasLimits()
+	if t.cg.canFreeze() && !t.cg.frozen() { // a leftover would keep the shim from thawing the job
+		_ = os.Remove(filepath.Join(dir, suspendedFile))
+	}
 	d.mu.Lock()
 	d.adopted[groupName(h.PID)] = true
 	d.mu.Unlock()

@@ -10,10 +10,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// suspendedFile exists in the directory of a detached job from before it is suspended until after it has continued.
-// It tells a suspension from a pause, which uses the same freezer.
-const suspendedFile = "suspended"
-
 // stopRounds bounds the rounds in which stop signals processes, which may fork meanwhile.
 const stopRounds = 100
 

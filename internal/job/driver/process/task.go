@@ -3,7 +3,6 @@ package process
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"net"
 	"os"
@@ -49,10 +48,11 @@ type task struct {
 	separated bool       // the shim has left the program's cgroup
 	spent     bool       // it has begun to, and so cannot serve another job
 
-	sending sync.Mutex    // guards what follows, and is held while writing to the shim
-	link    *net.UnixConn // nil until the shim has its spec, and for a recovered task
-	running bool          // the program exists or has existed
-	queued  []shim.ToShim // what arrived before that
+	sending   sync.Mutex    // guards what follows, and is held while writing to the shim
+	link      *net.UnixConn // nil until the shim has its spec, and for a recovered task
+	restoring bool          // the shim does not read its link until Resume
+	running   bool          // the program exists or has existed
+	queued    []shim.ToShim // what arrived before that
 
 	mu      sync.Mutex  // guards what follows
 	proc    *os.Process // the shim; nil before Create and after Recycle
@@ -62,6 +62,8 @@ type task struct {
 	lease   clock.Instant
 	killed  bool
 	limited bool
+
+	freezable bool // RunUntil was called, so the shim may have left the cgroup
 }
 
 var (
@@ -69,6 +71,7 @@ var (
 	_ driver.Pausable    = (*task)(nil)
 	_ driver.Migratable  = (*task)(nil)
 	_ driver.Suspendable = (*task)(nil)
+	_ driver.Freezable   = (*task)(nil)
 	_ driver.Broadcaster = (*task)(nil)
 )
 
@@ -160,6 +163,9 @@ func (t *task) shimSpec(spec *driver.Spec) *shim.Spec {
 	s := shimSpec(spec)
 	s.Job, s.Socket, s.Numbers, s.Output = uint64(t.id), t.d.cfg.Socket, t.numbers, t.d.cfg.Output
 	s.Hosts = t.d.cfg.Dir + "/" + shim.HostsFile
+	if t.cg.canFreeze() {
+		s.Cgroup = t.cg.file(".")
+	}
 	return s
 }
 
@@ -207,23 +213,6 @@ func deadline(lease clock.Instant) int64 {
 		return 0
 	}
 	return int64(clock.Machine(lease))
-}
-
-// Renew uses a file for a detached job, so that the next daemon can renew the lease too.
-func (t *task) Renew(until clock.Instant) error {
-	if t.dir != "" {
-		f, err := os.OpenFile(filepath.Join(t.dir, shim.LeaseFile), os.O_WRONLY|os.O_CREATE, 0o600)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		_, err = f.WriteAt(binary.LittleEndian.AppendUint64(nil, uint64(deadline(until))), 0)
-		return err
-	}
-	t.extend(until)
-	t.sending.Lock()
-	defer t.sending.Unlock()
-	return t.write(shim.ToShim{Deadline: deadline(until)})
 }
 
 // Signal queues early signals here because the shim would read nothing after one, not even renewals.
@@ -363,7 +352,7 @@ func (t *task) Recycle() {
 	t.control.Lock()
 	t.sending.Lock()
 	t.mu.Lock()
-	spent := t.spent || t.limited || t.namespaces != 0
+	spent := t.spent || t.freezable && t.cg.ofShim().canFreeze() || t.limited || t.namespaces != 0
 	box := &sandbox{proc: t.proc, link: t.link, cg: t.cg, pidLock: t.pidLock}
 	t.proc, t.link, t.pidLock, t.reaped = nil, nil, nil, true // late signals must not reach the next job
 	t.mu.Unlock()

@@ -41,6 +41,7 @@ type abilities interface {
 	driver.Pausable
 	driver.Suspendable
 	driver.Broadcaster
+	driver.Freezable
 }
 
 // Wrap returns the task of a module whose runtime is the given task of the process driver.

@@ -1,0 +1,53 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+)
+
+// Outages describes the unresponsive nodes, whose jobs stay recorded as running until package outage gives them up.
+type Outages interface {
+	// Lapsed reports whether a node has been unresponsive for so long that its restartable jobs are frozen.
+	Lapsed(ids.Node) bool
+	// Explain says what a job is waiting for, or returns "".
+	Explain(ids.Job) string
+}
+
+// handlePresent succeeds if this node's restartable jobs may run.
+func (s peerServer) handlePresent(context.Context, ids.Node, []byte, []byte) (any, []byte, error) {
+	_, err := s.m.cfg.liveSession()
+	return nil, nil, err
+}
+
+// Replaceable reports whether a node other than the given ones could take a job now. r has its launch specification.
+func (h *Home) Replaceable(ctx context.Context, r jobstate.Job, not []ids.Node) bool {
+	l, err := storedLaunch(&r)
+	if err != nil {
+		return false
+	}
+	l.Incarnation++
+	l.Restart.Not = append(l.Restart.Not, not...)
+	c := Candidate{Launch: l, Home: r.Home}
+	if l.Replica != nil {
+		c.Crowding = h.cfg.Crowding(l.Replica.Service, r.ID)
+	}
+	_, _, err = h.Choose(ctx, c)
+	return err == nil
+}
+
+// killOutOfReach ends such a job in the cluster state. Its node kills it instead of thawing it.
+func (h *Home) killOutOfReach(ctx context.Context, r jobstate.Job, uid uint32) error {
+	if uid != 0 && uid != r.Spec.UID {
+		return errs.E(errs.Permission, "", "", "job %d belongs to another user", r.ID)
+	}
+	r.State, r.End, r.Text = jobstate.Lost, h.cfg.Clock.Wall().UnixNano(), fmt.Sprintf("the job was killed while node %v was unresponsive", r.Node)
+	if err := h.cfg.Registry.Commit(ctx, r); err != nil { // another node may report only a loss, which makes the job wait
+		return err
+	}
+	r.State, r.Incarnation, r.Node, r.Move = jobstate.Killed, r.Incarnation+1, 0, 0
+	return h.cfg.Registry.Commit(ctx, r)
+}

@@ -1,0 +1,64 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/job/outage"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/sched/queue"
+)
+
+// openOutages builds the part that gives up the jobs of unresponsive nodes. The home needs it, so openHome sets Home.
+func (n *Node) openOutages() {
+	j := &n.job
+	j.judge = &outage.Judge{Log: n.part("outage"), Clock: n.cfg.Clock, State: n.state, Watcher: outage.NewWatcher(watchedCluster{n}),
+		Registry: j.registry, Known: n.catalog.Known, Alive: n.tracker.Alive, Queue: func() (*queue.Inputs, error) { return j.queue.Inputs() }}
+}
+
+// watchedCluster implements outage.Cluster.
+type watchedCluster struct{ n *Node }
+
+func (c watchedCluster) Patience() time.Duration { return c.n.catalog.Patience() }
+
+// Nodes looks at sessions only on the leader, to keep idle nodes cheap.
+func (c watchedCluster) Nodes() map[ids.Node]bool {
+	well, present, leads := map[ids.Node]bool{}, map[ids.Node]bool{}, c.n.state.Group().IsLeader()
+	if leads {
+		open, _ := meta.NewView(c.n.replicas.Host().State(), c.n.replicas.Root().Space()).Sessions() // otherwise all are probed
+		for _, s := range open {
+			present[s.Node] = present[s.Node] || s.Away == nil
+		}
+	}
+	for _, m := range c.n.catalog.Members() {
+		if m.Role == state.RoleStore {
+			well[m.ID] = c.n.tracker.Alive(m.ID) && (present[m.ID] || !leads)
+		}
+	}
+	return well
+}
+
+// electionLimit is how long the cluster state may lack a leader before that counts as a loss of quorum.
+const electionLimit = 5 * time.Second
+
+func (c watchedCluster) Majority() bool {
+	s, alive := c.n.state.Group().Status(), 0
+	for _, v := range s.Voters {
+		if c.n.tracker.Alive(v) {
+			alive++
+		}
+	}
+	return alive > len(s.Voters)/2 && c.n.replicas.LeaderlessFor(s.Group) < electionLimit
+}
+
+func (c watchedCluster) Probe(ctx context.Context, p ids.Node) error {
+	_, err := c.n.ep.Call(ctx, p, proto.MethodPresent, nil, nil, nil)
+	if f, failing := c.n.ep.Failing(p); err != nil && failing {
+		return errors.Join(err, f.Err)
+	}
+	return err
+}
