@@ -32,7 +32,7 @@ seconds.`,
 				return errs.E(errs.Invalid, "set the patience", "", "%w", err)
 			}
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
-				_, err := c.Record.Put(ctx, &api.PutRequest{Key: patience.Key, Value: []byte(choice.String())})
+				_, err := c.Record.Put(ctx, &api.PutRequest{Key: patience.Key, Value: []byte(choice.Or(patience.Default).String())})
 				return err
 			})
 		}}

@@ -17,6 +17,8 @@ const (
 	Key = "settings/patience"
 	// Default is the patience of a cluster without a valid setting. It covers the reboot of a switch.
 	Default = 5 * time.Minute
+	// Unset is the text that withdraws a choice.
+	Unset = "default"
 	// Max bounds every patience.
 	Max = 7 * 24 * time.Hour
 )
@@ -43,7 +45,10 @@ func (c Choice) Or(fallback time.Duration) time.Duration {
 
 // Parse reads a patience such as 0, 90s or 1h. With an error, it returns no choice.
 func Parse(text string) (Choice, error) {
-	d, err := units.ParseDuration(strings.TrimSpace(text))
+	if text = strings.TrimSpace(text); text == Unset {
+		return 0, nil
+	}
+	d, err := units.ParseDuration(text)
 	if err != nil {
 		return 0, err
 	}

@@ -6,7 +6,7 @@ import (
 )
 
 func TestParse(t *testing.T) {
-	for text, want := range map[string]time.Duration{"0": 0, "0s": 0, "90s": 90 * time.Second, " 1h\r\n": time.Hour, "168h": Max} {
+	for text, want := range map[string]time.Duration{"0": 0, "0s": 0, "90s": 90 * time.Second, " 1h\r\n": time.Hour, "168h": Max, Unset: Default} {
 		if c, err := Parse(text); err != nil || c.Or(Default) != want {
 			t.Errorf("%q: %v, %v", text, c, err)
 		}

@@ -147,6 +147,7 @@ func parseService(table value, dir string) *serviceItem {
 		"host-network":   func(v value) { spec.HostNetwork = v.flag() },
 		"health":         func(v value) { spec.Health = v.text() },
 		"health-timeout": func(v value) { spec.HealthTimeout = v.duration() },
+		"patience":       func(v value) { spec.Patience = v.duration() },
 		"grace":          func(v value) { spec.Grace = v.duration() },
 		"ports": func(v value) {
 			var err error

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/service/serviceapi"
@@ -27,6 +28,7 @@ type specFlags struct {
 	memory                             units.Size
 	limit, hostNetwork                 bool
 	healthTimeout, grace               time.Duration
+	patience                           patience.Choice
 }
 
 func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
@@ -39,6 +41,7 @@ func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
 	f.StringVar(&s.health, "health", "", "check health by an HTTP request for this `PATH` on the first port, instead of by connecting")
 	f.Var((*units.Duration)(&s.healthTimeout), "health-timeout", "replace a replica that is unhealthy for this long, after its start or later")
 	f.Var((*units.Duration)(&s.grace), "grace", "time for a stopping replica's connections to end, and again between SIGTERM and SIGKILL")
+	f.Var(&s.patience, "patience", "wait this long for an unresponsive node before its replicas restart elsewhere (default: a few seconds)")
 	f.StringVar(&s.image, "image", "", "run in the container image `REF`")
 	f.StringVar(&s.dir, "dir", "", "working `DIRECTORY`")
 	f.StringVar(&s.user, "user", "", "run as this `USER` (administrators)")
@@ -69,6 +72,7 @@ func (s *specFlags) apply(spec *api.ServiceSpec, args []string) (err error) {
 		"secret": func() { spec.Secrets = s.secrets }, "label": func() { spec.Labels = s.labels },
 		"cpus": func() { spec.Cpus = s.cpus }, "mem": func() { spec.Memory = uint64(s.memory) }, "limit": func() { spec.Limit = s.limit },
 		"health-timeout": func() { spec.HealthTimeout = durationpb.New(s.healthTimeout) }, "grace": func() { spec.Grace = durationpb.New(s.grace) },
+		"patience":     func() { spec.Patience = api.FromPatience(s.patience) },
 		"host-network": func() { spec.HostNetwork = s.hostNetwork }, "port": func() { spec.Ports, err = ParsePorts(s.ports) },
 	} {
 		if s.cmd.Flags().Changed(name) {

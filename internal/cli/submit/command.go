@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/cli/submit/slurmopt"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/control/api"
@@ -66,6 +67,7 @@ func (c *Command) AddFlags(fs *pflag.FlagSet) {
 		{"hold", boolean, "do not start until unum release"},
 		{"retries", "N", "run the job again up to N times if it fails"},
 		{"no-restart", boolean, "fail if the job's node is lost, instead of running again"},
+		{"patience", "TIME", "wait at most this long for the job's node if it is unresponsive (default: unum patience)"},
 		{"preemptible", boolean, "allow the job to be killed to make room; it then runs again"},
 		{"checkpoint-every", "TIME", "checkpoint at this interval, and resume from there after a failure or preemption"},
 		{"root", "WHICH", "files that the job sees: here (its node's), a directory in /unum, or a tar or OCI image"},
@@ -181,6 +183,10 @@ func (j *job) setFlag(name, v string) (err error) {
 	case "time":
 		d, err := parseLimit(v)
 		j.setTime(d)
+		return err
+	case "patience":
+		c, err := patience.Parse(v)
+		r.Patience = api.FromPatience(c)
 		return err
 	case "checkpoint-every":
 		d, err := parseLimit(v)

@@ -20,8 +20,8 @@ import (
 const (
 	// attemptTimeout bounds one request. It covers the election of a new leader.
 	attemptTimeout = 20 * time.Second
-	// patience is how long requests are repeated after the first failure. It covers a restart of the daemon.
-	patience = time.Minute
+	// leastPatience is how long requests are at least repeated after the first failure. It covers a restart of the daemon.
+	leastPatience = time.Minute
 	// retryPause separates two attempts.
 	retryPause = 100 * time.Millisecond
 	// tokenSize is the length in bytes of the token that identifies a submission.

@@ -76,6 +76,7 @@ func describe(w io.Writer, r *api.SubmitRequest, zone *time.Location) error {
 	row(r.Retries > 0, "retries", r.Retries)
 	row(r.NoRestart, "restart", "no")
 	row(r.Preemptible, "preemptible", "yes")
+	row(r.Patience != nil, "patience", r.Patience.AsDuration().String())
 	row(r.CheckpointEvery != nil, "checkpoint", "every "+r.CheckpointEvery.AsDuration().String())
 	target := "the script's processes"
 	if r.SignalScriptOnly {

@@ -28,7 +28,7 @@ type machine struct {
 }
 
 func thisMachine() machine {
-	return machine{&daemon{socket: socket.Path(), attempt: attemptTimeout, patience: patience}, time.Now(), onSharedFileSystem}
+	return machine{&daemon{socket: socket.Path(), attempt: attemptTimeout, patience: max(leastPatience, socket.Patience(socket.Path(), 0))}, time.Now(), onSharedFileSystem}
 }
 
 // job collects what the user asks for. Options set the request directly where they can.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/textfile"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/servicecmd"
@@ -42,9 +43,12 @@ A guest with cloud-init gets its host name, the SSH keys and, with --net, its ad
 	address := f.String("net", "", "give the guest its own `IP` address on the LAN, which keeps its connections through moves (administrators)")
 	f.Lookup("net").NoOptDefVal = fromPool
 	f.Var(units.DurationFlag(&grace, vmapi.DefaultGrace), "grace", "how long the guest may take to shut down")
+	var wait patience.Choice
+	f.Var(&wait, "patience", "wait this long for an unresponsive node before the guest boots elsewhere (default: a minute)")
 	asJSON := f.Bool("json", false, "as JSON")
 	cmd.RunE = run(func(cmd *cobra.Command, vms api.VMsClient, name string) (err error) {
-		req := &api.CreateVMRequest{Name: name, Format: api.Text(*format), Cpus: *cpus, Memory: uint64(memory), Lan: f.Changed("net"), Grace: durationpb.New(grace)}
+		req := &api.CreateVMRequest{Name: name, Format: api.Text(*format), Cpus: *cpus, Memory: uint64(memory), Lan: f.Changed("net"), Grace: durationpb.New(grace),
+			Patience: api.FromPatience(wait)}
 		if req.Lan && *address == "" {
 			return errs.E(errs.Invalid, "", "--net", "want --net=IP, or --net alone for an address of the pool")
 		} else if *address != fromPool {

@@ -90,6 +90,7 @@ type ServiceSpec struct {
 	HealthTimeout *durationpb.Duration   `protobuf:"bytes,14,opt,name=health_timeout,json=healthTimeout,proto3" json:"health_timeout,omitempty"`
 	Grace         *durationpb.Duration   `protobuf:"bytes,15,opt,name=grace,proto3" json:"grace,omitempty"`
 	HostNetwork   bool                   `protobuf:"varint,16,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
+	Patience      *durationpb.Duration   `protobuf:"bytes,17,opt,name=patience,proto3" json:"patience,omitempty"` // the wait for an unresponsive node; unset: a few seconds
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,6 +235,13 @@ func (x *ServiceSpec) GetHostNetwork() bool {
 		return x.HostNetwork
 	}
 	return false
+}
+
+func (x *ServiceSpec) GetPatience() *durationpb.Duration {
+	if x != nil {
+		return x.Patience
+	}
+	return nil
 }
 
 type ServicePort struct {
@@ -1181,7 +1189,7 @@ var File_services_proto protoreflect.FileDescriptor
 
 const file_services_proto_rawDesc = "" +
 	"\n" +
-	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdd\x03\n" +
+	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x04\n" +
 	"\vServiceSpec\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\fR\acommand\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
@@ -1199,7 +1207,8 @@ const file_services_proto_rawDesc = "" +
 	"\x06health\x18\r \x01(\tR\x06health\x12@\n" +
 	"\x0ehealth_timeout\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\rhealthTimeout\x12/\n" +
 	"\x05grace\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12!\n" +
-	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\"=\n" +
+	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\x125\n" +
+	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\"=\n" +
 	"\vServicePort\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\rR\x06public\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\rR\x06target\"\x80\x01\n" +
@@ -1326,32 +1335,33 @@ var file_services_proto_depIdxs = []int32{
 	2,  // 0: unum.v1.ServiceSpec.ports:type_name -> unum.v1.ServicePort
 	15, // 1: unum.v1.ServiceSpec.health_timeout:type_name -> google.protobuf.Duration
 	15, // 2: unum.v1.ServiceSpec.grace:type_name -> google.protobuf.Duration
-	0,  // 3: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
-	1,  // 4: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
-	3,  // 5: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
-	10, // 6: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
-	1,  // 7: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
-	11, // 8: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
-	12, // 9: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
-	16, // 10: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
-	16, // 11: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
-	4,  // 12: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
-	8,  // 13: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
-	7,  // 14: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
-	6,  // 15: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
-	6,  // 16: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
-	13, // 17: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
-	5,  // 18: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
-	9,  // 19: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
-	5,  // 20: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
-	5,  // 21: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
-	5,  // 22: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
-	14, // 23: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
-	18, // [18:24] is the sub-list for method output_type
-	12, // [12:18] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	15, // 3: unum.v1.ServiceSpec.patience:type_name -> google.protobuf.Duration
+	0,  // 4: unum.v1.PutServiceRequest.mode:type_name -> unum.v1.PutServiceRequest.Mode
+	1,  // 5: unum.v1.PutServiceRequest.spec:type_name -> unum.v1.ServiceSpec
+	3,  // 6: unum.v1.PutServiceRequest.program:type_name -> unum.v1.ServiceProgram
+	10, // 7: unum.v1.ListServicesResponse.services:type_name -> unum.v1.Service
+	1,  // 8: unum.v1.Service.spec:type_name -> unum.v1.ServiceSpec
+	11, // 9: unum.v1.Service.replicas:type_name -> unum.v1.ServiceReplica
+	12, // 10: unum.v1.Service.failure:type_name -> unum.v1.ServiceFailure
+	16, // 11: unum.v1.Service.restart_time:type_name -> google.protobuf.Timestamp
+	16, // 12: unum.v1.ServiceFailure.time:type_name -> google.protobuf.Timestamp
+	4,  // 13: unum.v1.Services.Put:input_type -> unum.v1.PutServiceRequest
+	8,  // 14: unum.v1.Services.List:input_type -> unum.v1.ListServicesRequest
+	7,  // 15: unum.v1.Services.Scale:input_type -> unum.v1.ScaleServiceRequest
+	6,  // 16: unum.v1.Services.Rollback:input_type -> unum.v1.ServiceName
+	6,  // 17: unum.v1.Services.Remove:input_type -> unum.v1.ServiceName
+	13, // 18: unum.v1.Services.Logs:input_type -> unum.v1.ServiceLogsRequest
+	5,  // 19: unum.v1.Services.Put:output_type -> unum.v1.ServiceChange
+	9,  // 20: unum.v1.Services.List:output_type -> unum.v1.ListServicesResponse
+	5,  // 21: unum.v1.Services.Scale:output_type -> unum.v1.ServiceChange
+	5,  // 22: unum.v1.Services.Rollback:output_type -> unum.v1.ServiceChange
+	5,  // 23: unum.v1.Services.Remove:output_type -> unum.v1.ServiceChange
+	14, // 24: unum.v1.Services.Logs:output_type -> unum.v1.ServiceOutput
+	19, // [19:25] is the sub-list for method output_type
+	13, // [13:19] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_services_proto_init() }

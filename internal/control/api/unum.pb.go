@@ -9307,6 +9307,7 @@ type SubmitRequest struct {
 	Signal           int32                `protobuf:"varint,44,opt,name=signal,proto3" json:"signal,omitempty"` // sent signal_before ahead of the time limit
 	SignalBefore     *durationpb.Duration `protobuf:"bytes,45,opt,name=signal_before,json=signalBefore,proto3" json:"signal_before,omitempty"`
 	SignalScriptOnly bool                 `protobuf:"varint,46,opt,name=signal_script_only,json=signalScriptOnly,proto3" json:"signal_script_only,omitempty"`
+	Patience         *durationpb.Duration `protobuf:"bytes,47,opt,name=patience,proto3" json:"patience,omitempty"`                  // the longest wait for an unresponsive node; unset: the cluster's
 	Secrets          []string             `protobuf:"bytes,110,rep,name=secrets,proto3" json:"secrets,omitempty"`                   // names of the caller's secrets, which the job finds in /run/secrets
 	TestOnly         bool                 `protobuf:"varint,50,opt,name=test_only,json=testOnly,proto3" json:"test_only,omitempty"` // check the request, and store nothing
 	unknownFields    protoimpl.UnknownFields
@@ -9614,6 +9615,13 @@ func (x *SubmitRequest) GetSignalScriptOnly() bool {
 		return x.SignalScriptOnly
 	}
 	return false
+}
+
+func (x *SubmitRequest) GetPatience() *durationpb.Duration {
+	if x != nil {
+		return x.Patience
+	}
+	return nil
 }
 
 func (x *SubmitRequest) GetSecrets() []string {
@@ -13450,7 +13458,7 @@ const file_unum_proto_rawDesc = "" +
 	"\rResourceLimit\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\x05R\bresource\x12\x12\n" +
 	"\x04soft\x18\x02 \x01(\x04R\x04soft\x12\x12\n" +
-	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\xd7\v\n" +
+	"\x04hard\x18\x03 \x01(\x04R\x04hard\"\x8e\f\n" +
 	"\rSubmitRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\fR\x05token\x12\x12\n" +
 	"\x04argv\x18\x02 \x03(\fR\x04argv\x12\x16\n" +
@@ -13493,7 +13501,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x10checkpoint_every\x18+ \x01(\v2\x19.google.protobuf.DurationR\x0fcheckpointEvery\x12\x16\n" +
 	"\x06signal\x18, \x01(\x05R\x06signal\x12>\n" +
 	"\rsignal_before\x18- \x01(\v2\x19.google.protobuf.DurationR\fsignalBefore\x12,\n" +
-	"\x12signal_script_only\x18. \x01(\bR\x10signalScriptOnly\x12\x18\n" +
+	"\x12signal_script_only\x18. \x01(\bR\x10signalScriptOnly\x125\n" +
+	"\bpatience\x18/ \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12\x18\n" +
 	"\asecrets\x18n \x03(\tR\asecrets\x12\x1b\n" +
 	"\ttest_only\x182 \x01(\bR\btestOnly\x1a7\n" +
 	"\tTagsEntry\x12\x10\n" +
@@ -14173,223 +14182,224 @@ var file_unum_proto_depIdxs = []int32{
 	212, // 77: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
 	211, // 78: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
 	211, // 79: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	212, // 80: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	154, // 81: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	147, // 82: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	3,   // 83: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	209, // 84: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	146, // 85: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	211, // 86: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	148, // 87: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	212, // 88: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	212, // 89: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	212, // 90: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	212, // 91: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	211, // 92: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	211, // 93: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	4,   // 94: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	147, // 95: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	159, // 96: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	146, // 97: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	146, // 98: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	210, // 99: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	162, // 100: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	163, // 101: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	163, // 102: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	146, // 103: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	212, // 104: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	212, // 105: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	166, // 106: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	212, // 107: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	212, // 108: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	168, // 109: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	167, // 110: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	167, // 111: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	167, // 112: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	212, // 113: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	212, // 114: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	211, // 115: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	175, // 116: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	175, // 117: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	212, // 118: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	190, // 119: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	199, // 120: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	212, // 121: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	31,  // 122: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	38,  // 123: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	40,  // 124: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	42,  // 125: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	45,  // 126: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	47,  // 127: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	49,  // 128: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	12,  // 129: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	14,  // 130: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	15,  // 131: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	18,  // 132: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	20,  // 133: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	22,  // 134: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	24,  // 135: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	26,  // 136: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	29,  // 137: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	6,   // 138: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	8,   // 139: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	10,  // 140: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	53,  // 141: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	55,  // 142: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	63,  // 143: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	65,  // 144: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	67,  // 145: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	69,  // 146: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	57,  // 147: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	59,  // 148: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	59,  // 149: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	61,  // 150: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	72,  // 151: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	74,  // 152: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	76,  // 153: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	78,  // 154: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	80,  // 155: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	83,  // 156: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	92,  // 157: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	94,  // 158: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	96,  // 159: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	98,  // 160: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	100, // 161: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	102, // 162: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	104, // 163: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	87,  // 164: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	89,  // 165: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	106, // 166: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	109, // 167: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	112, // 168: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	138, // 169: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	140, // 170: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	144, // 171: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	141, // 172: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	126, // 173: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	128, // 174: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	130, // 175: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	114, // 176: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	118, // 177: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	122, // 178: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	132, // 179: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	134, // 180: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	150, // 181: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	152, // 182: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	155, // 183: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	157, // 184: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	164, // 185: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	160, // 186: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	169, // 187: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	171, // 188: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	173, // 189: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	176, // 190: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	178, // 191: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	180, // 192: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	182, // 193: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	184, // 194: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	186, // 195: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	186, // 196: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	186, // 197: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	186, // 198: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	192, // 199: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	193, // 200: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	186, // 201: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	195, // 202: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	197, // 203: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	186, // 204: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	200, // 205: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	200, // 206: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	32,  // 207: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	39,  // 208: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	41,  // 209: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	43,  // 210: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	46,  // 211: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	48,  // 212: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	50,  // 213: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	13,  // 214: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	17,  // 215: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	16,  // 216: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	19,  // 217: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	21,  // 218: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	23,  // 219: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	25,  // 220: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	27,  // 221: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	30,  // 222: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	7,   // 223: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	9,   // 224: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	11,  // 225: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	54,  // 226: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	56,  // 227: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	64,  // 228: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	66,  // 229: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	68,  // 230: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	70,  // 231: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	58,  // 232: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	60,  // 233: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	60,  // 234: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	62,  // 235: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	73,  // 236: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	75,  // 237: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	77,  // 238: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	79,  // 239: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	81,  // 240: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	84,  // 241: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	93,  // 242: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	95,  // 243: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	97,  // 244: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	99,  // 245: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	101, // 246: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	103, // 247: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	105, // 248: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	88,  // 249: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	90,  // 250: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	107, // 251: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	110, // 252: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	113, // 253: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	139, // 254: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	143, // 255: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	145, // 256: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	142, // 257: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	127, // 258: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	129, // 259: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	131, // 260: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	115, // 261: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	119, // 262: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	123, // 263: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	133, // 264: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	135, // 265: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	151, // 266: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	153, // 267: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	156, // 268: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	158, // 269: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	165, // 270: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	161, // 271: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	170, // 272: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	172, // 273: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	174, // 274: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	177, // 275: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	179, // 276: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	181, // 277: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	183, // 278: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	185, // 279: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	189, // 280: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	191, // 281: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	187, // 282: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	188, // 283: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	187, // 284: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	187, // 285: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	194, // 286: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	196, // 287: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	198, // 288: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	201, // 289: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	188, // 290: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	187, // 291: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	207, // [207:292] is the sub-list for method output_type
-	122, // [122:207] is the sub-list for method input_type
-	122, // [122:122] is the sub-list for extension type_name
-	122, // [122:122] is the sub-list for extension extendee
-	0,   // [0:122] is the sub-list for field type_name
+	211, // 80: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	212, // 81: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	154, // 82: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	147, // 83: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	3,   // 84: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	209, // 85: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	146, // 86: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	211, // 87: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	148, // 88: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	212, // 89: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	212, // 90: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	212, // 91: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	212, // 92: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	211, // 93: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	211, // 94: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	4,   // 95: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	147, // 96: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	159, // 97: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	146, // 98: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	146, // 99: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	210, // 100: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	162, // 101: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	163, // 102: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	163, // 103: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	146, // 104: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	212, // 105: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	212, // 106: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	166, // 107: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	212, // 108: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	212, // 109: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	168, // 110: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	167, // 111: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	167, // 112: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	167, // 113: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	212, // 114: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	212, // 115: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	211, // 116: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	175, // 117: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	175, // 118: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	212, // 119: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	190, // 120: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	199, // 121: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	212, // 122: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	31,  // 123: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	38,  // 124: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	40,  // 125: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	42,  // 126: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	45,  // 127: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	47,  // 128: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	49,  // 129: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	12,  // 130: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	14,  // 131: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	15,  // 132: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	18,  // 133: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	20,  // 134: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	22,  // 135: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	24,  // 136: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	26,  // 137: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	29,  // 138: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	6,   // 139: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	8,   // 140: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	10,  // 141: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	53,  // 142: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	55,  // 143: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	63,  // 144: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	65,  // 145: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	67,  // 146: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	69,  // 147: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	57,  // 148: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	59,  // 149: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	59,  // 150: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	61,  // 151: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	72,  // 152: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	74,  // 153: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	76,  // 154: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	78,  // 155: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	80,  // 156: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	83,  // 157: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	92,  // 158: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	94,  // 159: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	96,  // 160: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	98,  // 161: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	100, // 162: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	102, // 163: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	104, // 164: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	87,  // 165: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	89,  // 166: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	106, // 167: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	109, // 168: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	112, // 169: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	138, // 170: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	140, // 171: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	144, // 172: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	141, // 173: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	126, // 174: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	128, // 175: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	130, // 176: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	114, // 177: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	118, // 178: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	122, // 179: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	132, // 180: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	134, // 181: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	150, // 182: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	152, // 183: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	155, // 184: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	157, // 185: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	164, // 186: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	160, // 187: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	169, // 188: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	171, // 189: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	173, // 190: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	176, // 191: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	178, // 192: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	180, // 193: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	182, // 194: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	184, // 195: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	186, // 196: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	186, // 197: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	186, // 198: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	186, // 199: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	192, // 200: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	193, // 201: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	186, // 202: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	195, // 203: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	197, // 204: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	186, // 205: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	200, // 206: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	200, // 207: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	32,  // 208: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	39,  // 209: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	41,  // 210: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	43,  // 211: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	46,  // 212: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	48,  // 213: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	50,  // 214: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	13,  // 215: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	17,  // 216: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	16,  // 217: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	19,  // 218: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	21,  // 219: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	23,  // 220: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	25,  // 221: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	27,  // 222: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	30,  // 223: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	7,   // 224: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	9,   // 225: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	11,  // 226: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	54,  // 227: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	56,  // 228: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	64,  // 229: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	66,  // 230: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	68,  // 231: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	70,  // 232: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	58,  // 233: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	60,  // 234: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	60,  // 235: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	62,  // 236: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	73,  // 237: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	75,  // 238: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	77,  // 239: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	79,  // 240: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	81,  // 241: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	84,  // 242: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	93,  // 243: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	95,  // 244: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	97,  // 245: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	99,  // 246: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	101, // 247: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	103, // 248: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	105, // 249: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	88,  // 250: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	90,  // 251: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	107, // 252: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	110, // 253: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	113, // 254: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	139, // 255: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	143, // 256: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	145, // 257: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	142, // 258: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	127, // 259: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	129, // 260: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	131, // 261: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	115, // 262: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	119, // 263: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	123, // 264: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	133, // 265: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	135, // 266: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	151, // 267: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	153, // 268: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	156, // 269: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	158, // 270: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	165, // 271: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	161, // 272: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	170, // 273: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	172, // 274: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	174, // 275: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	177, // 276: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	179, // 277: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	181, // 278: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	183, // 279: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	185, // 280: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	189, // 281: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	191, // 282: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	187, // 283: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	188, // 284: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	187, // 285: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	187, // 286: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	194, // 287: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	196, // 288: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	198, // 289: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	201, // 290: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	188, // 291: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	187, // 292: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	208, // [208:293] is the sub-list for method output_type
+	123, // [123:208] is the sub-list for method input_type
+	123, // [123:123] is the sub-list for extension type_name
+	123, // [123:123] is the sub-list for extension extendee
+	0,   // [0:123] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }

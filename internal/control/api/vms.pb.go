@@ -31,8 +31,9 @@ type CreateVMRequest struct {
 	SshKeys       []string               `protobuf:"bytes,6,rep,name=ssh_keys,json=sshKeys,proto3" json:"ssh_keys,omitempty"`
 	Ports         []*ServicePort         `protobuf:"bytes,7,rep,name=ports,proto3" json:"ports,omitempty"`
 	Lan           bool                   `protobuf:"varint,8,opt,name=lan,proto3" json:"lan,omitempty"`
-	Address       string                 `protobuf:"bytes,9,opt,name=address,proto3" json:"address,omitempty"` // with lan; empty: one of the pool
-	Grace         *durationpb.Duration   `protobuf:"bytes,10,opt,name=grace,proto3" json:"grace,omitempty"`    // between the power button and a forced stop
+	Address       string                 `protobuf:"bytes,9,opt,name=address,proto3" json:"address,omitempty"`    // with lan; empty: one of the pool
+	Grace         *durationpb.Duration   `protobuf:"bytes,10,opt,name=grace,proto3" json:"grace,omitempty"`       // between the power button and a forced stop
+	Patience      *durationpb.Duration   `protobuf:"bytes,11,opt,name=patience,proto3" json:"patience,omitempty"` // the wait for an unresponsive node; unset: a minute
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -133,6 +134,13 @@ func (x *CreateVMRequest) GetAddress() string {
 func (x *CreateVMRequest) GetGrace() *durationpb.Duration {
 	if x != nil {
 		return x.Grace
+	}
+	return nil
+}
+
+func (x *CreateVMRequest) GetPatience() *durationpb.Duration {
+	if x != nil {
+		return x.Patience
 	}
 	return nil
 }
@@ -645,7 +653,7 @@ var File_vms_proto protoreflect.FileDescriptor
 
 const file_vms_proto_rawDesc = "" +
 	"\n" +
-	"\tvms.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x0eservices.proto\"\xa1\x02\n" +
+	"\tvms.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x0eservices.proto\"\xd8\x02\n" +
 	"\x0fCreateVMRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\fR\x04disk\x12\x16\n" +
@@ -657,7 +665,8 @@ const file_vms_proto_rawDesc = "" +
 	"\x03lan\x18\b \x01(\bR\x03lan\x12\x18\n" +
 	"\aaddress\x18\t \x01(\tR\aaddress\x12/\n" +
 	"\x05grace\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\x05grace\"\xce\x02\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x05grace\x125\n" +
+	"\bpatience\x18\v \x01(\v2\x19.google.protobuf.DurationR\bpatience\"\xce\x02\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x14\n" +
@@ -731,25 +740,26 @@ var file_vms_proto_goTypes = []any{
 var file_vms_proto_depIdxs = []int32{
 	9,  // 0: unum.v1.CreateVMRequest.ports:type_name -> unum.v1.ServicePort
 	10, // 1: unum.v1.CreateVMRequest.grace:type_name -> google.protobuf.Duration
-	9,  // 2: unum.v1.VM.ports:type_name -> unum.v1.ServicePort
-	1,  // 3: unum.v1.ListVMsResponse.machines:type_name -> unum.v1.VM
-	0,  // 4: unum.v1.VMs.Create:input_type -> unum.v1.CreateVMRequest
-	2,  // 5: unum.v1.VMs.List:input_type -> unum.v1.ListVMsRequest
-	4,  // 6: unum.v1.VMs.Start:input_type -> unum.v1.StartVMRequest
-	5,  // 7: unum.v1.VMs.Stop:input_type -> unum.v1.StopVMRequest
-	5,  // 8: unum.v1.VMs.Remove:input_type -> unum.v1.StopVMRequest
-	7,  // 9: unum.v1.VMs.Console:input_type -> unum.v1.VMInput
-	1,  // 10: unum.v1.VMs.Create:output_type -> unum.v1.VM
-	3,  // 11: unum.v1.VMs.List:output_type -> unum.v1.ListVMsResponse
-	1,  // 12: unum.v1.VMs.Start:output_type -> unum.v1.VM
-	6,  // 13: unum.v1.VMs.Stop:output_type -> unum.v1.StopVMResponse
-	6,  // 14: unum.v1.VMs.Remove:output_type -> unum.v1.StopVMResponse
-	8,  // 15: unum.v1.VMs.Console:output_type -> unum.v1.VMOutput
-	10, // [10:16] is the sub-list for method output_type
-	4,  // [4:10] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	10, // 2: unum.v1.CreateVMRequest.patience:type_name -> google.protobuf.Duration
+	9,  // 3: unum.v1.VM.ports:type_name -> unum.v1.ServicePort
+	1,  // 4: unum.v1.ListVMsResponse.machines:type_name -> unum.v1.VM
+	0,  // 5: unum.v1.VMs.Create:input_type -> unum.v1.CreateVMRequest
+	2,  // 6: unum.v1.VMs.List:input_type -> unum.v1.ListVMsRequest
+	4,  // 7: unum.v1.VMs.Start:input_type -> unum.v1.StartVMRequest
+	5,  // 8: unum.v1.VMs.Stop:input_type -> unum.v1.StopVMRequest
+	5,  // 9: unum.v1.VMs.Remove:input_type -> unum.v1.StopVMRequest
+	7,  // 10: unum.v1.VMs.Console:input_type -> unum.v1.VMInput
+	1,  // 11: unum.v1.VMs.Create:output_type -> unum.v1.VM
+	3,  // 12: unum.v1.VMs.List:output_type -> unum.v1.ListVMsResponse
+	1,  // 13: unum.v1.VMs.Start:output_type -> unum.v1.VM
+	6,  // 14: unum.v1.VMs.Stop:output_type -> unum.v1.StopVMResponse
+	6,  // 15: unum.v1.VMs.Remove:output_type -> unum.v1.StopVMResponse
+	8,  // 16: unum.v1.VMs.Console:output_type -> unum.v1.VMOutput
+	11, // [11:17] is the sub-list for method output_type
+	5,  // [5:11] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_vms_proto_init() }

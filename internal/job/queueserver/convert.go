@@ -40,6 +40,9 @@ func (s *Server) request(req *api.SubmitRequest) (r queuestate.Request, err erro
 	if r.NotOn, err = s.resolve(req.NotOn); err != nil {
 		return r, err
 	}
+	if _, err = api.ToPatience(req.Patience); err != nil {
+		return r, err
+	}
 	if r.Begin, err = instant(req.Begin); err != nil {
 		return r, err
 	}
@@ -89,8 +92,9 @@ func checkFiles(req *api.SubmitRequest) error {
 
 // ask returns the request of unum run that starts the same program.
 func ask(req *api.SubmitRequest) *jobapi.Ask {
+	patience, _ := api.ToPatience(req.Patience) // request has checked it
 	a := &jobapi.Ask{Program: jobapi.Program{Argv: req.Argv, Env: req.Env, Cwd: req.Cwd, Umask: int(req.Umask)},
-		Detach: true, Restart: true, Name: req.Name, Timeout: int64(req.Time.AsDuration()), Every: int64(req.CheckpointEvery.AsDuration()),
+		Detach: true, Restart: true, Patience: patience, Name: req.Name, Timeout: int64(req.Time.AsDuration()), Every: int64(req.CheckpointEvery.AsDuration()),
 		Root: cmp.Or(req.Root, jobapi.RootHere), Fixed: req.RootIsImage}
 	for _, l := range req.Rlimits {
 		a.Program.Rlimits = append(a.Program.Rlimits, jobapi.Rlimit{Resource: int(l.Resource), Cur: l.Soft, Max: l.Hard})

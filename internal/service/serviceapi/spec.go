@@ -2,6 +2,7 @@ package serviceapi
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -12,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/unum-os/unum/internal/base/patience"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
@@ -48,6 +50,9 @@ func fromAPI(p *api.ServiceSpec) (v servicestate.Version, err error) {
 			Secrets: slices.Compact(slices.Sorted(slices.Values(p.Secrets)))}}
 	if p.Grace != nil {
 		v.Grace = p.Grace.AsDuration()
+	}
+	if v.Spec.Patience, err = api.ToPatience(p.Patience); err != nil {
+		return v, err
 	}
 	switch {
 	case len(p.Command) == 0 && p.Image == "":
@@ -86,7 +91,8 @@ func fromAPI(p *api.ServiceSpec) (v servicestate.Version, err error) {
 func toAPI(v *servicestate.Version, private bool) *api.ServiceSpec {
 	s := &v.Spec
 	p := &api.ServiceSpec{Command: s.Command, Dir: s.Dir, Image: s.Image, User: s.User, Cpus: s.CPUs, Memory: s.Memory, Limit: s.Limit, Labels: s.Labels,
-		Address: v.Address, HostNetwork: v.HostNetwork, Grace: durationpb.New(v.Grace), HealthTimeout: durationpb.New(v.HealthTimeout)}
+		Address: v.Address, HostNetwork: v.HostNetwork, Grace: durationpb.New(v.Grace), HealthTimeout: durationpb.New(v.HealthTimeout),
+		Patience: api.FromPatience(s.Patience)}
 	for _, port := range v.Ports {
 		p.Ports = append(p.Ports, &api.ServicePort{Public: uint32(port.Public), Target: uint32(port.Target)})
 	}
@@ -105,7 +111,7 @@ func settings(v *servicestate.Version) [][2]string {
 	}
 	return [][2]string{{"image", quote(s.Image)}, {"command", quote(s.Command)}, {"dir", quote(s.Dir)}, {"user", quote(s.User)},
 		{"ports", fmt.Sprint(ports)}, {"address", quote(v.Address)}, {"host-network", fmt.Sprint(v.HostNetwork)},
-		{"health", quote(v.Health)}, {"health-timeout", v.HealthTimeout.String()}, {"grace", v.Grace.String()},
+		{"health", quote(v.Health)}, {"health-timeout", v.HealthTimeout.String()}, {"grace", v.Grace.String()}, {"patience", cmp.Or(s.Patience.String(), patience.Unset)},
 		{"cpus", fmt.Sprint(s.CPUs)}, {"mem", units.Size(s.Memory).String()}, {"limit", fmt.Sprint(s.Limit)},
 		{"labels", quote(s.Labels)}, {"secrets", quote(s.Secrets)}}
 }

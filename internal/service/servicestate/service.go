@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/patience"
 )
 
 // Service keeps a number of jobs running under one name. A virtual machine is a service with one such job.
@@ -86,6 +87,8 @@ type Spec struct {
 	Memory  uint64   `cbor:"8,keyasint,omitempty"`
 	Limit   bool     `cbor:"9,keyasint,omitempty"`
 	Labels  []string `cbor:"10,keyasint,omitempty"` // KEY=VALUE, sorted
+
+	Patience patience.Choice `cbor:"11,keyasint,omitempty"`
 }
 
 // Port leads from a TCP port of every node to a port of the replicas.

@@ -59,6 +59,9 @@ func (sv *Server) record(ctx context.Context, req *api.CreateVMRequest) (_ *serv
 	if req.Grace != nil {
 		v.Grace = req.Grace.AsDuration()
 	}
+	if v.Spec.Patience, err = api.ToPatience(req.Patience); err != nil {
+		return nil, err
+	}
 	m := vm.Machine{Hardware: vm.Hardware, CPUs: int(req.Cpus), Memory: int64(req.Memory), MAC: jobnet.NewMAC(),
 		Seed: &vm.Seed{Instance: "unum-" + rand.Text(), Hostname: req.Name, Keys: req.SshKeys}}
 	for _, p := range req.Ports {
