@@ -17,7 +17,7 @@ func (n *Node) openHome(shelf *checkpoint.Store) {
 	cfg, f, j := n.cfg, &n.fs, &n.job
 	j.home = agent.NewHome(agent.HomeConfig{Self: n.id, RPC: n.ep, Registry: j.registry, Log: n.part("home"), Place: j.scheduler.Place,
 		Resolve: n.catalog.ByName, Members: n.tracker.Running, Host: n.catalog.Hostname, Explain: dispatch.Explain, Shelf: shelf,
-		Here: j.manager, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: n.catalog.Patience, Degraded: n.lacksLoads,
+		Here: j.manager, Outages: j.judge, Clock: cfg.Clock, People: jobPeople{f.people}, Admit: j.registry.Admit, Patience: n.catalog.Patience, Degraded: n.lacksLoads,
 		Crowding: func(service string, job ids.Job) map[ids.Node]int { return n.svc.controller.Crowding(service, job) },
 		RunsJobs: func(p ids.Node) bool { return p == n.id || n.catalog.Known()[p].Role == state.RoleStore }})
 	j.judge.Home = j.home

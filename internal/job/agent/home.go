@@ -36,6 +36,9 @@ type PlaceFunc func(ctx context.Context, d jobstate.Demand) (node ids.Node, rece
 
 // HomeConfig is what NewHome needs.
 type HomeConfig struct {
+	// Outages may be nil.
+	Outages Outages
+
 	Self     ids.Node
 	RPC      proto.RPC
 	Registry proto.Registry

@@ -193,6 +193,9 @@ func (h *Home) kill(ctx context.Context, rec jobstate.Job, signal int, uid uint3
 		rec.State, rec.End, rec.Text = jobstate.Killed, h.cfg.Clock.Wall().UnixNano(), "the job was killed while waiting to restart"
 		return h.cfg.Registry.Commit(ctx, rec)
 	}
+	if h.frozenOutOfReach(&rec) && slices.Contains(lethal, syscall.Signal(signal)) {
+		return h.killOutOfReach(ctx, rec, uid)
+	}
 	_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodKill, proto.KillReq{Job: id, Signal: signal, UID: uid}, nil, nil)
 	return errs.Wrap(err, "", "")
 }
@@ -475,7 +478,13 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 			again += fmt.Sprintf("Each move also begins an incarnation; unum ps counts only starts, of which there were %d.\n", uint64(rec.Incarnation)-uint64(rec.Moves))
 		}
 	}
-	if rec.State == jobstate.Running && !asJSON {
+	outage := ""
+	if h.cfg.Outages != nil && !asJSON {
+		outage = h.cfg.Outages.Explain(id)
+	}
+	if outage != "" {
+		again += outage + ".\n"
+	} else if rec.State == jobstate.Running && !asJSON {
 		now, err := h.job(ctx, proto.ListReq{Job: id, Moves: true})
 		if err == nil && now.Obstacle != "" {
 			again += fmt.Sprintf("cannot move %d: %s.\n", id, now.Obstacle)
@@ -484,7 +493,7 @@ func (h *Home) Why(ctx context.Context, id ids.Job, asJSON bool) (string, error)
 		}
 		again += h.explainRisks(ctx, &now)
 	}
-	if rec.Spec.Detached && rec.Node != 0 && rec.State != jobstate.Lost && !asJSON {
+	if rec.Spec.Detached && rec.Node != 0 && rec.State != jobstate.Lost && !asJSON && outage == "" {
 		now := h.told(ctx, rec)
 		again += h.saves(&now.Record)
 	}

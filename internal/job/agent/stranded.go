@@ -39,6 +39,11 @@ func (h *Home) Replaceable(ctx context.Context, r jobstate.Job, not []ids.Node) 
 	return err == nil
 }
 
+// frozenOutOfReach reports whether a job is frozen on a node that cannot be asked.
+func (h *Home) frozenOutOfReach(r *jobstate.Job) bool {
+	return r.Spec.Restart && r.State == jobstate.Running && h.cfg.Outages != nil && h.cfg.Outages.Lapsed(r.Node)
+}
+
 // killOutOfReach ends such a job in the cluster state. Its node kills it instead of thawing it.
 func (h *Home) killOutOfReach(ctx context.Context, r jobstate.Job, uid uint32) error {
 	if uid != 0 && uid != r.Spec.UID {
