@@ -14,6 +14,7 @@ import (
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/job/driver/process"
+	"github.com/unum-os/unum/internal/service/vmapi"
 	"github.com/unum-os/unum/internal/sys/daemon"
 )
 
@@ -45,8 +46,30 @@ func handOver(ctx context.Context) error {
 	return err
 }
 
+// stopCluster stops everything except this machine's daemon, and reports whether all nodes stopped cleanly.
+func stopCluster(ctx context.Context) (clean bool, err error) {
+	clean, begun := true, false
+	err = withDaemon(ctx, socket.Path(), func(c *api.Client) error {
+		s, err := c.Node.StopCluster(ctx, &api.StopClusterRequest{})
+		if err != nil {
+			return err
+		}
+		return hearAll(s.Recv, func(m *api.StopClusterResponse) {
+			out := os.Stdout
+			if begun = true; m.Problem {
+				out, clean = os.Stderr, false
+			}
+			fmt.Fprintln(out, "unum:", m.Text)
+		})
+	})
+	if err != nil && begun {
+		fmt.Fprintln(os.Stderr, "unum: the cluster continues to shut down")
+	}
+	return clean, err
+}
+
 func downCommand() *cobra.Command {
-	wait, keep, drain := units.Duration(stopWait), false, false
+	wait, keep, drain, all := units.Duration(stopWait), false, false, false
 	cmd := &cobra.Command{
 		Use:   "down",
 		Short: "Stop this machine's daemon and wait until it has ended",
@@ -56,18 +79,29 @@ its cluster, and an enabled unum.service starts it again at the next boot.
 Stopping the daemon unmounts /unum, so the node's jobs cannot continue. A detached job is paused
 until the node is up again, if it has nothing open in /unum and uses neither --root nor --restart.
 All other jobs are killed, and those with --restart start again. With --drain, jobs first get up
-to a minute to move to other nodes, and all that remain are killed.
+to a minute to move to other nodes, and all that remain are killed. Services and virtual machines
+stop last, get their grace period, and start again when a node can take them.
+
+With --all, every node except the clients stops in this way, and no daemon ends before all have
+flushed their writes. It cannot be cancelled. Start each node again with unum up -d or a reboot.
 
 Use --keep to replace the daemon, for example with a new version. /unum and the mounts below it
-stay, and programs that use them wait up to 30 seconds for the next daemon. Attached and --restart
-jobs are killed if it does not start within three seconds. --keep needs Linux 6.9.
+stay, and programs that use them wait for the next daemon for the cluster's patience, and at least
+30 seconds. Other nodes may take over services and --restart jobs meanwhile.
+--keep needs Linux 6.9.
 
 Exit code: 0 if the daemon has ended, 1 if none was running, 125 if it could not be stopped or
-did not end in time.`,
-		Example: "  unum down\n  unum down --drain\n  unum down --wait 5m\n  unum down --keep && unum up -d   # programs only notice a pause",
+did not end in time. With --all, 125 also means that some node did not stop cleanly.`,
+		Example: "  unum down\n  unum down --drain\n  unum down --all\n  unum down --wait 5m\n  unum down --keep && unum up -d   # programs only notice a pause",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			stop := daemon.Stop
+			stop, clean := daemon.Stop, true
+			if all {
+				var err error
+				if clean, err = stopCluster(cmd.Context()); err != nil {
+					return err
+				}
+			}
 			if keep {
 				stop = daemon.HandOver
 				if err := handOver(cmd.Context()); err != nil {
@@ -81,13 +115,18 @@ did not end in time.`,
 				}
 			}
 			jobs := process.CountJobs(process.ShimSocket, socket.Path())
+			if jobs > 0 && !keep && !cmd.Flags().Changed("wait") {
+				wait += units.Duration(vmapi.DefaultGrace)
+			}
 			pid, err := stop(cmd.Context(), pidPath(), time.Duration(wait), os.Stderr)
 			if drain && (err == nil || errs.Has(err, errs.NotFound)) {
 				for _, program := range process.KillShims(process.ShimSocket, socket.Path()) {
 					fmt.Printf("unum: killed a job that an earlier daemon had left: process %s\n", program)
 				}
 			}
-			if errs.Has(err, errs.NotFound) {
+			if errs.Has(err, errs.NotFound) && !clean { // it has exited while it waited for another node
+				return coded(125)
+			} else if errs.Has(err, errs.NotFound) {
 				fmt.Fprintln(os.Stderr, "unum: no daemon is running on this machine")
 				return coded(1)
 			}
@@ -97,16 +136,20 @@ did not end in time.`,
 			fmt.Printf("unum: process %d has ended\n", pid)
 			if keep {
 				fmt.Printf("unum: programs that use /unum wait %v for the next one: unum up -d\n", fusefs.KeepFor)
-			} else if jobs > 0 && !drain {
+			} else if jobs > 0 && !drain && !all {
 				left := min(jobs, process.CountJobs(process.ShimSocket, socket.Path()))
 				fmt.Fprintf(os.Stderr, "unum: jobs that ran here: %d ended, %d left to the next daemon; unum ps --all lists them\n", jobs-left, left)
+			}
+			if !clean {
+				return coded(125)
 			}
 			return nil
 		},
 	}
 	cmd.Flags().BoolVar(&keep, "keep", false, "keep mounts and jobs for the next daemon, which you must start immediately")
 	cmd.Flags().BoolVar(&drain, "drain", false, "move the jobs to other nodes first, and kill those that cannot move")
-	cmd.MarkFlagsMutuallyExclusive("keep", "drain")
-	cmd.Flags().Var(&wait, "wait", "how long to wait for the daemon to end")
+	cmd.Flags().BoolVar(&all, "all", false, "stop the whole cluster")
+	cmd.MarkFlagsMutuallyExclusive("keep", "drain", "all")
+	cmd.Flags().Var(&wait, "wait", "how long to wait for the daemon to end; the default grows by 2m if the node has jobs")
 	return cmd
 }

@@ -31,12 +31,12 @@ const dumpLimit = 2 * time.Second
 // windDown waits until the daemon is told to end, and does with mount and jobs what the cause
 // calls for. It ends the process if the next daemon takes both over. run is the node's context.
 func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace <-chan os.Signal) {
-	handOver := func(code int) {
-		if err := n.HandOver(); err != nil {
+	handOver := func(prepare func() error, code int) {
+		if err := prepare(); err != nil {
 			log.Warn("the next daemon cannot take over the mount", "err", err)
 			return
 		}
-		log.Info("handed the mount and the jobs over to the next daemon", "for", fusefs.KeepFor)
+		log.Info("handed the mount and the jobs over to the next daemon")
 		time.AfterFunc(dumpLimit, func() { os.Exit(code) })
 		ptrace.Pause()
 		os.Exit(code) // all locks go at once, and nothing is taken down
@@ -49,9 +49,9 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 	select {
 	case <-replace:
 		if supervised() {
-			handOver(codeKept)
+			handOver(n.HandOver, codeKept)
 		} else {
-			handOver(0)
+			handOver(n.HandOver, 0)
 		}
 		return
 	case <-ctx.Done():
@@ -71,7 +71,7 @@ func windDown(ctx, run context.Context, n *node.Node, log *slog.Logger, replace 
 		moveJobs("the daemon of that node was stopped")
 		n.KillJobs("the daemon was stopped by unum down --drain, or by the removal of the package")
 	case cause == daemon.Restarted:
-		handOver(0)
+		handOver(n.HandOverForRestart, 0)
 		moveJobs("the daemon of that node was restarted")
 	}
 }
@@ -96,6 +96,14 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	go func() {
 		defer end()
 		windDown(ctx, run, n, c.Log, replace)
+		stopping, stopped := context.WithCancel(run)
+		defer stopped()
+		go func() { // a grace period may exceed the unit's TimeoutStopSec
+			for clock.Sleep(stopping, time.Second) {
+				tell(fmt.Sprint("EXTEND_TIMEOUT_USEC=", stopWait.Microseconds()))
+			}
+		}()
+		n.StopReplicas()
 	}()
 	late := time.AfterFunc(readyLimit, func() { tell("READY=1") })
 	defer late.Stop()
@@ -116,6 +124,9 @@ func serve(ctx context.Context, c node.Config, super daemon.Notifier, news strin
 	defer stop()
 	if err = <-done; err != nil {
 		return err
+	}
+	if n.Halted() && supervised() {
+		return coded(codeKept)
 	}
 	// A supervisor ends a node by SIGTERM, and that is no failure.
 	if cause := context.Cause(ctx); !errors.Is(cause, signals.Signal(syscall.SIGTERM)) {

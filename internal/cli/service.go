@@ -24,7 +24,7 @@ import (
 // Exit codes of a daemon that systemd runs and must not restart; see packaging/unum.service.
 const (
 	codeTaken = 4 // a daemon that was started otherwise runs already
-	codeKept  = 5 // unum down --keep
+	codeKept  = 5 // unum down --keep, or --all on another node
 )
 
 // oneTime holds the flags of up -d that the unit must not repeat at later starts.

@@ -31,6 +31,7 @@ import (
 	"github.com/unum-os/unum/internal/node/apiserver"
 	"github.com/unum-os/unum/internal/node/catalog"
 	"github.com/unum-os/unum/internal/node/datadir"
+	"github.com/unum-os/unum/internal/node/halt"
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/monitor"
@@ -65,6 +66,7 @@ type Node struct {
 	tracker  *members.Tracker
 	addrs    *members.Addresses
 	shutdown *members.Shutdown
+	halter   *halt.Halter // nil on a client node
 
 	gate      *access.Gate
 	authority *access.Authority
@@ -176,6 +178,7 @@ func (n *Node) open(undo *cleanup) error {
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, RPC: n.ep, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker,
 		Flush: n.flush,
 	})
+	n.openHalter()
 	n.leaver = leave.New(leave.Config{
 		Self: n.id, Role: n.file.Role, Log: n.cfg.Log, State: n.state, Catalog: n.catalog, Replicas: n.replicas,
 		Tracker: n.tracker, Addresses: n.addrs, Authority: n.authority, Certificate: n.cert, Callers: n.callers,
@@ -320,7 +323,7 @@ func (n *Node) apiConfig() apiserver.Config {
 		State: n.state, Catalog: n.catalog, Replicas: n.replicas, Tracker: n.tracker, Addresses: n.addrs, Logins: n.logins,
 		Callers: n.callers, Recoverer: n.recovery, Leaver: n.leaver, Monitor: n.monitor, Blocks: n.fs.blocks, Files: n.fs.tree,
 		Lost: n.fs.lost, People: n.fs.people, Accounts: n.fs.accounts, Volumes: n.fs.volumes, Checker: n.fs.checker,
-		Home: n.job.home, Scheduler: n.job.scheduler, Balancer: n.job.balancer, Drainer: n.job.drainer, HandOver: n.HandOver,
+		Home: n.job.home, Scheduler: n.job.scheduler, Balancer: n.job.balancer, Drainer: n.job.drainer, HandOver: n.HandOver, Halter: n.halter,
 		Shares: n.shares, ConsoleLogin: n.console.login, UserMount: n.fs.user,
 	}
 }

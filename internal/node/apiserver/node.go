@@ -25,6 +25,7 @@ import (
 	settings "github.com/unum-os/unum/internal/node/config"
 	"github.com/unum-os/unum/internal/node/datadir"
 	"github.com/unum-os/unum/internal/node/fsck"
+	"github.com/unum-os/unum/internal/node/halt"
 	"github.com/unum-os/unum/internal/node/leave"
 	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/monitor"
@@ -53,6 +54,7 @@ type Config struct {
 	Callers   *access.Callers
 	Recoverer *recovery.Recoverer
 	Leaver    *leave.Leaver
+	Halter    *halt.Halter
 	Monitor   *monitor.Monitor
 	HandOver  func() error // prepares the mount for the next daemon
 	// ConsoleLogin returns a login URL for the caller, who has the IDs of local on this machine.
