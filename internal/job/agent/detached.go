@@ -133,7 +133,7 @@ func (d *detachment) prepare(ctx, alive context.Context, r *checkpoint.Resumptio
 			return e
 		}
 	}
-	if err := j.announce(ctx); err != nil {
+	if err := j.announcePatiently(ctx, first); err != nil {
 		e := &proto.Ending{State: jobstate.Killed, Text: "cannot register the command for restart: " + err.Error()}
 		if first { // otherwise another node may do better
 			e.Code = jobapi.CodeFailed
