@@ -14,7 +14,7 @@ TAGS = grpcnotrace,embedcore
 # Tests and linters get the same flags, so that each package is compiled once.
 export GOFLAGS += -trimpath -tags=$(TAGS)
 
-.PHONY: limits lint build test test-full test-race test-guests torture demo unit cluster deps clean check deb proto bench-economy
+.PHONY: limits lint build test test-full test-race test-guests soak torture demo unit cluster deps clean check deb proto bench-economy
 
 build: bin/unum
 
@@ -76,6 +76,13 @@ proto:
 
 torture: deps build
 	@$(SELECT) scripts/torture
+
+# A small site under disturbances (docs/internals/soak.md). It also takes SEED and FAULTS.
+DURATION ?= 20m
+soak: build
+	@scripts/deps full
+	UNUM_TIER=torture UNUM_TEST_REQUIRE=1 UNUM_SOAK_DURATION='$(DURATION)' UNUM_SOAK_FAULTS='$(FAULTS)' UNUM_SEED='$(SEED)' \
+		$(GO) test -v -count=1 -timeout 0 -run '^TestSoak$$' ./test
 
 bench-economy: build
 	bench/economy
