@@ -135,7 +135,7 @@ did not end in time. With --all, 125 also means that some node did not stop clea
 			}
 			fmt.Printf("unum: process %d has ended\n", pid)
 			if keep {
-				fmt.Printf("unum: programs that use /unum wait %v for the next one: unum up -d\n", fusefs.KeepFor)
+				fmt.Printf("unum: programs that use /unum wait %v for the next one, or the cluster's patience if that is longer: unum up -d\n", fusefs.KeepFor)
 			} else if jobs > 0 && !drain && !all {
 				left := min(jobs, process.CountJobs(process.ShimSocket, socket.Path()))
 				fmt.Fprintf(os.Stderr, "unum: jobs that ran here: %d ended, %d left to the next daemon; unum ps --all lists them\n", jobs-left, left)
