@@ -183,7 +183,7 @@ func (c *cluster) queueAccounts() {
 func (c *cluster) queueNodeLoss() {
 	victim := c.stateLeader("n1")
 	other := map[bool]string{true: "n2", false: "n1"}[victim == "n1"]
-	gang := c.q(victim, "unum submit --nodes 3 --no-restart sleep 3600")
+	gang := c.q(victim, "unum submit --nodes 3 --no-restart --patience 0 sleep 3600")
 	c.qUntil(other, states(gang), "1 R")
 	array := c.q(victim, `printf '#!/bin/sh\nuntil test -e go; do sleep 0.2; done; touch done-$UNUM_TASK\n' > loss.sh; unum submit --array 1-12 ./loss.sh`)
 	c.qUntil(other, states(array), "3 R 1 PD")

@@ -20,6 +20,11 @@ func (n *Node) openOutages() {
 		Registry: j.registry, Known: n.catalog.Known, Alive: n.tracker.Alive, Queue: func() (*queue.Inputs, error) { return j.queue.Inputs() }}
 }
 
+// runsReplicas reports whether a node is alive and, as far as this one knows, has not frozen its jobs.
+func (n *Node) runsReplicas(p ids.Node) bool {
+	return n.tracker.Alive(p) && !n.job.judge.Lapsed(p) && (p != n.id || n.fs.tree.Until() != 0)
+}
+
 // watchedCluster implements outage.Cluster.
 type watchedCluster struct{ n *Node }
 

@@ -11,7 +11,7 @@ func (n *Node) openServices(*cleanup) error {
 	s, j := &n.svc, &n.job
 	s.controller = controller.New(controller.Config{
 		Log: n.part("services"), Clock: n.cfg.Clock, State: n.state, Cluster: n.catalog, Scheduler: j.scheduler, Registry: j.registry,
-		Home: j.home, Manager: j.manager, Alive: n.tracker.Alive, Health: s.probe.Status, Drain: s.proxy.Drain, Events: n.events.recorder,
+		Home: j.home, Manager: j.manager, Alive: n.runsReplicas, Health: s.probe.Status, Drain: s.proxy.Drain, Events: n.events.recorder,
 	})
 	s.api = serviceapi.New(serviceapi.Config{
 		Self: n.id, State: n.state, Callers: n.callers, Controller: s.controller, Home: j.home, Network: s.proxy,

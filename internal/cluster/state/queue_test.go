@@ -23,8 +23,8 @@ type queued struct {
 func newQueued(t testing.TB) *queued {
 	q := &queued{people(t), 1000 * qs.Hour}
 	t.Cleanup(q.close)
-	q.must(supports(1, Rules))
-	q.must(supports(3, Rules))
+	q.must(supports(1, qs.Rules))
+	q.must(supports(3, qs.Rules))
 	return q
 }
 
@@ -125,7 +125,7 @@ func (q *queued) overwrite(v any, tag byte, nums ...uint64) {
 func TestQueueNeedsItsRules(t *testing.T) {
 	q := &queued{people(t), 1}
 	defer q.close()
-	q.must(supports(1, Rules))
+	q.must(supports(1, qs.Rules))
 	c := q.submission(0)
 	q.refuse(c, errs.NotSupported, "rule version")
 	c.Rules = 0
@@ -137,7 +137,7 @@ func TestQueueNeedsItsRules(t *testing.T) {
 		t.Fatalf("rule version 0 recorded %+v, or its usage", j)
 	}
 
-	q.must(supports(3, Rules))
+	q.must(supports(3, qs.Rules))
 	q.refuse(c, errs.Invalid, "0 things")
 	ended.ID = 6
 	q.tell(ended)

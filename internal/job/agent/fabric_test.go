@@ -250,6 +250,8 @@ func (r *registry) Put(j jobstate.Job) {
 func (r *registry) put(j jobstate.Job) error {
 	old, ok := r.jobs[j.ID]
 	switch {
+	case !ok && j.State == jobstate.Running && j.Spec.Restart && j.Spec.Again == nil && j.Move == 0 && !j.Local.Queued:
+		return errs.E(errs.Invalid, "", "", "job %d has no launch specification", j.ID)
 	case !ok || !old.Spec.Restart:
 		if !ok || j.Supersedes(&old) {
 			r.jobs[j.ID] = j

@@ -169,9 +169,17 @@ func (h *Home) job(ctx context.Context, req proto.ListReq) (proto.JobInfo, error
 
 // Kill signals a job for a user.
 func (h *Home) Kill(ctx context.Context, id ids.Job, signal int, uid uint32) error {
-	ctx, cancel := context.WithTimeout(ctx, locateFor+proto.AskTimeout)
-	defer cancel()
-	return h.at(ctx, id, func(rec *jobstate.Job) error { return h.kill(ctx, *rec, signal, uid) })
+	var last jobstate.Job
+	try := func() error {
+		ctx, cancel := context.WithTimeout(ctx, locateFor+proto.AskTimeout)
+		defer cancel()
+		return h.at(ctx, id, func(rec *jobstate.Job) error { last = *rec; return h.kill(ctx, last, signal, uid) })
+	}
+	err := try()
+	if err != nil && h.frozenOutOfReach(&last) && slices.Contains(lethal, syscall.Signal(signal)) { // its lease has lapsed meanwhile
+		return try()
+	}
+	return err
 }
 
 func (h *Home) kill(ctx context.Context, rec jobstate.Job, signal int, uid uint32) error {

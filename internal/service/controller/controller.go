@@ -55,6 +55,7 @@ type Config struct {
 	Manager   *agent.Manager
 	Events    *events.Recorder
 
+	// Alive reports whether a node answers and its replicas are not frozen, so that their health means something.
 	Alive func(ids.Node) bool
 	// Health returns the health of a node's replicas.
 	Health func(context.Context, ids.Node) (map[ids.Job]probe.Health, error)
@@ -138,7 +139,7 @@ func (l *term) round(ctx context.Context) (wait time.Duration, err error) {
 }
 
 func (l *term) step(ctx context.Context, s *Status, t *tracked) error {
-	in := rollout.Inputs{Now: time.Duration(clock.Now()), Wall: l.cfg.Clock.Wall().UnixNano(), Disabled: s.Disabled, Replicas: s.Observed}
+	in := rollout.Inputs{Now: time.Duration(clock.Awake()), Wall: l.cfg.Clock.Wall().UnixNano(), Disabled: s.Disabled, Replicas: s.Observed}
 	plan := t.planner.Step(s.Service, in)
 	if plan.Next.Failure.Count != s.Failure.Count { // explanations are too costly for every round
 		l.Explain(ctx, s)
