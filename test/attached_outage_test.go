@@ -136,3 +136,19 @@ func TestCommandsRideOutOutages(t *testing.T) {
 	c.must("n1", "UNUM remove --force n3")
 	removed.ends("125", "")
 }
+
+// TestCommandDoesNotOutliveItsRestartedCaller cuts off a restartable job whose command runs on another node.
+func TestCommandDoesNotOutliveItsRestartedCaller(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
+	t.Parallel()
+	c := up(t, 3)
+	id := strings.TrimSpace(c.must("n1", `cd /; UNUM run --detach --restart --not-on n1 UNUM run --on n1 sh -c 'while echo $UNUM_JOB >>/run/ticks; do sleep 0.05; done'`))
+	c.must("n1", "until [ -s /run/ticks ]; do sleep 0.1; done")
+	first := strings.TrimSpace(c.must("n1", "head -1 /run/ticks"))
+	c.lab("cut", strings.TrimSpace(c.must("n1", "UNUM ps | awk '$1 == "+id+" {print $2}'")))
+	c.must("n1", "until [ $(grep -vcx "+first+" /run/ticks) -gt 20 ]; do sleep 0.2; done")
+	c.must("n1", "while UNUM kill -s 0 "+first+"; do sleep 0.2; done")
+	if turns := strings.Fields(c.must("n1", "uniq /run/ticks")); len(turns) != 2 {
+		t.Errorf("the commands of two incarnations took turns: %v", turns)
+	}
+}

@@ -102,9 +102,9 @@ func TestClientRoams(t *testing.T) {
 		}
 		t.Logf("%s after %v", what, time.Since(began))
 	}
-	runs := func() bool { _, code := c.sh("n3", "cd /; UNUM run true"); return code == 0 }
+	runs := func() bool { _, code := c.sh("n3", "cd /; UNUM run --patience 0 true"); return code == 0 }
 
-	c.must("n3", "cd /; (UNUM run sleep 601; echo $? >/run/ended) >/dev/null 2>&1 &")
+	c.must("n3", "cd /; (UNUM run --patience 0 sleep 601; echo $? >/run/ended) >/dev/null 2>&1 &")
 	c.qUntil("n1", "unum ps | grep -c 'sleep 601'", "1")
 	for i := range testenv.Pick(1, 1, 10) {
 		c.lab("cut", "n3")

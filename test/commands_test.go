@@ -74,7 +74,7 @@ func TestEveryCallerGetsTheTrueResult(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
 	const each = 25
-	c := up(t, 3)
+	c := up(t, 3, "--patience", "0")
 	c.must("n1", "mkdir /unum/ran")
 	var mu sync.Mutex
 	var got []outcome

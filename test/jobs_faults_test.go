@@ -104,7 +104,7 @@ func TestJobsUnderFaults(t *testing.T) {
 		rounds = 100
 	}
 	rng := rand.New(rand.NewPCG(testenv.Seed(t), 0))
-	c := up(t, 3)
+	c := up(t, 3, "--patience", "0")
 	var told, again []time.Duration
 	for round := range rounds {
 		a, b := jobsUnderFault(t, c, rng, round)

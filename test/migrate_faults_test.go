@@ -61,6 +61,7 @@ func TestMovesUnderFaults(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Migration)
 	t.Parallel()
 	c := upForMoves(t)
+	c.must("n1", "UNUM patience 0")
 	cases := []moveCase{
 		{"frozen", moveFault{"criu", "n2"}, true}, {"yielded", moveFault{"criu", "n2"}, true}, {"taken", moveFault{"criu", "n3"}, true},
 		{"yielded", moveFault{"daemon", "n2"}, false}, {"yours", moveFault{"daemon", "n3"}, false}, {"taken", moveFault{"power", "n2"}, false},

@@ -24,7 +24,7 @@ import (
 // A busy machine may take longer than their lease: that is told, and tried again.
 func TestCommandsOutliveTheDaemon(t *testing.T) { // alone: a lease is short
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
-	c := up(t, 3)
+	c := up(t, 3, "--patience", "0")
 	for _, node := range []string{"n1", "n2"} {
 		for try := 1; ; try++ {
 			late, away := outlive(t, c, node)

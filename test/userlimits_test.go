@@ -58,7 +58,7 @@ func TestUserLimits(t *testing.T) {
 
 	c.lab("kill", "n2")
 	c.lab("kill", "n3")
-	out, code := c.sh("n1", "cd /; "+ana+"/run/bin/unum run --on n1 true")
+	out, code := c.sh("n1", "cd /; "+ana+"/run/bin/unum run --patience 0 --on n1 true")
 	if code != 125 || !strings.Contains(out, "cannot check your limit of jobs=3") {
 		t.Errorf("without a quorum: exit code %d and %q", code, out)
 	}
