@@ -147,7 +147,7 @@ func TestCommandDoesNotOutliveItsRestartedCaller(t *testing.T) {
 	first := strings.TrimSpace(c.must("n1", "head -1 /run/ticks"))
 	c.lab("cut", strings.TrimSpace(c.must("n1", "UNUM ps | awk '$1 == "+id+" {print $2}'")))
 	c.must("n1", "until [ $(grep -vcx "+first+" /run/ticks) -gt 20 ]; do sleep 0.2; done")
-	c.must("n1", "while UNUM kill -s 0 "+first+"; do sleep 0.2; done")
+	c.must("n1", "while UNUM kill -CONT "+first+"; do sleep 0.2; done")
 	if turns := strings.Fields(c.must("n1", "uniq /run/ticks")); len(turns) != 2 {
 		t.Errorf("the commands of two incarnations took turns: %v", turns)
 	}

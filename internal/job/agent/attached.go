@@ -25,6 +25,7 @@ const tellAfter = 100 * time.Millisecond
 type flow struct {
 	cancel context.CancelFunc
 	done   chan struct{}
+	since  int64 // see proto.IOHello
 }
 
 // attachment supervises an attached job. It carries the job's streams to and from the home.
@@ -228,7 +229,7 @@ func (a *attachment) streams(f func(*ringbuf.Set)) {
 
 // flow carries a stream over the connection until one of them ends, or the home
 // opens another one for it.
-func (a *attachment) flow(ctx context.Context, stream uint8, conn net.Conn) {
+func (a *attachment) flow(ctx context.Context, stream uint8, since int64, conn net.Conn) {
 	select {
 	case <-a.begun:
 	case <-a.j.over:
@@ -240,15 +241,16 @@ func (a *attachment) flow(ctx context.Context, stream uint8, conn net.Conn) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	f := &flow{cancel, make(chan struct{})}
+	f := &flow{cancel, make(chan struct{}), since}
 	defer close(f.done)
 	a.mu.Lock()
 	set, before := a.set, a.flows[stream]
-	if set != nil {
+	current := set != nil && (before == nil || before.since <= since) // one from before an outage may come late
+	if current {
 		a.flows[stream] = f
 	}
 	a.mu.Unlock()
-	if set == nil {
+	if !current {
 		return
 	}
 	if before != nil {
@@ -353,7 +355,9 @@ func (a *attachment) serve(ctx context.Context, t *proto.Conn) {
 
 // beat asks the home to renew the lease.
 func (a *attachment) beat() proto.ToHome {
-	return proto.ToHome{Time: int64(clock.Now()), Confirms: true, Flushing: closed(a.j.task.Done()) && !closed(a.j.over)}
+	j, now := a.j, clock.Now()
+	stuck := closed(j.task.Done()) && !closed(j.over) && j.m.cfg.Session != nil && j.m.cfg.Session() <= now // a long flush is no outage
+	return proto.ToHome{Time: int64(now), Confirms: true, Flushing: stuck}
 }
 
 // repeated reports whether a numbered message of the caller has arrived before.

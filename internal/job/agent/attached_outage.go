@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/driver/process"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -67,7 +68,7 @@ func (m *Manager) permitOf(id ids.Job) time.Duration {
 
 // runUntil extends the time for which a bound job may run, and passes it to the task once that has started.
 func (a *attachment) runUntil(until clock.Instant) {
-	task, ok := a.j.task.(interface{ RunUntil(clock.Instant) error })
+	task, ok := a.j.task.(driver.Freezable)
 	if !ok || !a.j.bound() {
 		return
 	}

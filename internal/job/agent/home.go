@@ -559,6 +559,7 @@ type course struct {
 	ended chan ended
 	wg    sync.WaitGroup
 
+	since    int64 // the node's time at the first beat
 	beats    int
 	confirms bool   // the node confirms numbered messages
 	sent     uint64 // the number of the last one
@@ -628,7 +629,7 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 					say(proto.ToNode{Echo: m.Time, Permit: int64(r.h.cfg.Here.permitOf(r.l.Parent))})
 				}
 				if !flowing && r.set != nil {
-					flowing, tells = true, r.tells
+					flowing, tells, c.since = true, r.tells, m.Time
 					c.flow(sctx)
 				}
 			case m.Delivered != 0:
@@ -758,7 +759,7 @@ func (c *course) carry(ctx context.Context, fd int) error {
 		return err
 	}
 	defer conn.Close()
-	if err := (&proto.Conn{Conn: conn}).Send(proto.IOHello{Job: c.r.l.Job, Incarnation: c.r.l.Incarnation, Stream: uint8(fd)}); err != nil {
+	if err := (&proto.Conn{Conn: conn}).Send(proto.IOHello{Job: c.r.l.Job, Incarnation: c.r.l.Incarnation, Stream: uint8(fd), Since: c.since}); err != nil {
 		return err
 	}
 	conn.SetWriteDeadline(time.Time{})

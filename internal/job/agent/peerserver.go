@@ -125,7 +125,7 @@ func (s peerServer) serveIO(ctx context.Context, from ids.Node, conn net.Conn) {
 	}
 	conn.SetReadDeadline(time.Time{})
 	if a, err := s.m.attached(from, hello.Job, hello.Incarnation); err == nil {
-		a.flow(ctx, hello.Stream, conn)
+		a.flow(ctx, hello.Stream, hello.Since, conn)
 	}
 }
 

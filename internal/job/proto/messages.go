@@ -87,7 +87,7 @@ type ToHome struct {
 
 	Delivered uint64 `cbor:"41,keyasint,omitempty"` // confirms a Seq
 	Confirms  bool   `cbor:"42,keyasint,omitempty"` // with Time: this node sends Delivered
-	Flushing  bool   `cbor:"43,keyasint,omitempty"` // with Time: the program has ended, and its writes are not yet durable
+	Flushing  bool   `cbor:"43,keyasint,omitempty"` // with Time: the program has ended, and its writes wait for a session
 }
 
 // Refusal is an error in a message.
@@ -133,7 +133,8 @@ type Location struct {
 type IOHello struct {
 	Job         ids.Job         `cbor:"1,keyasint"`
 	Incarnation ids.Incarnation `cbor:"2,keyasint"`
-	Stream      uint8           `cbor:"3,keyasint"` // descriptor 0, 1 or 2; a terminal is 0 and 1
+	Stream      uint8           `cbor:"3,keyasint"`           // descriptor 0, 1 or 2; a terminal is 0 and 1
+	Since       int64           `cbor:"4,keyasint,omitempty"` // the first ToHome.Time of its control stream, which orders the streams
 }
 
 // CopyBuf is the size of one read of a file of output.
