@@ -223,7 +223,7 @@ func TestAddressHasOneHolder(t *testing.T) {
 	addr := c.host(220)
 
 	// A job that is only presumed lost keeps its address until its node says otherwise.
-	job := c.serve("n2", "--on n2 --net="+addr)
+	job := c.serve("n2", "--patience 0 --on n2 --net="+addr)
 	alive := c.talk(addr, "n2")
 	c.lab("cut", "n2")
 	until(t, "the job counts as lost", moveMends, func() bool { out, _ := c.sh("n1", "UNUM ps --all 2>/dev/null"); return strings.Contains(out, " lost") })

@@ -43,7 +43,7 @@ func TestOneHolder(t *testing.T) {
 		UNUM service create front --replicas 3 --port 8080:8000 --address %s -- python3 -m http.server 8000
 		UNUM service create single -- sh -c 'me=$UNUM_NODE-$(date +%%s%%N); log() { while :; do echo $me >>$1; sleep 0.05; done; }; log runs & log %s'`,
 		f.addr, outside))
-	g := f.tinyGuest("box")
+	g := f.tinyGuest("box", "--patience 8s")
 	holders := []func(from, not string) string{
 		func(_, not string) string { return f.holder(not) },
 		func(from, not string) string { return f.hostOf(from, "single", not) },

@@ -132,7 +132,7 @@ func TestOneHolderAroundThePatience(t *testing.T) {
 	}
 }
 
-// TestOnlyNodeStalls checks that a service survives the stall of the only daemon.
+// TestOnlyNodeStalls checks that a service and a guest survive the stall of the only daemon.
 func TestOnlyNodeStalls(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
 	t.Parallel()
@@ -140,8 +140,13 @@ func TestOnlyNodeStalls(t *testing.T) {
 	c.installCommands("n1")
 	c.must("n1", "mkdir /unum/q")
 	k := c.tick("n1", "service create single")
+	g := c.tinyGuest("box")
+	boot := g.writes("n1").boot
 	c.lab("pause", "--daemon", "n1")
 	k.awaitFrozen()
 	c.lab("resume", "n1")
 	k.wantRuns(1)
+	if g.writes("n1").boot != boot {
+		t.Error("the guest has booted again")
+	}
 }

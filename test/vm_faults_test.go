@@ -13,7 +13,7 @@ import (
 func upForVMs(t *testing.T) moves {
 	needRoot(t)
 	needQEMU(t)
-	return moves{up(t, 3)}
+	return moves{up(t, 3, "--patience", "0")}
 }
 
 // vmMoveSteps are those of a guest's move from n2 to n3, each with the node that can be held there.

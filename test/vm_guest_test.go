@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -40,10 +41,10 @@ func (c *cluster) guestDisk(kind, name string) guestVM {
 
 // tinyGuest starts a guest that keeps writing its disk, at almost no cost in CPU. It notices any other writer, and
 // any write of its own that is lost (testdata/vm/tiny.s).
-func (c *cluster) tinyGuest(name string) guestVM {
+func (c *cluster) tinyGuest(name string, flags ...string) guestVM {
 	c.t.Helper()
 	g := c.guestDisk("tiny", name)
-	c.must("n1", fmt.Sprintf("UNUM vm create %s --disk /unum/%[1]s.img --mem 64M", name))
+	c.must("n1", fmt.Sprintf("UNUM vm create %s --disk /unum/%[1]s.img --mem 64M %s", name, strings.Join(flags, " ")))
 	return g
 }
 
