@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/journal"
@@ -43,6 +44,7 @@ type backlog struct {
 	urgent chan struct{} // asks for a flush
 	cut    sync.RWMutex  // held shared for each change, and exclusively to take or return a batch
 	log    *fusefs.Log   // the journal's entries, for the next process
+	ledger authors.Ledger
 
 	bytes atomic.Int64 // of uncommitted content
 	limit atomic.Int64 // of bytes, above which writers flush
@@ -225,6 +227,7 @@ func (bl *backlog) takeBatch() (b batch) {
 	bl.cut.Lock()
 	defer bl.cut.Unlock()
 	b.End = bl.log.Cut()
+	bl.ledger.Cut()
 	bl.mu.Lock()
 	names, files := bl.journal.Cut()
 	if len(names) > 0 {
@@ -258,6 +261,7 @@ func (bl *backlog) commit(s session.State, b *batch, after map[ids.Inode]*meta.A
 	if bl.sess.Epoch() == s.Epoch { // otherwise the recovery may be reading the entries
 		// This comes before any lease can be released, after which the entries must not be redone.
 		free = bl.log.Drop(b.End)
+		bl.ledger.Commit()
 	}
 	for _, f := range b.Files {
 		in := b.inodes[f.Ino]

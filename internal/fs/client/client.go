@@ -9,6 +9,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/locks"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -99,14 +100,15 @@ type Config struct {
 	// SetAside quarantines the unflushed changes of a lost session, and takes ownership of the files. If it is
 	// nil, the changes are dropped.
 	SetAside func(lostfound.Rest, []lostfound.File)
-	// Evict ends the jobs that run here for other nodes, and returns when they have ended. It may be nil.
+	// Evict ends the jobs that run here for other nodes and may be harmed, and returns when they have ended. It may be nil.
 	Evict func(why string)
 
 	// Memory holds the state that the next process needs if this one is killed. It is nil if there is no
 	// successor.
-	Memory *fusefs.Memory
-	slot   *fusefs.Slot // the previous process's session state, or nil
-	count  *counts      // shared by all volumes; nil for a client of its own
+	Memory  *fusefs.Memory
+	slot    *fusefs.Slot      // the previous process's session state, or nil
+	count   *counts           // shared by all volumes; nil for a client of its own
+	authors *authors.Registry // likewise
 	// Lost is when changes of an earlier process were lost, if they were; see Secure.
 	Lost clock.Instant
 
@@ -148,6 +150,9 @@ func New(config Config) *Client {
 	if c.count == nil {
 		c.count = newCounts()
 	}
+	if cfg.authors == nil {
+		cfg.authors = authors.NewRegistry(cfg.Memory, slotRefused)
+	}
 	if cfg.slot == nil {
 		cfg.slot = cfg.Memory.Take(slotSession, uint64(cfg.Group))
 	}
@@ -171,6 +176,7 @@ func New(config Config) *Client {
 	sess.SetHooks(session.Hooks{
 		Opened: c.leases.reportOpen, Expired: c.recovery.dropAllPages, Lost: c.recovery.recover,
 		Changed: c.backlog.dropNumbers, Resumed: c.flusher.resumed, StoreAgain: c.flusher.storeAgain,
+		Fenced: c.recovery.enforce, Returned: c.recovery.reconcile, Vet: c.backlog.vet, VetCommit: c.handles.vetCommit,
 	})
 	return c
 }

@@ -33,6 +33,7 @@ func (h *handle) lists(list []meta.Dirent, version, epoch uint64) {
 
 // ReleaseDir ends a listing.
 func (c *Client) ReleaseDir(ino ids.Inode, fh uint64) {
+	c.backlog.attributeClose(c.handles.get(fh))
 	h := c.handles.remove(fh)
 	if h != nil {
 		h.unshare()

@@ -22,7 +22,7 @@
 //	flusher          write-back: where a write becomes durable
 //	leaseHolder      leases, recalls and takeovers, as package inodestate decides
 //	nameCache        lookups and listings
-//	lossRecovery     cleanup after a lost session
+//	lossRecovery     cleanup after a lost session, and the refusal of single jobs' changes
 //	fileWriter       changes to files
 //	namespace        changes to names
 //	sweeper          eviction

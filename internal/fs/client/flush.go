@@ -129,7 +129,7 @@ func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session
 			break
 		}
 		var r server.ApplyReply
-		r, _, _, err = fl.sess.Apply(ctx, req, s, part, session.Options{})
+		r, _, _, err = fl.sess.Apply(ctx, req, s, part, session.Options{Flush: true})
 		results = append(results, r.Results...)
 	}
 	if err != nil {

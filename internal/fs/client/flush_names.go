@@ -80,7 +80,7 @@ func (fl *flusher) judgeRemoved(s session.State, names []meta.Op) {
 		op.Keep = nil
 		if in.open.count > 0 { // Keep has no effect if the inode has another name
 			op.Keep, in.open.reported = []ids.Session{s.ID}, true
-		} else {
+		} else if !fl.backlog.voided(ino) {
 			// A lost session takes the removal with it, and withdraw may already have cleared dead.
 			in.dead = in.attr.Nlink == 0 && !in.hold.Blank() && fl.sess.Epoch() == s.Epoch
 		}
@@ -114,7 +114,7 @@ func (fl *flusher) resend(ctx context.Context, req vfs.Request, first session.St
 		}
 	}
 	for len(nf.parts) > 0 {
-		r, at, _, err := fl.sess.Apply(ctx, req, first, nf.parts[0], session.Options{Local: &nf.seq})
+		r, at, _, err := fl.sess.Apply(ctx, req, first, nf.parts[0], session.Options{Flush: true, Local: &nf.seq})
 		if err != nil {
 			switch errs.ClassOf(err) {
 			case errs.Invalid, errs.TooLarge, errs.Corrupt: // it will never be taken
@@ -170,6 +170,9 @@ func (fl *flusher) namesCommitted(s session.State, nf *nameFlush) (err error) {
 	}
 	fl.backlog.commitNames()
 	nf.eachNamed(func(_ *meta.Op, in *inode) {
+		if fl.backlog.voided(in.ino) {
+			return
+		}
 		if now, _ := fl.sess.Current(); seqs[in.ino] != 0 && in.hold.Epoch() == s.Epoch && now == nf.at {
 			in.hold.Numbered(seqs[in.ino])
 			in.save()

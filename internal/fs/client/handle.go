@@ -7,6 +7,7 @@ import (
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/locks"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -18,6 +19,7 @@ import (
 type handle struct {
 	in     *inode
 	flags  uint32
+	author *authors.Author // nil if the daemon has opened it to refresh the kernel's cache
 	mu     sync.Mutex
 	lost   bool // a change made through it was dropped
 	list   []meta.Dirent
@@ -79,10 +81,15 @@ func (ht *handleTable) add(req vfs.Request, opener uint32, in *inode, flags uint
 	if req.InProcess {
 		kind |= handleInProcess
 	}
+	author := ht.cfg.authors.Of(req.Pid)
+	kind |= uint64(author.Sandbox()+1) << handleSandbox
+	if req.Reentrant() {
+		author = nil
+	}
 	ht.mu.Lock()
 	defer ht.mu.Unlock()
 	ht.last++
-	ht.byNumber[ht.last] = &handle{in: in, flags: flags, slot: ht.cfg.Memory.Take(slotHandle, ht.last, uint64(in.ino), uint64(flags)|kind, request, 0, 0, uint64(opener))}
+	ht.byNumber[ht.last] = &handle{in: in, flags: flags, author: author, slot: ht.cfg.Memory.Take(slotHandle, ht.last, uint64(in.ino), uint64(flags)|kind, request, 0, 0, uint64(opener))}
 	return ht.last
 }
 

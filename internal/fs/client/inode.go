@@ -46,6 +46,7 @@ type inode struct {
 
 	changes journal.Inode
 	damaged bool // changes were lost and no program has got the error yet; see takeDamage
+	refused bool // its changes are being refused, and all jobs that have used it are killed
 	dead    bool // its last name was removed locally and it is not open
 
 	kernel kernelState

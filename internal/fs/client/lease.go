@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"os"
+	"sync"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -22,6 +23,8 @@ type leaseHolder struct {
 	handles *handleTable
 	kernel  *kernelCache
 	flusher *flusher
+
+	takingOver sync.Mutex
 }
 
 // holds reports whether the inode has a lease of at least mode m that may be used now. The caller holds in.mu.
@@ -161,7 +164,7 @@ func (lh *leaseHolder) ensure(ctx context.Context, in *inode, n need, admit func
 			err = lh.fill(ctx, in, n)
 		case inodestate.AwaitSession:
 			in.mu.Unlock()
-			_, err = lh.sess.AwaitSame(ctx, s)
+			_, err = lh.sess.AwaitSameUnless(ctx, s, func() bool { return n.content && in.purging() })
 			in.mu.Lock()
 			if !n.content && lh.sess.Epoch() != s.Epoch { // retry in the next session
 				err = nil

@@ -92,8 +92,12 @@ func (ns *namespace) tryLocal(ctx context.Context, req vfs.Request, op *meta.Op,
 
 // applyLocal makes the change if all leases and names are still as tryLocal found them.
 func (ns *namespace) applyLocal(req vfs.Request, op *meta.Op, at []*place, ins []*inode, child *inode, check func() (bool, error), do func()) (done, leader bool, err error) {
+	author := ns.inodes.cfg.authors.Of(req.Pid)
 	ns.backlog.cut.RLock()
 	defer ns.backlog.cut.RUnlock()
+	if err := author.Check(); err != nil {
+		return false, false, err
+	}
 	for _, in := range ins {
 		in.mu.Lock()
 		defer in.mu.Unlock()
@@ -133,6 +137,7 @@ func (ns *namespace) applyLocal(req vfs.Request, op *meta.Op, at []*place, ins [
 	if !ns.backlog.addName(req, op, ins, child) {
 		return false, false, nil // no inode number is left, or the backlog is full
 	}
+	ns.backlog.attributeName(author, op)
 	do()
 	return true, false, nil
 }

@@ -185,6 +185,7 @@ func (lh *leaseHolder) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
 
 // Release ends a handle.
 func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
+	c.backlog.attributeClose(c.handles.get(fh))
 	h := c.handles.remove(fh)
 	if h == nil {
 		return

@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
@@ -54,6 +55,7 @@ type remains struct {
 func (lr *lossRecovery) recover(old session.State, why string, done func()) {
 	lr.count.lost.Add(1)
 	began := clock.Now()
+	uses := lr.uses()
 	ins, left, undone, harm, cut := lr.withdraw()
 	if undone != "" {
 		lr.cfg.Log.Error("directory changes lost", "session", uint64(old.ID), "what", undone)
@@ -62,6 +64,9 @@ func (lr *lossRecovery) recover(old session.State, why string, done func()) {
 	// The caller may be a request that holds page locks, so this needs its own goroutine.
 	go func() {
 		var wg sync.WaitGroup
+		if !harm {
+			lr.restartUsers(uses, why)
+		}
 		evicted := lr.evict(harm, why, &wg)
 		sem := make(chan struct{}, purgesAtOnce)
 		for _, in := range ins {
@@ -103,6 +108,11 @@ func (lr *lossRecovery) withdraw() (ins []*inode, left []*remains, undone string
 	lr.backlog.cut.Lock()
 	defer lr.backlog.cut.Unlock()
 	cut = lr.backlog.log.Cut()
+	for _, u := range lr.uses() {
+		lr.cfg.authors.Harm(u.Author)
+	}
+	lr.backlog.ledger.Cut()
+	lr.backlog.ledger.Commit()
 	b := lr.backlog.withdrawNames(&lr.last)
 	ins = lr.inodes.all()
 	hurt := map[*inode]bool{} // true for all handles, false for the writable ones
@@ -115,14 +125,7 @@ func (lr *lossRecovery) withdraw() (ins []*inode, left []*remains, undone string
 	})
 	for _, in := range ins {
 		in.mu.Lock()
-		r := &remains{in: in, file: lostfound.File{Attr: in.attr, Known: in.content.loaded, Committed: in.content.extents}}
-		flushing, pending := lr.backlog.withdrawFile(in)
-		if !flushing.Empty() {
-			r.parts, r.file.Shipped = append(r.parts, flushing), flushing.Mtime
-		}
-		if !pending.Empty() {
-			r.parts, r.file.After = append(r.parts, pending), true
-		}
+		r := lr.takeRemains(in)
 		if len(r.parts) > 0 {
 			hurt[in], in.damaged = false, true
 		}
@@ -143,6 +146,19 @@ func (lr *lossRecovery) withdraw() (ins []*inode, left []*remains, undone string
 	}
 	lr.handles.fail(hurt)
 	return ins, left, journal.Describe(b.Names), len(hurt)+len(b.Names) > 0, cut
+}
+
+// takeRemains withdraws a file's changes. The caller holds backlog.cut and in.mu.
+func (lr *lossRecovery) takeRemains(in *inode) *remains {
+	r := &remains{in: in, file: lostfound.File{Attr: in.attr, Known: in.content.loaded, Committed: in.content.extents}}
+	flushing, pending := lr.backlog.withdrawFile(in)
+	if !flushing.Empty() {
+		r.parts, r.file.Shipped = append(r.parts, flushing), flushing.Mtime
+	}
+	if !pending.Empty() {
+		r.parts, r.file.After = append(r.parts, pending), true
+	}
+	return r
 }
 
 // lossTime records when changes were last lost with a session.
@@ -184,9 +200,12 @@ func (in *inode) takeDamage() error {
 func (lr *lossRecovery) keepLate(in *inode, off uint64, data []byte) bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.damaged = true
-	in.save()
-	lr.last.mark() // the program that owns the page may exit without getting an error
+	if !in.refused {
+		in.damaged = true
+		in.save()
+		lr.harmUsers(in)
+		lr.last.mark() // the program that owns the page may exit without getting an error
+	}
 	if in.hold.Mode() != server.Write && !in.hold.Purging() || lr.lateBytes.Add(int64(len(data))) > maxLate {
 		return false
 	}
@@ -251,7 +270,7 @@ func (in *inode) purging() bool {
 func (c *Client) Secure(ctx context.Context, since clock.Instant) error {
 	err := c.flusher.settle(ctx, vfs.Request{})
 	if err == nil && c.recovery.last.since(since) {
-		return errs.E(errs.IO, "", "", "the node lost its session with the volume; its unflushed changes are set aside on that node (unum lost list)")
+		return authors.ErrLost
 	}
 	return err
 }

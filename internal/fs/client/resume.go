@@ -6,6 +6,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/locks"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -24,8 +25,9 @@ const (
 	slotSession = fusefs.SlotOthers + iota
 	slotInode
 	slotHandle
-	slotLock  // a lock that a program may hold, or that is being released
-	slotFlush // a batch of name changes that is being committed
+	slotLock    // a lock that a program may hold, or that is being released
+	slotFlush   // a batch of name changes that is being committed
+	slotRefused // see authors.Registry
 
 	inodeNumber  = 1
 	inodeLookups = 2
@@ -56,6 +58,7 @@ const (
 	handleLost      = 1 << 33
 	handleClosed    = 1 << 34 // but the leader may not know yet
 	handleShares    = 1 << 35
+	handleSandbox   = 40 // the position of its author's sandbox plus 1, which release 74940c2 left 0
 )
 
 // save records the inode's lease for the next process. The caller holds in.mu.
@@ -173,9 +176,11 @@ func (bl *backlog) redo(b []byte) {
 		panic(err) // this very program has written it
 	}
 	if name != nil {
+		bl.attributeName(authors.Unknown, name)
 		bl.redoName(name)
 		return
 	}
+	bl.ledger.Add(authors.Use{Author: authors.Unknown, Ino: e.Ino, Role: authors.Changer})
 	in := bl.inodes.get(e.Ino)
 	p := in.changes.Pending
 	if p == nil {
@@ -211,6 +216,9 @@ func (t *Tree) restore() {
 			v = ids.Inode(s[locks.SlotInode].Load()).Volume()
 		case slotFlush:
 			v, _ = ids.Group(s[flushGroup].Load()).Volume()
+		case slotRefused:
+			t.cfg.authors.Restore(s)
+			continue
 		default:
 			continue
 		}
@@ -267,6 +275,9 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 	}
 	c.sess.Restore(!losing)
 	c.recovery.last.at = clock.Instant(c.recovery.last.saved.Load())
+	if c.cfg.authors.Doubt(c.recovery.last.at); losing {
+		c.cfg.authors.Doubt(clock.Now())
+	}
 	c.kernel.inherited = clock.Now()
 	for _, s := range slots {
 		if s[0].Load() != slotInode {
@@ -300,6 +311,11 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 		}
 		fh, flags := s[handleNumber].Load(), s[handleFlags].Load()
 		h := &handle{in: c.inodes.get(ids.Inode(s[handleInode].Load())), flags: uint32(flags), slot: s, lost: flags&handleLost != 0, shares: flags&handleShares != 0, locks: locks.Handle{Locker: locks.UnknownLocker}}
+		if h.locks.Locked = h.in.locks.Used(); flags>>handleSandbox != 0 {
+			h.author = c.cfg.authors.In(int(flags>>handleSandbox - 1))
+		} else {
+			h.author = c.cfg.authors.Of(uint32(s[handleOpener].Load()))
+		}
 		h.in.open.count++
 		h.in.hold.Pages.SetPaged(true)
 		h.in.open.reported = true // a needless report of the close is harmless

@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
 
@@ -16,7 +16,13 @@ func (lh *leaseHolder) onTakeover(ctx context.Context, from ids.Node, req []byte
 	if err != nil {
 		return nil, err
 	}
-	s, r, err := lh.sess.Takeover(&q, from, func() bool { return lh.dropTaken(&q) })
+	if q.Away { // a refusal can outlast the leader's call
+		if !lh.takingOver.TryLock() {
+			return nil, errs.E(errs.Unavailable, "takeover", "", "this node is still answering an earlier request")
+		}
+		defer lh.takingOver.Unlock()
+	}
+	s, r, err := lh.sess.Takeover(&q, from)
 	if err != nil {
 		return nil, err
 	}
@@ -61,25 +67,4 @@ func (lh *leaseHolder) onTakeover(ctx context.Context, from ids.Node, req []byte
 		in.mu.Unlock()
 	}
 	return r, nil
-}
-
-// dropTaken drops the leases that the leader gave to others while the session was away. It returns false if
-// that loses changes, and so the session.
-func (lh *leaseHolder) dropTaken(q *server.TakeoverRequest) bool {
-	losses := q.LossOf()
-	ins := lh.inodes.all()
-	for _, in := range ins {
-		taken := losses[in.ino] != 0
-		in.mu.Lock()
-		// Pages that are not invalidated yet may still be written back.
-		if taken && (in.hold.MayComeBack() || in.changes.Uncommitted() || in.changes.Late != nil) || losses[in.ino] == meta.Unlocked {
-			in.mu.Unlock()
-			return false
-		}
-		if taken || in.hold.Mode() == server.Read {
-			in.forget()
-		}
-		in.mu.Unlock()
-	}
-	return len(q.Losses[meta.Unlocked]) == 0
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/locks"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -48,6 +49,8 @@ var _ vfs.Tree = (*Tree)(nil)
 // returns nil if a volume exists and class NotFound if it was deleted; it waits for a volume that this node does
 // not know yet.
 func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tree {
+	cfg.authors = authors.NewRegistry(cfg.Memory, slotRefused)
+	cfg.authors.Doubt(cfg.Lost)
 	t := &Tree{cfg: cfg, find: find, count: newCounts(), stops: map[ids.Volume]context.CancelFunc{}}
 	t.by.Store(&map[ids.Volume]*Client{})
 	t.restore()
@@ -111,6 +114,7 @@ func (t *Tree) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		clock.Sleep(ctx, sweepEvery)
 		t.cfg.Memory.Trim()
+		t.cfg.authors.Prune()
 	}
 	t.mu.Lock()
 	t.ctx = nil

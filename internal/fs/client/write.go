@@ -51,6 +51,9 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			if in.changedBefore(req) {
 				return nil
 			}
+			if h != nil && h.author != nil && h.author.Check() != nil { // an asynchronous write may outlive its thread
+				return session.LostError()
+			}
 			if w.Append {
 				off = in.attr.Size
 			}

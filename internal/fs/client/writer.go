@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -94,14 +95,18 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 		return err
 	}
 	defer over()
+	author := fw.cfg.authors.Of(req.Pid)
 	fw.backlog.cut.RLock()
 	in.mu.Lock()
-	if in.hold.Purging() {
+	if in.hold.Purging() || author.Check() != nil {
 		in.hold.Done()
 		in.changed()
 		in.mu.Unlock()
 		fw.backlog.cut.RUnlock()
 		return session.LostError()
+	}
+	if !n.launder { // see handle.use
+		fw.backlog.ledger.Add(authors.Use{Author: author, Ino: in.ino, Role: authors.Changer})
 	}
 	if err = fw.backlog.changeFile(req, in, f); err != nil {
 		in.hold.Done()

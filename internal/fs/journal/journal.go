@@ -15,6 +15,7 @@ type Journal struct {
 	names    []meta.Op // since the last cut
 	flushing []meta.Op // in the batch that is being committed
 	files    map[ids.Inode]struct{}
+	refused  map[ids.Inode]bool // since the last cut
 }
 
 // Batch is the changes between two cuts, which are committed together.
@@ -57,6 +58,7 @@ func (j *Journal) Empty() bool { return len(j.files)+len(j.names)+len(j.flushing
 func (j *Journal) Cut() (names []meta.Op, files []ids.Inode) {
 	files = j.Files()
 	clear(j.files)
+	j.refused = nil
 	j.flushing, j.names = j.names, nil
 	return j.flushing, files
 }
@@ -79,6 +81,22 @@ func (j *Journal) Withdraw() (names []meta.Op, cost int, files bool) {
 	*j = Journal{}
 	return names, cost, files
 }
+
+// Refuse is Withdraw for the name changes of some inodes. Each change must affect only such inodes, or none of them.
+func (j *Journal) Refuse(inos map[ids.Inode]bool) (names []meta.Op, cost int) {
+	refused := func(op meta.Op) bool { return inos[op.Ino] }
+	names = slices.DeleteFunc(slices.Concat(j.flushing, j.names), func(op meta.Op) bool { return !refused(op) || op.Kind == meta.OpSetLock })
+	cost = TotalCost(j.names)
+	j.flushing, j.names = slices.DeleteFunc(slices.Clone(j.flushing), refused), slices.DeleteFunc(j.names, refused)
+	if j.refused == nil {
+		j.refused = map[ids.Inode]bool{}
+	}
+	maps.Copy(j.refused, inos)
+	return names, cost - TotalCost(j.names)
+}
+
+// Refused reports whether the last batch must be committed without its changes to an inode.
+func (j *Journal) Refused(ino ids.Inode) bool { return j.refused[ino] }
 
 // TotalCost is the sum of the operations' Cost.
 func TotalCost(ops []meta.Op) (n int) {

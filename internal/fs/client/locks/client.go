@@ -199,7 +199,7 @@ func (c *Client) addOwner(in Inode, fh uint64, l *meta.Lock) {
 	f.used = true
 	in.Save()
 	if h := c.Cache.Handle(fh); h != nil {
-		h.Locker = l.Pid
+		h.Locker, h.Locked = l.Pid, true
 		if l.Kind == meta.LockFlock {
 			h.flock = l.Owner
 		}

@@ -48,6 +48,7 @@ type owner struct {
 // Handle is the lock state of one open file.
 type Handle struct {
 	Locker uint32 // the process that last asked for a lock through it
+	Locked bool   // a lock may have been taken through it
 
 	flock  uint64        // the owner of the flock taken through it
 	closed clock.Instant // when one of its descriptors was last closed

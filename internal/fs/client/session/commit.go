@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/unum-os/unum/internal/base/backoff"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -33,6 +34,10 @@ func (s *Session) Commit(ctx context.Context, first State, q server.ApplyRequest
 			break
 		}
 		q.Caller, q.Acked, r = s.Caller(st), s.Acked(), server.ApplyReply{}
+		q.At = clock.Now()
+		if err = s.hooks.VetCommit(q.Ops); err != nil {
+			break
+		}
 		switch err = s.call(ctx, server.MethodApply, q, &r); {
 		case errs.Has(err, errs.BlockTooOld): // the log has no result, and refuses late attempts too
 			_ = s.Renew(ctx, st) // learns the collection number; otherwise the next renewal does

@@ -101,9 +101,8 @@ func (s *Session) CheckRecall(from server.Caller) (st State, current bool, err e
 // Takeover moves the session to the leader from, and returns the new state and the start of the reply.
 // Earlier requests no longer bring leases, so the caller can list them all.
 //
-// If the session was away, Takeover first calls dropTaken, which drops the leases that other nodes have
-// taken. If that returns false, the session is lost.
-func (s *Session) Takeover(q *server.TakeoverRequest, from ids.Node, dropTaken func() bool) (st State, r server.TakeoverReply, err error) {
+// If the session was away, Takeover first calls Hooks.Returned.
+func (s *Session) Takeover(q *server.TakeoverRequest, from ids.Node) (st State, r server.TakeoverReply, err error) {
 	unknown := server.TakeoverReply{Unknown: true}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,18 +117,18 @@ func (s *Session) Takeover(q *server.TakeoverRequest, from ids.Node, dropTaken f
 		return st, r, errs.E(errs.Unavailable, "takeover", "", "the session has been renewed")
 	}
 	if q.Away && q.After == 0 {
-		epoch := s.state.Epoch
+		away := s.state
 		s.mu.Unlock()
 		select {
 		case <-s.doubt():
 		case <-time.After(invalidateLimit):
 		}
-		intact := dropTaken()
-		if !intact {
-			s.Lose(epoch, "others were given files while it could not be renewed, of which changes were pending here")
-		}
+		err = s.hooks.Returned(away, q)
 		s.mu.Lock()
-		if !intact || s.state.Epoch != epoch {
+		if err != nil {
+			return st, r, err
+		}
+		if s.state.Epoch != away.Epoch {
 			return st, unknown, nil
 		}
 	}
@@ -141,7 +140,7 @@ func (s *Session) Takeover(q *server.TakeoverRequest, from ids.Node, dropTaken f
 	s.set(st)
 	s.leader.Store(uint64(from))
 	s.wake()
-	return st, server.TakeoverReply{Sent: s.seq}, nil
+	return st, server.TakeoverReply{Sent: s.seq, Refusal: s.refusal}, nil
 }
 
 // Parted returns since when a session has been needed and missing, or 0.

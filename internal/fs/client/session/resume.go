@@ -120,6 +120,7 @@ func (s *Session) resume(ctx context.Context, st State) {
 	}
 	s.expires.Store(int64(sent.Add(server.ClientTerm)))
 	s.collections.Store(r.Collections)
+	s.renewedAt(sent)
 	s.resuming.Store(false)
 	s.wake()
 	s.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/backoff"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
@@ -137,6 +138,19 @@ type Options struct {
 	Prompt bool
 	// Local is set for operations that were already made in the cache, under write leases.
 	Local *Sequence
+	// Flush says that the operations are the journal's batch. With Prompt, all but the last are.
+	Flush bool
+}
+
+// flushed returns the operations that come from the journal.
+func (o *Options) flushed(ops []meta.Op) []meta.Op {
+	switch {
+	case o.Flush:
+		return ops
+	case o.Prompt:
+		return ops[:len(ops)-1]
+	}
+	return nil
 }
 
 // Sequence holds the sequence number of local operations across calls of Apply, and keeps the leader from
@@ -197,7 +211,10 @@ func (s *Session) Apply(ctx context.Context, req vfs.Request, first State, ops [
 		if st == first { // otherwise the leader does not know these leases
 			q.Relinquish, q.Want = o.Relinquish, o.Want
 		}
-		r = server.ApplyReply{}
+		r, q.At = server.ApplyReply{}, clock.Now()
+		if err = s.hooks.Vet(req, o.flushed(ops)); err != nil {
+			return r, st, false, err
+		}
 		if err = s.call(ctx, server.MethodApply, q, &r); err == nil {
 			s.Step()
 			if r.Busy && o.Busy != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 const (
@@ -66,6 +67,14 @@ type Hooks struct {
 	// StoreAgain stores the blocks of operations that the log refused as too old. It returns Collections
 	// as of before it stored them.
 	StoreAgain func(context.Context, State, []meta.Op) (uint64, error)
+	// Fenced stops the changes of fenced jobs. No session opens until it has succeeded.
+	Fenced func(meta.Fences) error
+	// Returned drops the leases and changes that a session has lost while it was away, or calls Lose.
+	Returned func(State, *server.TakeoverRequest) error
+	// Vet precedes each attempt of Apply. It blanks refused operations among those that come from the journal, and
+	// fails if the caller is refused. VetCommit precedes each attempt of Commit.
+	Vet       func(req vfs.Request, flushed []meta.Op) error
+	VetCommit func([]meta.Op) error
 }
 
 // State identifies a session and the leader that its leases come from. A grant is accepted only if the
@@ -112,6 +121,7 @@ type Session struct {
 	doubted  chan struct{} // set while in doubt; closed when Hooks.Expired has returned
 	seq      uint64        // the last sequence number used
 	inFlight map[uint64]struct{}
+	refusal  server.Refusal // until the leader has accepted it
 }
 
 // New returns a Session that opens a session when it runs.
@@ -189,9 +199,15 @@ func (s *Session) open(ctx context.Context) error {
 	nonce := rand.Uint64()
 	var r server.OpenReply
 	var sent clock.Instant
-	for { // the session counts from the attempt that succeeds
-		sent = clock.Now()
-		err := s.call(ctx, server.MethodOpen, server.OpenRequest{Caller: server.Caller{Group: s.cfg.Group}, Nonce: nonce}, &r)
+	for heard := uint64(0); ; { // the session counts from the attempt that succeeds
+		sent, r = clock.Now(), server.OpenReply{}
+		err := s.call(ctx, server.MethodOpen, server.OpenRequest{Caller: server.Caller{Group: s.cfg.Group}, Nonce: nonce, Heard: heard}, &r)
+		if err == nil && r.Fences != nil {
+			if err = s.hooks.Fenced(*r.Fences); err == nil {
+				heard = r.Fences.Index
+				continue
+			}
+		}
 		if err == nil {
 			break
 		}
@@ -204,7 +220,7 @@ func (s *Session) open(ctx context.Context) error {
 		return errs.E(errs.Timeout, "open session", "", "the reply took longer than the session timeout")
 	}
 	s.mu.Lock()
-	s.seq, s.doubted = 0, nil
+	s.seq, s.doubted, s.refusal = 0, nil, server.Refusal{}
 	s.collections.Store(r.Collections)
 	s.set(State{ID: r.Session, Term: r.Term, Epoch: s.state.Epoch})
 	clear(s.inFlight)
@@ -232,6 +248,7 @@ func (s *Session) Renew(ctx context.Context, st State) error {
 	}
 	s.collections.Store(r.Collections)
 	s.relocations.Store(r.Relocations)
+	s.renewedAt(sent)
 	if s.txProgress.Swap(r.TxProgress) != r.TxProgress {
 		s.commit.Step()
 	}
@@ -314,6 +331,11 @@ func (s *Session) Await(ctx context.Context) (State, error) {
 // AwaitSame waits until the session first is valid, possibly in a later term. It fails at once if that
 // session is lost, because the recovery waits for some of its callers.
 func (s *Session) AwaitSame(ctx context.Context, first State) (State, error) {
+	return s.AwaitSameUnless(ctx, first, func() bool { return false })
+}
+
+// AwaitSameUnless also fails soon after lost has become true.
+func (s *Session) AwaitSameUnless(ctx context.Context, first State, lost func() bool) (State, error) {
 	for {
 		st, changed := s.watch()
 		switch {
@@ -321,6 +343,8 @@ func (s *Session) AwaitSame(ctx context.Context, first State) (State, error) {
 			return st, LostError()
 		case s.Alive():
 			return st, nil
+		case lost():
+			return st, LostError()
 		}
 		if err := s.wait(ctx, changed, nil); err != nil {
 			return st, err

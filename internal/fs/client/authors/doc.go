@@ -1,0 +1,22 @@
+// Package authors attributes a node's use of files to its jobs, and decides which of them an outage has cost.
+//
+// # Terms
+//
+// An author is the processes of one sandbox (procinfo.Sandbox) until its job ends. Outside stands for all other
+// programs and the daemon, and Unknown for the changes that an earlier daemon has left. A refused author can change
+// nothing any more. A harmed one has used files of a session that was lost.
+//
+// # Invariants
+//
+//   - A verdict is closed: it has every inode with an uncommitted change of its authors, and every author that uses
+//     one of its inodes. The remaining changes therefore do not depend on the refused ones (P3).
+//   - An author stays refused until its processes are gone, even if the daemon restarts.
+//
+// # Lock order
+//
+// Registry.naming, the job agent's locks, Registry.mu. Registry.mu and Ledger.mu are leaves.
+//
+// # Failure
+//
+// If attribution is in doubt, there is no verdict, and the caller gives up the whole session.
+package authors

@@ -1,0 +1,235 @@
+package client
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/authors"
+	"github.com/unum-os/unum/internal/fs/client/session"
+	"github.com/unum-os/unum/internal/fs/journal"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+// Before a session resumes, the client refuses the changes of the jobs that were replaced or have lost a file or
+// lock. It does not wait for those jobs to die, because their requests may be waiting for the session. Instead every
+// change checks its author when it enters the journal or is sent to the leader.
+
+// refusalLimit bounds the invalidation of refused files. A request that waits for the leader may have locked a page,
+// and only the loss of the session ends that wait.
+const refusalLimit = 10 * time.Second
+
+// enforce refuses the fenced jobs before a session opens.
+func (lr *lossRecovery) enforce(f meta.Fences) error {
+	running, err := lr.cfg.authors.Running()
+	if err != nil {
+		return err
+	}
+	fenced := (&authors.Facts{Uses: lr.uses(), Fences: f, Running: running}).Fenced()
+	lr.refuseAuthors(fenced)
+	killAll(fenced)
+	return nil
+}
+
+// reconcile prepares the session s, which was away, to resume, or else gives it up. After an error the leader asks again.
+func (lr *lossRecovery) reconcile(s session.State, q *server.TakeoverRequest) (err error) {
+	f := authors.Facts{Losses: q.LossOf(), Fences: q.Fences}
+	if len(f.Losses) > 0 || f.Fences.Index != 0 {
+		if f.Running, err = lr.cfg.authors.Running(); err != nil {
+			return err
+		}
+		lr.refuse(s, &f)
+	}
+	if lr.sess.Epoch() != s.Epoch {
+		return nil
+	}
+	for _, in := range lr.inodes.all() {
+		in.mu.Lock()
+		if f.Losses[in.ino] != 0 && !f.Dirty[in.ino] || in.hold.Mode() == server.Read {
+			in.forget()
+		}
+		in.mu.Unlock()
+	}
+	return nil
+}
+
+// refuse completes the facts, and carries out the verdict on them.
+func (lr *lossRecovery) refuse(s session.State, f *authors.Facts) {
+	lr.backlog.cut.Lock()
+	unlocked := lr.gather(f)
+	v, doubt := authors.Judge(f)
+	if doubt != nil {
+		v = authors.Verdict{Authors: f.Fenced()}
+	} else if len(v.Authors) == 0 && f.Fences.Index == 0 {
+		lr.backlog.cut.Unlock()
+		return
+	}
+	lr.sess.BeginRefusal(s.ID)
+	left, names, locked := lr.withdrawInodes(v.Inodes)
+	lr.refuseAuthors(v.Authors)
+	lr.backlog.cut.Unlock()
+	if doubt != nil {
+		lr.sess.Lose(s.Epoch, doubt.Error())
+	}
+	killAll(v.Authors)
+	lr.purgeRefused(s, left)
+	if len(left) > 0 {
+		why := describe(v, names)
+		lr.cfg.Log.Warn("changes of jobs refused", "inodes", len(left), "why", why)
+		lr.save(s.ID, why, left)
+	}
+	lr.sess.EndRefusal(s.ID, append(unlocked, locked...))
+}
+
+// gather adds the uses and the dirty inodes to f. It returns the files whose lost locks are news, because the leader
+// repeats a takeover whose answer is late. The caller holds backlog.cut.
+func (lr *lossRecovery) gather(f *authors.Facts) (unlocked []ids.Inode) {
+	for _, ino := range lr.sess.Unlocked() {
+		f.Losses[ino] = meta.Taken
+	}
+	for ino, loss := range f.Losses {
+		if loss == meta.Unlocked {
+			unlocked = append(unlocked, ino)
+		}
+	}
+	f.Uses, f.Dirty = lr.uses(), map[ids.Inode]bool{}
+	for _, in := range lr.inodes.all() {
+		in.mu.Lock()
+		if in.mayBeDirty() && in.hold.Mode() != server.None || in.changes.Uncommitted() {
+			f.Dirty[in.ino] = true
+		}
+		in.mu.Unlock()
+	}
+	return unlocked
+}
+
+// refuseAuthors stops their changes. Pages of mappings come without a thread, but through a writable handle.
+func (lr *lossRecovery) refuseAuthors(all map[*authors.Author]string) {
+	for a, why := range all {
+		lr.cfg.authors.Refuse(a)
+		if a.Ended() && why != authors.Replaced { // the next daemon must not report its exit as a success either
+			lr.last.saved.Store(uint64(clock.Now()))
+		}
+	}
+	for _, h := range lr.handles.all() {
+		if h.writes() && all[h.author] != "" {
+			h.lose()
+		}
+	}
+}
+
+func killAll(all map[*authors.Author]string) {
+	for a, why := range all {
+		if !a.Ended() {
+			a.Job().Kill(why)
+		}
+	}
+}
+
+// withdrawInodes is withdraw for the inodes of a verdict. It also returns those that may have locks. The caller
+// holds backlog.cut.
+func (lr *lossRecovery) withdrawInodes(inos map[ids.Inode]bool) (left []*remains, names []meta.Op, locked []ids.Inode) {
+	names = lr.backlog.void(inos)
+	made := map[ids.Inode]bool{}
+	for _, op := range names {
+		made[op.Ino] = made[op.Ino] || op.Kind == meta.OpCreate
+	}
+	for ino := range inos {
+		in := lr.inodes.get(ino)
+		in.mu.Lock()
+		r := lr.takeRemains(in)
+		r.made = made[ino] && in.attr.Nlink > 0 && in.attr.Mode&syscall.S_IFMT == syscall.S_IFREG
+		for i, p := range r.parts { // a late reply to the flush would free their memory
+			r.parts[i] = journal.NewPending()
+			r.parts[i].Merge(p)
+		}
+		if left = append(left, r); in.locks.Used() {
+			locked = append(locked, ino)
+			in.locks.SetUsed(false)
+		}
+		in.dead, in.refused, in.names.former = false, true, nil
+		in.save()
+		in.hold.Lose()
+		in.changed()
+		in.mu.Unlock()
+	}
+	return left, names, locked
+}
+
+// purgeRefused invalidates the kernel's caches of the inodes, which collects their dirty pages.
+func (lr *lossRecovery) purgeRefused(s session.State, left []*remains) {
+	stuck := time.AfterFunc(refusalLimit, func() { lr.sess.Lose(s.Epoch, "the cached pages of a refused job could not be invalidated") })
+	defer stuck.Stop()
+	for _, r := range left {
+		lr.kernel.purge(r.in)
+		stuck.Reset(refusalLimit)
+		r.in.mu.Lock()
+		r.in.refused = false
+		r.in.mu.Unlock()
+	}
+}
+
+func describe(v authors.Verdict, names []meta.Op) string {
+	var parts []string
+	for a, why := range v.Authors {
+		parts = append(parts, fmt.Sprintf("job %d: %s", a.Job().ID, why))
+	}
+	if slices.Sort(parts); len(names) > 0 {
+		parts = append(parts, "changes of names were lost: "+journal.Describe(names))
+	}
+	return strings.Join(parts, "; ")
+}
+
+// void removes the name changes of inodes from the journal and returns them, and hides all their changes from the next
+// process. The batch in progress may already be committed, so it goes on under its sequence number, without them (see
+// vet). The caller holds bl.cut.
+func (bl *backlog) void(inos map[ids.Inode]bool) []meta.Op {
+	bl.log.Void(func(entry []byte) bool {
+		name, change, _ := journal.Decode(entry)
+		return name != nil && inos[name.Ino] || inos[change.Ino]
+	})
+	bl.mu.Lock()
+	defer bl.mu.Unlock()
+	names, cost := bl.journal.Refuse(inos)
+	bl.cost.Add(-int64(cost))
+	return names
+}
+
+// voided reports whether an inode's part of the batch in progress is refused.
+func (bl *backlog) voided(ino ids.Inode) bool {
+	bl.mu.Lock()
+	defer bl.mu.Unlock()
+	return bl.journal.Refused(ino)
+}
+
+// vet implements session.Hooks.Vet.
+func (bl *backlog) vet(req vfs.Request, flushed []meta.Op) error {
+	bl.mu.Lock()
+	for i := range flushed {
+		if bl.journal.Refused(flushed[i].Ino) {
+			flushed[i] = meta.Op{Kind: meta.OpDrop} // does nothing
+		}
+	}
+	bl.mu.Unlock()
+	return bl.cfg.authors.Of(req.Pid).Check()
+}
+
+// vetCommit refuses an atomic commit of a file that a refused job has open for writing. That is how a session volume
+// would publish the job's draft.
+func (ht *handleTable) vetCommit(ops []meta.Op) error {
+	for _, h := range ht.all() {
+		if !h.writes() || h.author == nil {
+			continue
+		}
+		if err := h.author.Check(); err != nil && slices.ContainsFunc(ops, func(op meta.Op) bool { return op.Ino == h.in.ino }) {
+			return err
+		}
+	}
+	return nil
+}
