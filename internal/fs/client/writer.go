@@ -59,7 +59,7 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 	// The pending changes must fit into one log entry. Pages written back from a mapping must not wait for a
 	// session. The kernel chooses their order anyway, so they may span several entries.
 	for !n.launder && (fw.backlog.cost.Load() > maxRecord || fw.backlog.log.Size() > maxLog) {
-		if err := fw.flusher.flush(ctx, req); err != nil {
+		if err := fw.makeRoom(ctx, req); err != nil {
 			return err
 		}
 	}
@@ -83,7 +83,7 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 			break
 		}
 		in.done()
-		if err := fw.flusher.flush(ctx, req); err != nil { // earlier changes go first
+		if err := fw.makeRoom(ctx, req); err != nil { // earlier changes go first
 			return err
 		}
 	}

@@ -116,7 +116,7 @@ func (v movable) Times() (began, timeout clock.Instant, limit time.Duration) {
 
 func (v movable) Flush(ctx context.Context) error {
 	j := v.j // the next node would not know of a file that it has lost here
-	return errs.Wrap(cmp.Or(j.m.published(ctx, j.task.PID(), j.from, false), j.m.flush(ctx, j.from)), "flush the job's writes", "")
+	return errs.Wrap(cmp.Or(j.m.published(ctx, j.task.PID(), j.from, false), j.flush(ctx)), "flush the job's writes", "")
 }
 
 func (v movable) Hold() (context.Context, func(), bool) {

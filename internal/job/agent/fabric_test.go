@@ -384,7 +384,9 @@ func (r *rig) up() {
 				}
 				return nil
 			},
-			Numbers: r.reg.numbers(n), Session: r.session, Gone: func(_ context.Context, n ids.Node) bool {
+			Numbers: r.reg.numbers(n), Session: r.session, Fence: func(ctx context.Context, of ids.Node, _ ids.Job, _ ids.Incarnation) bool {
+				return r.mgrs[n].cfg.Gone(ctx, of)
+			}, Gone: func(_ context.Context, n ids.Node) bool {
 				r.asked.Add(1)
 				return ids.Node(r.gone.Load()) == n
 			}})

@@ -47,6 +47,8 @@ type job struct {
 	reporting sync.Mutex      // guards offered, and is held while reporting that the job runs here
 	offered   *jobstate.Offer // the standing offer, which a report without it would withdraw
 
+	author authorship
+
 	unsettled atomic.Bool // the previous daemon may have left it in the middle of a migration
 
 	network atomic.Pointer[jobnet.Network] // nil: it has none of its own, or not yet
@@ -106,6 +108,8 @@ func (j *job) await(ctx context.Context, stopped func(*jobapi.Stopped)) (driver.
 	stop()
 	if err == nil && exit.Draining == nil {
 		j.reap()
+	} else if err == nil {
+		j.endAuthor()
 	}
 	return exit, err
 }
@@ -126,7 +130,7 @@ func (j *job) conclude(exit driver.Exit, flush bool) {
 		unpublished = j.m.published(context.Background(), j.task.PID(), j.from, true)
 	}
 	if flush && (status != nil || !j.m.stopping()) { // the last node to stop has no majority to wait for
-		unflushed = j.m.flush(context.Background(), j.from)
+		unflushed = j.flush(context.Background())
 	}
 	inputRead := j.l.Transaction != "" && j.inputRead()
 	var unlaunched *proto.Ending
@@ -190,6 +194,9 @@ func (j *job) finish(e *proto.Ending) {
 // reap waits until nothing of the task is left. A stopping manager leaves behind what does not die.
 func (j *job) reap() {
 	cpu := j.task.Reap(j.m.late)
+	if !closed(j.m.late) { // otherwise processes may be left
+		j.endAuthor()
+	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if cpu > 0 && j.rec.CPU == 0 {

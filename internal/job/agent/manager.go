@@ -80,6 +80,10 @@ type ManagerConfig struct {
 	// Gone reports whether a node surely has no session with the tree: nothing that was
 	// done there and is not in the tree will ever be.
 	Gone func(ctx context.Context, n ids.Node) bool
+	// Fence is Gone for a job's incarnations up to the given one. The node's other jobs keep their changes and locks.
+	Fence func(ctx context.Context, n ids.Node, job ids.Job, upTo ids.Incarnation) bool
+	// Files tells which jobs a lost session has affected. Nil: all of them.
+	Files Attribution
 	// Patience returns the cluster's patience. Nil: 0.
 	Patience func() time.Duration
 	// Events may be nil.
@@ -273,13 +277,13 @@ func (m *Manager) jobCount() int {
 
 // Evict kills the jobs that run here for other nodes, attached or not, and those that are
 // to run again, and returns when they are dead. Their homes are told why. What waits to run
-// again has done nothing that could be lost, and goes on waiting.
+// again has done nothing that could be lost, and goes on waiting. Jobs that the loss cannot have affected continue.
 func (m *Manager) Evict(why string) {
 	m.mu.Lock()
 	m.evicted, m.evictedWhy = clock.Now(), why
 	var guests []*job
 	for _, j := range m.jobs {
-		if j.evictable() && j.record().State != jobstate.Waiting && !closed(j.task.Done()) {
+		if spared, _ := j.standing(); !spared && j.evictable() && j.record().State != jobstate.Waiting && !closed(j.task.Done()) {
 			guests = append(guests, j)
 		}
 	}

@@ -131,7 +131,7 @@ func (j *job) concludeRecovered(mt jobdir.Meta, exit driver.Exit, seenAlive, str
 	if exit.OverLimit && e.State != jobstate.Exited {
 		m.flush(context.Background(), j.from) // it has failed in any case
 	} else if e.State == jobstate.Exited {
-		if unflushed = m.flush(context.Background(), j.from); unflushed == nil && stranded {
+		if unflushed = j.flush(context.Background()); unflushed == nil && stranded {
 			unflushed = errors.New(m.mountLost())
 		}
 		e = cmp.Or(j.closeLog(e.Code), e)

@@ -89,7 +89,7 @@ func (h *Home) RunAs(ctx context.Context, l *proto.Launch, user idmap.IDs) error
 // Fenced reports whether node n can no longer run a job's incarnations up to the given one, nor commit their writes.
 // A node that still runs one kills it.
 func (m *Manager) Fenced(ctx context.Context, n ids.Node, job ids.Job, upTo ids.Incarnation) bool {
-	if m.cfg.Gone(ctx, n) {
+	if m.cfg.Fence(ctx, n, job, upTo) {
 		return true
 	}
 	_, err := m.cfg.RPC.Call(ctx, n, proto.MethodOver, proto.OverReq{Job: job, Incarnation: upTo}, nil, nil)

@@ -23,8 +23,8 @@ import (
 //   - It lives within that node's session with the tree. When that expires the shim freezes
 //     it, whatever became of the daemon. It thaws only if the cluster state confirms it.
 //   - The next one begins when the node of the one before has said that it is dead and
-//     its changes are in the tree, or when the tree's log says that the node has no
-//     session: what it had not shipped is then never applied.
+//     its changes are in the tree, or when every volume has fenced it: what it had not
+//     flushed is then never applied.
 
 const (
 	// sessionLimit is how long an incarnation waits for its node to have a session with the

@@ -1,0 +1,83 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/fs/client/authors"
+)
+
+// Attribution is the file system's knowledge of which job uses which files.
+type Attribution interface {
+	Authors() *authors.Registry
+	JobEnded(j authors.Job, unlist func()) *authors.Author
+	// HasUndoLog reports whether the daemon logs the job's changes for a checkpoint.
+	HasUndoLog(ids.Job) bool
+}
+
+// authorship is a job's state in the Attribution.
+type authorship struct {
+	once   sync.Once
+	ending atomic.Bool
+	ended  atomic.Pointer[authors.Author]
+}
+
+// Authors implements authors.Registry.Jobs.
+func (m *Manager) Authors() (all []authors.Job, known bool) {
+	m.mu.Lock()
+	jobs, known := slices.Collect(maps.Values(m.jobs)), m.recovered
+	m.mu.Unlock()
+	for _, j := range jobs {
+		if !j.author.ending.Load() && j.record().State != jobstate.Waiting {
+			all = append(all, j.asAuthor())
+		}
+	}
+	return all, known
+}
+
+func (j *job) asAuthor() authors.Job {
+	r := j.record()
+	j.mu.Lock()
+	restored := j.arriving || r.Moves > 0 || j.l.From != nil // the daemon has opened its files
+	j.mu.Unlock()
+	return authors.Job{ID: r.ID, Incarnation: r.Incarnation, Sandbox: j.task.PID(), Restartable: j.restart != never, Local: !j.evictable(),
+		Opaque: restored || r.Local.Every > 0 || r.Local.InTransaction || j.m.cfg.Files.HasUndoLog(r.ID),
+		Kill:   func(why string) { j.kill(j.m.killed(why)) }}
+}
+
+// endAuthor tells the file system that the job's processes are gone, before its shim can serve another job.
+func (j *job) endAuthor() {
+	if files := j.m.cfg.Files; files != nil {
+		j.author.once.Do(func() { j.author.ended.Store(files.JobEnded(j.asAuthor(), func() { j.author.ending.Store(true) })) })
+	}
+}
+
+// standing reports whether the job was certainly not affected by a lost session. It returns an error if the job's
+// changes were refused.
+func (j *job) standing() (spared bool, refused error) {
+	if j.m.cfg.Files == nil {
+		return false, nil
+	}
+	all, self, a := j.m.cfg.Files.Authors(), j.asAuthor(), j.author.ended.Load()
+	if a == nil {
+		a = all.In(self.Sandbox)
+	}
+	return !self.Opaque && all.Spared(a, j.from), a.Check()
+}
+
+// flush makes the job's writes durable. It fails if any may be lost.
+func (j *job) flush(ctx context.Context) error {
+	err := j.m.flush(ctx, j.from)
+	spared, refused := j.standing()
+	if spared && errors.Is(err, authors.ErrLost) {
+		return nil
+	}
+	return cmp.Or(refused, err)
+}
