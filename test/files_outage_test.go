@@ -74,3 +74,16 @@ func TestFilesWaitForTheOnlyNode(t *testing.T) {
 	c.across("n1", map[string]string{"daemon": lockedWriter}, func() { c.must("n1", "kill -KILL $(cat /run/unum/unum.pid)") }, func() {},
 		func() { c.must("n1", "UNUM up -d --config '' --log-file /var/lib/unum/log") })
 }
+
+// A job that thaws after the patience must not find that its call has failed.
+func TestFrozenJobsOutwaitThePatience(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
+	c := up(t, 3, "--patience", "0")
+	const job = `UNUM wait $(UNUM run --detach --restart --patience 1h --on n1 sh -ec 'test ! -e begun; touch begun; sync begun; outage; `
+	c.must("n2", "mkdir /unum/cold && echo x >/unum/cold/f && sync /unum/cold/f")
+	c.across("n1", map[string]string{
+		"reader": job + `stat /unum/cold/f')`,
+		"writer": job + `echo x >f; sync f')`,
+	}, func() { c.lab("cut", "n1"); c.lab("cut", "n2") }, func() {}, func() { c.lab("heal") })
+}

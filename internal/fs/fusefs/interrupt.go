@@ -49,10 +49,11 @@ func (t *requestTable) interrupt(unique uint64, cfg *Config) bool {
 // heed abandons a request that was interrupted at an instant if it is time to, and reports whether it did.
 func (r *request) heed(since clock.Instant, cfg *Config) bool {
 	delay := cfg.SignalDelay
-	switch u := urgencyOf(procinfo.StatusOf(int(r.pid))); {
+	status := procinfo.StatusOf(int(r.pid))
+	switch u := urgencyOf(status); {
 	case u == fatal:
 		delay = 0
-	case u == paused || r.killable.Load():
+	case r.notePause(status) || u == paused || r.killable.Load():
 		return false
 	case u == handled:
 		delay += cfg.Patience()

@@ -47,6 +47,9 @@ func TestOnlyTerminatingSignalsEndAPatientCall(t *testing.T) {
 		if err := cmd.Process.Signal(harmless); err != nil || open.heed(clock.Now().Add(-time.Minute), &m.cfg) {
 			t.Fatalf("%v ends the call after a minute: %v", harmless, err)
 		}
+		if got := open.Paused(); got != (harmless == syscall.SIGSTOP) {
+			t.Errorf("paused by %v: %v", harmless, got)
+		}
 		if err := cmd.Process.Signal(ending); err != nil {
 			t.Fatal(err)
 		}

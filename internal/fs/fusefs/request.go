@@ -15,12 +15,14 @@ import (
 // request is a kernel request in progress. It is both the context and the vfs.Origin of the calls to the Tree.
 type request struct {
 	head
-	lazyContext              // derived from the mount's
-	mount       *Mount       // nil in tests
-	turn        uint64       // of the worker that carries it out
-	timer       *time.Timer  // reads an interrupted caller's signals; guarded by requestTable.mu
-	killable    atomic.Bool  // only a fatal signal ends it
-	abandoned   atomic.Bool  // a signal has ended it
+	lazyContext             // derived from the mount's
+	mount       *Mount      // nil in tests
+	turn        uint64      // of the worker that carries it out
+	timer       *time.Timer // reads an interrupted caller's signals; guarded by requestTable.mu
+	killable    atomic.Bool // only a fatal signal ends it
+	abandoned   atomic.Bool // a signal has ended it
+	answered    atomic.Bool
+	pausedUntil atomic.Int64 // a clock.Instant; see Paused
 	waiting     atomic.Int64 // the clock.Instant of its first wait, or 0
 	own         bool         // it comes of Refresh
 	before      lookups      // of the same thread, just before
@@ -48,6 +50,14 @@ func (r *request) forTree() vfs.Request {
 func (r *request) Done() <-chan struct{} {
 	r.Waits()
 	return r.lazyContext.Done()
+}
+
+// Value also answers vfs.OriginKey.
+func (r *request) Value(key any) any {
+	if key == (vfs.OriginKey{}) {
+		return r
+	}
+	return r.lazyContext.Value(key)
 }
 
 func (r *request) Waits() {
@@ -166,6 +176,7 @@ func (t *requestTable) leave(r *request) {
 	if timer != nil {
 		timer.Stop()
 	}
+	r.answered.Store(true)
 	r.cancel()
 	r.memory.Free(r.slot)
 	for _, f := range r.after {

@@ -51,12 +51,16 @@ type Origin interface {
 	Waits()
 	Killable()
 	Abandoned() bool
+	Paused() bool
 	Connection() context.Context
 	AfterReply(f func())
 	Lend(buf, data []byte) bool
 	Reentrant() bool
 	Resolved(dir ids.Inode, name string) (ino ids.Inode, known bool)
 }
+
+// OriginKey is the context key of the Origin that the context's time limit depends on, if there is one.
+type OriginKey struct{}
 
 type abortableKey struct{}
 
@@ -123,6 +127,10 @@ func (r Request) Killable() {
 // Abandoned reports whether a signal has ended the caller's wait, so that even a change should not outwait an
 // outage. It is too slow for calls that have not waited yet.
 func (r Request) Abandoned() bool { return r.Origin != nil && r.Origin.Abandoned() }
+
+// Paused reports whether the caller is frozen or stopped, or was a moment ago. Its call must not time out,
+// because it continues as if no time had passed. Paused is as slow as Abandoned.
+func (r Request) Paused() bool { return r.Origin != nil && r.Origin.Paused() }
 
 // Connection returns a context that ends when the reply can no longer be delivered. Unlike the
 // request's context, it does not end when the caller is interrupted.

@@ -146,7 +146,7 @@ func (c *Client) set(ctx context.Context, req vfs.Request, in Inode, fh uint64, 
 		turn, cancel := context.WithTimeout(ctx, waitTurn)
 		if !wait {
 			cancel()
-			turn, cancel = c.Session.Uninterruptible(context.WithoutCancel(ctx), req) // an abandoned request may be granted
+			turn, cancel = c.Session.Uninterruptible(ctx, req) // an abandoned request may be granted
 		}
 		r, s, err := c.ask(turn, req, in, method, server.LockRequest{Lock: l, Wait: method == server.MethodAwait})
 		cancel()
@@ -348,8 +348,11 @@ func (c *Client) unlockAll(req vfs.Request, in Inode, owner *fusefs.Slot) error 
 	ctx, cancel := c.Session.Uninterruptible(context.Background(), req)
 	defer cancel()
 	l := meta.Lock{Kind: meta.LockKind(owner[slotKind].Load()), Owner: owner[slotOwner].Load(), Start: 0, End: 1<<63 - 1, Type: syscall.F_UNLCK}
+	s, _ := c.Session.Current()
 	done, err := c.setLocal(ctx, vfs.Request{}, in, l, false)
-	if !done {
+	if !done && s.ID != 0 { // locks end with their session, so the next one is not awaited
+		ctx, cancel := c.Session.WithEpoch(ctx, s.Epoch)
+		defer cancel()
 		_, _, err = c.ask(ctx, vfs.Request{}, in, server.MethodLock, server.LockRequest{Lock: l})
 	}
 	return err

@@ -168,6 +168,9 @@ func (o *operation) Value(key any) any {
 	if o.detached && key == (callerKey{}) {
 		return o.Context
 	}
+	if o.origin != nil && key == (vfs.OriginKey{}) {
+		return o.origin
+	}
 	if key == (operationKey{}) {
 		return o
 	}

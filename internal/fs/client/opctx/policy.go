@@ -79,19 +79,16 @@ func (o *operation) expired(waited time.Duration) bool {
 	switch {
 	case o.until != nil:
 		return o.until()
-	case o.detached && o.abandoned():
+	case o.detached && Program(o).Abandoned():
 		return waited >= Limit || o.policy.Outage != nil && o.policy.Outage()
 	case o.detached && o.Context.Err() != nil:
 		return waited >= Limit
 	}
-	return waited >= o.policy.Limit()
+	return waited >= o.policy.Limit() && !Program(o).Paused()
 }
 
-// abandoned reports whether the program has given up for which this operation, or an enclosing one, runs.
-func (o *operation) abandoned() bool {
-	if o.origin != nil {
-		return o.origin.Abandoned()
-	}
-	outer, ok := o.Context.Value(operationKey{}).(*operation)
-	return ok && outer.abandoned()
+// Program returns a request that describes the program which waits for ctx, if one does.
+func Program(ctx context.Context) vfs.Request {
+	origin, _ := ctx.Value(vfs.OriginKey{}).(vfs.Origin)
+	return vfs.Request{Origin: origin}
 }

@@ -16,6 +16,12 @@ func (killed) Waits()                      {}
 func (killed) Abandoned() bool             { return true }
 func (killed) Connection() context.Context { return context.Background() }
 
+// frozen thaws after a day of synctest's clock.
+type frozen struct{ killed }
+
+func (frozen) Abandoned() bool { return false }
+func (frozen) Paused() bool    { return time.Now().UTC().Day() == 1 }
+
 func TestHowLongAChangeWaits(t *testing.T) {
 	for name, c := range map[string]struct {
 		patience, want time.Duration
@@ -25,6 +31,7 @@ func TestHowLongAChangeWaits(t *testing.T) {
 		"no patience":         {outage: true, want: Limit},
 		"patience":            {patience: time.Hour, outage: true, want: time.Hour},
 		"caller gave up":      {patience: time.Hour, outage: true, gaveUp: true, want: Limit},
+		"frozen":              {origin: frozen{}, outage: true, want: 24 * time.Hour},
 		"killed":              {patience: time.Hour, origin: killed{}, want: Limit},
 		"killed in an outage": {patience: time.Hour, origin: killed{}, outage: true, want: Tick},
 	} {

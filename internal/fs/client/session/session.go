@@ -354,7 +354,7 @@ func (s *Session) AwaitSameUnless(ctx context.Context, first State, lost func() 
 
 // wait is one round of waiting for a valid session.
 func (s *Session) wait(ctx context.Context, changed, interrupted <-chan struct{}) error {
-	if s.Futile() && opctx.IsReadOnly(ctx) {
+	if s.Futile() && opctx.IsReadOnly(ctx) && !opctx.Program(ctx).Paused() {
 		return errs.E(errs.Timeout, "", "", "no session with the volume's leader for a long time: too few storage nodes respond")
 	}
 	select {

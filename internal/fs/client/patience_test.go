@@ -1,0 +1,79 @@
+package client
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+func (w *world) patientClient(n ids.Node, b Blocks) *Client {
+	p := port{w.hub, n}
+	c := New(Config{Self: n, Group: ids.RootGroup, Peers: p, Blocks: b, Members: func() []ids.Node { return w.lead },
+		Space: func() uint64 { return 1 << 40 }, Patience: func() time.Duration { return time.Hour }, Log: slog.New(slog.DiscardHandler)})
+	Serve(p, func(ids.Group) *Client { return c })
+	go c.Run(w.ctx)
+	w.until(c.sess.Ready)
+	return c
+}
+
+// unreachableBlocks fails the first reads.
+type unreachableBlocks struct {
+	Blocks
+	reads atomic.Int32
+}
+
+func (b *unreachableBlocks) Get(ctx context.Context, name ids.BlockName) ([]byte, error) {
+	if b.reads.Add(1) <= 3 {
+		return nil, errs.Unavailable.Err()
+	}
+	return b.Blocks.Get(ctx, name)
+}
+
+func TestReadWaitsForItsBlock(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	writer, content := w.client(1), []byte(strings.Repeat("x", 200<<10))
+	ino, fh := w.file(writer, "f")
+	w.write(writer, ino, fh, 0, content)
+	w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
+	w.same(w.patientClient(2, &unreachableBlocks{Blocks: w.b}), ino, content)
+}
+
+// The recovery from a lost session waits for locked pages and for killed jobs, so neither may wait for the next session.
+func TestWriteAndCloseEndWithTheirSession(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	c := w.patientClient(2, w.b)
+	ino, fh := w.file(c, "f")
+	w.ok(c.SetLock(w.ctx, who, ino, fh, meta.Lock{Kind: meta.LockPosix, Owner: 7, End: 1, Type: syscall.F_WRLCK}, false))
+	w.hub.cut.Store(1)
+	w.until(func() bool { return !c.sess.Ready() })
+	c.backlog.limit.Store(-1)
+	var ended atomic.Int32
+	write := &awaitedContext{Context: vfs.Abortable(w.ctx)}
+	go func() {
+		_, _ = c.Write(write, inProcess, ino, fh, 0, []byte("x"), vfs.WriteInfo{})
+		ended.Add(1)
+	}()
+	go func() { _ = c.Flush(w.ctx, who, ino, fh, 7); ended.Add(1) }()
+	w.until(write.awaited.Load)
+	c.sess.Lose(c.sess.Epoch(), "test")
+	w.until(func() bool { return ended.Load() == 2 })
+}
+
+// awaitedContext notes that its operation has begun to wait.
+type awaitedContext struct {
+	context.Context
+	awaited atomic.Bool
+}
+
+func (c *awaitedContext) Done() <-chan struct{} { c.awaited.Store(true); return c.Context.Done() }
