@@ -13,8 +13,14 @@ import (
 // A whole backup and an incremental one that the released program wrote are received as they were sent.
 func TestBackupsOfRelease(t *testing.T) {
 	testenv.Program(t, "getfacl")
+	for _, release := range []string{"0502f17", "74940c2"} {
+		t.Run(release, func(t *testing.T) { receiveRelease(t, release) })
+	}
+}
+
+func receiveRelease(t *testing.T, release string) {
 	dir := plain(t)
-	samples, err := filepath.Abs("testdata/0502f17")
+	samples, err := filepath.Abs("testdata/" + release)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +37,7 @@ func TestBackupsOfRelease(t *testing.T) {
 		if err := receive(t.Context(), z, dir); err != nil {
 			t.Fatal(err)
 		}
-		list := exec.Command("sh", "-c", `"$0/list.sh" | diff -a "$0/$1.list" -`, samples, n)
+		list := exec.Command("sh", "-c", `"$0/../list.sh" | diff -a "$0/$1.list" -`, samples, n)
 		list.Dir = dir
 		if out, err := list.CombinedOutput(); err != nil {
 			t.Errorf("after backup %s: %v\n%s", n, err, out)
