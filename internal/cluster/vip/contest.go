@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"sync"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -148,8 +149,12 @@ func (c *contest) apply(ctx context.Context) error {
 			return err
 		}
 		c.log.Info("holding a floating address", "interface", c.ifi.Name)
+		old := c.connectionsTo(c.addr).inherited()
 		c.tenure = begin(ctx, until, c.serve, func(ctx context.Context) {
 			defer arp.Close()
+			var resets sync.WaitGroup
+			defer resets.Wait()
+			resets.Go(func() { c.reset(ctx, c.addr, old) })
 			c.announce(ctx, c.addr, arp.Announce)
 		})
 	} else {

@@ -30,6 +30,7 @@ type Manager struct {
 
 	mu    sync.Mutex
 	until map[netip.Addr]clock.Instant // for each call of Hold, when its tenure ends
+	conns map[netip.Addr]*connections  // has the same keys
 }
 
 // methodHeld asks whether a node has an address: the address as the data -> bool.
@@ -43,8 +44,9 @@ const (
 
 // New creates a node's Manager and registers its handler.
 func New(cfg Config) *Manager {
-	m := &Manager{cfg: cfg, until: map[netip.Addr]clock.Instant{}}
+	m := &Manager{cfg: cfg, until: map[netip.Addr]clock.Instant{}, conns: map[netip.Addr]*connections{}}
 	cfg.RPC.Handle(methodHeld, m.serveHeld)
+	cfg.RPC.Handle(methodConnections, m.serveConnections)
 	return m
 }
 
@@ -63,6 +65,9 @@ func (m *Manager) Hold(ctx context.Context, addr netip.Addr, serve func(ctx cont
 		return errs.E(errs.Busy, "hold address", addr.String(), "this node already competes for it")
 	}
 	defer m.leave(addr)
+	var follower sync.WaitGroup
+	defer follower.Wait()
+	follower.Go(func() { m.followConnections(ctx, addr) })
 	log := m.cfg.Log.With("addr", addr)
 	pause := backoff.New(firstPause, longestPause)
 	for ctx.Err() == nil {
@@ -91,7 +96,7 @@ func (m *Manager) enter(addr netip.Addr) bool {
 	if _, busy := m.until[addr]; busy {
 		return false
 	}
-	m.until[addr] = 0
+	m.until[addr], m.conns[addr] = 0, newConnections()
 	return true
 }
 
@@ -99,6 +104,7 @@ func (m *Manager) leave(addr netip.Addr) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.until, addr)
+	delete(m.conns, addr)
 }
 
 func (m *Manager) publish(addr netip.Addr, until clock.Instant) {

@@ -33,6 +33,7 @@ type port struct {
 	*protocol
 	table   func() *table
 	changed func() // is called when the port opens or closes
+	track   tracker
 	log     *slog.Logger
 	refused atomic.Uint64
 
@@ -45,8 +46,11 @@ type port struct {
 	conns     int                      // of all clients
 }
 
-func newPort(p *protocol, table func() *table, changed func(), log *slog.Logger) *port {
-	return &port{protocol: p, table: table, changed: changed, log: log.With("protocol", p.label()),
+// A tracker is vip.Manager.Track.
+type tracker func(*net.TCPConn) (closed func())
+
+func newPort(p *protocol, table func() *table, changed func(), track tracker, log *slog.Logger) *port {
+	return &port{protocol: p, table: table, changed: changed, track: track, log: log.With("protocol", p.label()),
 		listeners: map[netip.Addr]*listener{}, failures: map[netip.Addr]error{}, clients: map[netip.Addr]int{}}
 }
 
@@ -133,7 +137,8 @@ func (p *port) route(c *net.TCPConn) bool {
 	}
 	p.mu.Unlock()
 	if admitted {
-		l.deliver(c, func() { p.release(client) })
+		closed := p.track(c)
+		l.deliver(c, func() { closed(); p.release(client) })
 	}
 	return admitted
 }

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/cluster/vip"
 	"github.com/unum-os/unum/internal/gateway/share"
 )
 
@@ -49,7 +50,7 @@ func newRig(t *testing.T, shares ...share.Share) *rig {
 			}()
 		}
 	}
-	r.port = newPort(p, func() *table { return all }, func() {}, slog.New(slog.DiscardHandler))
+	r.port = newPort(p, func() *table { return all }, func() {}, new(vip.Manager).Track, slog.New(slog.DiscardHandler))
 	return r
 }
 

@@ -68,7 +68,7 @@ func New(cfg Config) *Service {
 	s := &Service{cfg: cfg}
 	s.table.Store(&table{})
 	for _, p := range protocols(cfg.Settings, cfg.Certs) {
-		s.ports = append(s.ports, newPort(p, s.table.Load, s.changed.Notify, cfg.Log))
+		s.ports = append(s.ports, newPort(p, s.table.Load, s.changed.Notify, cfg.Floating.Track, cfg.Log))
 	}
 	cfg.RPC.Handle(methodReport, s.serveReport)
 	return s

@@ -1,0 +1,42 @@
+package test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// Clients of S3 and WebDAV wait on connections without sending anything, and the address's holder loses power.
+func TestTakeoverResetsConnections(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Gateways)
+	needRoot(t)
+	t.Parallel()
+	testenv.Program(t, "python3")
+	c := up(t, 3)
+	c.lab("add", "--client", "--no-join")
+	own := strings.Fields(c.must("n1", "mkdir /unum/data; hostname -I"))[0]
+	at := own[:strings.LastIndex(own, ".")] + ".241"
+	holder := c.addShare("n1", "data /unum/data --s3 --webdav --address "+at).Servers[0].Node
+
+	ended := make(chan string, 1)
+	go func() {
+		out, _ := c.sh("n4", fmt.Sprintf(`python3 -c '
+import socket, ssl
+tls = ssl._create_unverified_context()
+conns = [tls.wrap_socket(socket.create_connection(("%s", port), 40)) for port in (7402, 7403)]
+open("/run/waiting", "w")
+for c in conns:
+    try:
+        while socket.socket.recv(c, 4096): pass
+    except ConnectionResetError:
+        print("reset")'`, at))
+		ended <- out
+	}()
+	testenv.Await(t, "the clients to wait", func() bool { _, code := c.sh("n4", "test -e /run/waiting"); return code == 0 })
+	c.lab("kill", holder)
+	if out := <-ended; strings.Count(out, "reset") != 2 {
+		t.Errorf("not both connections were reset: %q", out)
+	}
+}
