@@ -10,8 +10,20 @@ import (
 )
 
 // ServeDomain makes this node the server of a lock domain until ctx ends.
-func (t *Tree) ServeDomain(ctx context.Context, id uint64) (*locks.Domain, error) {
-	return locks.ServeDomain(ctx, locks.DomainConfig{ID: id, Volumes: domainVolumes{t}, Term: server.DomainTerm, Log: t.cfg.Log})
+func (t *Tree) ServeDomain(ctx context.Context, id uint64, owners locks.Owners) (*locks.Domain, error) {
+	return locks.ServeDomain(ctx, locks.DomainConfig{ID: id, Volumes: domainVolumes{t}, Owners: owners, Term: server.DomainTerm, Log: t.cfg.Log})
+}
+
+// ServeYields passes the leaders' requests for contested locks to this node's server of each domain.
+func (t *Tree) ServeYields(find func(id uint64) (*locks.Domain, error)) {
+	t.cfg.Peers.Handle(server.MethodYield, func(ctx context.Context, _ ids.Node, req, _ []byte) (any, []byte, error) {
+		q, err := decode[server.YieldRequest](req)
+		if err != nil {
+			return nil, nil, err
+		}
+		d, err := find(q.Lock.Domain)
+		return err == nil && d.Yield(ctx, q.Ino, q.Lock), nil, nil
+	})
 }
 
 // domainVolumes implements locks.Volumes.

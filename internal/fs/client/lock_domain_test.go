@@ -194,6 +194,37 @@ func TestUnservedDomainExpires(t *testing.T) {
 	w.refused(err, errs.Unavailable)
 }
 
+// Within the patience, a domain without a server loses only the locks that somebody wants.
+func TestUnservedDomainKeepsUncontestedLocks(t *testing.T) {
+	t.Parallel()
+	const term = 300 * time.Millisecond
+	w := &woods{world: newWorld(t)}
+	var wg sync.WaitGroup
+	w.halt()
+	w.tune = func(c *server.Config) { c.DomainTerm, c.Patience = term, func() time.Duration { return time.Hour } }
+	w.serve(&wg)
+	t.Cleanup(func() { w.halt(); wg.Wait() })
+	a := w.tree(1)
+	ino := w.fileIn(a, 0)
+	d, _ := w.serveDomain(a, time.Hour)
+	began := time.Now()
+	for owner := range uint64(3) {
+		w.granted(d.Set(w.ctx, ino, byteLock(owner, owner), false))
+	}
+	w.ok(a.SetLock(w.ctx, who, ino, 0, byteLock(9, 0), true))
+	if waited := time.Since(began); waited < term {
+		t.Errorf("the lock was taken after %v", waited)
+	}
+	w.ok(a.SetLock(w.ctx, who, ino, 0, byteLock(9, 1), true))
+	_, err := d.Set(w.ctx, ino, byteLock(7, 7), false)
+	w.refused(err, errs.Unavailable)
+
+	next, _ := w.serveDomain(a, time.Hour)
+	_, err = next.Set(w.ctx, ino, byteLock(1, 1), true)
+	w.refused(err, errs.NotFound)
+	w.granted(next.Set(w.ctx, ino, byteLock(2, 2), true))
+}
+
 func TestCutOffServerStops(t *testing.T) {
 	t.Parallel()
 	const term = 3 * time.Second

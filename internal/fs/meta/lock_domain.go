@@ -44,6 +44,9 @@ type DomainChange struct {
 	Server  uint64       `cbor:"3,keyasint,omitempty"`
 	Renewed uint64       `cbor:"4,keyasint,omitempty"`
 	Volumes []ids.Volume `cbor:"5,keyasint,omitempty"`
+	// Ino, if set, limits DomainEndGrace and DomainExpire to the locks of Owner on that file.
+	Ino   ids.Inode `cbor:"6,keyasint,omitempty"`
+	Owner uint64    `cbor:"7,keyasint,omitempty"`
 }
 
 func (s *store) domain(id uint64) Domain {
@@ -91,16 +94,25 @@ func (t *txn) changeDomain(c *DomainChange) *Results {
 		return refused(r.class, "%s", r.why)
 	}
 	if c.Step == DomainEndGrace || c.Step == DomainExpire {
-		t.dropEarlier(d.ID, server)
+		t.dropEarlier(c, server)
 	}
-	d = t.renewDomain(d, server)
+	if c.Step == DomainExpire && c.Ino != 0 { // the other locks are as overdue as before
+		d.Server = server
+		t.save(t.Key(tagDomain, d.ID), d)
+	} else {
+		d = t.renewDomain(d, server)
+	}
 	return &Results{Domain: &d}
 }
 
 // dropEarlier releases the locks that a domain's servers before server have left.
-func (t *txn) dropEarlier(domain, server uint64) {
-	earlier := func(l Lock) bool { return l.Domain == domain && l.Server < server }
-	for _, ino := range t.inodesOf(tagRetained, domain) {
+func (t *txn) dropEarlier(c *DomainChange, server uint64) {
+	earlier := func(l Lock) bool { return l.Domain == c.ID && l.Server < server && (c.Ino == 0 || l.Owner == c.Owner) }
+	inodes := []ids.Inode{c.Ino}
+	if c.Ino == 0 {
+		inodes = t.inodesOf(tagRetained, c.ID)
+	}
+	for _, ino := range inodes {
 		if locks := t.locks(ino); slices.ContainsFunc(locks, earlier) {
 			t.saveLocks(ino, slices.DeleteFunc(locks, earlier))
 		}

@@ -26,6 +26,8 @@ type leadership struct {
 	wg    sync.WaitGroup
 	tx    txState
 
+	domains domainWatch
+
 	mu       sync.Mutex
 	over     bool // requests start nothing more
 	table    *lease.Table

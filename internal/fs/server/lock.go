@@ -39,6 +39,7 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 	}
 	if q.Lock.Session = q.Session; q.Lock.Domain != 0 {
 		q.Lock.Session = 0
+		l.domains.note(q.Lock.Domain, domainServer{q.Lock.Server, from})
 	}
 	op := meta.Op{Kind: meta.OpSetLock, Ino: q.Ino, Lock: &q.Lock}
 	if q.Reclaim {
@@ -52,6 +53,7 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 		return l.pass(ctx, q)
 	}
 	if q.Test {
+		l.breakDomainLocks(ctx, q.Ino, q.Lock)
 		if !l.awayWith(q.Ino) { // who only looks takes nothing from a silent session
 			claim, err := l.untellLocks(ctx, q.Session, q.Ino)
 			if err != nil {
@@ -84,7 +86,7 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 		}
 		if again, err := l.breakLocks(ctx, conflict.Session, q.Ino, false); err != nil {
 			return LockReply{}, err
-		} else if again {
+		} else if again || l.breakDomainLock(ctx, q.Ino, conflict) {
 			continue
 		}
 		l.mu.Lock()
@@ -121,7 +123,7 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 			return LockReply{}, errs.E(errs.Deadlock, "lock", "", "the lock's holder is waiting for a lock that the caller holds")
 		}
 		circles = 0
-		err = l.lockChanged(ctx, changed, conflict.Session)
+		err = l.lockChanged(ctx, changed, q.Ino, conflict)
 		met()
 		if ctx.Err() != nil || err != nil {
 			return LockReply{Conflict: conflict}, err
@@ -144,7 +146,7 @@ func (l *leadership) testLock(ctx context.Context, q *LockRequest) (LockReply, e
 
 // lockChanged waits until the locks of an inode have changed, or ctx ends. The session that has one in the way
 // is contested if it falls silent meanwhile.
-func (l *leadership) lockChanged(ctx context.Context, changed <-chan struct{}, holder ids.Session) error {
+func (l *leadership) lockChanged(ctx context.Context, changed <-chan struct{}, ino ids.Inode, held *meta.Lock) error {
 	look := time.NewTicker(RenewEvery)
 	defer look.Stop()
 	for {
@@ -157,8 +159,9 @@ func (l *leadership) lockChanged(ctx context.Context, changed <-chan struct{}, h
 			return context.Cause(l.ctx)
 		case <-look.C:
 			l.mu.Lock()
-			l.contest(holder)
+			l.contest(held.Session)
 			l.mu.Unlock()
+			l.breakDomainLock(ctx, ino, held)
 		}
 	}
 }

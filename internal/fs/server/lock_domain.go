@@ -3,6 +3,9 @@ package server
 import (
 	"context"
 	"slices"
+	"sync"
+	"syscall"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -13,6 +16,77 @@ import (
 // domainChecks is how often in a DomainTerm the leader checks for renewals. A domain expires at most two
 // such intervals late.
 const domainChecks = 18
+
+// yieldLimit bounds the wait for a domain's server to give up a lock. The lock then counts as held.
+const yieldLimit = 2 * time.Second
+
+// MethodYield asks a domain's server to release a lock if its owner is unresponsive: YieldRequest -> bool.
+const MethodYield = "venus.yield"
+
+// YieldRequest names a domain's lock that somebody wants.
+type YieldRequest struct {
+	Ino  ids.Inode `cbor:"1,keyasint"`
+	Lock meta.Lock `cbor:"2,keyasint"`
+}
+
+// domainWatch is what a leader has seen of the domains' servers.
+type domainWatch struct {
+	mu      sync.Mutex
+	servers map[uint64]domainServer
+	overdue map[uint64]uint64 // Domain.Renewed of those without a renewal for DomainTerm
+}
+
+type domainServer struct {
+	number uint64
+	node   ids.Node // 0 from a failed call until its next request
+}
+
+func (w *domainWatch) note(domain uint64, s domainServer) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.servers == nil {
+		w.servers = map[uint64]domainServer{}
+	}
+	if s.number >= w.servers[domain].number {
+		w.servers[domain] = s
+	}
+}
+
+// breakDomainLock releases a domain's lock that somebody wants, if its server or its owner is unresponsive, and reports
+// whether it has.
+func (l *leadership) breakDomainLock(ctx context.Context, ino ids.Inode, held *meta.Lock) (released bool) {
+	if held.Domain == 0 || held.Type == syscall.F_UNLCK || ctx.Err() != nil {
+		return false
+	}
+	w := &l.domains
+	w.mu.Lock()
+	server, renewed := w.servers[held.Domain], w.overdue[held.Domain]
+	w.mu.Unlock()
+	if renewed != 0 {
+		res, err := l.changeDomain(meta.DomainChange{Step: meta.DomainExpire, ID: held.Domain, Renewed: renewed, Ino: ino, Owner: held.Owner})
+		return err == nil && res.Domain != nil
+	}
+	if server.node == 0 {
+		return false
+	}
+	call, cancel := context.WithTimeout(ctx, yieldLimit)
+	defer cancel()
+	_, err := l.s.cfg.Peers.Call(call, server.node, MethodYield, YieldRequest{ino, *held}, nil, &released)
+	if err != nil && ctx.Err() == nil {
+		w.note(held.Domain, domainServer{number: server.number})
+	}
+	return err == nil && released
+}
+
+// breakDomainLocks breaks the locks that conflict with want until one stays. A program that tests a lock before it
+// takes it would otherwise wait for an unresponsive owner.
+func (l *leadership) breakDomainLocks(ctx context.Context, ino ids.Inode, want meta.Lock) {
+	for {
+		if held, err := l.s.cfg.State.getLock(ino, want); err != nil || !l.breakDomainLock(ctx, ino, &held) {
+			return
+		}
+	}
+}
 
 // domain commits a change that a lock domain's server asks for.
 func (s *Server) domain(ctx context.Context, from ids.Node, q *DomainRequest) (DomainReply, error) {
@@ -27,6 +101,7 @@ func (s *Server) domain(ctx context.Context, from ids.Node, q *DomainRequest) (D
 	if err != nil {
 		return DomainReply{}, err
 	}
+	l.domains.note(q.Change.ID, domainServer{res.Domain.Server, from})
 	locking, err := s.cfg.State.lockingDomains()
 	empty := !slices.ContainsFunc(locking, func(d meta.Domain) bool { return d.ID == q.Change.ID })
 	return DomainReply{Domain: *res.Domain, Empty: empty}, err
@@ -45,7 +120,8 @@ func (l *leadership) changeDomain(c meta.DomainChange) (*meta.Results, error) {
 	return res, err
 }
 
-// watchDomains releases the locks of domains whose records this leader has seen unchanged for DomainTerm.
+// watchDomains finds the domains whose records this leader has seen unchanged for DomainTerm. Their locks can be
+// contested, and are released after the patience.
 func (l *leadership) watchDomains() {
 	type renewal struct{ domain, index uint64 }
 	var seen map[renewal]clock.Instant // of clock.Awake
@@ -56,7 +132,7 @@ func (l *leadership) watchDomains() {
 			log.Warn("cannot read lock domains", "err", err)
 			continue
 		}
-		last := seen
+		last, overdue := seen, map[uint64]uint64{}
 		seen = make(map[renewal]clock.Instant, len(domains))
 		for _, d := range domains {
 			r := renewal{d.ID, d.Renewed}
@@ -67,11 +143,18 @@ func (l *leadership) watchDomains() {
 			if seen[r] = since; clock.Awake().Sub(since) < term {
 				continue
 			}
+			if clock.Awake().Sub(since) < term+l.s.cfg.Patience() {
+				overdue[d.ID] = d.Renewed
+				continue
+			}
 			// After a failure the next check tries again.
 			res, err := l.changeDomain(meta.DomainChange{Step: meta.DomainExpire, ID: d.ID, Renewed: d.Renewed})
 			if err == nil && res.Domain != nil {
 				log.Info("locks of NFS clients released: no node serves their address", "domain", d.ID)
 			}
 		}
+		l.domains.mu.Lock()
+		l.domains.overdue = overdue
+		l.domains.mu.Unlock()
 	}
 }

@@ -190,7 +190,7 @@ func (c *compound) identify(o object, f sharefs.File) identity {
 	if o.export == nil {
 		id := identity{fileID: 1, mountedOn: 1}
 		for _, e := range c.visible() {
-			id.change ^= maphash.Comparable(c.seed, e.ID)
+			id.change ^= maphash.Comparable(c.node.seed, e.ID)
 		}
 		return id
 	}

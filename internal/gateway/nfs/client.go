@@ -90,7 +90,7 @@ func (c *compound) findClient(id uint64) (*client, status) {
 // register returns the record for a client that introduces itself: its confirmed one if it has not restarted,
 // and otherwise a new, unconfirmed one. The caller holds mu, and closes the opens that were dropped for room.
 func (c *compound) register(name clientName, verifier uint64) (cl *client, dead []*open, st status) {
-	if c.releasing[name] {
+	if c.releasing[name] > 0 {
 		return nil, nil, errDelay // its lock owners keep their numbers, so the release would take its new locks too
 	}
 	from := principal{c.call.Peer.Addr(), reservedPort(c.call.Peer), c.call.Credential.UID}
@@ -133,7 +133,7 @@ func (c *compound) makeRoom(addr netip.Addr) (dead []*open, st status) {
 	var victim *client
 	for _, cl := range c.clients {
 		spare := cl.lapsed() || cl.active+len(cl.states)+len(cl.sessions) == 0
-		if spare && (same < maxAddressClients || cl.principal.addr == addr) && (victim == nil || cl.idle > victim.idle) {
+		if spare && (same < maxAddressClients || cl.principal.addr == addr) && (victim == nil || cl.spareBefore(victim)) {
 			victim = cl
 		}
 	}
@@ -142,6 +142,14 @@ func (c *compound) makeRoom(addr netip.Addr) (dead []*open, st status) {
 		return nil, c.byVersion(errResource, errNoSpc)
 	}
 	return c.dropClient(victim), ok
+}
+
+// spareBefore orders the clients that makeRoom may drop. Those with locks come last.
+func (cl *client) spareBefore(other *client) bool {
+	if (cl.ranges == 0) != (other.ranges == 0) {
+		return cl.ranges == 0
+	}
+	return cl.idle > other.idle
 }
 
 // confirm makes a record the valid one of its name, and drops the client's previous incarnation.
@@ -159,8 +167,16 @@ func (s *server) confirm(cl *client) (dead []*open) {
 
 // dropClient forgets a client. The caller holds mu, and closes the returned opens after releasing it.
 func (s *server) dropClient(cl *client) (dead []*open) {
+	expired := cl.lapsed() && cl.ranges > 0
+	if expired {
+		s.ep.Log.Info("releasing the locks of a silent NFS client", "client", cl.principal.addr, "locks", cl.ranges)
+	}
 	for _, st := range cl.states {
 		if st.lock == nil {
+			if expired {
+				s.releasing[cl.name]++
+				st.open.released = func() { s.released(cl.name) }
+			}
 			s.dropOpen(st.open)
 			dead = append(dead, st.open)
 		}
@@ -177,6 +193,15 @@ func (s *server) dropClient(cl *client) (dead []*open) {
 		delete(s.unconfirmed, cl.name)
 	}
 	return dead
+}
+
+// released counts one open of an expired client as closed.
+func (s *server) released(name clientName) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.releasing[name]--; s.releasing[name] == 0 {
+		delete(s.releasing, name)
+	}
 }
 
 // locked runs f under mu, and then closes the opens that f dropped.
@@ -338,7 +363,7 @@ func (c *compound) checkGrace(cl *client, reclaim bool) status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case reclaim && (c.grace == 0 || cl.reclaimed):
+	case reclaim && (c.graceOver || cl.reclaimed):
 		return errNoGrace
 	case !reclaim && c.minor > 0 && !cl.reclaimed:
 		return errGrace

@@ -19,8 +19,8 @@ const (
 	replySlack    = 512     // bytes that READ and READDIR leave in a reply for the results that follow
 	digestBytes   = 4 << 10 // how much of an operation's arguments tells a retransmission from a new request
 
-	// requestTimeout is how long a request waits for its volume before it gets NFS4ERR_DELAY. That outlasts
-	// an election and the lease of a dead node, but not the 60 s after which Linux reports a silent server.
+	// requestTimeout is how long beyond the patience a request waits for its volume before it gets NFS4ERR_DELAY,
+	// after which a change may run twice. It outlasts an election and the lease of a dead node.
 	requestTimeout = 45 * time.Second
 )
 
@@ -175,11 +175,15 @@ func (s *server) handle(ctx context.Context, call *oncrpc.Call) oncrpc.Status {
 	}
 
 	var cancel context.CancelFunc
-	c.ctx, cancel = context.WithTimeout(ctx, requestTimeout)
+	c.ctx, cancel = context.WithTimeout(ctx, s.ep.Patience()+requestTimeout)
 	defer cancel()
 	start := c.w.Len()
-	if minor == 0 && slices.ContainsFunc(c.steps, step.unrepeatable) && s.knows(call.Peer) {
-		entry, first := s.replies.begin(replyKey{call.Peer, call.XID, c.digest(c.steps)})
+	once := slices.ContainsFunc(c.steps, step.unrepeatable) && s.knows(call.Peer)
+	if once {
+		c.noteRetransmission()
+	}
+	if once && minor == 0 {
+		entry, first := s.replies.begin(c.exactKey(), replyLifetime+s.absence())
 		if !first {
 			<-entry.done // the first execution has a timeout
 			c.w.Fixed(entry.reply)
@@ -262,7 +266,7 @@ func (c *compound) finish(reply []byte) {
 // digest identifies operations, their arguments and their user.
 func (c *compound) digest(steps []step) uint64 {
 	var h maphash.Hash
-	h.SetSeed(c.seed)
+	h.SetSeed(c.node.seed)
 	var word [4]byte
 	h.Write(binary.BigEndian.AppendUint32(word[:0], c.call.Credential.UID))
 	for _, s := range steps {

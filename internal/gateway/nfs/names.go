@@ -135,8 +135,11 @@ func decodeCreate(r *xdr.Reader, minor uint32) action {
 		default:
 			return errBadType
 		}
-		if err != nil {
-			return c.status(err)
+		if errs.Has(err, errs.Exists) {
+			_, f, _ = c.child(name) // after a failure the error stands
+		}
+		if st := c.changed(d, err, errs.Exists, f.ID); st != ok {
+			return st
 		}
 		c.current = d.dir.at(f.ID)
 		set, st := c.initialize(c.current, f, n)
@@ -152,8 +155,8 @@ func (c *compound) remove(name string) status {
 	d, st := c.beginChange(c.current, name)
 	if st != ok {
 		return st
-	} else if err := d.dir.view.Remove(c.ctx, d.dir.id, name); err != nil {
-		return c.status(err)
+	} else if st := c.changed(d, d.dir.view.Remove(c.ctx, d.dir.id, name), errs.NotFound, sharefs.ID{}); st != ok {
+		return st
 	}
 	return c.endChange(d)
 }
@@ -173,11 +176,11 @@ func (c *compound) link(name string) status {
 	if st = first(st, c.sameShare()); st != ok {
 		return st
 	}
-	if err := d.dir.view.Link(c.ctx, c.saved.id, d.dir.id, name); err != nil {
+	if st := c.changed(d, d.dir.view.Link(c.ctx, c.saved.id, d.dir.id, name), errs.Exists, sharefs.ID{}); st != ok {
 		if f, st := c.stat(c.saved); st == ok && f.IsDir() {
 			return errIsDir
 		}
-		return c.status(err)
+		return st
 	}
 	return c.endChange(d)
 }
@@ -189,8 +192,10 @@ func decodeRename(r *xdr.Reader, _ uint32) action {
 		to, st2 := c.beginChange(c.current, newName)
 		if st = first(st, st2, c.sameShare()); st != ok {
 			return st
-		} else if err := from.dir.view.Rename(c.ctx, from.dir.id, name, to.dir.id, newName, false); err != nil {
-			return c.status(err)
+		}
+		err := from.dir.view.Rename(c.ctx, from.dir.id, name, to.dir.id, newName, false)
+		if st := c.changed(from, err, errs.NotFound, sharefs.ID{}); st != ok {
+			return st
 		}
 		if st = c.sync(from.verifier, from.dir, to.dir); st == ok {
 			c.writeChange(from)

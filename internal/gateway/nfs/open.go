@@ -47,6 +47,7 @@ type open struct {
 	verifier       uint64            // the write verifier from before the first file was opened
 	locks          map[*state]bool
 	users          sync.WaitGroup // operations that have borrowed a file
+	released       func()         // if set, is called when the files are closed
 }
 
 // borrow returns the file for an access, or nil if the open does not include it. The caller holds server.mu,
@@ -90,6 +91,9 @@ func (o *open) end(how func(*sharefs.OpenFile)) {
 func closeAll(dead []*open) {
 	for _, o := range dead {
 		o.end((*sharefs.OpenFile).Close)
+		if o.released != nil {
+			o.released()
+		}
 	}
 }
 

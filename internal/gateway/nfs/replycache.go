@@ -14,7 +14,7 @@ const (
 	maxCachedReply = 4 << 10
 	// cachedReplies is how many replies to version 4.0 are kept: some seconds' worth at full speed.
 	cachedReplies = 16 << 10
-	// replyLifetime is how long such a reply is used. A client that has restarted may repeat an XID.
+	// replyLifetime is how long such a reply is used, besides server.absence. A client that has restarted may repeat an XID.
 	replyLifetime = 2 * time.Minute
 )
 
@@ -49,11 +49,11 @@ type cachedReply struct {
 }
 
 // begin returns the entry of a request. If the request is new, the caller must finish the entry.
-func (rc *replyCache) begin(key replyKey) (e *cachedReply, first bool) {
+func (rc *replyCache) begin(key replyKey, lifetime time.Duration) (e *cachedReply, first bool) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	now := clock.Now()
-	for len(rc.order) > 0 && (len(rc.order) > cachedReplies || now.Sub(rc.entries[rc.order[0]].began) > replyLifetime) {
+	for len(rc.order) > 0 && (len(rc.order) > cachedReplies || now.Sub(rc.entries[rc.order[0]].began) > lifetime) {
 		delete(rc.entries, rc.order[0])
 		rc.order = rc.order[1:]
 	}

@@ -25,12 +25,14 @@ const alice, bob = 1000, 1001
 
 // A rig is a file system of two nodes, and the shares of one domain.
 type rig struct {
-	t       testing.TB
-	cluster *sharefstest.Cluster
-	nodes   []*sharefs.Service
-	domain  uint64
-	exports [2]atomic.Pointer[[]*share.Export]
-	remove  map[string]func()
+	t        testing.TB
+	cluster  *sharefstest.Cluster
+	nodes    []*sharefs.Service
+	daemons  [2]*Node
+	patience atomic.Int64 // a time.Duration
+	domain   uint64
+	exports  [2]atomic.Pointer[[]*share.Export]
+	remove   map[string]func()
 }
 
 func newRig(t testing.TB) *rig {
@@ -41,6 +43,7 @@ func newRig(t testing.TB) *rig {
 func rigOn(t testing.TB, cluster *sharefstest.Cluster) *rig {
 	r := &rig{t: t, cluster: cluster, domain: random(), remove: map[string]func(){}}
 	for i := range r.exports {
+		r.daemons[i] = NewNode()
 		r.nodes = append(r.nodes, cluster.Nodes[i].Service)
 		r.exports[i].Store(new([]*share.Export))
 	}
@@ -125,7 +128,8 @@ type testServer struct {
 
 func (r *rig) endpoint(node int) share.Endpoint {
 	return share.Endpoint{Domain: r.domain, Files: r.nodes[node], Log: slog.New(slog.NewTextHandler(r.t.Output(), nil)),
-		Exports: func() []*share.Export { return *r.exports[node].Load() },
+		Patience: func() time.Duration { return time.Duration(r.patience.Load()) },
+		Exports:  func() []*share.Export { return *r.exports[node].Load() },
 		User: func(uid, gid uint32, groups []uint32) inproc.Who {
 			return inproc.Who{UID: uid, GID: gid, Groups: groups}
 		}}
@@ -134,7 +138,7 @@ func (r *rig) endpoint(node int) share.Endpoint {
 // serve starts a server whose time passes only in elapse.
 func (r *rig) serve(node int) *testServer {
 	l := must(net.Listen("tcp", "127.0.0.1:0"))
-	s := &testServer{server: newServer(r.endpoint(node)), t: r.t, addr: l.Addr().String(), ticks: make(chan time.Time), done: make(chan struct{})}
+	s := &testServer{server: r.daemons[node].newServer(r.endpoint(node)), t: r.t, addr: l.Addr().String(), ticks: make(chan time.Time), done: make(chan struct{})}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	s.cancel = cancel
 	go func() {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/nfs/oncrpc"
 	"github.com/unum-os/unum/internal/gateway/share"
@@ -24,36 +25,46 @@ import (
 const (
 	// leaseTicks is the lease that clients are told. They notice a silent server sooner if it is short.
 	leaseTicks = 15
-	// expiryTicks is how long a silent client keeps its locks: the lease, and time for a late renewal.
+	// expiryTicks is how long a silent client keeps locks that others want: the lease, and time for a late renewal.
 	expiryTicks = leaseTicks + 5
 	// courtesyTicks is how long a silent client keeps state that hinders nobody. Some clients never renew.
 	courtesyTicks = 3600
-	// graceTicks is how long clients may reclaim. It covers the retransmission backoff of their TCP, and
+	// graceTicks is how long clients may reclaim locks that others want. It covers their TCP's backoff, and
 	// delays only those who wait for a lock whose holder does not come back.
 	graceTicks = 60
 	// complaintInterval is the least time between two log lines about refused or failed requests.
 	complaintInterval = 10 * time.Second
 )
 
+// Node is what the servers of one daemon have in common.
+type Node struct {
+	seed maphash.Seed
+	made madeChanges
+}
+
+// NewNode returns a Node. It starts nothing.
+func NewNode() *Node { return &Node{seed: maphash.MakeSeed()} }
+
 type server struct {
+	node    *Node
 	ep      share.Endpoint
 	rpc     oncrpc.Server
 	boot    uint32 // tells this server's client IDs and stateids from those of others
 	started time.Time
-	seed    maphash.Seed
 	replies replyCache
 
 	lastComplaint atomic.Int64 // a clock.Instant
 
 	mu          sync.Mutex
-	grace       int // ticks left
+	age         int  // in ticks
+	graceOver   bool // nothing can be reclaimed
 	clients     map[uint64]*client
 	confirmed   map[clientName]*client
 	unconfirmed map[clientName]*client
 	sessions    map[sessionID]*session
 	opens       map[sharefs.ID]map[*open]bool // of all shares
 	opened      map[uint64]<-chan struct{}    // Export.Removed of each share that has had an open
-	releasing   map[clientName]bool           // expired clients whose locks the volume may still hold
+	releasing   map[clientName]int            // opens of expired clients whose locks the volume may still hold
 	records     int                           // the sum of client.records
 	recordsAt   map[netip.Addr]int            // the same for each address that has created clients
 }
@@ -64,23 +75,22 @@ type server struct {
 //
 // If another server may already have the address, ctx must end with a cause other than context.Canceled.
 // Running requests are then aborted at once.
-func Serve(ctx context.Context, l net.Listener, ep share.Endpoint) error {
+func (n *Node) Serve(ctx context.Context, l net.Listener, ep share.Endpoint) error {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
-	return newServer(ep).serve(ctx, l, ticker.C)
+	return n.newServer(ep).serve(ctx, l, ticker.C)
 }
 
-func newServer(ep share.Endpoint) *server {
+func (n *Node) newServer(ep share.Endpoint) *server {
 	s := &server{
 		ep:          ep,
 		boot:        uint32(random())%(1<<32-2) + 1, // neither all zeros nor all ones, which are special stateids
 		started:     clock.Wall(),
-		seed:        maphash.MakeSeed(),
-		grace:       graceTicks,
+		node:        n,
 		clients:     map[uint64]*client{},
 		confirmed:   map[clientName]*client{},
 		unconfirmed: map[clientName]*client{},
-		releasing:   map[clientName]bool{},
+		releasing:   map[clientName]int{},
 		sessions:    map[sessionID]*session{},
 		opens:       map[sharefs.ID]map[*open]bool{},
 		opened:      map[uint64]<-chan struct{}{},
@@ -102,7 +112,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, ticks <-chan time.Ti
 	domainCtx, stopDomain := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopDomain()
 	early := context.AfterFunc(ctx, stopDomain)
-	domain, err := s.ep.Files.ServeDomain(domainCtx, s.ep.Domain)
+	domain, err := s.ep.Files.ServeDomain(domainCtx, s.ep.Domain, s)
 	if !early() {
 		return nil
 	} else if err != nil {
@@ -139,9 +149,6 @@ func (s *server) keepTime(ctx context.Context, ticks <-chan time.Time) {
 		}
 		dead, graceEnded := s.tick()
 		closeAll(dead)
-		s.mu.Lock()
-		clear(s.releasing)
-		s.mu.Unlock()
 		if graceEnded {
 			if err := s.ep.Files.EndGrace(ctx, s.ep.Domain); err != nil && ctx.Err() == nil {
 				s.ep.Log.Warn("cannot release the NFS locks that were not reclaimed", "err", err)
@@ -150,7 +157,11 @@ func (s *server) keepTime(ctx context.Context, ticks <-chan time.Time) {
 	}
 }
 
+// absence is how long an outage within the patience can keep a client away. TCP's backoff may double it.
+func (s *server) absence() time.Duration { return 2 * s.ep.Patience() }
+
 func (s *server) tick() (dead []*open, graceEnded bool) {
+	absence := int(s.absence() / time.Second)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, cl := range s.clients {
@@ -158,21 +169,38 @@ func (s *server) tick() (dead []*open, graceEnded bool) {
 			cl.idle++
 		}
 		switch {
-		case cl.lapsed() && cl.ranges > 0:
-			s.ep.Log.Info("releasing the locks of a silent NFS client", "client", cl.principal.addr, "locks", cl.ranges)
-			s.releasing[cl.name] = true
-			fallthrough
-		case cl.lapsed() && (!cl.confirmed || cl.records > 0 && s.crowded(cl.principal.addr)), cl.idle > courtesyTicks:
+		case cl.ranges > 0 && cl.idle > expiryTicks+absence,
+			cl.lapsed() && (!cl.confirmed || cl.records > 0 && s.crowded(cl.principal.addr)), cl.idle > courtesyTicks+absence:
 			dead = append(dead, s.dropClient(cl)...)
 		case cl.name.minor == 0:
 			s.ageOwners(cl)
 		}
 	}
-	if s.grace > 0 {
-		s.grace--
-		graceEnded = s.grace == 0
+	if s.age++; !s.graceOver && s.age >= graceTicks+absence {
+		s.graceOver, graceEnded = true, true
 	}
 	return dead, graceEnded
+}
+
+// Late implements locks.Owners.
+func (s *server) Late() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.age >= graceTicks
+}
+
+// Yield implements locks.Owners. The client loses all of its state, which is how it learns of the loss.
+func (s *server) Yield(ino ids.Inode, owner uint64) bool {
+	return ok == s.locked(func() ([]*open, status) {
+		for o := range s.opens[sharefs.ID{Inode: ino}] {
+			for st := range o.locks {
+				if cl := st.owner.client; st.lock.owner == owner && cl.lapsed() {
+					return s.dropClient(cl), ok
+				}
+			}
+		}
+		return nil, errDenied
+	})
 }
 
 // dropRemoved drops the opens of the shares that have been removed.

@@ -64,7 +64,7 @@ func TestRetransmissions(t *testing.T) {
 func TestReplyCache(t *testing.T) {
 	var rc replyCache
 	isNew := func(xid uint32, port uint16) bool {
-		_, first := rc.begin(replyKey{peer: netip.AddrPortFrom(netip.IPv6Loopback(), port), xid: xid})
+		_, first := rc.begin(replyKey{peer: netip.AddrPortFrom(netip.IPv6Loopback(), port), xid: xid}, replyLifetime)
 		return first
 	}
 	for xid := range uint32(cachedReplies + 2) {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
@@ -63,5 +64,7 @@ type Endpoint struct {
 	Key func(ctx context.Context, id string) (Identity, error)
 	// User completes the IDs that an NFS client sends, after root squashing. It does no I/O.
 	User func(uid, gid uint32, groups []uint32) inproc.Who
-	Log  *slog.Logger
+	// Patience returns the cluster's patience. It does no I/O.
+	Patience func() time.Duration
+	Log      *slog.Logger
 }

@@ -24,21 +24,23 @@ type Lock struct {
 
 // domains holds this node's latest server of each lock domain.
 type domains struct {
-	byID sync.Map // uint64 to *locks.Domain
+	byID   sync.Map // uint64 to *locks.Domain
+	yields sync.Once
 }
 
 // ServeDomain makes the caller the server of a lock domain, and fences the previous one. A domain's locks
-// outlive sessions and daemons. They stay until they are released, EndGrace drops them, or nobody has served
-// the domain for about 90 s.
+// outlive sessions and daemons. They stay until they are released, EndGrace drops them, or somebody wants one and
+// owners gives it up. A domain that nobody has served for about 90 s keeps only uncontested locks, for the patience.
 //
 // The returned context ends with ctx, when another server takes over, and before the locks can expire. The
 // caller must then stop serving clients that rely on them.
-func (s *Service) ServeDomain(ctx context.Context, domain uint64) (context.Context, error) {
-	d, err := s.cfg.Client.ServeDomain(ctx, domain)
+func (s *Service) ServeDomain(ctx context.Context, domain uint64, owners locks.Owners) (context.Context, error) {
+	d, err := s.cfg.Client.ServeDomain(ctx, domain, owners)
 	if err != nil {
 		return nil, err
 	}
 	s.domains.byID.Store(domain, d)
+	s.domains.yields.Do(func() { s.cfg.Client.ServeYields(s.domain) })
 	return d.Context(), nil
 }
 

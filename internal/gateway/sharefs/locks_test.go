@@ -15,7 +15,7 @@ const testDomain = 5
 
 func (r *rig) serveLocks(node int) context.Context {
 	r.t.Helper()
-	ctx, err := r.Nodes[node].Service.ServeDomain(r.ctx, testDomain)
+	ctx, err := r.Nodes[node].Service.ServeDomain(r.ctx, testDomain, nil)
 	r.ok(err)
 	return ctx
 }

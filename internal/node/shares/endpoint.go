@@ -29,7 +29,7 @@ func (s *Service) serveEndpoint(ctx context.Context, at netip.Addr) {
 	var wg sync.WaitGroup
 	for _, p := range s.ports {
 		ep := share.Endpoint{
-			Domain: domain(s.cfg.Self, at), Files: s.cfg.Files, Key: s.identify, User: s.complete, Log: p.log,
+			Domain: domain(s.cfg.Self, at), Files: s.cfg.Files, Key: s.identify, User: s.complete, Patience: s.cfg.Catalog.Patience, Log: p.log,
 			Exports: func() []*share.Export { return s.table.Load().exports[at] },
 		}
 		if at.IsValid() {

@@ -41,7 +41,7 @@ const (
 
 func protocols(set config.Gateways, certs *pki.ServerCerts) [protocolCount]*protocol {
 	return [...]*protocol{
-		indexNFS:    {"NFS", set.NFSPort, false, func(e *share.Export) bool { return e.NFS }, nfs.Serve},
+		indexNFS:    {"NFS", set.NFSPort, false, func(e *share.Export) bool { return e.NFS }, nfs.NewNode().Serve},
 		indexS3:     {"S3", set.S3Port, true, func(e *share.Export) bool { return e.S3 }, withSweeper(overHTTPS(certs, s3.Handler))},
 		indexWebDAV: {"WebDAV", set.WebDAVPort, true, func(e *share.Export) bool { return e.WebDAV }, overHTTPS(certs, webdav.Handler)},
 	}

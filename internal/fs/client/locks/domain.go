@@ -46,10 +46,19 @@ func (c *Client) AskDomain(ctx context.Context, in Inode, q server.LockRequest) 
 	return r.Conflict, err
 }
 
+// Owners decides about a domain's locks that somebody else wants.
+type Owners interface {
+	// Yield releases an owner's locks on a file if the owner is unresponsive, and reports whether it has.
+	Yield(ino ids.Inode, owner uint64) bool
+	// Late reports whether owners have had enough time to reclaim the locks of earlier servers.
+	Late() bool
+}
+
 // DomainConfig is what ServeDomain needs.
 type DomainConfig struct {
 	ID      uint64
 	Volumes Volumes
+	Owners  Owners        // nil: no lock is given up
 	Term    time.Duration // the leaders' server.DomainTerm
 	Log     *slog.Logger
 }
@@ -152,6 +161,19 @@ func (d *Domain) Release(ino ids.Inode, l meta.Lock) error {
 	}
 	d.end(errs.E(errs.Unavailable, "release a lock", "", "%v", err))
 	return d.ended()
+}
+
+// Yield releases a lock that somebody wants if its owner is unresponsive, and reports whether it has.
+func (d *Domain) Yield(ctx context.Context, ino ids.Inode, l meta.Lock) bool {
+	switch owners := d.cfg.Owners; {
+	case owners == nil || d.ended() != nil:
+	case l.Server == d.server:
+		return owners.Yield(ino, l.Owner)
+	case owners.Late(): // the log orders this against a reclaim
+		_, err := d.cfg.Volumes.Change(ctx, ino.Volume(), meta.DomainChange{Step: meta.DomainEndGrace, ID: d.cfg.ID, Server: d.server, Ino: ino, Owner: l.Owner})
+		return d.check(err) == nil
+	}
+	return false
 }
 
 // EndGrace releases the locks that earlier servers have left and this one has not reclaimed. Where that
