@@ -139,8 +139,9 @@ func (b *booting) proceed(ctx context.Context) error {
 	if err := b.reply.SetReadDeadline(deadline); err != nil {
 		return err
 	}
-	if _, err := b.goOn.Write([]byte{'g'}); err != nil {
-		return fmt.Errorf("init exited: %w", err)
+	// An init that has already failed has left the reason in its reply.
+	if _, err := b.goOn.Write([]byte{'g'}); err != nil && !errors.Is(err, unix.EPIPE) {
+		return fmt.Errorf("signal init: %w", err)
 	}
 	line, err := bufio.NewReader(io.LimitReader(b.reply, 64<<10)).ReadString('\n')
 	switch line = strings.TrimSpace(line); {
