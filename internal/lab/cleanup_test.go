@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // dieAt kills this process at the n-th time ("stage:n") a stage of making is reached.
@@ -206,6 +207,7 @@ func asBefore(t *testing.T, what string, labs []string, before []string) {
 // Two labs side by side; the maker of one, or one of its verbs, is killed at each
 // stage. After `lab down` all is as before, and the other lab has noticed nothing.
 func TestKilledLeavesNothing(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	if !alone(t) {
 		return
 	}

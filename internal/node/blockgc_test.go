@@ -27,6 +27,7 @@ import (
 // A node that looks for useless blocks waits for two collections, though another node leads the volume after
 // each: names of what was stored before are refused then. What lost changes lie over it keeps, when the file is gone.
 func TestLeadersChangeInCollection(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

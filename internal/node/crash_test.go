@@ -254,6 +254,7 @@ func stride(n int64) int64 {
 
 // The power fails at each change that each story makes on the disk.
 func TestCrashAtEveryChange(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	for _, s := range stories(t) {
 		t.Run(s.name, func(t *testing.T) {
@@ -297,6 +298,7 @@ func TestCrashAtEveryChange(t *testing.T) {
 // Each change fails, once or from then on: whatever was acknowledged is there,
 // and the node or the directory is as good as before.
 func TestFailEveryChange(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	for _, s := range stories(t) {
 		t.Run(s.name, func(t *testing.T) {

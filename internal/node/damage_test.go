@@ -20,6 +20,7 @@ import (
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/datadir"
 )
@@ -88,6 +89,7 @@ func refused(t *testing.T, cfg Config, class errs.Class, name string, words ...s
 // start, and the error names the file; or the file says the same (an end of line, a
 // bit of PEM that stands for nothing).
 func TestFlippedBitInIdentity(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	cfg, m, _ := whole(t)
 	same := 0
 	for _, name := range []string{datadir.FileNode, datadir.FileCA, datadir.FileCert, datadir.FileKey, datadir.FileCSR, datadir.FileVolumeKey} {
@@ -130,6 +132,7 @@ func samePEM(a, b []byte) bool {
 // A flipped bit anywhere in log or state: the node does not start, or stops when
 // it meets it, and says so; or what was acknowledged is all there.
 func TestFlippedBitInGroups(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	cfg, base, toks := whole(t)
 	refused, stopped, harmless := 0, 0, 0
 	for _, db := range []string{"raftlog", "state"} {
@@ -335,6 +338,7 @@ func TestFormat2IsRead(t *testing.T) {
 // sound one, one of another cluster, and one without a token do not. For each k
 // a crash at change k of that is brought to its end by saying it again.
 func TestRepair(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	host, hcfg := founded(t)

@@ -15,6 +15,7 @@ import (
 
 // A compute-only node reads a block from its disk after a restart, and fsck still misses the only replica.
 func TestDiskCacheSurvivesARestart(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

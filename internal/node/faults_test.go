@@ -75,6 +75,7 @@ func TestAnotherAtItsAddress(t *testing.T) {
 // A hundred machines join at once: each by one token of a hundred uses, through
 // any node, some saying it twice at the same time.
 func TestHundredJoins(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	n1, _ := founded(t)

@@ -62,6 +62,7 @@ func runFsck(t *testing.T, ctx context.Context, n *Node, req *api.CheckRequest) 
 
 // TestFsck plants on two nodes what unum fsck is to find.
 func TestFsck(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	n1, cfg := founded(t)

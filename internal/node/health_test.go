@@ -202,6 +202,7 @@ func find(cs []health.Condition, c health.Code, subject string) *health.Conditio
 
 // The survivor of two says whom it misses, since when, and what to type.
 func TestSurvivorSaysWhatIsMissing(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	n, _, stop := pair(t)
 	testenv.Await(t, "both vote in both groups", func() bool {
@@ -227,6 +228,7 @@ func TestSurvivorSaysWhatIsMissing(t *testing.T) {
 // Clocks that differ are found, from both sides, and forgotten with the node; of
 // two none is accused.
 func TestClockDiffers(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	n1, n2, stop := pair(t, func(n *Node) {
 		n.monitor.ClockEvery = 20 * time.Millisecond

@@ -56,6 +56,7 @@ func hurt(t *testing.T, cfg Config, how string) {
 // A voter whose copy of the authority's key is damaged does not say that it can
 // sign, says what is wrong, and has it from another voter.
 func TestDamagedAuthority(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -102,6 +103,7 @@ func TestDamagedAuthority(t *testing.T) {
 
 // The last who can sign does not leave; when another can, it does.
 func TestSignerStays(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -299,6 +301,7 @@ func TestLocalRefusalsAreInTheAudit(t *testing.T) {
 // see; and nothing that it says counts any more. Where that would cost the quorum
 // it is refused.
 func TestRemovalByForce(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -346,6 +349,7 @@ func TestRemovalByForce(t *testing.T) {
 // The authority's key stays on a node that was given it for a vote to come, and goes
 // from one that will not vote once another can sign.
 func TestKeyOfASpare(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n1, _ := founded(t)
@@ -450,6 +454,7 @@ func refuses(t *testing.T, ctx context.Context, w *block.Client, n *Node, what s
 // the others, though its own replica may not have heard who they are. When it
 // stays after all it takes them again.
 func TestLeaverTakesNoBlocks(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -514,6 +519,7 @@ func TestLeaverTakesNoBlocks(t *testing.T) {
 // A leaving that no majority has heard of in time does not take effect when there is
 // one again: the node stays.
 func TestLeavingInVain(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	// On a slow machine the node may lose its leadership before it proposes to leave.
 	for range 5 {
@@ -567,6 +573,7 @@ func leaveInVain(t *testing.T) bool {
 // takes no blocks as long as it has no place, also when it starts anew; and takes
 // them again when it is heard that it stays after whoever wanted that has given up.
 func TestLeaverIsSettled(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

@@ -288,6 +288,7 @@ func TestTokenLife(t *testing.T) {
 
 // Who has no token gets nothing into the record's log.
 func TestStrangersWriteNothing(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	n, cfg := founded(t)

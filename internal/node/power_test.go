@@ -401,6 +401,7 @@ func nothingMissing(t *testing.T, what string, w *writer, boxes []*box) {
 // end, and then the voters are who they should be and nothing is missing that was
 // acknowledged.
 func TestPowerFailsAtAnyMoment(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))

@@ -236,6 +236,7 @@ func TestRecoverOneOfThree(t *testing.T) {
 
 // A survivor that was off while another node joined must not impose its old state.
 func TestRecoverBehindLaterMember(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	f := newFleet(t, state.RoleStore, state.RoleStore)
 	awaitVoters(t, f.node[3], 1, 2, 3)
@@ -332,6 +333,7 @@ func TestRecoverTwoOfFive(t *testing.T) {
 // All voters are lost. A learner and a witness survive; the learner lacks one volume and the key
 // of the certificate authority, and the recovery says so.
 func TestRecoverWithoutVoters(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	f := newFleet(t, state.RoleStore, state.RoleStore)
 	awaitVoters(t, f.node[1], 1, 2, 3)

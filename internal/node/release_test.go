@@ -27,6 +27,7 @@ import (
 // the data directory of a cluster of one (but for its ballast), and the list of its tree as
 // programs saw it there. testdata/make-sample makes both.
 func TestStoredByReleases(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Upgrade)
 	t.Parallel()
 	lists, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(lists) == 0 {

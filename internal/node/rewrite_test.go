@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // A file that is written over again and again in small pieces, each synced, as a database's log is, names no more
 // in the end than a few times its size: all else is the collector's.
 func TestRewritingDoesNotGrow(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

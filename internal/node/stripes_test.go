@@ -67,6 +67,7 @@ func convertToStripes(t *testing.T, ctx context.Context, nodes []*Node, volumes 
 
 // TestStripes damages and loses one shard, and then too many. It exports the rest from two data directories.
 func TestStripes(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()

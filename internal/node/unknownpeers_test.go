@@ -103,6 +103,7 @@ func TestForgedCertificates(t *testing.T) {
 // A client node that was off while a node was put out asks that one too when it is
 // back, and believes the others; afterwards nothing older counts.
 func TestOldListIsNotBelieved(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

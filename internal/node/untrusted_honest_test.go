@@ -20,6 +20,7 @@ import (
 
 // TestHonestClientKeepsSession does what a kernel allows its user or its root. Each call succeeds or fails at once.
 func TestHonestClientKeepsSession(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	r := newTrustRig(t, 3)
 	ctx, big := r.ctx, randomBytes(1, 2<<20+999)
 	sticky, dropbox := r.dir(ids.RootInode, "tmp", 0o1777, 0), r.dir(ids.RootInode, "drop", 0o733, benUID)

@@ -305,6 +305,7 @@ func TestClientFlood(t *testing.T) {
 
 // TestClientKeepsLease never answers a recall, reports progress, and opens a new session halfway.
 func TestClientKeepsLease(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	r := newTrustRig(t, 1)
 	first, second := r.file(r.home, "1", 0o666, []byte("1")), r.file(r.home, "2", 0o666, []byte("2"))
 	r.ok(r.stores[0].flush(r.ctx))
@@ -332,6 +333,7 @@ func TestClientKeepsLease(t *testing.T) {
 }
 
 func TestClientLiesInTakeover(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	r := newTrustRig(t, 3)
 	n := r.stores[0]
 	hidden := r.file(r.dir(r.home, "closed", 0o700, benUID), "f", 0o644, []byte("x"))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -47,6 +48,7 @@ func TestClientSeesOnlyNamesOfTheDirectory(t *testing.T) {
 
 // TestClientCannotMultiplyWork sends requests whose cost is the product of their length and the state's size.
 func TestClientCannotMultiplyWork(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	r := newTrustRig(t, 1)
 	f, inheriting := r.file(r.home, "f", 0o666, []byte("x")), r.dir(r.home, "acl", 0o755, anaUID)
 	r.ok(r.stores[0].flush(r.ctx))
@@ -127,6 +129,7 @@ func TestClientCannotMultiplyWork(t *testing.T) {
 }
 
 func TestHonestClientTakesManyLocks(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	r := newTrustRig(t, 1)
 	c := r.newClient()
 	tree, _ := c.mount()
@@ -149,6 +152,7 @@ func TestHonestClientTakesManyLocks(t *testing.T) {
 }
 
 func TestClientFlushInDebtFindsPath(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	r := newTrustRig(t, 1)
 	f := r.file(r.home, "f", 0o666, nil)
 	r.ok(r.stores[0].flush(r.ctx))

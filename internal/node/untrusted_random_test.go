@@ -15,6 +15,7 @@ import (
 
 // TestRandomClientRequests sends arbitrary changes. The leader must survive them, and ben's files must not change.
 func TestRandomClientRequests(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
 	r := newTrustRig(t, 1)
 	n := r.stores[0]
 	sticky, closed, open := r.dir(ids.RootInode, "a", 0o1777, 0), r.dir(ids.RootInode, "b", 0o700, benUID), r.dir(ids.RootInode, "c", 0o755, benUID)

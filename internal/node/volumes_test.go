@@ -273,6 +273,7 @@ func TestWitnessSendsClientsAway(t *testing.T) {
 // While one of two storing nodes is off, content stays in the metadata, of which each has a copy: it would lie
 // on one disk only, and that may be the next to go.
 func TestSmallFilesStayWhileANodeIsOff(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	cfg1 := config(t)

@@ -188,6 +188,7 @@ func sees(x *machine, ns ...ids.Node) func() bool {
 }
 
 func TestLife(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	c := newCluster(t)
 	a := c.start(1)
 	b := c.start(2, 1)

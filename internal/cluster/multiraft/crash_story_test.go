@@ -385,11 +385,13 @@ func cuts(t *testing.T, some int, fault func(s *story, k int64) disk.Fault) {
 
 // The power fails at each change that each story makes on its victim's disk.
 func TestCrashInEachStory(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	cuts(t, 8, func(_ *story, k int64) disk.Fault { return disk.Fault{At: k} })
 }
 
 // Each operation of each story fails on its victim's disk, once or from then on.
 func TestFailInEachStory(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	cuts(t, 6, func(s *story, k int64) disk.Fault {
 		f := disk.Fault{At: k, Once: k%2 == 0, Err: syscall.EIO, Spare: spared}
 		if k%4 < 2 {

@@ -360,6 +360,7 @@ func TestCrashUnderLoad(t *testing.T) {
 
 // A learner loses power at every write while a snapshot replaces its state.
 func TestCrashDuringInstall(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	n := newNetwork()
 	first := start(t, n, 1, vfs.NewCrashableMem(), func(h *Host) { bootstrap(t, h, 1) })
 	ctx := testCtx(t)

@@ -357,6 +357,7 @@ func TestWitnessTruncates(t *testing.T) {
 // Where the witness's log no longer has what the only live full voter lacks, the
 // witness keeps what it has, says whom it needs, and serves nobody.
 func TestWitnessWaits(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	n, nodes := withWitness(t, func(c *Config) { c.WitnessLogBytes = 2 << 20 })
 	lead(t, nodes[:2], nodes[0])
 	put(t, nodes[:2], "a", 10, 1000)
@@ -559,6 +560,7 @@ func TestNoSplitVote(t *testing.T) {
 // The witness loses power at every write, when what it acknowledged is on n1 and
 // on it alone; then n1 dies.
 func TestWitnessCrashAtEveryWrite(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	const count, size = 24, 8000
 	probe, fs := newCrasher(vfs.NewCrashableMem(), -1)
 	pn := newNetwork()
@@ -651,6 +653,7 @@ func script(ctx context.Context, n *network, nodes []*node, count, size int) int
 
 // A new witness loses power at every write while the leader brings it up.
 func TestWitnessCrashDuringInstall(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	n := newNetwork()
 	n.witness = map[ids.Node]bool{}
 	first := start(t, n, 1, vfs.NewCrashableMem(), func(h *Host) { bootstrap(t, h, 1) })

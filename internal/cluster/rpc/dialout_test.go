@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // router forwards connections to a server, like a NAT router.
@@ -146,6 +147,7 @@ func TestAClientsStreamsAreBounded(t *testing.T) {
 
 // During a long transfer, one side of the bulk link receives nothing but acknowledgements.
 func TestSlowTransfersKeepAClientConnected(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	var wg sync.WaitGroup
 	for _, c := range []struct {
 		method string

@@ -12,11 +12,13 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // A link does not outlive the certificates by which it was made. Who has renewed
 // his is back at once, and his streams never notice; who has not is out.
 func TestLinksEndWithTheirCertificates(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	n := newLAN(t)
 	wall := &clock.Shifted{}

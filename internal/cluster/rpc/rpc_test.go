@@ -394,6 +394,7 @@ func newRelay(t testing.TB, to string) *relay {
 }
 
 func TestDeadPeer(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	n := newLAN(t)
 	a := n.start(1, nil, nil)
 	var mu sync.Mutex

@@ -9,11 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // Another node gives a file a second name just before a program here takes the first away. A program
 // that has the file can give it a third.
 func TestLinkOfWhatAnotherHasLinked(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.mount(w.client(1)), w.client(2)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -145,6 +146,7 @@ func (w *world) first(names []string) int {
 // first ship, one is cut off, one is cut off while another node lists its directory, and one stands still
 // with its ship on the way, and its directory is listed too.
 func TestMostNamesUnderFaults(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	b := w.client(2)
@@ -286,6 +288,7 @@ func TestRecallOfMostNames(t *testing.T) {
 // could ship nothing for so long that the program waits. Each file is there once, and is the one that the
 // program was told of.
 func TestKilledAmongCreates(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	seed := ownSeed(t)
 	for i := range uint64(many(1, 100)) {
@@ -434,6 +437,7 @@ func TestNumbersRunOut(t *testing.T) {
 // A node makes a file in a directory at the moment in which another removes the directory, puts an empty one
 // in its place, or moves it. The file is there, or the directory was gone.
 func TestDirectoryGoesMeanwhile(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.client(2), w.client(3)
@@ -598,6 +602,7 @@ func TestLookupsThatWaitForEachOther(t *testing.T) {
 // Many files of one directory are made on one node, and listed and removed on another: that takes few messages,
 // and not more time and memory for each of them than for the first.
 func TestManyFilesOfOneDirectory(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	w := newWorld(t)
 	a, b := w.client(2), w.client(3)
 	files := many(10_000, 100_000)

@@ -350,6 +350,7 @@ func TestRemovedButOpenElsewhere(t *testing.T) {
 // TestNewNamesBesideOneAway: a node that is away may have a lease on a file made at the same time
 // as a directory. Others see what the directory's user has done there meanwhile.
 func TestNewNamesBesideOneAway(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	a, x, b := w.client(2), w.client(3), w.client(4)
@@ -373,6 +374,7 @@ func TestNewNamesBesideOneAway(t *testing.T) {
 // TestOneWinner: of several nodes that do the same thing to the same name at once, by themselves
 // or through the leader, one does it.
 func TestOneWinner(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	cs := []*Client{w.client(2), w.client(3), w.client(4)}

@@ -10,6 +10,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
@@ -104,6 +105,7 @@ func TestDeadlockIsTold(t *testing.T) {
 
 // Who only looks at a lock of a node that is cut off does not end that node's session, nor takes the file from it.
 func TestLookingAtALockEndsNothing(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.client(1), w.client(2)
@@ -253,6 +255,7 @@ func TestLocksAgainstModel(t *testing.T) {
 // A program that asks again and again for a lock of a dead node gets it, though its node knows all locks; and
 // so does one that has waited since before.
 func TestLockOfADeadNode(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.client(1), w.client(2)

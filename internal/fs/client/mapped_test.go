@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -239,6 +240,7 @@ func (b *slowBlocks) Get(ctx context.Context, n ids.BlockName) ([]byte, error) {
 // its lease, when the node is cut off. Another node changes the file. Here nobody sees the old
 // pages afterwards, and none is written back over what the other one has synced.
 func TestNoOldPagesAfterACut(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	const size, head = 16 << 20, 64 << 10
 	w := newWorld(t)

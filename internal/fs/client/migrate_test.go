@@ -21,7 +21,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	machine "github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/handoff"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -188,7 +188,7 @@ func (h *host) at(name string) string { return filepath.Join(h.dir, name) }
 
 func (w *woods) node(n ids.Node) *host {
 	w.t.Helper()
-	machine.Root(w.t, "to mount")
+	testenv.Root(w.t, "to mount")
 	h := &host{w.tree(n), w.t.TempDir()}
 	m := fusefs.New(fusefs.Config{Dir: h.dir, Tree: h.Tree, Guard: true})
 	h.SetKernel(m)
@@ -266,6 +266,7 @@ func eachLock(t *testing.T, f func(t *testing.T, l handoff.Lock)) {
 // A lock goes to and fro, and some moves are given up, while on each node a process tries to get it all
 // the time, and one waits for it. None does before its last holder has ended.
 func TestLockIsNeverFreeInAMove(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	eachLock(t, func(t *testing.T, l handoff.Lock) {
 		w := newWoods(t)
@@ -351,6 +352,7 @@ func TestLockIsNeverFreeInAMove(t *testing.T) {
 }
 
 func TestLockOfALostSessionIsNotInherited(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	eachLock(t, func(t *testing.T, l handoff.Lock) {
 		w := newWoods(t)
@@ -563,6 +565,7 @@ func (w *woods) closed(h *host, shown ids.Inode) {
 }
 
 func TestRemovedFileMoves(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	for name, open := range map[string]func(w *woods, p *puppet, a, b *host) int{
 		"never shipped": func(w *woods, p *puppet, a, b *host) int {

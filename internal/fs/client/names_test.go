@@ -301,6 +301,7 @@ func TestMissingNamesAreFew(t *testing.T) {
 // what is his own, also if another node has put another's file there when the kernel has just
 // judged.
 func TestStickyGoesByWhatIsThere(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.mount(w.client(1)), w.client(2)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -15,6 +16,7 @@ import (
 // TestLookingIsNotWaiting: after a long time without a session, read-only operations fail at once, the mount's
 // root keeps its last attributes and free space, and changes wait.
 func TestLookingIsNotWaiting(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWoods(t)
 	tree := w.tree(2)
@@ -66,6 +68,7 @@ func TestLookingIsNotWaiting(t *testing.T) {
 
 // The disks get so slow that what is pending takes longer than an operation may. No program gets an error.
 func TestSlowDisksAreWaitedFor(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	const rate = 2 << 20

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -127,6 +128,7 @@ func TestKeptListingIsTakenBack(t *testing.T) {
 
 // A program is in the middle of the kernel's listing when that is replaced by another's, or goes.
 func TestKeptListingChangesUnderAReader(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	for _, local := range []bool{true, false} {
 		w, a, b, d, path := keeping(t, 50)
@@ -221,6 +223,7 @@ func TestKeptListingOfAMovedDirectory(t *testing.T) {
 // Programs list a directory in pieces, anew and again from the start, while names come and go here and on
 // another node. Each finds once what was there all the time, and nothing that had gone.
 func TestKeptListingsUnderChanges(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	const files = 120
 	seed := ownSeed(t)
 	w, a, b, d, path := keeping(t, files)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/client/locks"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/fusefs"
@@ -195,6 +196,7 @@ func TestNextProcessHasEarlierChanges(t *testing.T) {
 // Who comes when the session is over sets aside what was pending, and says so to who
 // wrote it.
 func TestNextProcessComesTooLate(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWoods(t)
 	a := w.first(2)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -145,6 +146,7 @@ func TestLateSessionGoesOn(t *testing.T) {
 // request waits for a lease. What they hear when they are back is of a time that is over: the
 // first does not use the lease that it was given then, and the second has lost nothing.
 func TestLateAnswersAreVoid(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	a, b, c, d := w.client(1), w.client(2), w.client(3), w.client(4)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 )
@@ -16,6 +17,7 @@ import (
 // A removed file is kept for a silent session, which may have it open. If the session resumes before the removal
 // commits, the leader must still free the file, and only after its last close.
 func TestSessionResumesDuringRemoval(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	b := w.client(2)
@@ -66,6 +68,7 @@ func TestSessionResumesDuringRemoval(t *testing.T) {
 
 // The limit on files that are kept for a silent session counts files, not their names.
 func TestSilentSessionKeepsFileWithManyLinks(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	a, b := w.client(1), w.client(2)
@@ -88,6 +91,7 @@ func TestSilentSessionKeepsFileWithManyLinks(t *testing.T) {
 
 // A session that falls silent while the leader asks whether it has an unnamed file open has not said no.
 func TestSilenceDoesNotCloseUnnamedFile(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w := newWorld(t)
 	b := w.client(2)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -179,6 +180,7 @@ func TestOthersGoOnWithoutTheLeader(t *testing.T) {
 // A node that holds more than one message can name keeps its session, and all of it, when
 // another leads, however long that takes.
 func TestTakeoverOfManyLeases(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	const many, first = 200_000, ids.Inode(1 << 32)
 	w := newWorld(t)
 	a, b := w.client(2), w.client(3)

@@ -63,6 +63,7 @@ func TestDeviceNumber(t *testing.T) {
 
 // A mount that replaces a dead one gets its number, unless a program keeps using the dead one.
 func TestDeviceNumberOfDeadMount(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	testenv.Root(t, "to mount")
 	for name, c := range map[string]struct {
 		used time.Duration

@@ -120,6 +120,7 @@ func TestPosix(t *testing.T) {
 }
 
 func TestPosixWithPromisesAndDirect(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	for name, f := range posixChecks() {
 		t.Run(name, func(t *testing.T) {
 			tree := newMemTree()

@@ -338,6 +338,7 @@ func TestSerializable(t *testing.T) {
 
 // The power fails before and after each log entry of a commit: on all nodes, or permanently on the coordinator.
 func TestPowerLoss(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Tx)
 	t.Parallel()
 	const points, firstDecided = 16, 10 // one entry stages, three prepare, and four apply
 	var wg sync.WaitGroup
@@ -464,6 +465,7 @@ func TestAwayWriter(t *testing.T) {
 
 // TestManyFiles creates and removes 5,000 files, or 500,000 in the torture tier, which UNUM_TX_PERCENT scales.
 func TestManyFiles(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Tx)
 	c, root, thousands := start(t, 1), ids.Volume(1).Root(), 5
 	if testenv.Runs(testenv.Torture) {
 		percent, err := strconv.Atoi(cmp.Or(os.Getenv("UNUM_TX_PERCENT"), "100"))

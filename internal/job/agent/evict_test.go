@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/proto"
 	"github.com/unum-os/unum/internal/sys/procinfo"
@@ -22,6 +23,7 @@ import (
 // TestStuckJob: a job whose killed program is not let go by who traces it does not keep the
 // daemon from stopping.
 func TestStuckJob(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	r := newRig(t)
 	c := r.cmd("run", "sh", "-c", "echo up; exec sleep 1000")
 	out, _ := c.StdoutPipe()

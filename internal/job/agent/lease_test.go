@@ -99,6 +99,7 @@ func TestManagerStopped(t *testing.T) {
 
 // TestExitBeatsLoss: silence after the exit status changes nothing.
 func TestExitBeatsLoss(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	r := newRig(t)
 	c := r.cmd("run", "sh", "-c", "head -c 1000000 /dev/zero; exit 6")
 	out, _ := c.StdoutPipe()
@@ -232,6 +233,7 @@ func slowDir(t *testing.T) (dir string, asked <-chan struct{}, answer func()) {
 // TestSlowStart: a start that takes longer than any lease is no silence, whether somebody
 // waits for the command or not, and whatever signals it is sent meanwhile.
 func TestSlowStart(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	r := newRig(t)
 	slow, asked, answer := slowDir(t)
 	dir := t.TempDir() // who looks for the program is soon done, who executes it is not
@@ -336,6 +338,7 @@ func TestBrokenInput(t *testing.T) {
 
 // TestBrokenOutput: output that is lost on every way is not passed over in silence.
 func TestBrokenOutput(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	r := newRig(t)
 	r.home.cfg.RPC = &torn{r.f.get(1)}
 	if got := r.run(nil, "run", "echo", "x"); got.code != 125 || got.out != "" || !strings.Contains(got.err, "part of the output was lost in transit from node n2 (host2)") {

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // What shells and make rely on of a command that is typed locally.
@@ -38,6 +40,7 @@ func TestLinesAreWhole(t *testing.T) {
 
 // TestPromptIsNotHeldBack: a line that the command has not ended comes all the same.
 func TestPromptIsNotHeldBack(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	r := newRig(t)
 	got := r.shell(`coproc "$U" run sh -c 'seq 100000; printf "name?"; read name; exit $name'
 		pid=$COPROC_PID; read -r -t 60 -d '?' _ <&${COPROC[0]} && echo 7 >&${COPROC[1]} && wait $pid`)

@@ -104,7 +104,7 @@ func TestSeeds(t *testing.T) {
 	case n > 0:
 	case testenv.Runs(testenv.Torture):
 		n = 10_000
-	case testing.Short():
+	case testing.Short(), !testenv.Runs(testenv.Full):
 		n = 40
 	default:
 		n = 200
@@ -150,10 +150,7 @@ func TestSeeds(t *testing.T) {
 
 // TestSameSeedSameBytes runs seeds twice, the second time while others run.
 func TestSameSeedSameBytes(t *testing.T) {
-	seeds := uint64(10)
-	if testenv.Runs(testenv.Torture) {
-		seeds = 100
-	}
+	seeds := testenv.Pick[uint64](2, 10, 100)
 	var once sync.Map
 	each(1, 2*seeds, func(i uint64) bool {
 		seed := 1000 + i%seeds
@@ -178,6 +175,7 @@ var finders = map[Plant][]uint64{
 // TestPlantedBugsAreFound plants one bug after the other: each must be found
 // within a number of seeds.
 func TestPlantedBugsAreFound(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	const limit = 2000
 	plants := Plants()
 	if len(plants) < 6 {

@@ -665,6 +665,7 @@ func (m *model) finish() {
 // UNUM_ROUNDS says how many thousand operations there are, UNUM_TIER=torture means a million. An operation is one
 // of those that model.step lists.
 func TestFilesAgainstModel(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	rounds := 10
 	if testenv.Runs(testenv.Torture) {
 		rounds = 1000
@@ -695,6 +696,7 @@ func TestFilesAgainstModel(t *testing.T) {
 // TestCollectAtEachFault says that whichever operation on the disk fails while blocks are given back and
 // segments cleaned, or is the last one before the power fails: all is there at the next start, and at the one after.
 func TestCollectAtEachFault(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	m := newModel(t, 1)
 	m.run(400)
 	for range 40 {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -109,6 +110,7 @@ func TestMostEndangeredFirst(t *testing.T) {
 // Of more missing blocks than the list has room for it holds the most endangered, though the metadata names them
 // last. Once it is known that no others are in more danger, a walk ends when the list is full.
 func TestMostEndangeredOfMany(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	const safe, endangered = maxWanted + 3*CheckAtOnce, 1000
 	c := newCluster(t, 3)
 	n3 := c.nodes[3]

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/store/segment"
 )
 
@@ -90,6 +91,7 @@ func TestRestore(t *testing.T) {
 
 // Of more blocks than the list of repair has room for it is known about how many there are.
 func TestRestoreOfMany(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	c := newCluster(t, 3)
 	n1 := c.nodes[1]
 	n1.times.settle = 0 // nothing is on its way

@@ -168,10 +168,7 @@ func (m *model) check() {
 // Random puts, sweeps, cleanings and ends of the process or the power, against a
 // map. UNUM_ROUNDS says how many rounds, UNUM_TIER=torture means a thousand.
 func TestModel(t *testing.T) {
-	rounds := 12
-	if testenv.Runs(testenv.Torture) {
-		rounds = 1000
-	}
+	rounds := testenv.Pick(3, 12, 1000)
 	if n, err := strconv.Atoi(os.Getenv("UNUM_ROUNDS")); err == nil {
 		rounds = n
 	}

@@ -24,12 +24,9 @@ type trial struct {
 	cluster *peer
 }
 
-// seeds runs a test with 100 seeds, or 10,000 in the torture tier. -run selects one.
+// seeds runs a test with many seeds. -run selects one.
 func seeds(t *testing.T, run func(*trial)) {
-	count := 100
-	if testenv.Runs(testenv.Torture) {
-		count = 10_000
-	}
+	count := testenv.Pick(15, 100, 10_000)
 	for seed := 0; seed < count && !t.Failed(); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { run(&trial{rand.New(rand.NewPCG(uint64(seed), 0)), t, newVolume(t).peer()}) })
 	}
