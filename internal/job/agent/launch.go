@@ -22,7 +22,7 @@ import (
 func (j *job) start(undo ...ids.Inode) (end *proto.Ending) {
 	m, began := j.m, time.Now()
 	spec := specOf(&j.l)
-	if err := j.addSecrets(spec); err != nil {
+	if err := cmp.Or(j.awaitMount(), j.addSecrets(spec)); err != nil {
 		return j.notStarted(errs.Line(err))
 	}
 	j.isolate()
@@ -134,6 +134,9 @@ func (m *Manager) explain(l *proto.Launch, home ids.Node, f *driver.StartError) 
 func (m *Manager) fits(l proto.Launch, home ids.Node) *proto.Ending {
 	if m.refusing.Load() {
 		return &proto.Ending{Code: jobapi.CodeFailed, Text: errs.Line(m.errShuttingDown()), Lacks: true}
+	}
+	if !m.mounted() {
+		return &proto.Ending{Code: jobapi.CodeFailed, Text: errs.Line(m.errUnmounted()), Lacks: true}
 	}
 	if err := cmp.Or(m.checkDriver(l.Driver), m.become(&l, home)); errs.Has(err, errs.Permission) && l.Assigned() {
 		return nil // the node that gets the job ends it, and says why

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/proto"
@@ -25,7 +26,7 @@ type MountState struct {
 	Up        func() bool // programs can use it now
 }
 
-// mountPoll is how often a paused job looks whether the file system is mounted.
+// mountPoll is how often a waiting job looks whether the file system is mounted.
 const mountPoll = 50 * time.Millisecond
 
 // liveJobs returns the jobs that have, or are about to have, processes on this node.
@@ -69,6 +70,26 @@ func (j *job) leaveMount() {
 	} else {
 		cfg.Log.Info("job paused until the next daemon has mounted the file system", "job", j.l.Job)
 	}
+}
+
+// mounted reports whether a job that starts now finds the shared file system.
+func (m *Manager) mounted() bool {
+	s := m.cfg.MountState
+	return s == nil || s.Inherited || s.Up()
+}
+
+// awaitMount delays a job that arrives just after the daemon's start.
+func (j *job) awaitMount() error {
+	for began := time.Now(); !j.m.mounted(); time.Sleep(mountPoll) {
+		if closed(j.doomed) || j.m.stopping() || time.Since(began) > max(driver.StartTimeout, j.patience()) {
+			return j.m.errUnmounted()
+		}
+	}
+	return nil
+}
+
+func (m *Manager) errUnmounted() error {
+	return errs.E(errs.Unavailable, "", "", "node %v has not mounted %s yet", m.cfg.Self, m.cfg.Mount)
 }
 
 // remounted reports whether jobs that the previous daemon left running have lost their mount.

@@ -128,7 +128,7 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 			j.kill(&proto.Ending{State: jobstate.Killed, Text: fmt.Sprintf("node %v had no session with the shared file system for %v", m.cfg.Self, sessionLimit)})
 		})
 		defer late.Stop()
-		if !j.poll(base, func(context.Context) bool { return m.cfg.Session() > clock.Now() }) {
+		if !j.poll(base, func(context.Context) bool { return m.cfg.Session() > clock.Now() && m.mounted() }) {
 			return
 		}
 		late.Stop()
