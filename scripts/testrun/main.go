@@ -7,7 +7,9 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/testenv"
 )
@@ -24,6 +26,13 @@ func main() {
 	flag.IntVar(&sel.clusters, "clusters", 3, "how many cluster tests run at once")
 	list := flag.Bool("list", false, "print each package with its selected tests, and run nothing")
 	flag.Parse()
+	// After nohup or a script's &, tests would inherit ignored signals and wait forever for
+	// the programs that they interrupt. A caught signal has its default action in children.
+	for _, sig := range []os.Signal{syscall.SIGINT, syscall.SIGHUP} {
+		if signal.Ignored(sig) {
+			signal.Notify(make(chan os.Signal, 1), sig)
+		}
+	}
 	if err := run(sel, *list); err != nil {
 		if !errors.Is(err, errFailed) {
 			fmt.Fprintln(os.Stderr, "testrun:", err)
