@@ -253,7 +253,7 @@ func linearizable(t *testing.T, faults []recFault) {
 	t.Helper()
 	run := linRun(t)
 	if len(faults) == 0 && !testenv.Runs(testenv.Torture) {
-		run.length /= 3
+		run.length, run.ops = run.length/3, run.ops/3
 	}
 	n := testenv.Seed(t)
 	c, client := upWithClient(t, 3)

@@ -22,6 +22,7 @@ import (
 )
 
 func TestCommandLine(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	needRoot(t)
 	name := fmt.Sprintf("cli-%d", os.Getpid())
 	dir := filepath.Join(t.TempDir(), "lab")
@@ -247,6 +248,7 @@ func TestHelp(t *testing.T) {
 
 // More disks than the machine has loop devices.
 func TestManyNodes(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	sameLoops(t)
 	l := upLab(t, "many", 9)
 	began := time.Now()
@@ -270,6 +272,7 @@ func TestManyNodes(t *testing.T) {
 
 // The maker of a lab is killed, or interrupted, at random moments.
 func TestMakerDies(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	needRoot(t)
 	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewSource(int64(seed)))

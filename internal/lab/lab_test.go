@@ -506,6 +506,7 @@ func keepLogs(dir string) int {
 // TestPowerLossIsOneMoment: a program that writes and syncs never sees its disk
 // die, by an error or by a false success, and what it said to have synced is there.
 func TestPowerLossIsOneMoment(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	l := upLab(t, "km", 1)
 	ctx := t.Context()
 	exe, _ := os.Executable()

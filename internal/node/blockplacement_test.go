@@ -132,6 +132,7 @@ func TestVolumeCopies(t *testing.T) {
 // Two copies are in two failure domains. When a node is lost the other one of its domain takes its part; so
 // every block is left when the whole domain is lost.
 func TestFailureDomains(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

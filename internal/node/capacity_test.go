@@ -104,6 +104,7 @@ func TestRoom(t *testing.T) {
 
 // A node does not leave where what is stored does not fit on those that stay, unless that is forced.
 func TestLeaveNeedsRoom(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

@@ -21,6 +21,7 @@ import (
 // seconds loses them too: undisturbed once in five is what is asked. A jump that
 // broke something would break it each time.)
 func TestWallJumpsBreakNothing(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

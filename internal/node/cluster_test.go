@@ -70,6 +70,7 @@ func holdsAuthority(cfg Config) bool {
 // Nodes come, leave in good order and are put out; voters follow, and the
 // authority's key with them. The last survivor goes on alone.
 func TestComeAndGo(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
@@ -165,6 +166,7 @@ func TestComeAndGo(t *testing.T) {
 
 // A dead voter's seat goes to a spare node, and stays there when it returns.
 func TestDeadVoterIsReplaced(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -284,6 +286,7 @@ func holding(dir string, secret []byte) (found string, err error) {
 // Two nodes and a witness: it votes, holds logs and no keys, and lets either of
 // the two die; a third storing node takes its seat.
 func TestWitness(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -409,6 +412,7 @@ func TestForgedProposals(t *testing.T) {
 // Of two nodes one is lost for good: the other is told so, and goes on alone
 // with everything; what is left of the lost one is refused.
 func TestWithout(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

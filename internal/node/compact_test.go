@@ -18,6 +18,7 @@ import (
 // An open image is overwritten at random while it is compacted, the leadership moves, and at last the leader restarts.
 // No copy is stored while a node is down, the image equals its model, and the disks end below 1.3 times its size.
 func TestCompactionAcrossLeaders(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()

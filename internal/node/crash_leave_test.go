@@ -8,6 +8,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/node/datadir"
 )
 
@@ -16,6 +17,7 @@ import (
 // leave again, or none's, in which a cluster is founded if somebody wants it; and so
 // again.
 func TestForgetIsCutAtEveryChange(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	m := newDisk()
 	cfg := onDisk(t, m)

@@ -128,6 +128,7 @@ func age(t *testing.T, cfg Config, ca *pki.CA, id ids.Node, role pki.Role, then 
 // A certificate that ends soon is exchanged by the running node; one that has
 // ended while the node was off is, too.
 func TestCertificateIsRenewed(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

@@ -667,6 +667,7 @@ func leaveAgain(t *testing.T, ctx context.Context, what string, b *box) {
 // any minority of them loses its power at once while the others go on, and
 // returns; then all lose it, and return in any order.
 func TestOneToSeven(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	seed := testenv.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 2))

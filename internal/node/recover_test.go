@@ -161,6 +161,7 @@ func (s *lostFiles) Send(m *api.CheckResponse) error {
 // Two of three nodes are lost. The recovery is interrupted and repeated; the lost nodes return
 // as a majority and change nothing; a new machine joins.
 func TestRecoverOneOfThree(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	f := newFleet(t, state.RoleStore, state.RoleStore)
 	awaitVoters(t, f.node[3], 1, 2, 3)
@@ -254,6 +255,7 @@ func TestRecoverBehindLaterMember(t *testing.T) {
 // Three of five nodes are lost. The recovery runs on a survivor that has missed files and a whole
 // volume. The other survivor's state wins, the blocks of both count, and the rest is listed.
 func TestRecoverTwoOfFive(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	t.Parallel()
 	f := newFleet(t, slices.Repeat([]state.Role{state.RoleStore}, 4)...)
 	for _, n := range f.node {

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 // peer is one connection to the console.
@@ -38,6 +40,7 @@ func (p peer) get(path string) error {
 }
 
 func TestConnectionsCannotBeFilled(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Console)
 	const public, private = "/icon.svg", "/api/session"
 	for name, crowd := range map[string]struct {
 		hosts int
