@@ -13,16 +13,11 @@ import (
 	"github.com/unum-os/unum/internal/job/view"
 )
 
-// awaitReport repeats a script until its output has a text. Alerts are deliberately slow.
+// awaitReport is awaitOutput that returns the output.
 func (c *cluster) awaitReport(node, script, text string) string {
 	c.t.Helper()
-	for end := time.Now().Add(2 * time.Minute); ; time.Sleep(time.Second) {
-		if out, _ := c.sh(node, script); strings.Contains(out, text) {
-			return out
-		} else if time.Now().After(end) {
-			c.t.Fatalf("%s on %s lacks %q:\n%s", script, node, text, out)
-		}
-	}
+	awaitOutput(c, node, script, text)
+	return c.must(node, script)
 }
 
 func TestEventsAndAlerts(t *testing.T) {
@@ -38,6 +33,9 @@ func TestEventsAndAlerts(t *testing.T) {
 		if out, code := c.sh("n1", script); code == 0 || !strings.Contains(out, want) {
 			t.Errorf("%s: exit %d: %s", script, code, out)
 		}
+	}
+	if out := c.must("n1", "UNUM events"); strings.Contains(out, "node-restarted") {
+		t.Errorf("a new cluster reports:\n%s", out)
 	}
 	replica := c.awaitService("n1", "web", "it runs", func(s view.ServiceJSON) bool { return s.Healthy == 1 }).Replicas[0]
 	victim := replica.Node
@@ -60,10 +58,13 @@ func TestEventsAndAlerts(t *testing.T) {
 	c.lab("restart", rest...) // one of them leads
 	healed := time.Now()
 	c.lab("heal")
-	c.awaitReport(rest[0], sent, "no-quorum: resolved: "+victim)
-	messages := c.awaitReport(rest[0], sent, "member-dead: resolved: "+victim)
+	c.awaitReport(rest[0], sent, "no-quorum: resolved, was: "+victim)
+	messages := c.awaitReport(rest[0], sent, "member-dead: resolved, was: "+victim)
 	if t.Log(messages); strings.Count(messages, "member-dead: "+victim) != 1 || strings.Count(messages, "no-quorum: "+victim) != 1 {
 		t.Error("a change was sent twice")
+	}
+	for _, node := range rest {
+		c.awaitReport(victim, "UNUM events", "node-restarted     the daemon of "+node)
 	}
 	wantOutage(t, c.must(rest[1], unumAs(4321)+"events --json"), victim, healed)
 	wantOutage(t, c.awaitReport(victim, "cat "+dir+"/followed", "health-cleared"), victim, healed)

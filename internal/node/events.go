@@ -33,7 +33,7 @@ func (n *Node) openEvents(*cleanup) error {
 	})
 	api.RegisterAlertsServer(n.calls, e.alerts)
 	api.RegisterEventsServer(n.calls, &eventapi.Server{State: n.state, Callers: n.callers, Recorder: e.recorder, HasQuorum: e.observer.HasQuorum})
-	if _, err := n.state.View().Member(n.id); err == nil { // a new node has no state yet
+	if n.state.Group().Status().Term > 0 && !n.file.Info().Founding { // a node that has just joined knows no term
 		e.recorder.Record(events.Event{Kind: events.NodeRestarted, Text: "the daemon of " + n.id.String() + " (" + n.cfg.Hostname + ") has started again"})
 	}
 	return nil

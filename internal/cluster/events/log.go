@@ -62,6 +62,7 @@ type Ring struct {
 	Seq  uint64 // of the last event
 
 	topic    Topic
+	writable bool   // the cluster has objects
 	revision uint64 // Counters.Objects
 	pages    [ringPages]page
 	head     uint64 // number of the newest page
@@ -86,7 +87,8 @@ func (r *Ring) refresh(v state.View) error {
 	info, err := v.Info()
 	if errs.Has(err, errs.NotFound) { // a new node has no state yet
 		return nil
-	} else if err != nil || info.Objects == r.revision {
+	}
+	if r.writable = info.Rules >= state.ObjectRules; err != nil || info.Objects == r.revision {
 		return err
 	}
 	r.revision, r.head, r.Seq, r.Memo = info.Objects, 0, 0, Memo{}
@@ -140,6 +142,9 @@ func (r *Ring) unstored(list []Event) []Event {
 func (l *Log) Append(ctx context.Context, r *Ring, b Batch, memo Memo) error {
 	if len(b) == 0 {
 		return nil
+	}
+	if !r.writable {
+		return errs.E(errs.Stale, "store events", "", "not all storage nodes are upgraded")
 	}
 	p := r.pages[r.head%ringPages]
 	if p.Closed {

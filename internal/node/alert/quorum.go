@@ -41,7 +41,7 @@ func (s *Service) reportOutage(ctx context.Context) {
 		tell = tell || d.seq > 0
 	}
 	if e := b[0]; tell && ctx.Err() == nil {
-		e.Kind, e.Time, e.Duration, e.Text = events.HealthCleared, 0, clock.Now().Sub(began), "resolved: "+e.Text
+		e.Kind, e.Time, e.Duration, e.Text = events.HealthCleared, 0, clock.Now().Sub(began), "resolved, was: "+e.Text
 		s.cfg.Recorder.Record(e)
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/unum-os/unum/internal/cluster/events"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/health"
-	"github.com/unum-os/unum/internal/node/members"
 	"github.com/unum-os/unum/internal/node/monitor"
 )
 
@@ -45,9 +44,6 @@ type survey struct {
 func (o *Observer) health() look {
 	d := damper{}
 	return func(ctx context.Context, memo events.Memo) (events.Batch, events.Memo) {
-		if o.cfg.Tracker.Uptime() < members.Settling {
-			return nil, memo
-		}
 		return d.step(o.survey(ctx), memo)
 	}
 }
@@ -119,7 +115,7 @@ func (d damper) step(s survey, memo events.Memo) (b events.Batch, next events.Me
 			next.Open = append(next.Open, e)
 		} else {
 			end := max(s.wall-int64(lasted), e.Time)
-			e.Kind, e.Time, e.Duration, e.Text = events.HealthCleared, end, time.Duration(end-e.Time), "resolved: "+e.Text
+			e.Kind, e.Time, e.Duration, e.Text = events.HealthCleared, end, time.Duration(end-e.Time), "resolved, was: "+e.Text
 			b.Add(e)
 		}
 	}
