@@ -165,7 +165,8 @@ func (r *runner) execute(s *stage, u *suite, out io.Writer) error {
 		if r.privateTmp {
 			setUp += `; mkdir -m 1777 "$0"; mount --bind "$0" /tmp`
 		}
-		argv = append([]string{"unshare", "--mount", "--net", "sh", "-ec", setUp + `; exec "$@"`, tmp + "/tmp"}, argv...)
+		// Standard input is reopened, because a process cannot migrate with a file of another namespace.
+		argv = append([]string{"unshare", "--mount", "--net", "sh", "-ec", setUp + `; exec "$@" </dev/null`, tmp + "/tmp"}, argv...)
 	}
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Dir = filepath.Join(r.root, u.dir)
