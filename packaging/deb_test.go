@@ -65,6 +65,7 @@ func build(t *testing.T, dir string) string {
 
 // TestReproducible: built twice, at different times, the bytes are the same.
 func TestReproducible(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Cluster)
 	var sums [2][32]byte
 	for i, deb := range []string{shared(t), build(t, t.TempDir())} {
 		b, err := os.ReadFile(deb)

@@ -237,6 +237,7 @@ func TestMostNamesUnderFaults(t *testing.T) {
 // A node lists a directory in which another has made as many names as it may hold, and the other's
 // kernel goes by each of them.
 func TestRecallOfMostNames(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	w := newWorld(t)
 	p := &ice{port: port{w.hub, 2}}
 	a, b := w.clientAt(p, 2), w.client(3)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/hostfs"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -76,6 +77,7 @@ func disks(t *testing.T) (fs string, l *line, tree *hostfs.Tree) {
 
 // Files of another node's disk do what files do.
 func TestDiskPosix(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	fs, _, _ := disks(t)
 	checks := maps.Clone(posixtest.All)
 	for _, not := range []string{
@@ -334,6 +336,7 @@ func TestDiskPrograms(t *testing.T) {
 // A directory of more names than go into one answer is read to its end, and again, and
 // removed while it is read.
 func TestDiskManyNames(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	fs, _, _ := disks(t)
 	d := t.TempDir()
 	const many = 5000

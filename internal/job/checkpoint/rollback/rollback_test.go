@@ -37,6 +37,7 @@ func (p *process) putBack(log ids.Inode, force bool) Back {
 
 // Programs in a job change files, and a stranger on the job's node or on the other one does something.
 func TestStrangers(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	testenv.Program(t, "unshare")
 	w := newWorld(t)
 	w.a.mount()

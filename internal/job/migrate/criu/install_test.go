@@ -92,6 +92,7 @@ func (m *mirror) expect(version string) {
 // TestInstall: of two at once one fetches, from the first suite that will do, in the place of
 // a broken copy; apt's own state and hooks are left alone.
 func TestInstall(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	m := newMirror(t, map[string]string{"forky": "4.1.1", "sid": "4.2.1"})
 	m.asIfSigned()
 	putScript(t, m.dir+"/criu", "exit 1")
@@ -118,6 +119,7 @@ func TestInstall(t *testing.T) {
 }
 
 func TestInstallReadsDeb822(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Migration)
 	m := newMirror(t, map[string]string{"forky": "4.2", "sid": "4.3"})
 	m.asIfSigned()
 	m.write("etc/sources.list", "")
