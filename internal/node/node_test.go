@@ -59,7 +59,8 @@ func start(t testing.TB, cfg Config, change ...func(*Node)) (*Node, func()) {
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	n.end = cancel
-	parts := slices.DeleteFunc(n.parts(), func(p part) bool { return p.name == "mount" || p.name == "manager" || p.name == "idmap" })
+	omitted := []string{"mount", "manager", "idmap", "observer"} // the last would record the missing mount while tests count entries
+	parts := slices.DeleteFunc(n.parts(), func(p part) bool { return slices.Contains(omitted, p.name) })
 	ended := make(chan error, 1)
 	go func() { ended <- n.run(ctx, cancel, parts) }()
 	stop := sync.OnceFunc(func() {

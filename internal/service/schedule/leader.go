@@ -41,7 +41,9 @@ func (s *Server) refresh() error {
 	defer s.refreshing.Unlock()
 	v := s.cfg.Store.State.View()
 	info, err := v.Info()
-	if err != nil || info.Objects == s.revision {
+	if errs.Has(err, errs.NotFound) { // a new node has no state yet
+		return nil
+	} else if err != nil || info.Objects == s.revision {
 		return err
 	}
 	objects, err := v.Objects(state.ScheduleObject)

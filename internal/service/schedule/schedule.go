@@ -110,7 +110,7 @@ func (e *entry) submission(v state.View) (queuestate.Submission, error) {
 // Failing names the schedules that have a problem, as USER/NAME. It does not wait for other nodes.
 func (s *Server) Failing() (names []string) {
 	if s.refresh() != nil {
-		return nil // a new node has no state yet
+		return nil // the leader's round reports it
 	}
 	for _, e := range *s.entries.Load() {
 		if e.Problem != "" {
