@@ -74,6 +74,7 @@ func TestJobsRideOutOutages(t *testing.T) {
 	c.lab("cut", "n3")
 	until(t, "the service and the hasty job run elsewhere", hangLimit, func() bool { return service.runs() == 2 && hasty.runs() == 2 })
 	c.qUntil("n1", "unum why "+pinned.id+" | grep -c 'n3 has been unresponsive.*as soon as another node can take it'", "1")
+	c.qUntil("n1", "unum kill -HUP "+unwanted.id+" 2>&1 | grep -o 'only TERM and KILL'", "only TERM and KILL")
 	c.qFails("n1", "unum kill "+unwanted.id+" && unum wait "+unwanted.id, 125, "killed")
 	pinned.awaitFrozen()
 	last := unwanted.text()

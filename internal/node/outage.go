@@ -17,7 +17,8 @@ import (
 func (n *Node) openOutages() {
 	j := &n.job
 	j.judge = &outage.Judge{Log: n.part("outage"), Clock: n.cfg.Clock, State: n.state, Watcher: outage.NewWatcher(watchedCluster{n}),
-		Registry: j.registry, Known: n.catalog.Known, Alive: n.tracker.Alive, Queue: func() (*queue.Inputs, error) { return j.queue.Inputs() }}
+		Registry: j.registry, Known: n.catalog.Known, Alive: n.tracker.Alive, Fence: n.replicas.FenceJob,
+		Queue: func() (*queue.Inputs, error) { return j.queue.Inputs() }}
 }
 
 // runsReplicas reports whether a node is alive and, as far as this one knows, has not frozen its jobs.

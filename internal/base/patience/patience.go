@@ -72,5 +72,5 @@ func (c Choice) String() string {
 	if c == 0 {
 		return ""
 	}
-	return c.Or(0).String()
+	return units.Duration(c.Or(0)).String()
 }

@@ -176,7 +176,7 @@ func (h *Home) Kill(ctx context.Context, id ids.Job, signal int, uid uint32) err
 		return h.at(ctx, id, func(rec *jobstate.Job) error { last = *rec; return h.kill(ctx, last, signal, uid) })
 	}
 	err := try()
-	if err != nil && h.frozenOutOfReach(&last) && slices.Contains(lethal, syscall.Signal(signal)) { // its lease has lapsed meanwhile
+	if err != nil && h.frozenOutOfReach(&last) { // its lease has lapsed meanwhile
 		return try()
 	}
 	return err
@@ -201,8 +201,8 @@ func (h *Home) kill(ctx context.Context, rec jobstate.Job, signal int, uid uint3
 		rec.State, rec.End, rec.Text = jobstate.Killed, h.cfg.Clock.Wall().UnixNano(), "the job was killed while waiting to restart"
 		return h.cfg.Registry.Commit(ctx, rec)
 	}
-	if h.frozenOutOfReach(&rec) && slices.Contains(lethal, syscall.Signal(signal)) {
-		return h.killOutOfReach(ctx, rec, uid)
+	if h.frozenOutOfReach(&rec) {
+		return h.killOutOfReach(ctx, rec, syscall.Signal(signal), uid)
 	}
 	_, err := h.cfg.RPC.Call(ctx, rec.Node, proto.MethodKill, proto.KillReq{Job: id, Signal: signal, UID: uid}, nil, nil)
 	return errs.Wrap(err, "", "")

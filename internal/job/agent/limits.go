@@ -146,20 +146,36 @@ func (j *job) terminateWithin(why *proto.Ending, grace time.Duration) {
 	j.saveChange() // the program may exit with 0 while no daemon runs
 	j.signalAll(int(unix.SIGTERM))
 	j.signalAll(int(unix.SIGCONT)) // a stopped process hears it too
-	t := time.NewTimer(grace)
-	defer t.Stop()
-	select {
-	case <-j.task.Done():
+	if j.endsWithin(grace) {
 		return
-	case <-t.C:
-		j.signal(int(unix.SIGKILL)) // what it has written is still delivered
 	}
-	t.Reset(killAfter)
+	j.signal(int(unix.SIGKILL)) // what it has written is still delivered
 	select {
 	case <-j.task.Done():
-	case <-t.C:
+	case <-time.After(killAfter):
 		j.kill(nil)
 	}
+}
+
+// graceStep is the resolution of a grace period.
+const graceStep = 100 * time.Millisecond
+
+// endsWithin waits for the job's end. Up to its patience, time in which it is frozen does not count. A replica is
+// terminated only for a shutdown, which must finish.
+func (j *job) endsWithin(grace time.Duration) bool {
+	for frozen := time.Duration(0); grace > 0; {
+		select {
+		case <-j.task.Done():
+			return true
+		case <-time.After(min(grace, graceStep)):
+		}
+		if j.lapsed() && !j.isReplica() && frozen < j.patience() {
+			frozen += graceStep
+		} else {
+			grace -= graceStep
+		}
+	}
+	return false
 }
 
 // signalAll signals all processes of a queued job, and the process group of any other. During a dump, CRIU is

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -66,6 +67,42 @@ func TestFreezeIsInvisible(t *testing.T) {
 	}
 }
 
+func TestFreezeInterruptsNoCall(t *testing.T) {
+	if cgroup.Mount() == "" {
+		testenv.Missing(t, "needs cgroup v2")
+	}
+	r := newRig(t)
+	id := r.detach("--restart", "perl", "-e", `semop(semget(0, 1, 0600), pack("s!3", 0, -1, 0)); exit 1`)
+	j := r.only()
+	waits := func() bool {
+		return slices.ContainsFunc(procinfo.Children(j.task.PID()), func(pid int) bool {
+			where, _ := os.ReadFile(fmt.Sprintf("/proc/%d/wchan", pid))
+			return strings.Contains(string(where), "semtimedop")
+		})
+	}
+	until(t, "it waits", waits)
+	r.lapse(j)
+	r.silent.Store(false)
+	until(t, "it waits again", waits)
+	r.kill(id, int32(unix.SIGKILL))
+}
+
+func TestFreezeStopsTheGracePeriod(t *testing.T) {
+	r, dir := newRig(t), t.TempDir()
+	id := r.detach("--restart", "--patience", "1m", "sh", "-c", `cd $0; trap ': >saved; exit' TERM; : >began; while :; do sleep 0.02; done`, dir)
+	until(t, "it runs", func() bool { _, err := os.Stat(dir + "/began"); return err == nil })
+	j := r.only()
+	r.lapse(j)
+	go j.terminate(j.overTime())
+	due := time.Now().Add(killAfter + time.Second)
+	until(t, "the grace period has passed", func() bool { return time.Now().After(due) })
+	r.silent.Store(false)
+	r.wait(id)
+	if _, err := os.Stat(dir + "/saved"); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestFreezeStopsTheTimeLimit(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	r := newRig(t)
@@ -124,9 +161,6 @@ func TestForgottenJobDoesNotThaw(t *testing.T) {
 	id := r.detach("--restart", "sleep", "1000")
 	j := r.only()
 	r.lapse(j)
-	if err := r.home.killOutOfReach(t.Context(), j.record(), 0); err != nil {
-		t.Fatal(err)
-	}
 	if err := r.reg.Forget(t.Context(), id); err != nil {
 		t.Fatal(err)
 	}

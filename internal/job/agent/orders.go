@@ -223,8 +223,12 @@ func (j *job) stopClock() bool {
 	if j.why != nil {
 		return false
 	}
+	stopped := clock.Now()
+	if j.restart != never && j.leaseEnd != 0 { // a lapse may have frozen it earlier
+		stopped = min(stopped, j.leaseEnd)
+	}
 	if j.frozen = new(suspension); j.timeout != 0 {
-		j.frozen.left, j.timeout = max(j.timeout.Sub(clock.Now()), 1), 0
+		j.frozen.left, j.timeout = max(j.timeout.Sub(stopped), 1), 0
 	}
 	j.setAlarms()
 	return true

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -44,10 +45,17 @@ func (h *Home) frozenOutOfReach(r *jobstate.Job) bool {
 	return r.Spec.Restart && r.State == jobstate.Running && h.cfg.Outages != nil && h.cfg.Outages.Lapsed(r.Node)
 }
 
-// killOutOfReach ends such a job in the cluster state. Its node kills it instead of thawing it.
-func (h *Home) killOutOfReach(ctx context.Context, r jobstate.Job, uid uint32) error {
-	if uid != 0 && uid != r.Spec.UID {
+// killOutOfReach fences such a job, so that its blocked file operations never complete, and records its end.
+func (h *Home) killOutOfReach(ctx context.Context, r jobstate.Job, sig syscall.Signal, uid uint32) error {
+	switch {
+	case uid != 0 && uid != r.Spec.UID:
 		return errs.E(errs.Permission, "", "", "job %d belongs to another user", r.ID)
+	case sig == 0:
+		return nil
+	case sig != syscall.SIGTERM && sig != syscall.SIGKILL: // the program may well survive any other
+		return errs.E(errs.Busy, "", "", "job %d is frozen on the unresponsive node %v; until that returns, it accepts only TERM and KILL", r.ID, r.Node)
+	case !h.cfg.Here.Fenced(ctx, r.Node, r.ID, r.Incarnation):
+		return errs.E(errs.Unavailable, "", "", "node %v is unresponsive, and job %d cannot be fenced yet", r.Node, r.ID).WithRemedy("again in a few seconds")
 	}
 	r.State, r.End, r.Text = jobstate.Lost, h.cfg.Clock.Wall().UnixNano(), fmt.Sprintf("the job was killed while node %v was unresponsive", r.Node)
 	if err := h.cfg.Registry.Commit(ctx, r); err != nil { // another node may report only a loss, which makes the job wait

@@ -27,7 +27,7 @@ import (
 
 const (
 	// reviewEvery is the longest pause between two reviews while jobs wait for a node.
-	reviewEvery = time.Second
+	reviewEvery = 500 * time.Millisecond
 	// idleReview is that pause while an unresponsive node has no jobs. A job's report may arrive late.
 	idleReview = 5 * time.Second
 	// verdictLimit bounds the search for a job's next node and the report of its loss. A later report might meet a
@@ -48,6 +48,8 @@ type Judge struct {
 	// Known returns all members, including former ones.
 	Known func() map[ids.Node]state.Member
 	Alive func(ids.Node) bool
+	// Fence is agent.ManagerConfig.Fence. It fails while the node still has a session.
+	Fence func(context.Context, ids.Node, ids.Job, ids.Incarnation) bool
 	// Queue returns the scheduler's inputs.
 	Queue func() (*queue.Inputs, error)
 }
@@ -226,11 +228,23 @@ func (jd *Judge) giveUp(ctx context.Context, j *stranded, patience time.Duration
 	case patience > 0:
 		r.Text += fmt.Sprintf(" or was unreachable for %v", j.status.For.Round(time.Second))
 	}
+	if !jd.fence(ctx, j) {
+		return nil
+	}
 	err := jd.Registry.Commit(ctx, r)
 	if err == nil {
 		jd.Log.Info("job given up", "job", uint64(r.ID), "reason", r.Text)
 	}
 	return err
+}
+
+// fence keeps a frozen job's blocked file operations from ever completing. That cannot be left to its successor,
+// because it may never have one. A service fences its own replicas, and a former member cannot return.
+func (jd *Judge) fence(ctx context.Context, j *stranded) bool {
+	if !j.Spec.Restart || j.State != jobstate.Running || j.kind >= replica || j.former || jd.Watcher.Suspects()[j.Node].For == 0 {
+		return true
+	}
+	return jd.Fence(ctx, j.Node, j.ID, j.Incarnation)
 }
 
 // Lapsed implements agent.Outages.

@@ -8,7 +8,7 @@
 //   - Time counts only while this node runs and sees a majority.
 //   - With a patience above 0, a restartable job is given up only if another node can take it.
 //
-// Safety depends on none of this: a job's next incarnation fences the previous one before it starts.
+// Safety depends on none of these times: a job's next incarnation fences the previous one before it starts.
 package outage
 
 import (

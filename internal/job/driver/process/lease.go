@@ -1,7 +1,6 @@
 package process
 
 import (
-	"bytes"
 	"encoding/binary"
 	"os"
 	"path/filepath"
@@ -18,7 +17,9 @@ const (
 )
 
 func (t *task) Renew(until clock.Instant) error {
-	t.prepareThaw()
+	if t.dir != "" {
+		t.prepareThaw(t.extend(0))
+	}
 	t.extend(until)
 	t.sending.Lock()
 	defer t.sending.Unlock()
@@ -28,22 +29,21 @@ func (t *task) Renew(until clock.Instant) error {
 	return t.write(shim.ToShim{Deadline: deadline(until)})
 }
 
-// prepareThaw makes the calls repeat that the shim's freeze has failed with EINTR, if the lease has lapsed.
-func (t *task) prepareThaw() {
-	if t.dir == "" || t.extend(0) > deadline(clock.Now()) {
-		return
-	}
-	proc, cg := t.parts()
-	// Tracing would wait for a thread that is still in a file operation.
-	if b, _ := os.ReadFile(cg.file("cgroup.events")); proc != nil && bytes.Contains(b, []byte("frozen 1")) {
+// prepareThaw makes the calls repeat that the shim's freeze has failed with EINTR, if that deadline has passed.
+func (t *task) prepareThaw(end int64) {
+	if proc, cg := t.parts(); end <= deadline(clock.Now()) && proc != nil && cg.frozen() {
 		_ = t.waits.Suspend(proc.Pid, func() error { return nil }) // the program then sees EINTR, as after a system suspend
 	}
 }
 
 func (t *task) RunUntil(until clock.Instant) error {
 	t.mu.Lock()
-	t.freezable = true
+	last := t.permit
+	t.permit = max(last, until)
 	t.mu.Unlock()
+	if until > clock.Now() {
+		t.prepareThaw(deadline(last))
+	}
 	t.sending.Lock()
 	defer t.sending.Unlock()
 	return t.write(shim.ToShim{RunUntil: deadline(until)})
@@ -60,7 +60,7 @@ func (t *task) InheritedLease() clock.Instant {
 
 // Renew uses a file, because the link has ended with the earlier daemon.
 func (r *recovered) Renew(until clock.Instant) error {
-	r.prepareThaw()
+	r.prepareThaw(r.extend(0))
 	r.extend(until)
 	f, err := os.OpenFile(filepath.Join(r.dir, shim.LeaseFile), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {

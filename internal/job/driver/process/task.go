@@ -63,7 +63,7 @@ type task struct {
 	killed  bool
 	limited bool
 
-	freezable bool // RunUntil was called, so the shim may have left the cgroup
+	permit clock.Instant // of RunUntil; if it is set, the shim may have left the cgroup
 }
 
 var (
@@ -352,7 +352,7 @@ func (t *task) Recycle() {
 	t.control.Lock()
 	t.sending.Lock()
 	t.mu.Lock()
-	spent := t.spent || t.freezable && t.cg.ofShim().canFreeze() || t.limited || t.namespaces != 0
+	spent := t.spent || t.permit != 0 && t.cg.ofShim().canFreeze() || t.limited || t.namespaces != 0
 	box := &sandbox{proc: t.proc, link: t.link, cg: t.cg, pidLock: t.pidLock}
 	t.proc, t.link, t.pidLock, t.reaped = nil, nil, nil, true // late signals must not reach the next job
 	t.mu.Unlock()

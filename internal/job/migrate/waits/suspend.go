@@ -5,6 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/sys/procinfo"
 	"github.com/unum-os/unum/internal/sys/ptrace"
 )
 
@@ -22,6 +23,9 @@ func (k *Keeper) Suspend(shim int, freeze func() error) error {
 			before.switches++ // for the freezer
 		}
 		if b, _ := t.blocked(); t.idle(sample{}) || !sampled && kinds[b.number] == nil {
+			continue
+		}
+		if procinfo.StatOf(t.tid).State == 'D' { // its file operation goes on, and tracing would wait for that
 			continue
 		}
 		err := ptrace.Trace(t.tid, func(via *ptrace.Tracee) error {
