@@ -209,6 +209,7 @@ func (r *run) prepare(ctx context.Context, peer socket.Cred) (_ jobapi.Event, ok
 func (r *run) attempt(ctx context.Context) jobapi.Event {
 	switch at := r.ask.Again; {
 	case at == nil:
+		r.contact = clock.Now()
 		return r.start(ctx, r.ask.CPUs, r.ask.Memory)
 	case at.Abandon: // its node will ask
 		return failed(errCallerGone)
@@ -260,10 +261,12 @@ type run struct {
 
 	patience  time.Duration
 	notice    *Notice
-	committed bool   // a node may have started the command
-	awaits    string // if set, the attempt has started nothing, and may succeed once this is available
-	torn      bool   // the previous course lost a stream, so mere contact is no progress
-	delivered uint64 // the last Tell.Seq that was confirmed
+	committed bool          // a node may have started the command
+	awaits    string        // if set, the attempt has started nothing, and may succeed once this is available
+	torn      bool          // the previous course lost a stream, so mere contact is no progress
+	delivered uint64        // the last Tell.Seq that was confirmed
+	contact   clock.Instant // when the attempt began, or its node was last heard; 0 while reattaching
+	destroyed bool          // the command ended with its node, its lease or its node's session
 }
 
 // end tells the caller how the command ended, once. What has come of its output is
@@ -273,6 +276,9 @@ func (r *run) end(ctx context.Context, ev jobapi.Event) {
 		return
 	}
 	r.ended = true
+	if ctx.Err() == nil && (r.destroyed || r.awaits != "" && r.node != 0) {
+		r.loseParent(ev.Text)
+	}
 	r.notice.End()
 	EndStreams(r.set)
 	r.h.cfg.Here.refresh(r.l.Parent)
@@ -408,6 +414,7 @@ func (r *run) on(ctx context.Context, node ids.Node) (jobapi.Event, error) {
 			r.withdraw()
 			return ev, err
 		case errs.Has(err, errs.NotFound), errs.Has(err, errs.Permission):
+			r.destroyed = errs.Has(err, errs.NotFound)
 			return failed(err), nil
 		case r.ask.Detach, silence > jobapi.GiveUpAfter(r.patience), silence > proto.Silence && r.removed():
 			return r.lost(err), nil
@@ -529,6 +536,7 @@ func (r *run) remark(m *proto.ToHome) string {
 // lost is the end of a command of which nobody knows more, and why.
 func (r *run) lost(why error) jobapi.Event {
 	r.release = nil // the job may still run
+	r.destroyed = true
 	name := r.h.nodeName(r.node)
 	text := fmt.Sprintf("node %s became unresponsive: whether the command ended there is unknown; if it still runs, it is killed within %d s", name, int(proto.LeaseTerm.Seconds()))
 	switch {
@@ -697,6 +705,7 @@ func (c *course) follow(ctx, sctx context.Context) (jobapi.Event, error) {
 func (c *course) beat(m *proto.ToHome) (renew bool) {
 	r := c.r
 	c.beats++
+	r.contact = clock.Now()
 	if c.confirms = m.Confirms; c.beats == 1 && (r.patience == 0 || r.torn) {
 		return r.patience == 0 && !c.fresh // a fresh lease needs no renewal
 	}
@@ -730,6 +739,7 @@ func (c *course) event(e *proto.Ending) jobapi.Event {
 	if e.State == jobstate.Killed && e.Code == 0 {
 		ev.Code, ev.Signal = jobapi.CodeFailed, 0
 	}
+	c.r.destroyed = ev.Code == jobapi.CodeFailed && e.State != 0 && e.Text != ""
 	h, root := c.r.h, c.r.l.Root
 	switch {
 	case e.State != 0 || e.Code != jobapi.CodeNotFound && e.Code != jobapi.CodeNotExecutable:

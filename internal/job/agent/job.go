@@ -67,6 +67,7 @@ type job struct {
 	view      *hostfs.View    // its root, if that is another node's
 	stopped   *jobapi.Stopped // the program is stopped, and its caller may not know
 	leaseEnd  clock.Instant
+	thawed    clock.Instant // when its lease was last renewed after a lapse
 	timeout   clock.Instant // 0: never, or it is suspended
 	alarms    alarms
 	orders    orders

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	unumexec "github.com/unum-os/unum/exec"
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
@@ -289,5 +290,32 @@ func TestNewDaemonKeepsTheJobsOfLiveCallers(t *testing.T) {
 	}
 	if q.Caller.Born--; !c.abandoned(q) {
 		t.Error("another process has the caller's PID")
+	}
+}
+
+func TestLostCommandRestartsItsParent(t *testing.T) {
+	for name, want := range map[string]bool{"gang": true, "frozen": true, "unaffected": false} {
+		t.Run(name, func(t *testing.T) {
+			q := newQueuedTask(t, "touch up; exec sleep 1000")
+			q.until.Store(int64(clock.Now().Add(time.Hour)))
+			q.silent.Store(name != "frozen") // the others never lapse
+			if name == "gang" {
+				q.Nodes = []ids.Node{2, 1}
+			}
+			q.home.cfg.Here = q.mgrs[2]
+			parent := q.start()
+			p := startPatient(t, q.cmd("run", "--patience", "1h", "--on", "n1", "-e", "UNUM_JOB=41", "sh", "-c", "echo up; exec sleep 1000")).up()
+			if name == "frozen" {
+				q.silent.Store(true)
+				eventually(t, "the parent's lease lapses", parent.lapsed)
+			}
+			q.mgrs[1].liveJobs()[0].kill(proto.Killed("a test"))
+			p.ends(125, "up\n")
+			if dead := closed(parent.task.Done()); dead != want {
+				t.Fatalf("the parent is dead: %v", dead)
+			} else if dead {
+				eventually(t, "it restarts", func() bool { return q.recorded().Incarnation == 2 })
+			}
+		})
 	}
 }

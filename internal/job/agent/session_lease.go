@@ -98,6 +98,7 @@ func (j *job) extendLease(last, until clock.Instant) bool {
 		go j.saveChange()
 	}
 	if j.leaseEnd <= now { // the alarms have done nothing meanwhile
+		j.thawed = now
 		j.setAlarms()
 	}
 	j.leaseEnd = max(j.leaseEnd, until)

@@ -232,7 +232,7 @@ func (f *TaskFollower) newJob(t *queuestate.Active) (*job, error) {
 	l.Wants = cmp.Or(l.Wants, &jobstate.Demand{Labels: s.Request.Labels, NotOn: s.Request.NotOn, Memory: uint64(l.Limits.Memory)})
 	switch {
 	case len(t.Nodes) > 1:
-		l.Batch.Immobile = "it is a gang, which stays on its nodes"
+		l.Batch.Immobile = immobileGang
 	case len(t.Each.Resources) > 0:
 		l.Batch.Immobile = fmt.Sprintf("it holds the resource %s of its node", t.Each.Resources[0].Name)
 	case len(s.Request.On) > 0:
