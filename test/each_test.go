@@ -84,7 +84,7 @@ func sweeps(t *testing.T, c *cluster) {
 func sweepUnderLoss(t *testing.T, c *cluster) (end func()) {
 	const all = 60
 	cmd := exec.Command(c.bin, "lab", "exec", "--name", c.name, "n2", "--", "sh", "-c", fmt.Sprintf(
-		`mkdir /unum/d/swept; cd /unum/d/swept; seq %d | %s each --json -- sh -c 'echo {} > {}; sleep 0.2; echo out {}'`, all, c.bin))
+		`mkdir /unum/d/swept; cd /unum/d/swept; seq %d | %s each --patience 0 --json -- sh -c 'echo {} > {}; sleep 0.2; echo out {}'`, all, c.bin))
 	var out, errOut bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errOut
 	if err := cmd.Start(); err != nil {

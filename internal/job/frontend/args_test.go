@@ -22,7 +22,8 @@ func TestFlagsAgreeOnUnits(t *testing.T) {
 	for _, f := range flags {
 		for text, want := range spellings[f[2]] {
 			o, _, err := parse([]string{f[1], text, "true"})
-			if got := int64(o.ask.Memory) + o.ask.Timeout + o.ask.Every; got != want || (err != nil) != (want == 0) {
+			refused := want == 0 && (f[1] != "--patience" || text != "0")
+			if got := int64(o.ask.Memory) + o.ask.Timeout + o.ask.Every + int64(o.ask.Patience.Or(0)); got != want || (err != nil) != refused {
 				t.Errorf("%s %q: %d, %v; want %d", f[1], text, got, err, want)
 			}
 		}
