@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"strconv"
 	"strings"
 	"syscall"
 
@@ -26,18 +27,30 @@ func main() {
 	flag.IntVar(&sel.clusters, "clusters", 3, "how many cluster tests run at once")
 	list := flag.Bool("list", false, "print each package with its selected tests, and run nothing")
 	flag.Parse()
-	// After nohup or a script's &, tests would inherit ignored signals and wait forever for
-	// the programs that they interrupt. A caught signal has its default action in children.
-	for _, sig := range []os.Signal{syscall.SIGINT, syscall.SIGHUP} {
-		if signal.Ignored(sig) {
-			signal.Notify(make(chan os.Signal, 1), sig)
-		}
-	}
+	dropInherited()
 	if err := run(sel, *list); err != nil {
 		if !errors.Is(err, errFailed) {
 			fmt.Fprintln(os.Stderr, "testrun:", err)
 		}
 		os.Exit(1)
+	}
+}
+
+// dropInherited keeps the caller's ignored signals and open files from the tests.
+func dropInherited() {
+	// After nohup or a script's &, tests would wait forever for the programs that they
+	// interrupt. A caught signal has its default action in children.
+	for _, sig := range []os.Signal{syscall.SIGINT, syscall.SIGHUP} {
+		if signal.Ignored(sig) {
+			signal.Notify(make(chan os.Signal, 1), sig)
+		}
+	}
+	// A stray file keeps a test's processes from migrating.
+	open, _ := os.ReadDir("/proc/self/fd")
+	for _, entry := range open {
+		if fd, _ := strconv.Atoi(entry.Name()); fd > 2 {
+			syscall.CloseOnExec(fd)
+		}
 	}
 }
 
