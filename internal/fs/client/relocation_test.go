@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -100,6 +101,7 @@ func randomBytes(r *rand.Rand, n int) []byte {
 // An open file is overwritten, punched and truncated between the planning and the commit of compactions, whose old
 // blocks are collected at once. It always reads as its model does.
 func TestCompactionAgainstModel(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w, r := newWorld(t), rand.New(rand.NewPCG(1, 1))
 	c := w.client(1)
@@ -161,6 +163,7 @@ func TestCompactionAgainstModel(t *testing.T) {
 
 // While no collection succeeds, all passes together copy no more than one may. A collection lets them continue.
 func TestCompactionWaitsForCollection(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	w, r := newWorld(t), rand.New(rand.NewPCG(3, 3))
 	c := w.client(1)

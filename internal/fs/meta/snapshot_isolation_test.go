@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
@@ -150,6 +151,7 @@ func present(r *replica) string {
 // results and leave the same files, a replica that does several at once or is slower has the same
 // keys, and the blocks of all are named after each step.
 func TestPresentIsTheSameWithSnapshots(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
 	again := 0
 	for seed := range int64(20) {
 		again += besideSnapshots(t, seed)

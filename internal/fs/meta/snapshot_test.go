@@ -17,6 +17,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/kv"
 )
@@ -737,6 +738,7 @@ func TestLargeFileGoesInParts(t *testing.T) {
 // However much has to be kept at once, no operation is refused for it: a node has accepted it under
 // a lease by then, and what comes after it would be done to the file as it was.
 func TestMuchToKeepTakesSeveralCommands(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
 	const size = 3 << 20
 	cuts := map[string]Op{
 		"truncate": {Kind: OpSetAttr, Mask: SetSize},

@@ -257,8 +257,8 @@ func TestDiskIsChecked(t *testing.T) {
 
 // A guest that rewrites 32 MiB without pause gets through a fast link. On a slow one it may stay, but it is intact.
 func TestBusyGuest(t *testing.T) {
-	testenv.Declare(t, testenv.Full, testenv.VM)
-	for _, rate := range []time.Duration{16 << 20, 100 << 20}[:testenv.Pick(1, 1, 2)] {
+	testenv.Declare(t, testenv.Torture, testenv.VM)
+	for _, rate := range []time.Duration{100 << 20, 16 << 20} {
 		t.Run(fmt.Sprintf("%dMiB", rate>>20), func(t *testing.T) {
 			r := newRig(t)
 			source := r.start(nil)
