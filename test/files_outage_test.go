@@ -54,7 +54,8 @@ func TestFilesWaitForAQuorum(t *testing.T) {
 		"tx":     `UNUM tx sh -ec 'outage; seq 99999 >f'; seq 99999 | cmp - f`,
 		"timer": `python3 -c "import os, signal, ctypes
 signal.signal(signal.SIGALRM, lambda *a: None); signal.setitimer(signal.ITIMER_REAL, 1, 1)
-f = os.open('f', os.O_RDWR | os.O_CREAT); os.system('outage'); os.write(f, b'x'); assert ctypes.CDLL(None).fsync(f) == 0"`,
+f = os.open('f', os.O_RDWR | os.O_CREAT); os.system('outage'); os.write(f, b'x'); assert ctypes.CDLL(None).fsync(f) == 0
+signal.setitimer(signal.ITIMER_REAL, 0)"`,
 		"home": `cd $T; UNUM wait $(UNUM run --detach --on n3 --root home sh -ec 'exec 3>>log; flock 3; mktemp ready.XXXXXX
 			i=0; until [ -e go ]; do i=$((i+1)); echo $i >&3; sleep 0.05; done; seq $i | cmp - log; ! flock -n log true')`,
 	}, func() { c.lab("cut", "n1"); c.lab("cut", "n2") }, func() {
@@ -80,10 +81,12 @@ func TestFrozenJobsOutwaitThePatience(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
 	t.Parallel()
 	c := up(t, 3, "--patience", "0")
-	const job = `UNUM wait $(UNUM run --detach --restart --patience 1h --on n1 sh -ec 'test ! -e begun; touch begun; sync begun; outage; `
-	c.must("n2", "mkdir /unum/cold && echo x >/unum/cold/f && sync /unum/cold/f")
+	const job = `UNUM wait $(UNUM run --detach --restart --patience 1h sh -ec 'test ! -e begun; touch begun; sync begun; outage; `
+	for _, n := range []string{"n2", "n3"} { // no node has cached both
+		c.must(n, "mkdir /unum/"+n+" && cd /unum/"+n+" && echo x >f && sync f")
+	}
 	c.across("n1", map[string]string{
-		"reader": job + `stat /unum/cold/f')`,
+		"reader": job + `stat /unum/n2/f /unum/n3/f')`,
 		"writer": job + `echo x >f; sync f')`,
 	}, func() { c.lab("cut", "n1"); c.lab("cut", "n2") }, func() {}, func() { c.lab("heal") })
 }
