@@ -10,13 +10,13 @@ import (
 
 // The layout of inet_diag_req_v2 and inet_diag_msg.
 const (
-	diagRequestSize = 56
-	diagStates      = 4
+	diagRequestSize = 56 // bytes
+	diagStates      = 4  // offset of the mask of TCP states
 
-	diagReplySize = 72
-	diagPort      = 4
-	diagAddress   = 8
-	diagQueued    = 56
+	diagReplySize = 72 // bytes
+	diagPort      = 4  // offset of the local port
+	diagAddress   = 8  // offset of the local address
+	diagQueued    = 56 // offset of the length of the accept queue
 )
 
 // Accepting reports whether Dial would reach a listening socket at which no connection waits to be accepted. The
