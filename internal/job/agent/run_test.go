@@ -470,6 +470,7 @@ func TestRefusal(t *testing.T) {
 
 // TestMany runs 64 at once, twice, and looks for anything left over.
 func TestMany(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	r := newRig(t)
 	r.run(nil, "run", "true")
 	count := func() (fds, jobs, groups int) {

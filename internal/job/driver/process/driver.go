@@ -71,6 +71,8 @@ const reclaimEvery = 10 * time.Second
 
 // Driver implements driver.Driver.
 type Driver struct {
+	opened chan struct{} // closed when Open has ended
+
 	cfg   Config
 	exe   int // O_PATH descriptor of cfg.Exe
 	cg    *cgroups
@@ -99,12 +101,14 @@ func New(cfg Config) (*Driver, error) {
 		return nil, errs.Wrap(err, "open the program that starts jobs", cfg.Exe)
 	}
 	d := &Driver{cfg: cfg, exe: high, cg: &cgroups{}, ready: make(chan *sandbox, maxReady), checking: map[ids.Job]bool{}, adopted: map[string]bool{}}
+	d.opened = make(chan struct{})
 	d.pids = pidPool{grant: cfg.GrantPIDs, log: cfg.Log, wg: &d.wg, lent: map[ids.Job]*os.File{}}
 	return d, nil
 }
 
 // Open implements driver.Driver.
 func (d *Driver) Open() (err error) {
+	defer close(d.opened)
 	if d.cfg.Cgroup != "" {
 		if d.cg, err = openCgroups(d.cfg.CgroupParent, d.cfg.Cgroup); err != nil {
 			d.cfg.Log.Warn("some cgroups are unusable", "err", err)

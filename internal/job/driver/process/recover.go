@@ -103,6 +103,11 @@ func (r *recovered) Reap(<-chan struct{}) time.Duration {
 // Reattach takes over an attached task of an earlier daemon from its shim, which has called shim.Verb on c.
 // It returns the task's new streams. If the caller cannot use the task, it calls abandon and closes them.
 func (d *Driver) Reattach(ctx context.Context, c *socket.Conn, id ids.Job, program int, h driver.Handle) (_ driver.Task, _ *ringbuf.Set, abandon func(), _ error) {
+	select {
+	case <-d.opened: // a shim may call before that
+	case <-ctx.Done():
+		return nil, nil, nil, context.Cause(ctx)
+	}
 	proc, err := os.FindProcess(c.Peer.PID)
 	if err != nil {
 		return nil, nil, nil, err
