@@ -7,9 +7,9 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
-// fencedService always has locks, pending writes and names, a dirty mapped page and an unpublished draft. Its
+// fencedService always has locks, pending writes and names, a dirty mapped page, an unpublished draft and a step. Its
 // successor writes the page only once, and no draft.
-const fencedService = `import fcntl, mmap, os, sqlite3, time
+const fencedService = `import fcntl, mmap, os, sqlite3, subprocess, time
 os.chdir("db")
 lock = open("lock", "w")
 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -19,6 +19,7 @@ page[:] = me
 if me == b"old":
     draft = open("/unum/soft/draft", "r+b", 0)
     draft.write(me)
+    subprocess.Popen(["/run/bin/unum", "run", "--on", os.environ["UNUM_NODE"], "sh", "-c", "while :; do echo x >>../step/beat; sleep 0.05; done"])
 db = sqlite3.connect("db", isolation_level=None)
 db.executescript("pragma journal_mode=wal; pragma synchronous=off; pragma wal_autocheckpoint=0; create table if not exists t(who)")
 assert db.execute("pragma integrity_check").fetchone() == ("ok",)
@@ -41,18 +42,19 @@ i=0; until [ -e /run/end ]; do i=$((i+1)); echo $i; echo $i >>long/data || exit 
 func TestFailoverSparesTheJobBeside(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
 	c := serviceLab(t)
-	c.q("n1", "unum volume create soft; unum volume set soft --semantics session; echo one >/unum/soft/draft; mkdir db long; printf ... >db/page")
+	c.q("n1", "unum volume create soft; unum volume set soft --semantics session; echo one >/unum/soft/draft; mkdir db long step; printf ... >db/page")
 	c.q("n1", "cat >db.py <<'END'\n"+fencedService+"END\ncat >long.sh <<'END'\n"+longJob+"\nEND\nunum service create db -- python3 db.py")
 	cut := c.awaitSpread("n1", "db", 1, "").Replicas[0].Node
 	other := otherNode(cut)
 	job := c.q(other, "unum submit --on "+cut+" --out long/out sh long.sh")
-	c.qUntil(other, "head -qn1 db/log long/out", "old\n1")
+	c.qUntil(other, "head -qn1 db/log long/out step/beat", "old\n1\nx")
 	// The node must have its write leases back, which it has once the jobs have written again.
 	c.q(cut, `for f in db/log long/out; do n=$(stat -c %s $f); until [ $(stat -c %s $f) -gt $((n+100)) ]; do sleep 0.1; done; done`)
 
 	c.lab("cut", cut)
 	c.q(other, "ls -l long; tail long/out long/data")
 	c.qUntil(other, "uniq db/log", "old\nnew")
+	beats := c.q(other, "wc -l <step/beat")
 	c.lab("heal")
 
 	c.qUntil(cut, "pgrep -fc '^[^ ]*python3 db.py'", "0")
@@ -62,6 +64,7 @@ func TestFailoverSparesTheJobBeside(t *testing.T) {
 	c.qWant(cut, "cat /run/starts", "start")
 	c.q(other, "seq $(cat long/count) | cmp - long/out; cmp long/out long/data")
 	c.qWant(other, "uniq db/log; cat /unum/soft/draft db/page", "old\nnew\none\nnew")
+	c.qWant(other, "wc -l <step/beat", beats)
 	saved := c.q(cut, "unum lost list | awk 'NR > 1 && $1 ~ /^[0-9]/ {print $1}' | xargs -n1 unum lost show")
 	if !strings.Contains(saved, "db/log") || !strings.Contains(saved, "draft") || strings.Contains(saved, "long/") {
 		t.Errorf("the saved changes must be exactly the service's:\n%s", saved)

@@ -56,7 +56,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 		Dir: cfg.Dir, Output: cfg.output(), Exe: cfg.Exe, Cgroup: group, CgroupParent: cfg.JobsGroup, Socket: cfg.Socket, Clock: cfg.Clock,
 		Subnet: cfg.JobSubnet, Addresses: j.addresses, Secrets: n.secretValues, Transactions: n.openTransactions(),
 		Accept: j.scheduler.Accept, Events: n.events.recorder, Patience: n.catalog.Patience, Drained: func() bool { return n.catalog.Drained(n.id) },
-		Fence: n.replicas.FenceJob, Files: jobFiles{f.tree, f},
+		Fence: n.replicas.FenceJob, Members: n.catalog.StorageNodes, Files: jobFiles{f.tree, f},
 		Secure: jobFiles{f.tree, f}.Secure, Session: f.tree.Until, Gone: n.replicas.Sessionless, Stores: n.tracker.LiveStores, Numbers: j.registry.GrantPIDs,
 		Published:  jobFiles{f.tree, f}.Published,
 		MountState: &agent.MountState{Inherited: f.kept.Inherited(), Died: f.kept.Lost != 0, Up: f.mounted.Load},
@@ -64,7 +64,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 	if err != nil {
 		return err
 	}
-	f.tree.Authors().Jobs = j.manager.Authors
+	f.tree.Authors().Jobs, f.tree.Authors().Remembers = j.manager.Authors, j.manager.Remembers
 	j.registry.Recorded = j.manager.Recorded
 	n.openOutages()
 	n.openHome(shelf)

@@ -132,6 +132,9 @@ type Caller struct {
 	Born        uint64          `cbor:"3,keyasint,omitempty"` // its start time, in clock ticks
 	Incarnation ids.Incarnation `cbor:"4,keyasint,omitempty"` // of Local.Parent, if that job restarts
 	Bound       bool            `cbor:"5,keyasint,omitempty"` // some ancestor restarts, so the job may run only while that one may
+
+	Root            ids.Job         `cbor:"6,keyasint,omitempty"` // that ancestor
+	RootIncarnation ids.Incarnation `cbor:"7,keyasint,omitempty"`
 }
 
 // Replica marks a job that a service has started.

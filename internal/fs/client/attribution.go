@@ -14,7 +14,7 @@ func (t *Tree) Authors() *authors.Registry { return t.cfg.authors }
 // JobEnded is authors.Registry.End.
 func (t *Tree) JobEnded(j authors.Job, unlist func()) *authors.Author {
 	a := t.cfg.authors.End(j, unlist)
-	if a.Job().Opaque && j.Restartable { // a fence must find it until what the daemon wrote for it is committed
+	if a.Job().Opaque && (j.Restartable || j.Root != 0) { // a fence must find it until what the daemon wrote for it is committed
 		for _, c := range t.unsettled(nil) {
 			c.backlog.ledger.Add(authors.Use{Author: a})
 		}

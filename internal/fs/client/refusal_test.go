@@ -196,6 +196,9 @@ func TestFenceSparesOtherJobs(t *testing.T) {
 			wrote := inBackground(func() error { return n.put(n.service, "bad") })
 			made := inBackground(func() error { return n.touch(n.service, "blocked") })
 			n.fenceService()
+			if l, err := n.other.GetLock(n.ctx, who, n.long.file, 0, tenantLock); err != nil || l.Type != syscall.F_WRLCK {
+				t.Errorf("a test of the long job's lock: %+v, %v", l, err)
+			}
 			text := "old"
 			if c.successor {
 				if l, err := n.other.GetLock(n.ctx, who, n.service.file, 0, tenantLock); err != nil || l.Type != syscall.F_UNLCK {

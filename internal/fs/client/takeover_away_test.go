@@ -46,8 +46,17 @@ func TestSessionSurvivesMissedTakeovers(t *testing.T) {
 	w.write(b, kept, bfh, 0, []byte("pending"))
 	w.write(c, taken, cfh, 0, []byte("pending"))
 
+	live := w.manualClient(5)
+	lfh, local := w.open(live, many[0]), lock
+	local.Start, local.End = 20, 30
+	w.ok(live.SetLock(w.ctx, who, many[0], lfh, lock, false))
+	w.ok(live.SetLock(w.ctx, who, many[0], lfh, local, false))
+
 	w.hub.away.Store(1<<2 | 1<<3 | 1<<4)
 	w.newLeader()
+	if l, err := a.GetLock(w.ctx, who, many[0], 0, local); err != nil || l.Type != syscall.F_WRLCK {
+		t.Errorf("the unflushed lock of a responsive node: %+v, %v", l, err)
+	}
 	w.open(a, taken)
 	w.newLeader()
 	for _, ino := range many {

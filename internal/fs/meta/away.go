@@ -55,6 +55,14 @@ func (f Fences) Has(job ids.Job, n ids.Incarnation) bool {
 	return f.All || slices.ContainsFunc(f.Jobs, func(j FenceJob) bool { return j.Job == job && n <= j.UpTo })
 }
 
+// NoJob is the Lock.Job of a program outside jobs.
+const NoJob = ^ids.Job(0)
+
+// MayHold reports whether a fenced job may be the holder of a lock.
+func (f Fences) MayHold(l *Lock) bool {
+	return f.Index != 0 && l.Job == 0 || l.Job != NoJob && f.Has(l.Job, 0)
+}
+
 // Fences returns those of a node.
 func (v View) Fences(n ids.Node) (f Fences, err error) {
 	defer kv.Catch(&err)

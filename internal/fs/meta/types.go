@@ -237,6 +237,9 @@ type Lock struct {
 	// A lock with a Domain has no Session. Server is the domain's server that took or reclaimed it.
 	Domain uint64 `cbor:"9,keyasint,omitempty"`
 	Server uint64 `cbor:"10,keyasint,omitempty"`
+
+	// Job is the job whose fence would stop the holder, NoJob, or 0 if that is unknown.
+	Job ids.Job `cbor:"15,keyasint,omitempty"`
 }
 
 // Pass is a lock on its way to the copy of a process that moves to another node.

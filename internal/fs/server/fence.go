@@ -45,18 +45,18 @@ func (l *leadership) contest(id ids.Session) bool {
 	return ss.contested
 }
 
-// breakLocks releases the locks that a session has on a file, if it is away, and reports whether the caller should
+// breakLocks releases the locks that held's session has on a file, if it is away, and reports whether the caller should
 // look again. A mere test does so only if the holder may be a fenced job, whose successor must find it dead.
-func (l *leadership) breakLocks(ctx context.Context, holder ids.Session, ino ids.Inode, test bool) (bool, error) {
+func (l *leadership) breakLocks(ctx context.Context, held *meta.Lock, ino ids.Inode, test bool) (bool, error) {
 	l.mu.Lock()
-	a := l.apartOf(holder)
+	a := l.apartOf(held.Session)
 	away := a != nil && a.away && a.ss.client == nil
 	l.mu.Unlock()
 	if !away {
 		return false, nil
 	}
 	if test {
-		if f, err := l.s.cfg.State.fences(a.ss.node); err != nil || f.Index == 0 {
+		if f, err := l.s.cfg.State.fences(a.ss.node); err != nil || !f.MayHold(held) {
 			return false, err
 		}
 	}

@@ -84,7 +84,7 @@ func (s *Server) lock(ctx context.Context, from ids.Node, q *LockRequest) (LockR
 		if err != nil {
 			return LockReply{}, err
 		}
-		if again, err := l.breakLocks(ctx, conflict.Session, q.Ino, false); err != nil {
+		if again, err := l.breakLocks(ctx, conflict, q.Ino, false); err != nil {
 			return LockReply{}, err
 		} else if again || l.breakDomainLock(ctx, q.Ino, conflict) {
 			continue
@@ -138,7 +138,7 @@ func (l *leadership) testLock(ctx context.Context, q *LockRequest) (LockReply, e
 		if err != nil || c.Type == syscall.F_UNLCK {
 			return LockReply{}, err
 		}
-		if again, err := l.breakLocks(ctx, c.Session, q.Ino, true); !again || err != nil {
+		if again, err := l.breakLocks(ctx, &c, q.Ino, true); !again || err != nil {
 			return LockReply{Conflict: &c}, err
 		}
 	}
@@ -172,6 +172,8 @@ func (l *leadership) awayWith(ino ids.Inode) bool {
 	defer l.mu.Unlock()
 	if ss := l.sessions[l.locksOf(ino).told]; ss != nil && l.silent(ss) { // it is about to be
 		return true
+	} else if ss != nil && l.writes(ss.id, ino) { // a reach is only an estimate
+		return false
 	}
 	a := l.barrier(lockMode, []ids.Inode{ino})
 	return a != nil && a.away

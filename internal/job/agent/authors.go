@@ -39,7 +39,15 @@ func (m *Manager) Authors() (all []authors.Job, known bool) {
 			all = append(all, j.asAuthor())
 		}
 	}
-	return all, known
+	return all, known && !m.strays.expected()
+}
+
+// Remembers implements authors.Registry.Remembers.
+func (m *Manager) Remembers(id ids.Job) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	_, ended := m.ended[id]
+	return ended || m.jobs[id] != nil
 }
 
 func (j *job) asAuthor() authors.Job {
@@ -47,7 +55,9 @@ func (j *job) asAuthor() authors.Job {
 	j.mu.Lock()
 	restored := j.arriving || r.Moves > 0 || j.l.From != nil // the daemon has opened its files
 	j.mu.Unlock()
-	return authors.Job{ID: r.ID, Incarnation: r.Incarnation, Sandbox: j.task.PID(), Restartable: j.restart != never, Local: !j.evictable(),
+	root, n := j.boundTo()
+	return authors.Job{ID: r.ID, Incarnation: r.Incarnation, Sandbox: j.task.PID(), Restartable: j.restart != never,
+		Root: root, RootIncarnation: n, Local: root == 0 && !j.evictable(),
 		Opaque: restored || r.Local.Every > 0 || r.Local.InTransaction || j.m.cfg.Files.HasUndoLog(r.ID),
 		Kill:   func(why string) { j.kill(j.m.killed(why)) }}
 }

@@ -121,8 +121,10 @@ func (r *run) describeCaller(peer socket.Cred) *jobstate.Caller {
 	}
 	if j := r.h.cfg.Here.parent(r.l.Parent); j != nil && j.record().Spec.Restart {
 		c.Incarnation, c.Bound = j.record().Incarnation, true
+		c.Root, c.RootIncarnation = r.l.Parent, c.Incarnation
 	} else if j != nil {
 		c.Bound = j.bound()
+		c.Root, c.RootIncarnation = j.boundTo()
 	}
 	return c
 }

@@ -82,6 +82,8 @@ type ManagerConfig struct {
 	Gone func(ctx context.Context, n ids.Node) bool
 	// Fence is Gone for a job's incarnations up to the given one. The node's other jobs keep their changes and locks.
 	Fence func(ctx context.Context, n ids.Node, job ids.Job, upTo ids.Incarnation) bool
+	// Members returns the nodes that may run jobs, responsive or not. It may be nil.
+	Members func() []ids.Node
 	// Files tells which jobs a lost session has affected. Nil: all of them.
 	Files Attribution
 	// Patience returns the cluster's patience. Nil: 0.

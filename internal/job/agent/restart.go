@@ -124,6 +124,9 @@ func (m *Manager) startWaiting(j *job, r *jobstate.Job) error {
 				return
 			}
 		}
+		if m.fenceSteps(base, j.l.Job, j.l.Incarnation-1, r.Before); base.Err() != nil {
+			return
+		}
 		late := time.AfterFunc(sessionLimit, func() {
 			j.kill(&proto.Ending{State: jobstate.Killed, Text: fmt.Sprintf("node %v had no session with the shared file system for %v", m.cfg.Self, sessionLimit)})
 		})
@@ -171,6 +174,9 @@ func (s peerServer) handleOver(ctx context.Context, from ids.Node, req, data []b
 	s.m.mu.Unlock()
 	if !ready { // it may have jobs that it does not know of yet
 		return nil, nil, errs.E(errs.Unavailable, "", "", "node %v is not ready for jobs", s.m.cfg.Self)
+	}
+	if found, err := s.m.killSteps(ctx, r.Job, r.Incarnation); err != nil || r.StepsOnly && !found {
+		return nil, nil, err
 	}
 	if j != nil && j.record().Incarnation <= r.Incarnation {
 		j.kill(proto.Killed(fmt.Sprintf("node %v was declared lost", s.m.cfg.Self)))

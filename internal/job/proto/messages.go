@@ -192,6 +192,7 @@ type WaitResp struct {
 type OverReq struct {
 	Job         ids.Job         `cbor:"1,keyasint"`
 	Incarnation ids.Incarnation `cbor:"2,keyasint"`
+	StepsOnly   bool            `cbor:"9,keyasint,omitempty"` // the job itself has not run on the node
 }
 
 // FitsReq asks a node whether it has what a job needs that is to run again. The answer is

@@ -16,6 +16,8 @@ type Facts struct {
 	Losses  map[ids.Inode]meta.Loss
 	Fences  meta.Fences
 	Running []*Author
+
+	Concerned bool // see Registry.Concerned
 }
 
 // Verdict says what must be refused so that the session can resume.
@@ -34,7 +36,7 @@ func (f *Facts) Fenced() map[*Author]string {
 		all = append(all, u.Author)
 	}
 	for _, a := range all {
-		if j := a.Job(); j != nil && j.Restartable && f.Fences.Has(j.ID, j.Incarnation) {
+		if j := a.Job(); j != nil && (j.Restartable && f.Fences.Has(j.ID, j.Incarnation) || j.Root != 0 && f.Fences.Has(j.Root, j.RootIncarnation)) {
 			fenced[a] = Replaced
 		}
 	}
@@ -54,7 +56,7 @@ func Judge(f *Facts) (Verdict, error) {
 		c.refuseAuthor(a, why)
 		c.Authors[a] = why
 	}
-	if len(c.by[Unknown]) > 0 && (f.Fences.Index != 0 || len(c.Authors) > 0) {
+	if len(c.by[Unknown]) > 0 && (f.Concerned || len(c.Authors) > 0) {
 		return Verdict{}, errors.New("a job was replaced or lost a file, and the previous daemon has left changes that may be that job's")
 	}
 	for ino, uses := range c.of { // a successor must not meet the locks of a job that is still dying
@@ -82,7 +84,7 @@ func has(uses []Use, r Role) bool {
 func (c *closure) lose(ino ids.Inode, loss meta.Loss) {
 	uses := c.of[ino]
 	switch {
-	case loss == meta.Seen && slices.ContainsFunc(uses, func(u Use) bool { return u.Role != 0 && u.Author.Job() != nil }):
+	case loss == meta.Seen && slices.ContainsFunc(uses, func(u Use) bool { return u.Role != 0 && u.Author.Job() != nil && u.Author.Check() == nil }):
 		// A reader must not cost a job. Its changes arrive late instead of never.
 	case c.facts.Dirty[ino]:
 		c.refuseInode(ino, "another node took a file that the job was using while its node was unresponsive")

@@ -1,7 +1,9 @@
 package authors
 
 import (
+	"cmp"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -28,10 +31,13 @@ type Job struct {
 	ID          ids.Job
 	Incarnation ids.Incarnation
 	Sandbox     int  // 0 if it has no processes
-	Restartable bool // only these are fenced
+	Restartable bool // only these are fenced, with their steps
 	Local       bool // it gets errors instead of being killed
 	Opaque      bool // the daemon opens or changes files for it, which counts as Outside
 	Kill        func(why string)
+
+	Root            ids.Job // the restartable job that it is a step of, or 0
+	RootIncarnation ids.Incarnation
 }
 
 // Author is who uses files.
@@ -70,6 +76,8 @@ type Registry struct {
 	// that there are none. It and SandboxOf are set before the first use.
 	Jobs      func() ([]Job, bool)
 	SandboxOf func(thread int) int
+	// Remembers reports whether a detached job is or was on this node, also under an earlier daemon. It may be nil.
+	Remembers func(ids.Job) bool
 
 	memory *fusefs.Memory
 	kind   uint64
@@ -201,6 +209,26 @@ func (r *Registry) Running() (all []*Author, err error) {
 		all = append(all, r.name(j))
 	}
 	return all, nil
+}
+
+// Concerned reports whether a fenced job may have run here. Jobs are also fenced on other nodes, as a precaution.
+func (r *Registry) Concerned(f meta.Fences) bool {
+	return f.All || slices.ContainsFunc(f.Jobs, func(j meta.FenceJob) bool { return r.Remembers == nil || r.Remembers(j.Job) })
+}
+
+// LockJob returns meta.Lock.Job for a request's thread. It may call Jobs.
+func (r *Registry) LockJob(thread uint32) ids.Job {
+	a := r.Of(thread)
+	if a != Outside && a.Job() == nil {
+		_, _ = r.Running() // after an error the job is unknown
+	}
+	switch j := a.Job(); {
+	case j != nil:
+		return cmp.Or(j.Root, j.ID)
+	case a == Outside && thread != 0:
+		return meta.NoJob
+	}
+	return 0
 }
 
 // End returns the author of a job whose processes are gone. It must be called before the sandbox is reused.
