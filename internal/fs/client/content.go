@@ -139,6 +139,10 @@ func (cc *contentCache) borrow(ctx context.Context, p *piece) (data []byte, done
 // yieldAfter is how long a read that waits for a block may delay a recall. A longer delay could cost the session.
 const yieldAfter = 3 * time.Second
 
+// errLeaseLapsed says that the session was away during a read, so the cached size may not match the extents. The
+// caller must be admitted again.
+var errLeaseLapsed = errs.E(errs.IO, "read", "", "the file's lease has lapsed")
+
 // awaitRead is readAt that waits for the nodes that store the blocks.
 func (cc *contentCache) awaitRead(ctx context.Context, req vfs.Request, in *inode, off uint64, buf []byte) (n int, err error) {
 	var recalled clock.Instant
@@ -169,6 +173,10 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 	if in.hold.Purging() {
 		in.mu.Unlock()
 		return 0, session.LostError()
+	}
+	if in.hold.Mode() == server.None {
+		in.mu.Unlock()
+		return 0, errLeaseLapsed
 	}
 	epoch := in.hold.Epoch()
 	size := in.attr.Size

@@ -52,12 +52,21 @@ func (t *Tree) admitted(ctx context.Context, ino ids.Inode, back bool, f func(co
 	defer cancel()
 	return t.do(ctx, ino, func(c *Client) error {
 		in := c.inodes.get(ino)
-		if _, err := c.leases.ensure(ctx, in, need{mode: server.Write, content: true, launder: back}, nil); err != nil {
+		return c.withContent(ctx, in, need{mode: server.Write, launder: back}, func() error { return f(ctx, c, in) })
+	})
+}
+
+// withContent calls f while admitted to a file's content, and again after errLeaseLapsed.
+func (c *Client) withContent(ctx context.Context, in *inode, n need, f func() error) error {
+	for n.content = true; ; {
+		if _, err := c.leases.ensure(ctx, in, n, nil); err != nil {
 			return err
 		}
-		defer in.done()
-		return f(ctx, c, in)
-	})
+		err := f()
+		if in.done(); err != errLeaseLapsed {
+			return err
+		}
+	}
 }
 
 // Peek is Read for a caller that is about to change the file.

@@ -234,18 +234,25 @@ func (c *Client) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 		c.content.readAhead(h, off, len(buf))
 	}
 	to := off + uint64(len(buf)) // through a handle without pages too: a mapping of it has them
-	var counted, end bool
-	_, err := c.leases.ensure(ctx, in, need{mode: server.Read, content: true, read: to}, func() { counted, end = true, in.atEnd(to) })
-	if counted {
-		defer in.useUntilReplied(end)
+	for {
+		var end bool
+		if _, err := c.leases.ensure(ctx, in, need{mode: server.Read, content: true, read: to}, func() { end = in.atEnd(to) }); err != nil {
+			return 0, err
+		}
+		if h != nil {
+			c.flusher.atimes.touch(in, h.flags)
+		}
+		n, err := c.content.awaitRead(ctx, req, in, off, buf)
+		if err != errLeaseLapsed {
+			in.useUntilReplied(end)
+			return n, err
+		}
+		in.mu.Lock()
+		in.hold.Replying(end) // together, these end the admission
+		in.hold.Replied(end)
+		in.changed()
+		in.mu.Unlock()
 	}
-	if err != nil {
-		return 0, err
-	}
-	if h != nil {
-		c.flusher.atimes.touch(in, h.flags)
-	}
-	return c.content.awaitRead(ctx, req, in, off, buf)
 }
 
 // reportOpen tells the leader of a new session which inodes are open, so that it keeps them if they are

@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
@@ -46,6 +47,50 @@ func TestReadWaitsForItsBlock(t *testing.T) {
 	w.write(writer, ino, fh, 0, content)
 	w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
 	w.same(w.patientClient(2, &unreachableBlocks{Blocks: w.b}), ino, content)
+}
+
+// partitionedBlocks cuts node 2 off at its first read, and never returns a block.
+type partitionedBlocks struct {
+	Blocks
+	hub    *hub
+	failed atomic.Bool
+}
+
+func (b *partitionedBlocks) Get(context.Context, ids.BlockName) ([]byte, error) {
+	if !b.failed.Swap(true) {
+		b.hub.away.Store(1 << 2)
+	}
+	return nil, errs.Unavailable.Err()
+}
+
+// A read that outlasts its lease must not combine the file's old size with its new content.
+func TestWaitingReadSeesOneVersion(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	w.tune = func(c *server.Config) { c.Patience = func() time.Duration { return time.Hour } }
+	w.newLeader()
+	writer, reader := w.client(1), w.patientClient(2, &partitionedBlocks{Blocks: w.b, hub: w.hub})
+	ino, fh := w.file(writer, "f")
+	w.write(writer, ino, fh, 0, []byte(strings.Repeat("x", 200<<10)))
+	w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
+	buf, done := make([]byte, 8), make(chan error, 1)
+	go func() {
+		n, err := reader.Read(w.ctx, who, ino, 0, 0, buf)
+		reader.Replied(vfs.OpRead, ino)
+		buf = buf[:n]
+		done <- err
+	}()
+	w.isAway(2, true)
+	_, err := writer.Open(w.ctx, who, ino, syscall.O_WRONLY|syscall.O_TRUNC, false)
+	w.ok(err)
+	w.write(writer, ino, fh, 0, []byte("new"))
+	w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
+	w.hub.away.Store(0)
+	if err := <-done; err != nil || string(buf) != "new" {
+		t.Fatalf("read %q, %v", buf, err)
+	}
+	w.write(writer, ino, fh, 0, []byte("end")) // a leaked admission would block the recall
+	w.same(reader, ino, []byte("end"))
 }
 
 // The recovery from a lost session waits for locked pages and for killed jobs, so neither may wait for the next session.

@@ -20,12 +20,7 @@ func (t *Tree) Version(ctx context.Context, ino ids.Inode) (a meta.Attr, es []me
 	defer cancel()
 	err = t.do(ctx, ino, func(c *Client) (err error) {
 		in := c.inodes.get(ino)
-		if _, err := c.leases.ensure(ctx, in, need{mode: server.Read, content: true}, nil); err != nil {
-			return err
-		}
-		defer in.done()
-		a, es, err = c.committedContent(ctx, in)
-		return err
+		return c.withContent(ctx, in, need{mode: server.Read}, func() error { a, es, err = c.committedContent(ctx, in); return err })
 	})
 	return a, es, err
 }
@@ -35,6 +30,10 @@ func (c *Client) committedContent(ctx context.Context, in *inode) (meta.Attr, []
 	for range ownTries {
 		if err := c.content.reload(ctx, in); err != nil { // the caller keeps the names, so they must be current
 			return meta.Attr{}, nil, err
+		}
+		if in.hold.Mode() == server.None {
+			in.mu.Unlock()
+			return meta.Attr{}, nil, errLeaseLapsed
 		}
 		settled := !in.changes.Dirty()
 		a, es := in.attr, slices.Clone(in.content.extents.Below(in.attr.Size))
