@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/leader"
 	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
@@ -85,15 +86,37 @@ func (s *Service) inputs(ctx context.Context, rs *records, jobs bool) (in *rules
 	if in.Queue, err = s.cfg.Queue.Needs(); err != nil {
 		return nil, err
 	}
-	waiting, err := s.cfg.State.View().Waiting()
-	for i := range waiting {
-		if j := &waiting[i]; j.Node == 0 {
-			if d, err := s.cfg.Home.RestartDemand(j); err == nil { // otherwise no node could start it
-				in.Unplaced = append(in.Unplaced, rules.Job{ID: j.ID, Demand: d})
-			}
+	var needy []jobstate.Job
+	err = s.cfg.State.Snapshot(func(v state.View) (err error) { needy, err = needNodes(v, in.Nodes); return err })
+	for _, j := range needy {
+		if d, err := s.cfg.Home.RestartDemand(&j); err == nil { // otherwise no node could start it
+			in.Unplaced = append(in.Unplaced, rules.Job{ID: j.ID, Demand: d})
 		}
 	}
 	return in, err
+}
+
+// needNodes returns the restartable jobs outside the queue that have no node, or a dead one. The latter stay recorded
+// as running until an awake node can take them.
+func needNodes(v state.View, nodes []rules.Node) ([]jobstate.Job, error) {
+	jobs, err := v.Waiting()
+	jobs = slices.DeleteFunc(jobs, func(j jobstate.Job) bool { return j.Node != 0 })
+	dead := map[ids.Node]bool{}
+	for _, n := range nodes {
+		if !n.Alive && n.Phase != rules.Asleep {
+			dead[n.ID] = true
+		}
+	}
+	if err != nil || len(dead) == 0 {
+		return jobs, err
+	}
+	err = v.Restartable(func(id uint64, launch []byte) {
+		if j, err := v.Job(ids.Job(id)); err == nil && j.State == jobstate.Running && dead[j.Node] {
+			j.Spec.Again = slices.Clone(launch)
+			jobs = append(jobs, j)
+		}
+	})
+	return jobs, err
 }
 
 // nodes describes the members that can run jobs.
