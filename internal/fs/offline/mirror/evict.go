@@ -138,6 +138,9 @@ func (m *Mirror) sweepChunks() {
 		if mark(n.Cur.Data); n.Base != nil {
 			mark(n.Base.Data)
 		}
+		if n.Unstamped != nil {
+			mark(n.Unstamped.Data)
+		}
 	}
 	for c := range s.held {
 		mark(c)

@@ -29,6 +29,7 @@ func (m *Mirror) Follow(ctx context.Context, op meta.Op, writeBack bool, do func
 	}
 	created, err := do()
 	if err != nil {
+		f.interrupted()
 		return err
 	}
 	after := make([]meta.Attr, len(f.nodes))
@@ -42,8 +43,11 @@ func (m *Mirror) Follow(ctx context.Context, op meta.Op, writeBack bool, do func
 			after[i], _ = m.cfg.Remote.Stat(ctx, n.Remote) // without attributes, record drops the content
 		}
 	}
-	if complete, err := f.record(created, after); complete || err != nil {
+	if complete, err := f.record(created, after); err != nil {
+		f.interrupted()
 		return err
+	} else if complete {
+		return nil
 	}
 	return m.Flush(ctx) // later changes may depend on this one
 }

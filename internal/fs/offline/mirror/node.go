@@ -49,6 +49,8 @@ type node struct {
 	Last     Link      `cbor:"11,keyasint"` // its latest name, which may be gone
 	Kept     bool      `cbor:"12,keyasint,omitempty"`
 	Lost     bool      `cbor:"13,keyasint,omitempty"` // it had a gap at the disconnection
+	// Unstamped has tentative content that the volume may have under the unknown ctime of an interrupted change.
+	Unstamped *version `cbor:"14,keyasint,omitempty"`
 
 	entries  map[string]*node
 	names    []Link
@@ -183,7 +185,7 @@ func (m *Mirror) pinBase(n *node) {
 
 // dropBase declares that the volume has the node's current version.
 func (m *Mirror) dropBase(n *node) {
-	n.Base, n.Stamps, n.Born, n.gap = nil, nil, 0, 0
+	n.Base, n.Stamps, n.Unstamped, n.Born, n.gap = nil, nil, nil, 0, 0
 	delete(m.dirty, n.ID)
 	m.modified(n)
 }

@@ -79,6 +79,7 @@ func (r *rebase) settleNode(n *node) {
 		return
 	}
 	theirs := r.theirs(n)
+	arrived := theirs != nil && n.Unstamped != nil && r.same(n.Remote, n, askSameAsUnstamped)
 	if r.blind {
 		return
 	}
@@ -104,10 +105,13 @@ func (r *rebase) settleNode(n *node) {
 		}
 		r.m.setOwnBase(n, base)
 	}
+	if b, u := n.Base, n.Unstamped; arrived {
+		b.Data, b.Edit, b.Attr.Size, b.Attr.Mtime = u.Data, u.Edit, theirs.Attr.Size, theirs.Attr.Mtime
+	}
 	if theirs == nil && n.Born != 0 && n.alive() && n.cached() {
 		r.split(n)
 	}
-	n.Born, n.Stamps = 0, nil
+	n.Born, n.Stamps, n.Unstamped = 0, nil, nil
 	r.m.modified(n)
 }
 
@@ -230,7 +234,7 @@ func (r *rebase) split(n *node) {
 	} else {
 		n.Cur.Attr.Nlink = uint32(len(n.names))
 	}
-	n.Born, n.Stamps, r.rewrote = 0, nil, true
+	n.Born, n.Stamps, n.Unstamped, r.rewrote = 0, nil, nil, true
 }
 
 // rescue gives a new inode whose names are no longer cached one near the last.

@@ -38,6 +38,7 @@ const (
 	askEntries
 	askSameAsBase
 	askSameAsCur
+	askSameAsUnstamped
 )
 
 type query struct {
@@ -101,11 +102,13 @@ func (s *survey) leadsTo(l Link, n *node) bool {
 	return s.at(l) == n.Remote && s.theirs(n) != nil
 }
 
-// same reports whether an inode of the volume has the content of a node, or of its base.
+// same reports whether an inode of the volume has the content of one of a node's versions.
 func (s *survey) same(ino ids.Inode, n *node, kind queryKind) bool {
 	theirs, mine := s.version(ino), &n.Cur
 	if s.m.seal(n); kind == askSameAsBase {
 		mine = n.base()
+	} else if kind == askSameAsUnstamped {
+		mine = n.Unstamped
 	}
 	switch {
 	case theirs == nil || theirs.kind() != mine.kind():
