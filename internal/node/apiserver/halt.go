@@ -17,9 +17,8 @@ func (a *nodeAPI) StopCluster(_ *api.StopClusterRequest, out grpc.ServerStreamin
 	send := func(line string, problem bool) { // the shutdown continues without its caller
 		_ = out.Send(&api.StopClusterResponse{Text: api.Text(printable.String(line)), Problem: problem})
 	}
-	problems, err := a.cfg.Halter.StopCluster(func(line string) { send(line, false) })
-	for _, line := range problems {
+	for _, line := range a.cfg.Halter.StopCluster(func(line string) { send(line, false) }) {
 		send(line, true)
 	}
-	return err
+	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/sched/power"
 )
 
 // askLimit bounds one request of the coordinator.
@@ -23,20 +24,22 @@ var announcements = map[step]string{
 	exit:         "stopping the daemons",
 }
 
-// StopCluster stops every node except the clients, and returns a line for each that did not stop cleanly. After an
-// error, nothing has changed. This daemon stays to deliver the result, and exits after silenceLimit at the latest.
-func (h *Halter) StopCluster(say func(string)) (problems []string, err error) {
+// StopCluster stops every node except the clients, and returns a line for each that did not stop cleanly.
+// This daemon stays to deliver the result, and exits after silenceLimit at the latest.
+func (h *Halter) StopCluster(say func(string)) (problems []string) {
 	var nodes []ids.Node
 	for _, m := range h.cfg.Catalog.Members() {
 		switch {
 		case m.Role == state.RoleClient:
 		case h.cfg.Alive(m.ID):
 			nodes = append(nodes, m.ID)
+		case h.cfg.Catalog.Power(m.ID).Phase == power.Asleep: // it has no jobs, and has flushed
+			say(h.cfg.Catalog.Name(m.ID) + " stays asleep")
 		default:
-			problems = append(problems, h.cfg.Catalog.Name(m.ID)+" was not stopped: it is off, asleep or unreachable")
+			problems = append(problems, h.cfg.Catalog.Name(m.ID)+" was not stopped: it is off or unreachable")
 		}
 	}
-	for s := check; s <= exit; s++ {
+	for s := refuse; s <= exit; s++ {
 		if text := announcements[s]; text != "" {
 			say(text)
 		}
@@ -47,8 +50,6 @@ func (h *Halter) StopCluster(say func(string)) (problems []string, err error) {
 		for i, o := range h.everywhere(nodes, s) {
 			name := h.cfg.Catalog.Name(nodes[i])
 			switch {
-			case s == check && errs.Has(o.err, errs.NotSupported):
-				return nil, errs.E(errs.NotSupported, "stop the cluster", "", "%s runs an older version", name).WithRemedy("sudo unum down on each node")
 			case o.err != nil:
 				problems = append(problems, fmt.Sprintf("%s may still be running: %s", name, errs.Line(o.err)))
 				continue
@@ -59,7 +60,7 @@ func (h *Halter) StopCluster(say func(string)) (problems []string, err error) {
 		}
 		nodes = remaining
 	}
-	return problems, nil
+	return problems
 }
 
 type outcome struct {
@@ -91,7 +92,7 @@ func (h *Halter) await(n ids.Node, s step) outcome {
 		if o.err == nil {
 			heard = time.Now()
 		}
-		if o.Done || errs.Has(o.err, errs.NotSupported) || time.Since(heard) > silenceLimit {
+		if o.Done || time.Since(heard) > silenceLimit {
 			return o
 		}
 	}

@@ -50,8 +50,7 @@ const methodStep = "node.halt"
 type step uint8
 
 const (
-	check step = iota // changes nothing
-	refuse
+	refuse step = iota
 	stopJobs
 	stopReplicas
 	flush
@@ -113,11 +112,8 @@ func (h *Halter) serveStep(_ context.Context, _ ids.Node, req, _ []byte) (any, [
 	if err := wire.Unmarshal(req, &s); err != nil {
 		return nil, nil, err
 	}
-	switch {
-	case s > exit:
+	if s > exit {
 		return nil, nil, errs.E(errs.NotSupported, "", "", "unknown shutdown step %d", s)
-	case s == check:
-		return progress{Done: true}, nil, nil
 	}
 	h.orphan.Reset(silenceLimit)
 	if h.steps[s].result.CompareAndSwap(nil, &progress{Done: s == exit}) { // nobody could ask after the exit
