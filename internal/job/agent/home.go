@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -428,23 +427,11 @@ func (r *run) on(ctx context.Context, node ids.Node) (jobapi.Event, error) {
 	}
 }
 
-// dial opens a control stream. A new command loses its patience if the node's release has none.
-func (r *run) dial(ctx context.Context, node ids.Node, launch bool) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, proto.DialTimeout)
-	defer cancel()
-	if launch && r.patience > 0 {
-		conn, err := r.h.cfg.RPC.Dial(ctx, node, proto.StreamOffer)
-		if !errs.Has(err, errs.NotSupported) {
-			return conn, err
-		}
-		r.patience, r.l.Patience, r.l.Caller = 0, patience.Of(0), nil
-	}
-	return r.h.cfg.RPC.Dial(ctx, node, proto.StreamJob)
-}
-
 // offer opens a way to the node and follows the command there to its end.
 func (r *run) offer(ctx context.Context, node ids.Node, first proto.ToNode) (jobapi.Event, error) {
-	conn, err := r.dial(ctx, node, first.Launch != nil)
+	dctx, dialed := context.WithTimeout(ctx, proto.DialTimeout)
+	conn, err := r.h.cfg.RPC.Dial(dctx, node, proto.StreamJob)
+	dialed()
 	if err != nil && first.Again != nil {
 		err = errBroken // whatever the reason: it may be starting
 	}

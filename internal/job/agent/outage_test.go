@@ -19,7 +19,6 @@ import (
 
 	unumexec "github.com/unum-os/unum/exec"
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -178,7 +177,7 @@ func TestJobIsDeadWhenPatienceEnds(t *testing.T) {
 	p.says("node n2 (host2) became unresponsive")
 }
 
-// dialer replaces an endpoint's Dial for proto.StreamOffer.
+// dialer replaces an endpoint's Dial for proto.StreamJob.
 type dialer struct {
 	*endpoint
 	offer func(net.Conn) (net.Conn, error)
@@ -186,7 +185,7 @@ type dialer struct {
 
 func (d dialer) Dial(ctx context.Context, to ids.Node, service string) (net.Conn, error) {
 	c, err := d.endpoint.Dial(ctx, to, service)
-	if err != nil || service != proto.StreamOffer {
+	if err != nil || service != proto.StreamJob {
 		return c, err
 	}
 	return d.offer(c)
@@ -230,20 +229,6 @@ func TestOutageDuringTheStart(t *testing.T) {
 	if b, _ := os.ReadFile(runs); string(b) != "xxxx" {
 		t.Errorf("four commands ran %d times", len(b))
 	}
-}
-
-func TestNodeOfAReleaseWithoutPatience(t *testing.T) {
-	r := newRig(t)
-	r.home.cfg.RPC = dialer{r.f.get(1), func(c net.Conn) (net.Conn, error) {
-		c.Close()
-		return nil, errs.E(errs.NotSupported, "", "", "no such service")
-	}}
-	p := startPatient(t, r.cmd("run", "--patience", "1h", "sh", "-c", "echo up; exec sleep 1000")).up()
-	if term := r.only().leaseTerm(); term != proto.LeaseTerm {
-		t.Errorf("the lease lasts %v", term)
-	}
-	p.Process.Signal(unix.SIGTERM)
-	p.ends(143, "up\n")
 }
 
 func TestCommandsOutlastBothDaemons(t *testing.T) {

@@ -37,7 +37,6 @@ type peerServer struct{ m *Manager }
 
 func (s peerServer) register(rpc proto.RPC) {
 	rpc.HandleStream(proto.StreamJob, s.serveJob)
-	rpc.HandleStream(proto.StreamOffer, s.serveJob)
 	rpc.HandleStream(proto.StreamIO, s.serveIO)
 	rpc.HandleStream(proto.StreamLogs, s.serveLogs)
 	rpc.Handle(proto.MethodList, s.handleList)

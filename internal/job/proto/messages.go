@@ -30,7 +30,6 @@ const (
 	MethodForget = "job.forget"
 	MethodFits   = "job.fits"
 
-	StreamOffer     = "job.offer" // StreamJob for a Launch with a Caller, which release 74940c2 would ignore
 	MethodAbandoned = "job.abandoned"
 )
 

@@ -3,7 +3,6 @@ package relay
 import (
 	"context"
 	"errors"
-	"math"
 	"sync"
 	"syscall"
 	"time"
@@ -119,25 +118,14 @@ func (a *attached) request(ctx context.Context) (jobapi.Event, error) {
 	return a.follow(ctx, r)
 }
 
-// start sends a new command. A patient one carries an empty Again, which release 74940c2 refuses: such a home would
-// start the command without first sending its location.
+// start sends a new command.
 func (a *attached) start(ctx context.Context) (*reply, error) {
 	if err := a.c.prepare(ctx); err != nil {
 		return nil, notSent{err}
 	}
-	ask := *a.ask
-	if ask.Patient {
-		ask.Again = &jobapi.Again{}
-	}
-	r, err := a.c.open(ctx, a.caller, jobapi.Verb, wire.MustMarshal(ask))
+	r, err := a.c.open(ctx, a.caller, jobapi.Verb, wire.MustMarshal(a.ask))
 	if err != nil {
 		return nil, notSent{err}
-	}
-	if ask.Patient && r.first != nil && errs.Has(r.first.Failure.err(), errs.NotSupported) {
-		r.Close()
-		a.ask.Patient = false
-		a.tell(jobapi.Event{Status: &jobapi.Status{Location: &jobapi.Again{Job: math.MaxUint64}}}) // the caller must not repeat it
-		return a.start(ctx)
 	}
 	return r, nil
 }

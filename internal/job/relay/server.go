@@ -333,9 +333,6 @@ func (s *Server) run(ctx context.Context, r *request) error {
 	if err := agent.Confine(&a, r.cred); err != nil {
 		return err
 	}
-	if a.Again != nil && a.Again.Job == 0 { // see attached.start
-		a.Again = nil
-	}
 	if a.Detach || a.Again != nil && a.Again.Abandon {
 		s.cfg.Home.Run(ctx, r.cred, &a, nil, nil, func(ev jobapi.Event) { r.send(message{typ: frameEvent, Event: ev}) })
 		return nil
