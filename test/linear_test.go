@@ -153,6 +153,9 @@ func (s *recStorm) stalls(h *linHistory) map[string]time.Duration {
 	worst := map[string]time.Duration{}
 	for victim, fs := range s.rec.struck {
 		for _, f := range fs {
+			if f.name == linNoQuorum { // it strikes all nodes
+				continue
+			}
 			for i := range h.ops {
 				op := &h.ops[i]
 				if op.ended() && op.Kind != linLock && h.node(op) != victim && op.Call < f.to && op.Return > f.from {
@@ -260,8 +263,13 @@ func linearizable(t *testing.T, faults []recFault) {
 	c.must("n1", "mkdir -m 777 /unum/linear && sync /unum/linear")
 	s := newStorm(t, c, []string{"n1", "n2", "n3", client}, n, run.longest, c.linear)
 	s.clients = []string{client}
-	s.blow(faults, run)
-	h := s.files()
+	var h *linHistory
+	if len(faults) > 0 && testenv.Runs(testenv.Full) {
+		h = s.blowWithOutages(faults, run)
+	} else {
+		s.blow(faults, run)
+		h = s.files()
+	}
 	s.complainOfFiles(h)
 	for n, l := range h.lost {
 		if t.Logf("%s lost %d sessions", n, len(l)); len(faults) == 0 && len(l) > 0 {

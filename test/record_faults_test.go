@@ -27,10 +27,11 @@ const (
 // the victims' workers running.
 type recFault struct {
 	name   string
-	few    int  // at most so many victims, at least one
-	leader int  // whether the leader is one: yes 1, no -1, by chance 0
-	client bool // it strikes client nodes, which no other fault does
-	pause  bool // it lasts for long at times
+	few    int           // at most so many victims, at least one
+	leader int           // whether the leader is one: yes 1, no -1, by chance 0
+	client bool          // it strikes client nodes, which no other fault does
+	pause  bool          // it lasts for long at times
+	lasts  time.Duration // at least
 	begin  func(s *recStorm, victims []string)
 	end    func(s *recStorm, victims []string)
 }
@@ -249,7 +250,7 @@ func (s *recStorm) strike(f *recFault) {
 	if f.pause && s.rng.IntN(4) == 0 {
 		longer = max(longer, s.longest-took)
 	}
-	time.Sleep(longer) // how long it lasts
+	time.Sleep(max(longer, f.lasts-took)) // how long it lasts
 	for _, v := range victims {
 		// A daemon that was told to stop may have had the answer under way.
 		if s.rec.answers(v, at) {
