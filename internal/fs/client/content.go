@@ -239,7 +239,6 @@ func (cc *contentCache) readAt(ctx context.Context, req vfs.Request, in *inode, 
 
 // Seek finds data or a hole.
 func (c *Client) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off uint64, whence uint32) (uint64, error) {
-	const seekData, seekHole = 3, 4
 	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	in := c.inodes.get(ino)
@@ -247,14 +246,24 @@ func (c *Client) Seek(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 	if err := cmp.Or(c.kernel.launder(in, off), c.flusher.flush(ctx, req)); err != nil {
 		return 0, err
 	}
-	if _, err := c.leases.ensure(ctx, in, need{mode: server.Read, content: true}, nil); err != nil {
-		return 0, err
-	}
-	defer in.done()
-	if err := c.content.load(ctx, in); err != nil {
+	var at uint64
+	err := c.withContent(ctx, in, need{mode: server.Read}, func() (err error) {
+		at, err = c.content.seek(ctx, in, off, whence)
+		return err
+	})
+	return at, err
+}
+
+// seek is Seek for a caller that is admitted.
+func (cc *contentCache) seek(ctx context.Context, in *inode, off uint64, whence uint32) (uint64, error) {
+	const seekData, seekHole = 3, 4
+	if err := cc.load(ctx, in); err != nil {
 		return 0, err
 	}
 	defer in.mu.Unlock()
+	if in.hold.Mode() == server.None {
+		return 0, errLeaseLapsed
+	}
 	size := in.attr.Size
 	if off >= size {
 		return 0, syscall.ENXIO

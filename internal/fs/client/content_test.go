@@ -25,6 +25,7 @@ func TestReadBesideSyncs(t *testing.T) {
 		ino, fh := w.file(b, name)
 		want := bytes.Repeat([]byte(name), 100_000)
 		w.write(b, ino, fh, 0, want)
+		w.ok(b.Fsync(w.ctx, who, ino, fh, false)) // or a takes the empty file if b is starved for a term
 		_, err := a.Lookup(w.ctx, who, ids.RootInode, name)
 		w.ok(err)
 		fh = w.open(a, ino)

@@ -66,6 +66,7 @@ type kernelState struct {
 	keeps      uint64        // how many more attribute replies must not invalidate its pages; see keepPages
 	shown      clock.Instant // when it last got the inode's name with attributes
 	shownCtime int64         // the ctime in those
+	reads      []byteRange   // in progress; the kernel may have locked their pages
 	appended   clock.Instant // when a local program last appended to the file
 }
 

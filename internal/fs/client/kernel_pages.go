@@ -42,6 +42,9 @@ func (kc *kernelCache) revokePages(ctx context.Context, in *inode, patience time
 // meanwhile.
 func (kc *kernelCache) dropPages(in *inode) {
 	k := kc.mount.Load()
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer time.AfterFunc(dropAroundEvery, func() { kc.dropAroundReads(ctx, in) }).Stop()
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	for in.hold.Revoking() { // the revocation may be abandoned and leave the pages

@@ -24,6 +24,7 @@ func TestFlockIsFreeAfterClose(t *testing.T) {
 	take := func(fh, owner uint64) error {
 		return c.SetLock(w.ctx, who, ino, fh, meta.Lock{Kind: meta.LockFlock, Owner: owner, Type: syscall.F_WRLCK}, false)
 	}
+	c.locks.ReleaseWait = time.Minute
 	for i := range uint64(5) {
 		next := w.open(c, ino)
 		w.ok(take(first, i+1))
@@ -39,10 +40,34 @@ func TestFlockIsFreeAfterClose(t *testing.T) {
 		first = next
 	}
 	next := w.open(c, ino)
+	c.locks.ReleaseWait = 0
 	w.ok(c.Flush(w.ctx, who, ino, first, 99)) // of a child
 	if err := take(next, 9); !errs.Has(err, errs.LockHeld) {
 		t.Errorf("beside one that is open: %v", err)
 	}
+}
+
+// Release stalls after it has removed the handle, for longer than the kernel may take to call it.
+func TestFlockWaitsForASlowRelease(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	c := w.client(1)
+	ino, first := w.file(c, "f")
+	next, h := w.open(c, ino), c.handles.get(first)
+	lock := meta.Lock{Kind: meta.LockFlock, Owner: 1, Type: syscall.F_WRLCK}
+	w.ok(c.SetLock(w.ctx, who, ino, first, lock, false))
+	w.hub.late.Store(new(func(_ ids.Node, method string) error {
+		if method == server.MethodLock {
+			w.hub.late.Store(nil)
+			h.mu.Lock()
+			go c.Release(ino, first, 1, true)
+			w.until(func() bool { return c.handles.get(first) == nil })
+			time.AfterFunc(300*time.Millisecond, h.mu.Unlock)
+		}
+		return nil
+	}))
+	lock.Owner++
+	w.ok(c.SetLock(w.ctx, who, ino, next, lock, false))
 }
 
 // The kernel gives a new open file the owner of one that was closed, and tells of the close

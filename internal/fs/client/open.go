@@ -186,6 +186,9 @@ func (lh *leaseHolder) closeInode(in *inode, writer bool, slot *fusefs.Slot) {
 // Release ends a handle.
 func (c *Client) Release(ino ids.Inode, fh, owner uint64, flocked bool) {
 	c.backlog.attributeClose(c.handles.get(fh))
+	if h := c.handles.get(fh); h != nil && flocked {
+		defer c.locks.BeginRelease(lockable{h.in})()
+	}
 	h := c.handles.remove(fh)
 	if h == nil {
 		return
@@ -234,6 +237,9 @@ func (c *Client) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, o
 		c.content.readAhead(h, off, len(buf))
 	}
 	to := off + uint64(len(buf)) // through a handle without pages too: a mapping of it has them
+	if !req.InProcess {
+		defer in.endRead(in.beginRead(off, to))
+	}
 	for {
 		var end bool
 		if _, err := c.leases.ensure(ctx, in, need{mode: server.Read, content: true, read: to}, func() { end = in.atEnd(to) }); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -122,3 +123,66 @@ type awaitedContext struct {
 }
 
 func (c *awaitedContext) Done() <-chan struct{} { c.awaited.Store(true); return c.Context.Done() }
+
+func TestWaitingSeekSeesOneVersion(t *testing.T) {
+	t.Parallel()
+	const seekHole, size = 4, 200 << 10
+	w := newWorld(t)
+	writer, reader := w.client(1), w.patientClient(2, w.b)
+	ino, fh := w.file(writer, "f")
+	w.write(writer, ino, fh, 0, []byte("old"))
+	w.same(reader, ino, []byte("old"))
+	in := reader.inodes.get(ino)
+	in.mu.Lock()
+	in.dropContent()
+	in.mu.Unlock()
+	w.hub.late.Store(new(func(_ ids.Node, method string) error {
+		if method != server.MethodExtents {
+			return nil
+		}
+		w.hub.late.Store(nil)
+		w.hub.away.Store(1 << 2)
+		w.write(writer, ino, fh, 0, []byte(strings.Repeat("x", size)))
+		w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
+		w.hub.away.Store(0)
+		return errs.Unavailable.Err()
+	}))
+	if at, err := reader.Seek(w.ctx, who, ino, 0, 0, seekHole); at != size || err != nil {
+		t.Fatalf("a hole at %d: %v", at, err)
+	}
+}
+
+// rangeKernel records the invalidated ranges.
+type rangeKernel struct {
+	kern
+	dropped sync.Map
+}
+
+func (k *rangeKernel) InvalidateInode(_ ids.Inode, off, n int64) (bool, error) {
+	k.dropped.Store(byteRange{off, n}, nil)
+	return true, nil
+}
+
+func TestWaitingReadLeavesNoStalePages(t *testing.T) {
+	t.Parallel()
+	const at = 64 << 10
+	w, k := newWorld(t), &rangeKernel{}
+	writer, reader := w.client(1), w.patientClient(2, &partitionedBlocks{Blocks: w.b, hub: w.hub})
+	reader.SetKernel(k)
+	ino, fh := w.file(writer, "f")
+	w.write(writer, ino, fh, 0, []byte(strings.Repeat("x", 200<<10)))
+	w.ok(writer.Fsync(w.ctx, who, ino, fh, false))
+	_, err := reader.Lookup(w.ctx, who, ids.RootInode, "f")
+	w.ok(err)
+	read := inBackground(func() error {
+		defer reader.Replied(vfs.OpRead, ino)
+		_, err := reader.Read(w.ctx, who, ino, 0, at, make([]byte, at))
+		return err
+	})
+	for _, r := range []byteRange{{0, at}, {2 * at, 0}} {
+		w.until(func() bool { _, ok := k.dropped.Load(r); return ok })
+	}
+	if len(read) > 0 {
+		t.Errorf("the read has stopped waiting: %v", <-read)
+	}
+}

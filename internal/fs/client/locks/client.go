@@ -1,6 +1,7 @@
 package locks
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -66,6 +67,8 @@ type Client struct {
 	SlotKind uint64 // of the owners' slots in Memory
 	Log      *slog.Logger
 	Limited  bool // on a client node: see meta.MaxClientCachedLocks
+
+	ReleaseWait time.Duration // replaces ReleasedWithin in tests
 }
 
 // Get returns the first lock that conflicts with l, or l as an unlock.
@@ -141,7 +144,7 @@ func (c *Client) set(ctx context.Context, req vfs.Request, in Inode, fh uint64, 
 	if done, err := c.setLocal(ctx, req, in, l, wait); done || err != nil {
 		return err
 	}
-	method := server.MethodLock
+	method, began := server.MethodLock, clock.Now()
 	for closed := 0; ; {
 		turn, cancel := context.WithTimeout(ctx, waitTurn)
 		if !wait {
@@ -167,7 +170,7 @@ func (c *Client) set(ctx context.Context, req vfs.Request, in Inode, fh uint64, 
 			method = server.MethodAwait // only now, so that a free lock does not queue behind other waiters
 		case err != nil:
 			return err
-		case l.Kind == meta.LockFlock && r.Conflict.Session == s.ID && closed < 3 && c.awaitRelease(in, r.Conflict.Owner):
+		case l.Kind == meta.LockFlock && r.Conflict.Session == s.ID && closed < 3 && c.awaitRelease(ctx, in, began, r.Conflict.Owner):
 			closed++
 		default:
 			return errs.LockHeld.Err()
@@ -177,13 +180,18 @@ func (c *Client) set(ctx context.Context, req vfs.Request, in Inode, fh uint64, 
 
 // awaitRelease reports whether the open file that holds an flock was being closed and is now released.
 // close returns before the kernel releases the file, and the program may want the lock again at once.
-func (c *Client) awaitRelease(in Inode, owner uint64) bool {
+func (c *Client) awaitRelease(ctx context.Context, in Inode, began clock.Instant, owner uint64) bool {
 	in.Lock()
 	defer in.Unlock()
-	ctx, cancel := context.WithTimeout(context.Background(), ReleasedWithin)
+	within := cmp.Or(c.ReleaseWait, ReleasedWithin)
+	brief, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	for h := c.Cache.FlockHandle(in, owner); h != nil || in.File().Releasing(); h = c.Cache.FlockHandle(in, owner) {
-		if h != nil && clock.Now().Sub(h.closed) > ReleasedWithin || in.Wait(ctx) != nil {
+		if in.File().Releasing() { // that takes a commit, however slow
+			if in.Wait(ctx) != nil {
+				return false
+			}
+		} else if began.Sub(h.closed) > within || in.Wait(brief) != nil {
 			return false // another descriptor refers to the same open file
 		}
 	}
@@ -288,6 +296,22 @@ func (c *Client) Close(req vfs.Request, in Inode, h *Handle, owner uint64) {
 	go c.release(in, o.slot)
 }
 
+// BeginRelease makes lock requests wait until end is called. It must span the removal of a handle and Release, between
+// which its flock would seem to be gone.
+func (c *Client) BeginRelease(in Inode) (end func()) {
+	in.Lock()
+	defer in.Unlock()
+	in.File().releasing++
+	return func() { endRelease(in) }
+}
+
+func endRelease(in Inode) {
+	in.Lock()
+	defer in.Unlock()
+	in.File().releasing--
+	in.Wake()
+}
+
 // Release starts to release the locks of an open file: its OFD locks and, if flocked, owner's flock. It
 // calls recorded once the next process would know to do the same.
 func (c *Client) Release(in Inode, fh, owner uint64, flocked bool, recorded func()) {
@@ -337,10 +361,7 @@ func (c *Client) release(in Inode, slots ...*fusefs.Slot) {
 		}
 		c.Memory.Free(s)
 	}
-	in.Lock()
-	defer in.Unlock()
-	in.File().releasing--
-	in.Wake()
+	endRelease(in)
 }
 
 // unlockAll releases an owner's locks on a file.
