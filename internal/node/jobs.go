@@ -64,7 +64,7 @@ func (n *Node) openJobs(*cleanup) (err error) {
 	if err != nil {
 		return err
 	}
-	f.tree.Authors().Jobs, f.tree.Authors().Remembers = j.manager.Authors, j.manager.Remembers
+	f.tree.Authors().Jobs = j.manager.Authors
 	j.registry.Recorded = j.manager.Recorded
 	n.openOutages()
 	n.openHome(shelf)

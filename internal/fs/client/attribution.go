@@ -3,6 +3,7 @@ package client
 import (
 	"syscall"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -28,8 +29,17 @@ func (bl *backlog) attributeName(a *authors.Author, op *meta.Op) {
 		return
 	}
 	for ino := range journal.Inodes(op) {
-		bl.ledger.Add(authors.Use{Author: a, Ino: ino, Role: authors.Changer})
+		bl.attributeChange(a, ino, ino == op.Unnames() || op.Kind == meta.OpRename && ino == op.Ino)
 	}
+}
+
+// attributeChange records the author of an uncommitted change.
+func (bl *backlog) attributeChange(a *authors.Author, ino ids.Inode, rewrites bool) {
+	u := authors.Use{Author: a, Ino: ino, Role: authors.Changer}
+	if rewrites {
+		u.Role |= authors.Rewriter
+	}
+	bl.ledger.Add(u)
 }
 
 // attributeClose keeps the use of a handle that is about to end, if it concerns uncommitted changes or a lock.
@@ -56,7 +66,7 @@ func (h *handle) use() (u authors.Use, dirty bool) {
 	}
 	// The kernel does not say who has written to a mapping.
 	if h.flags&accMode == syscall.O_RDWR && (in.changes.Dirty() || in.hold.MayComeBack() || in.changes.Late != nil) {
-		u.Role |= authors.Changer
+		u.Role |= authors.Changer | authors.Rewriter
 	}
 	return u, in.mayBeDirty()
 }

@@ -16,6 +16,7 @@ func (c *Client) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, _ 
 
 // SetLock takes, changes or releases a lock.
 func (c *Client) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, l meta.Lock, wait bool) error {
+	c.cfg.authors.Locks(c.cfg.authors.Of(req.Pid), ino.Volume())
 	l.Job = c.cfg.authors.LockJob(req.Pid)
 	return c.locks.Set(ctx, req, lockable{c.inodes.get(ino)}, fh, l, wait)
 }

@@ -40,8 +40,12 @@ var tenantLock = meta.Lock{Kind: meta.LockPosix, Owner: 7, End: 10, Type: syscal
 
 func newJobNode(t *testing.T) *jobNode {
 	t.Parallel()
+	return jobNodeIn(&woods{world: newWorld(t)})
+}
+
+func jobNodeIn(w *woods) *jobNode {
 	const noPID = 1 << 22
-	n := &jobNode{woods: &woods{world: newWorld(t)}, service: &tenant{req: vfs.Request{Pid: noPID + 1}}, long: &tenant{req: vfs.Request{Pid: noPID + 2}}}
+	n := &jobNode{woods: w, service: &tenant{req: vfs.Request{Pid: noPID + 1}}, long: &tenant{req: vfs.Request{Pid: noPID + 2}}}
 	m, err := fusefs.NewMemory()
 	n.ok(err)
 	n.start(m)
@@ -283,6 +287,17 @@ func TestFenceOutlivesTheDaemon(t *testing.T) {
 		n.expectLongJob(2)
 		n.expect(n.other, n.service, "old", 1)
 	})
+	t.Run("a step that has exited", func(t *testing.T) {
+		n := newJobNode(t)
+		step := &tenant{req: vfs.Request{Pid: n.long.req.Pid + 1}, dir: n.service.dir}
+		n.ok(n.touch(step, "late"))
+		n.cutOff()
+		n.node.JobEnded(authors.Job{ID: 8, Sandbox: int(step.req.Pid), Root: 7, RootIncarnation: 1}, func() {})
+		n.start(n.kill(n.node))
+		n.ok(n.fence(7))
+		n.heal()
+		n.expect(n.other, n.service, "old", 1)
+	})
 	t.Run("killed before", func(t *testing.T) {
 		n := newJobNode(t)
 		n.work(true)
@@ -340,17 +355,4 @@ func TestJobThatSawRefusedChangesIsLost(t *testing.T) {
 	if n.expect(n.other, n.long, "old", 1); !n.long.killed.Load() {
 		t.Error("the job that has seen a refused change lives")
 	}
-}
-
-// One reader waits for the session to expire, and the others come later. All keep read leases on the old state.
-func TestReadersCostNoJob(t *testing.T) {
-	testenv.Declare(t, testenv.Quick, testenv.Files)
-	n := newJobNode(t)
-	n.work(true)
-	n.hub.away.Store(1 << 2)
-	n.expect(n.other, n.long, "old", 1)
-	n.expect(n.other, n.service, "old", 1)
-	n.heal()
-	n.expect(n.other, n.service, "new", 2)
-	n.expectLongJob(2)
 }

@@ -180,7 +180,6 @@ func (bl *backlog) redo(b []byte) {
 		bl.redoName(name)
 		return
 	}
-	bl.ledger.Add(authors.Use{Author: authors.Unknown, Ino: e.Ino, Role: authors.Changer})
 	in := bl.inodes.get(e.Ino)
 	p := in.changes.Pending
 	if p == nil {
@@ -189,6 +188,7 @@ func (bl *backlog) redo(b []byte) {
 		bl.journal.AddFile(in.ino)
 	}
 	p.Redo(&e)
+	bl.attributeChange(authors.Unknown, e.Ino, p.Cut != journal.Uncut)
 	in.attr = e.Attr
 	in.hold.Redone()
 	in.hold.Filled()
@@ -315,6 +315,9 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 			h.author = c.cfg.authors.In(int(flags>>handleSandbox - 1))
 		} else {
 			h.author = c.cfg.authors.Of(uint32(s[handleOpener].Load()))
+		}
+		if h.locks.Locked {
+			c.cfg.authors.Locks(h.author, h.in.ino.Volume())
 		}
 		h.in.open.count++
 		h.in.hold.Pages.SetPaged(true)

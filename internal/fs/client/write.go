@@ -69,6 +69,9 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			} else {
 				in.hold.Pages.SetPaged(true)
 			}
+			if off < in.attr.Size {
+				c.backlog.attributeChange(c.cfg.authors.Of(req.Pid), ino, true)
+			}
 			c.writer.put(req, in, p, done, off, data, w)
 			return nil
 		})

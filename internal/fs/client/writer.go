@@ -8,7 +8,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/session"
 	"github.com/unum-os/unum/internal/fs/journal"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -105,12 +104,13 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 		fw.backlog.cut.RUnlock()
 		return session.LostError()
 	}
-	if !n.launder { // see handle.use
-		fw.backlog.ledger.Add(authors.Use{Author: author, Ino: in.ino, Role: authors.Changer})
-	}
+	size := in.attr.Size
 	if err = fw.backlog.changeFile(req, in, f); err != nil {
 		in.hold.Done()
 		in.changed()
+	}
+	if !n.launder { // see handle.use
+		fw.backlog.attributeChange(author, in.ino, in.attr.Size < size)
 	}
 	if req.InProcess { // the kernel has not seen this change, so it must adopt the next attributes
 		in.kernel.sized, in.kernel.rights, in.kernel.keeps = false, rights{}, 0

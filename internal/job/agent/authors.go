@@ -42,14 +42,6 @@ func (m *Manager) Authors() (all []authors.Job, known bool) {
 	return all, known && !m.strays.expected()
 }
 
-// Remembers implements authors.Registry.Remembers.
-func (m *Manager) Remembers(id ids.Job) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	_, ended := m.ended[id]
-	return ended || m.jobs[id] != nil
-}
-
 func (j *job) asAuthor() authors.Job {
 	r := j.record()
 	j.mu.Lock()
@@ -57,7 +49,7 @@ func (j *job) asAuthor() authors.Job {
 	j.mu.Unlock()
 	root, n := j.boundTo()
 	return authors.Job{ID: r.ID, Incarnation: r.Incarnation, Sandbox: j.task.PID(), Restartable: j.restart != never,
-		Root: root, RootIncarnation: n, Local: root == 0 && !j.evictable(),
+		Attached: !r.Spec.Detached, Root: root, RootIncarnation: n, Local: root == 0 && !j.evictable(),
 		Opaque: restored || r.Local.Every > 0 || r.Local.InTransaction || j.m.cfg.Files.HasUndoLog(r.ID),
 		Kill:   func(why string) { j.kill(j.m.killed(why)) }}
 }

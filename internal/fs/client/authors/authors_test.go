@@ -14,7 +14,7 @@ func TestJudge(t *testing.T) {
 	a := r.name(Job{ID: 1, Incarnation: 2, Sandbox: 1, Restartable: true})
 	b, c := r.name(Job{ID: 2, Sandbox: 2}), r.name(Job{ID: 3, Sandbox: 3})
 	opaque, local := r.name(Job{ID: 4, Sandbox: 4, Opaque: true}), r.name(Job{ID: 5, Sandbox: 5, Local: true})
-	step := r.name(Job{ID: 6, Sandbox: 6, Root: 1, RootIncarnation: 1})
+	step := r.name(Job{ID: 6, Sandbox: 6, Attached: true, Root: 1, RootIncarnation: 1})
 	for name, x := range map[string]struct {
 		uses   []Use
 		fence  ids.Incarnation // of a
@@ -22,13 +22,12 @@ func TestJudge(t *testing.T) {
 		jobs   []ids.Job
 		inodes []ids.Inode
 		doubt  bool
-		ran    bool
+		locks  bool // in another volume
 	}{
 		"neighbours":             {uses: []Use{{a, 1, Changer}, {b, 2, Changer}, {Outside, 3, Changer}, {opaque, 4, Changer}}, fence: 2, jobs: []ids.Job{1}, inodes: []ids.Inode{1}},
 		"earlier incarnation":    {uses: []Use{{a, 1, Changer}}, fence: 1},
 		"step":                   {uses: []Use{{step, 1, Changer}}, fence: 1, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
-		"unrelated fence":        {uses: []Use{{Unknown, 1, Changer}}, fence: 1},
-		"ended before a restart": {uses: []Use{{Unknown, 1, Changer}}, fence: 1, ran: true, doubt: true},
+		"ended before a restart": {uses: []Use{{Unknown, 1, Changer}}, fence: 1, doubt: true},
 		"chain of readers":       {uses: []Use{{a, 1, Changer}, {b, 1, 0}, {b, 2, Changer}, {c, 2, 0}}, fence: 2, jobs: []ids.Job{1, 2, 3}, inodes: []ids.Inode{1, 2}},
 		"fenced reader":          {uses: []Use{{a, 1, 0}, {b, 1, Changer}}, fence: 2, jobs: []ids.Job{1}},
 		"shared lock":            {uses: []Use{{a, 1, Locker}, {b, 1, Locker}, {a, 2, Locker}}, fence: 2, jobs: []ids.Job{1}, inodes: []ids.Inode{2}},
@@ -37,6 +36,10 @@ func TestJudge(t *testing.T) {
 		"job is read":            {uses: []Use{{opaque, 1, Changer}}, loss: meta.Seen},
 		"inherited output":       {uses: []Use{{Unknown, 1, Changer}, {b, 1, Writer}}, loss: meta.Seen},
 		"program is read":        {uses: []Use{{Outside, 1, Changer}, {b, 1, 0}}, loss: meta.Seen, doubt: true},
+		"job and program read":   {uses: []Use{{Outside, 1, Changer}, {b, 1, Changer}}, loss: meta.Seen, doubt: true},
+		"inherited from either":  {uses: []Use{{Unknown, 1, Changer}, {b, 1, Writer}, {Outside, 1, Writer}}, loss: meta.Seen, doubt: true},
+		"caller's lock":          {uses: []Use{{step, 1, Changer}}, loss: meta.Seen, locks: true, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
+		"neighbour's lock":       {uses: []Use{{b, 1, Changer}}, loss: meta.Seen, locks: true},
 		"clean file taken":       {uses: []Use{{b, 1, Writer | Locker}}, loss: meta.Taken},
 		"dirty file taken":       {uses: []Use{{b, 1, Changer}, {b, 2, Changer}}, loss: meta.Taken, jobs: []ids.Job{2}, inodes: []ids.Inode{1, 2}},
 		"opaque file taken":      {uses: []Use{{opaque, 1, Changer}}, loss: meta.Taken, doubt: true},
@@ -44,7 +47,7 @@ func TestJudge(t *testing.T) {
 		"local lock taken":       {uses: []Use{{local, 1, Locker}}, loss: meta.Unlocked, doubt: true},
 		"nobody's lock taken":    {loss: meta.Unlocked, doubt: true},
 	} {
-		f := Facts{Concerned: x.ran, Uses: x.uses, Dirty: map[ids.Inode]bool{}, Running: []*Author{a, b, c}}
+		f := Facts{LocksElsewhere: x.locks, Uses: x.uses, Dirty: map[ids.Inode]bool{}, Running: []*Author{a, b, c}}
 		for _, u := range x.uses {
 			f.Dirty[u.Ino] = f.Dirty[u.Ino] || u.Role&Changer != 0
 		}

@@ -17,7 +17,7 @@ type Facts struct {
 	Fences  meta.Fences
 	Running []*Author
 
-	Concerned bool // see Registry.Concerned
+	LocksElsewhere bool // see Registry.LockedBesides
 }
 
 // Verdict says what must be refused so that the session can resume.
@@ -46,17 +46,19 @@ func (f *Facts) Fenced() map[*Author]string {
 // Judge returns the verdict, or why the whole session must be given up.
 func Judge(f *Facts) (Verdict, error) {
 	c := closure{Verdict: Verdict{map[*Author]string{}, map[ids.Inode]bool{}}, facts: f, of: map[ids.Inode][]Use{}, by: map[*Author][]Use{}}
+	fenced := f.Fenced()
 	for _, u := range f.Uses {
+		c.lockLost = c.lockLost || u.Role&Locker != 0 && f.Losses[u.Ino] > meta.Seen && fenced[u.Author] == ""
 		c.of[u.Ino], c.by[u.Author] = append(c.of[u.Ino], u), append(c.by[u.Author], u)
 	}
 	for ino, loss := range f.Losses {
 		c.lose(ino, loss)
 	}
-	for a, why := range f.Fenced() {
+	for a, why := range fenced {
 		c.refuseAuthor(a, why)
 		c.Authors[a] = why
 	}
-	if len(c.by[Unknown]) > 0 && (f.Concerned || len(c.Authors) > 0) {
+	if len(c.by[Unknown]) > 0 && (f.Fences.Index != 0 || len(c.Authors) > 0) { // any job may have had a step here
 		return Verdict{}, errors.New("a job was replaced or lost a file, and the previous daemon has left changes that may be that job's")
 	}
 	for ino, uses := range c.of { // a successor must not meet the locks of a job that is still dying
@@ -75,6 +77,8 @@ type closure struct {
 	of    map[ids.Inode][]Use
 	by    map[*Author][]Use
 	doubt error
+
+	lockLost bool // by an author whose steps are not fenced
 }
 
 func has(uses []Use, r Role) bool {
@@ -84,8 +88,7 @@ func has(uses []Use, r Role) bool {
 func (c *closure) lose(ino ids.Inode, loss meta.Loss) {
 	uses := c.of[ino]
 	switch {
-	case loss == meta.Seen && slices.ContainsFunc(uses, func(u Use) bool { return u.Role != 0 && u.Author.Job() != nil && u.Author.Check() == nil }):
-		// A reader must not cost a job. Its changes arrive late instead of never.
+	case loss == meta.Seen && c.mayArriveLate(uses):
 	case c.facts.Dirty[ino]:
 		c.refuseInode(ino, "another node took a file that the job was using while its node was unresponsive")
 	case loss == meta.Unlocked && !has(uses, Locker):
@@ -97,6 +100,31 @@ func (c *closure) lose(ino ids.Inode, loss meta.Loss) {
 			}
 		}
 	}
+}
+
+// mayArriveLate reports whether an inode's changes may be committed although another node has read it without them.
+func (c *closure) mayArriveLate(uses []Use) (may bool) {
+	for _, u := range uses {
+		switch j := u.Author.Job(); {
+		case u.Role&Rewriter != 0: // the reader may write back what it has derived from the old content
+			return false
+		case u.Role == 0:
+		case u.Author == Unknown && has(uses, Writer): // those who still write the file stand for it
+		case j == nil && u.Role&Changer == 0 && len(c.by[Unknown]) == 0:
+		case j == nil || u.Author.Check() != nil || c.mayHaveLostLock(u):
+			return false
+		default:
+			may = true
+		}
+	}
+	return may
+}
+
+// mayHaveLostLock reports whether the reader may hold a lock that has protected a job's change, and that is not the
+// job's own lock in this volume. Sessions resume independently, so the fate of locks in other volumes is unknown.
+func (c *closure) mayHaveLostLock(u Use) bool {
+	j := u.Author.Job()
+	return u.Author.locked.besides(u.Ino.Volume()) || (j.Attached || j.Opaque) && (c.lockLost || c.facts.LocksElsewhere)
 }
 
 func (c *closure) refuseInode(ino ids.Inode, why string) {

@@ -13,9 +13,10 @@ type Role uint8
 
 // The roles.
 const (
-	Writer  Role = 1 << iota // it has opened the file for writing
-	Locker                   // it may hold a lock
-	Changer                  // it may have uncommitted changes
+	Writer   Role = 1 << iota // it has opened the file for writing
+	Locker                    // it may hold a lock
+	Changer                   // it may have uncommitted changes
+	Rewriter                  // those may replace or remove content instead of adding to it
 )
 
 // Use is an author's use of an inode.

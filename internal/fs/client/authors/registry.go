@@ -3,7 +3,6 @@ package authors
 import (
 	"cmp"
 	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +31,7 @@ type Job struct {
 	Incarnation ids.Incarnation
 	Sandbox     int  // 0 if it has no processes
 	Restartable bool // only these are fenced, with their steps
+	Attached    bool // its caller may hold locks for it
 	Local       bool // it gets errors instead of being killed
 	Opaque      bool // the daemon opens or changes files for it, which counts as Outside
 	Kill        func(why string)
@@ -47,6 +47,7 @@ type Author struct {
 	refused atomic.Bool
 	harmed  atomic.Bool
 	ended   atomic.Bool
+	locked  volumes      // where it has asked for locks
 	slot    *fusefs.Slot // while it is refused: its kind, the sandbox and its birth; guarded by Registry.mu
 }
 
@@ -76,11 +77,10 @@ type Registry struct {
 	// that there are none. It and SandboxOf are set before the first use.
 	Jobs      func() ([]Job, bool)
 	SandboxOf func(thread int) int
-	// Remembers reports whether a detached job is or was on this node, also under an earlier daemon. It may be nil.
-	Remembers func(ids.Job) bool
 
 	memory *fusefs.Memory
 	kind   uint64
+	locked volumes    // where any author has asked for locks
 	naming sync.Mutex // keeps Running from naming a reused sandbox after its previous job
 
 	mu        sync.Mutex
@@ -209,11 +209,6 @@ func (r *Registry) Running() (all []*Author, err error) {
 		all = append(all, r.name(j))
 	}
 	return all, nil
-}
-
-// Concerned reports whether a fenced job may have run here. Jobs are also fenced on other nodes, as a precaution.
-func (r *Registry) Concerned(f meta.Fences) bool {
-	return f.All || slices.ContainsFunc(f.Jobs, func(j meta.FenceJob) bool { return r.Remembers == nil || r.Remembers(j.Job) })
 }
 
 // LockJob returns meta.Lock.Job for a request's thread. It may call Jobs.
