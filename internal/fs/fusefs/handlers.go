@@ -399,11 +399,21 @@ func (w *worker) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.S
 }
 
 func (w *worker) SetLk(_ <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	return w.status(w.m.cfg.Tree.SetLock(w.req, w.req.forTree(), inode(in.NodeId), in.Fh, lock(in), false))
+	return w.setLock(in, false)
 }
 
 func (w *worker) SetLkw(_ <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	return w.status(w.m.cfg.Tree.SetLock(w.req, w.req.forTree(), inode(in.NodeId), in.Fh, lock(in), true))
+	return w.setLock(in, true)
+}
+
+func (w *worker) setLock(in *fuse.LkIn, wait bool) fuse.Status {
+	err := w.m.cfg.Tree.SetLock(w.req, w.req.forTree(), inode(in.NodeId), in.Fh, lock(in), wait)
+	// The kernel turns EINTR into ERESTARTSYS, which reaches the program unless a signal is pending.
+	if errs.Has(err, errs.Interrupted) && w.req.Err() == nil {
+		w.explain(err)
+		return fuse.EIO
+	}
+	return w.status(err)
 }
 
 // Directories.

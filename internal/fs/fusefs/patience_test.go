@@ -1,6 +1,7 @@
 package fusefs
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,7 +11,11 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // blockedOpen returns a mount, and a program with handlers for SIGINT and SIGUSR1 whose open is blocked there.
@@ -62,4 +67,22 @@ func TestBlockedRequestsGiveUpTheirSlots(t *testing.T) {
 	done := make(chan struct{})
 	go func() { defer close(done); _ = syscall.Statfs(m.cfg.Dir, new(syscall.Statfs_t)) }()
 	wait(t, "statfs", done)
+}
+
+// cancelledLocks fails locks with an interruption that no signal has caused.
+type cancelledLocks struct{ *memTree }
+
+func (cancelledLocks) SetLock(context.Context, vfs.Request, ids.Inode, uint64, meta.Lock, bool) error {
+	return errs.Interrupted.Err()
+}
+
+func TestLockCancelledWithoutASignal(t *testing.T) {
+	tree := newMemTree()
+	_, dir := up(t, tree, func(c *Config) { c.Tree = cancelledLocks{tree} })
+	for _, mode := range []string{"--nonblock", "--exclusive"} {
+		out, err := exec.Command("env", "LC_ALL=C", "flock", mode, filepath.Join(dir, "f"), "true").CombinedOutput()
+		if !strings.Contains(string(out), "Input/output error") {
+			t.Errorf("flock %s: %v: %s", mode, err, out)
+		}
+	}
 }
