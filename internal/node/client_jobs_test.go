@@ -28,7 +28,7 @@ import (
 // relayRaw sends a request as a modified client would, and returns the class of the storage node's answer.
 func relayRaw(t *testing.T, from *Node, proof principal.Proof, method string, body []byte) errs.Class {
 	t.Helper()
-	const hello, request, done = 1, 2, 4
+	const hello, request, done, event = 1, 2, 4, 5
 	c, err := from.ep.Dial(t.Context(), 1, relay.Service)
 	if err != nil {
 		t.Fatal(err)
@@ -40,6 +40,12 @@ func relayRaw(t *testing.T, from *Node, proof principal.Proof, method string, bo
 	var f wire.Frame
 	for err == nil && f.Type != done {
 		f, err = wire.ReadFrame(c, wire.MaxFrame)
+		var m struct {
+			Event jobapi.Event `cbor:"5,keyasint"`
+		}
+		if f.Type == event && wire.Unmarshal(f.Header, &m) == nil && m.Event.Code == jobapi.CodeFailed {
+			return relayJobFailed
+		}
 	}
 	var answer struct {
 		Failure *struct {
@@ -55,7 +61,7 @@ func relayRaw(t *testing.T, from *Node, proof principal.Proof, method string, bo
 	return answer.Failure.Class
 }
 
-const relayOK errs.Class = 255
+const relayOK, relayJobFailed errs.Class = 255, 254
 
 func TestRelayGuards(t *testing.T) {
 	ctx, cfg, wall := t.Context(), config(t), &clock.Shifted{}
@@ -99,7 +105,7 @@ func TestRelayGuards(t *testing.T) {
 	want("an oversized call", errs.Corrupt, c, proof, list, make([]byte, 2*api.MaxRequest))
 	want("no command", errs.Invalid, c, proof, jobapi.Verb, wire.MustMarshal(jobapi.Ask{}))
 	want("the home's files", errs.NotSupported, c, proof, jobapi.Verb, ask(jobapi.Ask{Root: jobapi.RootHome}))
-	want("attaching to a job", errs.NotSupported, c, proof, jobapi.Verb, ask(jobapi.Ask{Again: &jobapi.Again{Job: 1, Node: 1}}))
+	want("attaching to an unknown job", relayJobFailed, c, proof, jobapi.Verb, ask(jobapi.Ask{Again: &jobapi.Again{Job: 1, Node: 1}}))
 
 	// The cluster state counts, not the credential.
 	set := func(u state.User) {
