@@ -90,7 +90,7 @@ func (c *cluster) lost(asked string, ids ...string) {
 func TestJobsOfTheDeadAreLost(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Jobs)
 	t.Parallel()
-	c := up(t, 3)
+	c := up(t, 3, "--patience", "0")
 	// Two at once: for a while nobody can lead the record and note the deaths.
 	j1, j2 := c.hold("n1", "n3"), c.hold("n2", "n3")
 	c.lab("kill", "n1", "n2")

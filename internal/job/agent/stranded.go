@@ -51,7 +51,7 @@ func (h *Home) killOutOfReach(ctx context.Context, r jobstate.Job, sig syscall.S
 	case uid != 0 && uid != r.Spec.UID:
 		return errs.E(errs.Permission, "", "", "job %d belongs to another user", r.ID)
 	case sig == 0:
-		return nil
+		return errs.E(errs.Unavailable, "", "", "node %v is unresponsive", r.Node)
 	case sig != syscall.SIGTERM && sig != syscall.SIGKILL: // the program may well survive any other
 		return errs.E(errs.Busy, "", "", "job %d is frozen on the unresponsive node %v; until that returns, it accepts only TERM and KILL", r.ID, r.Node)
 	case !h.cfg.Here.Fenced(ctx, r.Node, r.ID, r.Incarnation):
