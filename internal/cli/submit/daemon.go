@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
+	"os"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -14,6 +15,7 @@ import (
 	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 )
 
@@ -59,15 +61,22 @@ func (d *daemon) once(ctx context.Context, f func(context.Context, *api.Client) 
 // ask repeats a short request until it gets an answer or patience runs out.
 func (d *daemon) ask(ctx context.Context, f func(context.Context, *api.Client) error) error {
 	var giveUp time.Time
-	for {
+	for began, told := time.Now(), false; ; {
 		attempt, cancel := context.WithTimeout(ctx, d.attempt)
 		err := d.once(attempt, f)
 		cancel()
 		if giveUp.IsZero() {
 			giveUp = time.Now().Add(d.patience)
 		}
-		if !transient(err) || !d.seen || ctx.Err() != nil || !time.Now().Before(giveUp) {
+		// The daemon reports the end of an attempt as an interruption.
+		again := transient(err) || errs.Has(err, errs.Interrupted)
+		expected := d.seen || socket.Patience(d.socket, 0) > 0
+		if !again || !expected || ctx.Err() != nil || !time.Now().Before(giveUp) {
 			return err
+		}
+		if !told && time.Since(began) >= jobapi.NoticeAfter {
+			told = true
+			fmt.Fprintf(os.Stderr, "unum: waiting for the cluster: %s\n", errs.Line(err))
 		}
 		clock.Sleep(ctx, retryPause)
 	}

@@ -46,6 +46,8 @@ func TestRetry(t *testing.T) {
 		t.Error("two submissions have the same token")
 	}
 
+	f.failures = []error{errs.Interrupted.Err()}
+	f.expect("submit true", 0)
 	f.failures = []error{full}
 	f.expect("sbatch --wrap true", 1, "sbatch: error: the queue is full\ntry: wait\n", "!unknown")
 	f.failures = []error{timeout, full}
