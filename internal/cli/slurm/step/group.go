@@ -80,15 +80,19 @@ func (g *group) run(signals <-chan os.Signal, limit time.Duration) (highest int)
 			ended <- m
 		}()
 	}
-	var expired <-chan time.Time
+	var ticks <-chan time.Time // those that a frozen job misses are dropped, so its pause does not count
 	if limit > 0 {
-		expired = time.After(limit)
+		ticks = time.Tick(min(limit, limitTick))
 	}
-	for running > 0 {
+	for left := limit; running > 0; {
 		select {
 		case s := <-private:
 			g.signal(s)
-		case <-expired:
+		case <-ticks:
+			if left -= limitTick; left > 0 {
+				break
+			}
+			ticks = nil
 			complain("the step has reached its time limit of %v", limit)
 			highest = max(highest, jobapi.CodeSignal+int(syscall.SIGKILL))
 			kill()
@@ -103,6 +107,9 @@ func (g *group) run(signals <-chan os.Signal, limit time.Duration) (highest int)
 	}
 	return highest
 }
+
+// limitTick is the resolution of a step's time limit.
+const limitTick = time.Second
 
 func (g *group) signal(s syscall.Signal) {
 	for _, m := range g.members {
