@@ -2,6 +2,7 @@ package node
 
 import (
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/node/halt"
 )
@@ -14,6 +15,7 @@ func (n *Node) openHalter() {
 	n.halter = halt.New(halt.Config{
 		Self: n.id, Log: n.part("halt"), RPC: n.ep, State: n.state, Catalog: n.catalog, Alive: n.tracker.Alive, Exit: func() { n.end(nil) },
 		Manager: n.job.manager, Session: func() clock.Instant { return n.fs.tree.Until() }, Flush: n.flush,
+		Disconnect: func(job ids.Job) { n.svc.proxy.Disconnect(job) },
 	})
 }
 

@@ -72,9 +72,10 @@ type Config struct {
 	Alive   func(ids.Node) bool
 	Exit    func() // ends the daemon
 
-	Manager *agent.Manager       // nil on a node without jobs, which needs none of the following
-	Session func() clock.Instant // the end of the session with the shared file system
-	Flush   func(context.Context) error
+	Manager    *agent.Manager       // nil on a node without jobs, which needs none of the following
+	Session    func() clock.Instant // the end of the session with the shared file system
+	Flush      func(context.Context) error
+	Disconnect func(ids.Job) // resets the connections to a replica
 }
 
 // Halter is one node's part in a shutdown.
@@ -152,7 +153,11 @@ func (h *Halter) take(s step) error {
 	case s == stopReplicas:
 		ctx, cancel := h.whileConnected()
 		defer cancel(nil)
-		m.StopReplicas(ctx, why, h.grace)
+		m.StopReplicas(ctx, why, func(job *jobstate.Job) time.Duration {
+			grace := h.grace(job)
+			time.AfterFunc(grace/2, func() { h.cfg.Disconnect(job.ID) }) // PostgreSQL, for one, waits for its idle clients
+			return grace
+		})
 		return errs.Wrap(context.Cause(ctx), "stop the replicas", "")
 	case s == flush:
 		ctx, cancel := h.whileConnected()

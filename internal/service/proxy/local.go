@@ -19,6 +19,7 @@ var errNotServing = errs.E(errs.Unavailable, "", "", "the replica takes no conne
 // localReplicas counts the connections to this node's replicas.
 type localReplicas struct {
 	closed notify.Broadcast
+	conns  sync.Map // *net.TCPConn to ids.Job
 
 	mu   sync.Mutex
 	open map[ids.Job]int
@@ -65,7 +66,17 @@ func (p *Proxy) dialLocal(ctx context.Context, job ids.Job, public uint16) (_ en
 		return nil, errs.E(errs.NotSupported, "", "", "the connection to job %d is not TCP", job)
 	}
 	tcp.SetLinger(0)
-	return newSocket(tcp, done), nil
+	p.local.conns.Store(tcp, job)
+	return newSocket(tcp, func() { p.local.conns.Delete(tcp); done() }), nil
+}
+
+// Disconnect resets the connections to a replica on this node.
+func (p *Proxy) Disconnect(job ids.Job) {
+	for c, to := range p.local.conns.Range {
+		if to == job {
+			c.(*net.TCPConn).Close()
+		}
+	}
 }
 
 // Drain waits until a replica on a node has no connections, or ctx ends. The service's record must already have the

@@ -252,6 +252,17 @@ func TestDrainWaitsForOtherProtocols(t *testing.T) {
 	}
 }
 
+func TestDisconnect(t *testing.T) {
+	r := newRig(t)
+	replica := r.healthy(1, greeter("a"))
+	c := r.dial(2)
+	r.letter(c)
+	r.nodes[1].Disconnect(replica.Job)
+	if _, err := c.Read(make([]byte, 1)); err == nil || err == io.EOF || os.IsTimeout(err) {
+		t.Errorf("the client got %v instead of a reset", err)
+	}
+}
+
 func TestHandOver(t *testing.T) {
 	r := newRig(t)
 	r.healthy(2, web("a", nil).Serve)
