@@ -56,5 +56,8 @@ func (j jobFiles) Published(ctx context.Context, sandbox int, since clock.Instan
 // Local implements migrate.Tree.
 func (j jobFiles) Local(shown ids.Inode) bool { return j.parts.sessions.IsOpen(shown.Shown()) }
 
+// WritingUndoLog implements agent.Attribution.
+func (j jobFiles) WritingUndoLog() bool { return j.parts.rollback.Logging() }
+
 // HasUndoLog implements agent.Attribution.
 func (j jobFiles) HasUndoLog(id ids.Job) bool { return len(j.parts.rollback.Logs(id)) > 0 }

@@ -25,6 +25,7 @@ type tenant struct {
 	dir, file ids.Inode
 	fh        uint64
 	killed    atomic.Bool
+	opaque    atomic.Bool
 }
 
 // jobNode is node 2, which runs a service and a long job.
@@ -70,7 +71,8 @@ func (n *jobNode) start(m *fusefs.Memory) {
 	l.Authors().SandboxOf = func(thread int) int { return thread }
 	l.Authors().Jobs = func() (all []authors.Job, _ bool) {
 		for _, j := range []*tenant{n.service, n.long} {
-			all = append(all, authors.Job{ID: ids.Job(j.req.Pid), Incarnation: 1, Sandbox: int(j.req.Pid), Restartable: true, Kill: func(string) { j.killed.Store(true) }})
+			all = append(all, authors.Job{ID: ids.Job(j.req.Pid), Incarnation: 1, Sandbox: int(j.req.Pid), Restartable: true,
+				Opaque: j.opaque.Load(), Idle: true, Kill: func(string) { j.killed.Store(true) }})
 		}
 		return all, true
 	}
@@ -224,6 +226,30 @@ func TestFenceSparesOtherJobs(t *testing.T) {
 			n.until(n.node.root.backlog.clean)
 			if b := n.node.root.backlog; b.bytes.Load() != 0 || b.cost.Load() != 0 {
 				t.Errorf("an empty backlog has %d bytes and a cost of %d", b.bytes.Load(), b.cost.Load())
+			}
+		})
+	}
+}
+
+func TestFenceOfOpaqueJob(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	t.Parallel()
+	for name, daemonWrote := range map[string]bool{"all attributed": false, "the daemon has written": true} {
+		t.Run(name, func(t *testing.T) {
+			n := newJobNode(t)
+			n.service.opaque.Store(true)
+			if n.work(true); daemonWrote {
+				n.ok(n.touch(&tenant{dir: ids.RootInode}, "undo"))
+			}
+			n.cutOff()
+			n.fenceService()
+			n.heal()
+			n.expectRefused()
+			n.expect(n.other, n.service, "old", 1)
+			if !daemonWrote {
+				n.expectLongJob(2)
+			} else if e, _ := n.other.Lookup(n.ctx, who, ids.RootInode, "undo"); e.Attr.Ino != 0 {
+				t.Error("a change that may be the fenced job's was committed")
 			}
 		})
 	}

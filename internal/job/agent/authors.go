@@ -20,6 +20,8 @@ type Attribution interface {
 	JobEnded(j authors.Job, unlist func()) *authors.Author
 	// HasUndoLog reports whether the daemon logs the job's changes for a checkpoint.
 	HasUndoLog(ids.Job) bool
+	// WritingUndoLog reports whether it is logging a change of any job right now.
+	WritingUndoLog() bool
 }
 
 // authorship is a job's state in the Attribution.
@@ -46,11 +48,13 @@ func (j *job) asAuthor() authors.Job {
 	r := j.record()
 	j.mu.Lock()
 	restored := j.arriving || r.Moves > 0 || j.l.From != nil // the daemon has opened its files
+	started := j.started && !j.arriving
 	j.mu.Unlock()
 	root, n := j.boundTo()
 	return authors.Job{ID: r.ID, Incarnation: r.Incarnation, Sandbox: j.task.PID(), Restartable: j.restart != never,
 		Attached: !r.Spec.Detached, Root: root, RootIncarnation: n, Local: root == 0 && !j.evictable(),
 		Opaque: restored || r.Local.Every > 0 || r.Local.InTransaction || j.m.cfg.Files.HasUndoLog(r.ID),
+		Idle:   started && !r.Local.InTransaction && !j.unsettled.Load() && j.move.Idle() && !j.m.cfg.Files.WritingUndoLog(),
 		Kill:   func(why string) { j.kill(j.m.killed(why)) }}
 }
 

@@ -72,6 +72,9 @@ func (h *Handover) Busy() bool {
 	return h.status != "" || h.frozen != nil
 }
 
+// Idle reports whether no migration, restore or checkpoint is in progress.
+func (h *Handover) Idle() bool { return len(h.turn) == 0 && !h.Busy() }
+
 // BeginCheckpoint waits until no other checkpoint is in progress; it returns nil if ctx ends first. The caller
 // then checks Status. A migration that begins later waits until end is called.
 func (h *Handover) BeginCheckpoint(ctx context.Context) (end func()) {

@@ -70,6 +70,29 @@ func TestJudge(t *testing.T) {
 	}
 }
 
+func TestJudgeOpaqueJob(t *testing.T) {
+	for name, x := range map[string]struct {
+		sandbox     int
+		idle, doubt bool
+		uses        []Use
+	}{
+		"all attributed":   {sandbox: 1, idle: true},
+		"work in progress": {sandbox: 1, doubt: true},
+		"no sandbox":       {idle: true, doubt: true},
+		"pending undo log": {sandbox: 1, idle: true, doubt: true, uses: []Use{{Outside, 2, Changer}}},
+		"restored handle":  {sandbox: 1, idle: true, doubt: true, uses: []Use{{Outside, 2, 0}}},
+		"unknown sandbox":  {sandbox: 1, idle: true, doubt: true, uses: []Use{{&Author{sandbox: 9}, 2, Writer}}},
+	} {
+		r := NewRegistry(nil, 1)
+		a := r.name(Job{ID: 1, Incarnation: 1, Sandbox: x.sandbox, Restartable: true, Opaque: true, Idle: x.idle})
+		v, err := Judge(&Facts{Uses: append(x.uses, Use{r.name(Job{ID: 2, Sandbox: 2}), 1, Changer}), Dirty: map[ids.Inode]bool{1: true},
+			Running: []*Author{a}, Fences: meta.Fences{Index: 1, Jobs: []meta.FenceJob{{Job: 1, UpTo: 1}}}})
+		if x.doubt != (err != nil) || err == nil && (v.Authors[a] != Replaced || len(v.Authors) != 1 || len(v.Inodes) != 0) {
+			t.Errorf("%s: %+v, %v", name, v, err)
+		}
+	}
+}
+
 func TestReusedSandboxIsANewAuthor(t *testing.T) {
 	r := NewRegistry(nil, 1)
 	r.SandboxOf = func(int) int { return 1 << 22 }

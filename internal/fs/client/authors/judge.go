@@ -46,15 +46,16 @@ func (f *Facts) Fenced() map[*Author]string {
 // Judge returns the verdict, or why the whole session must be given up.
 func Judge(f *Facts) (Verdict, error) {
 	c := closure{Verdict: Verdict{map[*Author]string{}, map[ids.Inode]bool{}}, facts: f, of: map[ids.Inode][]Use{}, by: map[*Author][]Use{}}
-	fenced := f.Fenced()
+	c.fenced = f.Fenced()
 	for _, u := range f.Uses {
-		c.lockLost = c.lockLost || u.Role&Locker != 0 && f.Losses[u.Ino] > meta.Seen && fenced[u.Author] == ""
+		c.lockLost = c.lockLost || u.Role&Locker != 0 && f.Losses[u.Ino] > meta.Seen && c.fenced[u.Author] == ""
+		c.unattributed = c.unattributed || u.Author.Job() == nil
 		c.of[u.Ino], c.by[u.Author] = append(c.of[u.Ino], u), append(c.by[u.Author], u)
 	}
 	for ino, loss := range f.Losses {
 		c.lose(ino, loss)
 	}
-	for a, why := range fenced {
+	for a, why := range c.fenced {
 		c.refuseAuthor(a, why)
 		c.Authors[a] = why
 	}
@@ -73,12 +74,14 @@ var errOutside = errors.New("other nodes took files or locks, or replaced a job,
 
 type closure struct {
 	Verdict
-	facts *Facts
-	of    map[ids.Inode][]Use
-	by    map[*Author][]Use
-	doubt error
+	facts  *Facts
+	of     map[ids.Inode][]Use
+	by     map[*Author][]Use
+	fenced map[*Author]string
+	doubt  error
 
-	lockLost bool // by an author whose steps are not fenced
+	lockLost     bool // by an author whose steps are not fenced
+	unattributed bool // some use is not known to be a job's, so it may be an opaque job's
 }
 
 func has(uses []Use, r Role) bool {
@@ -144,7 +147,7 @@ func (c *closure) refuseAuthor(a *Author, why string) {
 	case c.Authors[a] != "":
 	case j == nil || j.Local:
 		c.doubt = errOutside
-	case j.Opaque:
+	case j.Opaque && (c.unattributed || !j.Idle || c.fenced[a] == ""):
 		c.doubt = fmt.Errorf("job %d was replaced or lost a file, and its changes cannot be told from the others", j.ID)
 	default:
 		c.Authors[a] = why

@@ -34,6 +34,7 @@ type Job struct {
 	Attached    bool // its caller may hold locks for it
 	Local       bool // it gets errors instead of being killed
 	Opaque      bool // the daemon opens or changes files for it, which counts as Outside
+	Idle        bool // the daemon has no such work in progress, which only the loss of the session would interrupt
 	Kill        func(why string)
 
 	Root            ids.Job // the restartable job that it is a step of, or 0
@@ -188,7 +189,7 @@ func (r *Registry) Prune() {
 func (r *Registry) name(j Job) *Author {
 	a := r.In(j.Sandbox)
 	if a == Outside {
-		a, j.Opaque = &Author{}, true
+		a, j.Opaque, j.Idle = &Author{}, true, false
 	}
 	a.job.Store(&j)
 	return a

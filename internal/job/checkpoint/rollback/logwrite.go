@@ -101,8 +101,13 @@ type noting struct {
 	learnt []func()            // what is remembered when these are synced
 }
 
+// Logging reports whether a change of any job is being logged.
+func (t *Tree) Logging() bool { return t.notes.Load() > 0 }
+
 // note has f write to a job's logs. What it cannot note is a doubt.
 func (t *Tree) note(n *noting, f func(*noting) error) error {
+	t.notes.Add(1)
+	defer t.notes.Add(-1)
 	n.Tree, n.since = t, clock.Now()
 	epoch := t.client.Standing(n.about).Epoch
 	err := f(n)

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/disk"
@@ -41,7 +42,8 @@ type Tree struct {
 
 	jobs   tracker
 	told   told
-	behind sync.Map // of a *job or an inode: see retryLog
+	behind sync.Map     // of a *job or an inode: see retryLog
+	notes  atomic.Int64 // calls of note in progress
 
 	step func() error // of tests: before each change that PutBack makes
 }
