@@ -81,7 +81,7 @@ func (c *cluster) cutOff(t *testing.T, nodes []string) {
 	h.do(handCall{Verb: "map", Name: dir + "page", Len: 8192})
 	h.do(handCall{Verb: "store", Name: dir + "page", Data: []byte("a")})
 	h.do(handCall{Verb: "sync", Name: dir + "page"})
-	guest := c.worker(third, "none") // for its lab exec: what runs is unum
+	guest := c.worker(third, "none")                                                                                                                     // for its lab exec: what runs is unum
 	guest.Args = append(guest.Args[:slices.Index(guest.Args, "--")+1], c.bin, "run", "--on", holder, "sh", "-c", "exec <"+dir+"old; echo up; sleep 600") // one without open files would be spared
 	var said bytes.Buffer
 	guest.Stderr = &said

@@ -22,8 +22,10 @@ func TestAccepting(t *testing.T) {
 		}
 		defer l.Close()
 		port := l.Addr().(*net.TCPAddr).AddrPort().Port()
-		if !host.Accepting(port) || !host.Accepting(port) {
-			t.Fatalf("%s: an idle listener is not found, or the question connects to it", addr)
+		for range 2 {
+			if !host.Accepting(port) {
+				t.Fatalf("%s: an idle listener is not found, or the question connects to it", addr)
+			}
 		}
 		c, err := host.Dial(t.Context(), port)
 		if err != nil {
