@@ -133,29 +133,6 @@ func TestOneHolderAroundThePatience(t *testing.T) {
 	}
 }
 
-// TestServiceConnectionsSurviveALostQuorum sends half of a request before the outage, and the rest after it.
-func TestServiceConnectionsSurviveALostQuorum(t *testing.T) {
-	testenv.Declare(t, testenv.Full, testenv.Services)
-	t.Parallel()
-	c, dir := queueLab(t), t.TempDir()
-	c.q("n1", "unum service create web --port 8080:8000 -- python3 -m http.server 8000")
-	entry, answer := otherNode(c.hostOf("n1", "web", "")), make(chan string, 1)
-	go func() {
-		out, _ := c.sh(entry, "cd "+dir+`; bash -c 'exec 3<>/dev/tcp/127.0.0.1/8080; echo GET / HTTP/1.0 >&3; : >open
-			until [ -e healed ]; do sleep 0.2; done; echo >&3; head -1 <&3'`)
-		answer <- out
-	}()
-	c.qUntil(entry, "ls "+dir+" && ss -tnH state established '( sport = 8080 )' | awk '{ print $1 }'", "open\n0")
-	c.lab("cut", "n1")
-	c.lab("cut", "n2")
-	time.Sleep(10 * time.Second) // the length of the fault is the input
-	c.lab("heal")
-	c.must(entry, "touch "+dir+"/healed")
-	if got := <-answer; !strings.Contains(got, "200 OK") {
-		t.Errorf("the client got %q", got)
-	}
-}
-
 // TestOnlyNodeStalls checks that a service and a guest survive the stall of the only daemon.
 func TestOnlyNodeStalls(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)

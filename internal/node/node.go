@@ -222,7 +222,7 @@ func (n *Node) openEndpoints(undo *cleanup) (err error) {
 		servers = func() []ids.Node { return n.catalog.StorageNodes() }
 	}
 	n.ep, err = rpc.New(rpc.Config{Self: n.id, Cert: n.holder, ListenAddr: members.ListenAddr(n.file.Addr()), Clock: n.cfg.Clock, Log: n.part("rpc"),
-		Servers: servers, TunnelPatience: n.tunnelPatience,
+		Servers: servers,
 		Resolve: func(p ids.Node) []string { return n.addrs.Resolve(p) },
 		Found:   func(p ids.Node, addr string) { n.addrs.Hint(p, addr) },
 		Allowed: func(p pki.Peer) bool { return n.gate.Allow(p) },

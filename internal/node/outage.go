@@ -26,14 +26,6 @@ func (n *Node) runsReplicas(p ids.Node) bool {
 	return n.tracker.Alive(p) && !n.job.judge.Lapsed(p) && (p != n.id || n.fs.tree.Until() != 0)
 }
 
-// tunnelPatience keeps the connections to services through a loss of quorum, when nothing can fail over.
-func (n *Node) tunnelPatience(p ids.Node) time.Duration {
-	if s, suspect := n.job.judge.Watcher.Suspects()[p]; suspect && s.For == 0 {
-		return n.catalog.Patience()
-	}
-	return 0
-}
-
 // watchedCluster implements outage.Cluster.
 type watchedCluster struct{ n *Node }
 

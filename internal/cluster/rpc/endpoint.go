@@ -54,8 +54,6 @@ type Config struct {
 	// Called often and concurrently: it must be quick. When it turns false,
 	// connections end within a second.
 	Allowed func(pki.Peer) bool
-	// TunnelPatience returns how long the tunnels to an unreachable peer may wait for it now; nil: 0. It must be quick.
-	TunnelPatience func(ids.Node) time.Duration
 	// Permit returns why a peer may not call the method, send the cast, or open the
 	// stream of that name; nil permits all. It must be quick.
 	Permit func(p pki.Peer, what string) error
@@ -125,9 +123,6 @@ func New(cfg Config) (*Endpoint, error) {
 	}
 	if cfg.Allowed == nil {
 		cfg.Allowed = func(pki.Peer) bool { return true }
-	}
-	if cfg.TunnelPatience == nil {
-		cfg.TunnelPatience = func(ids.Node) time.Duration { return 0 }
 	}
 	if cfg.Permit == nil {
 		cfg.Permit = func(pki.Peer, string) error { return nil }

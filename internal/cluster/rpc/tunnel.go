@@ -143,7 +143,7 @@ func (e *Endpoint) watchTunnels(n ids.Node) {
 			calls.dialLocked()
 		}
 		calls.mu.Unlock()
-		if p.tunnels.retire(!running || without >= tunnelGrace && without >= e.cfg.TunnelPatience(n) || !e.cfg.Allowed(pki.Peer{Node: n})) {
+		if p.tunnels.retire(!running || without >= tunnelGrace || !e.cfg.Allowed(pki.Peer{Node: n})) {
 			return
 		}
 	}
