@@ -83,7 +83,15 @@ func (real) Lock(path string) (io.Closer, error) {
 	if err := f.Truncate(0); err == nil {
 		_, _ = f.WriteString(strconv.Itoa(os.Getpid()) + "\n")
 	}
-	return f, nil
+	return heldLock{f}, nil
+}
+
+// heldLock is a file with an flock.
+type heldLock struct{ *os.File }
+
+// Close unlocks first, because a child process shares the descriptor between its fork and its exec.
+func (l heldLock) Close() error {
+	return errors.Join(unix.Flock(int(l.Fd()), unix.LOCK_UN), l.File.Close())
 }
 
 func holder(f *os.File) string {
