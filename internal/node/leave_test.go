@@ -194,7 +194,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 	if m := n1.catalog.Known()[2]; m.State != state.Leaving {
 		t.Fatalf("n2 is %v", m.State)
 	}
-	n2, _ = start(t, cfg2)
+	n2, stop2 = start(t, cfg2)
 	if err := n2.leaver.Leave(ctx, func(string) {}); err != nil {
 		t.Fatal(err)
 	}
@@ -203,6 +203,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 		_, err := os.Stat(cfg2.dir().Join(datadir.FileHasLeft))
 		return err == nil
 	})
+	stop2() // it holds the directory's lock until it ends
 	// Nothing makes a cluster there, until it has joined one.
 	if err := Found(cfg2); !errors.Is(err, ErrLeft) || !strings.Contains(err.Error(), "unum join") {
 		t.Errorf("founded: %v", err)

@@ -591,11 +591,7 @@ func TestPowerFailsAtAnyMoment(t *testing.T) {
 				b.lose(rng.Uint64(), nil)
 				b.boot()
 			} else {
-				go func() {
-					defer wg.Done()
-					grow(ctx, what, b, make(chan struct{}))
-				}()
-				wg.Add(1)
+				wg.Go(func() { grow(ctx, what, b, make(chan struct{})) })
 				time.Sleep(delay)
 				switch who {
 				case "leader":
