@@ -132,7 +132,8 @@ type reader struct {
 type readBatch struct {
 	index   uint64
 	readers []*reader
-	tick    uint64 // when asked
+	tick    uint64       // when asked
+	earlier []proposalID // contexts of earlier requests for the same readers, whose answers count too
 }
 
 func newGroup(h *Host, g ids.Group, m Machine) *Group {

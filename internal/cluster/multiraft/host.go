@@ -39,10 +39,11 @@ const (
 // for every node: a finer one would spread elections no better, for the hosts'
 // ticks are not in step.
 const (
-	DefaultTick    = 200 * time.Millisecond // one tick
-	electionTicks  = 5                      // ticks without a beat after which a leader is missed: to twice as many, by chance
-	heartbeatTicks = 1                      // ticks between two beats of a leader
-	readRetryTicks = electionTicks / 2      // ticks after which the leader is asked again how far its log is
+	DefaultTick     = 200 * time.Millisecond // one tick
+	electionTicks   = 5                      // ticks without a beat after which a leader is missed: to twice as many, by chance
+	heartbeatTicks  = 1                      // ticks between two beats of a leader
+	readRetryTicks  = electionTicks / 2      // ticks after which the leader is asked again how far its log is
+	lateReadAnswers = 64                     // earlier requests of a read that can still be answered; older ones are forgotten
 )
 
 // Limits.

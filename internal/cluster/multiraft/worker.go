@@ -168,7 +168,7 @@ func (w *worker) tick() {
 		for _, id := range g.askedIDs() {
 			if b := g.asking[id]; w.ticks-b.tick >= readRetryTicks {
 				delete(g.asking, id)
-				w.ask(g, b.readers)
+				w.ask(g, b.readers, append(b.earlier, id)...)
 			}
 		}
 		if w.ticks%heartbeatTicks == 0 && g.leading {
@@ -326,7 +326,7 @@ func (w *worker) propose(g *Group, p *proposal) {
 }
 
 // ask starts a read barrier with a new context for those still waiting.
-func (w *worker) ask(g *Group, readers []*reader) {
+func (w *worker) ask(g *Group, readers []*reader, earlier ...proposalID) {
 	var left []*reader
 	for _, r := range readers {
 		if r.ctx.Err() == nil {
@@ -352,7 +352,7 @@ func (w *worker) ask(g *Group, readers []*reader) {
 		return
 	}
 	id := w.h.newID()
-	g.asking[id] = readBatch{readers: left, tick: w.ticks}
+	g.asking[id] = readBatch{readers: left, tick: w.ticks, earlier: earlier[max(0, len(earlier)-lateReadAnswers):]}
 	if g.leading && !g.ready || g.out() {
 		return // raft checks this itself, but not for a single voter
 	}
@@ -514,13 +514,27 @@ func (w *worker) commit(g *Group, t turn) error {
 	return w.settle(g)
 }
 
+// takeAsked removes the barrier that an answer confirms. On a slow link every answer arrives after the next retry.
+func (g *Group) takeAsked(answered proposalID) (readBatch, bool) {
+	if batch, ok := g.asking[answered]; ok {
+		delete(g.asking, answered)
+		return batch, true
+	}
+	for id, batch := range g.asking {
+		if slices.Contains(batch.earlier, answered) {
+			delete(g.asking, id)
+			return batch, true
+		}
+	}
+	return readBatch{}, false
+}
+
 // confirm lets readers wait for no more than that their barrier is applied.
 func (w *worker) confirm(g *Group, states []raft.ReadState) {
 	for _, rs := range states {
 		id := proposalID{}
 		copy(id[:], rs.RequestCtx)
-		if batch, ok := g.asking[id]; ok {
-			delete(g.asking, id)
+		if batch, ok := g.takeAsked(id); ok {
 			batch.index = rs.Index
 			batch.readers = slices.DeleteFunc(batch.readers, func(r *reader) bool {
 				if r.only {
