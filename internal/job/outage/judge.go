@@ -1,6 +1,7 @@
 package outage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -12,12 +13,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/jobstate"
 	"github.com/unum-os/unum/internal/cluster/leader"
-	"github.com/unum-os/unum/internal/cluster/queuestate"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/cluster/stateclient"
 	"github.com/unum-os/unum/internal/job/agent"
@@ -26,7 +24,8 @@ import (
 )
 
 const (
-	// reviewEvery is the longest pause between two reviews while jobs wait for a node.
+	// reviewEvery is the pause between two reviews while jobs wait for a node. It grows to idleReview while all of
+	// them are overdue, which lasts until another node can take one.
 	reviewEvery = 500 * time.Millisecond
 	// idleReview is that pause while an unresponsive node has no jobs. A job's report may arrive late.
 	idleReview = 5 * time.Second
@@ -69,6 +68,7 @@ type term struct {
 	absent []ids.Node // at the last review
 	former int        // how many former members are known to have no jobs
 	next   time.Time
+	index  index
 }
 
 // round reviews the jobs if one may be due.
@@ -94,24 +94,22 @@ func (t *term) round(ctx context.Context) (leader.Pace, error) {
 
 // stranded is an unfinished job with an unresponsive or former node.
 type stranded struct {
-	jobstate.Job
-	kind   kind
-	queued bool
+	*entry
 	node   ids.Node // the one that has been unresponsive longest; a gang has several
 	status Status
 	former bool // node is no longer a member
 }
 
 // review gives up the jobs that are due, and returns when the next may be.
-func (jd *Judge) review(ctx context.Context, suspects map[ids.Node]Status) (pause time.Duration, err error) {
-	jobs, err := jd.find(suspects)
+func (t *term) review(ctx context.Context, suspects map[ids.Node]Status) (pause time.Duration, err error) {
+	jobs, err := t.find(suspects)
 	if err != nil {
 		return reviewEvery, err
 	}
 	pause = idleReview
-	cluster, avoid := jd.Watcher.cluster.Patience(), slices.Collect(maps.Keys(suspects))
+	cluster, avoid := t.Watcher.cluster.Patience(), slices.Collect(maps.Keys(suspects))
 	spare := sync.OnceValues(func() (*queue.Spare, error) {
-		in, err := jd.Queue()
+		in, err := t.Queue()
 		if err != nil {
 			return nil, err
 		}
@@ -120,8 +118,8 @@ func (jd *Judge) review(ctx context.Context, suspects map[ids.Node]Status) (paus
 	var g errgroup.Group
 	g.SetLimit(verdictWorkers)
 	for _, j := range jobs {
-		pause = min(pause, reviewEvery)
-		if left := wait(&j.Job, j.kind, j.status, cluster, jd.Clock.Wall()) - j.status.For; left > 0 && !j.former {
+		left := wait(&j.Job, j.kind, j.status, cluster, t.Clock.Wall()) - j.status.For
+		if pause = min(pause, max(reviewEvery, -left/100)); left > 0 && !j.former {
 			pause = min(pause, left)
 			continue
 		}
@@ -139,43 +137,45 @@ func (jd *Judge) review(ctx context.Context, suspects map[ids.Node]Status) (paus
 		g.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, verdictLimit)
 			defer cancel()
-			if needsNode && !j.queued && !jd.Home.Replaceable(ctx, j.Job, avoid) {
+			if needsNode && !j.queued && !t.Home.Replaceable(ctx, j.Job, avoid) {
 				return nil
 			}
-			return jd.giveUp(ctx, j, patience)
+			return t.giveUp(ctx, j, patience)
 		})
 	}
 	return pause, g.Wait()
 }
 
 // find returns the stranded jobs, with services first.
-func (jd *Judge) find(suspects map[ids.Node]Status) (found []*stranded, err error) {
-	members := jd.Known()
-	err = jd.State.Snapshot(func(v state.View) error {
-		jobs, err := v.Jobs()
-		for i := 0; i < len(jobs) && err == nil; i++ {
-			var j *stranded
-			if j, err = jd.assess(v, jobs[i], suspects, members); j != nil {
-				found = append(found, j)
-			}
+func (t *term) find(suspects map[ids.Node]Status) (found []*stranded, err error) {
+	members := t.Known()
+	if err := t.State.Snapshot(func(v state.View) error { return t.index.update(v, missing(suspects, members)) }); err != nil {
+		return nil, err
+	}
+	for _, e := range t.index.jobs {
+		if j := t.assess(e, suspects, members); j != nil {
+			found = append(found, j)
 		}
-		return err
-	})
-	slices.SortStableFunc(found, func(a, b *stranded) int { return int(b.kind) - int(a.kind) })
-	return found, err
+	}
+	slices.SortFunc(found, func(a, b *stranded) int { return cmp.Or(cmp.Compare(b.kind, a.kind), cmp.Compare(a.ID, b.ID)) })
+	return found, nil
+}
+
+// missing returns the unresponsive and the former members.
+func missing(suspects map[ids.Node]Status, members map[ids.Node]state.Member) map[ids.Node]bool {
+	nodes := map[ids.Node]bool{}
+	for n, m := range members {
+		if !m.State.Belongs() || suspects[n].For > 0 {
+			nodes[n] = true
+		}
+	}
+	return nodes
 }
 
 // assess returns nil unless the job is stranded.
-func (jd *Judge) assess(v state.View, r jobstate.Job, suspects map[ids.Node]Status, members map[ids.Node]state.Member) (*stranded, error) {
-	if r.State.Finished() || r.Node == 0 {
-		return nil, nil
-	}
-	task, err := v.Task(r.ID)
-	if err != nil && !errs.Has(err, errs.NotFound) {
-		return nil, err
-	}
-	j := &stranded{Job: r, queued: err == nil}
-	for _, n := range append([]ids.Node{r.Node}, task.Nodes...) {
+func (jd *Judge) assess(e *entry, suspects map[ids.Node]Status, members map[ids.Node]state.Member) *stranded {
+	j := &stranded{entry: e}
+	for _, n := range e.nodes {
 		if m, known := members[n]; known && !m.State.Belongs() {
 			j.node, j.former = n, true
 			break
@@ -183,36 +183,10 @@ func (jd *Judge) assess(v state.View, r jobstate.Job, suspects map[ids.Node]Stat
 			j.node, j.status = n, suspects[n]
 		}
 	}
-	if j.node == 0 || !r.Spec.Restart && !j.former && jd.Alive(j.node) { // such a job needs no session
-		return nil, nil
+	if j.node == 0 || !j.Spec.Restart && !j.former && jd.Alive(j.node) { // such a job needs no session
+		return nil
 	}
-	return j, j.classify(v, &task.Task)
-}
-
-func (j *stranded) classify(v state.View, task *queuestate.Task) (err error) {
-	switch j.kind = restartable; {
-	case j.State == jobstate.Waiting, task.Want == queuestate.Stop, task.Want == queuestate.Requeue:
-		j.kind = expendable
-	case !j.Spec.Restart:
-		j.kind = irreplaceable
-	case j.queued:
-		s, err := v.Submission(task.Submission)
-		if s.Request.NoRestart {
-			j.kind = irreplaceable
-		}
-		return err
-	default:
-		var l proto.Launch
-		switch j.Spec.Again, err = v.Again(j.ID); {
-		case wire.Unmarshal(j.Spec.Again, &l) != nil:
-			j.kind = irreplaceable
-		case l.Replica.Replaced():
-			j.kind = replica
-		case l.Replica != nil:
-			j.kind = guest
-		}
-	}
-	return err
+	return j
 }
 
 func (jd *Judge) giveUp(ctx context.Context, j *stranded, patience time.Duration) error {
@@ -254,8 +228,13 @@ func (jd *Judge) Lapsed(n ids.Node) bool { return jd.Watcher.Suspects()[n].For >
 func (jd *Judge) Explain(id ids.Job) string {
 	v := jd.State.View()
 	r, _ := v.Job(id) // without a record there is nothing to say
-	j, err := jd.assess(v, r, jd.Watcher.Suspects(), jd.Known())
-	if j == nil || err != nil || j.former {
+	suspects, members := jd.Watcher.Suspects(), jd.Known()
+	e, err := readEntry(v, r, missing(suspects, members))
+	if e == nil || err != nil {
+		return ""
+	}
+	j := jd.assess(e, suspects, members)
+	if j == nil || j.former {
 		return ""
 	}
 	limit := wait(&j.Job, j.kind, j.status, jd.Watcher.cluster.Patience(), jd.Clock.Wall())
