@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/job/jobapi"
-	"github.com/unum-os/unum/internal/job/proto"
 )
 
 // probeEvery is how often a command that waits for a detached job checks that the job can be reached.
@@ -40,7 +38,7 @@ func watchOutages(ctx context.Context, sock string, errOut io.Writer, verb, job 
 					pause += min(20*reached.Sub(began), awayLimit) // probing a large array is costly
 				}
 			} else if time.Since(reached) >= jobapi.NoticeAfter && !w.waiting.Swap(true) {
-				fmt.Fprintf(errOut, "unum: %s: waiting for contact with job %s: %s\n", verb, job, strings.ReplaceAll(errs.Line(err), proto.MethodKill+": ", "")) // the probe kills nothing
+				fmt.Fprintf(errOut, "unum: %s: waiting for contact with job %s: %s\n", verb, job, errs.Line(err))
 			}
 		}
 	})
