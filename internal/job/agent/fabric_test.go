@@ -358,6 +358,7 @@ func newRig(t testing.TB) *rig {
 	r.up()
 	t.Cleanup(func() {
 		r.mgrs[2].Evict("the test is over") // else detached ones go on
+		r.mgrs[1].Evict("the test is over") // and those that have restarted here stay frozen
 		r.stop()
 	})
 	return r
