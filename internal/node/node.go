@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/prometheus/client_golang/prometheus"
@@ -222,7 +223,7 @@ func (n *Node) openEndpoints(undo *cleanup) (err error) {
 		servers = func() []ids.Node { return n.catalog.StorageNodes() }
 	}
 	n.ep, err = rpc.New(rpc.Config{Self: n.id, Cert: n.holder, ListenAddr: members.ListenAddr(n.file.Addr()), Clock: n.cfg.Clock, Log: n.part("rpc"),
-		Servers: servers,
+		Servers: servers, Patience: func() time.Duration { return n.catalog.Patience() },
 		Resolve: func(p ids.Node) []string { return n.addrs.Resolve(p) },
 		Found:   func(p ids.Node, addr string) { n.addrs.Hint(p, addr) },
 		Allowed: func(p pki.Peer) bool { return n.gate.Allow(p) },

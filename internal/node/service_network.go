@@ -19,7 +19,7 @@ func (n *Node) openServiceNetwork(*cleanup) error {
 	s.probe = probe.New(probe.Config{RPC: n.ep, Services: &s.endpoints.Current, Dial: dial, Accepts: n.job.manager.JobAccepts, Log: n.part("probe")})
 	s.proxy = proxy.New(proxy.Config{
 		RPC: n.ep, Services: &s.endpoints.Current, Sync: s.endpoints.Sync, Healthy: s.probe.Healthy, Dial: dial,
-		Running: n.tracker.Running, Down: n.tracker.Down, Log: n.part("proxy"),
+		Running: n.tracker.Running, Down: n.tracker.Down, Majority: watchedCluster{n}.Majority, Patience: n.catalog.Patience, Log: n.part("proxy"),
 		Floating: s.floating, View: n.state.View, Vacate: n.job.addresses.Vacate, MayHold: n.mayHoldAddresses,
 	})
 	cfg := names.Config{

@@ -54,6 +54,8 @@ type Config struct {
 	// Called often and concurrently: it must be quick. When it turns false,
 	// connections end within a second.
 	Allowed func(pki.Peer) bool
+	// Patience returns how long tunnels wait for an unreachable peer; nil: 0. It must be quick.
+	Patience func() time.Duration
 	// Permit returns why a peer may not call the method, send the cast, or open the
 	// stream of that name; nil permits all. It must be quick.
 	Permit func(p pki.Peer, what string) error
@@ -123,6 +125,9 @@ func New(cfg Config) (*Endpoint, error) {
 	}
 	if cfg.Allowed == nil {
 		cfg.Allowed = func(pki.Peer) bool { return true }
+	}
+	if cfg.Patience == nil {
+		cfg.Patience = func() time.Duration { return 0 }
 	}
 	if cfg.Permit == nil {
 		cfg.Permit = func(pki.Peer, string) error { return nil }

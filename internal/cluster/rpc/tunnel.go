@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/auth/pki"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
@@ -18,8 +20,10 @@ const (
 	// TunnelDials bounds the concurrent calls of Tunnel for one peer. More could use up the handshakes that the
 	// peer allows this machine, and keep its links out.
 	TunnelDials = maxHandshakesFrom / 4
-	// tunnelGrace is how long tunnels outlive the call link to their peer, which a short stall already ends.
+	// tunnelGrace is the least time for which tunnels outlive the call link to their peer, which a short stall already ends.
 	tunnelGrace = 3 * time.Second
+	// tunnelProbes is how many TCP keep-alive probes may go unanswered. It is the kernel's maximum, about half an hour.
+	tunnelProbes = 127
 )
 
 // tunnelPermit is the name under which Config.Permit decides on tunnels.
@@ -108,6 +112,7 @@ func (e *Endpoint) newTunnel(n ids.Node, raw *rawConn, conn net.Conn) *tunnel {
 	if raw.r.Buffered() == 0 { // there may be thousands, and TLS has buffers of its own
 		raw.r, raw.w = bufio.NewReaderSize(raw.Conn, 1), bufio.NewWriterSize(raw.Conn, 1)
 	}
+	raw.control(func(fd int) { unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPCNT, tunnelProbes) })
 	ts := &e.peer(n).tunnels
 	ts.mu.Lock()
 	first := ts.open == nil
@@ -129,8 +134,8 @@ func (e *Endpoint) newTunnel(n ids.Node, raw *rawConn, conn net.Conn) *tunnel {
 	})}
 }
 
-// watchTunnels keeps a call link to a peer that has tunnels, and closes them if it cannot. The link's pings and
-// checks of the certificate thus cover the tunnels, which have none of their own.
+// watchTunnels keeps a call link to a peer that has tunnels, and closes them if it cannot for the patience. The link's
+// pings and checks of the certificate thus cover the tunnels, which have none of their own.
 func (e *Endpoint) watchTunnels(n ids.Node) {
 	p := e.peer(n)
 	calls := p.lanes[laneCall]
@@ -143,7 +148,7 @@ func (e *Endpoint) watchTunnels(n ids.Node) {
 			calls.dialLocked()
 		}
 		calls.mu.Unlock()
-		if p.tunnels.retire(!running || without >= tunnelGrace || !e.cfg.Allowed(pki.Peer{Node: n})) {
+		if p.tunnels.retire(!running || without >= max(tunnelGrace, e.cfg.Patience()) || !e.cfg.Allowed(pki.Peer{Node: n})) {
 			return
 		}
 	}

@@ -101,7 +101,7 @@ func (pt *port) connect(ctx context.Context) (leg, bool) {
 	}()
 	hedge := time.NewTimer(hedgeAfter)
 	defer hedge.Stop()
-	for began := time.Now(); time.Since(began) < pt.proxy.patience && !pt.routes.Load().service.Stopped; hedge.Reset(hedgeAfter) {
+	for began := time.Now(); pt.proxy.mayWait(began) && !pt.routes.Load().service.Stopped; hedge.Reset(hedgeAfter) {
 		if len(trying) < maxAttempts {
 			if t := pt.pick(trying); t != nil {
 				trying = append(trying, t)

@@ -11,6 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/vip"
 )
 
@@ -18,7 +20,8 @@ import (
 type floating struct {
 	proxy     *Proxy
 	wg        sync.WaitGroup
-	competing sync.Map // netip.Addr to context.CancelFunc, until the address is released
+	competing sync.Map                // netip.Addr to context.CancelFunc, until the address is released
+	holders   map[netip.Addr]ids.Node // as checkTakeovers last saw them
 }
 
 func newFloating(p *Proxy) *floating { return &floating{proxy: p} }
@@ -59,11 +62,18 @@ func (p *Proxy) compete(ctx context.Context, service string, addr netip.Addr) {
 	released := make(chan struct{})
 	go func() {
 		defer close(released)
+		regained := func() {}
+		defer func() { regained(); p.endSessions(atAddress, abort) }()
 		err := p.cfg.Floating.Hold(holding, addr, func(ctx context.Context) {
+			regained()
 			held.Store(true)
 			<-ctx.Done()
 			held.Store(false)
-			p.endSessions(atAddress, abort)
+			if errs.Has(context.Cause(ctx), errs.Stale) {
+				regained = p.unlessRegained(addr, func() { p.endSessions(atAddress, abort) })
+			} else {
+				p.endSessions(atAddress, abort)
+			}
 		})
 		if err != nil {
 			p.cfg.Log.Debug("cannot compete for a floating address", "service", service, "err", err)

@@ -29,8 +29,10 @@ type Config struct {
 	Sync     func(context.Context) error // brings Services up to date
 	Healthy  func(endpoints.Instance) bool
 	Dial     probe.Dialer
-	Running  func() []ids.Node   // the live nodes that run jobs
-	Down     func(ids.Node) bool // must be quick
+	Running  func() []ids.Node    // the live nodes that run jobs
+	Down     func(ids.Node) bool  // must be quick
+	Majority func() bool          // whether this node reaches a quorum
+	Patience func() time.Duration // must be quick
 	Log      *slog.Logger
 
 	// Only floating addresses need these.
@@ -44,10 +46,12 @@ type Config struct {
 type Proxy struct {
 	cfg      Config
 	self     ids.Node
-	patience time.Duration // replicaWait; tests shorten it
+	wait     time.Duration // replicaWait; tests shorten it
 	limits   *limits
 	local    localReplicas
-	pools    sync.Map // ids.Node to *pool
+	pools    sync.Map                  // ids.Node to *pool
+	inbound  sync.Map                  // the net.Conn of a tunnel in use to its origin
+	noQuorum atomic.Pointer[time.Time] // when this node last lacked one
 	wg       sync.WaitGroup
 
 	accepted, refused, unserved, moved atomic.Uint64 // sessions
@@ -59,7 +63,7 @@ type Proxy struct {
 
 // New creates a Proxy and registers its handlers.
 func New(cfg Config) *Proxy {
-	p := &Proxy{cfg: cfg, self: cfg.RPC.Self(), patience: replicaWait, limits: newLimits(), ports: map[uint16]*port{}}
+	p := &Proxy{cfg: cfg, self: cfg.RPC.Self(), wait: replicaWait, limits: newLimits(), ports: map[uint16]*port{}}
 	p.local.open = map[ids.Job]int{}
 	cfg.RPC.HandleTunnel(p.serveTunnel)
 	cfg.RPC.Handle(methodDrain, p.serveDrain)
@@ -68,7 +72,7 @@ func New(cfg Config) *Proxy {
 	return p
 }
 
-// retryEvery is how often the proxy retries its ports, and checks whether it should hold floating addresses.
+// retryEvery is how often the proxy retries its ports, and checks its floating addresses and outages.
 const retryEvery = 500 * time.Millisecond
 
 // Run serves until ctx ends. It then hands its addresses over, and gives the sessions a moment to finish.
@@ -84,6 +88,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 		floating.follow(ctx)
 		var retry <-chan time.Time
 		if len(p.cfg.Services.Table().Services) > 0 {
+			p.checkOutages()
+			floating.checkTakeovers()
 			retry = time.After(retryEvery)
 		}
 		p.closeIdleTunnels(retry == nil)

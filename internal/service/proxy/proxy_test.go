@@ -180,7 +180,7 @@ func TestWaitsForHealth(t *testing.T) {
 }
 
 func TestNoReplica(t *testing.T) {
-	r := newRig(t, func(p *Proxy) { p.patience = map[ids.Node]time.Duration{1: brief, 2: time.Hour}[p.self] })
+	r := newRig(t, func(p *Proxy) { p.wait = map[ids.Node]time.Duration{1: brief, 2: time.Hour}[p.self] })
 	if err := r.fate(1); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("after the wait: %v", err)
 	}
@@ -260,6 +260,48 @@ func TestDisconnect(t *testing.T) {
 	r.nodes[1].Disconnect(replica.Job)
 	if _, err := c.Read(make([]byte, 1)); err == nil || err == io.EOF || os.IsTimeout(err) {
 		t.Errorf("the client got %v instead of a reset", err)
+	}
+}
+
+func TestOnlyReplacementEndsTheWaitForANode(t *testing.T) {
+	var down atomic.Bool
+	r := newRig(t, func(p *Proxy) { p.cfg.Down = func(ids.Node) bool { return down.Load() } })
+	replica := r.healthy(1, greeter("a"))
+	c := r.dial(2)
+	r.letter(c)
+	survives := func() {
+		t.Helper()
+		r.nodes[2].checkOutages()
+		io.WriteString(c, "x")
+		r.letter(c)
+	}
+	down.Store(true)
+	survives()
+	r.retire(replica)
+	survives()
+	down.Store(false)
+	r.service.Replicas[0].Incarnation++
+	r.publish()
+	survives()
+	down.Store(true)
+	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the client got %v instead of a reset", err)
+	}
+}
+
+func TestNewConnectionsWaitForAQuorum(t *testing.T) {
+	for _, c := range []struct {
+		majority         bool
+		patience, waited time.Duration
+		want             bool
+	}{
+		{true, time.Hour, time.Minute, false}, {false, time.Hour, time.Minute, true}, {false, time.Hour, time.Hour, false},
+		{false, 0, time.Minute, false}, {false, 0, 0, true},
+	} {
+		p := &Proxy{wait: replicaWait, cfg: Config{Majority: func() bool { return c.majority }, Patience: func() time.Duration { return c.patience }}}
+		if p.checkOutages(); p.mayWait(time.Now().Add(-c.waited)) != c.want {
+			t.Errorf("wrong for %+v", c)
+		}
 	}
 }
 

@@ -60,6 +60,7 @@ func newRig(t *testing.T, adjust ...func(*Proxy)) *rig {
 		}
 		n.prober = probe.New(probe.Config{RPC: ep, Services: &r.table, Dial: dial, Log: log})
 		n.Proxy = New(Config{Host: loopback(id, 0).Addr().String(), RPC: ep, Services: &r.table, Healthy: n.prober.Healthy, Dial: dial, Log: log,
+			Majority: func() bool { return true }, Patience: func() time.Duration { return time.Hour },
 			Sync: func(context.Context) error { return nil }, Running: func() []ids.Node { return all }, Down: func(ids.Node) bool { return false }})
 		for _, f := range adjust {
 			f(n.Proxy)

@@ -175,7 +175,7 @@ func (p *Proxy) dialRemote(ctx context.Context, in endpoints.Instance, public ui
 }
 
 // serveTunnel connects another node's clients to local replicas, one after the other.
-func (p *Proxy) serveTunnel(ctx context.Context, _ ids.Node, c net.Conn) {
+func (p *Proxy) serveTunnel(ctx context.Context, from ids.Node, c net.Conn) {
 	var request [requestSize]byte
 	for {
 		c.SetDeadline(time.Now().Add(2 * idleTunnelLimit))
@@ -183,14 +183,14 @@ func (p *Proxy) serveTunnel(ctx context.Context, _ ids.Node, c net.Conn) {
 			return
 		}
 		c.SetDeadline(time.Time{})
-		if !p.serveRequest(ctx, c, ids.Job(binary.BigEndian.Uint64(request[:])), binary.BigEndian.Uint16(request[8:])) {
+		if !p.serveRequest(ctx, from, c, ids.Job(binary.BigEndian.Uint64(request[:])), binary.BigEndian.Uint16(request[8:])) {
 			return
 		}
 	}
 }
 
 // serveRequest reports whether the tunnel can carry another connection afterwards.
-func (p *Proxy) serveRequest(ctx context.Context, c net.Conn, job ids.Job, public uint16) bool {
+func (p *Proxy) serveRequest(ctx context.Context, from ids.Node, c net.Conn, job ids.Job, public uint16) bool {
 	answer := func(a byte) bool {
 		_, err := c.Write([]byte{a})
 		return err == nil
@@ -207,6 +207,8 @@ func (p *Proxy) serveRequest(ctx context.Context, c net.Conn, job ids.Job, publi
 		return answer(declined)
 	}
 	defer context.AfterFunc(ctx, func() { replica.Close() })()
+	p.inbound.Store(c, origin{from, r.Service})
+	defer p.inbound.Delete(c)
 	clean := answer(accepted) && new(relay).run(&tunnel{Conn: c}, replica, nil, nil)
 	replica.release(clean)
 	return clean

@@ -1,0 +1,90 @@
+package proxy
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/vip"
+)
+
+// Connections wait through an outage for the patience. They end earlier if the cluster state shows that their
+// replica or their floating address was taken over.
+
+// checkOutages notes a lost quorum, and resets the sessions that wait in vain.
+func (p *Proxy) checkOutages() {
+	if !p.cfg.Majority() {
+		p.noQuorum.Store(new(time.Now()))
+	}
+	p.endSessions((*session).stranded, abort)
+}
+
+// mayWait reports whether a new connection may still wait for a replica. None can start without a quorum.
+func (p *Proxy) mayWait(began time.Time) bool {
+	waited := time.Since(began)
+	return waited < p.wait || within(p.wait, p.noQuorum.Load()) && waited < p.cfg.Patience()
+}
+
+// stranded reports whether the session's replica was given up on an unreachable node. A reachable node ends the
+// connection itself, after the replica's last bytes.
+func (s *session) stranded() bool {
+	s.mu.Lock()
+	p, t, detached := s.port.proxy, s.leg.target, s.detached
+	s.mu.Unlock()
+	if t == nil || detached || !t.gone.Load() {
+		return false
+	}
+	r := p.cfg.Services.Table().ByJob[t.Job]
+	return (r == nil || r.Instance != t.Instance) && p.unreachable(t.Node)
+}
+
+func (p *Proxy) unreachable(n ids.Node) bool {
+	_, failing := p.cfg.RPC.Failing(n)
+	return n != p.self && (failing || p.cfg.Down(n))
+}
+
+// unlessRegained calls giveUp when another node has an address that lapsed here, or after the patience. The kernel
+// keeps the connections to a missing address, and they continue when it returns.
+func (p *Proxy) unlessRegained(addr netip.Addr, giveUp func()) (regained func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for lost := time.Now(); ctx.Err() == nil; clock.Sleep(ctx, retryEvery) {
+			if holder, _ := vip.Holder(p.cfg.View(), addr); holder != p.self || time.Since(lost) >= p.cfg.Patience() {
+				giveUp()
+				return
+			}
+		}
+	})
+	return func() { cancel(); wg.Wait() }
+}
+
+// origin says through which node a client reaches a service's local replica.
+type origin struct {
+	node    ids.Node
+	service string
+}
+
+// checkTakeovers disconnects the local replicas from an unreachable node that has lost their service's address.
+// Its clients are reconnecting, and their old connections may hold locks in a database.
+func (f *floating) checkTakeovers() {
+	p, before := f.proxy, f.holders
+	f.holders = map[netip.Addr]ids.Node{}
+	for _, s := range p.cfg.Services.Table().Services {
+		if !s.Address.IsValid() {
+			continue
+		}
+		f.holders[s.Address], _ = vip.Holder(p.cfg.View(), s.Address)
+		if old := before[s.Address]; old != 0 && old != f.holders[s.Address] && p.unreachable(old) {
+			for c, from := range p.inbound.Range {
+				if from == (origin{old, s.Name}) {
+					c.(net.Conn).Close()
+				}
+			}
+		}
+	}
+}
