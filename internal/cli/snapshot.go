@@ -9,11 +9,15 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
+	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/view"
 )
 
@@ -39,8 +43,11 @@ a storage node.`,
 				if len(args) < 2 {
 					return errs.E(errs.Invalid, "delete snapshot of volume", args[0], "no snapshot was named").WithRemedy("unum volume snapshots %s", args[0])
 				}
-				return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+				return changeSnapshots(cmd, args[0], func(ctx context.Context, c *api.Client, again bool) error {
 					_, err := c.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: args[0], Name: args[1]})
+					if again && errs.Has(err, errs.NotFound) {
+						return nil
+					}
 					return err
 				})
 			}
@@ -48,7 +55,10 @@ a storage node.`,
 			if len(args) == 2 {
 				req.Name, req.Unique = args[1], false
 			}
-			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			return changeSnapshots(cmd, args[0], func(ctx context.Context, c *api.Client, again bool) error {
+				if !again { // the leader recognizes a repeated request by its name and time
+					req.Taken = timestamppb.Now()
+				}
 				s, err := takeSnapshot(ctx, c, req)
 				if err != nil {
 					return err
@@ -60,6 +70,32 @@ a storage node.`,
 	}
 	cmd.Flags().BoolVar(&drop, "delete", false, "delete the snapshot")
 	return cmd
+}
+
+// changeSnapshots repeats a change while the daemon restarts or lacks a quorum, for the patience. again says that an
+// earlier attempt may have taken effect. To keep that rare, the first attempt waits until the volume answers.
+func changeSnapshots(cmd *cobra.Command, volume string, change func(ctx context.Context, c *api.Client, again bool) error) error {
+	again, told := false, false
+	for began := time.Now(); ; {
+		err := asksLong(cmd, func(ctx context.Context, c *api.Client) error {
+			if !again && socket.Patience(socket.Path(), 0) > 0 {
+				ctx, cancel := context.WithTimeout(ctx, jobapi.NoticeAfter)
+				defer cancel()
+				if _, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: volume}); jobapi.Transient(err) {
+					return err
+				}
+			}
+			defer func() { again = true }()
+			return change(ctx, c, again)
+		})
+		if !jobapi.Transient(err) || time.Since(began) >= socket.Patience(socket.Path(), 0) || !clock.Sleep(cmd.Context(), awayPause) {
+			return err
+		}
+		if !told && time.Since(began) >= jobapi.NoticeAfter {
+			told = true
+			fmt.Fprintf(os.Stderr, "unum: waiting for volume %s; Ctrl-C gives up\n", seen(volume))
+		}
+	}
 }
 
 func volumeSnapshots() *cobra.Command {
