@@ -15,7 +15,7 @@ type soakReach int
 
 const (
 	slowsDown    soakReach = iota // nothing
-	silencesAll                   // broken connections
+	silencesAll                   // the interruptions of soakExcuses
 	silencesNode                  // also a takeover of that node's work
 )
 

@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,10 +60,10 @@ func (s *soak) readJournal() {
 // reconnectSlack is how much longer than its disturbance a node may seem silent.
 const reconnectSlack = 3 * time.Second
 
-// judgeSoak turns restarts into "takeover" or "needless", and unexcused interruptions into errors. It relies only on
-// what the programs saw and the lab did, not on the cluster's own account.
+// judgeSoak turns restarts into "takeover" or "needless", and interruptions into their excuses or errors. It relies
+// only on what the programs saw and the lab did, not on the cluster's own account.
 func judgeSoak(notes []soakNote, strikes []soakStrike) (judged []soakNote) {
-	starts := map[[2]string]soakNote{}
+	starts, holders := map[[2]string]soakNote{}, map[string]string{}
 	for _, n := range notes {
 		key := [2]string{n.workload, n.unit}
 		last, known := starts[key]
@@ -76,12 +77,66 @@ func judgeSoak(notes []soakNote, strikes []soakStrike) (judged []soakNote) {
 			}
 		case known && n.life != last.life:
 			n.kind, n.text = "wrong", n.unit+" still ran after its replacement had started"
-		case n.kind == "interrupted" && !slices.ContainsFunc(strikes, func(k soakStrike) bool { return k.reach != slowsDown && k.covers(n.at) }):
-			n.kind = "error"
+		case n.kind == "gained":
+			if old := holders[n.workload]; old != "" && old != n.node {
+				n.kind, n.text = "moved", "its address came from "+old
+			}
+			holders[n.workload] = n.node
 		}
 		judged = append(judged, n)
 	}
+	for i, n := range judged {
+		if n.kind == "interrupted" {
+			judged[i].kind = excuse(n, judged, strikes)
+		}
+	}
 	return judged
+}
+
+// The reasons for which a client may be interrupted. docs/internals/soak.md defines them.
+const (
+	byTakeover    = "by takeover"
+	daemonStopped = "daemon stopped"
+	noAddress     = "no address"
+	gatewayFenced = "gateway fenced"
+)
+
+var soakExcuses = []string{byTakeover, daemonStopped, noAddress, gatewayFenced}
+
+// unanswered matches the messages of psql, rclone, libnfs and timeout(1) if nobody answers at an address.
+var unanswered = regexp.MustCompile(`failed: (timeout expired|No route to host)|dial tcp \S+ (i/o timeout|connect: no route to host)|` +
+	`share : nfs_service failed|exit code 124`)
+
+// excuse returns the reason for an interruption, or "error".
+func excuse(n soakNote, judged []soakNote, strikes []soakStrike) string {
+	i := slices.IndexFunc(strikes, func(k soakStrike) bool { return k.reach != slowsDown && k.covers(n.at) })
+	if i < 0 {
+		return "error"
+	}
+	k, during := strikes[i], map[string]bool{}
+	var holder, host string // before the strike
+	for _, m := range judged {
+		switch {
+		case m.workload != n.workload || m.at.After(k.recovered):
+		case k.covers(m.at):
+			during[m.kind] = true
+		case m.kind == "gained" || m.kind == "moved":
+			holder = m.node
+		case m.kind == "start" || m.kind == "takeover" || m.kind == "needless":
+			host = m.node
+		}
+	}
+	switch {
+	case during["takeover"] || during["moved"]:
+		return byTakeover
+	case k.name == "restart" && (k.node == holder || k.node == host):
+		return daemonStopped
+	case during["lost"] && unanswered.MatchString(n.text):
+		return noAddress
+	case during["lost"] && (n.workload == "nfs" || n.workload == "s3"):
+		return gatewayFenced
+	}
+	return "error"
 }
 
 func (k soakStrike) covers(at time.Time) bool { return !at.Before(k.from) && !at.After(k.recovered) }
@@ -99,6 +154,7 @@ func TestSoakJudge(t *testing.T) {
 		{"cut", "n1", silencesNode, time.Unix(100, 0), time.Unix(130, 0), time.Unix(140, 0)},
 		{"switch", "all", silencesAll, time.Unix(200, 0), time.Unix(260, 0), time.Unix(270, 0)},
 		{"cpu", "n1", slowsDown, time.Unix(300, 0), time.Unix(330, 0), time.Unix(340, 0)},
+		{"restart", "n1", silencesNode, time.Unix(400, 0), time.Unix(403, 0), time.Unix(410, 0)},
 	}
 	for journal, want := range map[string]string{
 		"1 postgres n1 u a start,106 postgres n2 u b start":                   "takeover",
@@ -110,7 +166,16 @@ func TestSoakJudge(t *testing.T) {
 		"80 jobs n1 u a start,121 jobs n2 u b start":                          "takeover",
 		"80 jobs n1 u a start,106 jobs n2 u b start":                          "needless",
 		"80 jobs n1 u a start,121 jobs n2 u b start,131 jobs n1 u a progress": "wrong",
-		"265 s3 n5 - - interrupted":                                           "interrupted",
+		"265 s3 n5 - - interrupted":                                           "error",
+		"1 s3 n1 - - gained,105 s3 n2 - - gained,106 s3 n5 - - interrupted":   byTakeover,
+		"1 s3 n1 - - gained,105 s3 n2 - - gained,106 nfs n5 - - interrupted":  "error",
+		"1 s3 n1 - - gained,105 s3 n2 - - gained,206 s3 n5 - - interrupted":   "error",
+		"1 s3 n1 - - gained,305 s3 n2 - - gained,306 s3 n5 - - interrupted":   "error",
+		"1 s3 n1 - - gained,401 s3 n5 - - interrupted":                        daemonStopped,
+		"1 s3 n2 - - gained,401 s3 n5 - - interrupted":                        "error",
+		"204 s3 n1 - - lost,261 s3 n5 - - interrupted EOF":                    gatewayFenced,
+		"204 postgres n1 - - lost,261 postgres n5 - - interrupted closed":     "error",
+		"204 nfs n1 - - lost,220 nfs n5 - - interrupted exit code 124":        noAddress,
 		"280 s3 n5 - - interrupted":                                           "error",
 		"310 s3 n5 - - interrupted":                                           "error",
 		"110 build n1 - - error":                                              "error",
@@ -134,16 +199,25 @@ func (s *soak) report() {
 		key := [2]string{n.workload, n.kind}
 		counts[key]++
 		total[n.kind]++
-		if n.kind == "takeover" || counts[key] <= 10 && slices.Contains([]string{"wrong", "error", "needless"}, n.kind) {
+		if n.kind == "takeover" || n.kind == "moved" || counts[key] <= 10 && slices.Contains([]string{"wrong", "error", "needless"}, n.kind) {
 			fmt.Fprintf(&text, "%s %s: %s on %s: %s\n", n.at.Format(time.TimeOnly), n.kind, n.workload, n.node, n.text)
 		}
 	}
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprint(table, "\nWORKLOAD\tVERIFIED\tWRONG\tERRORS\tNEEDLESS RESTARTS\tTAKEOVERS\tINTERRUPTIONS")
+	fmt.Fprint(table, "\nWORKLOAD\tVERIFIED\tWRONG\tERRORS\tNEEDLESS RESTARTS\tTAKEOVERS\tADDRESS MOVES")
 	for _, w := range append(slices.Clone(soakWorkloads), soakWorkload{name: "cluster"}) {
 		fmt.Fprint(table, "\n", w.name)
-		for _, kind := range []string{"progress", "wrong", "error", "needless", "takeover", "interrupted"} {
+		for _, kind := range []string{"progress", "wrong", "error", "needless", "takeover", "moved"} {
 			fmt.Fprint(table, "\t", counts[[2]string{w.name, kind}])
+		}
+	}
+	fmt.Fprint(table, "\n\nINTERRUPTIONS\t", strings.ToUpper(strings.Join(soakExcuses, "\t")))
+	for _, w := range soakWorkloads {
+		if slices.Contains(w.nodes, soakOutside) {
+			fmt.Fprint(table, "\n", w.name)
+			for _, kind := range soakExcuses {
+				fmt.Fprint(table, "\t", counts[[2]string{w.name, kind}])
+			}
 		}
 	}
 	s.printGrowth(table)

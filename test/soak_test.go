@@ -47,6 +47,9 @@ var soakWorkloads = []soakWorkload{
 	{"stripes", "run", []string{"n3"}, nil},
 }
 
+// soakAddresses only observes.
+var soakAddresses = soakWorkload{"addresses", "client", three, nil}
+
 func asLongAsItRan(age time.Duration) time.Duration {
 	return min(max(age, 5*time.Second), patience.Default)
 }
@@ -75,7 +78,7 @@ func TestSoak(t *testing.T) {
 	s := upSoak(t, duration)
 	defer s.report()
 	var loops sync.WaitGroup
-	for _, w := range soakWorkloads {
+	for _, w := range append(slices.Clone(soakWorkloads), soakAddresses) {
 		for _, node := range w.nodes {
 			loops.Go(func() { s.loop(w, node, duration+time.Hour) })
 		}

@@ -3,6 +3,8 @@
 setup() { unum share add nfs . --nfs --allow "$SUBNET.0/24" --address "$SUBNET.241"; }
 
 transient='^exit code 124|NFS4ERR_(DELAY|GRACE|STALE_CLIENTID|STALE_STATEID|EXPIRED)|nfs_service failed|[Ss]ocket|timed out'
+# libnfs names no cause if the connection breaks while a file is open, and prints nothing if that happens in CLOSE.
+transient+='|^exit code 10: Failed to (stat|read from file|write to dest file)|^exit code 1: $'
 url() { echo "nfs://$SUBNET.241/nfs/$1?version=4"; }
 
 client() {

@@ -30,7 +30,8 @@ serve() {
     -c checkpoint_timeout=30 -c restart_after_crash=off # a crash must show as a restart
 }
 
-sql() { psql -XAtq "host=$SUBNET.242 port=15432 user=postgres connect_timeout=20 keepalives_idle=5 keepalives_interval=5" -c "$1"; }
+# The keep-alive probes find a moved address, and outlast every disturbance.
+sql() { psql -XAtq "host=$SUBNET.242 port=15432 user=postgres connect_timeout=20 keepalives_idle=5 keepalives_interval=5 keepalives_count=60" -c "$1"; }
 
 client() {
   local n=1 books
