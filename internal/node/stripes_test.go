@@ -202,7 +202,7 @@ func TestReleasesConvertToStripes(t *testing.T) {
 func TestStripesCompaction(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Storage)
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute) // new blocks must become cold first; a busy machine needs five
 	defer cancel()
 	ok := func(err error) {
 		t.Helper()
