@@ -76,6 +76,18 @@ func TestSnapshots(t *testing.T) {
 		t.Errorf("%s, after its death: %q", lead, got)
 	}
 
+	// The command waits for a restarting daemon, and says so.
+	c.must("n1", "cd /; UNUM down --keep")
+	go func() {
+		out, _ := c.sh("n1", "cd /; UNUM volume snapshot root late 2>/run/notice && UNUM volume snapshot --delete root late")
+		made <- out
+	}()
+	testenv.Await(t, "the command to wait", func() bool { _, code := c.sh("n1", "cd /; grep -q waiting /run/notice"); return code == 0 })
+	c.lab("start", "n1")
+	if out := <-made; out != "/unum/.snapshot/late\n" {
+		t.Errorf("when the daemon restarted: %s", out)
+	}
+
 	// What it holds comes back when it goes.
 	held := c.room("n1", "/unum").Used
 	c.must("n1", "UNUM volume snapshot --delete root before")
