@@ -62,7 +62,17 @@ func TestServiceConnectionsSurviveALostQuorum(t *testing.T) {
 	f.lab("heal")
 	f.healthyOn(t, "after the takeover", three...)
 
-	finish = request(holder)
+	finish = request(f.addr)
+	f.lab("stall-disk", f.holder(""))
+	awaitConnections("0")
+	f.lab("heal")
+	if got := finish(); !strings.Contains(got, "reset") {
+		t.Errorf("after a stall of the holder's disk, the client got %q", got)
+	}
+	f.healthyOn(t, "after the stall", three...)
+
+	host = f.hostOf("n1", "web", "")
+	finish = request(otherNode(host))
 	f.lab("cut", host)
 	if got := finish(); !strings.Contains(got, "reset") {
 		t.Errorf("after a takeover of the replica, the client got %q", got)

@@ -87,7 +87,7 @@ func (c *contest) step(ctx context.Context, sent clock.Instant) error {
 	c.seen = r
 	action := c.rules.Read(r, sent, clock.Now())
 	if action == claim.Probe {
-		held := c.probe(ctx, r.Holder, c.addr)
+		held := c.Probe(ctx, r.Holder, c.addr)
 		action = c.rules.Probed(held, clock.Now())
 	}
 	switch action {

@@ -124,8 +124,8 @@ func (m *Manager) holds(addr netip.Addr) bool {
 	return clock.Now().Before(m.until[addr])
 }
 
-// probe reports whether a node says in time that it has addr.
-func (m *Manager) probe(ctx context.Context, holder ids.Node, addr netip.Addr) (held bool) {
+// Probe reports whether a node says in time that it has addr.
+func (m *Manager) Probe(ctx context.Context, holder ids.Node, addr netip.Addr) (held bool) {
 	ctx, cancel := context.WithTimeout(ctx, claim.Silence)
 	defer cancel()
 	_, err := m.cfg.RPC.Call(ctx, holder, methodHeld, nil, addr.AsSlice(), &held)

@@ -54,13 +54,24 @@ func (p *Proxy) unlessRegained(addr netip.Addr, giveUp func()) (regained func())
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for lost := time.Now(); ctx.Err() == nil; clock.Sleep(ctx, retryEvery) {
-			if holder, _ := vip.Holder(p.cfg.View(), addr); holder != p.self || time.Since(lost) >= p.cfg.Patience() {
+			if time.Since(lost) >= p.cfg.Patience() || p.takenOver(ctx, addr) {
 				giveUp()
 				return
 			}
 		}
 	})
 	return func() { cancel(); wg.Wait() }
+}
+
+// takenOver also asks the other nodes, because a stalled disk keeps this node's cluster state behind.
+func (p *Proxy) takenOver(ctx context.Context, addr netip.Addr) bool {
+	for n, held := range askNodes(ctx, p, func(ctx context.Context, n ids.Node) bool { return p.cfg.Floating.Probe(ctx, n, addr) }) {
+		if held && n != p.self {
+			return true
+		}
+	}
+	holder, _ := vip.Holder(p.cfg.View(), addr)
+	return holder != p.self
 }
 
 // origin says through which node a client reaches a service's local replica.
