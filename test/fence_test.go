@@ -38,9 +38,35 @@ while True:
 const longJob = `echo start >>/run/starts; exec 9>long/lock; flock -n 9 || exit 1
 i=0; until [ -e /run/end ]; do i=$((i+1)); echo $i; echo $i >>long/data || exit 2; sleep 0.1; done; echo $i >long/count`
 
-// TestFailoverSparesTheJobBeside cuts off a node with a service and a queued job, whose files somebody reads meanwhile.
+// TestFailoverSparesTheJobBeside silences a node with a service and a queued job, whose files somebody reads meanwhile.
 func TestFailoverSparesTheJobBeside(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Services)
+	failOverBesideJob(t, func(c *cluster, node string) { c.lab("cut", node) }, func(c *cluster, _ string) { c.lab("heal") })
+}
+
+// TestFailoverDuringDaemonCrashSparesTheJobBeside leaves the separation to the next daemon.
+func TestFailoverDuringDaemonCrashSparesTheJobBeside(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Services)
+	failOverBesideJob(t, func(c *cluster, node string) { c.lab("pause", "--daemon", node) }, func(c *cluster, node string) { c.lab("restart", node) })
+}
+
+// TestLostShellLogSparesTheJobBeside reads the log of a shell on a node that is cut off.
+func TestLostShellLogSparesTheJobBeside(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Files)
+	c := serviceLab(t)
+	job := c.q("n1", "mkdir long shell; cat >long.sh <<'END'\n"+longJob+"\nEND\nunum submit --on n3 --out long/out sh long.sh")
+	c.qUntil("n3", "head -1 long/out", "1")
+	c.q("n3", "setsid sh -c 'while echo x; do sleep 0.05; done >shell/log; echo failed >/run/shell' </dev/null >/dev/null 2>&1 &\nuntil [ -s shell/log ]; do sleep 0.1; done; sync shell/log")
+	c.lab("cut", "n3")
+	c.q("n1", "tail shell/log long/out")
+	c.lab("heal")
+	c.qUntil("n3", "cat /run/shell", "failed")
+	c.q("n3", "touch /run/end; unum wait "+job)
+	c.qWant("n3", "cat /run/starts", "start")
+	c.q("n1", "seq $(cat long/count) | cmp - long/out; cmp long/out long/data")
+}
+
+func failOverBesideJob(t *testing.T, silence, mend func(c *cluster, node string)) {
 	c := serviceLab(t)
 	c.q("n1", "unum volume create soft; unum volume set soft --semantics session; echo one >/unum/soft/draft; mkdir db long step; printf ... >db/page")
 	c.q("n1", "cat >db.py <<'END'\n"+fencedService+"END\ncat >long.sh <<'END'\n"+longJob+"\nEND\nunum service create db -- python3 db.py")
@@ -51,11 +77,11 @@ func TestFailoverSparesTheJobBeside(t *testing.T) {
 	// The node must have its write leases back, which it has once the jobs have written again.
 	c.q(cut, `for f in db/log long/out; do n=$(stat -c %s $f); until [ $(stat -c %s $f) -gt $((n+100)) ]; do sleep 0.1; done; done`)
 
-	c.lab("cut", cut)
+	silence(c, cut)
 	c.q(other, "ls -l long; tail long/out long/data")
 	c.qUntil(other, "uniq db/log", "old\nnew")
 	beats := c.q(other, "wc -l <step/beat")
-	c.lab("heal")
+	mend(c, cut)
 
 	c.qUntil(cut, "pgrep -fc '^[^ ]*python3 db.py'", "0")
 	c.qWant(cut, "sync /unum; cat /unum/soft/draft db/page", "one\nnew")
@@ -66,7 +92,10 @@ func TestFailoverSparesTheJobBeside(t *testing.T) {
 	c.qWant(other, "uniq db/log; cat /unum/soft/draft db/page", "old\nnew\none\nnew")
 	c.qWant(other, "wc -l <step/beat", beats)
 	saved := c.q(cut, "unum lost list | awk 'NR > 1 && $1 ~ /^[0-9]/ {print $1}' | xargs -n1 unum lost show")
-	if !strings.Contains(saved, "db/log") || !strings.Contains(saved, "draft") || strings.Contains(saved, "long/") {
+	has := func(path string) bool { // a restarted daemon knows only the inodes
+		return strings.Contains(saved, strings.TrimPrefix(path, "/unum/soft/")) || strings.Contains(saved, "inode-"+c.q(other, "stat -c %i "+path)+" ")
+	}
+	if !has("db/log") || !has("/unum/soft/draft") || has("long/") || has("long/out") || has("long/data") {
 		t.Errorf("the saved changes must be exactly the service's:\n%s", saved)
 	}
 }

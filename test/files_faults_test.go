@@ -115,7 +115,7 @@ func (c *cluster) cutOff(t *testing.T, nodes []string) {
 	// Until it is back it does not know that others were given what it has changed.
 	c.lab("heal")
 	guest.Wait()
-	if code := guest.ProcessState.ExitCode(); code != 125 || !strings.Contains(said.String(), "lost its session") {
+	if code := guest.ProcessState.ExitCode(); code != 125 || !strings.Contains(said.String(), "another node took a file") {
 		t.Errorf("the guest's caller is told %d, %s", code, said.String())
 	}
 	failed := func(verb string, files ...string) {

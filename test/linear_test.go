@@ -55,7 +55,7 @@ func (r *recRecorder) fileHistory(lost map[string][][2]int64) *linHistory {
 	return &linHistory{ops: append(slices.Clone(r.linOps), slices.Collect(maps.Values(r.linBegan))...), nodes: r.nodes, lost: lost}
 }
 
-var linSession = regexp.MustCompile(`(?m)^time=(\S+) .*msg="session (opened|lost)"`)
+var linSession = regexp.MustCompile(`(?m)^time=(\S+) .*msg="session (opened|lost|lost in part)"`)
 
 // losses returns, by node, from when to when it lost its sessions, as its daemons'
 // logs have it. A loss is noticed late by who stood still: it may have come as soon
@@ -82,7 +82,7 @@ func (s *recStorm) losses() map[string][][2]int64 {
 			}
 			if opened != 0 { // it had one before
 				if from == 0 {
-					from = t // its daemon ended
+					from = t // its daemon ended, or only jobs kept their changes
 				}
 				for _, f := range s.rec.struck[n] {
 					if f.from < from && f.to > opened {

@@ -33,8 +33,11 @@ func (bl *backlog) attributeName(a *authors.Author, op *meta.Op) {
 	}
 }
 
-// attributeChange records the author of an uncommitted change.
+// attributeChange records the author of an uncommitted change, unless it is nil.
 func (bl *backlog) attributeChange(a *authors.Author, ino ids.Inode, rewrites bool) {
+	if a == nil {
+		return
+	}
 	u := authors.Use{Author: a, Ino: ino, Role: authors.Changer}
 	if rewrites {
 		u.Role |= authors.Rewriter
@@ -48,6 +51,9 @@ func (bl *backlog) attributeClose(h *handle) {
 		return
 	}
 	if u, dirty := h.use(); dirty || u.Role&authors.Locker != 0 {
+		if h.writes() {
+			u.Role |= authors.Closer
+		}
 		bl.ledger.Add(u)
 	}
 }

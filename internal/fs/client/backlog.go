@@ -44,7 +44,7 @@ type backlog struct {
 	urgent chan struct{} // asks for a flush
 	cut    sync.RWMutex  // held shared for each change, and exclusively to take or return a batch
 	log    *fusefs.Log   // the journal's entries, for the next process
-	ledger authors.Ledger
+	ledger *authors.Ledger
 
 	bytes atomic.Int64 // of uncommitted content
 	limit atomic.Int64 // of bytes, above which writers flush
@@ -59,11 +59,14 @@ type backlog struct {
 
 	mu      sync.Mutex
 	journal journal.Journal
-	numbers []numberRun // reserved for new inodes
+	numbers []numberRun                // reserved for new inodes
+	harmed  map[*authors.Author]uint64 // session.State.Losses after the last refusal that harmed each
 }
 
 func newBacklog(cfg *Config, sess *session.Session, inodes *inodeTable) *backlog {
 	bl := &backlog{cfg: cfg, sess: sess, inodes: inodes, turn: make(chan struct{}, 1), urgent: make(chan struct{}, 1), log: cfg.Memory.Log(uint64(cfg.Group))}
+	volume, _ := cfg.Group.Volume()
+	bl.ledger = cfg.authors.NewLedger(volume)
 	bl.namesDue = time.AfterFunc(math.MaxInt64, bl.hurry)
 	bl.namesDue.Stop()
 	bl.limit.Store(cfg.minBacklog())
@@ -113,7 +116,7 @@ func (bl *backlog) pace(bytes int, took time.Duration) {
 // addName appends a name change that affects ins and creates child, if that is not nil. It returns false if
 // the backlog has filled up meanwhile or no inode number is left. The caller holds bl.cut shared, and the
 // inodes' locks.
-func (bl *backlog) addName(req vfs.Request, op *meta.Op, ins []*inode, child *inode) bool {
+func (bl *backlog) addName(req vfs.Request, author *authors.Author, op *meta.Op, ins []*inode, child *inode) bool {
 	var b []byte
 	if bl.cfg.Memory != nil {
 		b = wire.MustMarshal(op)
@@ -135,6 +138,7 @@ func (bl *backlog) addName(req vfs.Request, op *meta.Op, ins []*inode, child *in
 		child.ino = op.Ino
 		bl.inodes.add(child)
 	}
+	bl.attributeName(author, op)
 	if b != nil {
 		if e, at, mark := bl.log.Add(journal.NameHead + len(b)); e != nil {
 			journal.EncodeName(e, op.Ino, b)
@@ -171,7 +175,7 @@ func (bl *backlog) full() bool {
 
 // changeFile calls f to change a file's pending changes, and logs what it did. The caller holds bl.cut
 // shared, and in.mu.
-func (bl *backlog) changeFile(req vfs.Request, in *inode, f func(*journal.Pending, *logEntry) error) error {
+func (bl *backlog) changeFile(req vfs.Request, author *authors.Author, in *inode, f func(*journal.Pending, *logEntry) error) error {
 	p := in.changes.Pending
 	if p == nil {
 		p = journal.NewPending()
@@ -179,6 +183,7 @@ func (bl *backlog) changeFile(req vfs.Request, in *inode, f func(*journal.Pendin
 	bytes, cost := p.Bytes(), p.Cost()
 	e := logEntry{Change: journal.Change{Cut: journal.Uncut}}
 	err := f(p, &e)
+	bl.attributeChange(author, in.ino, e.Cut != journal.Uncut)
 	if err == nil && !p.Empty() && !in.changedBefore(req) {
 		bl.logChange(req, in, p, &e)
 	}

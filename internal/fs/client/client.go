@@ -151,7 +151,7 @@ func New(config Config) *Client {
 		c.count = newCounts()
 	}
 	if cfg.authors == nil {
-		cfg.authors = authors.NewRegistry(cfg.Memory, slotRefused)
+		cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors)
 	}
 	if cfg.slot == nil {
 		cfg.slot = cfg.Memory.Take(slotSession, uint64(cfg.Group))
@@ -176,7 +176,7 @@ func New(config Config) *Client {
 	sess.SetHooks(session.Hooks{
 		Opened: c.leases.reportOpen, Expired: c.recovery.dropAllPages, Lost: c.recovery.recover,
 		Changed: c.backlog.dropNumbers, Resumed: c.flusher.resumed, StoreAgain: c.flusher.storeAgain,
-		Fenced: c.recovery.enforce, Returned: c.recovery.reconcile, Vet: c.backlog.vet, VetCommit: c.handles.vetCommit,
+		Fenced: c.recovery.enforce, Returned: c.recovery.reconcile, Vet: c.backlog.vet, VetCommit: c.recovery.vetCommit,
 	})
 	return c
 }

@@ -56,7 +56,7 @@ func (cc *contentCache) refresh(ctx context.Context, in *inode, epoch uint64) (f
 	in.content.loading = true
 	gen := in.generation
 	in.mu.Unlock()
-	base, err := cc.fetchExtents(ctx, in.ino, epoch)
+	base, err := cc.fetchExtents(session.UnlessRefused(ctx, in.purging), in.ino, epoch)
 	in.mu.Lock()
 	base = base.After(in.content.during) // applying them twice is harmless
 	in.content.loading, in.content.during = false, nil
@@ -322,6 +322,7 @@ func (c *Client) Fallocate(ctx context.Context, req vfs.Request, ino ids.Inode, 
 	default:
 		return errs.NotSupported.Err()
 	}
+	ctx = c.backlog.unlessRefused(ctx, req)
 	once, err := c.sess.SentBefore(ctx, req) // the previous process may have punched the hole
 	if err != nil {
 		return err

@@ -59,7 +59,7 @@ func (c *Client) ReadDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh
 		if cookie != 0 && began == from+1 {
 			return c.kernel.endListing(h) // the previous process had reached the end
 		}
-		epoch := c.sess.Epoch()
+		epoch := c.sess.Epoch() + c.sess.Losses()
 		list, version, err := c.names.listing(ctx, h.in)
 		if err != nil {
 			return err

@@ -73,10 +73,8 @@ func (fl *flusher) flushIn(ctx context.Context, req vfs.Request, first session.S
 // had changed locally, or if leases conflicted with it, whose holders may be waiting for this flush.
 func (fl *flusher) flushWith(ctx context.Context, req vfs.Request, first session.State, last *meta.Op, send func(context.Context, session.State, []meta.Op) ([]meta.Result, error)) (sent bool, err error) {
 	defer fl.progress.Extend(ctx)()
-	select {
-	case fl.backlog.turn <- struct{}{}:
-	case <-ctx.Done():
-		return false, opctx.Err(ctx, "earlier changes of this node are still being written")
+	if err := fl.sess.Acquire(ctx, fl.backlog.turn, "earlier changes of this node are still being written"); err != nil {
+		return false, err
 	}
 	defer func() {
 		if fl.unanswered == nil {

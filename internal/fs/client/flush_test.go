@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
@@ -272,15 +273,15 @@ func (c *Client) flushingNames() int {
 // The timer of a batch that was flushed early must not cut the next batch short.
 func TestNamesWaitForTheirOwnTimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cfg := &Config{}
+		cfg := &Config{authors: authors.NewRegistry(nil, slotAuthors)}
 		bl := newBacklog(cfg, nil, newInodeTable(cfg))
 		op := &meta.Op{Kind: meta.OpUnlink, Parent: ids.RootInode, Name: "f"}
-		bl.addName(who, op, nil, nil)
+		bl.addName(who, nil, op, nil, nil)
 		bl.hurry()
 		time.Sleep(flushNamesAfter / 4) // advances the fake clock
 		bl.takeBatch()
 		second := time.Now()
-		bl.addName(who, op, nil, nil)
+		bl.addName(who, nil, op, nil, nil)
 		if <-bl.urgent; time.Since(second) != flushNamesAfter {
 			t.Errorf("a flush was requested after %v", time.Since(second))
 		}

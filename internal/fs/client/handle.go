@@ -24,7 +24,7 @@ type handle struct {
 	lost   bool // a change made through it was dropped
 	list   []meta.Dirent
 	read   bool   // list is filled
-	epoch  uint64 // the epoch of list; versions that were lost with a session are reused
+	epoch  uint64 // the session's epoch plus its losses, as of list; lost versions are reused
 	shares bool   // it uses the kernel's cached listing
 	over   bool   // closed; the slot may have been reused
 	slot   *fusefs.Slot

@@ -54,6 +54,9 @@ func (ns *namespace) tryAtLeader(ctx context.Context, req vfs.Request, op meta.O
 	if err != nil {
 		return nil, err
 	}
+	if err := ns.checkIntact(ctx, req, &op); err != nil { // the wait may have ended with a loss
+		return nil, err
+	}
 	// The leader may apply an aborted operation later, and would not recall the leases that were kept for it.
 	dirs, err := ns.suspend(ctx, req, slices.Concat(m.dirs, m.others), once.Seq == 0 && !req.Aborts(ctx))
 	if err != nil {
@@ -161,6 +164,9 @@ func (ns *namespace) send(ctx context.Context, req vfs.Request, under session.St
 	}
 	if a.suspended.kept && !prompt {
 		t.Busy = &a.once
+	}
+	if ns.backlog.harmedSince(ns.inodes.cfg.authors.Of(req.Pid), a.under.Losses) {
+		under = a.under // vet then refuses the operation
 	}
 	r, s, fresh, err := ns.sess.Apply(ctx, req, under, ops, t)
 	if err == nil {

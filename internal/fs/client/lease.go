@@ -244,7 +244,7 @@ func (lh *leaseHolder) askLease(ctx context.Context, in *inode, q server.Acquire
 	in.mu.Unlock()
 	if n.content { // purge waits for this request
 		var cancel context.CancelFunc
-		ctx, cancel = lh.sess.WithEpoch(ctx, epoch)
+		ctx, cancel = lh.sess.WithEpoch(session.UnlessRefused(ctx, in.purging), epoch)
 		defer cancel()
 	}
 	r, s, err := session.Ask[server.AcquireReply](ctx, lh.sess, server.MethodAcquire, func(k server.Caller) any {

@@ -48,6 +48,7 @@ type place struct {
 // creates; both may be nil. check refuses op or defers it to the leader, and do updates the cache. Both run
 // with all inodes locked.
 func (ns *namespace) tryLocal(ctx context.Context, req vfs.Request, op *meta.Op, at []*place, file, child *inode, check func() (leader bool, err error), do func()) (done bool, err error) {
+	began := ns.sess.Losses()
 	if note := req.Recorded().Step; note != 0 && note != session.StepLocal { // the request was sent to the leader, which may have executed it
 		return false, nil
 	}
@@ -78,7 +79,7 @@ func (ns *namespace) tryLocal(ctx context.Context, req vfs.Request, op *meta.Op,
 		}
 		slices.SortFunc(ins, func(a, b *inode) int { return cmp.Compare(a.ino, b.ino) })
 		ins = slices.Compact(ins)
-		if done, leader, err := ns.applyLocal(req, op, at, ins, child, check, do); done || leader || err != nil {
+		if done, leader, err := ns.applyLocal(req, began, op, at, ins, child, check, do); done || leader || err != nil {
 			if done {
 				ns.kernel.dirsChanged(req, ins)
 				ns.kernel.recountLocal(ctx, req, op)
@@ -91,12 +92,15 @@ func (ns *namespace) tryLocal(ctx context.Context, req vfs.Request, op *meta.Op,
 }
 
 // applyLocal makes the change if all leases and names are still as tryLocal found them.
-func (ns *namespace) applyLocal(req vfs.Request, op *meta.Op, at []*place, ins []*inode, child *inode, check func() (bool, error), do func()) (done, leader bool, err error) {
+func (ns *namespace) applyLocal(req vfs.Request, began uint64, op *meta.Op, at []*place, ins []*inode, child *inode, check func() (bool, error), do func()) (done, leader bool, err error) {
 	author := ns.inodes.cfg.authors.Of(req.Pid)
 	ns.backlog.cut.RLock()
 	defer ns.backlog.cut.RUnlock()
 	if err := author.Check(); err != nil {
 		return false, false, err
+	}
+	if op.Kind != meta.OpSetLock && ns.backlog.harmedSince(author, began) {
+		return false, false, session.LostError()
 	}
 	for _, in := range ins {
 		in.mu.Lock()
@@ -134,10 +138,9 @@ func (ns *namespace) applyLocal(req vfs.Request, op *meta.Op, at []*place, ins [
 		defer child.mu.Unlock()
 		ins = append(ins, child)
 	}
-	if !ns.backlog.addName(req, op, ins, child) {
+	if !ns.backlog.addName(req, author, op, ins, child) {
 		return false, false, nil // no inode number is left, or the backlog is full
 	}
-	ns.backlog.attributeName(author, op)
 	do()
 	return true, false, nil
 }

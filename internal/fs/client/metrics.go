@@ -46,6 +46,6 @@ func (t *Tree) Collectors() []prometheus.Collector {
 		t.count.flushes,
 		metric.Counter("unum_venus_cache_hits_total", "Inode and name accesses served under a lease that this node already held.", &t.count.hits),
 		metric.Counter("unum_venus_cache_misses_total", "Inode and name accesses that needed a request to the leader.", &t.count.misses),
-		metric.Counter("unum_venus_sessions_lost_total", "Sessions lost; their pending changes are set aside.", &t.count.lost),
+		metric.Counter("unum_venus_sessions_lost_total", "Sessions lost, or kept only for jobs; the lost changes are saved.", &t.count.lost),
 	}
 }

@@ -211,10 +211,15 @@ func (c *Client) Fsync(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	in, h := c.inodes.get(ino), c.handles.get(fh)
+	began := c.sess.Losses()
 	if err := cmp.Or(in.takeDamage(), h.check()); err != nil {
 		return err
 	}
-	return cmp.Or(c.flusher.flush(ctx, req), in.takeDamage(), h.check()) // clears all three errors and returns the first
+	err := cmp.Or(c.flusher.flush(ctx, req), in.takeDamage(), h.check())       // clears all three errors and returns the first
+	if err == nil && c.backlog.harmedSince(c.cfg.authors.Of(req.Pid), began) { // another caller may have taken the damage
+		return session.LostError()
+	}
+	return err
 }
 
 // FsyncDir is Fsync: names may be pending, and so may what they lead to.

@@ -55,7 +55,7 @@ func (kc *kernelCache) shareListing(req vfs.Request, h *handle) (shares, anew bo
 	h.shares = true
 	h.slot[handleFlags].Store(h.slot[handleFlags].Load() | handleShares)
 	if same {
-		h.lists(k.list, k.version, d.hold.Epoch())
+		h.lists(k.list, k.version, d.hold.Epoch()+kc.sess.Losses())
 	}
 	if anew {
 		k.list = nil
@@ -98,7 +98,7 @@ func (kc *kernelCache) endListing(h *handle) error {
 	d, k, version := h.in, &h.in.names.kept, h.slot[handleVersion].Load()
 	keeps := h.read && len(h.list) < keptBelow && !fillsPage(h.list)
 	d.mu.Lock()
-	keeps = keeps && kc.mayPromise(d) && h.epoch == d.hold.Epoch() && version == d.attr.Version && (k.handles == 1 || version == k.version)
+	keeps = keeps && kc.mayPromise(d) && h.epoch == d.hold.Epoch()+kc.sess.Losses() && version == d.attr.Version && (k.handles == 1 || version == k.version)
 	if keeps {
 		k.list, k.version, k.at = h.list, version, clock.Now()
 		d.hold.Pages.SetPaged(true)

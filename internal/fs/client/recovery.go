@@ -111,8 +111,7 @@ func (lr *lossRecovery) withdraw() (ins []*inode, left []*remains, undone string
 	for _, u := range lr.uses() {
 		lr.cfg.authors.Harm(u.Author)
 	}
-	lr.backlog.ledger.Cut()
-	lr.backlog.ledger.Commit()
+	lr.backlog.ledger.Clear()
 	b := lr.backlog.withdrawNames(&lr.last)
 	ins = lr.inodes.all()
 	hurt := map[*inode]bool{} // true for all handles, false for the writable ones

@@ -1,6 +1,8 @@
 package client
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -45,6 +47,7 @@ func (lr *lossRecovery) reconcile(s session.State, q *server.TakeoverRequest) (e
 		if f.Running, err = lr.cfg.authors.Running(); err != nil {
 			return err
 		}
+		f.Connected = lr.connected(f.Losses)
 		lr.refuse(s, &f)
 	}
 	if lr.sess.Epoch() != s.Epoch {
@@ -60,18 +63,35 @@ func (lr *lossRecovery) reconcile(s session.State, q *server.TakeoverRequest) (e
 	return nil
 }
 
+// connected returns authors.Facts.Connected.
+func (lr *lossRecovery) connected(losses map[ids.Inode]meta.Loss) map[*authors.Author]bool {
+	all := map[*authors.Author]bool{}
+	for _, u := range lr.backlog.ledger.Uses() {
+		if _, known := all[u.Author]; !known && losses[u.Ino] == meta.Seen && u.Author.Job() != nil && !u.Author.Ended() {
+			all[u.Author] = lr.cfg.authors.HasSockets(u.Author.Sandbox())
+		}
+	}
+	return all
+}
+
 // refuse completes the facts, and carries out the verdict on them.
 func (lr *lossRecovery) refuse(s session.State, f *authors.Facts) {
 	lr.backlog.cut.Lock()
 	unlocked := lr.gather(f)
 	v, doubt := authors.Judge(f)
+	if len(v.Harmed) > 0 && lr.cfg.authors.Jobs == nil { // a client node has no jobs to spare
+		doubt = errors.New("other nodes took files or locks that programs here depend on")
+	}
 	if doubt != nil {
 		v = authors.Verdict{Authors: f.Fenced()}
-	} else if len(v.Authors) == 0 && f.Fences.Index == 0 {
+	}
+	defer lr.reportLate(v.Late)
+	if doubt == nil && len(v.Authors)+len(v.Harmed) == 0 && f.Fences.Index == 0 {
 		lr.backlog.cut.Unlock()
 		return
 	}
 	lr.sess.BeginRefusal(s.ID)
+	lr.harm(v, f)
 	left, names, locked := lr.withdrawInodes(v.Inodes)
 	lr.refuseAuthors(v.Authors)
 	lr.backlog.cut.Unlock()
@@ -79,13 +99,25 @@ func (lr *lossRecovery) refuse(s session.State, f *authors.Facts) {
 		lr.sess.Lose(s.Epoch, doubt.Error())
 	}
 	killAll(v.Authors)
+	if len(v.Harmed) > 0 && lr.cfg.Evict != nil { // no flush of an opaque job can succeed any more
+		go lr.cfg.Evict("the node has lost changes of its own programs after an outage")
+	}
 	lr.purgeRefused(s, left)
+	if len(v.Harmed) > 0 {
+		lr.cfg.Log.Warn("session lost in part", "session", uint64(s.ID), "why", describe(v, nil))
+	}
 	if len(left) > 0 {
 		why := describe(v, names)
-		lr.cfg.Log.Warn("changes of jobs refused", "inodes", len(left), "why", why)
+		lr.cfg.Log.Warn("changes refused", "inodes", len(left), "why", why)
 		lr.save(s.ID, why, left)
 	}
 	lr.sess.EndRefusal(s.ID, append(unlocked, locked...))
+}
+
+func (lr *lossRecovery) reportLate(inos []ids.Inode) {
+	if len(inos) > 0 {
+		lr.cfg.Log.Warn("other nodes have read files during the outage without the last additions of jobs here", "files", len(inos), "inode", uint64(inos[0]), "path", lr.inodes.path(lr.inodes.get(inos[0])))
+	}
 }
 
 // gather adds the uses and the dirty inodes to f. It returns the files whose lost locks are news, because the leader
@@ -100,9 +132,13 @@ func (lr *lossRecovery) gather(f *authors.Facts) (unlocked []ids.Inode) {
 		}
 	}
 	f.Uses, f.Dirty = lr.uses(), map[ids.Inode]bool{}
+	changed := map[ids.Inode]bool{} // includes all that may be mapped for writing
+	for _, u := range f.Uses {
+		changed[u.Ino] = changed[u.Ino] || u.Role&authors.Changer != 0
+	}
 	for _, in := range lr.inodes.all() {
 		in.mu.Lock()
-		if in.mayBeDirty() && in.hold.Mode() != server.None || in.changes.Uncommitted() {
+		if changed[in.ino] && in.mayBeDirty() && in.hold.Mode() != server.None || in.changes.Uncommitted() {
 			f.Dirty[in.ino] = true
 		}
 		in.mu.Unlock()
@@ -178,10 +214,13 @@ func (lr *lossRecovery) purgeRefused(s session.State, left []*remains) {
 
 func describe(v authors.Verdict, names []meta.Op) string {
 	var parts []string
-	for a, why := range v.Authors {
-		parts = append(parts, fmt.Sprintf("job %d: %s", a.Job().ID, why))
+	for _, all := range []map[*authors.Author]string{v.Authors, v.Harmed} {
+		for a, why := range all {
+			parts = append(parts, fmt.Sprintf("%v: %s", a, why))
+		}
 	}
-	if slices.Sort(parts); len(names) > 0 {
+	slices.Sort(parts)
+	if parts = slices.Compact(parts); len(names) > 0 {
 		parts = append(parts, "changes of names were lost: "+journal.Describe(names))
 	}
 	return strings.Join(parts, "; ")
@@ -209,8 +248,18 @@ func (bl *backlog) voided(ino ids.Inode) bool {
 	return bl.journal.Refused(ino)
 }
 
+// unlessRefused is for a request that may wait for the leader while it keeps a file's pages from being invalidated. A
+// refusal of its author ends that wait, because the session cannot resume before.
+func (bl *backlog) unlessRefused(ctx context.Context, req vfs.Request) context.Context {
+	began, thread := bl.sess.Losses(), req.Pid
+	return session.UnlessRefused(ctx, func() bool {
+		a := bl.cfg.authors.Of(thread)
+		return a.Check() != nil || bl.harmedSince(a, began)
+	})
+}
+
 // vet implements session.Hooks.Vet.
-func (bl *backlog) vet(req vfs.Request, flushed []meta.Op) error {
+func (bl *backlog) vet(req vfs.Request, first session.State, flushed, own []meta.Op) error {
 	bl.mu.Lock()
 	for i := range flushed {
 		if bl.journal.Refused(flushed[i].Ino) {
@@ -218,13 +267,21 @@ func (bl *backlog) vet(req vfs.Request, flushed []meta.Op) error {
 		}
 	}
 	bl.mu.Unlock()
-	return bl.cfg.authors.Of(req.Pid).Check()
+	author := bl.cfg.authors.Of(req.Pid)
+	// The daemon releases locks and reserves numbers for all programs.
+	if len(own) > 0 && own[0].Kind != meta.OpSetLock && own[0].Kind != meta.OpReserve && bl.harmedSince(author, first.Losses) {
+		return session.LostError()
+	}
+	return author.Check()
 }
 
 // vetCommit refuses an atomic commit of a file that a refused job has open for writing. That is how a session volume
 // would publish the job's draft.
-func (ht *handleTable) vetCommit(ops []meta.Op) error {
-	for _, h := range ht.all() {
+func (lr *lossRecovery) vetCommit(first session.State, ops []meta.Op) error {
+	if first.Losses != lr.sess.Losses() { // a commit does not name its author
+		return session.LostError()
+	}
+	for _, h := range lr.handles.all() {
 		if !h.writes() || h.author == nil {
 			continue
 		}

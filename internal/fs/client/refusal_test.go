@@ -34,6 +34,7 @@ type jobNode struct {
 	node          *life
 	other         *Client
 	service, long *tenant
+	harmed        bool // the test expects programs outside jobs to lose changes
 	invalidated   atomic.Pointer[func(ids.Inode)]
 }
 
@@ -133,7 +134,9 @@ func (n *jobNode) expect(c *Client, j *tenant, text string, names uint64) {
 func (n *jobNode) expectLongJob(names uint64) {
 	n.t.Helper()
 	n.ok(n.node.Fsync(n.ctx, n.long.req, n.long.file, n.long.fh, false))
-	n.ok(n.node.Secure(n.ctx, 1))
+	if err, all := n.node.Secure(n.ctx, 1), n.node.Authors(); !n.harmed || !all.Spared(all.Of(n.long.req.Pid), 1) {
+		n.ok(err)
+	}
 	n.expect(n.other, n.long, "new", names)
 	if err := n.other.SetLock(n.ctx, who, n.long.file, 0, tenantLock, false); !errs.Has(err, errs.LockHeld) || n.long.killed.Load() {
 		n.t.Errorf("the long job: killed %v, a request for its lock: %v", n.long.killed.Load(), err)
@@ -246,9 +249,9 @@ func TestFenceOfOpaqueJob(t *testing.T) {
 			n.heal()
 			n.expectRefused()
 			n.expect(n.other, n.service, "old", 1)
-			if !daemonWrote {
-				n.expectLongJob(2)
-			} else if e, _ := n.other.Lookup(n.ctx, who, ids.RootInode, "undo"); e.Attr.Ino != 0 {
+			n.harmed = daemonWrote
+			n.expectLongJob(2)
+			if e, _ := n.other.Lookup(n.ctx, who, ids.RootInode, "undo"); e.Attr.Ino != 0 {
 				t.Error("a change that may be the fenced job's was committed")
 			}
 		})
@@ -317,11 +320,13 @@ func TestFenceOutlivesTheDaemon(t *testing.T) {
 		n := newJobNode(t)
 		step := &tenant{req: vfs.Request{Pid: n.long.req.Pid + 1}, dir: n.service.dir}
 		n.ok(n.touch(step, "late"))
+		n.ok(n.put(n.long, "new"))
 		n.cutOff()
 		n.node.JobEnded(authors.Job{ID: 8, Sandbox: int(step.req.Pid), Root: 7, RootIncarnation: 1}, func() {})
 		n.start(n.kill(n.node))
 		n.ok(n.fence(7))
 		n.heal()
+		n.expectLongJob(1)
 		n.expect(n.other, n.service, "old", 1)
 	})
 	t.Run("killed before", func(t *testing.T) {
@@ -329,14 +334,39 @@ func TestFenceOutlivesTheDaemon(t *testing.T) {
 		n.work(true)
 		n.cutOff()
 		n.start(n.kill(n.node))
+		page, unlock := context.WithCancel(n.ctx) // locked by a read that the kernel has resent
+		defer unlock()
+		n.invalidated.Store(new(func(ino ids.Inode) {
+			if ino == n.service.file {
+				<-page.Done()
+			}
+		}))
+		go func() { n.node.Read(n.ctx, n.service.req, n.service.file, 0, 0, make([]byte, 3)); unlock() }()
 		n.fenceService()
 		n.heal()
 		n.expectRefused()
 		n.expect(n.other, n.service, "old", 1)
 		n.expectSaved("new")
-		if all := n.node.Authors(); all.Spared(all.In(3), 1) {
-			t.Error("a job is spared although it is unknown whose changes were lost")
-		}
+		n.expectLongJob(2)
+	})
+	t.Run("killed twice, with a flush under way", func(t *testing.T) {
+		n := newJobNode(t)
+		n.ok(n.touch(n.long, "made"))
+		n.hub.away.Store(1 << 2)
+		ctx, cancel := context.WithCancel(n.ctx)
+		flushed := inBackground(func() error { return n.node.Settle(vfs.Abortable(ctx)) })
+		n.until(func() bool { return n.node.root.sess.InFlight() > 0 })
+		n.work(false)
+		n.cutOff()
+		cancel()
+		<-flushed
+		n.start(n.kill(n.node))
+		n.start(n.kill(n.node))
+		n.fenceService()
+		n.heal()
+		n.expectRefused()
+		n.expect(n.other, n.service, "old", 1)
+		n.expectLongJob(2)
 	})
 }
 

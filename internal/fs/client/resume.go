@@ -27,7 +27,7 @@ const (
 	slotHandle
 	slotLock    // a lock that a program may hold, or that is being released
 	slotFlush   // a batch of name changes that is being committed
-	slotRefused // see authors.Registry
+	slotAuthors // and the following kinds: see authors.Registry
 
 	inodeNumber  = 1
 	inodeLookups = 2
@@ -169,14 +169,14 @@ func (fl *flusher) resumed(s session.State) {
 	fl.cfg.Log.Info("session resumed after daemon restart", "session", uint64(s.ID), "inodes", fl.inodes.size(), "pending_bytes", fl.backlog.bytes.Load())
 }
 
-// redo restores the change in an entry of the previous process.
-func (bl *backlog) redo(b []byte) {
+// redo restores the change in an entry of the previous process. author is nil if that process has attributed it.
+func (bl *backlog) redo(b []byte, author *authors.Author) {
 	name, e, err := journal.Decode(b)
 	if err != nil {
 		panic(err) // this very program has written it
 	}
 	if name != nil {
-		bl.attributeName(authors.Unknown, name)
+		bl.attributeName(author, name)
 		bl.redoName(name)
 		return
 	}
@@ -188,15 +188,25 @@ func (bl *backlog) redo(b []byte) {
 		bl.journal.AddFile(in.ino)
 	}
 	p.Redo(&e)
-	bl.attributeChange(authors.Unknown, e.Ino, p.Cut != journal.Uncut)
+	bl.attributeChange(author, e.Ino, true)
 	in.attr = e.Attr
 	in.hold.Redone()
 	in.hold.Filled()
 	in.xattr.caps = true // makes the next change check for capabilities
 }
 
+// lastLoss returns when an earlier process last lost changes in any volume, or 0.
+func lastLoss(m *fusefs.Memory) (at clock.Instant) {
+	for s := range m.Slots() {
+		if s[0].Load() == slotSession {
+			at = max(at, clock.Instant(s[session.SlotLostAt].Load()))
+		}
+	}
+	return at
+}
+
 // restore adopts the previous process's state for all volumes that it used.
-func (t *Tree) restore() {
+func (t *Tree) restore(attribution authors.Inheritance) {
 	for _, s := range t.cfg.Memory.Requests() { // while all that was changed is there
 		if s[2].Load() == session.StepLocal && !t.cfg.Memory.Has(s[3].Load()) {
 			s[2].Store(0)
@@ -216,9 +226,6 @@ func (t *Tree) restore() {
 			v = ids.Inode(s[locks.SlotInode].Load()).Volume()
 		case slotFlush:
 			v, _ = ids.Group(s[flushGroup].Load()).Volume()
-		case slotRefused:
-			t.cfg.authors.Restore(s)
-			continue
 		default:
 			continue
 		}
@@ -235,7 +242,10 @@ func (t *Tree) restore() {
 			continue
 		}
 		c := t.newClient(v, slots[i])
-		c.restore(slots)
+		c.restore(slots, attribution.Complete)
+		for _, u := range attribution.Uses[v] { // last, so that they outlast an unanswered batch
+			c.backlog.ledger.Add(u)
+		}
 		t.put(v, c)
 	}
 }
@@ -245,6 +255,7 @@ func (t *Tree) restore() {
 func (c *Client) end() {
 	c.cfg.slot[session.SlotGone].Store(1)
 	c.backlog.log.Drop(c.backlog.log.Cut())()
+	c.backlog.ledger.Clear()
 	ins, hs := c.inodes.end(), c.handles.removeAll()
 	for _, h := range hs {
 		h.close()
@@ -260,7 +271,7 @@ func (c *Client) end() {
 }
 
 // restore adopts the previous process's state for this client, which nothing else uses yet.
-func (c *Client) restore(slots []*fusefs.Slot) {
+func (c *Client) restore(slots []*fusefs.Slot, attributed bool) {
 	id, losing := c.sess.Saved()
 	var sent *fusefs.Slot
 	for _, s := range slots {
@@ -275,7 +286,7 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 	}
 	c.sess.Restore(!losing)
 	c.recovery.last.at = clock.Instant(c.recovery.last.saved.Load())
-	if c.cfg.authors.Doubt(c.recovery.last.at); losing {
+	if losing {
 		c.cfg.authors.Doubt(clock.Now())
 	}
 	c.kernel.inherited = clock.Now()
@@ -344,12 +355,16 @@ func (c *Client) restore(slots []*fusefs.Slot) {
 			over = append(over, release)
 		}
 	}
+	author := authors.Unknown
+	if attributed {
+		author = nil
+	}
 	for cut, b := range c.backlog.log.Entries() {
 		if sent != nil && cut > sent[flushCut].Load() {
 			c.flusher.adoptUnanswered(sent)
 			sent = nil
 		}
-		c.backlog.redo(b)
+		c.backlog.redo(b, author)
 	}
 	if sent != nil {
 		c.flusher.adoptUnanswered(sent)

@@ -49,11 +49,11 @@ var _ vfs.Tree = (*Tree)(nil)
 // returns nil if a volume exists and class NotFound if it was deleted; it waits for a volume that this node does
 // not know yet.
 func NewTree(cfg Config, find func(ctx context.Context, v ids.Volume) error) *Tree {
-	cfg.authors = authors.NewRegistry(cfg.Memory, slotRefused)
-	cfg.authors.Doubt(cfg.Lost)
+	cfg.authors = authors.NewRegistry(cfg.Memory, slotAuthors)
 	t := &Tree{cfg: cfg, find: find, count: newCounts(), stops: map[ids.Volume]context.CancelFunc{}}
 	t.by.Store(&map[ids.Volume]*Client{})
-	t.restore()
+	cfg.authors.Restore(lastLoss(cfg.Memory), t.restore)
+	cfg.authors.Doubt(cfg.Lost)
 	if t.root = t.at(ids.RootInode); t.root == nil {
 		t.root = t.newClient(0, nil)
 		t.put(0, t.root)

@@ -31,6 +31,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	if w.FromCache {
 		return c.writer.writeBack(ctx, req, in, off, data, w)
 	}
+	ctx = c.backlog.unlessRefused(ctx, req)
 	if err := c.writer.checkSpace(ctx, req, len(data)); err != nil {
 		return 0, err
 	}
@@ -51,7 +52,7 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 			if in.changedBefore(req) {
 				return nil
 			}
-			if h != nil && h.author != nil && h.author.Check() != nil { // an asynchronous write may outlive its thread
+			if h.check() != nil { // a refusal may have come meanwhile, and an asynchronous write may outlive its thread
 				return session.LostError()
 			}
 			if w.Append {
@@ -85,6 +86,9 @@ func (c *Client) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, 
 	in.useUntilReplied(false)
 	if w.Sync && past {
 		if err := c.flusher.flushIn(ctx, req, s); err != nil {
+			return 0, err
+		}
+		if err := h.check(); err != nil { // a refusal may have withdrawn the write
 			return 0, err
 		}
 	}

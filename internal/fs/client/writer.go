@@ -52,6 +52,7 @@ func (in *inode) modify(t int64) {
 // admission, with inode.done or through Replied.
 func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n need, f func(p *journal.Pending, done *logEntry) error) error {
 	n.mode, n.content = server.Write, true
+	began := fw.sess.Losses()
 	if fw.cfg.User != nil && (n.strip || n.launder) {
 		f = fw.cfg.unprivileged(in, f)
 	}
@@ -97,20 +98,19 @@ func (fw *fileWriter) change(ctx context.Context, req vfs.Request, in *inode, n 
 	author := fw.cfg.authors.Of(req.Pid)
 	fw.backlog.cut.RLock()
 	in.mu.Lock()
-	if in.hold.Purging() || author.Check() != nil {
+	if in.hold.Purging() || author.Check() != nil || !n.launder && fw.backlog.harmedSince(author, began) {
 		in.hold.Done()
 		in.changed()
 		in.mu.Unlock()
 		fw.backlog.cut.RUnlock()
 		return session.LostError()
 	}
-	size := in.attr.Size
-	if err = fw.backlog.changeFile(req, in, f); err != nil {
+	if n.launder { // see handle.use
+		author = nil
+	}
+	if err = fw.backlog.changeFile(req, author, in, f); err != nil {
 		in.hold.Done()
 		in.changed()
-	}
-	if !n.launder { // see handle.use
-		fw.backlog.attributeChange(author, in.ino, in.attr.Size < size)
 	}
 	if req.InProcess { // the kernel has not seen this change, so it must adopt the next attributes
 		in.kernel.sized, in.kernel.rights, in.kernel.keeps = false, rights{}, 0

@@ -42,7 +42,7 @@ type draft struct {
 	changed map[uint64]bool // chunks that differ from the base
 	written uint64          // bytes since the base
 	room    uint64          // bytes that may be written before the store is asked again
-	session *uint64         // the client's epoch at the first change; nil after a restart
+	session *uint64         // client.Standing.Losses at the first change; nil after a restart
 }
 
 func (d *draft) mtime() int64         { return int64(d.slot[draftMtime].Load()) }
@@ -206,7 +206,7 @@ func (t *Tree) modify(req vfs.Request, d *draft, fh, off, end uint64) error {
 		if err := d.copy.MarkUnpublished(t.path(ino)); err != nil {
 			return err
 		}
-		d.session = new(t.cfg.Client.Standing(ino).Epoch)
+		d.session = new(t.cfg.Client.Standing(ino).Losses)
 	}
 	for i := off / copies.ChunkSize; i*copies.ChunkSize < end; i++ {
 		d.changed[i] = true

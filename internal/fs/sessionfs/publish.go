@@ -76,7 +76,7 @@ func (t *Tree) commit(ctx context.Context, d *draft, whole bool) error {
 	if err != nil {
 		return err
 	}
-	if d.session != nil && *d.session != t.cfg.Client.Standing(ino).Epoch { // the writer's job may have restarted elsewhere
+	if d.session != nil && *d.session != t.cfg.Client.Standing(ino).Losses { // the writer's job may have restarted elsewhere
 		return errs.E(errs.IO, "", "", "this node lost its session while the file was being written")
 	}
 	a, err := t.stat(ctx, ino)

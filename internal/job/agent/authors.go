@@ -26,6 +26,7 @@ type Attribution interface {
 
 // authorship is a job's state in the Attribution.
 type authorship struct {
+	former int // see authors.Job.FormerSandbox
 	once   sync.Once
 	ending atomic.Bool
 	ended  atomic.Pointer[authors.Author]
@@ -52,6 +53,7 @@ func (j *job) asAuthor() authors.Job {
 	j.mu.Unlock()
 	root, n := j.boundTo()
 	return authors.Job{ID: r.ID, Incarnation: r.Incarnation, Sandbox: j.task.PID(), Restartable: j.restart != never,
+		FormerSandbox: j.author.former, Unstarted: !started,
 		Attached: !r.Spec.Detached, Root: root, RootIncarnation: n, Local: root == 0 && !j.evictable(),
 		Opaque: restored || r.Local.Every > 0 || r.Local.InTransaction || j.m.cfg.Files.HasUndoLog(r.ID),
 		Idle:   started && !r.Local.InTransaction && !j.unsettled.Load() && j.move.Idle() && !j.m.cfg.Files.WritingUndoLog(),
@@ -73,7 +75,7 @@ func (j *job) standing() (spared bool, refused error) {
 	}
 	all, self, a := j.m.cfg.Files.Authors(), j.asAuthor(), j.author.ended.Load()
 	if a == nil {
-		a = all.In(self.Sandbox)
+		a = all.Find(self)
 	}
 	return !self.Opaque && all.Spared(a, j.from), a.Check()
 }

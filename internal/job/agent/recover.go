@@ -60,6 +60,7 @@ func (m *Manager) jobFrom(mt *jobdir.Meta) *job {
 	j := m.jobOf(proto.Launch{Job: r.ID, Incarnation: r.Incarnation, Detach: r.Spec.Detached, Timeout: mt.Limit, Driver: mt.Driver, Limits: r.Local.Limits, Batch: mt.Batch, Guest: mt.Guest}, *r)
 	j.from, j.timeout, j.started = clock.Instant(mt.From), clock.Instant(mt.Until), true
 	j.unsettled.Store(true)
+	j.author.former = mt.Handle().PID
 	return j
 }
 

@@ -15,39 +15,48 @@ func TestJudge(t *testing.T) {
 	b, c := r.name(Job{ID: 2, Sandbox: 2}), r.name(Job{ID: 3, Sandbox: 3})
 	opaque, local := r.name(Job{ID: 4, Sandbox: 4, Opaque: true}), r.name(Job{ID: 5, Sandbox: 5, Local: true})
 	step := r.name(Job{ID: 6, Sandbox: 6, Attached: true, Root: 1, RootIncarnation: 1})
+	outside, unnamed := []*Author{Outside}, r.In(7)
 	for name, x := range map[string]struct {
 		uses   []Use
 		fence  ids.Incarnation // of a
 		loss   meta.Loss       // of inode 1
 		jobs   []ids.Job
 		inodes []ids.Inode
+		harmed []*Author
 		doubt  bool
 		locks  bool // in another volume
 	}{
-		"neighbours":             {uses: []Use{{a, 1, Changer}, {b, 2, Changer}, {Outside, 3, Changer}, {opaque, 4, Changer}}, fence: 2, jobs: []ids.Job{1}, inodes: []ids.Inode{1}},
-		"earlier incarnation":    {uses: []Use{{a, 1, Changer}}, fence: 1},
-		"step":                   {uses: []Use{{step, 1, Changer}}, fence: 1, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
-		"ended before a restart": {uses: []Use{{Unknown, 1, Changer}}, fence: 1, doubt: true},
-		"chain of readers":       {uses: []Use{{a, 1, Changer}, {b, 1, 0}, {b, 2, Changer}, {c, 2, 0}}, fence: 2, jobs: []ids.Job{1, 2, 3}, inodes: []ids.Inode{1, 2}},
-		"fenced reader":          {uses: []Use{{a, 1, 0}, {b, 1, Changer}}, fence: 2, jobs: []ids.Job{1}},
-		"shared lock":            {uses: []Use{{a, 1, Locker}, {b, 1, Locker}, {a, 2, Locker}}, fence: 2, jobs: []ids.Job{1}, inodes: []ids.Inode{2}},
-		"outside reader":         {uses: []Use{{a, 1, Changer}, {Outside, 1, 0}}, fence: 2, doubt: true},
-		"inherited changes":      {uses: []Use{{Unknown, 2, Changer}}, fence: 2, doubt: true},
-		"job is read":            {uses: []Use{{opaque, 1, Changer}}, loss: meta.Seen},
-		"inherited output":       {uses: []Use{{Unknown, 1, Changer}, {b, 1, Writer}}, loss: meta.Seen},
-		"program is read":        {uses: []Use{{Outside, 1, Changer}, {b, 1, 0}}, loss: meta.Seen, doubt: true},
-		"job and program read":   {uses: []Use{{Outside, 1, Changer}, {b, 1, Changer}}, loss: meta.Seen, doubt: true},
-		"inherited from either":  {uses: []Use{{Unknown, 1, Changer}, {b, 1, Writer}, {Outside, 1, Writer}}, loss: meta.Seen, doubt: true},
-		"caller's lock":          {uses: []Use{{step, 1, Changer}}, loss: meta.Seen, locks: true, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
-		"neighbour's lock":       {uses: []Use{{b, 1, Changer}}, loss: meta.Seen, locks: true},
-		"clean file taken":       {uses: []Use{{b, 1, Writer | Locker}}, loss: meta.Taken},
-		"dirty file taken":       {uses: []Use{{b, 1, Changer}, {b, 2, Changer}}, loss: meta.Taken, jobs: []ids.Job{2}, inodes: []ids.Inode{1, 2}},
-		"opaque file taken":      {uses: []Use{{opaque, 1, Changer}}, loss: meta.Taken, doubt: true},
-		"lock taken":             {uses: []Use{{b, 1, Locker}, {c, 1, 0}}, loss: meta.Unlocked, jobs: []ids.Job{2}},
-		"local lock taken":       {uses: []Use{{local, 1, Locker}}, loss: meta.Unlocked, doubt: true},
-		"nobody's lock taken":    {loss: meta.Unlocked, doubt: true},
+		"neighbours":                {uses: []Use{{a, 1, Changer}, {b, 2, Changer}, {Outside, 3, Changer}, {opaque, 4, Changer}}, fence: 2, jobs: []ids.Job{1}, inodes: []ids.Inode{1}},
+		"earlier incarnation":       {uses: []Use{{a, 1, Changer}}, fence: 1},
+		"step":                      {uses: []Use{{step, 1, Changer}}, fence: 1, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
+		"ended before a restart":    {uses: []Use{{Unknown, 1, Changer}}, fence: 1, doubt: true},
+		"chain of readers":          {uses: []Use{{a, 1, Changer}, {b, 1, 0}, {b, 2, Changer}, {c, 2, 0}}, fence: 2, jobs: []ids.Job{1, 2, 3}, inodes: []ids.Inode{1, 2}},
+		"fenced reader":             {uses: []Use{{a, 1, 0}, {b, 1, Changer}}, fence: 2, jobs: []ids.Job{1}},
+		"shared lock":               {uses: []Use{{a, 1, Locker}, {b, 1, Locker}, {a, 2, Locker}}, fence: 2, jobs: []ids.Job{1}, inodes: []ids.Inode{2}},
+		"outside reader":            {uses: []Use{{a, 1, Changer}, {Outside, 1, 0}, {Outside, 2, Changer}, {b, 3, Changer}}, fence: 2, jobs: []ids.Job{1}, inodes: []ids.Inode{1, 2}, harmed: outside},
+		"inherited changes":         {uses: []Use{{Unknown, 2, Changer}}, fence: 2, doubt: true},
+		"job is read":               {uses: []Use{{opaque, 1, Changer}}, loss: meta.Seen},
+		"inherited output":          {uses: []Use{{b, 1, Changer | Inherited}, {b, 1, Writer}}, loss: meta.Seen},
+		"inherited overwrite":       {uses: []Use{{b, 1, Changer | Rewriter | Inherited}}, loss: meta.Seen, jobs: []ids.Job{2}, inodes: []ids.Inode{1}},
+		"vanished step":             {uses: []Use{{unnamed, 1, Changer | Inherited}, {b, 2, Changer | Inherited}}, fence: 1, inodes: []ids.Inode{1}, harmed: []*Author{Outside, unnamed}},
+		"container":                 {uses: []Use{{unnamed, 1, Changer}, {Outside, 2, Changer | Inherited}}, fence: 1},
+		"connected job's output":    {uses: []Use{{c, 1, Changer}, {c, 1, Writer}}, loss: meta.Seen},
+		"connected job's result":    {uses: []Use{{c, 1, Changer}, {c, 1, Writer | Closer}}, loss: meta.Seen, jobs: []ids.Job{3}, inodes: []ids.Inode{1}},
+		"attached job's names":      {uses: []Use{{step, 1, Changer}}, loss: meta.Seen, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
+		"daemon's work in progress": {uses: []Use{{Outside, 1, Changer}, {opaque, 2, 0}}, loss: meta.Taken, doubt: true},
+		"program is read":           {uses: []Use{{Outside, 1, Changer}, {b, 2, Changer}}, loss: meta.Seen, inodes: []ids.Inode{1}, harmed: outside},
+		"job and program read":      {uses: []Use{{Outside, 1, Changer}, {b, 1, Changer}}, loss: meta.Seen, jobs: []ids.Job{2}, inodes: []ids.Inode{1}, harmed: outside},
+		"inherited from either":     {uses: []Use{{Unknown, 1, Changer}, {b, 1, Writer}, {Outside, 1, Writer}}, loss: meta.Seen, doubt: true},
+		"caller's lock":             {uses: []Use{{step, 1, Changer | Writer}}, loss: meta.Seen, locks: true, jobs: []ids.Job{6}, inodes: []ids.Inode{1}},
+		"neighbour's lock":          {uses: []Use{{b, 1, Changer}}, loss: meta.Seen, locks: true},
+		"clean file taken":          {uses: []Use{{b, 1, Writer | Locker}}, loss: meta.Taken},
+		"dirty file taken":          {uses: []Use{{b, 1, Changer}, {b, 2, Changer}}, loss: meta.Taken, jobs: []ids.Job{2}, inodes: []ids.Inode{1, 2}},
+		"opaque file taken":         {uses: []Use{{opaque, 1, Changer}}, loss: meta.Taken, doubt: true},
+		"lock taken":                {uses: []Use{{b, 1, Locker}, {c, 1, 0}}, loss: meta.Unlocked, jobs: []ids.Job{2}},
+		"local lock taken":          {uses: []Use{{local, 1, Locker}}, loss: meta.Unlocked, harmed: []*Author{local}},
+		"nobody's lock taken":       {loss: meta.Unlocked, doubt: true},
 	} {
-		f := Facts{LocksElsewhere: x.locks, Uses: x.uses, Dirty: map[ids.Inode]bool{}, Running: []*Author{a, b, c}}
+		f := Facts{Connected: map[*Author]bool{c: true}, LocksElsewhere: x.locks, Uses: x.uses, Dirty: map[ids.Inode]bool{}, Running: []*Author{a, b, c}}
 		for _, u := range x.uses {
 			f.Dirty[u.Ino] = f.Dirty[u.Ino] || u.Role&Changer != 0
 		}
@@ -64,8 +73,9 @@ func TestJudge(t *testing.T) {
 		}
 		slices.Sort(jobs)
 		inodes := slices.Sorted(maps.Keys(v.Inodes))
-		if x.doubt != (err != nil) || err == nil && !(slices.Equal(jobs, x.jobs) && slices.Equal(inodes, x.inodes)) {
-			t.Errorf("%s: jobs %v, inodes %v, %v", name, jobs, inodes, err)
+		harmed := slices.SortedFunc(maps.Keys(v.Harmed), func(a, b *Author) int { return a.sandbox - b.sandbox })
+		if x.doubt != (err != nil) || err == nil && !(slices.Equal(jobs, x.jobs) && slices.Equal(inodes, x.inodes) && slices.Equal(harmed, x.harmed)) {
+			t.Errorf("%s: jobs %v, inodes %v, harmed %v, %v", name, jobs, inodes, harmed, err)
 		}
 	}
 }
@@ -79,15 +89,15 @@ func TestJudgeOpaqueJob(t *testing.T) {
 		"all attributed":   {sandbox: 1, idle: true},
 		"work in progress": {sandbox: 1, doubt: true},
 		"no sandbox":       {idle: true, doubt: true},
-		"pending undo log": {sandbox: 1, idle: true, doubt: true, uses: []Use{{Outside, 2, Changer}}},
-		"restored handle":  {sandbox: 1, idle: true, doubt: true, uses: []Use{{Outside, 2, 0}}},
-		"unknown sandbox":  {sandbox: 1, idle: true, doubt: true, uses: []Use{{&Author{sandbox: 9}, 2, Writer}}},
+		"pending undo log": {sandbox: 1, idle: true, uses: []Use{{Outside, 2, Changer}}},
+		"restored handle":  {sandbox: 1, idle: true, uses: []Use{{Outside, 2, 0}}},
+		"unknown sandbox":  {sandbox: 1, idle: true, uses: []Use{{&Author{sandbox: 9}, 2, Writer}}},
 	} {
 		r := NewRegistry(nil, 1)
 		a := r.name(Job{ID: 1, Incarnation: 1, Sandbox: x.sandbox, Restartable: true, Opaque: true, Idle: x.idle})
 		v, err := Judge(&Facts{Uses: append(x.uses, Use{r.name(Job{ID: 2, Sandbox: 2}), 1, Changer}), Dirty: map[ids.Inode]bool{1: true},
 			Running: []*Author{a}, Fences: meta.Fences{Index: 1, Jobs: []meta.FenceJob{{Job: 1, UpTo: 1}}}})
-		if x.doubt != (err != nil) || err == nil && (v.Authors[a] != Replaced || len(v.Authors) != 1 || len(v.Inodes) != 0) {
+		if x.doubt != (err != nil) || err == nil && (v.Authors[a] != Replaced || len(v.Authors) != 1 || len(v.Inodes) != 0 || (v.Harmed[Outside] != "") != (x.uses != nil)) {
 			t.Errorf("%s: %+v, %v", name, v, err)
 		}
 	}

@@ -17,25 +17,36 @@ type Facts struct {
 	Fences  meta.Fences
 	Running []*Author
 
-	LocksElsewhere bool // see Registry.LockedBesides
+	LocksElsewhere bool             // see Registry.LockedBesides
+	Connected      map[*Author]bool // jobs with sockets, among the users of inodes that were seen
 }
 
 // Verdict says what must be refused so that the session can resume.
 type Verdict struct {
-	Authors map[*Author]string // with the reason
+	Authors map[*Author]string // jobs to kill, with the reason
+	Harmed  map[*Author]string // programs that continue, and get errors instead
 	Inodes  map[ids.Inode]bool // their uncommitted changes and their locks
+	Late    []ids.Inode        // other nodes have read them without changes that are kept
 }
 
 // Replaced is the reason for refusing a fenced job.
 const Replaced = "the job was replaced while its node was unresponsive"
 
-// Fenced returns the authors whose jobs are fenced.
-func (f *Facts) Fenced() map[*Author]string {
-	all, fenced := slices.Clone(f.Running), map[*Author]string{}
+const taken = "another node took a file that it was using while its node was unresponsive"
+
+// authors returns all that are running or have a use, some of them repeatedly.
+func (f *Facts) authors() []*Author {
+	all := slices.Clone(f.Running)
 	for _, u := range f.Uses {
 		all = append(all, u.Author)
 	}
-	for _, a := range all {
+	return all
+}
+
+// Fenced returns the authors whose jobs are fenced.
+func (f *Facts) Fenced() map[*Author]string {
+	fenced := map[*Author]string{}
+	for _, a := range f.authors() {
 		if j := a.Job(); j != nil && (j.Restartable && f.Fences.Has(j.ID, j.Incarnation) || j.Root != 0 && f.Fences.Has(j.Root, j.RootIncarnation)) {
 			fenced[a] = Replaced
 		}
@@ -45,7 +56,7 @@ func (f *Facts) Fenced() map[*Author]string {
 
 // Judge returns the verdict, or why the whole session must be given up.
 func Judge(f *Facts) (Verdict, error) {
-	c := closure{Verdict: Verdict{map[*Author]string{}, map[ids.Inode]bool{}}, facts: f, of: map[ids.Inode][]Use{}, by: map[*Author][]Use{}}
+	c := closure{Verdict: Verdict{Authors: map[*Author]string{}, Harmed: map[*Author]string{}, Inodes: map[ids.Inode]bool{}}, facts: f, of: map[ids.Inode][]Use{}, by: map[*Author][]Use{}}
 	c.fenced = f.Fenced()
 	for _, u := range f.Uses {
 		c.lockLost = c.lockLost || u.Role&Locker != 0 && f.Losses[u.Ino] > meta.Seen && c.fenced[u.Author] == ""
@@ -55,22 +66,33 @@ func Judge(f *Facts) (Verdict, error) {
 	for ino, loss := range f.Losses {
 		c.lose(ino, loss)
 	}
+	for a := range c.Authors { // the direct cause says more, whichever was found first
+		if slices.ContainsFunc(c.by[a], func(u Use) bool { return c.Inodes[u.Ino] && f.Losses[u.Ino] != 0 }) {
+			c.Authors[a] = taken
+		}
+	}
 	for a, why := range c.fenced {
 		c.refuseAuthor(a, why)
 		c.Authors[a] = why
 	}
-	if len(c.by[Unknown]) > 0 && (f.Fences.Index != 0 || len(c.Authors) > 0) { // any job may have had a step here
-		return Verdict{}, errors.New("a job was replaced or lost a file, and the previous daemon has left changes that may be that job's")
+	for _, u := range f.Uses {
+		if f.Fences.Index != 0 && u.Role&Inherited != 0 && u.Role&Changer != 0 && u.Author != Outside && u.Author.Job() == nil {
+			c.refuseAuthor(u.Author, "a job was replaced, and one of its steps may have ended while the daemon restarted")
+		}
+	}
+	if len(c.by[Unknown]) > 0 && (f.Fences.Index != 0 || len(c.Authors)+len(c.Harmed) > 0) {
+		return Verdict{}, errors.New("a job was replaced or lost a file, and the previous release has left changes that may be that job's")
 	}
 	for ino, uses := range c.of { // a successor must not meet the locks of a job that is still dying
 		if has(uses, Locker) && !slices.ContainsFunc(uses, func(u Use) bool { return c.Authors[u.Author] == "" }) {
 			c.Inodes[ino] = true
 		}
 	}
+	c.Late = slices.DeleteFunc(c.Late, func(ino ids.Inode) bool { return c.Inodes[ino] })
 	return c.Verdict, c.doubt
 }
 
-var errOutside = errors.New("other nodes took files or locks, or replaced a job, and a program here that cannot be stopped depends on them")
+var errUnattributed = errors.New("other nodes took files or locks, and it is unknown which program here depends on them")
 
 type closure struct {
 	Verdict
@@ -91,30 +113,33 @@ func has(uses []Use, r Role) bool {
 func (c *closure) lose(ino ids.Inode, loss meta.Loss) {
 	uses := c.of[ino]
 	switch {
-	case loss == meta.Seen && c.mayArriveLate(uses):
+	case loss == meta.Seen && c.facts.Dirty[ino] && c.mayArriveLate(uses):
+		c.Late = append(c.Late, ino)
 	case c.facts.Dirty[ino]:
-		c.refuseInode(ino, "another node took a file that the job was using while its node was unresponsive")
+		c.refuseInode(ino, taken)
 	case loss == meta.Unlocked && !has(uses, Locker):
-		c.doubt = errOutside
+		c.doubt = errUnattributed
 	case loss == meta.Unlocked:
 		for _, u := range uses {
 			if u.Role&Locker != 0 {
-				c.refuseAuthor(u.Author, "another node took a lock of the job while its node was unresponsive")
+				c.refuseAuthor(u.Author, "another node took one of its locks while its node was unresponsive")
 			}
 		}
 	}
 }
 
 // mayArriveLate reports whether an inode's changes may be committed although another node has read it without them.
+// To the reader it must look as if the job had been slower.
 func (c *closure) mayArriveLate(uses []Use) (may bool) {
+	stream := has(uses, Writer) && !has(uses, Closer) // such as a job's output, which no reader can take for complete
 	for _, u := range uses {
 		switch j := u.Author.Job(); {
 		case u.Role&Rewriter != 0: // the reader may write back what it has derived from the old content
 			return false
-		case u.Role == 0:
-		case u.Author == Unknown && has(uses, Writer): // those who still write the file stand for it
-		case j == nil && u.Role&Changer == 0 && len(c.by[Unknown]) == 0:
+		case u.Role&^Inherited == 0, j == nil && u.Role&Changer == 0:
 		case j == nil || u.Author.Check() != nil || c.mayHaveLostLock(u):
+			return false
+		case u.Role&Changer != 0 && !stream && (j.Attached || c.facts.Connected[u.Author]): // it may have announced the change
 			return false
 		default:
 			may = true
@@ -134,8 +159,8 @@ func (c *closure) refuseInode(ino ids.Inode, why string) {
 	if c.Inodes[ino] {
 		return
 	}
-	if c.Inodes[ino] = true; !has(c.of[ino], Changer|Locker) {
-		c.doubt = errOutside
+	if c.Inodes[ino] = true; !has(c.of[ino], Writer|Changer|Locker) {
+		c.doubt = errUnattributed
 	}
 	for _, u := range c.of[ino] {
 		c.refuseAuthor(u.Author, why)
@@ -143,18 +168,33 @@ func (c *closure) refuseInode(ino ids.Inode, why string) {
 }
 
 func (c *closure) refuseAuthor(a *Author, why string) {
-	switch j := a.Job(); {
-	case c.Authors[a] != "":
-	case j == nil || j.Local:
-		c.doubt = errOutside
-	case j.Opaque && (c.unattributed || !j.Idle || c.fenced[a] == ""):
-		c.doubt = fmt.Errorf("job %d was replaced or lost a file, and its changes cannot be told from the others", j.ID)
-	default:
+	if c.Authors[a] != "" || c.Harmed[a] != "" {
+		return
+	}
+	j := a.Job()
+	if j == nil || j.Local {
+		c.Harmed[a] = why
+	} else {
 		c.Authors[a] = why
-		for _, u := range c.by[a] {
-			if u.Role&Changer != 0 && c.facts.Dirty[u.Ino] {
-				c.refuseInode(u.Ino, fmt.Sprintf("the job has seen changes of job %d that were refused after an outage", j.ID))
+	}
+	next := fmt.Sprintf("it may depend on changes of %v that were refused after an outage", a)
+	for _, u := range c.by[a] {
+		if u.Role&Changer != 0 && c.facts.Dirty[u.Ino] {
+			c.refuseInode(u.Ino, next)
+		}
+	}
+	switch {
+	case a == Outside: // these cannot be told from it
+		for _, b := range c.facts.authors() {
+			if k := b.Job(); k == nil || k.Opaque {
+				c.refuseAuthor(b, next)
 			}
 		}
+	case j == nil:
+		c.refuseAuthor(Outside, why)
+	case j.Opaque && !j.Idle:
+		c.doubt = fmt.Errorf("job %d was replaced or lost a file, and its changes cannot be told from the others", j.ID)
+	case j.Opaque && (c.unattributed || c.fenced[a] == ""):
+		c.refuseAuthor(Outside, next)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/fusefs"
 )
 
 // Role is a set of ways to use an inode. The empty set means that the author has only opened it.
@@ -13,10 +14,12 @@ type Role uint8
 
 // The roles.
 const (
-	Writer   Role = 1 << iota // it has opened the file for writing
-	Locker                    // it may hold a lock
-	Changer                   // it may have uncommitted changes
-	Rewriter                  // those may replace or remove content instead of adding to it
+	Writer    Role = 1 << iota // it has opened the file for writing
+	Locker                     // it may hold a lock
+	Changer                    // it may have uncommitted changes
+	Rewriter                   // those may replace or remove content instead of adding to it
+	Closer                     // it has closed the file after writing
+	Inherited                  // an earlier daemon has recorded the use
 )
 
 // Use is an author's use of an inode.
@@ -26,21 +29,35 @@ type Use struct {
 	Role   Role
 }
 
-// Ledger lists the uses that concern a volume's uncommitted changes. The zero value is empty.
+// Ledger lists the uses that concern a volume's uncommitted changes.
 type Ledger struct {
+	registry *Registry
+	volume   ids.Volume
+
 	mu    sync.Mutex
 	batch uint64
-	uses  map[Use]uint64 // the batch of the latest occurrence
+	uses  map[Use]entry
 }
 
-// Add records a use.
+type entry struct {
+	batch uint64 // of the latest occurrence
+	slot  *fusefs.Slot
+}
+
+// NewLedger returns an empty ledger.
+func (r *Registry) NewLedger(v ids.Volume) *Ledger {
+	return &Ledger{registry: r, volume: v, uses: map[Use]entry{}}
+}
+
+// Add records a use. It must precede the change's entry in the memory that outlives the daemon.
 func (l *Ledger) Add(u Use) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.uses == nil {
-		l.uses = map[Use]uint64{}
+	if e, known := l.uses[u]; !known {
+		l.uses[u] = entry{l.batch, l.registry.saveUse(l.volume, u)}
+	} else if e.batch != l.batch {
+		l.uses[u] = entry{l.batch, e.slot}
 	}
-	l.uses[u] = l.batch
 }
 
 // Cut starts a batch with all uses so far.
@@ -54,7 +71,18 @@ func (l *Ledger) Cut() {
 func (l *Ledger) Commit() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.uses, func(_ Use, batch uint64) bool { return batch < l.batch })
+	for u, e := range l.uses {
+		if e.batch < l.batch {
+			delete(l.uses, u)
+			l.registry.freeUse(u, e.slot)
+		}
+	}
+}
+
+// Clear forgets all uses.
+func (l *Ledger) Clear() {
+	l.Cut()
+	l.Commit()
 }
 
 // Uses returns them all.

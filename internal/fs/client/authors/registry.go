@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -23,61 +22,15 @@ const (
 )
 
 // ErrLost says that all pending changes are durable, but that earlier ones, of any author, were lost.
-var ErrLost = errs.E(errs.IO, "", "", "the node lost its session with the volume; its unflushed changes are set aside on that node (unum lost list)")
-
-// Job describes an incarnation on this node.
-type Job struct {
-	ID          ids.Job
-	Incarnation ids.Incarnation
-	Sandbox     int  // 0 if it has no processes
-	Restartable bool // only these are fenced, with their steps
-	Attached    bool // its caller may hold locks for it
-	Local       bool // it gets errors instead of being killed
-	Opaque      bool // the daemon opens or changes files for it, which counts as Outside
-	Idle        bool // the daemon has no such work in progress, which only the loss of the session would interrupt
-	Kill        func(why string)
-
-	Root            ids.Job // the restartable job that it is a step of, or 0
-	RootIncarnation ids.Incarnation
-}
-
-// Author is who uses files.
-type Author struct {
-	sandbox int
-	job     atomic.Pointer[Job] // set by Registry.Running and Registry.End
-	refused atomic.Bool
-	harmed  atomic.Bool
-	ended   atomic.Bool
-	locked  volumes      // where it has asked for locks
-	slot    *fusefs.Slot // while it is refused: its kind, the sandbox and its birth; guarded by Registry.mu
-}
-
-// The authors that are never jobs.
-var Outside, Unknown = &Author{}, &Author{}
-
-// Sandbox returns the argument for Registry.In.
-func (a *Author) Sandbox() int { return a.sandbox }
-
-// Job returns nil unless the author is known to be a job.
-func (a *Author) Job() *Job { return a.job.Load() }
-
-// Ended reports whether its job has ended.
-func (a *Author) Ended() bool { return a.ended.Load() }
-
-// Check returns an error if the author is refused.
-func (a *Author) Check() error {
-	if !a.refused.Load() {
-		return nil
-	}
-	return errs.E(errs.IO, "", "", "the job's unflushed changes were refused after an outage, and are saved on its node (unum lost list)")
-}
+var ErrLost = errs.E(errs.IO, "", "", "the node lost its session with the volume or a part of it; the unflushed changes are saved on that node (unum lost list)")
 
 // Registry knows the authors of a node, in all volumes.
 type Registry struct {
 	// Jobs lists the jobs for which End has not been called, or returns false if they are not known yet. Nil means
-	// that there are none. It and SandboxOf are set before the first use.
-	Jobs      func() ([]Job, bool)
-	SandboxOf func(thread int) int
+	// that there are none. These functions are set before the first use.
+	Jobs       func() ([]Job, bool)
+	SandboxOf  func(thread int) int
+	HasSockets func(sandbox int) bool
 
 	memory *fusefs.Memory
 	kind   uint64
@@ -89,19 +42,16 @@ type Registry struct {
 	many      int // the number of sandboxes at which they are pruned
 	threads   map[uint32]*Author
 	cleared   clock.Instant // when threads was last emptied
-	doubt     clock.Instant // see Doubt
+	serial    uint64        // of the latest author
+	former    []*Author     // that had ended under an earlier daemon
+	forgotten clock.Instant // for new authors
+	slot      *fusefs.Slot
 }
 
-// NewRegistry returns a registry that keeps refusals in slots of the given kind.
+// NewRegistry returns a registry that uses the kinds of slots from the given one on.
 func NewRegistry(m *fusefs.Memory, kind uint64) *Registry {
-	return &Registry{SandboxOf: procinfo.Sandbox, memory: m, kind: kind, sandboxes: map[int]*Author{}, threads: map[uint32]*Author{}}
-}
-
-// Restore adopts a slot of the previous daemon, before the first use.
-func (r *Registry) Restore(s *fusefs.Slot) {
-	a := &Author{sandbox: int(s[1].Load()), slot: s}
-	a.refused.Store(true)
-	r.sandboxes[a.sandbox] = a
+	return &Registry{SandboxOf: procinfo.Sandbox, HasSockets: procinfo.SocketsBelow, memory: m, kind: kind, slot: new(fusefs.Slot), serial: Unknown.serial,
+		sandboxes: map[int]*Author{}, threads: map[uint32]*Author{}}
 }
 
 // Of returns the author of a request's thread.
@@ -138,26 +88,33 @@ func (r *Registry) In(sandbox int) *Author {
 	} else if a != nil {
 		r.retire(a)
 	}
-	a := &Author{sandbox: sandbox}
+	a := r.newAuthor(sandbox)
 	r.sandboxes[sandbox] = a
+	r.hold(a)
 	return a
+}
+
+// newAuthor requires r.mu.
+func (r *Registry) newAuthor(sandbox int) *Author {
+	r.serial++
+	return &Author{serial: r.serial, sandbox: sandbox, forgotten: r.forgotten}
 }
 
 // superseded reports whether another process has the PID of a refused sandbox.
 func (a *Author) superseded() bool {
-	if a.slot == nil {
+	if !a.is(refused) {
 		return false
 	}
 	born := procinfo.StatOf(a.sandbox).Born
-	return born != 0 && born != a.slot[2].Load()
+	return born != 0 && born != a.born
 }
 
 // retire requires r.mu.
 func (r *Registry) retire(a *Author) {
-	a.ended.Store(true)
-	delete(r.sandboxes, a.sandbox)
-	r.memory.Free(a.slot)
-	a.slot = nil
+	if a.mark(ended); r.sandboxes[a.sandbox] == a {
+		delete(r.sandboxes, a.sandbox)
+		r.release(a)
+	}
 }
 
 // Prune forgets the sandboxes that have ended and were not jobs, such as containers.
@@ -185,11 +142,41 @@ func (r *Registry) Prune() {
 	r.many = 2 * len(r.sandboxes)
 }
 
-// name returns the author of a job that has not ended.
+// Find returns the author of a job for which End has not been called, or Outside if it has none.
+func (r *Registry) Find(j Job) *Author {
+	if a := r.inheritedBy(j); a != nil {
+		return a
+	}
+	return r.In(j.Sandbox)
+}
+
+// inheritedBy finds a job of the previous daemon, even if its processes are gone.
+func (r *Registry) inheritedBy(j Job) *Author {
+	if j.FormerSandbox == 0 {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	same := func(k *Job) bool { return k != nil && k.ID == j.ID && k.Incarnation == j.Incarnation }
+	for _, a := range r.former {
+		if a.sandbox == j.FormerSandbox && same(a.Job()) {
+			return a
+		}
+	}
+	if a := r.sandboxes[j.FormerSandbox]; a != nil && a.inherited && (a.Job() == nil || same(a.Job())) {
+		return a
+	}
+	return nil
+}
+
+// name is Find that also records the job in its author.
 func (r *Registry) name(j Job) *Author {
-	a := r.In(j.Sandbox)
+	a := r.Find(j)
 	if a == Outside {
-		a, j.Opaque, j.Idle = &Author{}, true, false
+		r.mu.Lock()
+		a = r.newAuthor(0)
+		r.mu.Unlock()
+		j.Opaque, j.Idle = j.Opaque || !j.Unstarted, false
 	}
 	a.job.Store(&j)
 	return a
@@ -244,28 +231,32 @@ func (r *Registry) End(j Job, unlist func()) *Author {
 func (r *Registry) Refuse(a *Author) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !a.refused.Swap(true) && !a.Ended() && a.sandbox != 0 {
-		a.slot = r.memory.Take(r.kind, uint64(a.sandbox), procinfo.StatOf(a.sandbox).Born)
+	if !a.is(refused|ended) && a.sandbox != 0 {
+		a.born = procinfo.StatOf(a.sandbox).Born
 	}
+	a.mark(refused)
 }
 
 // Harm records that an author may have made or seen changes that are lost.
 func (r *Registry) Harm(a *Author) {
-	if a.harmed.Store(true); a == Unknown {
+	if a == Unknown {
 		r.Doubt(clock.Now())
 	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	a.mark(harmed)
 }
 
 // Doubt records that changes were lost at an instant, and that it is unknown whose.
 func (r *Registry) Doubt(at clock.Instant) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.doubt = max(r.doubt, at)
+	r.slot[registryDoubt].Store(max(r.slot[registryDoubt].Load(), uint64(at)))
 }
 
 // Spared reports whether no lost session can have affected an author that began at an instant, unless it is opaque.
 func (r *Registry) Spared(a *Author, began clock.Instant) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return a.sandbox != 0 && !a.harmed.Load() && !a.refused.Load() && began > r.doubt
+	return a.sandbox != 0 && !a.is(harmed|refused) && began > max(a.forgotten, clock.Instant(r.slot[registryDoubt].Load()))
 }

@@ -35,7 +35,7 @@ func (s *Session) Commit(ctx context.Context, first State, q server.ApplyRequest
 		}
 		q.Caller, q.Acked, r = s.Caller(st), s.Acked(), server.ApplyReply{}
 		q.At = clock.Now()
-		if err = s.hooks.VetCommit(q.Ops); err != nil {
+		if err = s.hooks.VetCommit(first, q.Ops); err != nil {
 			break
 		}
 		switch err = s.call(ctx, server.MethodApply, q, &r); {

@@ -212,7 +212,8 @@ func (s *Session) Apply(ctx context.Context, req vfs.Request, first State, ops [
 			q.Relinquish, q.Want = o.Relinquish, o.Want
 		}
 		r, q.At = server.ApplyReply{}, clock.Now()
-		if err = s.hooks.Vet(req, o.flushed(ops)); err != nil {
+		flushed := o.flushed(ops)
+		if err = s.hooks.Vet(req, first, flushed, ops[len(flushed):]); err != nil {
 			return r, st, false, err
 		}
 		if err = s.call(ctx, server.MethodApply, q, &r); err == nil {

@@ -73,8 +73,8 @@ type Hooks struct {
 	Returned func(State, *server.TakeoverRequest) error
 	// Vet precedes each attempt of Apply. It blanks refused operations among those that come from the journal, and
 	// fails if the caller is refused. VetCommit precedes each attempt of Commit.
-	Vet       func(req vfs.Request, flushed []meta.Op) error
-	VetCommit func([]meta.Op) error
+	Vet       func(req vfs.Request, first State, flushed, own []meta.Op) error
+	VetCommit func(first State, ops []meta.Op) error
 }
 
 // State identifies a session and the leader that its leases come from. A grant is accepted only if the
@@ -83,6 +83,8 @@ type State struct {
 	ID    ids.Session // 0 if there is no session
 	Term  uint64
 	Epoch uint64
+	// Losses counts the refusals that have harmed programs which continue.
+	Losses uint64
 
 	takeovers uint64 // a leader can take the session over more than once in a term
 }
@@ -110,6 +112,8 @@ type Session struct {
 	collections atomic.Uint64 // the volume's last garbage collection, as last reported
 	stored      atomic.Uint64 // collections when the current flush began to store blocks; see meta.Command.Stored
 	relocations atomic.Uint64 // the volume's compactions, as last reported
+
+	losses atomic.Uint64 // see State
 
 	txProgress atomic.Uint64  // see server.RenewReply
 	commit     opctx.Progress // steps when that has changed
@@ -222,7 +226,7 @@ func (s *Session) open(ctx context.Context) error {
 	s.mu.Lock()
 	s.seq, s.doubted, s.refusal = 0, nil, server.Refusal{}
 	s.collections.Store(r.Collections)
-	s.set(State{ID: r.Session, Term: r.Term, Epoch: s.state.Epoch})
+	s.set(State{ID: r.Session, Term: r.Term, Epoch: s.state.Epoch, Losses: s.Losses()})
 	clear(s.inFlight)
 	s.expires.Store(int64(sent.Add(server.ClientTerm)))
 	s.parted.Store(0)
@@ -354,6 +358,9 @@ func (s *Session) AwaitSameUnless(ctx context.Context, first State, lost func() 
 
 // wait is one round of waiting for a valid session.
 func (s *Session) wait(ctx context.Context, changed, interrupted <-chan struct{}) error {
+	if isRefused(ctx) {
+		return LostError()
+	}
 	if s.Futile() && opctx.IsReadOnly(ctx) && !opctx.Program(ctx).Paused() {
 		return errs.E(errs.Timeout, "", "", "no session with the volume's leader for a long time: too few storage nodes respond")
 	}
