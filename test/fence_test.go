@@ -1,9 +1,11 @@
 package test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/testenv"
 )
 
@@ -93,7 +95,11 @@ func failOverBesideJob(t *testing.T, silence, mend func(c *cluster, node string)
 	c.qWant(other, "wc -l <step/beat", beats)
 	saved := c.q(cut, "unum lost list | awk 'NR > 1 && $1 ~ /^[0-9]/ {print $1}' | xargs -n1 unum lost show")
 	has := func(path string) bool { // a restarted daemon knows only the inodes
-		return strings.Contains(saved, strings.TrimPrefix(path, "/unum/soft/")) || strings.Contains(saved, "inode-"+c.q(other, "stat -c %i "+path)+" ")
+		var ino ids.Inode
+		if _, err := fmt.Sscan(c.q(other, "stat -c %i "+path), &ino); err != nil {
+			t.Fatal(err)
+		}
+		return strings.Contains(saved, strings.TrimPrefix(path, "/unum/soft/")) || strings.Contains(saved, fmt.Sprintf("inode-%d ", ino.Shown()))
 	}
 	if !has("db/log") || !has("/unum/soft/draft") || has("long/") || has("long/out") || has("long/data") {
 		t.Errorf("the saved changes must be exactly the service's:\n%s", saved)
