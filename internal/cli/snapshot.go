@@ -43,13 +43,7 @@ a storage node.`,
 				if len(args) < 2 {
 					return errs.E(errs.Invalid, "delete snapshot of volume", args[0], "no snapshot was named").WithRemedy("unum volume snapshots %s", args[0])
 				}
-				return changeSnapshots(cmd, args[0], func(ctx context.Context, c *api.Client, again bool) error {
-					_, err := c.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: args[0], Name: args[1]})
-					if again && errs.Has(err, errs.NotFound) {
-						return nil
-					}
-					return err
-				})
+				return deleteSnapshot(cmd, args[0], args[1])
 			}
 			req := &api.SnapshotRequest{Volume: args[0], Name: time.Now().Format(snapshotTime), Unique: true}
 			if len(args) == 2 {
@@ -70,6 +64,32 @@ a storage node.`,
 	}
 	cmd.Flags().BoolVar(&drop, "delete", false, "delete the snapshot")
 	return cmd
+}
+
+// deleteSnapshot does not mistake a new snapshot of the same name for the one that an earlier attempt has deleted.
+func deleteSnapshot(cmd *cobra.Command, volume, name string) error {
+	var meant *timestamppb.Timestamp // when it was taken
+	return changeSnapshots(cmd, volume, func(ctx context.Context, c *api.Client, _ bool) error {
+		list, err := c.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{Volume: volume})
+		again := meant != nil
+		if err != nil && (again || jobapi.Transient(err)) {
+			return err
+		}
+		var taken *timestamppb.Timestamp
+		for _, s := range list.GetSnapshots() {
+			if s.Name == name {
+				taken = s.Taken
+			}
+		}
+		if again && !taken.AsTime().Equal(meant.AsTime()) {
+			return nil
+		}
+		meant = taken
+		if _, err = c.Volumes.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: volume, Name: name}); again && errs.Has(err, errs.NotFound) {
+			return nil
+		}
+		return err
+	})
 }
 
 // changeSnapshots repeats a change while the daemon restarts or lacks a quorum, for the patience. again says that an
