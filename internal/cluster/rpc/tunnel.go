@@ -139,16 +139,18 @@ func (e *Endpoint) newTunnel(n ids.Node, raw *rawConn, conn net.Conn) *tunnel {
 func (e *Endpoint) watchTunnels(n ids.Node) {
 	p := e.peer(n)
 	calls := p.lanes[laneCall]
+	var last *link
 	for without := time.Duration(0); ; { // counted in ticks, so that a stall of this process does not count
 		running := clock.Sleep(e.ctx, watchTick)
 		calls.mu.Lock()
 		if without += watchTick; calls.link != nil && calls.link.alive() {
-			without = 0
+			without, last = 0, calls.link
 		} else {
 			calls.dialLocked()
 		}
 		calls.mu.Unlock()
-		if p.tunnels.retire(!running || without >= max(tunnelGrace, e.cfg.Patience()) || !e.cfg.Allowed(pki.Peer{Node: n})) {
+		overdue := without >= tunnelGrace && (without >= e.cfg.Patience() || last != nil && e.ended(last))
+		if p.tunnels.retire(!running || overdue || !e.cfg.Allowed(pki.Peer{Node: n})) {
 			return
 		}
 	}
