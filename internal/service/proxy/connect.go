@@ -87,7 +87,7 @@ func (l leg) hangUp() {
 const maxAttempts = 3
 
 // connect returns a leg to the replica that accepts first, or false if none does in time.
-func (pt *port) connect(ctx context.Context) (leg, bool) {
+func (pt *port) connect(ctx context.Context, abandoned func() bool) (leg, bool) {
 	var trying []*target
 	results := make(chan leg, maxAttempts)
 	defer func() {
@@ -102,6 +102,9 @@ func (pt *port) connect(ctx context.Context) (leg, bool) {
 	hedge := time.NewTimer(hedgeAfter)
 	defer hedge.Stop()
 	for began := time.Now(); pt.proxy.mayWait(began) && !pt.routes.Load().service.Stopped; hedge.Reset(hedgeAfter) {
+		if time.Since(began) >= pt.proxy.wait && abandoned() { // such requests would pile up during a long outage
+			break
+		}
 		if len(trying) < maxAttempts {
 			if t := pt.pick(trying); t != nil {
 				trying = append(trying, t)

@@ -22,9 +22,10 @@ type floating struct {
 	wg        sync.WaitGroup
 	competing sync.Map                // netip.Addr to context.CancelFunc, until the address is released
 	holders   map[netip.Addr]ids.Node // as checkTakeovers last saw them
+	deposed   map[origin]time.Time    // when recent holders lost their addresses
 }
 
-func newFloating(p *Proxy) *floating { return &floating{proxy: p} }
+func newFloating(p *Proxy) *floating { return &floating{deposed: map[origin]time.Time{}, proxy: p} }
 
 // follow competes for the addresses of the services whose ports are open here, and for no others.
 func (f *floating) follow(ctx context.Context) {

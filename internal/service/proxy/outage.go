@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/vip"
@@ -27,6 +29,18 @@ func (p *Proxy) checkOutages() {
 func (p *Proxy) mayWait(began time.Time) bool {
 	waited := time.Since(began)
 	return waited < p.wait || within(p.wait, p.noQuorum.Load()) && waited < p.cfg.Patience()
+}
+
+// abandoned reports whether a session without a replica was reset, or its client has closed the connection.
+func (s *session) abandoned() bool {
+	s.mu.Lock()
+	gone := s.ending == abort
+	s.mu.Unlock()
+	err := s.client.raw.Control(func(fd uintptr) {
+		n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
+		gone = gone || n > 0
+	})
+	return gone || err != nil
 }
 
 // stranded reports whether the session's replica was given up on an unreachable node. A reachable node ends the
@@ -90,12 +104,23 @@ func (f *floating) checkTakeovers() {
 			continue
 		}
 		f.holders[s.Address], _ = vip.Holder(p.cfg.View(), s.Address)
-		if old := before[s.Address]; old != 0 && old != f.holders[s.Address] && p.unreachable(old) {
+		if old := before[s.Address]; old != 0 && old != f.holders[s.Address] {
+			f.deposed[origin{old, s.Name}] = time.Now()
+		}
+		delete(f.deposed, origin{f.holders[s.Address], s.Name})
+	}
+	for old, at := range f.deposed {
+		if !within(unreachableWithin, &at) {
+			delete(f.deposed, old)
+		} else if p.unreachable(old.node) {
 			for c, from := range p.inbound.Range {
-				if from == (origin{old, s.Name}) {
+				if from == old {
 					c.(net.Conn).Close()
 				}
 			}
 		}
 	}
 }
+
+// unreachableWithin is how long after the loss of its address a failed node may still seem reachable.
+const unreachableWithin = 10 * time.Second

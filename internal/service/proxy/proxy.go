@@ -56,9 +56,10 @@ type Proxy struct {
 
 	accepted, refused, unserved, moved atomic.Uint64 // sessions
 
-	mu    sync.Mutex
-	ctx   context.Context // of the sessions; nil unless ports may be opened
-	ports map[uint16]*port
+	mu     sync.Mutex
+	ctx    context.Context // of the sessions; nil unless ports may be opened
+	ports  map[uint16]*port
+	closed []*port // that may still have sessions
 }
 
 // New creates a Proxy and registers its handlers.
@@ -87,7 +88,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 		p.follow()
 		floating.follow(ctx)
 		var retry <-chan time.Time
-		if len(p.cfg.Services.Table().Services) > 0 {
+		if len(p.cfg.Services.Table().Services)+len(p.closedPorts()) > 0 {
 			p.checkOutages()
 			floating.checkTakeovers()
 			retry = time.After(retryEvery)
@@ -126,6 +127,7 @@ func (p *Proxy) follow() {
 			pt.close()
 			pt.route(&endpoints.Service{Stopped: true})
 			delete(p.ports, number)
+			p.closed = append(p.closed, pt)
 		}
 	}
 	for number, s := range table.ByPort {
@@ -143,6 +145,14 @@ func (p *Proxy) allPorts() []*port {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Collect(maps.Values(p.ports))
+}
+
+// closedPorts returns those that still have sessions.
+func (p *Proxy) closedPorts() []*port {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.closed = slices.DeleteFunc(p.closed, func(pt *port) bool { return len(pt.allSessions()) == 0 })
+	return slices.Clone(p.closed)
 }
 
 // Collectors returns the proxy's metrics.

@@ -289,6 +289,25 @@ func TestOnlyReplacementEndsTheWaitForANode(t *testing.T) {
 	}
 }
 
+func TestRemovalEndsTheWaitForANode(t *testing.T) {
+	var down atomic.Bool
+	r := newRig(t, func(p *Proxy) { p.cfg.Down = func(ids.Node) bool { return down.Load() } })
+	r.healthy(1, greeter("a"))
+	c := r.dial(2)
+	r.letter(c)
+	down.Store(true)
+	r.table.Set()
+	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the client got %v instead of a reset", err)
+	}
+}
+
+func TestAbandonedConnectionDoesNotWaitForAQuorum(t *testing.T) {
+	r := newRig(t, func(p *Proxy) { p.wait, p.cfg.Majority = 3*retryEvery, func() bool { return false } })
+	r.dial(1).Close()
+	testenv.Await(t, "the proxy drops the connection", func() bool { return r.nodes[1].unserved.Load() == 1 })
+}
+
 func TestNewConnectionsWaitForAQuorum(t *testing.T) {
 	for _, c := range []struct {
 		majority         bool

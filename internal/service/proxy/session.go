@@ -35,7 +35,7 @@ const (
 func (s *session) run(ctx context.Context) {
 	defer context.AfterFunc(ctx, func() { s.end(abort) })()
 	for {
-		l, ok := s.port.connect(ctx)
+		l, ok := s.port.connect(ctx, s.abandoned)
 		if !ok {
 			s.port.proxy.unserved.Add(1)
 			s.client.release(s.detached && s.unsent == nil) // an idle connection has lost nothing
@@ -161,7 +161,7 @@ func (p *Proxy) finish(selected func(*session) bool) {
 
 // endSessions reports whether it found any.
 func (p *Proxy) endSessions(selected func(*session) bool, how ending) (found bool) {
-	for _, pt := range p.allPorts() {
+	for _, pt := range append(p.allPorts(), p.closedPorts()...) {
 		for _, s := range pt.allSessions() {
 			if selected(s) {
 				s.end(how)
