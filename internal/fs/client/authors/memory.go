@@ -17,21 +17,21 @@ const (
 
 // Their words.
 const (
-	registryDoubt  = 1
-	registryLocked = 2
+	registryDoubt  = 1 // see Registry.Doubt
+	registryLocked = 2 // the volumes in which any author has used locks
 
-	authorSerial       = 1
+	authorSerial       = 1 // unique among the saved authors
 	authorState        = 2 // its flags, and its locked volumes in the upper half
 	authorSandbox      = 3 // with its birth above pidBits
-	authorForgotten    = 4
+	authorForgotten    = 4 // a clock.Instant
 	authorJob          = 5 // this and the following words are set when the job has ended
-	authorRoot         = 6
+	authorRoot         = 6 // see Job.Root
 	authorIncarnations = 7 // the job's, and the root's in the upper half
 
-	useVolume = 1
+	useVolume = 1 // whose ledger has it
 	useAuthor = 2 // the serial number
-	useInode  = 3
-	useRole   = 4
+	useInode  = 3 // 0 if the use only keeps its author known
+	useRole   = 4 // a Role
 
 	pidBits = 24 // Linux needs 22
 )
