@@ -3,6 +3,8 @@ package test
 import (
 	"slices"
 	"time"
+
+	"github.com/unum-os/unum/internal/fs/server"
 )
 
 const (
@@ -28,8 +30,8 @@ func (s *recStorm) loseQuorum(length time.Duration) recStruck {
 	for _, n := range s.others(s.clients)[1:] {
 		s.cut([]string{n})
 	}
-	at := linNow()
-	time.Sleep(length) // the length of the fault
+	at := linNow() + int64(server.Term) // until then, leases let a node answer from its cache
+	time.Sleep(length)                  // the length of the fault
 	if slices.ContainsFunc(s.nodes, func(n string) bool { return s.rec.answers(n, at) }) {
 		s.t.Error("a node answered without a quorum")
 	}
