@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -14,6 +15,8 @@ const (
 	MaxAccessKeys = 10_000
 	// MaxUserAccessKeys bounds those of one user, so that nobody can use up the rest.
 	MaxUserAccessKeys = 32
+	// MaxKeyShares bounds the shares that one key names.
+	MaxKeyShares = 16
 	// AccessKeyIDLength is the number of characters in a key's ID, as S3 clients expect it.
 	AccessKeyIDLength = 20
 )
@@ -32,6 +35,22 @@ type AccessKey struct {
 
 	Created int64 `cbor:"7,keyasint,omitempty"` // cluster time, ns; the machine sets it
 	Expires int64 `cbor:"8,keyasint,omitempty"` // cluster time, ns; 0: never
+
+	// These need ShareSettingsRules.
+	ReadOnly bool     `cbor:"9,keyasint,omitempty"`
+	Shares   []string `cbor:"10,keyasint,omitempty"` // the names of existing shares; empty: all shares
+}
+
+// summary describes the key for the audit log.
+func (k *AccessKey) summary() string {
+	text := k.ID + " for " + k.Owner()
+	if k.ReadOnly {
+		text += " --read-only"
+	}
+	if len(k.Shares) > 0 {
+		text += " --share " + strings.Join(k.Shares, ",")
+	}
+	return text
 }
 
 // Owner names the key's user for people.
@@ -92,6 +111,13 @@ func (t *txn) addAccessKey(k AccessKey) Refusal {
 		return no(errs.Exists, "an access key with this ID exists")
 	case t.Load(t.Key(tagUser, uint64(k.UID)), &u) && u.Disabled:
 		return no(errs.Invalid, "user %s is disabled", u.Name)
+	case len(k.Shares) > MaxKeyShares:
+		return no(errs.TooLarge, "the key names %d shares, limit %d", len(k.Shares), MaxKeyShares)
+	}
+	for _, name := range k.Shares {
+		if _, exists := t.Get(t.shareKey(name)); !exists {
+			return no(errs.NotFound, "there is no share %q", shown(name))
+		}
 	}
 	all, own := t.accessKeys(), 0
 	for _, x := range all {
@@ -125,6 +151,22 @@ func (t *txn) dropAccessKeysOf(uid uint32) {
 	for _, k := range t.accessKeys() {
 		if k.UID == uid {
 			t.deleteAccessKey(k.ID)
+		}
+	}
+}
+
+// dropShareFromKeys keeps limited keys out of a later share with the same name. It revokes a key that
+// names no other share.
+func (t *txn) dropShareFromKeys(name string) {
+	for _, k := range t.accessKeys() {
+		if !slices.Contains(k.Shares, name) {
+			continue
+		}
+		if k.Shares = slices.DeleteFunc(k.Shares, func(s string) bool { return s == name }); len(k.Shares) == 0 {
+			t.deleteAccessKey(k.ID)
+		} else {
+			t.save(t.accessKeyKey(k.ID), k)
+			t.event(KindAccessKey, k.ID, false)
 		}
 	}
 }

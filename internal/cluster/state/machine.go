@@ -86,6 +86,8 @@ func DecodeCommand(b []byte) (*Command, error) {
 	}
 	if c.Rules < SharingRules {
 		c.Sharing = nil
+	} else if c.Rules < ShareSettingsRules && c.Sharing != nil {
+		c.Sharing.dropSettings()
 	}
 	if c.Rules < ObjectRules {
 		c.Object = nil

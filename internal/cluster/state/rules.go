@@ -10,7 +10,7 @@ import (
 // needs the next version, and applies only once the cluster has reached that version.
 //
 // Version 1 adds the batch queue, usage accounts, per-user limits, shares, access keys, and Peak and Cause in job records.
-// Version 2 adds Patience and Saved in job records.
+// Version 2 adds Patience and Saved in job records, changes to shares, public shares, CORS origins and limited access keys.
 const Rules = 2
 
 // checkRules stops the replica if the cluster uses rules that it does not implement.

@@ -14,13 +14,19 @@ import (
 const (
 	// SharingRules is the rule version that adds shares and access keys.
 	SharingRules = 1
+	// ShareSettingsRules adds changes to a share, public shares, CORS origins and limited access keys.
+	ShareSettingsRules = 2
 	// MaxShares bounds the shares; every storage node keeps them all in memory.
 	MaxShares = 256
 	// MaxAllow bounds the networks of one share, which a server searches for each request.
 	MaxAllow = 64
+	// MaxOrigins bounds the CORS origins of one share likewise.
+	MaxOrigins = 64
+	// maxOrigin is the length of an origin with the longest DNS name, rounded up.
+	maxOrigin = 300
 )
 
-// Share is an exported directory. It is added and removed, but never changed.
+// Share is an exported directory. Its ID, name and directory never change.
 type Share struct {
 	ID      uint64    `cbor:"1,keyasint"` // random; it tells the share from an earlier one with its name
 	Name    string    `cbor:"2,keyasint"`
@@ -36,6 +42,11 @@ type Share struct {
 	AnyPort      bool     `cbor:"11,keyasint,omitempty"`
 	Allow        []string `cbor:"12,keyasint,omitempty"` // networks in CIDR notation; empty: all
 	Address      string   `cbor:"13,keyasint,omitempty"` // the floating address, if any
+
+	// These need ShareSettingsRules.
+	Public  bool     `cbor:"14,keyasint,omitempty"` // S3 and WebDAV clients may read without a key
+	CORS    []string `cbor:"15,keyasint,omitempty"` // the origins whose pages may use the share, or "*"
+	Version uint64   `cbor:"16,keyasint,omitempty"` // how often it was changed; the machine sets it
 }
 
 // Sharing makes one change to the shares or the access keys.
@@ -44,6 +55,8 @@ type Sharing struct {
 	DropShare *DropShare `cbor:"2,keyasint,omitempty"`
 	AddKey    *AccessKey `cbor:"3,keyasint,omitempty"`
 	DropKey   string     `cbor:"4,keyasint,omitempty"` // the ID
+	// SetShare replaces the settings of the share that has its Name, ID and Version.
+	SetShare *Share `cbor:"5,keyasint,omitempty"`
 }
 
 // DropShare removes a share.
@@ -53,11 +66,28 @@ type DropShare struct {
 }
 
 // SharingCommand returns the command that makes a change.
-func SharingCommand(s Sharing) Command { return Command{Rules: SharingRules, Sharing: &s} }
+func SharingCommand(s Sharing) Command {
+	c := Command{Rules: SharingRules, Sharing: &s}
+	if x, k := s.AddShare, s.AddKey; s.SetShare != nil || x != nil && (x.Public || len(x.CORS) > 0) || k != nil && (k.ReadOnly || len(k.Shares) > 0) {
+		c.Rules = ShareSettingsRules
+	}
+	return c
+}
+
+// dropSettings removes the fields that a release without ShareSettingsRules ignores.
+func (s *Sharing) dropSettings() {
+	s.SetShare = nil
+	if x := s.AddShare; x != nil {
+		x.Public, x.CORS = false, nil
+	}
+	if k := s.AddKey; k != nil {
+		k.ReadOnly, k.Shares = false, nil
+	}
+}
 
 // single reports whether s asks for exactly one change.
 func (s *Sharing) single() bool {
-	asked := []bool{s.AddShare != nil, s.DropShare != nil, s.AddKey != nil, s.DropKey != ""}
+	asked := []bool{s.AddShare != nil, s.DropShare != nil, s.AddKey != nil, s.DropKey != "", s.SetShare != nil}
 	return len(slices.DeleteFunc(asked, func(is bool) bool { return !is })) == 1
 }
 
@@ -66,10 +96,12 @@ func (s *Sharing) act() (what, on string) {
 	switch {
 	case s.AddShare != nil:
 		return "add share", s.AddShare.summary()
+	case s.SetShare != nil:
+		return "change share", s.SetShare.summary()
 	case s.DropShare != nil:
 		return "remove share", s.DropShare.Name
 	case s.AddKey != nil:
-		return "create access key", s.AddKey.ID + " for " + s.AddKey.Owner()
+		return "create access key", s.AddKey.summary()
 	}
 	return "revoke access key", s.DropKey
 }
@@ -80,8 +112,9 @@ func (s *Share) summary() string {
 	for _, f := range []struct {
 		set  bool
 		flag string
-	}{{s.NFS, "--nfs"}, {s.S3, "--s3"}, {s.WebDAV, "--webdav"}, {s.ReadOnly, "--read-only"}, {s.NoRootSquash, "--no-root-squash"},
-		{s.AnyPort, "--any-port"}, {len(s.Allow) > 0, "--allow " + strings.Join(s.Allow, ",")}, {s.Address != "", "--address " + s.Address}} {
+	}{{s.Public, "--public"}, {s.NFS, "--nfs"}, {s.S3, "--s3"}, {s.WebDAV, "--webdav"}, {s.ReadOnly, "--read-only"}, {s.NoRootSquash, "--no-root-squash"},
+		{s.AnyPort, "--any-port"}, {len(s.Allow) > 0, "--allow " + strings.Join(s.Allow, ",")}, {s.Address != "", "--address " + s.Address},
+		{len(s.CORS) > 0, "--cors " + strings.Join(s.CORS, ",")}} {
 		if f.set {
 			words = append(words, f.flag)
 		}
@@ -95,6 +128,8 @@ func (t *txn) sharing(s *Sharing) Refusal {
 		return no(errs.Invalid, "the command must make exactly one change to shares or access keys")
 	case s.AddShare != nil:
 		return t.addShare(*s.AddShare)
+	case s.SetShare != nil:
+		return t.setShare(*s.SetShare)
 	case s.DropShare != nil:
 		return t.dropShare(s.DropShare)
 	case s.AddKey != nil:
@@ -123,6 +158,12 @@ func (s *Share) check() Refusal {
 		return no(errs.Invalid, "NFS believes the user IDs that a client sends, so --allow must name the trusted clients, such as 192.168.1.0/24")
 	case !s.NFS && (s.NoRootSquash || s.AnyPort):
 		return no(errs.Invalid, "--no-root-squash and --any-port apply only to --nfs")
+	case !s.S3 && !s.WebDAV && (s.Public || len(s.CORS) > 0):
+		return no(errs.Invalid, "--public and --cors apply only to --s3 and --webdav")
+	case len(s.CORS) > MaxOrigins:
+		return no(errs.TooLarge, "%d origins, limit %d", len(s.CORS), MaxOrigins)
+	case slices.ContainsFunc(s.CORS, func(o string) bool { return o == "" || len(o) > maxOrigin }):
+		return no(errs.Invalid, "an origin must have 1 to %d bytes", maxOrigin)
 	case len(s.Allow) > MaxAllow:
 		return no(errs.TooLarge, "%d networks, limit %d", len(s.Allow), MaxAllow)
 	case len(s.Path) > MaxPath:
@@ -167,11 +208,31 @@ func (t *txn) addShare(s Share) Refusal {
 			return no(errs.NotFound, "the directory's volume is being deleted")
 		}
 	}
-	s.Created = t.now
+	s.Created, s.Version = t.now, 0
+	t.saveShare(s)
+	return done
+}
+
+func (t *txn) setShare(s Share) Refusal {
+	var was Share
+	switch {
+	case !t.Load(t.shareKey(s.Name), &was) || was.ID != s.ID:
+		return no(errs.NotFound, "there is no such share")
+	case was.Version != s.Version:
+		return no(errs.Stale, "the share was changed meanwhile")
+	}
+	s.Path, s.Root, s.Created, s.Version = was.Path, was.Root, was.Created, was.Version+1
+	if r := s.check(); r.refused() {
+		return r
+	}
+	t.saveShare(s)
+	return done
+}
+
+func (t *txn) saveShare(s Share) {
 	t.count.Revision++
 	t.save(t.shareKey(s.Name), s)
 	t.event(KindShare, s.Name, false)
-	return done
 }
 
 func (t *txn) dropShare(c *DropShare) Refusal {
@@ -182,6 +243,7 @@ func (t *txn) dropShare(c *DropShare) Refusal {
 	t.count.Revision++
 	t.delete(t.shareKey(s.Name))
 	t.event(KindShare, s.Name, true)
+	t.dropShareFromKeys(s.Name)
 	return done
 }
 

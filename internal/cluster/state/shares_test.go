@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -15,6 +16,7 @@ import (
 const anasKey, rootsKey = "UKANAAAAAAAAAAAAAAAA", "UKROOTAAAAAAAAAAAAAA"
 
 func addShare(s Share) Command         { return SharingCommand(Sharing{AddShare: &s}) }
+func setShare(s Share) Command         { return SharingCommand(Sharing{SetShare: &s}) }
 func dropShare(d DropShare) Command    { return SharingCommand(Sharing{DropShare: &d}) }
 func addAccessKey(k AccessKey) Command { return SharingCommand(Sharing{AddKey: &k}) }
 func dropAccessKey(id string) Command  { return SharingCommand(Sharing{DropKey: id}) }
@@ -59,6 +61,8 @@ func FuzzSharingCommand(f *testing.F) {
 func TestWhoMayShare(t *testing.T) {
 	r := sharingStory(t)
 	defer r.close()
+	r.must(supports(1, ShareSettingsRules))
+	r.must(supports(3, ShareSettingsRules))
 	was := r.content()
 	share := Share{ID: 8, Name: "docs", Root: 1, S3: true}
 	ana := names(trusted, []string{"ana of store"})
@@ -67,6 +71,7 @@ func TestWhoMayShare(t *testing.T) {
 		may []string
 	}{
 		"add share":         {addShare(share), trusted},
+		"change share":      {setShare(Share{ID: 7, Name: "photos", S3: true, Public: true}), trusted},
 		"remove share":      {dropShare(DropShare{Name: "photos"}), trusted},
 		"create ana's key":  {addAccessKey(AccessKey{ID: keyID(1), UID: 1000}), ana},
 		"create root's key": {addAccessKey(AccessKey{ID: keyID(1)}), trusted},
@@ -159,4 +164,58 @@ func TestAccessKeys(t *testing.T) {
 	if len(events) != MaxUserAccessKeys || slices.ContainsFunc(events, other.MaySee) {
 		t.Errorf("a watcher misses revocations, or sees another user's: %+v", events)
 	}
+}
+
+func TestShareSettingsNeedTheirRules(t *testing.T) {
+	r := sharingStory(t)
+	defer r.close()
+	for _, c := range []Command{
+		setShare(Share{ID: 7, Name: "photos", S3: true}),
+		addShare(Share{ID: 8, Name: "docs", Root: 1, S3: true, Public: true}),
+		addShare(Share{ID: 8, Name: "docs", Root: 1, S3: true, CORS: []string{"*"}}),
+		addAccessKey(AccessKey{ID: keyID(1), ReadOnly: true}),
+		addAccessKey(AccessKey{ID: keyID(1), Shares: []string{"photos"}}),
+	} {
+		r.refuse(c, errs.NotSupported, "upgrade all storage nodes")
+	}
+	r.refuse(Command{Rules: SharingRules, Sharing: &Sharing{SetShare: &Share{}}}, errs.Invalid, "exactly one") // as an older release does
+}
+
+func TestSetShare(t *testing.T) {
+	r := sharingStory(t)
+	defer r.close()
+	r.must(supports(1, ShareSettingsRules))
+	r.must(supports(3, ShareSettingsRules))
+	was := sure(r.view().Shares())[0]
+	next := Share{ID: 7, Name: "photos", Root: 1, Path: "/", S3: true, Public: true, CORS: []string{"*"}}
+	r.must(setShare(next))
+	r.refuse(setShare(next), errs.Stale, "meanwhile")
+	r.refuse(setShare(Share{ID: 8, Name: "photos", Version: 1, S3: true}), errs.NotFound, "no such share")
+	r.refuse(setShare(Share{ID: 7, Name: "photos", Version: 1, NFS: true}), errs.Invalid, "--allow")
+	r.refuse(setShare(Share{ID: 7, Name: "photos", Version: 1, NFS: true, Allow: was.Allow, Public: true}), errs.Invalid, "--public")
+	next.Root, next.Path, next.Created, next.Version = was.Root, was.Path, was.Created, 1
+	if got := sure(r.view().Shares())[0]; !reflect.DeepEqual(got, next) {
+		t.Errorf("got %+v, want %+v", got, next)
+	}
+	r.replay()
+}
+
+func TestLimitedKeysEndWithTheirShares(t *testing.T) {
+	r := sharingStory(t)
+	defer r.close()
+	r.must(supports(1, ShareSettingsRules))
+	r.must(supports(3, ShareSettingsRules))
+	both := addAccessKey(AccessKey{ID: keyID(1), Shares: []string{"docs", "photos"}})
+	r.refuse(both, errs.NotFound, `no share "docs"`)
+	r.must(addShare(Share{ID: 8, Name: "docs", Root: 1, S3: true}))
+	r.must(both)
+	r.must(dropShare(DropShare{Name: "docs"}))
+	if k := sure(r.view().AccessKey(keyID(1))); !slices.Equal(k.Shares, []string{"photos"}) {
+		t.Errorf("the key is for %q", k.Shares)
+	}
+	r.must(dropShare(DropShare{Name: "photos"}))
+	if keys := sure(r.view().AccessKeys()); len(keys) != 2 || keys[0].ID != anasKey || keys[1].ID != rootsKey {
+		t.Errorf("want only the unlimited keys, got %+v", keys)
+	}
+	r.replay()
 }

@@ -112,6 +112,7 @@ var access = map[string]rule{
 	Lost_Drop_FullMethodName: everyone,
 
 	Shares_Add_FullMethodName:         everyone, // the cluster state decides who may change shares and keys
+	Shares_Set_FullMethodName:         everyone,
 	Shares_List_FullMethodName:        everyone,
 	Shares_Remove_FullMethodName:      everyone,
 	Shares_CreateKey_FullMethodName:   everyone,

@@ -10820,6 +10820,8 @@ type Share struct {
 	AnyPort      bool                   `protobuf:"varint,8,opt,name=any_port,json=anyPort,proto3" json:"any_port,omitempty"`                  // NFS: a client need not use a source port below 1024
 	Allow        []string               `protobuf:"bytes,9,rep,name=allow,proto3" json:"allow,omitempty"`                                      // networks in CIDR notation, or addresses; empty: all, which NFS does not permit
 	Address      string                 `protobuf:"bytes,10,opt,name=address,proto3" json:"address,omitempty"`                                 // the floating address; empty: the addresses of every storage node
+	Public       bool                   `protobuf:"varint,14,opt,name=public,proto3" json:"public,omitempty"`                                  // S3 and WebDAV: clients without a key may read what every user may read
+	Cors         []string               `protobuf:"bytes,15,rep,name=cors,proto3" json:"cors,omitempty"`                                       // S3 and WebDAV: the origins whose pages may use the share, or "*"
 	// Only responses have the following fields.
 	Created       *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=created,proto3" json:"created,omitempty"`
 	Servers       []*ShareServer         `protobuf:"bytes,12,rep,name=servers,proto3" json:"servers,omitempty"`   // the nodes that serve it now, the answering node first
@@ -10926,6 +10928,20 @@ func (x *Share) GetAddress() string {
 		return x.Address
 	}
 	return ""
+}
+
+func (x *Share) GetPublic() bool {
+	if x != nil {
+		return x.Public
+	}
+	return false
+}
+
+func (x *Share) GetCors() []string {
+	if x != nil {
+		return x.Cors
+	}
+	return nil
 }
 
 func (x *Share) GetCreated() *timestamppb.Timestamp {
@@ -11122,6 +11138,102 @@ func (x *AddShareResponse) GetShare() *Share {
 	return nil
 }
 
+type SetShareRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Share         *Share                 `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`   // its name, and the new values
+	Fields        []string               `protobuf:"bytes,2,rep,name=fields,proto3" json:"fields,omitempty"` // the fields of share to apply, such as "read_only"; not name or path
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetShareRequest) Reset() {
+	*x = SetShareRequest{}
+	mi := &file_unum_proto_msgTypes[166]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetShareRequest) ProtoMessage() {}
+
+func (x *SetShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[166]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetShareRequest.ProtoReflect.Descriptor instead.
+func (*SetShareRequest) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{166}
+}
+
+func (x *SetShareRequest) GetShare() *Share {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
+func (x *SetShareRequest) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+type SetShareResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Share         *Share                 `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetShareResponse) Reset() {
+	*x = SetShareResponse{}
+	mi := &file_unum_proto_msgTypes[167]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetShareResponse) ProtoMessage() {}
+
+func (x *SetShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_unum_proto_msgTypes[167]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetShareResponse.ProtoReflect.Descriptor instead.
+func (*SetShareResponse) Descriptor() ([]byte, []int) {
+	return file_unum_proto_rawDescGZIP(), []int{167}
+}
+
+func (x *SetShareResponse) GetShare() *Share {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
 type ListSharesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -11130,7 +11242,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11142,7 +11254,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[166]
+	mi := &file_unum_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11155,7 +11267,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{166}
+	return file_unum_proto_rawDescGZIP(), []int{168}
 }
 
 type ListSharesResponse struct {
@@ -11167,7 +11279,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11179,7 +11291,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[167]
+	mi := &file_unum_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11192,7 +11304,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{167}
+	return file_unum_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -11211,7 +11323,7 @@ type RemoveShareRequest struct {
 
 func (x *RemoveShareRequest) Reset() {
 	*x = RemoveShareRequest{}
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11223,7 +11335,7 @@ func (x *RemoveShareRequest) String() string {
 func (*RemoveShareRequest) ProtoMessage() {}
 
 func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[168]
+	mi := &file_unum_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11236,7 +11348,7 @@ func (x *RemoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareRequest.ProtoReflect.Descriptor instead.
 func (*RemoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{168}
+	return file_unum_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *RemoveShareRequest) GetName() string {
@@ -11254,7 +11366,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11266,7 +11378,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[169]
+	mi := &file_unum_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11279,7 +11391,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{169}
+	return file_unum_proto_rawDescGZIP(), []int{171}
 }
 
 // AccessKey lets S3 and WebDAV clients act as a user.
@@ -11293,13 +11405,15 @@ type AccessKey struct {
 	Created       *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=created,proto3" json:"created,omitempty"`
 	Expires       *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=expires,proto3" json:"expires,omitempty"` // missing: never
 	Problem       string                 `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"` // why the key is refused; empty if it is valid
+	ReadOnly      bool                   `protobuf:"varint,9,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	Shares        []string               `protobuf:"bytes,10,rep,name=shares,proto3" json:"shares,omitempty"` // empty: all
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AccessKey) Reset() {
 	*x = AccessKey{}
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11311,7 +11425,7 @@ func (x *AccessKey) String() string {
 func (*AccessKey) ProtoMessage() {}
 
 func (x *AccessKey) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[170]
+	mi := &file_unum_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11324,7 +11438,7 @@ func (x *AccessKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessKey.ProtoReflect.Descriptor instead.
 func (*AccessKey) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{170}
+	return file_unum_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *AccessKey) GetId() string {
@@ -11383,17 +11497,34 @@ func (x *AccessKey) GetProblem() string {
 	return ""
 }
 
+func (x *AccessKey) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *AccessKey) GetShares() []string {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
 type CreateAccessKeyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`         // a cluster user or an account of this machine; empty: the caller
-	Lifetime      *durationpb.Duration   `protobuf:"bytes,2,opt,name=lifetime,proto3" json:"lifetime,omitempty"` // missing or 0: unlimited
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	User     string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`         // a cluster user or an account of this machine; empty: the caller
+	Lifetime *durationpb.Duration   `protobuf:"bytes,2,opt,name=lifetime,proto3" json:"lifetime,omitempty"` // missing or 0: unlimited
+	// A daemon before API 1.31 ignores these limits, so check them in the response.
+	ReadOnly      bool     `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	Shares        []string `protobuf:"bytes,4,rep,name=shares,proto3" json:"shares,omitempty"` // the only shares that accept the key; empty: all
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateAccessKeyRequest) Reset() {
 	*x = CreateAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11405,7 +11536,7 @@ func (x *CreateAccessKeyRequest) String() string {
 func (*CreateAccessKeyRequest) ProtoMessage() {}
 
 func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[171]
+	mi := &file_unum_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11418,7 +11549,7 @@ func (x *CreateAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{171}
+	return file_unum_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *CreateAccessKeyRequest) GetUser() string {
@@ -11435,6 +11566,20 @@ func (x *CreateAccessKeyRequest) GetLifetime() *durationpb.Duration {
 	return nil
 }
 
+func (x *CreateAccessKeyRequest) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *CreateAccessKeyRequest) GetShares() []string {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
 type CreateAccessKeyResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           *AccessKey             `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -11445,7 +11590,7 @@ type CreateAccessKeyResponse struct {
 
 func (x *CreateAccessKeyResponse) Reset() {
 	*x = CreateAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11457,7 +11602,7 @@ func (x *CreateAccessKeyResponse) String() string {
 func (*CreateAccessKeyResponse) ProtoMessage() {}
 
 func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[172]
+	mi := &file_unum_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11470,7 +11615,7 @@ func (x *CreateAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*CreateAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{172}
+	return file_unum_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *CreateAccessKeyResponse) GetKey() *AccessKey {
@@ -11495,7 +11640,7 @@ type ListAccessKeysRequest struct {
 
 func (x *ListAccessKeysRequest) Reset() {
 	*x = ListAccessKeysRequest{}
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11507,7 +11652,7 @@ func (x *ListAccessKeysRequest) String() string {
 func (*ListAccessKeysRequest) ProtoMessage() {}
 
 func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[173]
+	mi := &file_unum_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11520,7 +11665,7 @@ func (x *ListAccessKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysRequest.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{173}
+	return file_unum_proto_rawDescGZIP(), []int{175}
 }
 
 type ListAccessKeysResponse struct {
@@ -11532,7 +11677,7 @@ type ListAccessKeysResponse struct {
 
 func (x *ListAccessKeysResponse) Reset() {
 	*x = ListAccessKeysResponse{}
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11544,7 +11689,7 @@ func (x *ListAccessKeysResponse) String() string {
 func (*ListAccessKeysResponse) ProtoMessage() {}
 
 func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[174]
+	mi := &file_unum_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11557,7 +11702,7 @@ func (x *ListAccessKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccessKeysResponse.ProtoReflect.Descriptor instead.
 func (*ListAccessKeysResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{174}
+	return file_unum_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ListAccessKeysResponse) GetKeys() []*AccessKey {
@@ -11576,7 +11721,7 @@ type RevokeAccessKeyRequest struct {
 
 func (x *RevokeAccessKeyRequest) Reset() {
 	*x = RevokeAccessKeyRequest{}
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11588,7 +11733,7 @@ func (x *RevokeAccessKeyRequest) String() string {
 func (*RevokeAccessKeyRequest) ProtoMessage() {}
 
 func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[175]
+	mi := &file_unum_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11601,7 +11746,7 @@ func (x *RevokeAccessKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyRequest.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{175}
+	return file_unum_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *RevokeAccessKeyRequest) GetId() string {
@@ -11619,7 +11764,7 @@ type RevokeAccessKeyResponse struct {
 
 func (x *RevokeAccessKeyResponse) Reset() {
 	*x = RevokeAccessKeyResponse{}
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11631,7 +11776,7 @@ func (x *RevokeAccessKeyResponse) String() string {
 func (*RevokeAccessKeyResponse) ProtoMessage() {}
 
 func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[176]
+	mi := &file_unum_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11644,7 +11789,7 @@ func (x *RevokeAccessKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeAccessKeyResponse.ProtoReflect.Descriptor instead.
 func (*RevokeAccessKeyResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{176}
+	return file_unum_proto_rawDescGZIP(), []int{178}
 }
 
 type ShareCertificateRequest struct {
@@ -11655,7 +11800,7 @@ type ShareCertificateRequest struct {
 
 func (x *ShareCertificateRequest) Reset() {
 	*x = ShareCertificateRequest{}
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11667,7 +11812,7 @@ func (x *ShareCertificateRequest) String() string {
 func (*ShareCertificateRequest) ProtoMessage() {}
 
 func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[177]
+	mi := &file_unum_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11680,7 +11825,7 @@ func (x *ShareCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ShareCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{177}
+	return file_unum_proto_rawDescGZIP(), []int{179}
 }
 
 type ShareCertificateResponse struct {
@@ -11692,7 +11837,7 @@ type ShareCertificateResponse struct {
 
 func (x *ShareCertificateResponse) Reset() {
 	*x = ShareCertificateResponse{}
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11704,7 +11849,7 @@ func (x *ShareCertificateResponse) String() string {
 func (*ShareCertificateResponse) ProtoMessage() {}
 
 func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[178]
+	mi := &file_unum_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11717,7 +11862,7 @@ func (x *ShareCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ShareCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{178}
+	return file_unum_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *ShareCertificateResponse) GetPem() string {
@@ -11735,7 +11880,7 @@ type ConsoleLoginRequest struct {
 
 func (x *ConsoleLoginRequest) Reset() {
 	*x = ConsoleLoginRequest{}
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11747,7 +11892,7 @@ func (x *ConsoleLoginRequest) String() string {
 func (*ConsoleLoginRequest) ProtoMessage() {}
 
 func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[179]
+	mi := &file_unum_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11760,7 +11905,7 @@ func (x *ConsoleLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginRequest.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{179}
+	return file_unum_proto_rawDescGZIP(), []int{181}
 }
 
 type ConsoleLoginResponse struct {
@@ -11773,7 +11918,7 @@ type ConsoleLoginResponse struct {
 
 func (x *ConsoleLoginResponse) Reset() {
 	*x = ConsoleLoginResponse{}
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11785,7 +11930,7 @@ func (x *ConsoleLoginResponse) String() string {
 func (*ConsoleLoginResponse) ProtoMessage() {}
 
 func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[180]
+	mi := &file_unum_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11798,7 +11943,7 @@ func (x *ConsoleLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsoleLoginResponse.ProtoReflect.Descriptor instead.
 func (*ConsoleLoginResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{180}
+	return file_unum_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *ConsoleLoginResponse) GetUrl() string {
@@ -11823,7 +11968,7 @@ type OfflineRequest struct {
 
 func (x *OfflineRequest) Reset() {
 	*x = OfflineRequest{}
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11835,7 +11980,7 @@ func (x *OfflineRequest) String() string {
 func (*OfflineRequest) ProtoMessage() {}
 
 func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[181]
+	mi := &file_unum_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11848,7 +11993,7 @@ func (x *OfflineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineRequest.ProtoReflect.Descriptor instead.
 func (*OfflineRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{181}
+	return file_unum_proto_rawDescGZIP(), []int{183}
 }
 
 type OfflineResponse struct {
@@ -11859,7 +12004,7 @@ type OfflineResponse struct {
 
 func (x *OfflineResponse) Reset() {
 	*x = OfflineResponse{}
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11871,7 +12016,7 @@ func (x *OfflineResponse) String() string {
 func (*OfflineResponse) ProtoMessage() {}
 
 func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[182]
+	mi := &file_unum_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11884,7 +12029,7 @@ func (x *OfflineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineResponse.ProtoReflect.Descriptor instead.
 func (*OfflineResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{182}
+	return file_unum_proto_rawDescGZIP(), []int{184}
 }
 
 type OfflineData struct {
@@ -11896,7 +12041,7 @@ type OfflineData struct {
 
 func (x *OfflineData) Reset() {
 	*x = OfflineData{}
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11908,7 +12053,7 @@ func (x *OfflineData) String() string {
 func (*OfflineData) ProtoMessage() {}
 
 func (x *OfflineData) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[183]
+	mi := &file_unum_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11921,7 +12066,7 @@ func (x *OfflineData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineData.ProtoReflect.Descriptor instead.
 func (*OfflineData) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{183}
+	return file_unum_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *OfflineData) GetData() []byte {
@@ -11942,7 +12087,7 @@ type OfflineVolumesResponse struct {
 
 func (x *OfflineVolumesResponse) Reset() {
 	*x = OfflineVolumesResponse{}
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11954,7 +12099,7 @@ func (x *OfflineVolumesResponse) String() string {
 func (*OfflineVolumesResponse) ProtoMessage() {}
 
 func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[184]
+	mi := &file_unum_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11967,7 +12112,7 @@ func (x *OfflineVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolumesResponse.ProtoReflect.Descriptor instead.
 func (*OfflineVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{184}
+	return file_unum_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *OfflineVolumesResponse) GetMount() []byte {
@@ -12007,7 +12152,7 @@ type OfflineVolume struct {
 
 func (x *OfflineVolume) Reset() {
 	*x = OfflineVolume{}
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12019,7 +12164,7 @@ func (x *OfflineVolume) String() string {
 func (*OfflineVolume) ProtoMessage() {}
 
 func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[185]
+	mi := &file_unum_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12032,7 +12177,7 @@ func (x *OfflineVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineVolume.ProtoReflect.Descriptor instead.
 func (*OfflineVolume) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{185}
+	return file_unum_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *OfflineVolume) GetId() uint32 {
@@ -12104,7 +12249,7 @@ type OfflineChange struct {
 
 func (x *OfflineChange) Reset() {
 	*x = OfflineChange{}
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12116,7 +12261,7 @@ func (x *OfflineChange) String() string {
 func (*OfflineChange) ProtoMessage() {}
 
 func (x *OfflineChange) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[186]
+	mi := &file_unum_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12129,7 +12274,7 @@ func (x *OfflineChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfflineChange.ProtoReflect.Descriptor instead.
 func (*OfflineChange) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{186}
+	return file_unum_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *OfflineChange) GetAction() string {
@@ -12176,7 +12321,7 @@ type DiscardRequest struct {
 
 func (x *DiscardRequest) Reset() {
 	*x = DiscardRequest{}
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12188,7 +12333,7 @@ func (x *DiscardRequest) String() string {
 func (*DiscardRequest) ProtoMessage() {}
 
 func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[187]
+	mi := &file_unum_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12201,7 +12346,7 @@ func (x *DiscardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardRequest.ProtoReflect.Descriptor instead.
 func (*DiscardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{187}
+	return file_unum_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *DiscardRequest) GetVolume() uint32 {
@@ -12221,7 +12366,7 @@ type KeepRequest struct {
 
 func (x *KeepRequest) Reset() {
 	*x = KeepRequest{}
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12233,7 +12378,7 @@ func (x *KeepRequest) String() string {
 func (*KeepRequest) ProtoMessage() {}
 
 func (x *KeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[188]
+	mi := &file_unum_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12246,7 +12391,7 @@ func (x *KeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepRequest.ProtoReflect.Descriptor instead.
 func (*KeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{188}
+	return file_unum_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *KeepRequest) GetPath() []byte {
@@ -12275,7 +12420,7 @@ type KeepOpenedResponse struct {
 
 func (x *KeepOpenedResponse) Reset() {
 	*x = KeepOpenedResponse{}
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12287,7 +12432,7 @@ func (x *KeepOpenedResponse) String() string {
 func (*KeepOpenedResponse) ProtoMessage() {}
 
 func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[189]
+	mi := &file_unum_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12300,7 +12445,7 @@ func (x *KeepOpenedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepOpenedResponse.ProtoReflect.Descriptor instead.
 func (*KeepOpenedResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{189}
+	return file_unum_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *KeepOpenedResponse) GetPath() []byte {
@@ -12333,7 +12478,7 @@ type UnkeepRequest struct {
 
 func (x *UnkeepRequest) Reset() {
 	*x = UnkeepRequest{}
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12345,7 +12490,7 @@ func (x *UnkeepRequest) String() string {
 func (*UnkeepRequest) ProtoMessage() {}
 
 func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[190]
+	mi := &file_unum_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12358,7 +12503,7 @@ func (x *UnkeepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepRequest.ProtoReflect.Descriptor instead.
 func (*UnkeepRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{190}
+	return file_unum_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *UnkeepRequest) GetPath() []byte {
@@ -12377,7 +12522,7 @@ type UnkeepResponse struct {
 
 func (x *UnkeepResponse) Reset() {
 	*x = UnkeepResponse{}
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12389,7 +12534,7 @@ func (x *UnkeepResponse) String() string {
 func (*UnkeepResponse) ProtoMessage() {}
 
 func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[191]
+	mi := &file_unum_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12402,7 +12547,7 @@ func (x *UnkeepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnkeepResponse.ProtoReflect.Descriptor instead.
 func (*UnkeepResponse) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{191}
+	return file_unum_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *UnkeepResponse) GetRemoved() int64 {
@@ -12421,7 +12566,7 @@ type HoardRequest struct {
 
 func (x *HoardRequest) Reset() {
 	*x = HoardRequest{}
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12433,7 +12578,7 @@ func (x *HoardRequest) String() string {
 func (*HoardRequest) ProtoMessage() {}
 
 func (x *HoardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[192]
+	mi := &file_unum_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12446,7 +12591,7 @@ func (x *HoardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoardRequest.ProtoReflect.Descriptor instead.
 func (*HoardRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{192}
+	return file_unum_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *HoardRequest) GetFetch() bool {
@@ -12472,7 +12617,7 @@ type KeptPath struct {
 
 func (x *KeptPath) Reset() {
 	*x = KeptPath{}
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12484,7 +12629,7 @@ func (x *KeptPath) String() string {
 func (*KeptPath) ProtoMessage() {}
 
 func (x *KeptPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[193]
+	mi := &file_unum_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12497,7 +12642,7 @@ func (x *KeptPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPath.ProtoReflect.Descriptor instead.
 func (*KeptPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{193}
+	return file_unum_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *KeptPath) GetPath() []byte {
@@ -12566,7 +12711,7 @@ type MissingPath struct {
 
 func (x *MissingPath) Reset() {
 	*x = MissingPath{}
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12578,7 +12723,7 @@ func (x *MissingPath) String() string {
 func (*MissingPath) ProtoMessage() {}
 
 func (x *MissingPath) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[194]
+	mi := &file_unum_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12591,7 +12736,7 @@ func (x *MissingPath) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingPath.ProtoReflect.Descriptor instead.
 func (*MissingPath) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{194}
+	return file_unum_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *MissingPath) GetPath() []byte {
@@ -12618,7 +12763,7 @@ type ConflictRequest struct {
 
 func (x *ConflictRequest) Reset() {
 	*x = ConflictRequest{}
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12630,7 +12775,7 @@ func (x *ConflictRequest) String() string {
 func (*ConflictRequest) ProtoMessage() {}
 
 func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[195]
+	mi := &file_unum_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12643,7 +12788,7 @@ func (x *ConflictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConflictRequest.ProtoReflect.Descriptor instead.
 func (*ConflictRequest) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{195}
+	return file_unum_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *ConflictRequest) GetVolume() uint32 {
@@ -12677,7 +12822,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12689,7 +12834,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_unum_proto_msgTypes[196]
+	mi := &file_unum_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12702,7 +12847,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_unum_proto_rawDescGZIP(), []int{196}
+	return file_unum_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *Conflict) GetVolume() uint32 {
@@ -13641,7 +13786,7 @@ const file_unum_proto_rawDesc = "" +
 	"cpuSeconds\x12,\n" +
 	"\x12memory_gib_seconds\x18\x06 \x01(\x01R\x10memoryGibSeconds\x12\x1f\n" +
 	"\vgpu_seconds\x18\a \x01(\x01R\n" +
-	"gpuSeconds\"\xf9\x02\n" +
+	"gpuSeconds\"\xa5\x03\n" +
 	"\x05Share\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x10\n" +
@@ -13653,7 +13798,9 @@ const file_unum_proto_rawDesc = "" +
 	"\bany_port\x18\b \x01(\bR\aanyPort\x12\x14\n" +
 	"\x05allow\x18\t \x03(\tR\x05allow\x12\x18\n" +
 	"\aaddress\x18\n" +
-	" \x01(\tR\aaddress\x124\n" +
+	" \x01(\tR\aaddress\x12\x16\n" +
+	"\x06public\x18\x0e \x01(\bR\x06public\x12\x12\n" +
+	"\x04cors\x18\x0f \x03(\tR\x04cors\x124\n" +
 	"\acreated\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12.\n" +
 	"\aservers\x18\f \x03(\v2\x14.unum.v1.ShareServerR\aservers\x12\x1a\n" +
 	"\bproblems\x18\r \x03(\tR\bproblems\"\xb9\x01\n" +
@@ -13668,13 +13815,18 @@ const file_unum_proto_rawDesc = "" +
 	"\x0fAddShareRequest\x12$\n" +
 	"\x05share\x18\x01 \x01(\v2\x0e.unum.v1.ShareR\x05share\"8\n" +
 	"\x10AddShareResponse\x12$\n" +
+	"\x05share\x18\x01 \x01(\v2\x0e.unum.v1.ShareR\x05share\"O\n" +
+	"\x0fSetShareRequest\x12$\n" +
+	"\x05share\x18\x01 \x01(\v2\x0e.unum.v1.ShareR\x05share\x12\x16\n" +
+	"\x06fields\x18\x02 \x03(\tR\x06fields\"8\n" +
+	"\x10SetShareResponse\x12$\n" +
 	"\x05share\x18\x01 \x01(\v2\x0e.unum.v1.ShareR\x05share\"\x13\n" +
 	"\x11ListSharesRequest\"<\n" +
 	"\x12ListSharesResponse\x12&\n" +
 	"\x06shares\x18\x01 \x03(\v2\x0e.unum.v1.ShareR\x06shares\"(\n" +
 	"\x12RemoveShareRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x15\n" +
-	"\x13RemoveShareResponse\"\xf1\x01\n" +
+	"\x13RemoveShareResponse\"\xa6\x02\n" +
 	"\tAccessKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x10\n" +
@@ -13683,10 +13835,15 @@ const file_unum_proto_rawDesc = "" +
 	"\x06groups\x18\x05 \x03(\rR\x06groups\x124\n" +
 	"\acreated\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x124\n" +
 	"\aexpires\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12\x18\n" +
-	"\aproblem\x18\b \x01(\tR\aproblem\"c\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\x12\x1b\n" +
+	"\tread_only\x18\t \x01(\bR\breadOnly\x12\x16\n" +
+	"\x06shares\x18\n" +
+	" \x03(\tR\x06shares\"\x98\x01\n" +
 	"\x16CreateAccessKeyRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x125\n" +
-	"\blifetime\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\blifetime\"W\n" +
+	"\blifetime\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\blifetime\x12\x1b\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x16\n" +
+	"\x06shares\x18\x04 \x03(\tR\x06shares\"W\n" +
 	"\x17CreateAccessKeyResponse\x12$\n" +
 	"\x03key\x18\x01 \x01(\v2\x12.unum.v1.AccessKeyR\x03key\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\"\x17\n" +
@@ -13846,9 +14003,10 @@ const file_unum_proto_rawDesc = "" +
 	"\x05Nodes\x12\x1a.unum.v1.QueueNodesRequest\x1a\x1b.unum.v1.QueueNodesResponse\x12A\n" +
 	"\bAccounts\x12\x18.unum.v1.AccountsRequest\x1a\x19.unum.v1.AccountsResponse0\x01\x12E\n" +
 	"\n" +
-	"UserLimits\x12\x1a.unum.v1.UserLimitsRequest\x1a\x1b.unum.v1.UserLimitsResponse2\x8b\x04\n" +
+	"UserLimits\x12\x1a.unum.v1.UserLimitsRequest\x1a\x1b.unum.v1.UserLimitsResponse2\xc7\x04\n" +
 	"\x06Shares\x12:\n" +
-	"\x03Add\x12\x18.unum.v1.AddShareRequest\x1a\x19.unum.v1.AddShareResponse\x12?\n" +
+	"\x03Add\x12\x18.unum.v1.AddShareRequest\x1a\x19.unum.v1.AddShareResponse\x12:\n" +
+	"\x03Set\x12\x18.unum.v1.SetShareRequest\x1a\x19.unum.v1.SetShareResponse\x12?\n" +
 	"\x04List\x12\x1a.unum.v1.ListSharesRequest\x1a\x1b.unum.v1.ListSharesResponse\x12C\n" +
 	"\x06Remove\x12\x1b.unum.v1.RemoveShareRequest\x1a\x1c.unum.v1.RemoveShareResponse\x12N\n" +
 	"\tCreateKey\x12\x1f.unum.v1.CreateAccessKeyRequest\x1a .unum.v1.CreateAccessKeyResponse\x12K\n" +
@@ -13885,7 +14043,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 206)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 208)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                        // 0: unum.v1.Role
 	(Job_State)(0),                   // 1: unum.v1.Job.State
@@ -14058,348 +14216,354 @@ var file_unum_proto_goTypes = []any{
 	(*ShareServer)(nil),              // 168: unum.v1.ShareServer
 	(*AddShareRequest)(nil),          // 169: unum.v1.AddShareRequest
 	(*AddShareResponse)(nil),         // 170: unum.v1.AddShareResponse
-	(*ListSharesRequest)(nil),        // 171: unum.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),       // 172: unum.v1.ListSharesResponse
-	(*RemoveShareRequest)(nil),       // 173: unum.v1.RemoveShareRequest
-	(*RemoveShareResponse)(nil),      // 174: unum.v1.RemoveShareResponse
-	(*AccessKey)(nil),                // 175: unum.v1.AccessKey
-	(*CreateAccessKeyRequest)(nil),   // 176: unum.v1.CreateAccessKeyRequest
-	(*CreateAccessKeyResponse)(nil),  // 177: unum.v1.CreateAccessKeyResponse
-	(*ListAccessKeysRequest)(nil),    // 178: unum.v1.ListAccessKeysRequest
-	(*ListAccessKeysResponse)(nil),   // 179: unum.v1.ListAccessKeysResponse
-	(*RevokeAccessKeyRequest)(nil),   // 180: unum.v1.RevokeAccessKeyRequest
-	(*RevokeAccessKeyResponse)(nil),  // 181: unum.v1.RevokeAccessKeyResponse
-	(*ShareCertificateRequest)(nil),  // 182: unum.v1.ShareCertificateRequest
-	(*ShareCertificateResponse)(nil), // 183: unum.v1.ShareCertificateResponse
-	(*ConsoleLoginRequest)(nil),      // 184: unum.v1.ConsoleLoginRequest
-	(*ConsoleLoginResponse)(nil),     // 185: unum.v1.ConsoleLoginResponse
-	(*OfflineRequest)(nil),           // 186: unum.v1.OfflineRequest
-	(*OfflineResponse)(nil),          // 187: unum.v1.OfflineResponse
-	(*OfflineData)(nil),              // 188: unum.v1.OfflineData
-	(*OfflineVolumesResponse)(nil),   // 189: unum.v1.OfflineVolumesResponse
-	(*OfflineVolume)(nil),            // 190: unum.v1.OfflineVolume
-	(*OfflineChange)(nil),            // 191: unum.v1.OfflineChange
-	(*DiscardRequest)(nil),           // 192: unum.v1.DiscardRequest
-	(*KeepRequest)(nil),              // 193: unum.v1.KeepRequest
-	(*KeepOpenedResponse)(nil),       // 194: unum.v1.KeepOpenedResponse
-	(*UnkeepRequest)(nil),            // 195: unum.v1.UnkeepRequest
-	(*UnkeepResponse)(nil),           // 196: unum.v1.UnkeepResponse
-	(*HoardRequest)(nil),             // 197: unum.v1.HoardRequest
-	(*KeptPath)(nil),                 // 198: unum.v1.KeptPath
-	(*MissingPath)(nil),              // 199: unum.v1.MissingPath
-	(*ConflictRequest)(nil),          // 200: unum.v1.ConflictRequest
-	(*Conflict)(nil),                 // 201: unum.v1.Conflict
-	nil,                              // 202: unum.v1.Member.LabelsEntry
-	nil,                              // 203: unum.v1.Person.AccountsEntry
-	nil,                              // 204: unum.v1.PeopleResponse.LocalUidsEntry
-	nil,                              // 205: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                              // 206: unum.v1.Amount.ResourcesEntry
-	nil,                              // 207: unum.v1.SubmitRequest.TagsEntry
-	nil,                              // 208: unum.v1.SubmitRequest.LabelsEntry
-	nil,                              // 209: unum.v1.QueueEntry.TagsEntry
-	nil,                              // 210: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),      // 211: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 212: google.protobuf.Timestamp
+	(*SetShareRequest)(nil),          // 171: unum.v1.SetShareRequest
+	(*SetShareResponse)(nil),         // 172: unum.v1.SetShareResponse
+	(*ListSharesRequest)(nil),        // 173: unum.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),       // 174: unum.v1.ListSharesResponse
+	(*RemoveShareRequest)(nil),       // 175: unum.v1.RemoveShareRequest
+	(*RemoveShareResponse)(nil),      // 176: unum.v1.RemoveShareResponse
+	(*AccessKey)(nil),                // 177: unum.v1.AccessKey
+	(*CreateAccessKeyRequest)(nil),   // 178: unum.v1.CreateAccessKeyRequest
+	(*CreateAccessKeyResponse)(nil),  // 179: unum.v1.CreateAccessKeyResponse
+	(*ListAccessKeysRequest)(nil),    // 180: unum.v1.ListAccessKeysRequest
+	(*ListAccessKeysResponse)(nil),   // 181: unum.v1.ListAccessKeysResponse
+	(*RevokeAccessKeyRequest)(nil),   // 182: unum.v1.RevokeAccessKeyRequest
+	(*RevokeAccessKeyResponse)(nil),  // 183: unum.v1.RevokeAccessKeyResponse
+	(*ShareCertificateRequest)(nil),  // 184: unum.v1.ShareCertificateRequest
+	(*ShareCertificateResponse)(nil), // 185: unum.v1.ShareCertificateResponse
+	(*ConsoleLoginRequest)(nil),      // 186: unum.v1.ConsoleLoginRequest
+	(*ConsoleLoginResponse)(nil),     // 187: unum.v1.ConsoleLoginResponse
+	(*OfflineRequest)(nil),           // 188: unum.v1.OfflineRequest
+	(*OfflineResponse)(nil),          // 189: unum.v1.OfflineResponse
+	(*OfflineData)(nil),              // 190: unum.v1.OfflineData
+	(*OfflineVolumesResponse)(nil),   // 191: unum.v1.OfflineVolumesResponse
+	(*OfflineVolume)(nil),            // 192: unum.v1.OfflineVolume
+	(*OfflineChange)(nil),            // 193: unum.v1.OfflineChange
+	(*DiscardRequest)(nil),           // 194: unum.v1.DiscardRequest
+	(*KeepRequest)(nil),              // 195: unum.v1.KeepRequest
+	(*KeepOpenedResponse)(nil),       // 196: unum.v1.KeepOpenedResponse
+	(*UnkeepRequest)(nil),            // 197: unum.v1.UnkeepRequest
+	(*UnkeepResponse)(nil),           // 198: unum.v1.UnkeepResponse
+	(*HoardRequest)(nil),             // 199: unum.v1.HoardRequest
+	(*KeptPath)(nil),                 // 200: unum.v1.KeptPath
+	(*MissingPath)(nil),              // 201: unum.v1.MissingPath
+	(*ConflictRequest)(nil),          // 202: unum.v1.ConflictRequest
+	(*Conflict)(nil),                 // 203: unum.v1.Conflict
+	nil,                              // 204: unum.v1.Member.LabelsEntry
+	nil,                              // 205: unum.v1.Person.AccountsEntry
+	nil,                              // 206: unum.v1.PeopleResponse.LocalUidsEntry
+	nil,                              // 207: unum.v1.PeopleResponse.LocalGidsEntry
+	nil,                              // 208: unum.v1.Amount.ResourcesEntry
+	nil,                              // 209: unum.v1.SubmitRequest.TagsEntry
+	nil,                              // 210: unum.v1.SubmitRequest.LabelsEntry
+	nil,                              // 211: unum.v1.QueueEntry.TagsEntry
+	nil,                              // 212: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),      // 213: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 214: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	211, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	213, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
 	28,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	211, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	213, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	34,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	33,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	35,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	211, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
-	202, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
+	213, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	204, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	37,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	211, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	212, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	213, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	214, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	36,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	211, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	211, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	211, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	211, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	213, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	213, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	213, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	213, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	44,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	212, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	214, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	51,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	212, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	212, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	211, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	214, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	214, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	213, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	52,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	211, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	211, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	212, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	211, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	213, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	213, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	214, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	213, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	52,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	71,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	71,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	82,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	85,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	212, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
-	203, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
+	214, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	205, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
 	86,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
-	204, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
-	205, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
+	206, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
+	207, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
 	91,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
 	91,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	211, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	213, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
 	91,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	212, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	214, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
 	91,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	212, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	214, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
 	108, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	212, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	214, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
 	111, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	212, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	212, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	214, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	214, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
 	116, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
 	117, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
 	120, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
 	121, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
 	136, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
 	124, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	212, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	212, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	214, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	214, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
 	125, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
 	125, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	212, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	214, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
 	137, // 63: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
 	136, // 64: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
 	136, // 65: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
 	136, // 66: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	206, // 67: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	208, // 67: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
 	2,   // 68: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
 	149, // 69: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	207, // 70: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	209, // 70: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
 	146, // 71: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	211, // 72: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	208, // 73: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	213, // 72: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	210, // 73: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
 	147, // 74: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
 	148, // 75: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	212, // 76: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	212, // 77: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	211, // 78: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	211, // 79: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	211, // 80: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	212, // 81: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	214, // 76: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	214, // 77: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	213, // 78: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	213, // 79: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	213, // 80: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	214, // 81: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
 	154, // 82: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
 	147, // 83: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
 	3,   // 84: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	209, // 85: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	211, // 85: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
 	146, // 86: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	211, // 87: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	213, // 87: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
 	148, // 88: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	212, // 89: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	212, // 90: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	212, // 91: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	212, // 92: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	211, // 93: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	211, // 94: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	214, // 89: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	214, // 90: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	214, // 91: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	214, // 92: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	213, // 93: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	213, // 94: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
 	4,   // 95: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
 	147, // 96: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
 	159, // 97: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
 	146, // 98: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
 	146, // 99: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	210, // 100: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	212, // 100: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
 	162, // 101: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
 	163, // 102: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
 	163, // 103: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
 	146, // 104: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	212, // 105: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	212, // 106: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	214, // 105: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	214, // 106: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
 	166, // 107: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	212, // 108: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	212, // 109: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	214, // 108: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	214, // 109: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
 	168, // 110: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
 	167, // 111: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
 	167, // 112: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	167, // 113: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	212, // 114: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	212, // 115: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	211, // 116: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	175, // 117: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	175, // 118: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	212, // 119: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	190, // 120: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	199, // 121: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	212, // 122: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	31,  // 123: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	38,  // 124: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	40,  // 125: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	42,  // 126: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	45,  // 127: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	47,  // 128: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	49,  // 129: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	12,  // 130: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	14,  // 131: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	15,  // 132: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	18,  // 133: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	20,  // 134: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	22,  // 135: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	24,  // 136: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	26,  // 137: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	29,  // 138: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	6,   // 139: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	8,   // 140: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	10,  // 141: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	53,  // 142: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	55,  // 143: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	63,  // 144: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	65,  // 145: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	67,  // 146: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	69,  // 147: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	57,  // 148: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	59,  // 149: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	59,  // 150: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	61,  // 151: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	72,  // 152: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	74,  // 153: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	76,  // 154: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	78,  // 155: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	80,  // 156: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	83,  // 157: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	92,  // 158: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	94,  // 159: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	96,  // 160: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	98,  // 161: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	100, // 162: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	102, // 163: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	104, // 164: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	87,  // 165: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	89,  // 166: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	106, // 167: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	109, // 168: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	112, // 169: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	138, // 170: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	140, // 171: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	144, // 172: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	141, // 173: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	126, // 174: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	128, // 175: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	130, // 176: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	114, // 177: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	118, // 178: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	122, // 179: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	132, // 180: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	134, // 181: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	150, // 182: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	152, // 183: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	155, // 184: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	157, // 185: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	164, // 186: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	160, // 187: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	169, // 188: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	171, // 189: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	173, // 190: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	176, // 191: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	178, // 192: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	180, // 193: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	182, // 194: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	184, // 195: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	186, // 196: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	186, // 197: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	186, // 198: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	186, // 199: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	192, // 200: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	193, // 201: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	186, // 202: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	195, // 203: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	197, // 204: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	186, // 205: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	200, // 206: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	200, // 207: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	32,  // 208: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	39,  // 209: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	41,  // 210: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	43,  // 211: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	46,  // 212: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	48,  // 213: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	50,  // 214: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	13,  // 215: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	17,  // 216: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	16,  // 217: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	19,  // 218: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	21,  // 219: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	23,  // 220: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	25,  // 221: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	27,  // 222: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	30,  // 223: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	7,   // 224: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	9,   // 225: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	11,  // 226: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	54,  // 227: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	56,  // 228: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	64,  // 229: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	66,  // 230: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	68,  // 231: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	70,  // 232: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	58,  // 233: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	60,  // 234: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	60,  // 235: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	62,  // 236: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	73,  // 237: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	75,  // 238: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	77,  // 239: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	79,  // 240: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	81,  // 241: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	84,  // 242: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	93,  // 243: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	95,  // 244: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	97,  // 245: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	99,  // 246: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	101, // 247: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	103, // 248: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	105, // 249: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	88,  // 250: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	90,  // 251: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	107, // 252: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	110, // 253: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	113, // 254: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	139, // 255: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	143, // 256: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	145, // 257: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	142, // 258: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	127, // 259: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	129, // 260: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	131, // 261: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	115, // 262: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	119, // 263: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	123, // 264: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	133, // 265: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	135, // 266: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	151, // 267: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	153, // 268: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	156, // 269: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	158, // 270: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	165, // 271: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	161, // 272: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	170, // 273: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	172, // 274: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	174, // 275: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	177, // 276: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	179, // 277: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	181, // 278: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	183, // 279: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	185, // 280: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	189, // 281: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	191, // 282: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	187, // 283: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	188, // 284: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	187, // 285: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	187, // 286: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	194, // 287: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	196, // 288: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	198, // 289: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	201, // 290: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	188, // 291: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	187, // 292: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	208, // [208:293] is the sub-list for method output_type
-	123, // [123:208] is the sub-list for method input_type
-	123, // [123:123] is the sub-list for extension type_name
-	123, // [123:123] is the sub-list for extension extendee
-	0,   // [0:123] is the sub-list for field type_name
+	167, // 113: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	167, // 114: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	167, // 115: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	214, // 116: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	214, // 117: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	213, // 118: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	177, // 119: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	177, // 120: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	214, // 121: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	192, // 122: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	201, // 123: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	214, // 124: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	31,  // 125: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	38,  // 126: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	40,  // 127: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	42,  // 128: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	45,  // 129: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	47,  // 130: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	49,  // 131: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	12,  // 132: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	14,  // 133: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	15,  // 134: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	18,  // 135: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	20,  // 136: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	22,  // 137: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	24,  // 138: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	26,  // 139: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	29,  // 140: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	6,   // 141: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	8,   // 142: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	10,  // 143: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	53,  // 144: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	55,  // 145: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	63,  // 146: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	65,  // 147: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	67,  // 148: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	69,  // 149: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	57,  // 150: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	59,  // 151: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	59,  // 152: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	61,  // 153: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	72,  // 154: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	74,  // 155: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	76,  // 156: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	78,  // 157: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	80,  // 158: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	83,  // 159: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	92,  // 160: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	94,  // 161: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	96,  // 162: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	98,  // 163: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	100, // 164: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	102, // 165: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	104, // 166: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	87,  // 167: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	89,  // 168: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	106, // 169: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	109, // 170: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	112, // 171: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	138, // 172: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	140, // 173: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	144, // 174: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	141, // 175: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	126, // 176: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	128, // 177: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	130, // 178: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	114, // 179: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	118, // 180: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	122, // 181: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	132, // 182: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	134, // 183: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	150, // 184: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	152, // 185: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	155, // 186: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	157, // 187: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	164, // 188: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	160, // 189: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	169, // 190: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	171, // 191: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	173, // 192: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	175, // 193: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	178, // 194: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	180, // 195: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	182, // 196: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	184, // 197: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	186, // 198: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	188, // 199: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	188, // 200: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	188, // 201: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	188, // 202: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	194, // 203: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	195, // 204: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	188, // 205: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	197, // 206: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	199, // 207: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	188, // 208: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	202, // 209: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	202, // 210: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	32,  // 211: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	39,  // 212: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	41,  // 213: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	43,  // 214: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	46,  // 215: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	48,  // 216: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	50,  // 217: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	13,  // 218: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	17,  // 219: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	16,  // 220: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	19,  // 221: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	21,  // 222: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	23,  // 223: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	25,  // 224: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	27,  // 225: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	30,  // 226: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	7,   // 227: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	9,   // 228: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	11,  // 229: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	54,  // 230: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	56,  // 231: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	64,  // 232: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	66,  // 233: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	68,  // 234: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	70,  // 235: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	58,  // 236: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	60,  // 237: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	60,  // 238: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	62,  // 239: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	73,  // 240: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	75,  // 241: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	77,  // 242: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	79,  // 243: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	81,  // 244: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	84,  // 245: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	93,  // 246: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	95,  // 247: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	97,  // 248: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	99,  // 249: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	101, // 250: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	103, // 251: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	105, // 252: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	88,  // 253: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	90,  // 254: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	107, // 255: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	110, // 256: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	113, // 257: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	139, // 258: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	143, // 259: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	145, // 260: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	142, // 261: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	127, // 262: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	129, // 263: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	131, // 264: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	115, // 265: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	119, // 266: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	123, // 267: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	133, // 268: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	135, // 269: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	151, // 270: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	153, // 271: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	156, // 272: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	158, // 273: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	165, // 274: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	161, // 275: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	170, // 276: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	172, // 277: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	174, // 278: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	176, // 279: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	179, // 280: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	181, // 281: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	183, // 282: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	185, // 283: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	187, // 284: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	191, // 285: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	193, // 286: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	189, // 287: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	190, // 288: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	189, // 289: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	189, // 290: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	196, // 291: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	198, // 292: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	200, // 293: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	203, // 294: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	190, // 295: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	189, // 296: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	211, // [211:297] is the sub-list for method output_type
+	125, // [125:211] is the sub-list for method input_type
+	125, // [125:125] is the sub-list for extension type_name
+	125, // [125:125] is the sub-list for extension extendee
+	0,   // [0:125] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -14416,14 +14580,14 @@ func file_unum_proto_init() {
 	file_unum_proto_msgTypes[149].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[155].OneofWrappers = []any{}
 	file_unum_proto_msgTypes[157].OneofWrappers = []any{}
-	file_unum_proto_msgTypes[187].OneofWrappers = []any{}
+	file_unum_proto_msgTypes[189].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   206,
+			NumMessages:   208,
 			NumExtensions: 0,
 			NumServices:   10,
 		},

@@ -3194,6 +3194,7 @@ var Queue_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	Shares_Add_FullMethodName         = "/unum.v1.Shares/Add"
+	Shares_Set_FullMethodName         = "/unum.v1.Shares/Set"
 	Shares_List_FullMethodName        = "/unum.v1.Shares/List"
 	Shares_Remove_FullMethodName      = "/unum.v1.Shares/Remove"
 	Shares_CreateKey_FullMethodName   = "/unum.v1.Shares/CreateKey"
@@ -3212,6 +3213,9 @@ type SharesClient interface {
 	// Add creates a share and waits until it is served. If no node can serve it, Add removes it again
 	// and fails. Administrators only.
 	Add(ctx context.Context, in *AddShareRequest, opts ...grpc.CallOption) (*AddShareResponse, error)
+	// Set changes settings of a share, and waits until the reachable nodes have applied them. NFS file
+	// handles stay valid. Administrators only.
+	Set(ctx context.Context, in *SetShareRequest, opts ...grpc.CallOption) (*SetShareResponse, error)
 	// List returns the shares in order of name, and asks the nodes whether they serve them.
 	List(ctx context.Context, in *ListSharesRequest, opts ...grpc.CallOption) (*ListSharesResponse, error)
 	// Remove deletes a share and waits until the reachable nodes have withdrawn it. The files stay.
@@ -3240,6 +3244,16 @@ func (c *sharesClient) Add(ctx context.Context, in *AddShareRequest, opts ...grp
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AddShareResponse)
 	err := c.cc.Invoke(ctx, Shares_Add_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *sharesClient) Set(ctx context.Context, in *SetShareRequest, opts ...grpc.CallOption) (*SetShareResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetShareResponse)
+	err := c.cc.Invoke(ctx, Shares_Set_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -3316,6 +3330,9 @@ type SharesServer interface {
 	// Add creates a share and waits until it is served. If no node can serve it, Add removes it again
 	// and fails. Administrators only.
 	Add(context.Context, *AddShareRequest) (*AddShareResponse, error)
+	// Set changes settings of a share, and waits until the reachable nodes have applied them. NFS file
+	// handles stay valid. Administrators only.
+	Set(context.Context, *SetShareRequest) (*SetShareResponse, error)
 	// List returns the shares in order of name, and asks the nodes whether they serve them.
 	List(context.Context, *ListSharesRequest) (*ListSharesResponse, error)
 	// Remove deletes a share and waits until the reachable nodes have withdrawn it. The files stay.
@@ -3342,6 +3359,9 @@ type UnimplementedSharesServer struct{}
 
 func (UnimplementedSharesServer) Add(context.Context, *AddShareRequest) (*AddShareResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Add not implemented")
+}
+func (UnimplementedSharesServer) Set(context.Context, *SetShareRequest) (*SetShareResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Set not implemented")
 }
 func (UnimplementedSharesServer) List(context.Context, *ListSharesRequest) (*ListSharesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
@@ -3396,6 +3416,24 @@ func _Shares_Add_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(SharesServer).Add(ctx, req.(*AddShareRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Shares_Set_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetShareRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SharesServer).Set(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Shares_Set_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SharesServer).Set(ctx, req.(*SetShareRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -3518,6 +3556,10 @@ var Shares_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Add",
 			Handler:    _Shares_Add_Handler,
+		},
+		{
+			MethodName: "Set",
+			Handler:    _Shares_Set_Handler,
 		},
 		{
 			MethodName: "List",
