@@ -1,6 +1,6 @@
 # make build: bin/unum. make test, make test-full: the quick and the full tier. make demo: see it work.
 # make deb: a Debian package. make torture: the long runs. make bench-economy: the
-# figures and plots of docs/reference/performance.md. With GOARCH=arm64, build and deb are for that processor.
+# figures and plots of docs/internals/simulations.md. With GOARCH=arm64, build and deb are for that processor.
 GO ?= go
 export CGO_ENABLED = 0
 VERSION := $(shell scripts/version)

@@ -10,7 +10,7 @@ import (
 // columns are the sides of the table. Unum has three nodes, except for "single".
 var columns = []struct{ side, title string }{
 	{"ext4", "ext4"}, {"floor", "Floor"}, {"moosefs", "MooseFS"}, {"gluster", "GlusterFS"},
-	{"release", "0502f17"}, {"unum", "`/unum`"}, {"single", "One node"},
+	{"release", "Release 0.2"}, {"unum", "`/unum`"}, {"single", "One node"},
 }
 
 // goal is the least speed of a side relative to the fastest of its baselines, or else the most that it may measure.
@@ -28,7 +28,7 @@ func ofRivals(least float64) goal {
 }
 
 func ofRelease(least float64) goal {
-	return goal{"unum", []string{"release"}, "%.2f of 0502f17", least}
+	return goal{"unum", []string{"release"}, "%.2f of release 0.2", least}
 }
 
 func atMost(limit float64) []goal { return []goal{{side: "unum", limit: limit}} }

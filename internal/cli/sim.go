@@ -216,7 +216,7 @@ that takes more than two minutes is abandoned.
 
 A trace is in the Standard Workload Format, or is the output of unum ps --all --json, which
 lacks the memory use of ended jobs. Give its machines with --machines: 3x8x16GiB means three
-machines, each with 8 CPUs and 16 GiB. See docs/reference/performance.md.
+machines, each with 8 CPUs and 16 GiB. See docs/internals/simulations.md.
 
 Presets:
 ` + presets(),
