@@ -56,19 +56,22 @@ func TestFailoverDuringDaemonCrashSparesTheJobBeside(t *testing.T) {
 func TestLostShellLogSparesTheJobBeside(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Files)
 	c := serviceLab(t)
-	job := c.q("n1", "mkdir long shell; cat >long.sh <<'END'\n"+longJob+"\nEND\nunum submit --on n3 --out long/out sh long.sh")
+	c.q("n1", "mkdir long shell; unum volume create soft; unum volume set soft --semantics session")
+	job := c.q("n1", "cat >long.sh <<'END'\nexec 8>/unum/soft/draft; echo kept >&8; sync /unum/soft\n"+longJob+"\nEND\nunum submit --on n3 --out long/out sh long.sh")
 	c.qUntil("n3", "head -1 long/out", "1")
 	c.q("n3", "setsid sh -c 'while echo x; do sleep 0.05; done >shell/log; echo failed >/run/shell' </dev/null >/dev/null 2>&1 &\nuntil [ -s shell/log ]; do sleep 0.1; done; sync shell/log")
+	c.q("n3", "mkdir /unum/soft/d; sync /unum/soft; setsid sh -c 'while mkdir /unum/soft/d/$((i+=1)); do sleep 0.05; done; echo failed >/run/names' </dev/null >/dev/null 2>&1 &\nuntil [ -d /unum/soft/d/3 ]; do sleep 0.1; done")
 	c.lab("cut", "n3")
-	c.q("n1", "tail shell/log long/out")
+	c.q("n1", "tail shell/log long/out; ls /unum/soft/d")
 	c.lab("heal")
-	c.qUntil("n3", "cat /run/shell", "failed")
+	c.qUntil("n3", "cat /run/shell /run/names", "failed\nfailed")
 	c.q("n3", "touch /run/end; unum wait "+job)
 	c.qWant("n3", "cat /run/starts", "start")
+	c.qWant("n1", "cat /unum/soft/draft", "kept")
 	c.q("n1", "seq $(cat long/count) | cmp - long/out; cmp long/out long/data")
 }
 
-func failOverBesideJob(t *testing.T, silence, mend func(c *cluster, node string)) {
+func failOverBesideJob(t *testing.T, silence, heal func(c *cluster, node string)) {
 	c := serviceLab(t)
 	c.q("n1", "unum volume create soft; unum volume set soft --semantics session; echo one >/unum/soft/draft; mkdir db long step; printf ... >db/page")
 	c.q("n1", "cat >db.py <<'END'\n"+fencedService+"END\ncat >long.sh <<'END'\n"+longJob+"\nEND\nunum service create db -- python3 db.py")
@@ -83,7 +86,7 @@ func failOverBesideJob(t *testing.T, silence, mend func(c *cluster, node string)
 	c.q(other, "ls -l long; tail long/out long/data")
 	c.qUntil(other, "uniq db/log", "old\nnew")
 	beats := c.q(other, "wc -l <step/beat")
-	mend(c, cut)
+	heal(c, cut)
 
 	c.qUntil(cut, "pgrep -fc '^[^ ]*python3 db.py'", "0")
 	c.qWant(cut, "sync /unum; cat /unum/soft/draft db/page", "one\nnew")
@@ -93,7 +96,8 @@ func failOverBesideJob(t *testing.T, silence, mend func(c *cluster, node string)
 	c.q(other, "seq $(cat long/count) | cmp - long/out; cmp long/out long/data")
 	c.qWant(other, "uniq db/log; cat /unum/soft/draft db/page", "old\nnew\none\nnew")
 	c.qWant(other, "wc -l <step/beat", beats)
-	saved := c.q(cut, "unum lost list | awk 'NR > 1 && $1 ~ /^[0-9]/ {print $1}' | xargs -n1 unum lost show")
+	saved := c.q(cut, "unum lost list | awk 'NR > 1 && $1 ~ /^[0-9]/ {print $1}' | "+
+		"while read n; do unum lost show $n >/run/entry; grep -q 'last additions' /run/entry || cat /run/entry; done")
 	has := func(path string) bool { // a restarted daemon knows only the inodes
 		var ino ids.Inode
 		if _, err := fmt.Sscan(c.q(other, "stat -c %i "+path), &ino); err != nil {
@@ -102,6 +106,6 @@ func failOverBesideJob(t *testing.T, silence, mend func(c *cluster, node string)
 		return strings.Contains(saved, strings.TrimPrefix(path, "/unum/soft/")) || strings.Contains(saved, fmt.Sprintf("inode-%d ", ino.Shown()))
 	}
 	if !has("db/log") || !has("/unum/soft/draft") || has("long/") || has("long/out") || has("long/data") {
-		t.Errorf("the saved changes must be exactly the service's:\n%s", saved)
+		t.Errorf("the refused changes must be exactly the service's:\n%s", saved)
 	}
 }

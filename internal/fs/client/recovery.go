@@ -149,8 +149,19 @@ func (lr *lossRecovery) withdraw() (ins []*inode, left []*remains, undone string
 
 // takeRemains withdraws a file's changes. The caller holds backlog.cut and in.mu.
 func (lr *lossRecovery) takeRemains(in *inode) *remains {
+	return in.remains(lr.backlog.withdrawFile(in))
+}
+
+// copyParts is for parts whose memory the reply to a flush may free. The caller holds r.in.mu.
+func (r *remains) copyParts() {
+	for i, p := range r.parts {
+		r.parts[i] = journal.NewPending()
+		r.parts[i].Merge(p)
+	}
+}
+
+func (in *inode) remains(flushing, pending *journal.Pending) *remains {
 	r := &remains{in: in, file: lostfound.File{Attr: in.attr, Known: in.content.loaded, Committed: in.content.extents}}
-	flushing, pending := lr.backlog.withdrawFile(in)
 	if !flushing.Empty() {
 		r.parts, r.file.Shipped = append(r.parts, flushing), flushing.Mtime
 	}

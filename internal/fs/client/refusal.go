@@ -63,17 +63,6 @@ func (lr *lossRecovery) reconcile(s session.State, q *server.TakeoverRequest) (e
 	return nil
 }
 
-// connected returns authors.Facts.Connected.
-func (lr *lossRecovery) connected(losses map[ids.Inode]meta.Loss) map[*authors.Author]bool {
-	all := map[*authors.Author]bool{}
-	for _, u := range lr.backlog.ledger.Uses() {
-		if _, known := all[u.Author]; !known && losses[u.Ino] == meta.Seen && u.Author.Job() != nil && !u.Author.Ended() {
-			all[u.Author] = lr.cfg.authors.HasSockets(u.Author.Sandbox())
-		}
-	}
-	return all
-}
-
 // refuse completes the facts, and carries out the verdict on them.
 func (lr *lossRecovery) refuse(s session.State, f *authors.Facts) {
 	lr.backlog.cut.Lock()
@@ -85,7 +74,7 @@ func (lr *lossRecovery) refuse(s session.State, f *authors.Facts) {
 	if doubt != nil {
 		v = authors.Verdict{Authors: f.Fenced()}
 	}
-	defer lr.reportLate(v.Late)
+	defer lr.reportLate(s.ID, v.Late, lr.copyAdditions(v.Closed))
 	if doubt == nil && len(v.Authors)+len(v.Harmed) == 0 && f.Fences.Index == 0 {
 		lr.backlog.cut.Unlock()
 		return
@@ -112,12 +101,6 @@ func (lr *lossRecovery) refuse(s session.State, f *authors.Facts) {
 		lr.save(s.ID, why, left)
 	}
 	lr.sess.EndRefusal(s.ID, append(unlocked, locked...))
-}
-
-func (lr *lossRecovery) reportLate(inos []ids.Inode) {
-	if len(inos) > 0 {
-		lr.cfg.Log.Warn("other nodes have read files during the outage without the last additions of jobs here", "files", len(inos), "inode", uint64(inos[0]), "path", lr.inodes.path(lr.inodes.get(inos[0])))
-	}
 }
 
 // gather adds the uses and the dirty inodes to f. It returns the files whose lost locks are news, because the leader
@@ -182,10 +165,7 @@ func (lr *lossRecovery) withdrawInodes(inos map[ids.Inode]bool) (left []*remains
 		in.mu.Lock()
 		r := lr.takeRemains(in)
 		r.made = made[ino] && in.attr.Nlink > 0 && in.attr.Mode&syscall.S_IFMT == syscall.S_IFREG
-		for i, p := range r.parts { // a late reply to the flush would free their memory
-			r.parts[i] = journal.NewPending()
-			r.parts[i].Merge(p)
-		}
+		r.copyParts()
 		if left = append(left, r); in.locks.Used() {
 			locked = append(locked, ino)
 			in.locks.SetUsed(false)

@@ -64,3 +64,22 @@ func (bl *backlog) harmedSince(a *authors.Author, losses uint64) bool {
 	defer bl.mu.Unlock()
 	return bl.harmed[a] > losses
 }
+
+// WritersSpared reports whether the programs that have a file open for writing have lost nothing since an earlier
+// standing. After a loss, that is unknown for a file without writers.
+func (t *Tree) WritersSpared(ino ids.Inode, since Standing) (spared bool) {
+	c, now := t.at(ino), t.Standing(ino)
+	if c == nil || now.Epoch != since.Epoch || now.Losses == since.Losses {
+		return now.Epoch == since.Epoch
+	}
+	for _, h := range c.handles.all() {
+		if h.in.ino != ino || !h.writes() {
+			continue
+		}
+		if a := h.author; a == nil || a.Job() == nil || a.Ended() || c.backlog.harmedSince(a, since.Losses) {
+			return false
+		}
+		spared = true
+	}
+	return spared
+}

@@ -83,8 +83,11 @@ func TestLossOutsideJobsSparesJobs(t *testing.T) {
 			n.refused(n.put(contested, "bad"), errs.IO)
 			_, err = batch.Commit(n.ctx, 0, nil, []meta.Op{writeOp(written.file, "bad")})
 			n.refused(err, errs.IO)
-			if err := n.node.Secure(n.ctx, 1); !errors.Is(err, authors.ErrLost) || n.node.Losses() == 0 || n.node.Standing(direct.file).Losses == standing.Losses {
+			if err := n.node.Secure(n.ctx, 1); !errors.Is(err, authors.ErrLost) || n.node.Losses() == 0 {
 				t.Errorf("after the loss: %v, and a count of %d", err, n.node.Losses())
+			}
+			if shell, job := n.node.WritersSpared(direct.file, standing), n.node.WritersSpared(n.long.file, standing); shell || !job {
+				t.Errorf("drafts may be published: the shell's %v, the job's %v", shell, job)
 			}
 			for _, s := range []*tenant{contested, synced, written, renamed, direct} {
 				n.expect(n.other, s, "old", 1)

@@ -50,6 +50,10 @@ func TestReadersSpareAdditions(t *testing.T) {
 	}
 	n.wantContent(n.other, log, 0, "older")
 	n.expectLongJob(2)
+	n.until(func() bool { return len(n.node.aside) > 0 })
+	if saved := <-n.node.aside; len(saved) != 1 || saved[0].Attr.Ino != log || string(saved[0].Changed[0].Data) != "er" {
+		t.Errorf("the reader may still replace the log, but the node has saved %+v", saved)
+	}
 }
 
 // The other node reads during the outage, and may write at any time. The job must not count its update as made.

@@ -27,6 +27,7 @@ type Verdict struct {
 	Harmed  map[*Author]string // programs that continue, and get errors instead
 	Inodes  map[ids.Inode]bool // their uncommitted changes and their locks
 	Late    []ids.Inode        // other nodes have read them without changes that are kept
+	Closed  []ids.Inode        // those of Late that the reader may have taken for complete
 }
 
 // Replaced is the reason for refusing a fenced job.
@@ -89,6 +90,7 @@ func Judge(f *Facts) (Verdict, error) {
 		}
 	}
 	c.Late = slices.DeleteFunc(c.Late, func(ino ids.Inode) bool { return c.Inodes[ino] })
+	c.Closed = slices.DeleteFunc(slices.Clone(c.Late), func(ino ids.Inode) bool { return isStream(c.of[ino]) })
 	return c.Verdict, c.doubt
 }
 
@@ -128,10 +130,13 @@ func (c *closure) lose(ino ids.Inode, loss meta.Loss) {
 	}
 }
 
+// isStream reports whether a file is like a job's output, which no reader can take for complete.
+func isStream(uses []Use) bool { return has(uses, Writer) && !has(uses, Closer) }
+
 // mayArriveLate reports whether an inode's changes may be committed although another node has read it without them.
 // To the reader it must look as if the job had been slower.
 func (c *closure) mayArriveLate(uses []Use) (may bool) {
-	stream := has(uses, Writer) && !has(uses, Closer) // such as a job's output, which no reader can take for complete
+	stream := isStream(uses)
 	for _, u := range uses {
 		switch j := u.Author.Job(); {
 		case u.Role&Rewriter != 0: // the reader may write back what it has derived from the old content
