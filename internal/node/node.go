@@ -166,7 +166,10 @@ func (n *Node) open(undo *cleanup) error {
 		return err
 	}
 	if d.Role == state.RoleStore {
-		for _, open := range []func(*cleanup) error{n.openFiles, n.openEvents, n.openReliability, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
+		fence := func(*cleanup) error {
+			return n.recovery.FenceWithout(func(b ids.BlockName) bool { return n.fs.segments.Has(b) })
+		}
+		for _, open := range []func(*cleanup) error{n.openFiles, fence, n.openEvents, n.openReliability, n.openJobs, n.openPower, n.openMount, n.openShares, n.openSchedules, n.openServiceNetwork, n.openServices, n.openConsole} {
 			if err := open(undo); err != nil {
 				return err
 			}

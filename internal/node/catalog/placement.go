@@ -2,11 +2,13 @@ package catalog
 
 import (
 	"encoding/json"
+	"fmt"
 	"hash/fnv"
 	"strconv"
 	"strings"
 
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/store/placement"
 )
@@ -30,6 +32,25 @@ type Placement struct {
 	Table placement.Table
 	Map   *placement.Map
 	Sum   uint64 // of the table: two nodes have the same if they go by the same
+}
+
+// Endangered names the volumes that may lose content if only some nodes remain, with their layouts, or returns "".
+func (cat *Catalog) Endangered(remains func(ids.Node) bool) string {
+	p := cat.Placement()
+	if p == nil { // every storage node has every block
+		return ""
+	}
+	var names []string
+	for _, v := range cat.AllVolumes() {
+		switch l := p.Map.Layout(v.ID); {
+		case p.Map.Survives(v.ID, remains):
+		case l.Valid():
+			names = append(names, fmt.Sprintf("volume %s (erasure-coded, %d+%d)", v.Name, l.K, l.M))
+		default:
+			names = append(names, fmt.Sprintf("volume %s (copies: %d)", v.Name, p.Map.Copies(v.ID)))
+		}
+	}
+	return strings.Join(names, ", ")
 }
 
 // NewPlacement computes the Placement for a table.

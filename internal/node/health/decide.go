@@ -294,7 +294,11 @@ func (d *decision) files() {
 		if in.MissesSize > 0 {
 			size = " (" + units.Bytes(in.MissesSize) + ")"
 		}
-		d.say(BlocksMissing, d.self(), "", "%v lacks %s of blocks%s, and has lacked some for %v", d.here(), many(in.Missing, "copy", "copies"), size, in.MissingFor.Round(time.Second))
+		remedy, lost := "", ""
+		if in.NoCopy > 0 && in.NoCopyFor < LostFor { // waiting helps only if their files were deleted
+			remedy, lost = "sudo unum fsck, which names the files with lost content", "; no node has a good copy of "+many(in.NoCopy, "block", "blocks")
+		}
+		d.say(BlocksMissing, d.self(), remedy, "%v lacks %s of blocks%s, and has lacked some for %v%s", d.here(), many(in.Missing, "copy", "copies"), size, in.MissingFor.Round(time.Second), lost)
 	}
 }
 

@@ -176,6 +176,15 @@ func (lv *Leaver) Stay(ctx context.Context, why error) error {
 	return errs.Wrap(why, "leave the cluster", lv.cfg.Self.String())
 }
 
+// Endangered names the volumes whose content may depend on a member and on nodes that are down, or returns "".
+func (lv *Leaver) Endangered(p ids.Node) string {
+	known := lv.cfg.Catalog.Known()
+	if !known[p].State.Belongs() || !lv.cfg.Catalog.KeepsFiles(p) {
+		return ""
+	}
+	return lv.cfg.Catalog.Endangered(func(n ids.Node) bool { return n != p && known[n].State.Belongs() && lv.cfg.Tracker.Alive(n) })
+}
+
 // Remove removes another node permanently. Data that only that node had is lost. Errors: NotFound; Busy if it is
 // alive and force is not set; Invalid for the last storage node; Permission if the caller is not an
 // administrator.

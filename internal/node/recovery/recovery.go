@@ -50,7 +50,8 @@ type Config struct {
 
 // Recoverer coordinates recoveries, and takes part in those that another survivor coordinates.
 type Recoverer struct {
-	cfg Config
+	cfg     Config
+	checked bool // CheckWithout has accepted a node that is not fenced yet
 }
 
 // New creates the Recoverer and registers its handlers.
@@ -115,6 +116,9 @@ func (r *Plan) names(nodes []ids.Node) (out []string) {
 	}
 	return out
 }
+
+// ExportHint tells how to get content that the remaining nodes lack.
+const ExportHint = "keep the lost nodes' disks, which unum volume export --with DIR can still read"
 
 // Command returns the command line that recovers without these nodes.
 func Command(lost []ids.Node) string {
@@ -538,6 +542,9 @@ func (r *Plan) warnings() (out []string) {
 		if t := time.Unix(s.Certificate, 0); t.Before(ends) {
 			ends = t
 		}
+	}
+	if volumes := r.cfg.Catalog.Endangered(func(p ids.Node) bool { return slices.Contains(r.survivors, p) }); volumes != "" {
+		out = append(out, "the survivors may lack file content of "+volumes+"; "+ExportHint)
 	}
 	if !signs {
 		out = append(out, fmt.Sprintf("no survivor has the key of the certificate authority, which only voters keep: no machine can join, and the first node certificate expires at %s. "+

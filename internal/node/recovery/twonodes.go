@@ -12,7 +12,7 @@ import (
 )
 
 // CheckWithout implements the checks of unum up --without. That recovery needs no confirmation, because each of
-// two voters has every acknowledged entry. It runs before the replicas are opened, and fences the lost node.
+// two voters has every acknowledged entry. It runs before the replicas are opened.
 func (rc *Recoverer) CheckWithout(h *multiraft.Host) error {
 	lost := rc.cfg.Without
 	if lost == 0 {
@@ -56,10 +56,43 @@ func (rc *Recoverer) CheckWithout(h *multiraft.Host) error {
 	if !votes && known[lost].ID == 0 { // a future member may get this ID
 		return nil
 	}
-	return rc.fence([]ids.Node{lost})
+	rc.checked = !rc.cfg.File.Fenced(lost)
+	return nil
 }
 
-// RunWithout recovers without the node that CheckWithout has fenced, if any.
+// FenceWithout fences the node that CheckWithout has accepted, unless file content would be lost with it. has reports
+// whether this node has a whole copy of a block.
+func (rc *Recoverer) FenceWithout(has func(ids.BlockName) bool) error {
+	if !rc.checked {
+		return nil
+	}
+	lost := []ids.Node{rc.cfg.Without}
+	refuse := func(format string, a ...any) error {
+		return errs.E(errs.Invalid, "continue alone as", rc.cfg.Self.String(), format, a...).
+			WithRemedy("start %v if you can. To accept the loss: sudo unum up -d, then %s; %s", lost[0], Command(lost), ExportHint)
+	}
+	if err := rc.cfg.Catalog.Refresh(); err != nil {
+		return err
+	}
+	if volumes := rc.cfg.Catalog.Endangered(func(p ids.Node) bool { return p == rc.cfg.Self }); volumes != "" {
+		return refuse("file content of %s would be lost with %v", volumes, lost[0])
+	}
+	missing := 0 // the settings do not show an unfinished repair or change of layout
+	if err := rc.cfg.Replicas.WalkBlocks(func(_ ids.Volume, b ids.BlockName) bool {
+		if !has(b) {
+			missing++
+		}
+		return true
+	}); err != nil {
+		return err
+	}
+	if missing > 0 {
+		return refuse("this node has no copy of some file content, which would be lost with %v (blocks: %d)", lost[0], missing)
+	}
+	return rc.fence(lost)
+}
+
+// RunWithout recovers without the node that FenceWithout has fenced, if any.
 func (rc *Recoverer) RunWithout(ctx context.Context) {
 	if !rc.cfg.File.Fenced(rc.cfg.Without) {
 		return
