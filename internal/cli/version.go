@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"runtime/debug"
 	"strconv"
 	"strings"
 	"time"
@@ -17,27 +16,11 @@ import (
 	"github.com/unum-os/unum/internal/node"
 )
 
-// release is what the Makefile says of the source; see scripts/version.
-var release string
+// release is the version of this source, and ends in -dev between releases. scripts/version reads
+// this line, and the Makefile replaces the value with that script's more exact one.
+var release = "0.4.0-dev"
 
-// version is what was built: what the Makefile said, or what the go command
-// knows of the source.
-func version() string {
-	if release != "" {
-		return release
-	}
-	bi, ok := debug.ReadBuildInfo()
-	if !ok {
-		return "unknown"
-	}
-	v := bi.Main.Version
-	for _, s := range bi.Settings {
-		if s.Key == "vcs.revision" && !strings.Contains(v, s.Value[:min(12, len(s.Value))]) {
-			v += " " + s.Value
-		}
-	}
-	return v
-}
+func version() string { return release }
 
 func versionCommand() *cobra.Command {
 	var asJSON bool
