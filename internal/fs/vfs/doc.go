@@ -7,7 +7,7 @@
 //   - A Tree is implemented by fs/client (volumes), fs/snapshot and fs/hostfs. A layer is a Tree
 //     that wraps others: fs/idmapfs, gateway/procfs and job/checkpoint/rollback.
 //   - A Request carries the caller and the front end's state for one message. The context of a call
-//     carries only cancellation.
+//     carries cancellation, and values such as Abortable and OriginKey that change how the call waits.
 //   - A promise is a time until which a front end may cache attributes or a name.
 //
 // # Invariants
