@@ -78,7 +78,7 @@ func exportVolume(ctx context.Context, o *offline.Dir, name, snapshot string) er
 	// A signal does not interrupt a write to a full pipe, and nothing needs to be cleaned up.
 	defer context.AfterFunc(ctx, func() { end(ctx, code(ctx, context.Cause(ctx))) })()
 	omitted := uint64(0)
-	w := bufio.NewWriterSize(os.Stdout, backupRead)
+	w := bufio.NewWriterSize(os.Stdout, 1<<20)
 	err := o.Export(ctx, w, name, snapshot, func(path string) {
 		omitted++
 		fmt.Fprintf(os.Stderr, "unum: left out: %s\n", pathLine(path))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,15 +14,12 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/volumeio"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/job/jobapi"
 	"github.com/unum-os/unum/internal/job/view"
 )
-
-// snapshotTime is how a snapshot is named that is given no name: a time as people read it, which
-// a shell needs no quotes for.
-const snapshotTime = "2006-01-02T15:04:05"
 
 func volumeSnapshot() *cobra.Command {
 	var drop bool
@@ -45,7 +41,7 @@ a storage node.`,
 				}
 				return deleteSnapshot(cmd, args[0], args[1])
 			}
-			req := &api.SnapshotRequest{Volume: args[0], Name: time.Now().Format(snapshotTime), Unique: true}
+			req := &api.SnapshotRequest{Volume: args[0], Name: time.Now().Format(volumeio.SnapshotTime), Unique: true}
 			if len(args) == 2 {
 				req.Name, req.Unique = args[1], false
 			}
@@ -53,7 +49,7 @@ a storage node.`,
 				if !again { // the leader recognizes a repeated request by its name and time
 					req.Taken = timestamppb.Now()
 				}
-				s, err := takeSnapshot(ctx, c, req)
+				s, err := volumeio.TakeSnapshot(ctx, c, req)
 				if err != nil {
 					return err
 				}
@@ -150,10 +146,5 @@ the time of the snapshot. A snapshot uses space only for content changed or remo
 	return cmd
 }
 
-// seen returns a name or path for people, quoted if its bytes would do something to a terminal.
-func seen(name string) string {
-	if q := strconv.Quote(name); q[1:len(q)-1] != name {
-		return q
-	}
-	return name
-}
+// seen returns a name or path for people.
+func seen(name string) string { return volumeio.Quote(name) }

@@ -1,0 +1,328 @@
+package volumeio
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/backup"
+)
+
+// between begins the names of snapshots that are there only while a backup is received.
+const between = "unum-receive"
+
+// unmakePause is the pause before a volume is deleted again of which files are still open.
+const unmakePause = 200 * time.Millisecond
+
+// Receiver applies backups to a volume. It needs root.
+type Receiver struct {
+	Client   *api.Client
+	Volume   string
+	At       string    // where a new volume is mounted; "": the default
+	Force    bool      // discard changes since a backup's base
+	DropBase bool      // delete the base snapshot of each incremental backup afterwards
+	Out, Err io.Writer // for results and for notices; either may be nil
+
+	ctx    context.Context
+	in     *backup.Reader
+	owners idmap.Way
+	path   string // of the volume's root
+	id     ids.Volume
+	quota  uint64 // in bytes; 0: there is none
+}
+
+func (r *Receiver) init(ctx context.Context) error {
+	r.ctx, r.Out, r.Err = ctx, cmp.Or(r.Out, io.Discard), cmp.Or(r.Err, io.Discard)
+	who, err := r.Client.Users.People(ctx, &api.PeopleRequest{})
+	r.owners = idmap.Way{who.GetLocalUids(), who.GetLocalGids()}
+	return err
+}
+
+// Receive applies the backups in a stream, in order. After a failure, one read of the stream may still be under way.
+func (r *Receiver) Receive(ctx context.Context, stream io.Reader) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if err := r.init(ctx); err != nil {
+		return err
+	}
+	r.in = backup.NewReader(readAhead(ctx, stream))
+	err := r.all()
+	if errs.Has(err, errs.NoSpace) {
+		return errs.E(errs.NoSpace, "", "", "%w", err).WithRemedy("%s", r.moreRoom())
+	}
+	return err
+}
+
+// moreRoom is what to do when the volume takes no more.
+func (r *Receiver) moreRoom() string {
+	if r.quota > 0 {
+		return fmt.Sprintf("unum df; raise the quota with unum volume set %s --quota (now %s), then repeat this command", r.Volume, units.Size(r.quota))
+	}
+	return "df /unum; free some space, then repeat this command"
+}
+
+// all receives one backup after the other.
+func (r *Receiver) all() error {
+	for {
+		h, err := r.in.Next()
+		if err == io.EOF {
+			return nil
+		}
+		if err == nil {
+			err = r.one(h)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// look finds the volume, if it is there, and returns all volumes and this one's snapshots.
+func (r *Receiver) look() (all []*api.Volume, snapshots []*api.Snapshot, there bool, err error) {
+	vs, err := r.Client.Volumes.List(r.ctx, &api.ListVolumesRequest{})
+	if err != nil {
+		return nil, nil, false, err
+	}
+	i := slices.IndexFunc(vs.Volumes, func(v *api.Volume) bool { return v.Name == r.Volume })
+	if i < 0 {
+		return vs.Volumes, nil, false, nil
+	}
+	l, err := r.Client.Volumes.ListSnapshots(r.ctx, &api.ListSnapshotsRequest{Volume: r.Volume})
+	if err != nil {
+		return nil, nil, false, err
+	}
+	r.id, r.quota = ids.Volume(vs.Volumes[i].Id), vs.Volumes[i].Quota
+	if r.path = string(vs.Volumes[i].Mount); r.path == "" {
+		return nil, nil, false, errs.E(errs.Unavailable, "", "", "the volume's mount point cannot be determined now").WithRemedy("unum volume list")
+	}
+	return vs.Volumes, l.Snapshots, true, nil
+}
+
+func (r *Receiver) one(h *backup.Head) error {
+	all, snapshots, there, err := r.look()
+	if err != nil {
+		return err
+	}
+	find := func(s backup.Snapshot) (same, other bool) {
+		for _, x := range snapshots {
+			if x.Name == s.Name {
+				same = x.Taken.AsTime().UnixNano() == s.Time
+				return same, !same
+			}
+		}
+		return false, false
+	}
+	switch same, other := find(h.Snapshot); {
+	case same:
+		fmt.Fprintf(r.Err, "unum: volume %s already has snapshot %s: nothing is changed\n", r.Volume, h.Snapshot.Name)
+		fmt.Fprintf(r.Err, "unum: to roll the files back to that snapshot: unum volume restore %s %s\n", r.Volume, h.Snapshot.Name)
+		return r.in.Skip()
+	case other:
+		return errs.E(errs.Exists, "", "", "its snapshot %s differs from the backup's snapshot of that name", h.Snapshot.Name).
+			WithRemedy("unum volume snapshot --delete %s %s, or receive into another volume", r.Volume, h.Snapshot.Name)
+	}
+	if h.Since == nil {
+		return r.whole(h, all, !there)
+	}
+	if !there {
+		return errs.E(errs.NotFound, "", "", "there is no such volume, and the backup holds only the changes since snapshot %s", h.Since.Name).
+			WithRemedy("receive the full backup first, then the incremental ones in order")
+	}
+	if same, _ := find(*h.Since); !same {
+		e := errs.E(errs.NotFound, "", "", "the backup holds the changes since snapshot %s of %s, which this volume does not have", h.Since.Name, time.Unix(0, h.Since.Time).Format(time.DateTime))
+		return e.WithRemedy("unum volume snapshots %s, then receive the backup that follows the last one listed", r.Volume)
+	}
+	if err := r.changes(h, snapshots); err != nil || !r.DropBase {
+		return err
+	}
+	return DropSnapshot(r.ctx, r.Client, r.Volume, h.Since.Name)
+}
+
+// whole receives all of a volume. Nothing is left of it if that fails.
+func (r *Receiver) whole(h *backup.Head, all []*api.Volume, make bool) (err error) {
+	if make {
+		ctx, cancel := context.WithTimeout(r.ctx, volumeTimeout)
+		defer cancel()
+		v, err := r.Client.Volumes.Create(ctx, &api.CreateVolumeRequest{Name: r.Volume, At: []byte(r.At)})
+		if err != nil {
+			return err
+		}
+		r.path, r.id = string(v.Volume.Mount), ids.Volume(v.Volume.Id)
+	}
+	t, err := r.open()
+	if err != nil {
+		return err
+	}
+	empty, err := t.Empty(func(name string) bool {
+		return slices.ContainsFunc(all, func(v *api.Volume) bool { return string(v.Mount) == filepath.Join(r.path, name) })
+	})
+	if err == nil && !empty {
+		remedy := "receive it into a new volume"
+		if r.id != 0 { // the root cannot be deleted
+			remedy += ", or first unum volume delete --force " + r.Volume
+		}
+		err = errs.E(errs.NotEmpty, "", "", "this is a full backup, and the volume has files").WithRemedy("%s", remedy)
+		return errors.Join(err, t.Close())
+	}
+	if err == nil {
+		err = t.Apply(r.ctx, r.in, h)
+	}
+	if err != nil {
+		err = errors.Join(err, t.Clear())
+	}
+	err = errors.Join(err, t.Close())
+	if err == nil {
+		err = r.keep(h)
+	}
+	if err != nil && make {
+		err = errors.Join(err, r.unmake())
+	}
+	return err
+}
+
+// unmake deletes the volume that was made for the backup. The kernel may say a little later that
+// its files are closed.
+func (r *Receiver) unmake() error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.ctx), volumeTimeout)
+	defer cancel()
+	for {
+		_, err := r.Client.Volumes.Delete(ctx, &api.DeleteVolumeRequest{Name: r.Volume, Force: true})
+		if !errs.Has(err, errs.Busy) {
+			return err
+		}
+		if !clock.Sleep(ctx, unmakePause) {
+			return err
+		}
+	}
+}
+
+// keep makes the snapshot that the backup was made of.
+func (r *Receiver) keep(h *backup.Head) error {
+	s, err := TakeSnapshot(r.ctx, r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: h.Snapshot.Name, Taken: timestamppb.New(time.Unix(0, h.Snapshot.Time))})
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(r.Out, Quote(string(s.Path)))
+	return nil
+}
+
+// changes receives what has changed.
+func (r *Receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
+	t, err := r.open()
+	if err != nil {
+		return err
+	}
+	cut := t.Cut()
+	if err := t.Close(); err != nil {
+		return err
+	}
+	last := ""
+	for _, s := range snapshots {
+		if !strings.HasPrefix(s.Name, between) {
+			last = s.Name
+		} else if err := DropSnapshot(r.ctx, r.Client, r.Volume, s.Name); err != nil { // of one that was killed
+			return err
+		}
+	}
+	if cut && !r.Force { // people may have worked there since
+		return errs.E(errs.Busy, "", "", "an earlier backup was cut off here: the volume must first be rolled back to snapshot %s", last).
+			WithRemedy("unum volume receive --force %s, which discards the changes made here since %s", r.Volume, last)
+	}
+	if cut {
+		fmt.Fprintf(r.Err, "unum: an earlier backup was cut off here: volume %s is rolled back to snapshot %s\n", r.Volume, last)
+		if err := r.back(last); err != nil {
+			return err
+		}
+	}
+	if err := r.unchanged(h.Since.Name); err != nil {
+		return err
+	}
+	if t, err = r.open(); err != nil {
+		return err
+	}
+	err = errors.Join(t.Apply(r.ctx, r.in, h), t.Close())
+	if err == nil {
+		err = r.keep(h)
+	}
+	if err == nil {
+		return nil
+	}
+	fmt.Fprintf(r.Err, "unum: volume %s is rolled back to snapshot %s\n", r.Volume, h.Since.Name)
+	if berr := r.back(h.Since.Name); berr != nil {
+		berr = errs.E(errs.ClassOf(berr), "roll back", "", "%w", berr).WithRemedy("repeat this command; until then the volume matches neither its earlier state nor the backup")
+		err = errors.Join(err, berr)
+	}
+	return err
+}
+
+// now makes a snapshot for f, and deletes it.
+func (r *Receiver) now(ctx context.Context, f func(name string) error) error {
+	s, err := TakeSnapshot(ctx, r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: between, Unique: true})
+	if err != nil {
+		return err
+	}
+	return errors.Join(f(s.Name), DropSnapshot(ctx, r.Client, r.Volume, s.Name))
+}
+
+// unchanged is an error if the volume is not as it was in a snapshot; with force it is put back.
+func (r *Receiver) unchanged(since string) error {
+	var d *api.CompareResponse
+	if err := r.now(r.ctx, func(name string) (err error) {
+		d, err = r.Client.Volumes.Compare(r.ctx, &api.CompareRequest{Volume: r.Volume, Snapshot: name, Since: since})
+		return err
+	}); err != nil || !d.Differs {
+		return err
+	}
+	if r.Force {
+		return r.back(since)
+	}
+	return errs.E(errs.Busy, "", "", "the volume has been changed since snapshot %s: %s", since, Quote(filepath.Join(r.path, string(d.Path)))).
+		WithRemedy("unum volume receive --force %s, which discards those changes", r.Volume)
+}
+
+// back makes the volume what it was in a snapshot, also when the command is told to end.
+func (r *Receiver) back(to string) error {
+	ctx := context.WithoutCancel(r.ctx)
+	return r.now(ctx, func(name string) error { return r.backFrom(ctx, name, to, func(bool) {}) })
+}
+
+// backFrom makes the volume, which is as it was in one snapshot, what it was in an earlier one. begin is
+// called before anything is changed, and told whether an earlier attempt was cut off.
+func (r *Receiver) backFrom(ctx context.Context, from, to string, begin func(cut bool)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // ends the stream, wherever it is
+	in := backup.NewReader(Open(ctx, r.Client, &api.SendRequest{Volume: r.Volume, Snapshot: to, Since: from, Back: true}))
+	h, err := in.Next()
+	if err != nil {
+		return err
+	}
+	t, err := r.open()
+	if err != nil {
+		return err
+	}
+	begin(t.Cut())
+	return errors.Join(t.Apply(ctx, in, h), t.Close())
+}
+
+// open returns the volume that is received.
+func (r *Receiver) open() (*backup.Target, error) {
+	t, err := backup.Open(r.path, r.id)
+	if err == nil {
+		t.Owners = r.owners
+	}
+	return t, err
+}

@@ -1,0 +1,65 @@
+package volumeio
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/control/api"
+)
+
+// Restore receives the way back from the volume as it is to one of its snapshots.
+func (r *Receiver) Restore(ctx context.Context, to string) error {
+	if err := r.init(ctx); err != nil {
+		return err
+	}
+	_, snapshots, there, err := r.look()
+	i := slices.IndexFunc(snapshots, func(s *api.Snapshot) bool { return s.Name == to || string(s.Path) == filepath.Clean(to) })
+	switch {
+	case err != nil:
+		return err
+	case !there:
+		return errs.E(errs.NotFound, "", "", "there is no such volume").WithRemedy("unum volume list")
+	case i < 0:
+		return errs.E(errs.NotFound, "", "", "it has no snapshot %s", to).WithRemedy("unum volume snapshots %s", r.Volume)
+	case r.quota > 0 && snapshots[i].Bytes > r.quota:
+		return errs.E(errs.NoSpace, "", "", "snapshot %s has %d bytes, and the quota is %s", to, snapshots[i].Bytes, units.Size(r.quota)).WithRemedy("%s", r.moreRoom())
+	}
+	to = snapshots[i].Name
+	before, err := TakeSnapshot(r.ctx, r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: time.Now().Format(SnapshotTime), Unique: true})
+	if err != nil {
+		return err
+	}
+	begun := false
+	err = r.backFrom(r.ctx, before.Name, to, func(cut bool) {
+		begun = true
+		how := "as it was before this restore, and is kept"
+		if cut {
+			how = "as it was left half done: files can be copied from it, but it cannot be restored"
+		}
+		fmt.Fprintf(r.Err, "unum: snapshot %s has volume %s %s\n", before.Name, r.Volume, how)
+	})
+	switch {
+	case err != nil && !begun:
+		return errors.Join(err, DropSnapshot(r.ctx, r.Client, r.Volume, before.Name))
+	case errs.Has(err, errs.NoSpace):
+		return errs.E(errs.NoSpace, "", "", "it is half done: %w", err).WithRemedy("%s", r.moreRoom())
+	case err != nil:
+		return errs.E(errs.ClassOf(err), "", "", "it is half done: %w", err).WithRemedy("repeat this command")
+	}
+	root, err := os.Open(r.path)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(root.Sync(), root.Close()); err != nil { // which makes all of it durable
+		return err
+	}
+	fmt.Fprintf(r.Out, "volume %s is restored as it was in snapshot %s\n", r.Volume, Quote(to))
+	return nil
+}
