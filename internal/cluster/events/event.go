@@ -41,6 +41,8 @@ const (
 	ChangesLost      Kind = "changes-lost"
 	HealthRaised     Kind = "health-raised"
 	HealthCleared    Kind = "health-cleared"
+	BackupCompleted  Kind = "backup-completed"
+	BackupFailed     Kind = "backup-failed"
 )
 
 // Topic names a ring of pages.
@@ -53,11 +55,12 @@ const (
 	Restarts Topic = "restarts"
 	Replicas Topic = "replicas"
 	Repairs  Topic = "repairs"
+	Backups  Topic = "backups"
 	Health   Topic = "health" // alerts send these
 )
 
 // Topics lists all topics.
-var Topics = []Topic{Outages, Health, Freezes, Restarts, Replicas, Repairs}
+var Topics = []Topic{Outages, Health, Freezes, Restarts, Replicas, Repairs, Backups}
 
 // Topic returns where events of this kind are kept.
 func (k Kind) Topic() Topic {
@@ -70,6 +73,8 @@ func (k Kind) Topic() Topic {
 		return Replicas
 	case BlocksRepaired:
 		return Repairs
+	case BackupCompleted, BackupFailed:
+		return Backups
 	case ChangesLost, HealthRaised, HealthCleared:
 		return Health
 	}

@@ -167,7 +167,7 @@ func distinct(nodes []ids.Node) bool {
 // long are not errors: the state machine shortens or omits them.
 func (c *Command) Check() error {
 	kinds := 0
-	for _, is := range []bool{c.Submit != nil, c.Change != nil, c.Decision != nil, c.Capacity != nil} {
+	for _, is := range []bool{c.Submit != nil, c.Change != nil, c.Decision != nil, c.Capacity != nil, c.Restore != nil} {
 		if is {
 			kinds++
 		}
@@ -179,6 +179,8 @@ func (c *Command) Check() error {
 		return invalid("the submission has no launch specification")
 	case c.Submit != nil:
 		return c.Submit.Submission.Check()
+	case c.Restore != nil:
+		return c.Restore.check()
 	case c.Decision != nil:
 		return c.Decision.check()
 	case c.Capacity != nil:

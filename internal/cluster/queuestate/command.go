@@ -11,6 +11,7 @@ type Command struct {
 	Change   *Change   `cbor:"2,keyasint,omitempty"`
 	Decision *Decision `cbor:"3,keyasint,omitempty"`
 	Capacity *Capacity `cbor:"4,keyasint,omitempty"` // of the sender
+	Restore  *Restore  `cbor:"5,keyasint,omitempty"` // needs RestoreRules
 }
 
 // Submit adds a submission. The state machine assigns its ID and time, and returns the ID as Result.FirstJob.

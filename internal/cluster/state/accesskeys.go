@@ -26,6 +26,8 @@ const (
 type AccessKey struct {
 	ID   string   `cbor:"1,keyasint"`
 	Salt [16]byte `cbor:"2,keyasint"`
+	// Mask is XORed into the derived secret, so that a restored key keeps the secret that it had in another cluster.
+	Mask *[32]byte `cbor:"20,keyasint,omitempty"`
 
 	// The user, in cluster IDs, when the key was created.
 	User   string   `cbor:"3,keyasint,omitempty"` // empty if the UID had no name

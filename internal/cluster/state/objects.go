@@ -34,6 +34,7 @@ const (
 	AddressObject  ObjectKind = 8 // a job's claim to the address that is its name; only daemons change it
 	EventObject    ObjectKind = 9 // a page of the history of events
 	AlertObject    ObjectKind = 10
+	BackupObject   ObjectKind = 11 // the results of backups, or the progress of a restore
 )
 
 // String returns the kind's name. The machine stores it, so naming a later kind needs a rule version.

@@ -59,12 +59,17 @@ func (t *txn) queueEvent(key string, gone bool) {
 func jobKey(id ids.Job) string { return strconv.FormatUint(uint64(id), 10) }
 
 func (t *txn) queue(c *queuestate.Command) (id ids.Job, r Refusal) {
+	if t.count.Rules < queuestate.RestoreRules {
+		c.Restore = nil // as an older release does
+	}
 	if r := refusalOf(c.Check()); r.refused() {
 		return 0, r
 	}
 	switch {
 	case c.Submit != nil:
-		id, r = t.submit(c.Submit)
+		id, r = t.submit(c.Submit, false)
+	case c.Restore != nil:
+		id, r = t.restoreQueue(c.Restore)
 	case c.Change != nil:
 		r = t.change(c.Change)
 	case c.Decision != nil:

@@ -68,7 +68,7 @@ type DropShare struct {
 // SharingCommand returns the command that makes a change.
 func SharingCommand(s Sharing) Command {
 	c := Command{Rules: SharingRules, Sharing: &s}
-	if x, k := s.AddShare, s.AddKey; s.SetShare != nil || x != nil && (x.Public || len(x.CORS) > 0) || k != nil && (k.ReadOnly || len(k.Shares) > 0) {
+	if x, k := s.AddShare, s.AddKey; s.SetShare != nil || x != nil && (x.Public || len(x.CORS) > 0) || k != nil && (k.ReadOnly || len(k.Shares) > 0 || k.Mask != nil) {
 		c.Rules = ShareSettingsRules
 	}
 	return c
@@ -81,6 +81,7 @@ func (s *Sharing) dropSettings() {
 		x.Public, x.CORS = false, nil
 	}
 	if k := s.AddKey; k != nil {
+		k.Mask = nil
 		k.ReadOnly, k.Shares = false, nil
 	}
 }

@@ -60,7 +60,7 @@ func (s *store) repeatKey(sub *queuestate.Submission) []byte {
 	return append(s.Key(tagRepeat, uint64(sub.UID)), sub.Token[:]...)
 }
 
-func (t *txn) submit(c *queuestate.Submit) (id ids.Job, r Refusal) {
+func (t *txn) submit(c *queuestate.Submit, restored bool) (id ids.Job, r Refusal) {
 	s := &submission{Submission: c.Submission, Launch: sha256.Sum256(c.Launch)}
 	repeat := t.repeatKey(&s.Submission)
 	if repeat != nil && t.Load(repeat, &id) {
@@ -79,6 +79,9 @@ func (t *txn) submit(c *queuestate.Submit) (id ids.Job, r Refusal) {
 	}
 	s.Home = cmp.Or(s.Home, t.rights.who.Node)
 	s.Accept(t.count.NextJob, t.learned(s).max(), t.count.Time)
+	if restored {
+		s.Resume(&c.Submission)
+	}
 	s.Size = int64(len(wire.MustMarshal(s)))
 
 	var shared sharing

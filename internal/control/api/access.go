@@ -155,6 +155,12 @@ var access = map[string]rule{
 	Alerts_Remove_FullMethodName: everyone,
 	Alerts_Test_FullMethodName:   everyone,
 
+	Backups_Export_FullMethodName:        everyone, // the service admits the cluster's administrators
+	Backups_Import_FullMethodName:        admin("sudo unum backup restore DEST"),
+	Backups_CheckReceived_FullMethodName: everyone,
+	Backups_Report_FullMethodName:        everyone,
+	Backups_Status_FullMethodName:        everyone,
+
 	Console_Login_FullMethodName: everyone,
 
 	grpc_reflection_v1.ServerReflection_ServerReflectionInfo_FullMethodName:      everyone,

@@ -44,6 +44,7 @@ type Client struct {
 	Schedules SchedulesClient
 	Events    EventsClient
 	Alerts    AlertsClient
+	Backups   BackupsClient
 
 	Transactions TransactionsClient
 
@@ -88,6 +89,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	c.Secrets, c.Schedules = NewSecretsClient(c.cc), NewSchedulesClient(c.cc)
 	c.Events, c.Alerts = NewEventsClient(c.cc), NewAlertsClient(c.cc)
 	c.Reliability = NewReliabilityClient(c.cc)
+	c.Backups = NewBackupsClient(c.cc)
 	c.Power = NewPowerClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
 	c.VMs = NewVMsClient(c.cc)

@@ -232,6 +232,7 @@ type AddScheduleRequest struct {
 	Keep          uint32         `protobuf:"varint,6,opt,name=keep,proto3" json:"keep,omitempty"`
 	Replace       bool           `protobuf:"varint,7,opt,name=replace,proto3" json:"replace,omitempty"`             // a schedule of that name may exist
 	DryRun        bool           `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // check and compare, but store nothing
+	Backup        string         `protobuf:"bytes,9,opt,name=backup,proto3" json:"backup,omitempty"`                // the job backs the cluster up to this destination; only for administrators
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -320,6 +321,13 @@ func (x *AddScheduleRequest) GetDryRun() bool {
 		return x.DryRun
 	}
 	return false
+}
+
+func (x *AddScheduleRequest) GetBackup() string {
+	if x != nil {
+		return x.Backup
+	}
+	return ""
 }
 
 type AddScheduleResponse struct {
@@ -574,7 +582,7 @@ const file_schedules_proto_rawDesc = "" +
 	"\aplanned\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\aplanned\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\tR\x06result\x12\x10\n" +
 	"\x03job\x18\x03 \x01(\x04R\x03job\x12\x1a\n" +
-	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\"\xd9\x01\n" +
+	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\"\xf1\x01\n" +
 	"\x12AddScheduleRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04when\x18\x02 \x01(\tR\x04when\x12\x12\n" +
@@ -583,7 +591,8 @@ const file_schedules_proto_rawDesc = "" +
 	"\x06volume\x18\x05 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04keep\x18\x06 \x01(\rR\x04keep\x12\x18\n" +
 	"\areplace\x18\a \x01(\bR\areplace\x12\x17\n" +
-	"\adry_run\x18\b \x01(\bR\x06dryRun\"x\n" +
+	"\adry_run\x18\b \x01(\bR\x06dryRun\x12\x16\n" +
+	"\x06backup\x18\t \x01(\tR\x06backup\"x\n" +
 	"\x13AddScheduleResponse\x12-\n" +
 	"\bschedule\x18\x01 \x01(\v2\x11.unum.v1.ScheduleR\bschedule\x12\x18\n" +
 	"\acreated\x18\x02 \x01(\bR\acreated\x12\x18\n" +

@@ -201,7 +201,7 @@ func (t *txn) command(cmd []byte) *Results {
 		if res = t.judgeBlocks(c); res == nil {
 			res = t.txStep(c.Tx)
 		}
-	case c.Snapshot != nil && t.known().Prepared != nil:
+	case c.Snapshot != nil && t.blocksSnapshot(c.Rules):
 		res = committing()
 	case c.Snapshot != nil:
 		res = t.takeSnapshot(c.Snapshot)

@@ -118,6 +118,15 @@ func (t *txn) takeSnapshot(c *TakeSnapshot) *Results {
 	return &Results{}
 }
 
+// cutRules are the first Rules that allow a snapshot while a transaction without operations is prepared.
+const cutRules = 3
+
+// blocksSnapshot reports whether a prepared transaction rules out a snapshot.
+func (t *txn) blocksSnapshot(rules uint8) bool {
+	id := t.known().Prepared
+	return id != nil && (rules < cutRules || t.txRecord(*id).Chunks > 0)
+}
+
 // aim has the counters say under which snapshot changes are kept: the newest that is
 // not dropped.
 func (t *txn) aim() {

@@ -421,6 +421,8 @@ type SnapshotRequest struct {
 	Caller
 	Name string `cbor:"3,keyasint"`
 	Time int64  `cbor:"4,keyasint"` // in nanoseconds since 1970
+	// Within is a prepared transaction without operations, for whose end the snapshot does not wait.
+	Within *meta.TxID `cbor:"5,keyasint,omitempty"`
 }
 
 // SnapshotReply says which it is. What was done on the nodes Without shortly before the request may

@@ -34,10 +34,12 @@ func (s *Server) snapshot(ctx context.Context, _ ids.Node, q *SnapshotRequest) (
 		return r, nil
 	}
 	r.Without = l.settle(ctx, true)
-	if err := l.takeTurn(ctx); err != nil {
-		return SnapshotReply{}, err
+	if h := l.tx.hold.Load(); h == nil || q.Within == nil || h.id != *q.Within {
+		if err := l.takeTurn(ctx); err != nil {
+			return SnapshotReply{}, err
+		}
+		defer l.endTurn()
 	}
-	defer l.endTurn()
 	_, err = l.propose(ctx, &meta.Command{Snapshot: &meta.TakeSnapshot{Name: q.Name, Time: q.Time}})
 	if errs.Has(err, errs.Exists) { // perhaps since an earlier leader was asked
 		if t, terr := s.taken(q); terr == nil {

@@ -18,6 +18,7 @@ type Schedule struct {
 	Digests map[string][]byte  `cbor:"5,keyasint,omitempty"` // of each setting of Job, to recognize a change
 	Volume  string             `cbor:"6,keyasint,omitempty"`
 	Keep    uint32             `cbor:"7,keyasint,omitempty"`
+	Backup  string             `cbor:"14,keyasint,omitempty"` // the destination, if Job is a backup of the cluster
 
 	Progress  Progress   `cbor:"8,keyasint"`
 	Requested bool       `cbor:"9,keyasint,omitempty"` // a user wants an extra run
