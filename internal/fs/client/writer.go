@@ -4,7 +4,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"sync/atomic"
-	"syscall"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -159,11 +158,7 @@ func (in *inode) cutTo(p *journal.Pending, done *logEntry, size uint64, t int64)
 
 // killPriv clears the set-ID bits as an unprivileged write does. The caller holds in.mu.
 func (in *inode) killPriv(p *journal.Pending, by vfs.Request) {
-	m := in.attr.Mode &^ syscall.S_ISUID
-	if m&0010 != 0 || m&syscall.S_ISGID != 0 && !by.KeepsSetgid(in.attr.Gid) {
-		m &^= syscall.S_ISGID
-	}
-	if m != in.attr.Mode && !in.isDir() {
+	if m := meta.ModeAfterWrite(in.attr.Mode, in.attr.Gid, by.KeepsSetgid); m != in.attr.Mode {
 		in.attr.Mode = m
 		p.Set |= meta.SetMode
 	}

@@ -61,7 +61,8 @@ func (s *Server) create(ctx context.Context, g *guest, dir int, q *request) (a a
 }
 
 // setAttr changes attributes of what a descriptor names.
-func setAttr(fd int, a *vfs.SetAttr, now bool) error {
+func (q *request) setAttr(fd int) error {
+	a := q.Set
 	path, has := through(fd), func(bits uint32) bool { return a.Mask&bits != 0 }
 	if has(meta.SetUid|meta.SetGid) || a.Mask == meta.SetCtime {
 		uid, gid := -1, -1
@@ -85,7 +86,7 @@ func setAttr(fd int, a *vfs.SetAttr, now bool) error {
 			return err
 		}
 		if has(meta.KillPriv) {
-			if err := killPriv(path); err != nil {
+			if err := q.killPriv(path); err != nil {
 				return err
 			}
 		}
@@ -101,22 +102,21 @@ func setAttr(fd int, a *vfs.SetAttr, now bool) error {
 		times[1] = unix.NsecToTimespec(a.Mtime)
 	}
 	err := unix.UtimesNanoAt(unix.AT_FDCWD, path, times, 0)
-	if err == unix.EPERM && now {
+	if err == unix.EPERM && q.Now {
 		err = unix.UtimesNanoAt(unix.AT_FDCWD, path, nil, 0)
 	}
 	return err
 }
 
 // killPriv clears set-id bits as a write by somebody else than root does.
-func killPriv(path string) error {
+func (q *request) killPriv(path string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
 		return err
 	}
-	m := st.Mode &^ unix.S_ISUID
-	if m&0o010 != 0 {
-		m &^= unix.S_ISGID
-	}
+	m := meta.ModeAfterWrite(st.Mode, st.Gid, func(gid uint32) bool {
+		return q.As != nil && meta.User{GID: q.As.GID, Groups: q.As.Groups}.In(gid)
+	})
 	if m == st.Mode || st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return nil
 	}

@@ -437,7 +437,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 			if q.atDoor() {
 				err = s.setAccess(q.Set)
 			} else {
-				err = setAttr(fd, q.Set, q.Now)
+				err = q.setAttr(fd)
 			}
 			if err == nil {
 				a, err = stat(fd)
@@ -497,7 +497,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 			if err := s.hold(ctx, g, q.Handle, open(f)); err != nil || !q.Kill {
 				return err
 			}
-			return killPriv(through(fd))
+			return q.killPriv(through(fd))
 		})
 	case opRead:
 		out = make([]byte, min(q.Size, maxIO))
@@ -513,7 +513,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 	case opWrite:
 		err = opened(func(fd int) error {
 			if q.Kill {
-				if err := killPriv(through(fd)); err != nil {
+				if err := q.killPriv(through(fd)); err != nil {
 					return err
 				}
 			}
@@ -538,7 +538,7 @@ func (s *Server) do(ctx context.Context, g *guest, q *request, data []byte) (a a
 	case opAllocate:
 		err = opened(func(fd int) error {
 			if q.Kill {
-				if err := killPriv(through(fd)); err != nil {
+				if err := q.killPriv(through(fd)); err != nil {
 					return err
 				}
 			}

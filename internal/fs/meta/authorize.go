@@ -235,6 +235,9 @@ func (t *txn) doAuthorized(op *Op) Result {
 	if strips || foreign && op.Kind == OpSetXattr && op.Name == AccessList {
 		safe.Mask |= KillPriv
 	}
+	if strips && foreign {
+		safe.Mask |= t.killMask()
+	}
 	if foreign && op.Kind == OpSetAttr {
 		safe.Mode &^= sISGID
 	}

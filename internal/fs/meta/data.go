@@ -27,7 +27,7 @@ func (t *txn) setAttr(op *Op) refusal {
 	switch {
 	case n == nil:
 		return no(errs.NotFound, "inode %d is gone", op.Ino)
-	case op.Mask&^setMask != 0:
+	case op.Mask&^(setMask|t.killMask()) != 0:
 		return no(errs.Invalid, "mask %#x", op.Mask)
 	}
 	if op.Mask&SetSize != 0 {
@@ -85,15 +85,21 @@ func (t *txn) access(op *Op) refusal {
 	return done
 }
 
-// killPriv takes set-user-id, and set-group-id where it means more than
-// mandatory locking, from a regular file.
-func (t *txn) killPriv(n *node, op *Op) {
-	if op.Mask&KillPriv == 0 || !n.isReg() {
-		return
+// setgidRules added KillSetgid.
+const setgidRules = 3
+
+// killMask returns the bits of a mask that clear set-ID bits.
+func (t *txn) killMask() uint32 {
+	if t.rules < setgidRules {
+		return KillPriv
 	}
-	n.Attr.Mode &^= sISUID
-	if n.Attr.Mode&sIXGRP != 0 {
-		n.Attr.Mode &^= sISGID
+	return KillPriv | KillSetgid
+}
+
+// killPriv clears a regular file's set-ID bits if op asks for that.
+func (t *txn) killPriv(n *node, op *Op) {
+	if op.Mask&KillPriv != 0 && n.isReg() {
+		n.Attr.Mode = ModeAfterWrite(n.Attr.Mode, n.Attr.Gid, func(uint32) bool { return op.Mask&KillSetgid == 0 })
 	}
 }
 
@@ -138,7 +144,7 @@ func (t *txn) write(op *Op) refusal {
 	if r.refused() {
 		return r
 	}
-	if op.Mask&^KillPriv != 0 {
+	if op.Mask&^t.killMask() != 0 {
 		return no(errs.Invalid, "mask %#x", op.Mask)
 	}
 	if op.Size > MaxFile {
@@ -173,7 +179,7 @@ func (t *txn) punch(op *Op) refusal {
 	switch {
 	case r.refused():
 		return r
-	case op.Mask&^KillPriv != 0:
+	case op.Mask&^t.killMask() != 0:
 		return no(errs.Invalid, "mask %#x", op.Mask)
 	case op.Len == 0 || op.Len > math.MaxUint64-op.Off:
 		return no(errs.Invalid, "range of %d bytes from %d", op.Len, op.Off)

@@ -110,7 +110,8 @@ const (
 	SetAtime
 	SetMtime
 	SetCtime
-	KillPriv // clear set-user-id, and set-group-id where group may execute
+	KillPriv   // clear set-ID bits by the rule of ModeAfterWrite
+	KillSetgid // with KillPriv: the writer is not in the file's group
 )
 
 // Rename's flags, as in renameat2(2).
@@ -374,7 +375,7 @@ const MaxReserved = 1 << 16
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
 // the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
-// 3 add Take and FenceJob.
+// 3 add Take, FenceJob and KillSetgid.
 const Rules = 3
 
 // Reach says where the leases of one session can be, that of the leader's own

@@ -69,6 +69,18 @@ func (u User) LinkNeeds(a *Attr) (want uint32, err error) {
 // runsSetgid reports whether a file of this mode is executed with its group's rights.
 func runsSetgid(mode uint32) bool { return mode&sISGID != 0 && mode&sIXGRP != 0 }
 
+// ModeAfterWrite returns a file's mode after an unprivileged change of its content, or any change of its owner, as in
+// Linux since 6.2. keepsSetgid is that of the caller. It may be slow, and is called only if the result depends on it.
+func ModeAfterWrite(mode, gid uint32, keepsSetgid func(gid uint32) bool) uint32 {
+	switch {
+	case isDir(mode):
+		return mode
+	case runsSetgid(mode), mode&sISGID != 0 && !keepsSetgid(gid):
+		return mode &^ setID
+	}
+	return mode &^ sISUID
+}
+
 // NewMode returns the permission bits of a new file other than a directory. It must not run with the rights of an
 // inherited group that the user is not in.
 func (u User) NewMode(dir *Attr, mode uint32) uint32 {

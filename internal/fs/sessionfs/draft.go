@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -55,7 +56,7 @@ func (d *draft) rebase() {
 	d.cut, d.changed, d.written = a.Size, map[uint64]bool{}, 0
 	d.slot[draftMtime].Store(uint64(a.Mtime))
 	d.slot[draftBase].Store(uint64(a.Ctime))
-	d.slot[draftFlags].And(^(flagTimed | flagKillPriv | flagEmptied | flagIncomplete))
+	d.slot[draftFlags].And(^(flagTimed | flagKillPriv | flagKillSetgid | flagEmptied | flagIncomplete))
 }
 
 // addDraft makes a bound view's copy a draft. The caller holds t.mu.
@@ -220,6 +221,9 @@ func (t *Tree) modify(req vfs.Request, d *draft, fh, off, end uint64) error {
 	}
 	if req.Uid != 0 || req.Pid == 0 { // the writer of a mapped page is unknown
 		d.slot[draftFlags].Or(flagKillPriv)
+		if a := &d.copy.Record().Attr; req.Pid != 0 && a.Mode&syscall.S_ISGID != 0 && !req.KeepsSetgid(a.Gid) {
+			d.slot[draftFlags].Or(flagKillSetgid)
+		}
 	}
 	return nil
 }

@@ -180,6 +180,9 @@ func (t *Tree) operations(ctx context.Context, d *draft, a *meta.Attr, cut uint6
 	if d.has(flagKillPriv) {
 		write.Mask = meta.KillPriv
 	}
+	if d.has(flagKillSetgid) {
+		write.Mask |= meta.KillSetgid
+	}
 	ops := []meta.Op{
 		{Kind: meta.OpSetAttr, Ino: a.Ino, Mask: meta.SetSize, Size: cut, Time: now},
 		write,

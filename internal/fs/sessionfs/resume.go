@@ -47,6 +47,7 @@ const (
 	flagTimed                         // a program has set the modification time
 	flagKillPriv                      // publishing clears the set-ID bits
 	flagEmptied                       // it was truncated to nothing since its base
+	flagKillSetgid                    // a writer was not in the file's group
 )
 
 // Words of a handle's slot.

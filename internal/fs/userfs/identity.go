@@ -54,7 +54,7 @@ type call struct {
 	*tree
 	ctx context.Context
 	req vfs.Request
-	who idmap.IDs
+	who meta.User
 	// unchecked says that the kernel has not checked the caller's permissions.
 	unchecked bool
 	// err is the first refusal. Later checks do nothing.
@@ -63,18 +63,17 @@ type call struct {
 
 // begin replaces a request's caller by the user, and refuses other accounts.
 func (t *tree) begin(ctx context.Context, req vfs.Request) call {
-	c := call{tree: t, ctx: ctx, req: req, who: t.user(), unchecked: req.Uid == t.root && !req.Reentrant()}
+	u := t.user()
+	c := call{tree: t, ctx: ctx, req: req, who: meta.User{UID: u.UID, GID: u.GID, Groups: u.Groups}, unchecked: req.Uid == t.root && !req.Reentrant()}
 	if req.Uid != t.root && req.Uid != c.who.UID {
 		c.err = errDenied
 	}
-	if req.Uid == t.root || !c.member(req.Gid) {
+	if req.Uid == t.root || !c.who.In(req.Gid) {
 		c.req.Gid = c.who.GID
 	}
 	c.req.Uid = c.who.UID
 	return c
 }
-
-func (c *call) member(gid uint32) bool { return slices.Contains(c.who.Groups, gid) }
 
 // show closes the root directory to other accounts. Its ACL admits the user, within the group bits.
 func show(e vfs.Entry, err error) (vfs.Entry, error) {
@@ -85,7 +84,7 @@ func show(e vfs.Entry, err error) (vfs.Entry, error) {
 }
 
 // rootMode keeps the other bits of a mode, on which the kernel's protection of sticky directories depends.
-func rootMode(mode uint32) uint32 { return (mode | mode&0o7<<3) &^ mayExec }
+func rootMode(mode uint32) uint32 { return (mode | mode&0o7<<3) &^ meta.MayExec }
 
 // accessList returns the ACL by which the kernel is to judge the account.
 func (c *call) accessList(ino ids.Inode) ([]byte, error) {
@@ -98,7 +97,7 @@ func (c *call) accessList(ino ids.Inode) ([]byte, error) {
 		return nil, c.err
 	}
 	rights := func(groups []uint32) (rwx uint32) {
-		for _, bit := range [...]uint32{mayRead, mayWrite, mayExec} {
+		for _, bit := range [...]uint32{meta.MayRead, meta.MayWrite, meta.MayExec} {
 			if a.Permits(list, c.who.UID, groups, bit) {
 				rwx |= bit
 			}

@@ -11,13 +11,6 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// The bits of a request for permission, as in a mode.
-const (
-	mayExec  = 0x1
-	mayWrite = 0x2
-	mayRead  = 0x4
-)
-
 // openExec is the flag with which the kernel opens a program (FMODE_EXEC).
 const openExec = 0x20
 
@@ -29,10 +22,17 @@ var (
 // checking reports whether the kernel's checks must be made up for.
 func (c *call) checking() bool { return c.unchecked && c.err == nil }
 
+// check records the verdict of one of meta.User's rules, unless the call has failed already.
+func (c *call) check(err error) {
+	if c.err == nil {
+		c.err = err
+	}
+}
+
 // require refuses the call with EPERM unless ok.
 func (c *call) require(ok bool) {
-	if !ok && c.err == nil {
-		c.err = errNotPermitted
+	if !ok {
+		c.check(errNotPermitted)
 	}
 }
 
@@ -72,33 +72,34 @@ func (c *call) may(ino ids.Inode, want uint32) (a meta.Attr) {
 		return a
 	}
 	var list []byte
-	if a = c.attr(ino); c.err == nil && a.Uid != c.who.UID {
+	if a = c.attr(ino); c.err == nil && !c.who.Owns(&a) {
 		if list, c.err = c.Tree.GetXattr(c.ctx, c.own(), ino, meta.AccessList); errs.Has(c.err, errs.NoData) {
 			c.err = nil
 		}
 	}
-	if c.err == nil && !a.Permits(list, c.who.UID, c.who.Groups, want) {
+	if c.err == nil && !c.who.Permits(&a, list, want) {
 		c.err = errDenied
 	}
 	return a
 }
 
 func (c *call) mayOpen(ino ids.Inode, flags uint32) {
-	want := [...]uint32{mayRead, mayWrite, mayRead | mayWrite, mayRead | mayWrite}[flags&syscall.O_ACCMODE]
+	want := [...]uint32{meta.MayRead, meta.MayWrite, meta.MayRead | meta.MayWrite, meta.MayRead | meta.MayWrite}[flags&syscall.O_ACCMODE]
 	if flags&syscall.O_TRUNC != 0 {
-		want |= mayWrite
+		want |= meta.MayWrite
 	}
 	if flags&openExec != 0 {
-		want = mayExec
+		want = meta.MayExec
 	}
 	c.may(ino, want)
 }
 
 // mayDelete checks that the user may remove or replace a name.
 func (c *call) mayDelete(dir ids.Inode, name string) {
-	if d := c.may(dir, mayWrite|mayExec); d.Mode&syscall.S_ISVTX != 0 && d.Uid != c.who.UID {
-		a, found := c.child(dir, name)
-		c.require(!found || a.Uid == c.who.UID)
+	if d := c.may(dir, meta.MayWrite|meta.MayExec); d.Mode&syscall.S_ISVTX != 0 { // otherwise the lookup is needless
+		if a, found := c.child(dir, name); found {
+			c.check(c.who.CheckSticky(&d, &a))
+		}
 	}
 }
 
@@ -108,7 +109,7 @@ func (c *call) mayReparent(dir ids.Inode, name string) {
 		return
 	}
 	if a, found := c.child(dir, name); found && isDir(a) {
-		c.may(a.Ino, mayWrite)
+		c.may(a.Ino, meta.MayWrite)
 	}
 }
 
@@ -117,9 +118,10 @@ func (c *call) mayLink(ino ids.Inode) {
 	if !c.checking() {
 		return
 	}
-	if a := c.attr(ino); a.Uid != c.who.UID {
-		c.require(a.Mode&(syscall.S_IFMT|syscall.S_ISUID) == syscall.S_IFREG)
-		if c.may(ino, mayRead|mayWrite); c.err == errDenied {
+	a := c.attr(ino)
+	want, err := c.who.LinkNeeds(&a)
+	if c.check(err); want != 0 {
+		if c.may(ino, want); c.err == errDenied {
 			c.err = errNotPermitted
 		}
 	}
@@ -131,13 +133,12 @@ func (c *call) maySetAttr(ino ids.Inode, handle uint64, s *vfs.SetAttr) {
 		return
 	}
 	a := c.attr(ino)
-	owns := a.Uid == c.who.UID
-	c.require(s.Mask&meta.SetUid == 0 || owns && s.Uid == a.Uid)
-	c.require(s.Mask&meta.SetGid == 0 || owns && (s.Gid == a.Gid || c.member(s.Gid)))
+	owns := c.who.Owns(&a)
+	c.check(c.who.CheckChown(&a, s.Mask, s.Uid, s.Gid))
 	if s.Mask&meta.SetMode != 0 {
 		c.require((owns || !c.unchecked) && ino != ids.RootInode) // the root's mode is not shown as it is
 		switch {
-		case !c.member(a.Gid):
+		case !c.who.KeepsSetgid(a.Gid):
 			s.Mode &^= syscall.S_ISGID
 		case !c.unchecked && isDir(a) && !slices.Contains(c.localGroups, a.Gid): // the kernel has cleared it unasked
 			s.Mode |= a.Mode & syscall.S_ISGID
@@ -146,21 +147,25 @@ func (c *call) maySetAttr(ino ids.Inode, handle uint64, s *vfs.SetAttr) {
 	switch {
 	case s.Mask&meta.SetSize != 0:
 		if s.Mask |= meta.KillPriv; handle == 0 {
-			c.may(ino, mayWrite)
+			c.may(ino, meta.MayWrite)
 		}
 	case s.Mask&(meta.SetAtime|meta.SetMtime) != 0 && !owns:
-		c.may(ino, mayWrite)
+		c.may(ino, meta.MayWrite)
 	}
 }
 
 // mayChangeXattr checks that the user may set or remove an extended attribute.
 func (c *call) mayChangeXattr(ino ids.Inode, name string) {
-	if strings.HasPrefix(name, "user.") {
-		a := c.may(ino, mayWrite)
-		c.require(!isDir(a) || a.Mode&syscall.S_ISVTX == 0 || a.Uid == c.who.UID)
-		return
+	switch {
+	case meta.IsList(name) && ino == ids.RootInode:
+		c.check(errNotPermitted)
+	case !c.checking():
+	case meta.IsList(name):
+		c.require(c.who.Owns(new(c.attr(ino))))
+	case strings.HasPrefix(name, meta.UserXattrs):
+		c.check(c.who.CheckUserXattr(new(c.attr(ino))))
+		c.may(ino, meta.MayWrite)
 	}
-	c.require(!meta.IsList(name) || ino != ids.RootInode && (!c.checking() || c.attr(ino).Uid == c.who.UID))
 }
 
 func isDir(a meta.Attr) bool { return a.Mode&syscall.S_IFMT == syscall.S_IFDIR }

@@ -19,7 +19,7 @@ func (t *tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs
 func (t *tree) Lookup(ctx context.Context, req vfs.Request, dir ids.Inode, name string) (vfs.Entry, error) {
 	c := t.begin(ctx, req)
 	if name != "." && name != ".." {
-		c.may(dir, mayExec)
+		c.may(dir, meta.MayExec)
 	}
 	if c.err != nil {
 		return vfs.Entry{}, c.err
@@ -40,7 +40,7 @@ func (t *tree) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, hand
 
 func (t *tree) Create(ctx context.Context, req vfs.Request, dir ids.Inode, name string, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
 	c := t.begin(ctx, req)
-	if c.may(dir, mayWrite|mayExec); c.err != nil {
+	if c.may(dir, meta.MayWrite|meta.MayExec); c.err != nil {
 		return vfs.Entry{}, vfs.Opened{}, c.err
 	}
 	return t.Tree.Create(ctx, c.req, dir, name, mode, flags)
@@ -48,7 +48,7 @@ func (t *tree) Create(ctx context.Context, req vfs.Request, dir ids.Inode, name 
 
 func (t *tree) Tmpfile(ctx context.Context, req vfs.Request, dir ids.Inode, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
 	c := t.begin(ctx, req)
-	if c.may(dir, mayWrite|mayExec); c.err != nil {
+	if c.may(dir, meta.MayWrite|meta.MayExec); c.err != nil {
 		return vfs.Entry{}, vfs.Opened{}, c.err
 	}
 	return t.Tree.Tmpfile(ctx, c.req, dir, mode, flags)
@@ -56,7 +56,7 @@ func (t *tree) Tmpfile(ctx context.Context, req vfs.Request, dir ids.Inode, mode
 
 func (t *tree) Mknod(ctx context.Context, req vfs.Request, dir ids.Inode, name string, mode, rdev uint32) (vfs.Entry, error) {
 	c := t.begin(ctx, req)
-	if c.may(dir, mayWrite|mayExec); c.err != nil {
+	if c.may(dir, meta.MayWrite|meta.MayExec); c.err != nil {
 		return vfs.Entry{}, c.err
 	}
 	return t.Tree.Mknod(ctx, c.req, dir, name, mode, rdev)
@@ -64,7 +64,7 @@ func (t *tree) Mknod(ctx context.Context, req vfs.Request, dir ids.Inode, name s
 
 func (t *tree) Mkdir(ctx context.Context, req vfs.Request, dir ids.Inode, name string, mode uint32) (vfs.Entry, error) {
 	c := t.begin(ctx, req)
-	if c.may(dir, mayWrite|mayExec); c.err != nil {
+	if c.may(dir, meta.MayWrite|meta.MayExec); c.err != nil {
 		return vfs.Entry{}, c.err
 	}
 	return t.Tree.Mkdir(ctx, c.req, dir, name, mode)
@@ -72,7 +72,7 @@ func (t *tree) Mkdir(ctx context.Context, req vfs.Request, dir ids.Inode, name s
 
 func (t *tree) Symlink(ctx context.Context, req vfs.Request, dir ids.Inode, name, target string) (vfs.Entry, error) {
 	c := t.begin(ctx, req)
-	if c.may(dir, mayWrite|mayExec); c.err != nil {
+	if c.may(dir, meta.MayWrite|meta.MayExec); c.err != nil {
 		return vfs.Entry{}, c.err
 	}
 	return t.Tree.Symlink(ctx, c.req, dir, name, target)
@@ -81,7 +81,7 @@ func (t *tree) Symlink(ctx context.Context, req vfs.Request, dir ids.Inode, name
 func (t *tree) Link(ctx context.Context, req vfs.Request, ino, dir ids.Inode, name string) (vfs.Entry, error) {
 	c := t.begin(ctx, req)
 	c.mayLink(ino)
-	if c.may(dir, mayWrite|mayExec); c.err != nil {
+	if c.may(dir, meta.MayWrite|meta.MayExec); c.err != nil {
 		return vfs.Entry{}, c.err
 	}
 	return t.Tree.Link(ctx, c.req, ino, dir, name)
@@ -129,7 +129,7 @@ func (t *tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 
 func (t *tree) OpenDir(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32) (vfs.Opened, error) {
 	c := t.begin(ctx, req)
-	if c.may(ino, mayRead); c.err != nil {
+	if c.may(ino, meta.MayRead); c.err != nil {
 		return vfs.Opened{}, c.err
 	}
 	return t.Tree.OpenDir(ctx, c.req, ino, flags)
@@ -138,8 +138,8 @@ func (t *tree) OpenDir(ctx context.Context, req vfs.Request, ino ids.Inode, flag
 func (t *tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string) ([]byte, error) {
 	c := t.begin(ctx, req)
 	switch {
-	case strings.HasPrefix(name, "user."):
-		c.may(ino, mayRead)
+	case strings.HasPrefix(name, meta.UserXattrs):
+		c.may(ino, meta.MayRead)
 	case name == meta.AccessList:
 		c.err = nil // the kernel asks for any caller
 		return c.accessList(ino)
@@ -155,7 +155,7 @@ func (t *tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 func (t *tree) SetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, name string, value []byte, flags uint32) error {
 	c := t.begin(ctx, req)
 	if name == meta.AccessList {
-		if flags &^= vfs.XattrKillSetgid; !c.member(c.attr(ino).Gid) {
+		if flags &^= vfs.XattrKillSetgid; !c.who.KeepsSetgid(c.attr(ino).Gid) {
 			flags |= vfs.XattrKillSetgid
 		}
 	}

@@ -90,8 +90,8 @@ func (m *Mirror) changeNode(n *node, op *meta.Op) *meta.Attr {
 	m.touch(n)
 	a := &n.Cur.Attr
 	a.Changed(op.Time)
-	if op.Mask&meta.KillPriv != 0 && n.isFile() {
-		a.Mode &^= syscall.S_ISUID | syscall.S_ISGID
+	if op.Mask&meta.KillPriv != 0 {
+		a.Mode = meta.ModeAfterWrite(a.Mode, a.Gid, m.cfg.Rights().KeepsSetgid)
 	}
 	return a
 }

@@ -58,14 +58,8 @@ func (vol *volume) dropPrivileges(req vfs.Request, ino ids.Inode, bits bool) (me
 			return a, err
 		}
 	}
-	if !bits || a.Mode&setID == 0 {
-		return a, nil
-	}
-	mode := a.Mode &^ syscall.S_ISUID
-	if mode&syscall.S_IXGRP != 0 || !req.KeepsSetgid(a.Gid) {
-		mode &^= syscall.S_ISGID
-	}
-	if mode == a.Mode {
+	mode := meta.ModeAfterWrite(a.Mode, a.Gid, req.KeepsSetgid)
+	if !bits || mode == a.Mode {
 		return a, nil
 	}
 	return vol.apply(meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: meta.SetMode, Mode: mode})
