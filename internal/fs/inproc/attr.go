@@ -51,6 +51,15 @@ func (t *Tree) SetXattr(ctx context.Context, ino ids.Inode, name string, value [
 	if onlyNew {
 		flags = vfs.XattrCreate
 	}
+	return t.setXattr(ctx, ino, name, value, flags)
+}
+
+// ReplaceXattr changes an extended attribute, or returns class NoData.
+func (t *Tree) ReplaceXattr(ctx context.Context, ino ids.Inode, name string, value []byte) error {
+	return t.setXattr(ctx, ino, name, value, vfs.XattrReplace)
+}
+
+func (t *Tree) setXattr(ctx context.Context, ino ids.Inode, name string, value []byte, flags uint32) error {
 	if err := t.backend.SetXattr(ctx, t.caller, ino, name, value, flags); err != nil {
 		return err
 	}

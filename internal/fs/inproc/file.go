@@ -90,6 +90,28 @@ func (f *File) write(ctx context.Context, p []byte, off int64, w vfs.WriteInfo) 
 	return err
 }
 
+// Fallocate is fallocate(2).
+func (f *File) Fallocate(ctx context.Context, mode uint32, off, length int64) error {
+	t := f.tree
+	if err := f.check(min(off, length)); err != nil {
+		return err
+	}
+	if err := t.forget(f.ino, off, length); err != nil { // a mapping's dirty pages would fill the hole later
+		return err
+	}
+	err := t.backend.Fallocate(ctx, t.caller, f.ino, f.handle, uint64(off), uint64(length), mode)
+	return cmp.Or(err, t.forget(f.ino, off, length))
+}
+
+// Find is lseek(2) with SEEK_DATA or SEEK_HOLE.
+func (f *File) Find(ctx context.Context, off int64, whence uint32) (int64, error) {
+	if err := f.check(off); err != nil {
+		return 0, err
+	}
+	at, err := f.tree.backend.Seek(ctx, f.tree.caller, f.ino, f.handle, uint64(off), whence)
+	return int64(at), err
+}
+
 // SetAttr changes attributes.
 func (f *File) SetAttr(ctx context.Context, s vfs.SetAttr) error {
 	if err := f.check(0); err != nil {
