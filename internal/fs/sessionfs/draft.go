@@ -11,6 +11,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/fusefs"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -39,11 +40,11 @@ type draft struct {
 	mu      sync.Mutex
 	copy    *copies.Copy
 	over    bool
-	cut     uint64          // the base counts only below this offset
-	changed map[uint64]bool // chunks that differ from the base
-	written uint64          // bytes since the base
-	room    uint64          // bytes that may be written before the store is asked again
-	session *uint64         // client.Standing.Losses at the first change; nil after a restart
+	cut     uint64           // the base counts only below this offset
+	changed map[uint64]bool  // chunks that differ from the base
+	written uint64           // bytes since the base
+	room    uint64           // bytes that may be written before the store is asked again
+	session *client.Standing // at the first change; nil after a restart
 }
 
 func (d *draft) mtime() int64         { return int64(d.slot[draftMtime].Load()) }
@@ -207,7 +208,7 @@ func (t *Tree) modify(req vfs.Request, d *draft, fh, off, end uint64) error {
 		if err := d.copy.MarkUnpublished(t.path(ino)); err != nil {
 			return err
 		}
-		d.session = new(t.cfg.Client.Standing(ino).Losses)
+		d.session = new(t.cfg.Client.Standing(ino))
 	}
 	for i := off / copies.ChunkSize; i*copies.ChunkSize < end; i++ {
 		d.changed[i] = true

@@ -52,7 +52,11 @@ func (t *Tree) publish(req vfs.Request, d *draft, fh uint64, nameless bool) erro
 	if err == nil {
 		err = t.cfg.Rewrite(ctx, vfs.Request{Uid: req.Uid, Gid: req.Gid, Pid: req.Pid}, ino, func() (err error) {
 			for i := range attempts {
-				if err = t.commit(ctx, d, i > 0); !errs.Has(err, errs.NameTooOld) && !errs.Has(err, errs.BlockTooOld) {
+				losses := t.cfg.Client.Standing(ino).Losses
+				err = t.commit(ctx, d, i > 0)
+				// Any program's loss fails the commits in progress. The next attempt checks whose loss it was.
+				interrupted := err != nil && d.session != nil && losses != t.cfg.Client.Standing(ino).Losses
+				if !interrupted && !errs.Has(err, errs.NameTooOld) && !errs.Has(err, errs.BlockTooOld) {
 					break
 				}
 			}
@@ -76,7 +80,7 @@ func (t *Tree) commit(ctx context.Context, d *draft, whole bool) error {
 	if err != nil {
 		return err
 	}
-	if d.session != nil && *d.session != t.cfg.Client.Standing(ino).Losses { // the writer's job may have restarted elsewhere
+	if d.session != nil && !t.cfg.Client.WritersSpared(ino, *d.session) { // the writer's job may have restarted elsewhere
 		return errs.E(errs.IO, "", "", "this node lost its session while the file was being written")
 	}
 	a, err := t.stat(ctx, ino)
