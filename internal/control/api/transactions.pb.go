@@ -133,6 +133,8 @@ func (TransactionResponse_Outcome) EnumDescriptor() ([]byte, []int) {
 type TransactionRequest struct {
 	state         protoimpl.MessageState  `protogen:"open.v1"`
 	Step          TransactionRequest_Step `protobuf:"varint,1,opt,name=step,proto3,enum=unum.v1.TransactionRequest_Step" json:"step,omitempty"`
+	DryRun        bool                    `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // with BEGIN: the caller will not ask for a commit
+	Isolate       bool                    `protobuf:"varint,3,opt,name=isolate,proto3" json:"isolate,omitempty"`             // with dry_run: discard the command's changes to the node's other files too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -172,6 +174,20 @@ func (x *TransactionRequest) GetStep() TransactionRequest_Step {
 		return x.Step
 	}
 	return TransactionRequest_BEGIN
+}
+
+func (x *TransactionRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *TransactionRequest) GetIsolate() bool {
+	if x != nil {
+		return x.Isolate
+	}
+	return false
 }
 
 type TransactionStatusRequest struct {
@@ -227,6 +243,8 @@ type TransactionResponse struct {
 	InputRead     bool                        `protobuf:"varint,5,opt,name=input_read,json=inputRead,proto3" json:"input_read,omitempty"` // the command has consumed input that cannot be rewound
 	Changes       []*TransactionChange        `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`
 	Warning       string                      `protobuf:"bytes,7,opt,name=warning,proto3" json:"warning,omitempty"`
+	Isolated      bool                        `protobuf:"varint,8,opt,name=isolated,proto3" json:"isolated,omitempty"` // answers BEGIN; an older daemon ignores isolate
+	Lost          uint64                      `protobuf:"varint,9,opt,name=lost,proto3" json:"lost,omitempty"`         // the lost changes that hold what the command wrote, or 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -310,6 +328,20 @@ func (x *TransactionResponse) GetWarning() string {
 	return ""
 }
 
+func (x *TransactionResponse) GetIsolated() bool {
+	if x != nil {
+		return x.Isolated
+	}
+	return false
+}
+
+func (x *TransactionResponse) GetLost() uint64 {
+	if x != nil {
+		return x.Lost
+	}
+	return 0
+}
+
 type TransactionChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // added, modified, deleted or renamed
@@ -374,9 +406,11 @@ var File_transactions_proto protoreflect.FileDescriptor
 
 const file_transactions_proto_rawDesc = "" +
 	"\n" +
-	"\x12transactions.proto\x12\aunum.v1\"\x81\x01\n" +
+	"\x12transactions.proto\x12\aunum.v1\"\xb4\x01\n" +
 	"\x12TransactionRequest\x124\n" +
-	"\x04step\x18\x01 \x01(\x0e2 .unum.v1.TransactionRequest.StepR\x04step\"5\n" +
+	"\x04step\x18\x01 \x01(\x0e2 .unum.v1.TransactionRequest.StepR\x04step\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x18\n" +
+	"\aisolate\x18\x03 \x01(\bR\aisolate\"5\n" +
 	"\x04Step\x12\t\n" +
 	"\x05BEGIN\x10\x00\x12\n" +
 	"\n" +
@@ -384,7 +418,7 @@ const file_transactions_proto_rawDesc = "" +
 	"\aDRY_RUN\x10\x02\x12\t\n" +
 	"\x05ABORT\x10\x03\"*\n" +
 	"\x18TransactionStatusRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xd8\x02\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x88\x03\n" +
 	"\x13TransactionResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12>\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2$.unum.v1.TransactionResponse.OutcomeR\aoutcome\x12\x16\n" +
@@ -393,7 +427,9 @@ const file_transactions_proto_rawDesc = "" +
 	"\n" +
 	"input_read\x18\x05 \x01(\bR\tinputRead\x124\n" +
 	"\achanges\x18\x06 \x03(\v2\x1a.unum.v1.TransactionChangeR\achanges\x12\x18\n" +
-	"\awarning\x18\a \x01(\tR\awarning\"V\n" +
+	"\awarning\x18\a \x01(\tR\awarning\x12\x1a\n" +
+	"\bisolated\x18\b \x01(\bR\bisolated\x12\x12\n" +
+	"\x04lost\x18\t \x01(\x04R\x04lost\"V\n" +
 	"\aOutcome\x12\b\n" +
 	"\x04NONE\x10\x00\x12\r\n" +
 	"\tCOMMITTED\x10\x01\x12\v\n" +

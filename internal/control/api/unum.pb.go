@@ -6552,10 +6552,11 @@ type LostRest struct {
 	Time          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
 	Owner         uint32                 `protobuf:"varint,3,opt,name=owner,proto3" json:"owner,omitempty"` // uid
 	Files         int64                  `protobuf:"varint,4,opt,name=files,proto3" json:"files,omitempty"`
-	Bytes         int64                  `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"` // of content in it
-	Why           string                 `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"`      // the session was lost
-	Part          bool                   `protobuf:"varint,7,opt,name=part,proto3" json:"part,omitempty"`   // the daemon ended while it wrote it: the end is missing
-	Held          bool                   `protobuf:"varint,8,opt,name=held,proto3" json:"held,omitempty"`   // in the daemon's memory only: the disk takes no more
+	Bytes         int64                  `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`    // of content in it
+	Why           string                 `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"`         // the session was lost
+	Part          bool                   `protobuf:"varint,7,opt,name=part,proto3" json:"part,omitempty"`      // the daemon ended while it wrote it: the end is missing
+	Held          bool                   `protobuf:"varint,8,opt,name=held,proto3" json:"held,omitempty"`      // in the daemon's memory only: the disk takes no more
+	Expires       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=expires,proto3" json:"expires,omitempty"` // of discarded data; other lost changes stay until they are dropped
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6644,6 +6645,13 @@ func (x *LostRest) GetHeld() bool {
 		return x.Held
 	}
 	return false
+}
+
+func (x *LostRest) GetExpires() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Expires
+	}
+	return nil
 }
 
 type ReadLostRequest struct {
@@ -6783,7 +6791,13 @@ type LostFile struct {
 	Fate       string `protobuf:"bytes,9,opt,name=fate,proto3" json:"fate,omitempty"`
 	Attributes bool   `protobuf:"varint,10,opt,name=attributes,proto3" json:"attributes,omitempty"` // nothing but mode, owner or times was changed
 	// With content: what lay around the changed pieces is not known any more.
-	Bare          bool `protobuf:"varint,11,opt,name=bare,proto3" json:"bare,omitempty"`
+	Bare bool `protobuf:"varint,11,opt,name=bare,proto3" json:"bare,omitempty"`
+	// Only discarded data has the following, and files that are not regular.
+	Unfinished    bool              `protobuf:"varint,12,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                                                                  // it was still being written
+	Target        []byte            `protobuf:"bytes,13,opt,name=target,proto3" json:"target,omitempty"`                                                                           // of a symbolic link
+	Links         [][]byte          `protobuf:"bytes,14,rep,name=links,proto3" json:"links,omitempty"`                                                                             // further paths
+	Xattrs        map[string][]byte `protobuf:"bytes,15,rep,name=xattrs,proto3" json:"xattrs,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the namespace "user"
+	Rdev          uint32            `protobuf:"varint,16,opt,name=rdev,proto3" json:"rdev,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6893,6 +6907,41 @@ func (x *LostFile) GetBare() bool {
 		return x.Bare
 	}
 	return false
+}
+
+func (x *LostFile) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
+}
+
+func (x *LostFile) GetTarget() []byte {
+	if x != nil {
+		return x.Target
+	}
+	return nil
+}
+
+func (x *LostFile) GetLinks() [][]byte {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *LostFile) GetXattrs() map[string][]byte {
+	if x != nil {
+		return x.Xattrs
+	}
+	return nil
+}
+
+func (x *LostFile) GetRdev() uint32 {
+	if x != nil {
+		return x.Rdev
+	}
+	return 0
 }
 
 type DropLostRequest struct {
@@ -13381,7 +13430,7 @@ const file_unum_proto_rawDesc = "" +
 	"\aexpires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\"\x11\n" +
 	"\x0fListLostRequest\";\n" +
 	"\x10ListLostResponse\x12'\n" +
-	"\x05rests\x18\x01 \x03(\v2\x11.unum.v1.LostRestR\x05rests\"\xc6\x01\n" +
+	"\x05rests\x18\x01 \x03(\v2\x11.unum.v1.LostRestR\x05rests\"\xfc\x01\n" +
 	"\bLostRest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
@@ -13390,7 +13439,8 @@ const file_unum_proto_rawDesc = "" +
 	"\x05bytes\x18\x05 \x01(\x03R\x05bytes\x12\x10\n" +
 	"\x03why\x18\x06 \x01(\tR\x03why\x12\x12\n" +
 	"\x04part\x18\a \x01(\bR\x04part\x12\x12\n" +
-	"\x04held\x18\b \x01(\bR\x04held\";\n" +
+	"\x04held\x18\b \x01(\bR\x04held\x124\n" +
+	"\aexpires\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\";\n" +
 	"\x0fReadLostRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\acontent\x18\x02 \x01(\bR\acontent\"}\n" +
@@ -13398,7 +13448,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x04file\x18\x01 \x01(\v2\x11.unum.v1.LostFileR\x04file\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x16\n" +
 	"\x06length\x18\x03 \x01(\x04R\x06length\x12\x12\n" +
-	"\x04data\x18\x04 \x01(\fR\x04data\"\xac\x02\n" +
+	"\x04data\x18\x04 \x01(\fR\x04data\"\x80\x04\n" +
 	"\bLostFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x14\n" +
 	"\x05inode\x18\x02 \x01(\x04R\x05inode\x12\x12\n" +
@@ -13413,7 +13463,17 @@ const file_unum_proto_rawDesc = "" +
 	"attributes\x18\n" +
 	" \x01(\bR\n" +
 	"attributes\x12\x12\n" +
-	"\x04bare\x18\v \x01(\bR\x04bare\"!\n" +
+	"\x04bare\x18\v \x01(\bR\x04bare\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\f \x01(\bR\n" +
+	"unfinished\x12\x16\n" +
+	"\x06target\x18\r \x01(\fR\x06target\x12\x14\n" +
+	"\x05links\x18\x0e \x03(\fR\x05links\x125\n" +
+	"\x06xattrs\x18\x0f \x03(\v2\x1d.unum.v1.LostFile.XattrsEntryR\x06xattrs\x12\x12\n" +
+	"\x04rdev\x18\x10 \x01(\rR\x04rdev\x1a9\n" +
+	"\vXattrsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"!\n" +
 	"\x0fDropLostRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"\x12\n" +
 	"\x10DropLostResponse\"f\n" +
@@ -14043,7 +14103,7 @@ func file_unum_proto_rawDescGZIP() []byte {
 }
 
 var file_unum_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 208)
+var file_unum_proto_msgTypes = make([]protoimpl.MessageInfo, 209)
 var file_unum_proto_goTypes = []any{
 	(Role)(0),                        // 0: unum.v1.Role
 	(Job_State)(0),                   // 1: unum.v1.Job.State
@@ -14253,317 +14313,320 @@ var file_unum_proto_goTypes = []any{
 	nil,                              // 205: unum.v1.Person.AccountsEntry
 	nil,                              // 206: unum.v1.PeopleResponse.LocalUidsEntry
 	nil,                              // 207: unum.v1.PeopleResponse.LocalGidsEntry
-	nil,                              // 208: unum.v1.Amount.ResourcesEntry
-	nil,                              // 209: unum.v1.SubmitRequest.TagsEntry
-	nil,                              // 210: unum.v1.SubmitRequest.LabelsEntry
-	nil,                              // 211: unum.v1.QueueEntry.TagsEntry
-	nil,                              // 212: unum.v1.QueueNode.LabelsEntry
-	(*durationpb.Duration)(nil),      // 213: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),    // 214: google.protobuf.Timestamp
+	nil,                              // 208: unum.v1.LostFile.XattrsEntry
+	nil,                              // 209: unum.v1.Amount.ResourcesEntry
+	nil,                              // 210: unum.v1.SubmitRequest.TagsEntry
+	nil,                              // 211: unum.v1.SubmitRequest.LabelsEntry
+	nil,                              // 212: unum.v1.QueueEntry.TagsEntry
+	nil,                              // 213: unum.v1.QueueNode.LabelsEntry
+	(*durationpb.Duration)(nil),      // 214: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 215: google.protobuf.Timestamp
 }
 var file_unum_proto_depIdxs = []int32{
-	213, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
+	214, // 0: unum.v1.DrainRequest.timeout:type_name -> google.protobuf.Duration
 	28,  // 1: unum.v1.LoadsResponse.loads:type_name -> unum.v1.Load
-	213, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
+	214, // 2: unum.v1.Load.age:type_name -> google.protobuf.Duration
 	34,  // 3: unum.v1.StatusResponse.members:type_name -> unum.v1.Member
 	33,  // 4: unum.v1.StatusResponse.conditions:type_name -> unum.v1.Condition
 	35,  // 5: unum.v1.Member.self:type_name -> unum.v1.Self
-	213, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
+	214, // 6: unum.v1.Member.silent:type_name -> google.protobuf.Duration
 	204, // 7: unum.v1.Member.labels:type_name -> unum.v1.Member.LabelsEntry
 	37,  // 8: unum.v1.Self.groups:type_name -> unum.v1.Group
-	213, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
-	214, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
+	214, // 9: unum.v1.Self.uptime:type_name -> google.protobuf.Duration
+	215, // 10: unum.v1.Self.clock:type_name -> google.protobuf.Timestamp
 	36,  // 11: unum.v1.Self.restore:type_name -> unum.v1.Restore
-	213, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
-	213, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
-	213, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
-	213, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
+	214, // 12: unum.v1.Restore.since:type_name -> google.protobuf.Duration
+	214, // 13: unum.v1.Restore.over:type_name -> google.protobuf.Duration
+	214, // 14: unum.v1.Restore.took:type_name -> google.protobuf.Duration
+	214, // 15: unum.v1.TokenRequest.lifetime:type_name -> google.protobuf.Duration
 	0,   // 16: unum.v1.TokenRequest.role:type_name -> unum.v1.Role
 	44,  // 17: unum.v1.TokensResponse.tokens:type_name -> unum.v1.JoinToken
 	0,   // 18: unum.v1.JoinToken.role:type_name -> unum.v1.Role
-	214, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	215, // 19: unum.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	51,  // 20: unum.v1.ConfigResponse.settings:type_name -> unum.v1.Setting
 	1,   // 21: unum.v1.Job.state:type_name -> unum.v1.Job.State
-	214, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
-	214, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
-	213, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
+	215, // 22: unum.v1.Job.start:type_name -> google.protobuf.Timestamp
+	215, // 23: unum.v1.Job.end:type_name -> google.protobuf.Timestamp
+	214, // 24: unum.v1.Job.cpu:type_name -> google.protobuf.Duration
 	52,  // 25: unum.v1.ListJobsResponse.jobs:type_name -> unum.v1.Job
-	213, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
-	213, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
-	214, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
-	213, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
+	214, // 26: unum.v1.MigrateResponse.freeze:type_name -> google.protobuf.Duration
+	214, // 27: unum.v1.MigrateResponse.total:type_name -> google.protobuf.Duration
+	215, // 28: unum.v1.CheckpointResponse.time:type_name -> google.protobuf.Timestamp
+	214, // 29: unum.v1.CheckpointResponse.freeze:type_name -> google.protobuf.Duration
 	52,  // 30: unum.v1.WaitResponse.job:type_name -> unum.v1.Job
 	71,  // 31: unum.v1.GetResponse.key:type_name -> unum.v1.Key
 	71,  // 32: unum.v1.ListResponse.keys:type_name -> unum.v1.Key
 	82,  // 33: unum.v1.WatchResponse.events:type_name -> unum.v1.Event
 	85,  // 34: unum.v1.AuditResponse.entries:type_name -> unum.v1.AuditEntry
-	214, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
+	215, // 35: unum.v1.AuditEntry.time:type_name -> google.protobuf.Timestamp
 	205, // 36: unum.v1.Person.accounts:type_name -> unum.v1.Person.AccountsEntry
 	86,  // 37: unum.v1.PeopleResponse.people:type_name -> unum.v1.Person
 	206, // 38: unum.v1.PeopleResponse.local_uids:type_name -> unum.v1.PeopleResponse.LocalUidsEntry
 	207, // 39: unum.v1.PeopleResponse.local_gids:type_name -> unum.v1.PeopleResponse.LocalGidsEntry
 	91,  // 40: unum.v1.ListUsersResponse.users:type_name -> unum.v1.User
 	91,  // 41: unum.v1.PutUserRequest.user:type_name -> unum.v1.User
-	213, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
+	214, // 42: unum.v1.InviteRequest.lifetime:type_name -> google.protobuf.Duration
 	91,  // 43: unum.v1.LoginResponse.user:type_name -> unum.v1.User
-	214, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
+	215, // 44: unum.v1.LoginResponse.renewable:type_name -> google.protobuf.Timestamp
 	91,  // 45: unum.v1.WhoamiResponse.user:type_name -> unum.v1.User
-	214, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
+	215, // 46: unum.v1.WhoamiResponse.expires:type_name -> google.protobuf.Timestamp
 	108, // 47: unum.v1.ListLostResponse.rests:type_name -> unum.v1.LostRest
-	214, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
-	111, // 49: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
-	214, // 50: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
-	214, // 51: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
-	116, // 52: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
-	117, // 53: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
-	120, // 54: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
-	121, // 55: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
-	136, // 56: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
-	124, // 57: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
-	214, // 58: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
-	214, // 59: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
-	125, // 60: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
-	125, // 61: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
-	214, // 62: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
-	137, // 63: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
-	136, // 64: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
-	136, // 65: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
-	136, // 66: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
-	208, // 67: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
-	2,   // 68: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
-	149, // 69: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
-	209, // 70: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
-	146, // 71: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
-	213, // 72: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
-	210, // 73: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
-	147, // 74: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
-	148, // 75: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
-	214, // 76: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
-	214, // 77: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
-	213, // 78: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
-	213, // 79: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
-	213, // 80: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
-	214, // 81: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
-	154, // 82: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
-	147, // 83: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
-	3,   // 84: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
-	211, // 85: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
-	146, // 86: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
-	213, // 87: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
-	148, // 88: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
-	214, // 89: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
-	214, // 90: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
-	214, // 91: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
-	214, // 92: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
-	213, // 93: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
-	213, // 94: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
-	4,   // 95: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
-	147, // 96: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
-	159, // 97: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
-	146, // 98: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
-	146, // 99: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
-	212, // 100: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
-	162, // 101: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
-	163, // 102: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
-	163, // 103: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
-	146, // 104: unum.v1.Holding.amount:type_name -> unum.v1.Amount
-	214, // 105: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
-	214, // 106: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
-	166, // 107: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
-	214, // 108: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
-	214, // 109: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
-	168, // 110: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
-	167, // 111: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
-	167, // 112: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
-	167, // 113: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
-	167, // 114: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
-	167, // 115: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
-	214, // 116: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
-	214, // 117: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
-	213, // 118: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
-	177, // 119: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
-	177, // 120: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
-	214, // 121: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
-	192, // 122: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
-	201, // 123: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
-	214, // 124: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
-	31,  // 125: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
-	38,  // 126: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
-	40,  // 127: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
-	42,  // 128: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
-	45,  // 129: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
-	47,  // 130: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
-	49,  // 131: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
-	12,  // 132: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
-	14,  // 133: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
-	15,  // 134: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
-	18,  // 135: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
-	20,  // 136: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
-	22,  // 137: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
-	24,  // 138: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
-	26,  // 139: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
-	29,  // 140: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
-	6,   // 141: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
-	8,   // 142: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
-	10,  // 143: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
-	53,  // 144: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
-	55,  // 145: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
-	63,  // 146: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
-	65,  // 147: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
-	67,  // 148: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
-	69,  // 149: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
-	57,  // 150: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
-	59,  // 151: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
-	59,  // 152: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
-	61,  // 153: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
-	72,  // 154: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
-	74,  // 155: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
-	76,  // 156: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
-	78,  // 157: unum.v1.Record.List:input_type -> unum.v1.ListRequest
-	80,  // 158: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
-	83,  // 159: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
-	92,  // 160: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
-	94,  // 161: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
-	96,  // 162: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
-	98,  // 163: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
-	100, // 164: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
-	102, // 165: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
-	104, // 166: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
-	87,  // 167: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
-	89,  // 168: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
-	106, // 169: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
-	109, // 170: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
-	112, // 171: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
-	138, // 172: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
-	140, // 173: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
-	144, // 174: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
-	141, // 175: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
-	126, // 176: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
-	128, // 177: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
-	130, // 178: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
-	114, // 179: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
-	118, // 180: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
-	122, // 181: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
-	132, // 182: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
-	134, // 183: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
-	150, // 184: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
-	152, // 185: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
-	155, // 186: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
-	157, // 187: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
-	164, // 188: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
-	160, // 189: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
-	169, // 190: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
-	171, // 191: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
-	173, // 192: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
-	175, // 193: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
-	178, // 194: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
-	180, // 195: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
-	182, // 196: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
-	184, // 197: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
-	186, // 198: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
-	188, // 199: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
-	188, // 200: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
-	188, // 201: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
-	188, // 202: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
-	194, // 203: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
-	195, // 204: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
-	188, // 205: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
-	197, // 206: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
-	199, // 207: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
-	188, // 208: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
-	202, // 209: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
-	202, // 210: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
-	32,  // 211: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
-	39,  // 212: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
-	41,  // 213: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
-	43,  // 214: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
-	46,  // 215: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
-	48,  // 216: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
-	50,  // 217: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
-	13,  // 218: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
-	17,  // 219: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
-	16,  // 220: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
-	19,  // 221: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
-	21,  // 222: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
-	23,  // 223: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
-	25,  // 224: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
-	27,  // 225: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
-	30,  // 226: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
-	7,   // 227: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
-	9,   // 228: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
-	11,  // 229: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
-	54,  // 230: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
-	56,  // 231: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
-	64,  // 232: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
-	66,  // 233: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
-	68,  // 234: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
-	70,  // 235: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
-	58,  // 236: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
-	60,  // 237: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
-	60,  // 238: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
-	62,  // 239: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
-	73,  // 240: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
-	75,  // 241: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
-	77,  // 242: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
-	79,  // 243: unum.v1.Record.List:output_type -> unum.v1.ListResponse
-	81,  // 244: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
-	84,  // 245: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
-	93,  // 246: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
-	95,  // 247: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
-	97,  // 248: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
-	99,  // 249: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
-	101, // 250: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
-	103, // 251: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
-	105, // 252: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
-	88,  // 253: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
-	90,  // 254: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
-	107, // 255: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
-	110, // 256: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
-	113, // 257: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
-	139, // 258: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
-	143, // 259: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
-	145, // 260: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
-	142, // 261: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
-	127, // 262: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
-	129, // 263: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
-	131, // 264: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
-	115, // 265: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
-	119, // 266: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
-	123, // 267: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
-	133, // 268: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
-	135, // 269: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
-	151, // 270: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
-	153, // 271: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
-	156, // 272: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
-	158, // 273: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
-	165, // 274: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
-	161, // 275: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
-	170, // 276: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
-	172, // 277: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
-	174, // 278: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
-	176, // 279: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
-	179, // 280: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
-	181, // 281: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
-	183, // 282: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
-	185, // 283: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
-	187, // 284: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
-	191, // 285: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
-	193, // 286: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
-	189, // 287: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
-	190, // 288: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
-	189, // 289: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
-	189, // 290: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
-	196, // 291: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
-	198, // 292: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
-	200, // 293: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
-	203, // 294: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
-	190, // 295: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
-	189, // 296: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
-	211, // [211:297] is the sub-list for method output_type
-	125, // [125:211] is the sub-list for method input_type
-	125, // [125:125] is the sub-list for extension type_name
-	125, // [125:125] is the sub-list for extension extendee
-	0,   // [0:125] is the sub-list for field type_name
+	215, // 48: unum.v1.LostRest.time:type_name -> google.protobuf.Timestamp
+	215, // 49: unum.v1.LostRest.expires:type_name -> google.protobuf.Timestamp
+	111, // 50: unum.v1.ReadLostResponse.file:type_name -> unum.v1.LostFile
+	215, // 51: unum.v1.LostFile.atime:type_name -> google.protobuf.Timestamp
+	215, // 52: unum.v1.LostFile.mtime:type_name -> google.protobuf.Timestamp
+	208, // 53: unum.v1.LostFile.xattrs:type_name -> unum.v1.LostFile.XattrsEntry
+	116, // 54: unum.v1.CheckResponse.fault:type_name -> unum.v1.Fault
+	117, // 55: unum.v1.CheckResponse.volume:type_name -> unum.v1.CheckedVolume
+	120, // 56: unum.v1.RoomResponse.disks:type_name -> unum.v1.Disk
+	121, // 57: unum.v1.RoomResponse.volumes:type_name -> unum.v1.VolumeRoom
+	136, // 58: unum.v1.VolumeRoom.volume:type_name -> unum.v1.Volume
+	124, // 59: unum.v1.UsageResponse.entries:type_name -> unum.v1.UsageEntry
+	215, // 60: unum.v1.Snapshot.taken:type_name -> google.protobuf.Timestamp
+	215, // 61: unum.v1.SnapshotRequest.taken:type_name -> google.protobuf.Timestamp
+	125, // 62: unum.v1.SnapshotResponse.snapshot:type_name -> unum.v1.Snapshot
+	125, // 63: unum.v1.ListSnapshotsResponse.snapshots:type_name -> unum.v1.Snapshot
+	215, // 64: unum.v1.Volume.created:type_name -> google.protobuf.Timestamp
+	137, // 65: unum.v1.Volume.stripes:type_name -> unum.v1.Stripes
+	136, // 66: unum.v1.ListVolumesResponse.volumes:type_name -> unum.v1.Volume
+	136, // 67: unum.v1.SetVolumeResponse.volume:type_name -> unum.v1.Volume
+	136, // 68: unum.v1.CreateVolumeResponse.volume:type_name -> unum.v1.Volume
+	209, // 69: unum.v1.Amount.resources:type_name -> unum.v1.Amount.ResourcesEntry
+	2,   // 70: unum.v1.Dependency.condition:type_name -> unum.v1.Dependency.Condition
+	149, // 71: unum.v1.SubmitRequest.rlimits:type_name -> unum.v1.ResourceLimit
+	210, // 72: unum.v1.SubmitRequest.tags:type_name -> unum.v1.SubmitRequest.TagsEntry
+	146, // 73: unum.v1.SubmitRequest.each:type_name -> unum.v1.Amount
+	214, // 74: unum.v1.SubmitRequest.time:type_name -> google.protobuf.Duration
+	211, // 75: unum.v1.SubmitRequest.labels:type_name -> unum.v1.SubmitRequest.LabelsEntry
+	147, // 76: unum.v1.SubmitRequest.array:type_name -> unum.v1.IndexRange
+	148, // 77: unum.v1.SubmitRequest.after:type_name -> unum.v1.Dependency
+	215, // 78: unum.v1.SubmitRequest.begin:type_name -> google.protobuf.Timestamp
+	215, // 79: unum.v1.SubmitRequest.deadline:type_name -> google.protobuf.Timestamp
+	214, // 80: unum.v1.SubmitRequest.checkpoint_every:type_name -> google.protobuf.Duration
+	214, // 81: unum.v1.SubmitRequest.signal_before:type_name -> google.protobuf.Duration
+	214, // 82: unum.v1.SubmitRequest.patience:type_name -> google.protobuf.Duration
+	215, // 83: unum.v1.ListQueueRequest.since:type_name -> google.protobuf.Timestamp
+	154, // 84: unum.v1.ListQueueResponse.entries:type_name -> unum.v1.QueueEntry
+	147, // 85: unum.v1.QueueEntry.indexes:type_name -> unum.v1.IndexRange
+	3,   // 86: unum.v1.QueueEntry.state:type_name -> unum.v1.QueueEntry.State
+	212, // 87: unum.v1.QueueEntry.tags:type_name -> unum.v1.QueueEntry.TagsEntry
+	146, // 88: unum.v1.QueueEntry.each:type_name -> unum.v1.Amount
+	214, // 89: unum.v1.QueueEntry.time_limit:type_name -> google.protobuf.Duration
+	148, // 90: unum.v1.QueueEntry.after:type_name -> unum.v1.Dependency
+	215, // 91: unum.v1.QueueEntry.deadline:type_name -> google.protobuf.Timestamp
+	215, // 92: unum.v1.QueueEntry.submitted:type_name -> google.protobuf.Timestamp
+	215, // 93: unum.v1.QueueEntry.start:type_name -> google.protobuf.Timestamp
+	215, // 94: unum.v1.QueueEntry.end:type_name -> google.protobuf.Timestamp
+	214, // 95: unum.v1.QueueEntry.elapsed:type_name -> google.protobuf.Duration
+	214, // 96: unum.v1.QueueEntry.cpu:type_name -> google.protobuf.Duration
+	4,   // 97: unum.v1.ChangeQueueRequest.op:type_name -> unum.v1.ChangeQueueRequest.Op
+	147, // 98: unum.v1.ChangeQueueRequest.indexes:type_name -> unum.v1.IndexRange
+	159, // 99: unum.v1.QueueNodesResponse.nodes:type_name -> unum.v1.QueueNode
+	146, // 100: unum.v1.QueueNode.capacity:type_name -> unum.v1.Amount
+	146, // 101: unum.v1.QueueNode.allocated:type_name -> unum.v1.Amount
+	213, // 102: unum.v1.QueueNode.labels:type_name -> unum.v1.QueueNode.LabelsEntry
+	162, // 103: unum.v1.UserLimitsResponse.limits:type_name -> unum.v1.UserLimit
+	163, // 104: unum.v1.UserLimit.limit:type_name -> unum.v1.Holding
+	163, // 105: unum.v1.UserLimit.held:type_name -> unum.v1.Holding
+	146, // 106: unum.v1.Holding.amount:type_name -> unum.v1.Amount
+	215, // 107: unum.v1.AccountsRequest.since:type_name -> google.protobuf.Timestamp
+	215, // 108: unum.v1.AccountsRequest.until:type_name -> google.protobuf.Timestamp
+	166, // 109: unum.v1.AccountsResponse.accounts:type_name -> unum.v1.Account
+	215, // 110: unum.v1.Account.hour:type_name -> google.protobuf.Timestamp
+	215, // 111: unum.v1.Share.created:type_name -> google.protobuf.Timestamp
+	168, // 112: unum.v1.Share.servers:type_name -> unum.v1.ShareServer
+	167, // 113: unum.v1.AddShareRequest.share:type_name -> unum.v1.Share
+	167, // 114: unum.v1.AddShareResponse.share:type_name -> unum.v1.Share
+	167, // 115: unum.v1.SetShareRequest.share:type_name -> unum.v1.Share
+	167, // 116: unum.v1.SetShareResponse.share:type_name -> unum.v1.Share
+	167, // 117: unum.v1.ListSharesResponse.shares:type_name -> unum.v1.Share
+	215, // 118: unum.v1.AccessKey.created:type_name -> google.protobuf.Timestamp
+	215, // 119: unum.v1.AccessKey.expires:type_name -> google.protobuf.Timestamp
+	214, // 120: unum.v1.CreateAccessKeyRequest.lifetime:type_name -> google.protobuf.Duration
+	177, // 121: unum.v1.CreateAccessKeyResponse.key:type_name -> unum.v1.AccessKey
+	177, // 122: unum.v1.ListAccessKeysResponse.keys:type_name -> unum.v1.AccessKey
+	215, // 123: unum.v1.ConsoleLoginResponse.expires:type_name -> google.protobuf.Timestamp
+	192, // 124: unum.v1.OfflineVolumesResponse.volumes:type_name -> unum.v1.OfflineVolume
+	201, // 125: unum.v1.KeptPath.problems:type_name -> unum.v1.MissingPath
+	215, // 126: unum.v1.Conflict.time:type_name -> google.protobuf.Timestamp
+	31,  // 127: unum.v1.Node.Status:input_type -> unum.v1.StatusRequest
+	38,  // 128: unum.v1.Node.Healthy:input_type -> unum.v1.HealthyRequest
+	40,  // 129: unum.v1.Node.Token:input_type -> unum.v1.TokenRequest
+	42,  // 130: unum.v1.Node.Tokens:input_type -> unum.v1.TokensRequest
+	45,  // 131: unum.v1.Node.Revoke:input_type -> unum.v1.RevokeRequest
+	47,  // 132: unum.v1.Node.Version:input_type -> unum.v1.VersionRequest
+	49,  // 133: unum.v1.Node.Config:input_type -> unum.v1.ConfigRequest
+	12,  // 134: unum.v1.Node.Leave:input_type -> unum.v1.LeaveRequest
+	14,  // 135: unum.v1.Node.Remove:input_type -> unum.v1.RemoveRequest
+	15,  // 136: unum.v1.Node.Recover:input_type -> unum.v1.RecoverRequest
+	18,  // 137: unum.v1.Node.Meet:input_type -> unum.v1.MeetRequest
+	20,  // 138: unum.v1.Node.HandOver:input_type -> unum.v1.HandOverRequest
+	22,  // 139: unum.v1.Node.StopCluster:input_type -> unum.v1.StopClusterRequest
+	24,  // 140: unum.v1.Node.Loads:input_type -> unum.v1.LoadsRequest
+	26,  // 141: unum.v1.Node.Resolve:input_type -> unum.v1.ResolveRequest
+	29,  // 142: unum.v1.Node.Digest:input_type -> unum.v1.DigestRequest
+	6,   // 143: unum.v1.Node.Drain:input_type -> unum.v1.DrainRequest
+	8,   // 144: unum.v1.Node.Undrain:input_type -> unum.v1.UndrainRequest
+	10,  // 145: unum.v1.Node.Balance:input_type -> unum.v1.BalanceRequest
+	53,  // 146: unum.v1.Jobs.List:input_type -> unum.v1.ListJobsRequest
+	55,  // 147: unum.v1.Jobs.Kill:input_type -> unum.v1.KillRequest
+	63,  // 148: unum.v1.Jobs.Forget:input_type -> unum.v1.ForgetRequest
+	65,  // 149: unum.v1.Jobs.Wait:input_type -> unum.v1.WaitRequest
+	67,  // 150: unum.v1.Jobs.Logs:input_type -> unum.v1.LogsRequest
+	69,  // 151: unum.v1.Jobs.Why:input_type -> unum.v1.WhyRequest
+	57,  // 152: unum.v1.Jobs.Migrate:input_type -> unum.v1.MigrateRequest
+	59,  // 153: unum.v1.Jobs.Checkpoint:input_type -> unum.v1.CheckpointRequest
+	59,  // 154: unum.v1.Jobs.ShowCheckpoint:input_type -> unum.v1.CheckpointRequest
+	61,  // 155: unum.v1.Jobs.Restore:input_type -> unum.v1.RestoreRequest
+	72,  // 156: unum.v1.Record.Get:input_type -> unum.v1.GetRequest
+	74,  // 157: unum.v1.Record.Put:input_type -> unum.v1.PutRequest
+	76,  // 158: unum.v1.Record.Delete:input_type -> unum.v1.DeleteRequest
+	78,  // 159: unum.v1.Record.List:input_type -> unum.v1.ListRequest
+	80,  // 160: unum.v1.Record.Watch:input_type -> unum.v1.WatchRequest
+	83,  // 161: unum.v1.Record.Audit:input_type -> unum.v1.AuditRequest
+	92,  // 162: unum.v1.Users.List:input_type -> unum.v1.ListUsersRequest
+	94,  // 163: unum.v1.Users.Put:input_type -> unum.v1.PutUserRequest
+	96,  // 164: unum.v1.Users.Drop:input_type -> unum.v1.DropUserRequest
+	98,  // 165: unum.v1.Users.Invite:input_type -> unum.v1.InviteRequest
+	100, // 166: unum.v1.Users.Login:input_type -> unum.v1.LoginRequest
+	102, // 167: unum.v1.Users.Logout:input_type -> unum.v1.LogoutRequest
+	104, // 168: unum.v1.Users.Whoami:input_type -> unum.v1.WhoamiRequest
+	87,  // 169: unum.v1.Users.People:input_type -> unum.v1.PeopleRequest
+	89,  // 170: unum.v1.Users.Map:input_type -> unum.v1.MapUserRequest
+	106, // 171: unum.v1.Lost.List:input_type -> unum.v1.ListLostRequest
+	109, // 172: unum.v1.Lost.Read:input_type -> unum.v1.ReadLostRequest
+	112, // 173: unum.v1.Lost.Drop:input_type -> unum.v1.DropLostRequest
+	138, // 174: unum.v1.Volumes.List:input_type -> unum.v1.ListVolumesRequest
+	140, // 175: unum.v1.Volumes.Create:input_type -> unum.v1.CreateVolumeRequest
+	144, // 176: unum.v1.Volumes.Delete:input_type -> unum.v1.DeleteVolumeRequest
+	141, // 177: unum.v1.Volumes.Set:input_type -> unum.v1.SetVolumeRequest
+	126, // 178: unum.v1.Volumes.Snapshot:input_type -> unum.v1.SnapshotRequest
+	128, // 179: unum.v1.Volumes.ListSnapshots:input_type -> unum.v1.ListSnapshotsRequest
+	130, // 180: unum.v1.Volumes.DeleteSnapshot:input_type -> unum.v1.DeleteSnapshotRequest
+	114, // 181: unum.v1.Volumes.Check:input_type -> unum.v1.CheckRequest
+	118, // 182: unum.v1.Volumes.Room:input_type -> unum.v1.RoomRequest
+	122, // 183: unum.v1.Volumes.Usage:input_type -> unum.v1.UsageRequest
+	132, // 184: unum.v1.Volumes.Send:input_type -> unum.v1.SendRequest
+	134, // 185: unum.v1.Volumes.Compare:input_type -> unum.v1.CompareRequest
+	150, // 186: unum.v1.Queue.Submit:input_type -> unum.v1.SubmitRequest
+	152, // 187: unum.v1.Queue.List:input_type -> unum.v1.ListQueueRequest
+	155, // 188: unum.v1.Queue.Change:input_type -> unum.v1.ChangeQueueRequest
+	157, // 189: unum.v1.Queue.Nodes:input_type -> unum.v1.QueueNodesRequest
+	164, // 190: unum.v1.Queue.Accounts:input_type -> unum.v1.AccountsRequest
+	160, // 191: unum.v1.Queue.UserLimits:input_type -> unum.v1.UserLimitsRequest
+	169, // 192: unum.v1.Shares.Add:input_type -> unum.v1.AddShareRequest
+	171, // 193: unum.v1.Shares.Set:input_type -> unum.v1.SetShareRequest
+	173, // 194: unum.v1.Shares.List:input_type -> unum.v1.ListSharesRequest
+	175, // 195: unum.v1.Shares.Remove:input_type -> unum.v1.RemoveShareRequest
+	178, // 196: unum.v1.Shares.CreateKey:input_type -> unum.v1.CreateAccessKeyRequest
+	180, // 197: unum.v1.Shares.ListKeys:input_type -> unum.v1.ListAccessKeysRequest
+	182, // 198: unum.v1.Shares.RevokeKey:input_type -> unum.v1.RevokeAccessKeyRequest
+	184, // 199: unum.v1.Shares.Certificate:input_type -> unum.v1.ShareCertificateRequest
+	186, // 200: unum.v1.Console.Login:input_type -> unum.v1.ConsoleLoginRequest
+	188, // 201: unum.v1.Offline.Volumes:input_type -> unum.v1.OfflineRequest
+	188, // 202: unum.v1.Offline.Changes:input_type -> unum.v1.OfflineRequest
+	188, // 203: unum.v1.Offline.Sync:input_type -> unum.v1.OfflineRequest
+	188, // 204: unum.v1.Offline.Export:input_type -> unum.v1.OfflineRequest
+	194, // 205: unum.v1.Offline.Discard:input_type -> unum.v1.DiscardRequest
+	195, // 206: unum.v1.Offline.Keep:input_type -> unum.v1.KeepRequest
+	188, // 207: unum.v1.Offline.KeepOpened:input_type -> unum.v1.OfflineRequest
+	197, // 208: unum.v1.Offline.Unkeep:input_type -> unum.v1.UnkeepRequest
+	199, // 209: unum.v1.Offline.Hoard:input_type -> unum.v1.HoardRequest
+	188, // 210: unum.v1.Offline.Conflicts:input_type -> unum.v1.OfflineRequest
+	202, // 211: unum.v1.Offline.Base:input_type -> unum.v1.ConflictRequest
+	202, // 212: unum.v1.Offline.Resolved:input_type -> unum.v1.ConflictRequest
+	32,  // 213: unum.v1.Node.Status:output_type -> unum.v1.StatusResponse
+	39,  // 214: unum.v1.Node.Healthy:output_type -> unum.v1.HealthyResponse
+	41,  // 215: unum.v1.Node.Token:output_type -> unum.v1.TokenResponse
+	43,  // 216: unum.v1.Node.Tokens:output_type -> unum.v1.TokensResponse
+	46,  // 217: unum.v1.Node.Revoke:output_type -> unum.v1.RevokeResponse
+	48,  // 218: unum.v1.Node.Version:output_type -> unum.v1.VersionResponse
+	50,  // 219: unum.v1.Node.Config:output_type -> unum.v1.ConfigResponse
+	13,  // 220: unum.v1.Node.Leave:output_type -> unum.v1.LeaveResponse
+	17,  // 221: unum.v1.Node.Remove:output_type -> unum.v1.RemoveResponse
+	16,  // 222: unum.v1.Node.Recover:output_type -> unum.v1.RecoverResponse
+	19,  // 223: unum.v1.Node.Meet:output_type -> unum.v1.MeetResponse
+	21,  // 224: unum.v1.Node.HandOver:output_type -> unum.v1.HandOverResponse
+	23,  // 225: unum.v1.Node.StopCluster:output_type -> unum.v1.StopClusterResponse
+	25,  // 226: unum.v1.Node.Loads:output_type -> unum.v1.LoadsResponse
+	27,  // 227: unum.v1.Node.Resolve:output_type -> unum.v1.ResolveResponse
+	30,  // 228: unum.v1.Node.Digest:output_type -> unum.v1.DigestResponse
+	7,   // 229: unum.v1.Node.Drain:output_type -> unum.v1.DrainResponse
+	9,   // 230: unum.v1.Node.Undrain:output_type -> unum.v1.UndrainResponse
+	11,  // 231: unum.v1.Node.Balance:output_type -> unum.v1.BalanceResponse
+	54,  // 232: unum.v1.Jobs.List:output_type -> unum.v1.ListJobsResponse
+	56,  // 233: unum.v1.Jobs.Kill:output_type -> unum.v1.KillResponse
+	64,  // 234: unum.v1.Jobs.Forget:output_type -> unum.v1.ForgetResponse
+	66,  // 235: unum.v1.Jobs.Wait:output_type -> unum.v1.WaitResponse
+	68,  // 236: unum.v1.Jobs.Logs:output_type -> unum.v1.LogsResponse
+	70,  // 237: unum.v1.Jobs.Why:output_type -> unum.v1.WhyResponse
+	58,  // 238: unum.v1.Jobs.Migrate:output_type -> unum.v1.MigrateResponse
+	60,  // 239: unum.v1.Jobs.Checkpoint:output_type -> unum.v1.CheckpointResponse
+	60,  // 240: unum.v1.Jobs.ShowCheckpoint:output_type -> unum.v1.CheckpointResponse
+	62,  // 241: unum.v1.Jobs.Restore:output_type -> unum.v1.RestoreResponse
+	73,  // 242: unum.v1.Record.Get:output_type -> unum.v1.GetResponse
+	75,  // 243: unum.v1.Record.Put:output_type -> unum.v1.PutResponse
+	77,  // 244: unum.v1.Record.Delete:output_type -> unum.v1.DeleteResponse
+	79,  // 245: unum.v1.Record.List:output_type -> unum.v1.ListResponse
+	81,  // 246: unum.v1.Record.Watch:output_type -> unum.v1.WatchResponse
+	84,  // 247: unum.v1.Record.Audit:output_type -> unum.v1.AuditResponse
+	93,  // 248: unum.v1.Users.List:output_type -> unum.v1.ListUsersResponse
+	95,  // 249: unum.v1.Users.Put:output_type -> unum.v1.PutUserResponse
+	97,  // 250: unum.v1.Users.Drop:output_type -> unum.v1.DropUserResponse
+	99,  // 251: unum.v1.Users.Invite:output_type -> unum.v1.InviteResponse
+	101, // 252: unum.v1.Users.Login:output_type -> unum.v1.LoginResponse
+	103, // 253: unum.v1.Users.Logout:output_type -> unum.v1.LogoutResponse
+	105, // 254: unum.v1.Users.Whoami:output_type -> unum.v1.WhoamiResponse
+	88,  // 255: unum.v1.Users.People:output_type -> unum.v1.PeopleResponse
+	90,  // 256: unum.v1.Users.Map:output_type -> unum.v1.MapUserResponse
+	107, // 257: unum.v1.Lost.List:output_type -> unum.v1.ListLostResponse
+	110, // 258: unum.v1.Lost.Read:output_type -> unum.v1.ReadLostResponse
+	113, // 259: unum.v1.Lost.Drop:output_type -> unum.v1.DropLostResponse
+	139, // 260: unum.v1.Volumes.List:output_type -> unum.v1.ListVolumesResponse
+	143, // 261: unum.v1.Volumes.Create:output_type -> unum.v1.CreateVolumeResponse
+	145, // 262: unum.v1.Volumes.Delete:output_type -> unum.v1.DeleteVolumeResponse
+	142, // 263: unum.v1.Volumes.Set:output_type -> unum.v1.SetVolumeResponse
+	127, // 264: unum.v1.Volumes.Snapshot:output_type -> unum.v1.SnapshotResponse
+	129, // 265: unum.v1.Volumes.ListSnapshots:output_type -> unum.v1.ListSnapshotsResponse
+	131, // 266: unum.v1.Volumes.DeleteSnapshot:output_type -> unum.v1.DeleteSnapshotResponse
+	115, // 267: unum.v1.Volumes.Check:output_type -> unum.v1.CheckResponse
+	119, // 268: unum.v1.Volumes.Room:output_type -> unum.v1.RoomResponse
+	123, // 269: unum.v1.Volumes.Usage:output_type -> unum.v1.UsageResponse
+	133, // 270: unum.v1.Volumes.Send:output_type -> unum.v1.SendResponse
+	135, // 271: unum.v1.Volumes.Compare:output_type -> unum.v1.CompareResponse
+	151, // 272: unum.v1.Queue.Submit:output_type -> unum.v1.SubmitResponse
+	153, // 273: unum.v1.Queue.List:output_type -> unum.v1.ListQueueResponse
+	156, // 274: unum.v1.Queue.Change:output_type -> unum.v1.ChangeQueueResponse
+	158, // 275: unum.v1.Queue.Nodes:output_type -> unum.v1.QueueNodesResponse
+	165, // 276: unum.v1.Queue.Accounts:output_type -> unum.v1.AccountsResponse
+	161, // 277: unum.v1.Queue.UserLimits:output_type -> unum.v1.UserLimitsResponse
+	170, // 278: unum.v1.Shares.Add:output_type -> unum.v1.AddShareResponse
+	172, // 279: unum.v1.Shares.Set:output_type -> unum.v1.SetShareResponse
+	174, // 280: unum.v1.Shares.List:output_type -> unum.v1.ListSharesResponse
+	176, // 281: unum.v1.Shares.Remove:output_type -> unum.v1.RemoveShareResponse
+	179, // 282: unum.v1.Shares.CreateKey:output_type -> unum.v1.CreateAccessKeyResponse
+	181, // 283: unum.v1.Shares.ListKeys:output_type -> unum.v1.ListAccessKeysResponse
+	183, // 284: unum.v1.Shares.RevokeKey:output_type -> unum.v1.RevokeAccessKeyResponse
+	185, // 285: unum.v1.Shares.Certificate:output_type -> unum.v1.ShareCertificateResponse
+	187, // 286: unum.v1.Console.Login:output_type -> unum.v1.ConsoleLoginResponse
+	191, // 287: unum.v1.Offline.Volumes:output_type -> unum.v1.OfflineVolumesResponse
+	193, // 288: unum.v1.Offline.Changes:output_type -> unum.v1.OfflineChange
+	189, // 289: unum.v1.Offline.Sync:output_type -> unum.v1.OfflineResponse
+	190, // 290: unum.v1.Offline.Export:output_type -> unum.v1.OfflineData
+	189, // 291: unum.v1.Offline.Discard:output_type -> unum.v1.OfflineResponse
+	189, // 292: unum.v1.Offline.Keep:output_type -> unum.v1.OfflineResponse
+	196, // 293: unum.v1.Offline.KeepOpened:output_type -> unum.v1.KeepOpenedResponse
+	198, // 294: unum.v1.Offline.Unkeep:output_type -> unum.v1.UnkeepResponse
+	200, // 295: unum.v1.Offline.Hoard:output_type -> unum.v1.KeptPath
+	203, // 296: unum.v1.Offline.Conflicts:output_type -> unum.v1.Conflict
+	190, // 297: unum.v1.Offline.Base:output_type -> unum.v1.OfflineData
+	189, // 298: unum.v1.Offline.Resolved:output_type -> unum.v1.OfflineResponse
+	213, // [213:299] is the sub-list for method output_type
+	127, // [127:213] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	127, // [127:127] is the sub-list for extension extendee
+	0,   // [0:127] is the sub-list for field type_name
 }
 
 func init() { file_unum_proto_init() }
@@ -14587,7 +14650,7 @@ func file_unum_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_unum_proto_rawDesc), len(file_unum_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   208,
+			NumMessages:   209,
 			NumExtensions: 0,
 			NumServices:   10,
 		},
