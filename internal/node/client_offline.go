@@ -18,7 +18,7 @@ import (
 // openOffline builds the layer with which a user works without a network.
 func (n *Node) openOffline(u *usermount.User, files *client.Tree) (*offline.Tree, error) {
 	return offline.New(offline.Config{
-		Client: files, Probe: n.probeStorage, User: u.Name, Machine: n.cfg.Hostname, Log: n.part("offline"),
+		Client: files, Probe: n.probeStorage, WeakDelay: n.cfg.WeakLink, User: u.Name, Machine: n.cfg.Hostname, Log: n.part("offline"),
 		FS: n.cfg.FS, Dir: n.cfg.dir().Join(datadir.DirOffline, fmt.Sprint(u.UID)),
 		Limit: n.fs.cache.Limit, Reserve: func(bytes int64) { n.fs.cache.Reserve("offline", bytes) },
 		Deleted: func(v ids.Volume) bool { return catalog.Deleted(n.catalog.Volumes(), v) },

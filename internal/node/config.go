@@ -52,6 +52,8 @@ type Config struct {
 	Disks settings.Disks
 	// CacheSize is the limit of the disk cache in bytes.
 	CacheSize int64
+	// WeakLink is the round trip from which a client's link is weak. With 0, it never is.
+	WeakLink time.Duration
 	// Resources overrides or adds to the capacity that the node detects.
 	Resources queuestate.Amount
 	// Lend says when the node runs guest jobs.

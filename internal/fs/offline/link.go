@@ -14,9 +14,7 @@ const (
 	probeEvery = 400 * time.Millisecond
 	// downAfter is for how long the cluster must be silent. It is below the session's term, so programs rarely wait.
 	downAfter = 3500 * time.Millisecond
-	// weakDelay is the round trip from which a link is weak. It becomes strong again below two thirds of that.
-	weakDelay = 30 * time.Millisecond
-	// weakSamples is how many round trips in a row must be that slow, which a busy machine alone rarely causes.
+	// weakSamples is how many round trips in a row must be slow, which a busy machine alone rarely causes.
 	weakSamples = 5
 	// lossDelay is the least that TCP takes to resend a lost packet.
 	lossDelay = 200 * time.Millisecond
@@ -36,13 +34,16 @@ const (
 
 // link estimates the quality of the connection to the cluster.
 type link struct {
+	// weakDelay is the round trip from which the link is weak, or 0. It becomes strong again below two thirds of that.
+	weakDelay time.Duration
+
 	mu      sync.Mutex
 	heard   clock.Instant
 	samples []time.Duration
 	weak    bool
 }
 
-func newLink() *link { return &link{heard: clock.Now()} }
+func newLink(weakDelay time.Duration) *link { return &link{weakDelay: weakDelay, heard: clock.Now()} }
 
 func (l *link) run(ctx context.Context, probe func(context.Context) error, needed func() bool) {
 	for ; ctx.Err() == nil; clock.Sleep(ctx, probeEvery) {
@@ -68,14 +69,14 @@ func (l *link) sample(now clock.Instant, delay time.Duration) {
 	l.heard, l.samples = now, append(l.samples[max(len(l.samples)+1-lossSamples, 0):], delay)
 	best, losses := slices.Min(l.samples[max(len(l.samples)-weakSamples, 0):]), 0
 	for _, d := range l.samples {
-		if d >= lossDelay {
+		if d >= max(lossDelay, l.weakDelay) {
 			losses++
 		}
 	}
 	if l.weak {
-		l.weak = best >= weakDelay*2/3 || losses >= lossLimit/2
+		l.weak = best >= l.weakDelay*2/3 || losses >= lossLimit/2
 	} else {
-		l.weak = best >= weakDelay && len(l.samples) >= weakSamples || losses >= lossLimit
+		l.weak = best >= l.weakDelay && len(l.samples) >= weakSamples || losses >= lossLimit
 	}
 }
 
@@ -85,7 +86,7 @@ func (l *link) quality(now clock.Instant) quality {
 	switch {
 	case now.Sub(l.heard) >= downAfter:
 		return down
-	case l.weak:
+	case l.weak && l.weakDelay > 0:
 		return weak
 	}
 	return strong

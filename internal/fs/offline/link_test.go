@@ -6,6 +6,18 @@ import (
 	"time"
 )
 
+func TestWeakLinkSetting(t *testing.T) {
+	for setting, want := range map[time.Duration]quality{0: strong, 100 * time.Millisecond: weak, time.Second: strong} {
+		l := newLink(setting)
+		for range lossSamples {
+			l.sample(l.heard.Add(probeEvery), 300*time.Millisecond)
+		}
+		if got := l.quality(l.heard); got != want {
+			t.Errorf("%v: quality %d, want %d", setting, got, want)
+		}
+	}
+}
+
 func TestLinkQuality(t *testing.T) {
 	const silence = -1
 	for name, c := range map[string]struct {
@@ -22,7 +34,7 @@ func TestLinkQuality(t *testing.T) {
 		"back on a LAN":    {[]int{300, 300, 300, 300, silence, 1}, strong},
 		"back far away":    {[]int{1, silence, 100}, weak},
 	} {
-		l := newLink()
+		l := newLink(30 * time.Millisecond)
 		now := l.heard
 		for _, ms := range c.ms {
 			if ms == silence {

@@ -47,8 +47,10 @@ type Config struct {
 	Deleted func(ids.Volume) bool
 	// Probe makes one round trip to the nearest storage node.
 	Probe func(context.Context) error
-	FS    disk.FS
-	Dir   string // belongs to this user alone
+	// WeakDelay is the round trip from which the link is weak. With 0, it never is.
+	WeakDelay time.Duration
+	FS        disk.FS
+	Dir       string // belongs to this user alone
 	// User and Machine appear in the names of conflict copies.
 	User, Machine string
 	// Rights returns the user's IDs, by which the cluster will judge the changes.
@@ -83,7 +85,7 @@ var _ vfs.Tree = (*Tree)(nil)
 
 // New opens the caches in cfg.Dir. Run closes them.
 func New(cfg Config) (*Tree, error) {
-	t := &Tree{cfg: cfg, below: cfg.Client, link: newLink(), hoarding: make(chan struct{}, 1), hoardDue: notify.NewSignal(), failed: map[ids.Volume]error{}}
+	t := &Tree{cfg: cfg, below: cfg.Client, link: newLink(cfg.WeakDelay), hoarding: make(chan struct{}, 1), hoardDue: notify.NewSignal(), failed: map[ids.Volume]error{}}
 	t.volumes.Store(&map[ids.Volume]*volume{})
 	t.routes.reachable.begin()
 	names, err := cfg.FS.List(cfg.Dir)

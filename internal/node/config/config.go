@@ -21,6 +21,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/units"
@@ -45,6 +46,7 @@ type Settings struct {
 	JobOutput units.Size        // of each stream of a detached job
 	JobSubnet netip.Prefix      // of private job networks
 	CacheSize units.Size        // of the disk cache
+	WeakLink  time.Duration     // the round trip from which a client's link is weak; 0: never
 	Resources queuestate.Amount // what overrides or adds to the detected capacity
 	Lend      lend.Rule
 	Power     Power
@@ -87,6 +89,8 @@ func Default() Settings {
 		JobOutput: 1 << 30,
 		JobSubnet: jobnet.DefaultSubnet,
 		CacheSize: 10 << 30, // a working set of sources and tools; the cache shrinks when the disk fills
+		// Slower than any local network. From here on, each fsync is a noticeable pause.
+		WeakLink: 30 * time.Millisecond,
 		// No suspend-command: a machine sleeps only if its own administrator says how.
 		Power: Power{Wake: "lan"},
 
@@ -149,6 +153,9 @@ func keys() []key {
 		{"cache-size", "SIZE", "disk space for cached contents of the shared file system; less is used when the disk is nearly full", kindText,
 			func(s *Settings) string { return s.CacheSize.String() },
 			func(s *Settings, v string) error { return s.CacheSize.Set(v) }},
+		{"weak-link", "TIME", "round trip from which a client sends its changes to offline volumes in the background; 0 means never", kindText,
+			func(s *Settings) string { return units.Duration(s.WeakLink).String() },
+			func(s *Settings, v string) error { return (*units.Duration)(&s.WeakLink).Set(v) }},
 		disksKey("disks", "mount points of extra data disks; the node uses them until they are retired",
 			func(s *Settings) *[]string { return &s.Disks.Add }),
 		disksKey("retire-disks", "extra data disks to give up, after copying their blocks to the node's other disks",
