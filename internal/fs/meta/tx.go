@@ -13,6 +13,8 @@ import (
 const (
 	// txRules are the first Rules with transactions.
 	txRules = 2
+	// txCtimeRules are the first Rules that set Attr.TxCtime.
+	txCtimeRules = 3
 	// MaxChunkOps bounds the operations that one entry stages or applies, so that the applier pauses only briefly.
 	MaxChunkOps = 1024
 	// KeptOutcomes is how many outcomes of transactions a volume remembers, besides those of View.TxLatest.
@@ -307,6 +309,7 @@ func (t *txn) txApply(c *TxCommand, rec *TxRecord) *Results {
 			t.save(t.Key(tagLatest, uint64(v)), c.ID)
 		}
 	}
+	marks := t.rules >= txCtimeRules
 	t.rules = imageRules - 1 // the dry run has checked the boundary of ImagesName, and that name is not held
 	res := &Results{Ops: make([]Result, len(ops))}
 	for i := range ops {
@@ -320,6 +323,12 @@ func (t *txn) txApply(c *TxCommand, rec *TxRecord) *Results {
 			rec.Unused -= min(rec.Unused, uint64(e.Len))
 		}
 		res.Ops[i] = t.doStaged(op)
+		if marks && res.Ops[i].Err == 0 && op.changesContent() && !rec.Reserved(op.Ino) {
+			n := t.node(op.Ino)
+			n.Attr.TxCtime = n.Attr.Ctime
+			t.soil(n)
+			res.Ops[i].Attrs = t.attrs()
+		}
 	}
 	if rec.Applied++; rec.Applied < rec.Chunks {
 		t.save(t.txKey(tagTx, c.ID), rec)
@@ -327,6 +336,10 @@ func (t *txn) txApply(c *TxCommand, rec *TxRecord) *Results {
 		t.txDiscard(c.ID, rec)
 	}
 	return res
+}
+
+func (op *Op) changesContent() bool {
+	return op.Kind == OpWrite || op.Kind == OpPunch || op.Kind == OpSetAttr && op.Mask&SetSize != 0
 }
 
 // doStaged is do for an operation whose inode number txStage has checked.

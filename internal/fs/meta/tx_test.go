@@ -7,6 +7,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 )
 
 var testTx = TxID{Node: 1, Epoch: 2, Nonce: 3, Owner: 4}
@@ -75,6 +76,8 @@ func TestTxAgainstSingleOperations(t *testing.T) {
 		}
 		single.snapshot("s")
 		r.snapshot("s")
+		s := newStore(single.db, single.db, space)
+		firstNew := s.counters().Next
 		r.tx(TxCommand{Step: TxReserve, Count: 99}, 0)
 		r.tx(TxCommand{Step: TxPin, Block: blockName(1)}, 0)
 		chunks, want := uint64(0), errs.Class(0)
@@ -84,6 +87,10 @@ func TestTxAgainstSingleOperations(t *testing.T) {
 				op.Ino, want = cmp.Or(op.Ino, res.Ino), errs.Class(res.Err)
 				r.tx(TxCommand{Step: TxStage, Seq: chunks, Ops: []Op{op}}, 0)
 				chunks++
+				if n, _ := s.inode(op.Ino); want == 0 && op.changesContent() && op.Ino < firstNew { // the only difference
+					n.Attr.TxCtime = n.Attr.Ctime
+					s.Put(s.Key(tagInode, uint64(op.Ino)), wire.MustMarshal(&n))
+				}
 			}
 		}
 		r.tx(TxCommand{Step: TxPrepare, Attempt: 1}, 0)

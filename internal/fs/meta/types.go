@@ -51,6 +51,9 @@ type Attr struct {
 	// Volume makes a directory a mount entry: the root of that volume stands in its
 	// place, and nothing can be put into it.
 	Volume ids.Volume `cbor:"15,keyasint,omitempty"`
+
+	// TxCtime is the ctime at which a transaction last changed the content of a file that it did not create.
+	TxCtime int64 `cbor:"16,keyasint,omitempty"`
 }
 
 // Extent says where Len bytes from Off of a file are. Exactly one of three:
@@ -375,7 +378,7 @@ const MaxReserved = 1 << 16
 // one, and the old way stays for entries with lower Rules. So does the version of the protocols
 // (package rpc): a replica of an older program would refuse what the others do. 0 are those of
 // the first release; 2 add lock domains, atomic commands, transactions, the users of client nodes and the boundary of ImagesName.
-// 3 add Take, FenceJob and KillSetgid.
+// 3 add Attr.TxCtime, Take, FenceJob and KillSetgid.
 const Rules = 3
 
 // Reach says where the leases of one session can be, that of the leader's own
