@@ -35,7 +35,7 @@ func TestKernelNFS(t *testing.T) {
 	c.lab.must(t, "n1", fmt.Sprintf("unum volume create data; unum share add data /unum/data --nfs --allow %s --address %s", c.lab.subnet, c.address))
 	c.boot(t)
 	c.must(t, fmt.Sprintf("ip addr add %s/%d dev eth0", c.lab.addr(253), c.lab.subnet.Bits()))
-	for _, version := range []string{"4.0", "4.1"} {
+	for _, version := range []string{"4.0", "4.1", "4.2"} {
 		t.Run(version, func(t *testing.T) {
 			c.must(t, fmt.Sprintf("mount -t nfs -o vers=%s %s:/data /mnt; grep /mnt /proc/mounts", version, c.address), "vers="+version)
 			defer c.must(t, "umount /mnt || umount -lf /mnt")

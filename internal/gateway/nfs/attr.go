@@ -67,7 +67,8 @@ const (
 	attrModifyTime      attribute = 53
 	attrModifyTimeSet   attribute = 54
 	attrMountedOnFileID attribute = 55
-	attrExclusiveCreate attribute = 75 // only in version 4.1
+	attrExclusiveCreate attribute = 75 // since version 4.1
+	attrXattrSupport    attribute = 82 // since version 4.2
 	attrUnknown         attribute = 95 // stands for all that a bitmap cannot hold
 )
 
@@ -120,16 +121,17 @@ func (b bitmap) write(w *xdr.Writer) {
 }
 
 var (
-	supported41 = bitmapOf(attrSupported, attrType, attrExpireType, attrChange, attrSize, attrLinkSupport,
+	supported42 = bitmapOf(attrSupported, attrType, attrExpireType, attrChange, attrSize, attrLinkSupport,
 		attrSymlinkSupport, attrNamedAttr, attrFSID, attrUniqueHandles, attrLeaseTime, attrReadError, attrACLSupport,
 		attrCanSetTime, attrCaseInsensitive, attrCasePreserving, attrChownRestricted, attrFileHandle, attrFileID,
 		attrFilesAvail, attrFilesFree, attrFilesTotal, attrHomogeneous, attrMaxFileSize, attrMaxLink, attrMaxName,
 		attrMaxRead, attrMaxWrite, attrMode, attrNoTrunc, attrNumLinks, attrOwner, attrGroup, attrQuotaAvailHard,
 		attrQuotaAvailSoft, attrQuotaUsed, attrRawDev, attrSpaceAvail, attrSpaceFree, attrSpaceTotal, attrSpaceUsed,
 		attrAccessTime, attrAccessTimeSet, attrTimeDelta, attrMetadataTime, attrModifyTime, attrModifyTimeSet,
-		attrMountedOnFileID, attrExclusiveCreate)
+		attrMountedOnFileID, attrExclusiveCreate, attrXattrSupport)
+	supported41 = supported42.minus(bitmapOf(attrXattrSupport))
 	// supported is indexed by the minor version.
-	supported = [...]bitmap{supported41.minus(bitmapOf(attrExclusiveCreate)), supported41}
+	supported = [...]bitmap{supported41.minus(bitmapOf(attrExclusiveCreate)), supported41, supported42}
 
 	writeOnly = bitmapOf(attrAccessTimeSet, attrModifyTimeSet)
 	writable  = bitmapOf(attrSize, attrMode, attrOwner, attrGroup, attrAccessTimeSet, attrModifyTimeSet)
@@ -222,7 +224,7 @@ func (c *compound) writeAttrs(w *xdr.Writer, o object, f sharefs.File, want bitm
 			supported[c.minor].write(w)
 		case attrExclusiveCreate:
 			exclusiveAttrs.write(w)
-		case attrLinkSupport, attrSymlinkSupport, attrCanSetTime, attrCasePreserving, attrChownRestricted, attrHomogeneous, attrNoTrunc, attrUniqueHandles:
+		case attrLinkSupport, attrSymlinkSupport, attrCanSetTime, attrCasePreserving, attrChownRestricted, attrHomogeneous, attrNoTrunc, attrUniqueHandles, attrXattrSupport:
 			w.Bool(true)
 		case attrNamedAttr, attrCaseInsensitive:
 			w.Bool(false)

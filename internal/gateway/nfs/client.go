@@ -19,7 +19,7 @@ type name [sha256.Size]byte
 func readOwnerName(r *xdr.Reader) name { return sha256.Sum256(r.Opaque(maxOpaque)) }
 
 type clientName struct {
-	minor uint32
+	minor uint32 // 1 for version 4.2 too, which shares its clients and sessions with 4.1
 	name  name
 }
 
@@ -262,6 +262,7 @@ func decodeRenew(r *xdr.Reader, _ uint32) action {
 const (
 	exchangeAllowed   = 0x40070103 // all that a client may set
 	exchangeNoPNFS    = 0x00010000
+	exchangeFenceOps  = 0x4 // a request of version 4.2 that concerns only pNFS
 	exchangeUpdate    = 0x40000000
 	exchangeConfirmed = 0x80000000
 )
@@ -274,7 +275,10 @@ const (
 )
 
 func decodeExchangeID(r *xdr.Reader, minor uint32) action {
-	verifier, name, flags := r.Uint64(), clientName{minor, readOwnerName(r)}, r.Uint32()
+	verifier, name, flags := r.Uint64(), clientName{1, readOwnerName(r)}, r.Uint32()
+	if minor > 1 {
+		flags &^= exchangeFenceOps
+	}
 	if how := r.Limited(protectSSV); how != protectNone {
 		// Both need Kerberos. The arguments that follow are not decoded, and no later operation runs.
 		return fail([...]status{protectMachine: errInval, protectSSV: errEncrAlgUnsupp}[how])

@@ -13,6 +13,7 @@ import (
 )
 
 const (
+	maxMinor      = 2       // the latest minor version
 	maxOperations = 128     // in one COMPOUND; clients that look up a whole path at once need the most
 	maxOpaque     = 1024    // bytes of a tag, a client's name or an owner's name (NFS4_OPAQUE_LIMIT)
 	maxIO         = 1 << 20 // bytes of one READ or WRITE: the most that Linux uses
@@ -31,9 +32,10 @@ type action func(*compound) status
 type versions uint8
 
 const (
-	only40 versions = 1 << iota
-	only41
-	both = only40 | only41
+	only40  versions = 0b001
+	since40 versions = 0b111
+	since41 versions = 0b110
+	since42 versions = 0b100
 )
 
 // operations holds the decoder of each operation that the server supports.
@@ -41,49 +43,56 @@ var operations = map[opcode]struct {
 	in     versions
 	decode func(r *xdr.Reader, minor uint32) action
 }{
-	opAccess:             {both, decodeAccess},
-	opClose:              {both, decodeClose},
-	opCommit:             {both, decodeCommit},
-	opCreate:             {both, decodeCreate},
-	opGetAttr:            {both, decodeGetAttr},
-	opGetFH:              {both, noArguments((*compound).getFH)},
-	opLink:               {both, withName((*compound).link)},
-	opLock:               {both, decodeLock},
-	opLockT:              {both, decodeLockT},
-	opLockU:              {both, decodeLockU},
-	opLookup:             {both, withName((*compound).lookup)},
-	opLookupP:            {both, noArguments((*compound).lookupParent)},
-	opNVerify:            {both, decodeVerify(errSame, ok)},
-	opOpen:               {both, decodeOpen},
-	opOpenDowngrade:      {both, decodeOpenDowngrade},
-	opPutFH:              {both, decodePutFH},
-	opPutPubFH:           {both, noArguments((*compound).putRootFH)},
-	opPutRootFH:          {both, noArguments((*compound).putRootFH)},
-	opRead:               {both, decodeRead},
-	opReadDir:            {both, decodeReadDir},
-	opReadLink:           {both, noArguments((*compound).readLink)},
-	opRemove:             {both, withName((*compound).remove)},
-	opRename:             {both, decodeRename},
-	opRestoreFH:          {both, noArguments((*compound).restoreFH)},
-	opSaveFH:             {both, noArguments((*compound).saveFH)},
-	opSecInfo:            {both, withName((*compound).secInfo)},
-	opSetAttr:            {both, decodeSetAttr},
-	opVerify:             {both, decodeVerify(ok, errNotSame)},
-	opWrite:              {both, decodeWrite},
+	opAccess:             {since40, decodeAccess},
+	opClose:              {since40, decodeClose},
+	opCommit:             {since40, decodeCommit},
+	opCreate:             {since40, decodeCreate},
+	opGetAttr:            {since40, decodeGetAttr},
+	opGetFH:              {since40, noArguments((*compound).getFH)},
+	opLink:               {since40, withName((*compound).link)},
+	opLock:               {since40, decodeLock},
+	opLockT:              {since40, decodeLockT},
+	opLockU:              {since40, decodeLockU},
+	opLookup:             {since40, withName((*compound).lookup)},
+	opLookupP:            {since40, noArguments((*compound).lookupParent)},
+	opNVerify:            {since40, decodeVerify(errSame, ok)},
+	opOpen:               {since40, decodeOpen},
+	opOpenDowngrade:      {since40, decodeOpenDowngrade},
+	opPutFH:              {since40, decodePutFH},
+	opPutPubFH:           {since40, noArguments((*compound).putRootFH)},
+	opPutRootFH:          {since40, noArguments((*compound).putRootFH)},
+	opRead:               {since40, decodeRead},
+	opReadDir:            {since40, decodeReadDir},
+	opReadLink:           {since40, noArguments((*compound).readLink)},
+	opRemove:             {since40, withName((*compound).remove)},
+	opRename:             {since40, decodeRename},
+	opRestoreFH:          {since40, noArguments((*compound).restoreFH)},
+	opSaveFH:             {since40, noArguments((*compound).saveFH)},
+	opSecInfo:            {since40, withName((*compound).secInfo)},
+	opSetAttr:            {since40, decodeSetAttr},
+	opVerify:             {since40, decodeVerify(ok, errNotSame)},
+	opWrite:              {since40, decodeWrite},
 	opReleaseLockOwner:   {only40, decodeReleaseLockOwner},
 	opRenew:              {only40, decodeRenew},
 	opSetClientID:        {only40, decodeSetClientID},
 	opSetClientIDConfirm: {only40, decodeSetClientIDConfirm},
-	opBindConnToSession:  {only41, decodeBindConnToSession},
-	opCreateSession:      {only41, decodeCreateSession},
-	opDestroyClientID:    {only41, decodeDestroyClientID},
-	opDestroySession:     {only41, decodeDestroySession},
-	opExchangeID:         {only41, decodeExchangeID},
-	opFreeStateID:        {only41, decodeFreeStateID},
-	opReclaimComplete:    {only41, decodeReclaimComplete},
-	opSecInfoNoName:      {only41, decodeSecInfoNoName},
-	opSequence:           {only41, decodeSequence},
-	opTestStateID:        {only41, decodeTestStateID},
+	opBindConnToSession:  {since41, decodeBindConnToSession},
+	opCreateSession:      {since41, decodeCreateSession},
+	opDestroyClientID:    {since41, decodeDestroyClientID},
+	opDestroySession:     {since41, decodeDestroySession},
+	opExchangeID:         {since41, decodeExchangeID},
+	opFreeStateID:        {since41, decodeFreeStateID},
+	opReclaimComplete:    {since41, decodeReclaimComplete},
+	opSecInfoNoName:      {since41, decodeSecInfoNoName},
+	opSequence:           {since41, decodeSequence},
+	opTestStateID:        {since41, decodeTestStateID},
+	opAllocate:           {since42, decodeAllocate},
+	opDeallocate:         {since42, decodeDeallocate},
+	opSeek:               {since42, decodeSeek},
+	opGetXattr:           {since42, withName((*compound).getXattr)},
+	opListXattrs:         {since42, decodeListXattrs},
+	opRemoveXattr:        {since42, withName((*compound).removeXattr)},
+	opSetXattr:           {since42, decodeSetXattr},
 }
 
 func noArguments(a action) func(*xdr.Reader, uint32) action {
@@ -112,7 +121,7 @@ type step struct {
 // decodeSteps decodes n operations. It stops after one that is not supported, whose length is unknown.
 func decodeSteps(r *xdr.Reader, minor uint32, n int) []step {
 	steps := make([]step, 0, n)
-	last := [...]opcode{opReleaseLockOwner, opReclaimComplete}[minor]
+	last := [...]opcode{opReleaseLockOwner, opReclaimComplete, opRemoveXattr}[minor]
 	for range n {
 		code := opcode(r.Uint32())
 		op := operations[code]
@@ -163,7 +172,7 @@ func (s *server) handle(ctx context.Context, call *oncrpc.Call) oncrpc.Status {
 	c.tooBig = c.byVersion(errResource, errRepTooBig)
 	refusal := ok
 	switch {
-	case minor > 1:
+	case minor > maxMinor:
 		refusal = errMinorVersMismatch
 	case n > maxOperations:
 		refusal = c.byVersion(errResource, errTooManyOps)

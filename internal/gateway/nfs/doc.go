@@ -1,4 +1,5 @@
-// Package nfs serves shares over NFS 4.0 (RFC 7530) and 4.1 (RFC 8881).
+// Package nfs serves shares over NFS 4.0 (RFC 7530), 4.1 (RFC 8881) and 4.2 (RFC 7862 and 8276). What the comments
+// say of version 4.1 holds for 4.2 too.
 //
 // # Terms
 //
@@ -12,7 +13,7 @@
 //
 //   - A handle becomes current only if its share admits the request's address and port, and every access
 //     goes through that share's sharefs.View for the request's user.
-//   - An operation that changes names or attributes, a stable WRITE and COMMIT succeed only when the change
+//   - An operation that changes names, attributes or holes, a stable WRITE and COMMIT succeed only when the change
 //     is durable.
 //   - Byte-range locks exist in the volume. The server's record of them only tells whether a state holds any.
 //   - No operation of a COMPOUND runs unless all of them can be decoded.

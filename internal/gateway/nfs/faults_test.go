@@ -14,7 +14,7 @@ import (
 func TestChangesAreDurable(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
-	c := r.serve(0).mount(1, "a")
+	c := r.serve(0).mount(2, "a")
 	f, node := c.create("f"), r.cluster.Nodes[0]
 	// A node that cannot reach the leader can settle only if nothing is pending.
 	pending := func() bool {
@@ -32,6 +32,10 @@ func TestChangesAreDurable(t *testing.T) {
 		{dir, c.openOp("o", accessBoth, 0, encode(true, createUnchecked, attrs(attrSize, uint64(0))), byName("f"))},
 		{dir, c.openOp("o", accessBoth, 0, unchecked(0o644), byName("g"))},
 		{dir, c.openOp("o", accessBoth, 0, encode(true, createExclusive, uint64(1)), byName("h"))},
+		{file, encode(opAllocate, f.id, uint64(0), uint64(9))},
+		{file, write(unstable), encode(opDeallocate, f.id, uint64(1), uint64(1))},
+		{file, encode(opSetXattr, setEither, "a", "")},
+		{file, encode(opRemoveXattr, "a")},
 		{dir, mkdir("d", 0o755)},
 		{file, encode(opSaveFH), dir, encode(opLink, "l")},
 		{dir, encode(opSaveFH), encode(opRename, "g", "i")},
@@ -75,13 +79,14 @@ func TestFullQuota(t *testing.T) {
 	_, dir := r.direct(0, "")
 	volume := r.cluster.AddVolume(dir.ID, "v")
 	r.cluster.SetQuota(volume, 2<<20)
-	c := r.serve(0).mount(1, "a")
+	c := r.serve(0).mount(2, "a")
 	c.root = c.lookup(c.root, "v")
 	equal(t, "size of the volume", c.attr(c.root, attrSpaceTotal).Uint64(), 2<<20)
 	f, data := c.create("f"), strings.Repeat("x", maxIO)
 	f.write(ok, 0, fileSync, data)
 	f.write(ok, maxIO, fileSync, data[:maxIO/2])
 	f.write(errNoSpc, 2*maxIO, fileSync, data)
+	f.fallocate(errNoSpc, opAllocate, 2*maxIO, maxIO)
 	got, _ := f.read(ok, 0, maxIO)
 	equal(t, "content is intact", got == data, true)
 	c.want(ok, putFH(f.handle), setAttr(f.id, attrSize, uint64(0)))

@@ -269,9 +269,9 @@ func TestMalformedRequests(t *testing.T) {
 		f := c.create("f")
 		f.write(ok, maxIO, unstable, "x")
 		read := encode(opRead, f.id, uint64(0), maxIO)
-		c.want([]status{errResource, errRepTooBig}[c.minor], putFH(f.handle), read, read, read)
-		c.want([]status{errResource, errTooManyOps}[c.minor], slices.Repeat([]raw{encode(opPutRootFH)}, maxOperations+1)...)
-		c.minor = 2
+		c.want(c.byVersion(errResource, errRepTooBig), putFH(f.handle), read, read, read)
+		c.want(c.byVersion(errResource, errTooManyOps), slices.Repeat([]raw{encode(opPutRootFH)}, maxOperations+1)...)
+		c.minor = maxMinor + 1
 		c.want(errMinorVersMismatch)
 	})
 }

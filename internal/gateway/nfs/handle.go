@@ -116,12 +116,11 @@ func decodePutFH(r *xdr.Reader, _ uint32) action {
 		} else if len(h) <= handleHeader || h[0] != handleFile {
 			return errBadHandle
 		}
-		exports, shareID := c.ep.Exports(), binary.BigEndian.Uint64(h[1:])
-		i := slices.IndexFunc(exports, func(e *share.Export) bool { return e.ID == shareID })
-		if i < 0 {
+		e := c.export(binary.BigEndian.Uint64(h[1:]))
+		if e == nil {
 			return errStale
 		}
-		root, st := c.enter(exports[i])
+		root, st := c.enter(e)
 		if st != ok {
 			return st
 		}
@@ -304,6 +303,10 @@ func decodeAccess(r *xdr.Reader, _ uint32) action {
 					granted |= bit
 				}
 			}
+		}
+		if c.minor > 1 {
+			supported |= asked & xattrAccess(0o7)
+			granted |= asked & xattrAccess(rwx)
 		}
 		c.w.Uint32(supported, granted)
 		return ok

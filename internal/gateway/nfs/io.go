@@ -49,13 +49,19 @@ func (c *compound) withFile(id stateID, want access, use func(*sharefs.OpenFile)
 	c.mu.Lock()
 	s, st := c.currentState(id)
 	var f *sharefs.OpenFile
-	if st == ok {
+	if st == ok && want == accessWrite && c.current.export.ReadOnly { // the file was opened before that
+		st = errROFS
+	}
+	squashedSince := st == ok && s.open.access&want != 0 && s.open.unsquashed && !c.current.export.NoRootSquash
+	if st == ok && !squashedSince {
 		f = s.open.borrow(want)
 	}
 	c.mu.Unlock()
 	switch {
 	case st != ok:
 		return st
+	case squashedSince:
+		return c.withTemporary(want, true, use)
 	case f != nil:
 		start := c.w.Len()
 		err := use(f)

@@ -192,6 +192,8 @@ func (c *compound) changeLocks(a lockArgs, locked bool, find func() (*state, sta
 	switch {
 	case locked && s.open.access&need == 0:
 		st = errOpenMode
+	case need == accessWrite && c.current.export.ReadOnly:
+		st = errROFS
 	case !fits, len(held) > meta.MaxLocks: // an unlock that splits a range always fits
 		st = errFBig
 	case locked, len(held) > len(s.lock.held):

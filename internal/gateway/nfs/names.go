@@ -138,7 +138,7 @@ func decodeCreate(r *xdr.Reader, minor uint32) action {
 		if errs.Has(err, errs.Exists) {
 			_, f, _ = c.child(name) // after a failure the error stands
 		}
-		if st := c.changed(d, err, errs.Exists, f.ID); st != ok {
+		if st := c.changed(d.verifier, err, errs.Exists, f.ID); st != ok {
 			return st
 		}
 		c.current = d.dir.at(f.ID)
@@ -155,7 +155,7 @@ func (c *compound) remove(name string) status {
 	d, st := c.beginChange(c.current, name)
 	if st != ok {
 		return st
-	} else if st := c.changed(d, d.dir.view.Remove(c.ctx, d.dir.id, name), errs.NotFound, sharefs.ID{}); st != ok {
+	} else if st := c.changed(d.verifier, d.dir.view.Remove(c.ctx, d.dir.id, name), errs.NotFound, sharefs.ID{}); st != ok {
 		return st
 	}
 	return c.endChange(d)
@@ -176,7 +176,7 @@ func (c *compound) link(name string) status {
 	if st = first(st, c.sameShare()); st != ok {
 		return st
 	}
-	if st := c.changed(d, d.dir.view.Link(c.ctx, c.saved.id, d.dir.id, name), errs.Exists, sharefs.ID{}); st != ok {
+	if st := c.changed(d.verifier, d.dir.view.Link(c.ctx, c.saved.id, d.dir.id, name), errs.Exists, sharefs.ID{}); st != ok {
 		if f, st := c.stat(c.saved); st == ok && f.IsDir() {
 			return errIsDir
 		}
@@ -194,7 +194,7 @@ func decodeRename(r *xdr.Reader, _ uint32) action {
 			return st
 		}
 		err := from.dir.view.Rename(c.ctx, from.dir.id, name, to.dir.id, newName, false)
-		if st := c.changed(from, err, errs.NotFound, sharefs.ID{}); st != ok {
+		if st := c.changed(from.verifier, err, errs.NotFound, sharefs.ID{}); st != ok {
 			return st
 		}
 		if st = c.sync(from.verifier, from.dir, to.dir); st == ok {

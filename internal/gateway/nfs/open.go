@@ -1,6 +1,7 @@
 package nfs
 
 import (
+	"net/netip"
 	"sync"
 
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -41,6 +42,8 @@ func (o object) key() fileKey {
 type open struct {
 	file           fileKey
 	state          *state
+	peer           netip.AddrPort // of the first OPEN
+	unsquashed     bool           // an OPEN may have had the rights of root
 	access, deny   access
 	reader, writer *sharefs.OpenFile // nil until an OPEN asks for that access; they may be the same
 	locker         *sharefs.OpenFile // the first of the two, through which all locks are taken
@@ -181,14 +184,14 @@ func decodeOpen(r *xdr.Reader, minor uint32) action {
 	a := openArgs{access: readAccess(r, minor), deny: access(r.Uint32())}
 	clientID, key := r.Uint64(), ownerKey{name: readOwnerName(r)}
 	if a.create = r.Bool(); a.create {
-		if a.how = r.Limited([...]int{createExclusive, createExclusive41}[minor]); a.how >= createExclusive {
+		if a.how = r.Limited([...]int{createExclusive, createExclusive41}[min(minor, 1)]); a.how >= createExclusive {
 			a.verifier = r.Uint64()
 		}
 		if a.how != createExclusive {
 			a.attrs = readNewAttrs(r, minor)
 		}
 	}
-	switch a.claim = r.Limited([...]int{claimPreviousDelegation, claimPreviousDelegationByHandle}[minor]); a.claim {
+	switch a.claim = r.Limited([...]int{claimPreviousDelegation, claimPreviousDelegationByHandle}[min(minor, 1)]); a.claim {
 	case claimName, claimPreviousDelegation:
 		a.name = readName(r)
 	case claimPrevious:
@@ -327,17 +330,18 @@ func (c *compound) addOpen(o *owner, file object, f *sharefs.OpenFile, verifier 
 		if st := c.mayGrow(o.client); st != ok {
 			return id, false, st
 		}
-		op := &open{file: file.key(), locker: f, verifier: verifier, locks: map[*state]bool{}}
+		op := &open{file: file.key(), peer: c.call.Peer, locker: f, verifier: verifier, locks: map[*state]bool{}}
 		s = c.addState(o, op, nil)
 		op.state = s
 		if c.opens[file.id] == nil {
 			c.opens[file.id] = map[*open]bool{}
 		}
-		c.opens[file.id][op], c.opened[file.export.ID] = true, file.export.Removed
+		c.opens[file.id][op], c.opened[file.export] = true, true
 	}
 	op := s.open
 	op.access |= a.access
 	op.deny |= a.deny
+	op.unsquashed = op.unsquashed || file.export.NoRootSquash
 	if a.access&accessRead != 0 && op.reader == nil {
 		op.reader, kept = f, true
 	}

@@ -41,7 +41,7 @@ func TestSilentClientKeepsUncontestedLocks(t *testing.T) {
 		_, tested := r.direct(1, "test")
 		equal(t, "reported as locked", r.lockedByOthers(tested.ID), false)
 		c.create("kept").lock(ok, lockWrite, 10, 1) // beside the silent client's range
-		expired := []status{errExpired, errBadSession}[c.minor]
+		expired := c.byVersion(errExpired, errBadSession)
 		for _, name := range []string{"program", "client", "test"} {
 			files[name].write(expired, 0, unstable, "x")
 		}
@@ -93,7 +93,9 @@ func TestChangeIsRepeatedAfterAnOutage(t *testing.T) {
 			{[]raw{file, encode(opSaveFH), dir, encode(opLink, "l")}, errExist},
 			{[]raw{dir, encode(opSaveFH), encode(opRename, "l", "m")}, errNoEnt},
 			{[]raw{dir, encode(opRemove, "m")}, errNoEnt},
-		} {
+			{[]raw{file, encode(opSetXattr, setCreate, "a", "")}, errExist},
+			{[]raw{file, encode(opRemoveXattr, "a")}, errNoXattr},
+		}[:[...]int{4, 4, 6}[c.minor]] {
 			request := c.request(change.ops...)
 			st, _ := c.parse(c.exchange(request))
 			equal(t, "first status", st, ok)
@@ -106,8 +108,8 @@ func TestChangeIsRepeatedAfterAnOutage(t *testing.T) {
 			c.conn = must(from.Dial("tcp", s.addr))
 			defer c.conn.Close()
 			st, _ = c.parse(c.exchange(request))
-			equal(t, "status of the retransmission", st, []status{ok, errBadSession}[c.minor])
-			if c.introduce(); c.minor == 1 {
+			equal(t, "status of the retransmission", st, c.byVersion(ok, errBadSession))
+			if c.introduce(); c.minor > 0 {
 				c.want(ok, change.ops...)
 			}
 			c.want(change.again, change.ops...)

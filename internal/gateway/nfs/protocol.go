@@ -24,6 +24,7 @@ const (
 	errPerm              status = 1
 	errNoEnt             status = 2
 	errIO                status = 5
+	errNXIO              status = 6
 	errAccess            status = 13
 	errExist             status = 17
 	errXDev              status = 18
@@ -88,6 +89,9 @@ const (
 	errEncrAlgUnsupp     status = 10079
 	errNotOnlyOp         status = 10081
 	errWrongType         status = 10083
+	errUnionNotSupp      status = 10090
+	errNoXattr           status = 10095
+	errXattrTooBig       status = 10096
 )
 
 // opcode is nfs_opnum4.
@@ -137,6 +141,13 @@ const (
 	opTestStateID        opcode = 55
 	opDestroyClientID    opcode = 57
 	opReclaimComplete    opcode = 58 // the last of version 4.1
+	opAllocate           opcode = 59
+	opDeallocate         opcode = 62
+	opSeek               opcode = 69
+	opGetXattr           opcode = 72
+	opSetXattr           opcode = 73
+	opListXattrs         opcode = 74
+	opRemoveXattr        opcode = 75 // the last of version 4.2
 	opIllegal            opcode = 10044
 )
 
@@ -175,6 +186,7 @@ func typeOf(mode uint32) fileType {
 var errnoStatus = map[syscall.Errno]status{
 	syscall.EPERM: errPerm,
 	syscall.EROFS: errROFS,
+	syscall.ENXIO: errNXIO,
 }
 
 // classStatus maps every passing failure to errDelay, which makes the client try again.
@@ -195,6 +207,8 @@ var classStatus = map[errs.Class]status{
 	errs.NotSupported: errNotSupp,
 	errs.TooLarge:     errFBig,
 	errs.TooManyLinks: errMLink,
+	errs.NoData:       errNoXattr,
+	errs.Range:        errNameTooLong, // of an extended attribute
 	errs.NoQuorum:     errDelay,
 	errs.NotLeader:    errDelay,
 	errs.Unavailable:  errDelay,

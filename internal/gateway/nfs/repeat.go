@@ -16,7 +16,7 @@ import (
 // repeatWithin is how long a client of version 4.1 may take to create a session and send its request again.
 const repeatWithin = time.Minute
 
-// A madeChange is a change of names that has succeeded, although it may not be durable.
+// A madeChange is a change of names or extended attributes that has succeeded, although it may not be durable.
 type madeChange struct {
 	boot     uint32 // of the server
 	verifier uint64 // the write verifier before the change
@@ -79,16 +79,16 @@ func (c *compound) noteRetransmission() {
 	}
 }
 
-// changed translates the error of a change in d, and remembers a success. The error of a repetition is ok if it
+// changed translates the error of a change that began under a write verifier, and remembers a success. The error of a repetition is ok if it
 // has the class that the first execution causes, and that execution has not been lost. found is the file that the
 // name of a CREATE leads to.
-func (c *compound) changed(d dirChange, err error, ifRepeated errs.Class, found sharefs.ID) status {
+func (c *compound) changed(verifier uint64, err error, ifRepeated errs.Class, found sharefs.ID) status {
 	earlier, repeated := c.node.made.take(c.repeatKey(), c.boot)
-	repeated = repeated && earlier.step == c.index && earlier.verifier == d.verifier && earlier.created == found &&
+	repeated = repeated && earlier.step == c.index && earlier.verifier == verifier && earlier.created == found &&
 		clock.Now().Sub(earlier.resent) < repeatWithin
 	if err != nil && !(repeated && errs.Has(err, ifRepeated)) {
 		return c.status(err)
 	}
-	c.node.made.put(c.exactKey(), madeChange{boot: c.boot, verifier: d.verifier, step: c.index, created: found})
+	c.node.made.put(c.exactKey(), madeChange{boot: c.boot, verifier: verifier, step: c.index, created: found})
 	return ok
 }

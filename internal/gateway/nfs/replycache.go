@@ -22,7 +22,7 @@ const (
 // sequence ID prevents it.
 func (s step) unrepeatable() bool {
 	switch s.code {
-	case opCreate, opLink, opRemove, opRename, opSetAttr:
+	case opCreate, opLink, opRemove, opRename, opSetAttr, opSetXattr, opRemoveXattr:
 		return true
 	}
 	return false

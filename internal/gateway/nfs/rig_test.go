@@ -51,11 +51,11 @@ func rigOn(t testing.TB, cluster *sharefstest.Cluster) *rig {
 	return r
 }
 
-// inVersions runs a test for versions 4.0 and 4.1, each with a server and a client of its own.
+// inVersions runs a test for all minor versions, each with a server and a client of its own.
 func inVersions(t *testing.T, test func(t *testing.T, r *rig, s *testServer, c *testClient)) {
 	t.Parallel()
 	cluster := sharefstest.NewCluster(t, 2)
-	for minor := range uint32(2) {
+	for minor := range uint32(maxMinor + 1) {
 		t.Run(fmt.Sprintf("4.%d", minor), func(t *testing.T) {
 			r := rigOn(t, cluster)
 			s := r.serve(0)
@@ -253,6 +253,10 @@ func (s *testServer) mountFrom(minor uint32, name string, host byte) *testClient
 	c.reclaimComplete()
 	c.root = c.handle(encode(opPutRootFH), encode(opLookup, "s"))
 	return c
+}
+
+func (c *testClient) byVersion(in40, later status) status {
+	return []status{in40, later}[min(c.minor, 1)]
 }
 
 func (c *testClient) hello() raw {

@@ -1,6 +1,7 @@
 package nfs
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -63,7 +64,7 @@ type server struct {
 	unconfirmed map[clientName]*client
 	sessions    map[sessionID]*session
 	opens       map[sharefs.ID]map[*open]bool // of all shares
-	opened      map[uint64]<-chan struct{}    // Export.Removed of each share that has had an open
+	opened      map[*share.Export]bool        // the settings that have admitted the opens
 	releasing   map[clientName]int            // opens of expired clients whose locks the volume may still hold
 	records     int                           // the sum of client.records
 	recordsAt   map[netip.Addr]int            // the same for each address that has created clients
@@ -93,7 +94,7 @@ func (n *Node) newServer(ep share.Endpoint) *server {
 		releasing:   map[clientName]int{},
 		sessions:    map[sessionID]*session{},
 		opens:       map[sharefs.ID]map[*open]bool{},
-		opened:      map[uint64]<-chan struct{}{},
+		opened:      map[*share.Export]bool{},
 		recordsAt:   map[netip.Addr]int{},
 	}
 	s.rpc = oncrpc.Server{Program: program, Version: version, Handle: s.handle, Knows: s.knows, Log: ep.Log}
@@ -135,7 +136,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, ticks <-chan time.Ti
 	return errs.Wrap(err, "serve NFS on", l.Addr().String())
 }
 
-// keepTime ends leases and the grace period, and drops the state of removed shares.
+// keepTime ends leases and the grace period, and drops revoked opens.
 func (s *server) keepTime(ctx context.Context, ticks <-chan time.Time) {
 	for {
 		select {
@@ -143,7 +144,7 @@ func (s *server) keepTime(ctx context.Context, ticks <-chan time.Time) {
 			return
 		case <-ticks:
 		}
-		closeAll(s.dropRemoved())
+		closeAll(s.dropRevoked())
 		if s.rpc.Saturated() {
 			continue // renewals and reclaims may be among the requests that wait
 		}
@@ -203,18 +204,23 @@ func (s *server) Yield(ino ids.Inode, owner uint64) bool {
 	})
 }
 
-// dropRemoved drops the opens of the shares that have been removed.
-func (s *server) dropRemoved() (dead []*open) {
+// dropRevoked drops the opens in shares that have been removed, or that no longer admit their clients.
+func (s *server) dropRevoked() (dead []*open) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for id, removed := range s.opened {
-		if !closed(removed) {
+	for old := range s.opened {
+		e := cmp.Or(s.export(old.ID), old)
+		if e == old && !closed(e.Removed) {
 			continue
 		}
-		delete(s.opened, id)
+		delete(s.opened, old)
 		for _, opens := range s.opens {
 			for o := range opens {
-				if o.file.share == id {
+				switch {
+				case o.file.share != e.ID:
+				case admits(e, o.peer) == ok:
+					s.opened[e] = true
+				default:
 					s.dropOpen(o)
 					dead = append(dead, o)
 				}
@@ -222,6 +228,16 @@ func (s *server) dropRemoved() (dead []*open) {
 		}
 	}
 	return dead
+}
+
+// export returns a share's current settings, or nil.
+func (s *server) export(id uint64) *share.Export {
+	for _, e := range s.ep.Exports() {
+		if e.ID == id {
+			return e
+		}
+	}
+	return nil
 }
 
 func closed(c <-chan struct{}) bool {
@@ -233,9 +249,9 @@ func closed(c <-chan struct{}) bool {
 	}
 }
 
-// abandon closes all files after the last request has ended. Only the locks of removed shares are released.
+// abandon closes all files after the last request has ended. Only the locks of revoked opens are released.
 func (s *server) abandon() {
-	closeAll(s.dropRemoved())
+	closeAll(s.dropRevoked())
 	s.mu.Lock()
 	all := s.opens
 	s.opens = nil

@@ -151,7 +151,7 @@ func TestSessions(t *testing.T) {
 
 func TestLocks(t *testing.T) {
 	inVersions(t, func(t *testing.T, r *rig, s *testServer, c *testClient) {
-		f, g := c.create("f"), s.mount(1-c.minor, "b").create("f")
+		f, g := c.create("f"), s.mount((c.minor+1)%(maxMinor+1), "b").create("f")
 		_, file := r.direct(1, "f")
 		f.lock(errInval, lockWrite, 0, 0)
 		f.lock(errInval, lockWrite, toEnd-1, 5)
@@ -190,7 +190,7 @@ func TestLeases(t *testing.T) {
 		}
 		s.elapse(expiryTicks + 1)
 		g.lock(ok, lockWrite, 0, 1)
-		expired := []status{errExpired, errBadSession}[c.minor]
+		expired := c.byVersion(errExpired, errBadSession)
 		f.write(expired, 0, unstable, "without the lock")
 		c.renew(expired)
 
@@ -235,7 +235,7 @@ func TestLimits(t *testing.T) {
 		s.mu.Unlock()
 		equal(t, "clients", clients, maxAddressClients)
 		f.write(ok, 0, unstable, "the client with state was kept")
-		c.open([]status{errResource, errNoSpc}[c.minor], "another", "f", accessRead, 0, existing)
+		c.open(c.byVersion(errResource, errNoSpc), "another", "f", accessRead, 0, existing)
 	})
 }
 
@@ -246,7 +246,7 @@ func TestClientsOfAnAddressShareItsLimit(t *testing.T) {
 		s.charge(s.clients[c.id], maxAddressRecords)
 		s.mu.Unlock()
 		same := s.mount(c.minor, "same address")
-		same.open([]status{errResource, errNoSpc}[c.minor], "o", "f", accessRead, 0, existing)
+		same.open(c.byVersion(errResource, errNoSpc), "o", "f", accessRead, 0, existing)
 		other := s.mountFrom(c.minor, "other address", 2).create("g")
 
 		// All leases lapse, but only the client that hinders another loses its state.
@@ -298,7 +298,7 @@ func TestTakeover(t *testing.T) {
 		}
 		s := r.serve(1)
 		other := s.mount(c.minor, "b")
-		if c.minor == 1 {
+		if c.minor > 0 {
 			lost.c.send(lost.c.request(putFH(lost.handle), lost.lockOp(lockRead, false, 0, 1))) // it learns that it is fenced
 		}
 		if <-old.done; (old.err == nil) != (c.minor == 0) {
@@ -309,8 +309,8 @@ func TestTakeover(t *testing.T) {
 		other.open(errExist, "owner", "made", accessBoth, 0, exclusive)
 
 		c.connect(s, 1)
-		f.write([]status{errStaleStateID, errBadSession}[c.minor], 0, unstable, "x")
-		c.renew([]status{errStaleClientID, errBadSession}[c.minor])
+		f.write(c.byVersion(errStaleStateID, errBadSession), 0, unstable, "x")
+		c.renew(c.byVersion(errStaleClientID, errBadSession))
 		c.introduce()
 		f.reclaim(ok)
 		f.change(ok, f.lockOp(lockWrite, true, 0, 10))
@@ -364,7 +364,7 @@ func TestUnlockingAtTheLimit(t *testing.T) {
 		s.charge(s.clients[c.id], maxAddressRecords)
 		s.mu.Unlock()
 		split := encode(opLockU, lockWrite, f.lockSeq+1, f.lockID, uint64(5), uint64(1))
-		f.change([]status{errResource, errNoSpc}[c.minor], split)
+		f.change(c.byVersion(errResource, errNoSpc), split)
 		f.unlock(0, 5)
 		f.unlock(0, toEnd)
 	})

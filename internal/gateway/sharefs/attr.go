@@ -141,6 +141,24 @@ func (v *View) SetXattr(ctx context.Context, id ID, name string, value []byte) e
 	return stale(v.files.SetXattr(ctx, f.ID.Inode, name, value, false))
 }
 
+// CreateXattr adds an extended attribute, or returns class Exists.
+func (v *View) CreateXattr(ctx context.Context, id ID, name string, value []byte) error {
+	f, err := v.mayChangeXattr(ctx, id, name)
+	if err != nil {
+		return err
+	}
+	return stale(v.files.SetXattr(ctx, f.ID.Inode, name, value, true))
+}
+
+// ReplaceXattr changes an extended attribute, or returns class NoData.
+func (v *View) ReplaceXattr(ctx context.Context, id ID, name string, value []byte) error {
+	f, err := v.mayChangeXattr(ctx, id, name)
+	if err != nil {
+		return err
+	}
+	return stale(v.files.ReplaceXattr(ctx, f.ID.Inode, name, value))
+}
+
 // RemoveXattr removes an extended attribute, or returns class NoData.
 func (v *View) RemoveXattr(ctx context.Context, id ID, name string) error {
 	f, err := v.mayChangeXattr(ctx, id, name)
@@ -180,7 +198,7 @@ func (v *View) StatFS(ctx context.Context, id ID) (vfs.StatFS, error) {
 // share one flush. It fails if changes to the file were lost, or any changes to its volume since the View's first.
 // It also accepts a file that has been removed.
 func (v *View) Sync(ctx context.Context, id ID) error {
-	if v.readOnly(id) {
+	if id.Snapshot != 0 { // a read-only share may have been writable when the changes were made
 		return nil
 	}
 	if err := v.files.Sync(ctx, id.Inode); err != nil {

@@ -143,3 +143,18 @@ func TestProgramsSeeNamesAtOnce(t *testing.T) {
 		t.Errorf("the working directory is %q, %v", cwd, err)
 	}
 }
+
+func TestProgramsSeeHolesAtOnce(t *testing.T) {
+	r := newRig(t)
+	mount := r.mount()
+	id := r.write(r.a, "f", "abcd")
+	fd := r.open(mount+"f", unix.O_RDWR)
+	r.reads(fd, 0, "abcd")
+	o, err := r.a.Open(r.ctx, id, true, true)
+	r.ok(err)
+	defer o.Close()
+	r.ok(o.Fallocate(r.ctx, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 1, 2))
+	r.reads(fd, 0, "a\x00\x00d")
+	r.ok(o.Fallocate(r.ctx, 0, 9000, 2))
+	r.reads(fd, 8999, "\x00\x00\x00")
+}

@@ -102,6 +102,20 @@ func (o *OpenFile) Truncate(ctx context.Context, size int64) error {
 	return stale(o.file.SetAttr(ctx, s))
 }
 
+// Fallocate is fallocate(2). The change may be pending until Sync.
+func (o *OpenFile) Fallocate(ctx context.Context, mode uint32, off, length int64) error {
+	if !o.write {
+		return errNotOpenFor("writing")
+	}
+	return stale(o.file.Fallocate(ctx, mode, off, length))
+}
+
+// Find is lseek(2) with SEEK_DATA or SEEK_HOLE. It fails with ENXIO if there is no such place.
+func (o *OpenFile) Find(ctx context.Context, off int64, whence uint32) (int64, error) {
+	at, err := o.file.Find(ctx, off, whence)
+	return at, stale(err)
+}
+
 // Stat returns the file's attributes. A removed file has no links.
 func (o *OpenFile) Stat(ctx context.Context) (File, error) {
 	a, err := o.tree.Stat(ctx, o.file.Ino())
