@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -164,6 +165,9 @@ func removeCommand() *cobra.Command {
 refuses it from now on, and data that only it had is lost. The machine can join again as a new
 node, with an empty data directory. If the node is alive, run unum leave on it instead.
 
+If too few copies or shards of a volume may remain, the command names it. On a terminal it
+then needs --force.
+
 A majority of the voters must be up. If the majority is lost, use unum recover.`,
 		Example: "  unum remove n3           # or its host name\n  unum remove --force n3   # even if it is alive",
 		Args:    cobra.ExactArgs(1),
@@ -175,7 +179,11 @@ A majority of the voters must be up. If the majority is lost, use unum recover.`
 				if err != nil {
 					return err
 				}
-				done, err := c.Node.Remove(ctx, &api.RemoveRequest{Node: r.Nodes[0], Force: force})
+				keep := !force && term.IsTerminal(int(os.Stdin.Fd())) // scripts rely on the removal
+				done, err := c.Node.Remove(ctx, &api.RemoveRequest{Node: r.Nodes[0], Force: force, KeepContent: keep})
+				if err == nil && done.Loss != "" {
+					fmt.Fprintf(os.Stderr, "unum: warning: %s\n", done.Loss)
+				}
 				if err == nil && done.Warning != "" {
 					fmt.Fprintf(os.Stderr, "unum: %s: some files have fewer copies until there is free space: add a node, or remove files (unum df)\n", done.Warning)
 				}
@@ -183,6 +191,6 @@ A majority of the voters must be up. If the majority is lost, use unum recover.`
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it is alive")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it is alive or file content may be lost")
 	return cmd
 }

@@ -809,7 +809,8 @@ func (x *LeaveResponse) GetText() string {
 type RemoveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"` // also one that is alive
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`                                // also one that is alive
+	KeepContent   bool                   `protobuf:"varint,3,opt,name=keep_content,json=keepContent,proto3" json:"keep_content,omitempty"` // refuse if file content may be lost with the node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -854,6 +855,13 @@ func (x *RemoveRequest) GetNode() uint64 {
 func (x *RemoveRequest) GetForce() bool {
 	if x != nil {
 		return x.Force
+	}
+	return false
+}
+
+func (x *RemoveRequest) GetKeepContent() bool {
+	if x != nil {
+		return x.KeepContent
 	}
 	return false
 }
@@ -989,6 +997,7 @@ func (x *RecoverResponse) GetWarnings() []string {
 type RemoveResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Warning       string                 `protobuf:"bytes,1,opt,name=warning,proto3" json:"warning,omitempty"` // what is stored seems not to fit on the nodes that stay; "": it does, or that is not known
+	Loss          string                 `protobuf:"bytes,2,opt,name=loss,proto3" json:"loss,omitempty"`       // which volumes may have lost content; "": none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1026,6 +1035,13 @@ func (*RemoveResponse) Descriptor() ([]byte, []int) {
 func (x *RemoveResponse) GetWarning() string {
 	if x != nil {
 		return x.Warning
+	}
+	return ""
+}
+
+func (x *RemoveResponse) GetLoss() string {
+	if x != nil {
+		return x.Loss
 	}
 	return ""
 }
@@ -12997,10 +13013,11 @@ const file_unum_proto_rawDesc = "" +
 	"\fLeaveRequest\x12\x14\n" +
 	"\x05force\x18\x01 \x01(\bR\x05force\"#\n" +
 	"\rLeaveResponse\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\tR\x04text\"9\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\"\\\n" +
 	"\rRemoveRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"B\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\x12!\n" +
+	"\fkeep_content\x18\x03 \x01(\bR\vkeepContent\"B\n" +
 	"\x0eRecoverRequest\x12\x12\n" +
 	"\x04lost\x18\x01 \x03(\tR\x04lost\x12\x1c\n" +
 	"\tconfirmed\x18\x02 \x01(\bR\tconfirmed\"\x9c\x01\n" +
@@ -13009,9 +13026,10 @@ const file_unum_proto_rawDesc = "" +
 	"\tsurvivors\x18\x02 \x03(\tR\tsurvivors\x12\x18\n" +
 	"\avolumes\x18\x03 \x03(\tR\avolumes\x12!\n" +
 	"\flost_volumes\x18\x04 \x03(\tR\vlostVolumes\x12\x1a\n" +
-	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"*\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\">\n" +
 	"\x0eRemoveResponse\x12\x18\n" +
-	"\awarning\x18\x01 \x01(\tR\awarning\"!\n" +
+	"\awarning\x18\x01 \x01(\tR\awarning\x12\x12\n" +
+	"\x04loss\x18\x02 \x01(\tR\x04loss\"!\n" +
 	"\vMeetRequest\x12\x12\n" +
 	"\x04addr\x18\x01 \x01(\tR\x04addr\">\n" +
 	"\fMeetResponse\x12\x12\n" +

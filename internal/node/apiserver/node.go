@@ -203,10 +203,18 @@ func (a *nodeAPI) Leave(req *api.LeaveRequest, s grpc.ServerStreamingServer[api.
 
 func (a *nodeAPI) Remove(ctx context.Context, req *api.RemoveRequest) (*api.RemoveResponse, error) {
 	tight := a.cfg.Catalog.KeepsFiles(ids.Node(req.Node))
+	r := &api.RemoveResponse{}
+	if volumes := a.cfg.Leaver.Endangered(ids.Node(req.Node)); volumes != "" {
+		r.Loss = api.Text("the other running nodes may lack file content of " + volumes)
+		if req.KeepContent {
+			return nil, errs.E(errs.Busy, "remove node", ids.Node(req.Node).String(), "%s", r.Loss).
+				WithRemedy("unum leave on that node, if it can run. Otherwise sudo unum fsck names the files, and --force accepts their loss")
+		}
+		r.Loss += "; " + recovery.ExportHint
+	}
 	if err := a.cfg.Leaver.Remove(ctx, ids.Node(req.Node), req.Force); err != nil {
 		return nil, err
 	}
-	r := &api.RemoveResponse{}
 	if tight {
 		r.Warning = a.shortage(ctx, 0)
 	}
