@@ -117,7 +117,8 @@ func (m *Mirror) conclude(applied bool, results []meta.Result) {
 // assembly is the units of one commit, with the volume's inode numbers.
 type assembly struct {
 	unit
-	bytes int64
+	bytes  int64
+	placed map[*node]bool // directories whose place is guarded
 }
 
 // assemble leaves out the units that need an inode whose creation was refused.
@@ -135,7 +136,7 @@ func (m *Mirror) assemble(ctx context.Context, b Batch, units []*unit) (*assembl
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := &assembly{unit: unit{uploads: map[int]upload{}}}
+	c := &assembly{unit: unit{uploads: map[int]upload{}}, placed: map[*node]bool{}}
 	created := map[ids.Inode]ids.Inode{}
 	remote := func(id ids.Inode) ids.Inode {
 		if n := m.nodes[id]; n != nil {
@@ -162,6 +163,9 @@ func (m *Mirror) assemble(ctx context.Context, b Batch, units []*unit) (*assembl
 			}
 		}
 		for i, op := range u.ops {
+			if op.Kind == meta.OpUnlink || op.Kind == meta.OpRmdir {
+				c.guardRemoved(m, m.nodes[op.Parent])
+			}
 			c.uploads[len(c.ops)], c.bytes = u.uploads[i], c.bytes+u.uploads[i].bytes()
 			op.Ino, op.Parent, op.ToParent, op.Time = remote(op.Ino), remote(op.Parent), remote(op.ToParent), m.cfg.Now().UnixNano()
 			c.ops = append(c.ops, op)

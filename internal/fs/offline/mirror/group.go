@@ -61,11 +61,9 @@ func (m *Mirror) frozenNode(n *node) bool { return slices.ContainsFunc(n.names, 
 
 // siblings returns the other possible names of the group of a file, if it is a database or has such files.
 func (m *Mirror) siblings(n *node, data *content) []Link {
-	const sqlite = "SQLite format 3\x00"
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	head := make([]byte, len(sqlite))
-	if _, err := m.store.read(data, nil, head, 0); len(n.names) == 0 || err != nil || string(head) != sqlite && !m.grouped(stemOf(n.name())) {
+	if len(n.names) == 0 || !m.store.isSQLite(data) && !m.grouped(stemOf(n.name())) {
 		return nil
 	}
 	return without(m.members(stemOf(n.name())), n.name())
@@ -99,20 +97,25 @@ func (r *rebase) group(stem Link) {
 	if !m.grouped(stem) && !slices.ContainsFunc(members, func(l Link) bool { return l != stem && r.at(l) != 0 }) {
 		return
 	}
-	clash := false
+	var clashes []Link
 	for _, l := range members {
 		now, was, ino := m.at(l), m.was(l), r.at(l)
-		r.version(ino)
+		if r.version(ino); now != nil {
+			r.edited(now)
+			r.theirs(now)
+		}
 		if r.leadsTo(l, was) && !r.edited(was) {
 			continue
 		}
 		agree := m.rewritten(l) && (now == nil && ino == 0 || now != nil && r.same(ino, now, askSameAsCur))
-		clash = clash || !agree
+		if !agree {
+			clashes = append(clashes, l)
+		}
 	}
 	if r.blind {
 		return
 	}
-	if !clash {
+	if len(clashes) == 0 || r.onlyQueried(stem, clashes) {
 		for _, l := range members {
 			if n := m.at(l); n != nil {
 				m.pinBase(n) // the commit depends on it, so its base must be current
@@ -123,6 +126,7 @@ func (r *rebase) group(stem Link) {
 	name := r.copyName(stem)
 	c := m.report(stem, RemovedHere, "", nil)
 	c.Grouped = true
+	revoked := revokedRights(m.was(stem), r.version(r.at(stem)))
 	for _, l := range members {
 		n := m.at(l)
 		if n == nil || (!n.cached() || r.yielded[l]) && !m.rewritten(l) {
@@ -130,8 +134,10 @@ func (r *rebase) group(stem Link) {
 			continue
 		}
 		if n.Remote != 0 && n.cached() {
-			r.split(n)
+			renamed := !r.leadsTo(l, n) && !r.gone(n) && !r.edited(n) // a fetch may have added the volume's new name
+			r.separate(n, func(name Link) bool { return slices.Contains(members, name) || n.edited() && !renamed })
 		}
+		n.restrict(revoked)
 		c.Kind, c.Copy = BothChanged, name
 		r.yield(l, name+l.Name[len(stem.Name):])
 	}

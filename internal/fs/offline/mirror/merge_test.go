@@ -78,6 +78,15 @@ func TestMerge(t *testing.T) {
 		{"removed here", "write a 0", "remove a", "write a C", "a=C", "removed-here /a"},
 		{"directory removed there", "mkdir d; write d/a 0", "write d/b L", "remove d", "d/ d/b=L", "removed-there /d"},
 		{"directory removed here", "mkdir d; write d/a 0", "remove d", "write d/b C", "d/ d/b=C", "removed-here /d"},
+		{"moved there, removed here", "mkdir o; mkdir o/d; mkdir o/d/e; write o/d/e/a 0; write o/d/b 0; write o/c 0", "remove o", "rename o/d d; write d/b C", "d/ d/b=C d/e/ d/e/a=0", "renamed-there /o/d"},
+		{"moved here, removed there", "mkdir o; mkdir o/d; mkdir o/d/e; write o/d/e/a 0; write o/d/b 0; write o/c 0", "rename o/d d; write d/b L", "remove o", "d/ d/b=L d/e/ d/e/a=0", "removed-there /d"},
+		{"taken out before the removal", "mkdir d; write d/a 0; write d/b 1", "rename d/a a; remove d", "rename d e", "a=0 e/ e/b=1", "renamed-there /d"},
+		{"removal follows rename", "mkdir d; mkdir d/s; write d/s/a 0", "remove d/s", "rename d e", "e/", ""},
+		{"mode and replacement", "write a 0; write b 0", "replace a L; chmod b 600", "chmod a 600; replace b C", "a=L:600 b=C:600", ""},
+		{"mode and backup", "write a 0", "rename a a~; write a L", "chmod a 600", "a=L:600 a~=0:600", ""},
+		{"mode and new directory", "mkdir d", "remove d; mkdir d", "chmod d 700", "d/:700", ""},
+		{"copy of a private file", "write a 0", "write a L", "write a C; chmod a 600", "a=C:600 a!=L:600", "both-changed /a"},
+		{"not a database", "write a 0", "write a-shm L", "write a C", "a=C a!=0 a!-shm=L", "both-changed /a"},
 		{"different renames", "write a 0", "rename a b", "rename a c", "b=0 c=0", "renamed-there /a"},
 		{"crossing renames", "mkdir a; mkdir b", "rename a b/a; write b/a/f L", "rename b a/b", "a/ a/b/ a/f=L", "renamed-there /b/a"},
 		{"different modes", "write a 0", "chmod a 600", "chmod a 640", "a=0:640", "attributes /a"},
@@ -134,6 +143,44 @@ func TestGroupIsGuarded(t *testing.T) {
 	}
 	l.comeHome()
 	expect(t, cluster, "db=0 db-wal=C db!=L")
+}
+
+func TestDirectoryMovedAfterTheRebase(t *testing.T) {
+	cluster, l := away(t, "mkdir d; mkdir d/s; write d/s/a 0")
+	script(t, l, "remove d")
+	l.before("commit", func() { script(t, cluster, "rename d e") })
+	l.comeHome()
+	expect(t, cluster, "e/ e/s/ e/s/a=0")
+}
+
+// before runs f once, before the next such step of the link.
+func (l *laptop) before(step string, f func()) {
+	l.link.fault = func(at string) error {
+		if at == step {
+			l.link.fault = nil
+			f()
+		}
+		return nil
+	}
+}
+
+func TestCopyHasItsOwnInode(t *testing.T) {
+	for _, c := range []struct{ here, there, later, want string }{
+		{"write d-wal L", "rename d e", "", "d!=0 d!-wal=L e=0"},
+		{"write d-wal L", "rename d e", "write d L", "d!=L d!-wal=L e=0"},
+		{"rename d f", "rename d e; write f C", "", "e=0 f=C f!=0"},
+	} {
+		cluster, l := away(t, "write d 0")
+		script(t, l, c.here)
+		script(t, cluster, c.there)
+		must(t, l.Fill(t.Context(), inode(l, ".")))
+		script(t, l, c.later)
+		l.comeHome()
+		expect(t, cluster, c.want)
+		if a, err := cluster.Stat(t.Context(), inode(cluster, "e")); err != nil || a.Nlink != 1 {
+			t.Errorf("%+v: %d links (%v)", c, a.Nlink, err)
+		}
+	}
 }
 
 func TestGroupIsOneCommit(t *testing.T) {

@@ -32,10 +32,10 @@ func seeds(t *testing.T, run func(*trial)) {
 	}
 }
 
-func (r *trial) work(s side, names []string, ops int) {
+func (r *trial) work(s side, names []string, ops int, kinds ...model.Kind) {
 	for range ops {
 		tree := s.tree()
-		op := model.Draw(r.Rand, tree, names)
+		op := model.Draw(r.Rand, tree, names, kinds...)
 		r.t.Logf("%T %v", s, op)
 		perform(r.t, s, tree, op)
 	}
@@ -85,21 +85,35 @@ func (l *laptop) conflicts() (list []model.Conflict) {
 func TestRandomPartitions(t *testing.T) {
 	seeds(t, func(r *trial) {
 		r.work(r.cluster, model.Names, 5+r.IntN(20))
-		l := r.laptop()
-		m := model.Merge{Base: r.cluster.tree()}
-		l.Disconnect()
-		r.work(l, model.Names, 1+r.IntN(12))
-		r.work(r.cluster, model.Names, 1+r.IntN(12))
-		m.Laptop, m.Cluster = l.tree(), r.cluster.tree()
-		if r.IntN(2) == 0 {
-			_, _, err := l.Hoard(r.t.Context(), 1, l.limit)
-			must(r.t, err)
-		}
-		r.interrupt(l)
-		l.comeHome()
-		m.Merged, m.Conflicts = r.cluster.tree(), l.conflicts()
-		must(r.t, m.Check())
+		r.partition()
 	})
+}
+
+// Both sides mostly move and remove the directories of a well-filled tree.
+func TestRandomReorganisations(t *testing.T) {
+	seeds(t, func(r *trial) {
+		r.work(r.cluster, model.Names, 8, model.Mkdir)
+		r.work(r.cluster, model.Names, 10, model.Write)
+		r.partition(model.Rename, model.Rename, model.Rename, model.Remove, model.Remove, model.Write)
+	})
+}
+
+// partition lets both sides work apart, and checks the merge.
+func (r *trial) partition(kinds ...model.Kind) {
+	l := r.laptop()
+	m := model.Merge{Base: r.cluster.tree()}
+	l.Disconnect()
+	r.work(l, model.Names, 1+r.IntN(12), kinds...)
+	r.work(r.cluster, model.Names, 1+r.IntN(12), kinds...)
+	m.Laptop, m.Cluster = l.tree(), r.cluster.tree()
+	if r.IntN(2) == 0 {
+		_, _, err := l.Hoard(r.t.Context(), 1, l.limit)
+		must(r.t, err)
+	}
+	r.interrupt(l)
+	l.comeHome()
+	m.Merged, m.Conflicts = r.cluster.tree(), l.conflicts()
+	must(r.t, m.Check())
 }
 
 // The link fails with changes in flight, and again during reintegration, while the cluster works on other names. The

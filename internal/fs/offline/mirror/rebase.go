@@ -1,14 +1,8 @@
 package mirror
 
 import (
-	"bytes"
 	"context"
-	"fmt"
-	"maps"
 	"slices"
-	"syscall"
-
-	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // maxRounds bounds the rounds of a rebase. A rewrite can call for another one directory further up.
@@ -21,6 +15,8 @@ type rebase struct {
 	rewrote bool
 	listed  map[Link]bool // the copies of earlier conflicts
 	yielded map[Link]bool // names that now show the volume's side
+	index   changeIndex
+	indexed Tick // when index was built
 }
 
 func (m *Mirror) rebase(ctx context.Context) (denied, err error) {
@@ -47,7 +43,10 @@ func (m *Mirror) rebase(ctx context.Context) (denied, err error) {
 	nodes(r.settleNode)
 	for round := 0; r.rewrote && err == nil && round < maxRounds; round++ {
 		r.rewrote = false
-		err = each(ctx, r.survey, m.changedGroups, r.group)
+		links(r.movedDir)
+		if err == nil {
+			err = each(ctx, r.survey, m.changedGroups, r.group)
+		}
 		nodes(r.file)
 		links(r.entry)
 		links(r.move)
@@ -188,8 +187,11 @@ func (r *rebase) removedThere(n *node, added []Link) {
 	for _, l := range n.names {
 		r.version(r.at(l))
 	}
+	if m.nodes[n.Last.Dir] != nil {
+		r.version(r.at(n.Last))
+	}
 	switch {
-	case r.blind:
+	case r.blind || r.passBack(n):
 	case n.cached() && (n.differs() || len(added) > 0):
 		for _, l := range added {
 			m.report(l, RemovedThere, "", nil)
@@ -274,54 +276,15 @@ func (r *rebase) adopt(n *node) {
 		n.Base.Data, n.Base.Edit = nil, n.Cur.Edit
 		n.Cur.Attr.Size, n.Cur.Attr.Mtime = theirs.Attr.Size, theirs.Attr.Mtime
 	}
-	base, cur := &n.Base.Attr, &n.Cur.Attr
-	clash := func(format string, args ...any) {
-		if n.alive() {
-			m.report(n.name(), AttributesDiffer, "", nil).Detail = fmt.Sprintf(format, args...)
-		}
+	for _, l := range n.former {
+		r.passOn(n, theirs, l)
 	}
-	if mine := cur.Mode; !merge(&cur.Mode, base.Mode, theirs.Attr.Mode) {
-		clash("this machine had set the mode to %04o", mine&^syscall.S_IFMT)
+	if clashes := n.Cur.mergeAttrs(n.Base, theirs); n.alive() {
+		r.reportClashes(n.name(), clashes)
 	}
-	if mine := cur.Gid; !merge(&cur.Gid, base.Gid, theirs.Attr.Gid) {
-		clash("this machine had set the group to %d", mine)
+	if n.Cur.Attr.Uid = theirs.Attr.Uid; !n.edited() {
+		merge(&n.Cur.Attr.Mtime, n.Base.Attr.Mtime, theirs.Attr.Mtime)
 	}
-	if cur.Uid = theirs.Attr.Uid; !n.edited() {
-		merge(&cur.Mtime, base.Mtime, theirs.Attr.Mtime)
-	}
-	merged := theirs.Xattrs
-	for _, name := range changedXattrs(n.Base.Xattrs, n.Cur.Xattrs) {
-		value, present := n.Cur.Xattrs[name]
-		if sameXattr(n.Base.Xattrs, theirs.Xattrs, name) || base.Ctime == theirs.Attr.Ctime {
-			merged = withXattr(merged, name, value, present)
-		} else if !sameXattr(n.Cur.Xattrs, theirs.Xattrs, name) {
-			clash("this machine had set %s to %q", name, value)
-		}
-	}
-	*base, n.Base.Xattrs, n.Cur.Xattrs = theirs.Attr, theirs.Xattrs, merged
+	n.Base.Attr, n.Base.Xattrs = theirs.Attr, theirs.Xattrs
 	m.modified(n)
-}
-
-// merge gives mine the value of theirs if that has changed. It returns false if this overrides a different change.
-func merge[T comparable](mine *T, base, theirs T) bool {
-	ok := theirs == base || *mine == base || *mine == theirs
-	if theirs != base {
-		*mine = theirs
-	}
-	return ok
-}
-
-func sameXattr(a, b map[string][]byte, name string) bool {
-	x, inA := a[name]
-	y, inB := b[name]
-	if name == meta.AccessList { // the mode is merged separately
-		x, y = meta.ListWithMode(x, 0), meta.ListWithMode(y, 0)
-	}
-	return inA == inB && bytes.Equal(x, y)
-}
-
-func changedXattrs(a, b map[string][]byte) []string {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b))
-	slices.Sort(names)
-	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return sameXattr(a, b, name) })
 }

@@ -3,6 +3,8 @@ package mirror
 import (
 	"slices"
 	"syscall"
+
+	"github.com/unum-os/unum/internal/fs/meta"
 )
 
 // entry rebases a changed directory entry.
@@ -27,6 +29,7 @@ func (r *rebase) entry(l Link) {
 	contested := unchanged && was != nil && r.contested(was)
 	renamed := !unchanged && was != nil && r.renamed(was)
 	mergeable := !converged && (!unchanged || contested) && r.mergeable(l, theirs)
+	shared := now != nil && r.namedElsewhere(now)
 	if r.blind || unchanged && !contested {
 		return
 	}
@@ -51,6 +54,10 @@ func (r *rebase) entry(l Link) {
 		} else if was == nil {
 			kind = BothCreated
 		}
+		if shared {
+			r.split(now)
+		}
+		now.restrict(revokedRights(was, theirs))
 		name := r.copyName(l)
 		m.report(l, kind, name, was)
 		r.yield(l, name)
@@ -82,6 +89,16 @@ func (r *rebase) renamed(n *node) bool {
 		return false
 	}
 	return !slices.ContainsFunc(n.names, func(l Link) bool { return r.leadsTo(l, n) })
+}
+
+// namedElsewhere reports whether a file with one name here would keep another in the volume. As a conflict copy, it
+// would be a hard link of that.
+func (r *rebase) namedElsewhere(n *node) bool {
+	if !n.isFile() || !n.cached() || len(n.names) != 1 || r.lacking(n) {
+		return false
+	}
+	lost := slices.DeleteFunc(slices.Clone(n.former), func(l Link) bool { return !r.leadsTo(l, n) })
+	return int(r.theirs(n).Attr.Nlink) > len(lost)
 }
 
 // untouched reports whether a file was created and never written, as by an open whose reply was lost.
@@ -163,6 +180,32 @@ func (r *rebase) yield(l Link, copyName string) {
 	}
 	m.nodes[l.Dir].Filled, r.rewrote, r.yielded[l] = 0, true, true
 	m.touch(m.nodes[l.Dir])
+}
+
+// withdraw removes a file's name and its change from the cache, so that none of this machine's changes to the file are
+// sent. It returns the file, if there is one. The caller has asked for its version.
+func (r *rebase) withdraw(l Link) *node {
+	m := r.m
+	n := m.at(l)
+	if n != nil && n.Remote != 0 && n.cached() && (n.differs() || n.opens > 0 || r.gone(n)) {
+		r.separate(n, func(name Link) bool { return name == l })
+	}
+	if m.forgetEntry(l); n != nil && n.Base != nil && len(n.names) == 0 {
+		n.Cur.Attr.Nlink = 0
+		m.modified(n)
+	}
+	return n
+}
+
+// impose changes a name as a program would: it leads to n, or nowhere.
+func (r *rebase) impose(l Link, n *node) {
+	m, op := r.m, &meta.Op{Time: r.m.cfg.Now().UnixNano()}
+	if old := m.at(l); old != nil {
+		m.unname(old, op)
+	}
+	if m.changeName(l, n, op); n != nil {
+		n.Cur.Attr.Nlink = max(n.Cur.Attr.Nlink, uint32(len(n.names)))
+	}
 }
 
 // move undoes the move of a directory that the volume has moved too, or that would end up inside itself.

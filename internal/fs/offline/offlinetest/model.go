@@ -53,8 +53,9 @@ type Op struct {
 // Names is a small pool of names, so that the sides collide often.
 var Names = []string{"a", "b", "c", "d", "a-wal"}
 
-// Draw returns a random change that concerns only the given names.
-func Draw(r *rand.Rand, t Tree, names []string) Op {
+// Draw returns a random change that concerns only the given names. Kinds, if given, replace the usual mix, and one of
+// them must be possible.
+func Draw(r *rand.Rand, t Tree, names []string, kinds ...Kind) Op {
 	var dirs, own []string
 	for _, p := range slices.Sorted(maps.Keys(t)) {
 		mine := slices.Contains(names, path.Base(p))
@@ -65,7 +66,9 @@ func Draw(r *rand.Rand, t Tree, names []string) Op {
 			dirs = append(dirs, p)
 		}
 	}
-	kinds := []Kind{Write, Write, Append, Append, Replace, Mkdir, Mkdir, Mkdir, Symlink, Link, Rename, Rename, Rename, Remove, Chmod}
+	if len(kinds) == 0 {
+		kinds = []Kind{Write, Write, Append, Append, Replace, Mkdir, Mkdir, Mkdir, Symlink, Link, Rename, Rename, Rename, Remove, Chmod}
+	}
 	name := func() string { return path.Join(dirs[r.IntN(len(dirs))], names[r.IntN(len(names))]) }
 	for {
 		op := Op{Kind: kinds[r.IntN(len(kinds))], Path: name(), To: name(), Data: fmt.Sprintf("%010x;", r.Uint64()>>24), Mode: 0o700 | r.Uint32N(0o100)}
@@ -153,6 +156,9 @@ func (m Merge) Check() (err error) {
 			}
 		}
 	}
+	for _, p := range slices.Concat(m.emptied(m.Laptop, m.Cluster), m.emptied(m.Cluster, m.Laptop)) {
+		fail("%s was lost from a directory that one side moved and the other removed", p)
+	}
 	listed := func(p string, of func(Conflict) string) bool {
 		stem := func(p string) string { return strings.TrimSuffix(path.Base(p), "-wal") }
 		return slices.ContainsFunc(m.Conflicts, func(c Conflict) bool { return stem(of(c)) == stem(p) })
@@ -165,15 +171,24 @@ func (m Merge) Check() (err error) {
 			fail("the conflict copy %s is not listed", p)
 		}
 	}
-	old, places := map[uint64]bool{}, map[string]File{}
-	for _, f := range m.Base {
+	old, places, modes := map[uint64]bool{}, map[string]File{}, map[string]uint32{}
+	for p, f := range m.Base {
 		old[f.Ino] = true
+		for _, mine := range m.Laptop {
+			if mine.Ino == f.Ino && mine.Mode != f.Mode {
+				modes[m.Base.place(p)] = mine.Mode
+			}
+		}
 	}
 	for p, f := range m.Merged {
 		places[m.Merged.place(p)] = f
 	}
 	for p, f := range m.Cluster {
-		if !old[f.Ino] && places[m.Cluster.place(p)] != f {
+		stayed := places[m.Cluster.place(p)]
+		if mode, ok := modes[m.Cluster.place(p)]; ok && stayed.Mode == mode { // a replacement gets the laptop's chmod
+			stayed.Mode = f.Mode
+		}
+		if !old[f.Ino] && stayed != f {
 			fail("the cluster's new file %s did not stay", p)
 		}
 		mine := m.Laptop[p]
@@ -186,6 +201,33 @@ func (m Merge) Check() (err error) {
 		fail("base:\n%vlaptop:\n%vcluster:\n%vmerged:\n%vconflicts: %v", m.Base, m.Laptop, m.Cluster, m.Merged, m.Conflicts)
 	}
 	return err
+}
+
+// emptied returns the files that the merge has lost although one side had moved their directory out of the way of the
+// other's removal.
+func (m Merge) emptied(mover, remover Tree) (lost []string) {
+	before, left, merged := m.Base.places(), remover.places(), m.Merged.Contents()
+	for p, f := range mover {
+		if f.Data == "" || merged[f.Data] > 0 || left[f.Ino] != "" {
+			continue
+		}
+		for dir := path.Dir(p); dir != "." && left[mover[dir].Ino] == ""; dir = path.Dir(dir) {
+			if before[mover[dir].Ino] != mover.place(dir) {
+				lost = append(lost, p)
+				break
+			}
+		}
+	}
+	return lost
+}
+
+// places returns a place of each inode.
+func (t Tree) places() map[uint64]string {
+	places := map[uint64]string{}
+	for p, f := range t {
+		places[f.Ino] = t.place(p)
+	}
+	return places
 }
 
 // place identifies a name however its directory is moved.

@@ -1,0 +1,135 @@
+package mirror
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// movedDir keeps the files of a directory that one side has moved and the other removed. It must run before the rules
+// that judge those files singly.
+func (r *rebase) movedDir(l Link) {
+	m := r.m
+	was, now := m.was(l), m.at(l)
+	if was == now {
+		return
+	}
+	if was != nil && was.isDir() && len(m.additions(was)) == 0 && r.theirs(was) != nil && !r.leadsTo(l, was) && !r.blind {
+		if r.dropRemovals(was, r.changedIn()); r.at(l) == 0 {
+			m.report(l, RenamedThere, "", nil).Detail = "the directory keeps its files where the cluster has it"
+			m.setBase(l, nil, nil)
+		}
+	}
+	if now == nil || !now.isDir() || !r.gone(now) || r.blind {
+		return
+	}
+	if now.descend(r.lacking); !r.blind {
+		m.report(l, RemovedThere, "", nil).Detail = "the directory was created again" + omission(r.recreate(now, r.lacking))
+	}
+}
+
+// lacking reports whether the volume has no inode for a node.
+func (s *survey) lacking(n *node) bool { return s.theirs(n) == nil }
+
+// descend calls visit for what is cached below a directory, and enters the directories for which it returns true.
+func (n *node) descend(visit func(*node) bool) {
+	for _, child := range n.entries {
+		if visit(child) {
+			child.descend(visit)
+		}
+	}
+}
+
+// changeIndex lists changed entries by directory. It may include some whose change has been dropped since.
+type changeIndex map[ids.Inode][]Link
+
+func (r *rebase) changedIn() changeIndex {
+	if r.index == nil || r.indexed != r.m.head.Tick {
+		r.index, r.indexed = changeIndex{}, r.m.head.Tick
+		for l := range r.m.changes {
+			r.index[l.Dir] = append(r.index[l.Dir], l)
+		}
+	}
+	return r.index
+}
+
+// dropRemovals forgets that this machine has removed the files below a directory. Moves out of it still apply.
+func (r *rebase) dropRemovals(d *node, changed changeIndex) {
+	m := r.m
+	for _, l := range changed[d.ID] {
+		if was := m.was(l); was != nil && m.at(l) == nil && len(was.former) > len(m.additions(was)) {
+			m.forgetEntry(l)
+			d.Complete, d.Filled = false, 0
+			m.touch(d)
+			r.dropRemovals(was, changed)
+		}
+	}
+}
+
+// recreate turns a directory, and the chosen nodes below it, into new inodes. It returns how many of them it had to leave
+// out or leave incomplete, because they are not cached.
+func (r *rebase) recreate(top *node, chosen func(*node) bool) (missing int) {
+	m := r.m
+	var visit func(d *node)
+	visit = func(d *node) {
+		for _, name := range slices.Sorted(maps.Keys(d.entries)) {
+			l, n := Link{d.ID, name}, d.entries[name]
+			switch {
+			case m.foreign(n) || !chosen(n):
+				continue
+			case n.isDir():
+				visit(n)
+			case !n.cached():
+				missing++
+				continue
+			case n.Remote != 0:
+				r.separate(n, func(l Link) bool { return n.edited() || m.within(m.nodes[l.Dir], top) })
+			}
+			m.setBase(l, nil, nil)
+		}
+		if !d.Complete {
+			missing++
+		}
+		if d.Remote != 0 {
+			r.split(d)
+		}
+	}
+	visit(top)
+	return missing
+}
+
+func omission(missing int) string {
+	if missing == 0 {
+		return ""
+	}
+	return fmt.Sprintf(", without %d files or directories that this machine had not cached", missing)
+}
+
+// separate is split for some of a file's names. Its other unchanged names stay with the volume's inode.
+func (r *rebase) separate(n *node, takes func(Link) bool) {
+	m, remote := r.m, n.Remote
+	others := slices.DeleteFunc(slices.Clone(n.names), func(l Link) bool { return m.changes[l] != nil || takes(l) })
+	for _, l := range others {
+		m.forgetEntry(l)
+	}
+	r.split(n)
+	for _, l := range others {
+		m.learn(l, m.byRemote[remote])
+	}
+}
+
+// guardRemoved requires that a removed directory and its removed parents are still in their places. Another node could
+// otherwise move one after the rebase, and have it emptied.
+func (c *assembly) guardRemoved(m *Mirror, d *node) {
+	for d != nil && len(d.former) > 0 && len(m.additions(d)) == 0 && !c.placed[d] {
+		l := d.former[0]
+		c.placed[d] = true
+		if parent := m.nodes[l.Dir].Remote; parent != 0 {
+			c.guards = append(c.guards, meta.Guard{Parent: parent, Name: l.Name, Ino: d.Remote})
+		}
+		d = m.nodes[l.Dir]
+	}
+}
