@@ -12210,7 +12210,8 @@ type OfflineVolume struct {
 	Changes       int64                  `protobuf:"varint,5,opt,name=changes,proto3" json:"changes,omitempty"` // waiting to be sent
 	Bytes         int64                  `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Conflicts     int64                  `protobuf:"varint,7,opt,name=conflicts,proto3" json:"conflicts,omitempty"`
-	Problem       string                 `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"` // why it is blocked
+	Problem       string                 `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`                         // why it is blocked
+	FormerName    string                 `protobuf:"bytes,9,opt,name=former_name,json=formerName,proto3" json:"former_name,omitempty"` // of a deleted volume whose name another one has taken; name is then its number
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12297,6 +12298,13 @@ func (x *OfflineVolume) GetConflicts() int64 {
 func (x *OfflineVolume) GetProblem() string {
 	if x != nil {
 		return x.Problem
+	}
+	return ""
+}
+
+func (x *OfflineVolume) GetFormerName() string {
+	if x != nil {
+		return x.FormerName
 	}
 	return ""
 }
@@ -13945,7 +13953,7 @@ const file_unum_proto_rawDesc = "" +
 	"\x16OfflineVolumesResponse\x12\x14\n" +
 	"\x05mount\x18\x01 \x01(\fR\x05mount\x120\n" +
 	"\avolumes\x18\x02 \x03(\v2\x16.unum.v1.OfflineVolumeR\avolumes\x12\x16\n" +
-	"\x06damage\x18\x03 \x03(\tR\x06damage\"\xc5\x01\n" +
+	"\x06damage\x18\x03 \x03(\tR\x06damage\"\xe6\x01\n" +
 	"\rOfflineVolume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -13954,7 +13962,9 @@ const file_unum_proto_rawDesc = "" +
 	"\achanges\x18\x05 \x01(\x03R\achanges\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12\x1c\n" +
 	"\tconflicts\x18\a \x01(\x03R\tconflicts\x12\x18\n" +
-	"\aproblem\x18\b \x01(\tR\aproblem\"\x7f\n" +
+	"\aproblem\x18\b \x01(\tR\aproblem\x12\x1f\n" +
+	"\vformer_name\x18\t \x01(\tR\n" +
+	"formerName\"\x7f\n" +
 	"\rOfflineChange\x12\x16\n" +
 	"\x06action\x18\x01 \x01(\tR\x06action\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\fR\x04path\x12\x12\n" +
