@@ -7,6 +7,9 @@
 // a file, either changed locally or committed earlier, with the location of its bytes. A Rest is
 // held while it exists only in memory.
 //
+// Discarded data is a Rest that Unum has given up on purpose, such as an aborted transaction's files.
+// A Journal records it beforehand. It expires, has its own limits, and does not affect health.
+//
 // # On disk
 //
 // A Rest is a file of frames (package wire), each followed by the CRC-32C of all preceding bytes.
@@ -15,15 +18,17 @@
 // its number, with the suffix .part while it is written. A .part file left by a killed daemon is
 // read as far as it is intact.
 //
+// A journal is a head of one sector, followed by records. It is named after its number once it is kept.
+//
 // # Invariants
 //
 //   - When Keep returns, its input is on disk, held, or dropped with an error in the log. Summary
 //     reports which.
-//   - A Rest is immutable, and only Drop removes it.
+//   - A Rest is immutable, and only Drop removes it. The store itself drops only discarded data.
 //
 // # Lock order
 //
-// Store.writing, then Store.mu. Only Store.writing is held across disk I/O.
+// Journal.syncing, Journal.mu, Store.writing, Store.mu. Store.mu is not held across disk I/O.
 //
 // # Failure
 //

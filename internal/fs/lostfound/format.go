@@ -27,9 +27,14 @@ type Rest struct {
 	// Redone says that only a job had seen these changes, and that it makes them again from its checkpoint.
 	Redone bool `cbor:"9,keyasint,omitempty"`
 
-	Part bool `cbor:"-"` // the daemon ended while it wrote it
+	Part bool `cbor:"-"` // the daemon ended while it wrote it, or its journal has failed
 	Held bool `cbor:"-"` // in memory only
+	// Expires is when discarded data is removed, in Unix nanoseconds. It is 0 for other rests.
+	Expires int64 `cbor:"-"`
 }
+
+// Discarded reports whether the rest comes from a Journal. Its files may then have other owners.
+func (r *Rest) Discarded() bool { return r.Expires != 0 }
 
 // File is one file of a rest, as programs on the node saw it.
 type File struct {
@@ -51,6 +56,12 @@ type File struct {
 
 	Committed []meta.Extent `cbor:"-"`
 	Changed   []meta.Extent `cbor:"-"` // with Data, later ones over earlier ones
+
+	// Only discarded data has the following, and files that are not regular.
+	Unfinished bool              `cbor:"-"` // its last write was not followed by a close
+	Target     []byte            `cbor:"-"` // of a symbolic link
+	Links      []string          `cbor:"-"` // further paths
+	Xattrs     map[string][]byte `cbor:"-"`
 }
 
 // bytes returns how much content is with the file: what was changed, and what of

@@ -1,11 +1,13 @@
 package lostfound
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -46,6 +48,10 @@ type Store struct {
 	next    uint64
 	dropped int64    // bytes of content for which there was no room, since the start
 	plain   []string // see PlainFiles
+
+	discarded map[uint64]*journalHead // they share only the numbers with rests
+	used      usage
+	usedBy    map[uint32]usage
 }
 
 // kept is a rest with its files while it is held.
@@ -60,7 +66,7 @@ const suffixPart = ".part"
 
 // Open returns the store in dir, which it makes when there is something to keep.
 func Open(fs disk.FS, dir string, log *slog.Logger) (*Store, error) {
-	s := &Store{fs: fs, dir: dir, log: log, rests: map[uint64]*kept{}, next: 1}
+	s := &Store{fs: fs, dir: dir, log: log, rests: map[uint64]*kept{}, next: 1, discarded: map[uint64]*journalHead{}, usedBy: map[uint32]usage{}}
 	is, err := disk.Exists(fs, dir)
 	if err != nil || !is {
 		return s, errs.Wrap(err, "look for lost changes", dir)
@@ -92,7 +98,7 @@ func Open(fs disk.FS, dir string, log *slog.Logger) (*Store, error) {
 		s.rests[id] = &kept{Rest: r}
 	}
 	_, err = s.PlainFiles()
-	return s, err
+	return s, errors.Join(err, s.openDiscarded())
 }
 
 func (s *Store) head(name string) (r Rest, err error) {
@@ -207,6 +213,9 @@ func (s *Store) write() {
 
 // file returns where a rest is that is on disk.
 func (s *Store) file(r Rest) string {
+	if r.Discarded() {
+		return s.discardedFile(r.ID)
+	}
 	name := filepath.Join(s.dir, strconv.FormatUint(r.ID, 10))
 	if r.Part {
 		name += suffixPart
@@ -245,7 +254,7 @@ func (s *Store) save(k *kept) (err error) {
 	return disk.SyncDir(s.fs, s.dir)
 }
 
-// Run writes what is held when the disk takes it, until ctx ends.
+// Run writes what is held when the disk takes it, and removes expired data, until ctx ends.
 func (s *Store) Run(ctx context.Context) error {
 	t := time.NewTicker(tryAgain)
 	defer t.Stop()
@@ -258,6 +267,7 @@ func (s *Store) Run(ctx context.Context) error {
 			}
 			return nil
 		}
+		s.expire()
 		if s.Summary().Held > 0 {
 			s.write()
 		}
@@ -279,7 +289,7 @@ type Summary struct {
 	FirstPlain string // its path
 }
 
-// Summary counts the rests.
+// Summary counts the rests, apart from discarded data.
 func (s *Store) Summary() (n Summary) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -311,6 +321,9 @@ func (s *Store) List() []Rest {
 	for _, k := range s.rests {
 		out = append(out, k.Rest)
 	}
+	for _, h := range s.discarded {
+		out = append(out, h.Rest)
+	}
 	slices.SortFunc(out, func(a, b Rest) int { return int(a.ID) - int(b.ID) })
 	return out
 }
@@ -324,6 +337,9 @@ func (s *Store) Get(id uint64) (Rest, error) {
 func (s *Store) get(id uint64) (Rest, []File, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if h := s.discarded[id]; h != nil {
+		return h.Rest, nil, nil
+	}
 	k := s.rests[id]
 	if k == nil {
 		return Rest{}, nil, errs.E(errs.NotFound, "find lost changes", fmt.Sprint(id), "no such ID on this node").WithRemedy("unum lost list")
@@ -334,6 +350,12 @@ func (s *Store) get(id uint64) (Rest, []File, error) {
 // Read has v visit the files of a rest. Damage is an error after all that is
 // whole before it; the early end of one that was cut off is none.
 func (s *Store) Read(id uint64, v Visitor) error {
+	s.mu.Lock()
+	h := s.discarded[id]
+	s.mu.Unlock()
+	if h != nil {
+		return errs.Wrap(s.readDiscarded(h, v), "read lost changes", s.discardedFile(id))
+	}
 	r, files, err := s.get(id)
 	if err != nil {
 		return err
@@ -367,11 +389,15 @@ func (s *Store) Drop(id uint64) error {
 	}
 	if !r.Held {
 		name := s.file(r)
-		if err := errors.Join(s.fs.Remove(name), disk.SyncDir(s.fs, s.dir)); err != nil {
+		if err := cmp.Or(s.fs.Remove(name), disk.SyncDir(s.fs, filepath.Dir(name))); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return errs.Wrap(err, "drop lost changes", name)
 		}
 	}
 	s.mu.Lock()
+	if h := s.discarded[id]; h != nil {
+		s.charge(r.Owner, usage{1, h.Length}, -1)
+	}
+	delete(s.discarded, id)
 	delete(s.rests, id)
 	s.mu.Unlock()
 	return nil
@@ -382,6 +408,9 @@ func (s *Store) Drop(id uint64) error {
 func (s *Store) Blocks() ([]ids.BlockName, error) {
 	var out []ids.BlockName
 	for _, r := range s.List() {
+		if r.Discarded() { // it names none
+			continue
+		}
 		s.mu.Lock()
 		k := s.rests[r.ID]
 		var known []ids.BlockName

@@ -1,0 +1,197 @@
+package lostfound
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+)
+
+const (
+	discardedDir = "discarded"
+	openPrefix   = "open-"
+
+	// discardedFor is how long discarded data is kept.
+	discardedFor = 7 * 24 * time.Hour
+	// protectedFor is how long it stays even if its owner's later data needs the space.
+	protectedFor = 24 * time.Hour
+	// maxDiscarded bounds the sets of discarded data, whose list is one answer, and maxDiscardedByUser those of one user.
+	maxDiscarded       = 20_000
+	maxDiscardedByUser = 10_000
+	// Discarded data takes at most 1/diskPart of the disk, and one user's at most 1/userDiskPart.
+	diskPart     = 4
+	userDiskPart = 5
+)
+
+// usage measures discarded data, including open journals.
+type usage struct{ sets, bytes int64 }
+
+func (u usage) plus(v usage, sign int64) usage {
+	return usage{u.sets + sign*v.sets, u.bytes + sign*v.bytes}
+}
+
+// charge changes a user's usage. The caller holds s.mu.
+func (s *Store) charge(owner uint32, u usage, sign int64) {
+	s.used, s.usedBy[owner] = s.used.plus(u, sign), s.usedBy[owner].plus(u, sign)
+}
+
+// claim charges a user for more space, for which it may drop that user's unprotected sets.
+func (s *Store) claim(owner uint32, more usage) error {
+	for {
+		total, free := int64(diskPart*maxBytes), int64(diskPart*maxBytes) // if the file system does not tell
+		if u, err := s.fs.GetDiskUsage(filepath.Dir(s.dir)); err == nil {
+			total, free = int64(u.TotalBytes), int64(u.AvailBytes)-keepFree
+		}
+		s.mu.Lock()
+		all, own := s.used.plus(more, 1), s.usedBy[owner].plus(more, 1)
+		fits := all.sets <= maxDiscarded && own.sets <= maxDiscardedByUser &&
+			all.bytes <= total/diskPart && own.bytes <= min(total/userDiskPart, free/2) // the rest is for data that is wanted
+		if fits {
+			s.charge(owner, more, 1)
+		}
+		s.mu.Unlock()
+		if fits {
+			return nil
+		}
+		victims := s.selectDiscarded(func(h *journalHead) bool { return h.Rest.Owner == owner && (h.Spare || h.age() >= protectedFor) })
+		if len(victims) == 0 {
+			return errs.E(errs.NoSpace, "", "", "this node has no more space for discarded data").WithRemedy("unum lost list, unum lost drop")
+		}
+		spare := slices.IndexFunc(victims, func(h *journalHead) bool { return h.Spare })
+		if err := s.Drop(victims[max(spare, 0)].Rest.ID); err != nil && !errs.Has(err, errs.NotFound) {
+			return err
+		}
+	}
+}
+
+func (h *journalHead) age() time.Duration { return time.Since(time.Unix(0, h.Rest.Time)) }
+
+// selectDiscarded returns the matching sets, the oldest first.
+func (s *Store) selectDiscarded(match func(*journalHead) bool) (list []*journalHead) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, h := range s.discarded {
+		if match(h) {
+			list = append(list, h)
+		}
+	}
+	slices.SortFunc(list, func(a, b *journalHead) int { return cmp.Compare(a.Rest.ID, b.Rest.ID) })
+	return list
+}
+
+func (s *Store) expire() {
+	for _, h := range s.selectDiscarded(func(h *journalHead) bool { return h.age() >= discardedFor }) {
+		if err := s.Drop(h.Rest.ID); err != nil && !errs.Has(err, errs.NotFound) {
+			s.log.Warn("cannot remove expired data", "lost", h.Rest.ID, "err", err)
+			return
+		}
+	}
+}
+
+func (s *Store) discardedFile(id uint64) string {
+	return filepath.Join(s.dir, discardedDir, strconv.FormatUint(id, 10))
+}
+
+func (s *Store) syncDiscarded() error {
+	return errors.Join(disk.SyncDir(s.fs, filepath.Join(s.dir, discardedDir)), disk.SyncDir(s.fs, s.dir), disk.SyncDir(s.fs, filepath.Dir(s.dir)))
+}
+
+func (s *Store) addDiscarded(id uint64, h journalHead) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	h.Rest.ID, h.Rest.Part, h.Rest.Expires = id, h.Part, h.Rest.Time+int64(discardedFor)
+	s.discarded[id] = &h
+	s.charge(h.Rest.Owner, usage{1, h.Length}, 1)
+}
+
+// keepJournal gives an open journal a number, or removes it if it leaves no file.
+func (s *Store) keepJournal(path string, f disk.File, h journalHead) (uint64, error) {
+	size, err := disk.Size(f)
+	if err != nil {
+		return 0, err
+	}
+	t, end, err := replay(f, size)
+	if err != nil {
+		return 0, err
+	}
+	h.Length, h.Rest.Time = end, time.Now().UnixNano()
+	if h.Rest.Files, h.Rest.Bytes = t.count(); h.Rest.Files == 0 {
+		return 0, s.fs.Remove(path)
+	}
+	s.mu.Lock()
+	id := s.next
+	s.next++
+	s.mu.Unlock()
+	if err := errors.Join(h.write(f), f.Sync()); err != nil {
+		return 0, err
+	}
+	if err := s.fs.Rename(path, s.discardedFile(id)); err != nil {
+		return 0, err
+	}
+	s.addDiscarded(id, h)
+	return id, s.syncDiscarded()
+}
+
+// openDiscarded finds the discarded data, and keeps the journals that the previous daemon left open.
+func (s *Store) openDiscarded() error {
+	dir := filepath.Join(s.dir, discardedDir)
+	names, err := s.fs.List(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return errs.Wrap(err, "look for discarded data", dir)
+	}
+	slices.Sort(names) // numbers come first, so that none is used twice
+	for _, name := range names {
+		id, err := strconv.ParseUint(name, 10, 64)
+		if err != nil && !strings.HasPrefix(name, openPrefix) {
+			continue
+		}
+		s.next = max(s.next, id+1)
+		if err := s.openJournal(filepath.Join(dir, name), id); err != nil {
+			s.log.Error("discarded data cannot be read", "file", filepath.Join(dir, name), "err", err)
+		}
+	}
+	return nil
+}
+
+// openJournal takes the number 0 for an open journal.
+func (s *Store) openJournal(path string, id uint64) error {
+	f, err := disk.OpenReadWrite(s.fs, path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	h, err := readHead(f)
+	if errs.Has(err, errs.Corrupt) { // the records may be intact; only root gets them
+		h.Rest.Why, h.Rest.Time = "damaged: "+err.Error(), time.Now().UnixNano()
+		h.Length, err = disk.Size(f)
+	}
+	if err == nil && id == 0 {
+		_, err = s.keepJournal(path, f, h)
+	} else if err == nil {
+		s.addDiscarded(id, h)
+	}
+	return err
+}
+
+func (s *Store) readDiscarded(h *journalHead, v Visitor) error {
+	f, err := s.fs.Open(s.discardedFile(h.Rest.ID))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	t, end, err := replay(f, h.Length)
+	if err == nil {
+		err = t.visit(f, v)
+	}
+	if err == nil && end != h.Length {
+		return damaged("the file is truncated or damaged at byte %d", end)
+	}
+	return err
+}

@@ -1,0 +1,189 @@
+package lostfound
+
+import (
+	"cmp"
+	"hash/crc32"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// tree is the state that a journal's records lead to.
+type tree struct {
+	names map[binding]ids.Inode
+	nodes map[ids.Inode]*node
+}
+
+type binding struct {
+	dir  ids.Inode
+	name string
+}
+
+type node struct {
+	File
+	pieces []piece // later ones over earlier ones
+}
+
+// piece is the range of a file that remains of a Write, or zeros if at is 0.
+type piece struct {
+	from, to  uint64
+	off       uint64 // of the Write in the file
+	at        int64  // of its data in the journal
+	size, sum uint32
+}
+
+// replay also returns where the intact records end.
+func replay(f io.ReaderAt, length int64) (*tree, int64, error) {
+	t := &tree{names: map[binding]ids.Inode{}, nodes: map[ids.Inode]*node{}}
+	end, err := readRecords(f, length, t.apply)
+	maps.DeleteFunc(t.nodes, func(_ ids.Inode, n *node) bool { return !n.Content || n.Attr.Nlink == 0 })
+	return t, end, err
+}
+
+func (t *tree) apply(r *Record, data int64) {
+	switch n := t.nodes[r.Ino]; {
+	case r.Kind == Bind && r.Ino == 0:
+		delete(t.names, binding{r.Dir, string(r.Name)})
+	case r.Kind == Bind:
+		t.names[binding{r.Dir, string(r.Name)}] = r.Ino
+	case r.Kind == Create:
+		t.nodes[r.Ino] = &node{File: File{Attr: *r.Attr, Content: true, Target: r.Value}}
+	case r.Kind == Base:
+		t.nodes[r.Ino] = &node{File: File{Attr: *r.Attr, Cut: r.Attr.Size}}
+	case n != nil:
+		n.apply(r, data)
+	}
+}
+
+func (n *node) apply(r *Record, data int64) {
+	switch r.Kind {
+	case SetAttr:
+		if r.Attr.Size < n.Attr.Size {
+			n.remove(r.Attr.Size, n.Attr.Size)
+		}
+		r.Attr.Version = n.Attr.Version
+		n.Attr, n.Cut = *r.Attr, min(n.Cut, r.Attr.Size)
+	case Write:
+		n.pieces = append(n.pieces, piece{r.Off, r.Off + r.Len, r.Off, data, uint32(r.Len), r.Sum})
+		n.Attr.Size, n.Attr.Mtime, n.Content, n.Unfinished = max(n.Attr.Size, r.Off+r.Len), r.Time, true, true
+	case Punch:
+		if n.remove(r.Off, r.Off+r.Len); r.Off < n.Cut {
+			n.pieces = append(n.pieces, piece{from: r.Off, to: min(r.Off+r.Len, n.Cut)})
+		}
+	case SetXattr:
+		if n.Xattrs == nil {
+			n.Xattrs = map[string][]byte{}
+		}
+		n.Xattrs[string(r.Name)] = r.Value
+	case RemoveXattr:
+		delete(n.Xattrs, string(r.Name))
+	case Close:
+		n.Unfinished = false
+	}
+}
+
+// remove cuts a range out of the pieces.
+func (n *node) remove(from, to uint64) {
+	if !slices.ContainsFunc(n.pieces, func(p piece) bool { return p.from < to && from < p.to }) {
+		return
+	}
+	var rest []piece
+	for _, p := range n.pieces {
+		before, after := p, p
+		if before.to = min(p.to, from); before.from < before.to {
+			rest = append(rest, before)
+		}
+		if after.from = max(p.from, to); after.from < after.to {
+			rest = append(rest, after)
+		}
+	}
+	n.pieces = rest
+}
+
+func (t *tree) count() (files int, bytes int64) {
+	for _, n := range t.nodes {
+		var written uint64
+		for _, p := range n.pieces {
+			written += p.to - p.from
+		}
+		bytes += int64(min(written, n.Attr.Size))
+	}
+	return len(t.nodes), bytes
+}
+
+// sorted gives the nodes their paths, and returns them with each directory before its entries.
+func (t *tree) sorted() []*node {
+	parents := map[ids.Inode]binding{}
+	for b, ino := range t.names {
+		parents[ino] = b
+	}
+	for b, ino := range t.names {
+		n := t.nodes[ino]
+		if n == nil {
+			continue
+		}
+		path := b.name
+		for up, ok := parents[b.dir]; ok && len(path) < syscall.PathMax; up, ok = parents[up.dir] {
+			path = up.name + "/" + path
+		}
+		if len(path) < syscall.PathMax {
+			n.Links = append(n.Links, path)
+		}
+	}
+	for _, n := range t.nodes {
+		if slices.Sort(n.Links); len(n.Links) > 0 {
+			n.Path, n.Links = n.Links[0], n.Links[1:]
+		}
+	}
+	return slices.SortedFunc(maps.Values(t.nodes), func(a, b *node) int {
+		return cmp.Or(strings.Compare(a.Path, b.Path), cmp.Compare(a.Attr.Ino, b.Attr.Ino))
+	})
+}
+
+func (t *tree) visit(f io.ReaderAt, v Visitor) error {
+	for _, n := range t.sorted() {
+		n.Known = n.Cut == 0
+		if err := v.File(n.File); err != nil {
+			return err
+		}
+		if err := n.visitPieces(f, v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// visitPieces joins consecutive pieces, up to the size of a block.
+func (n *node) visitPieces(f io.ReaderAt, v Visitor) error {
+	var e meta.Extent
+	for _, p := range n.pieces {
+		data := make([]byte, p.size)
+		if got, err := f.ReadAt(data, p.at); got < len(data) && err != io.EOF {
+			return err
+		} else if crc32.Checksum(data, castagnoli) != p.sum {
+			return damaged("checksum mismatch at byte %d", p.at)
+		}
+		for off := p.from; off < p.to; off = e.End() {
+			if e.Len > 0 && (e.End() != off || e.Len == ids.MaxBlock) {
+				if err := v.Piece(e, true); err != nil {
+					return err
+				}
+				e = meta.Extent{}
+			}
+			size := min(p.to-off, uint64(ids.MaxBlock-e.Len))
+			if e.Data = append(e.Data, make([]byte, size)...); p.at != 0 {
+				copy(e.Data[e.Len:], data[off-p.off:])
+			}
+			e.Off, e.Len = off-uint64(e.Len), uint32(len(e.Data))
+		}
+	}
+	if e.Len == 0 {
+		return nil
+	}
+	return v.Piece(e, true)
+}
