@@ -41,22 +41,28 @@ func Export(ctx context.Context, c *api.Client, snapshot string, secrets bool) (
 	return &e, nil
 }
 
+// Check fails as Begin would, and changes nothing.
+func Check(ctx context.Context, c *api.Client, document []byte) error {
+	_, err := upload(ctx, c, document, &api.ImportRequest{Check: true})
+	return err
+}
+
 // Begin restores users and settings. Class NotEmpty: the cluster is in use.
 func Begin(ctx context.Context, c *api.Client, document []byte) (*api.ImportResponse, error) {
-	return upload(ctx, c, document, false)
+	return upload(ctx, c, document, &api.ImportRequest{})
 }
 
 // Finish restores everything that needs the files.
 func Finish(ctx context.Context, c *api.Client, document []byte) (*api.ImportResponse, error) {
-	return upload(ctx, c, document, true)
+	return upload(ctx, c, document, &api.ImportRequest{Finish: true})
 }
 
-func upload(ctx context.Context, c *api.Client, document []byte, finish bool) (*api.ImportResponse, error) {
+func upload(ctx context.Context, c *api.Client, document []byte, phase *api.ImportRequest) (*api.ImportResponse, error) {
 	stream, err := c.Backups.Import(ctx)
 	if err != nil {
 		return nil, err
 	}
-	w := api.ChunkWriter(func(b []byte) error { return stream.Send(&api.ImportRequest{Data: b, Finish: finish}) })
+	w := api.ChunkWriter(func(b []byte) error { return stream.Send(&api.ImportRequest{Data: b, Finish: phase.Finish, Check: phase.Check}) })
 	if _, err := w.Write(document); err != nil && err != io.EOF { // after EOF, the response has the cause
 		return nil, err
 	}

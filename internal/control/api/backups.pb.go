@@ -273,6 +273,7 @@ type ImportRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`      // the next part of the document
 	Finish        bool                   `protobuf:"varint,2,opt,name=finish,proto3" json:"finish,omitempty"` // in the first message: all files have been received
+	Check         bool                   `protobuf:"varint,3,opt,name=check,proto3" json:"check,omitempty"`   // likewise: change nothing, and only fail if the restore could not begin
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -317,6 +318,13 @@ func (x *ImportRequest) GetData() []byte {
 func (x *ImportRequest) GetFinish() bool {
 	if x != nil {
 		return x.Finish
+	}
+	return false
+}
+
+func (x *ImportRequest) GetCheck() bool {
+	if x != nil {
+		return x.Check
 	}
 	return false
 }
@@ -748,10 +756,11 @@ const file_backups_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\rR\x02id\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\fR\x04path\x12-\n" +
-	"\bsnapshot\x18\x04 \x01(\v2\x11.unum.v1.SnapshotR\bsnapshot\";\n" +
+	"\bsnapshot\x18\x04 \x01(\v2\x11.unum.v1.SnapshotR\bsnapshot\"Q\n" +
 	"\rImportRequest\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x16\n" +
-	"\x06finish\x18\x02 \x01(\bR\x06finish\"v\n" +
+	"\x06finish\x18\x02 \x01(\bR\x06finish\x12\x14\n" +
+	"\x05check\x18\x03 \x01(\bR\x05check\"v\n" +
 	"\x0eImportResponse\x12/\n" +
 	"\avolumes\x18\x01 \x03(\v2\x15.unum.v1.BackupVolumeR\avolumes\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\x12\x1d\n" +

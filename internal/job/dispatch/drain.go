@@ -53,11 +53,11 @@ func NewDrainer(cfg DrainerConfig) *Drainer {
 const callLimit = 2 * time.Second
 
 const (
-	// drainedSetting is the prefix of the keys that mark nodes as drained. A node removes its own forShutdown mark
+	// DrainedPrefix is the prefix of the keys that mark nodes as drained. A node removes its own forShutdown mark
 	// when it runs again; any other mark stays until it is deleted.
-	drainedSetting = "settings/drained/"
-	forShutdown    = "until it is back"
-	UntilUndrain   = "until unum undrain"
+	DrainedPrefix = "settings/drained/"
+	forShutdown   = "until it is back"
+	UntilUndrain  = "until unum undrain"
 )
 
 // Methods of the endpoint, both nothing -> nothing.
@@ -83,11 +83,11 @@ const (
 func DrainedNodes(v state.View) (nodes []ids.Node, err error) {
 	for from, more := "", true; more; {
 		var keys []state.Key
-		if keys, more, err = v.List(drainedSetting, from, drainedPage); err != nil {
+		if keys, more, err = v.List(DrainedPrefix, from, drainedPage); err != nil {
 			return nil, err
 		}
 		for _, k := range keys {
-			if p, err := ids.ParseNode(strings.TrimPrefix(k.Key, drainedSetting)); err == nil && k.Key == DrainKey(p) {
+			if p, err := ids.ParseNode(strings.TrimPrefix(k.Key, DrainedPrefix)); err == nil && k.Key == DrainKey(p) {
 				nodes = append(nodes, p)
 			}
 			from = k.Key
@@ -97,7 +97,7 @@ func DrainedNodes(v state.View) (nodes []ids.Node, err error) {
 }
 
 // DrainKey returns the key that marks a node as drained.
-func DrainKey(p ids.Node) string { return drainedSetting + p.String() }
+func DrainKey(p ids.Node) string { return DrainedPrefix + p.String() }
 
 func (dr *Drainer) serveHeed(ctx context.Context, _ ids.Node, _, _ []byte) (any, []byte, error) {
 	return nil, nil, dr.cfg.Cluster.Sync(ctx)

@@ -274,6 +274,13 @@ func lastNode(v state.View, id ids.Job) (node ids.Node, ended bool) {
 	return j.Node, errs.Has(err, errs.NotFound) || err == nil && j.State.Finished()
 }
 
+// Claimed reports whether the local replica shows a holder's claim to an address.
+func (a *Allocator) Claimed(h Holder, address string) (bool, error) {
+	addr, _ := netip.ParseAddr(address) // nobody has an invalid one
+	all, err := claims(a.cfg.State.View())
+	return all[addr].Holder == h, err
+}
+
 // Vacate prepares addr for use as a floating address. It fails with class Exists if a job or a virtual machine has it.
 func (a *Allocator) Vacate(ctx context.Context, addr netip.Addr) error {
 	if err := a.cfg.State.Sync(ctx); err != nil {

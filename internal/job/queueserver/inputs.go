@@ -100,7 +100,7 @@ func (r *reader) dependencies(v state.View, subs []queuestate.Submission) (map[i
 			}
 			end, err := r.ends[d.Job], error(nil)
 			if end == queue.Unfinished {
-				end, err = endOf(v, d.Job)
+				end, err = EndOf(v, d.Job)
 			}
 			if err == nil {
 				ends[d.Job] = end
@@ -123,8 +123,8 @@ func waits(subs []queuestate.Submission, job ids.Job) bool {
 	return subs[i].ID == job || ok && subs[i].Pending.Has(task)
 }
 
-// endOf returns the state of a job or an array. Class NotFound: the cluster state does not have it, or no longer.
-func endOf(v state.View, id ids.Job) (queue.End, error) {
+// EndOf returns the state of a job or an array. Class NotFound: the cluster state does not have it, or no longer.
+func EndOf(v state.View, id ids.Job) (queue.End, error) {
 	t, err := lookup(v, id)
 	switch {
 	case errs.Has(err, errs.NotFound): // it may be a job of unum run

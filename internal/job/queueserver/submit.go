@@ -217,7 +217,7 @@ func dependency(v state.View, a *api.Dependency) (queuestate.Dependency, error) 
 		}
 		d.Job = sub.JobOf(task)
 	}
-	_, err := endOf(v, d.Job)
+	_, err := EndOf(v, d.Job)
 	if errs.Has(err, errs.NotFound) {
 		err = errs.E(errs.NotFound, "", "", "the job depends on job %d, which is unknown", a.Job).WithRemedy("unum queue --all")
 	}

@@ -13,6 +13,9 @@ import (
 // settingsName names the object with the settings. The others are named after their nodes.
 const settingsName = "settings"
 
+// IsSettings reports whether a power object holds the settings, and not the state of a node.
+func IsSettings(o state.Object) bool { return o.Name == settingsName }
+
 // records are all power objects.
 type records struct {
 	settings    rules.Settings

@@ -78,14 +78,14 @@ func (sv *Server) record(ctx context.Context, req *api.CreateVMRequest) (_ *serv
 	if err := m.Validate(); err != nil {
 		return nil, err
 	}
-	v.Holds = []string{fmt.Sprintf("the disk (inode %d)", m.Disk.Inode)}
+	v.Holds = []string{DiskHold(m.Disk.Inode)}
 	if req.Lan || req.Address != "" {
 		revision, err := sv.claimAddress(ctx, req, m.Seed)
 		if err != nil {
 			return nil, err
 		}
 		defer sv.releaseAddress(ctx, req.Name, m.Address().String(), revision) // unless the machine has it by then
-		v.Holds = append(v.Holds, addressHold(m.Address().String()))
+		v.Holds = append(v.Holds, AddressHold(m.Address().String()))
 	}
 	l, err := sv.launch(ctx, req.Name, &m)
 	if err != nil {
@@ -146,7 +146,11 @@ func (sv *Server) inspectDisk(ctx context.Context, path, format string) (d vm.Di
 	return d, cmp.Or(err, f.Sync(ctx))
 }
 
-func addressHold(addr string) string { return "address " + addr }
+// DiskHold names a disk in servicestate.Version.Holds.
+func DiskHold(inode uint64) string { return fmt.Sprintf("the disk (inode %d)", inode) }
+
+// AddressHold names an address there.
+func AddressHold(addr string) string { return "address " + addr }
 
 // claimAddress gives the guest an address on the LAN.
 func (sv *Server) claimAddress(ctx context.Context, req *api.CreateVMRequest, seed *vm.Seed) (revision uint64, _ error) {
@@ -185,7 +189,7 @@ func (sv *Server) releaseAddress(ctx context.Context, name, addr string, revisio
 	}
 	ctx, cancel := context.WithTimeout(ctx, proto.CommitTimeout)
 	defer cancel()
-	if s, err := servicestate.Get(sv.cfg.State.View(), name); errs.Has(err, errs.NotFound) || err == nil && !slices.Contains(s.Current.Holds, addressHold(addr)) {
+	if s, err := servicestate.Get(sv.cfg.State.View(), name); errs.Has(err, errs.NotFound) || err == nil && !slices.Contains(s.Current.Holds, AddressHold(addr)) {
 		_ = sv.cfg.Addresses.Release(ctx, addr, revision)
 	}
 }
