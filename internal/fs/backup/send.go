@@ -82,6 +82,8 @@ type sender struct {
 	changed []ids.Inode // sorted: only these can differ, and those from next on
 	next    ids.Inode
 	links   map[ids.Inode]*link
+
+	affected map[ids.Inode]bool // see findAffected; nil: every directory is visited
 }
 
 // look calls f with the volume as it was then and as it is now.
@@ -165,6 +167,9 @@ func (s *sender) all() error {
 		return err
 	}
 	if s.since != nil {
+		if err := s.findAffected(); err != nil {
+			return err
+		}
 		if err := s.leave(root, ""); err != nil {
 			return err
 		}
@@ -218,7 +223,7 @@ func (s *sender) leave(dir ids.Inode, path string) error {
 		meta.Dirent
 		act act
 	}
-	for after, more := "", true; more; {
+	for after, more := "", !s.skips(dir); more; {
 		var names []name
 		err := s.look(func(then, now meta.View) error {
 			names = names[:0]
@@ -237,7 +242,7 @@ func (s *sender) leave(dir ids.Inode, path string) error {
 			}
 			for _, e := range ents {
 				n := name{Dirent: e}
-				if whole && e.Mode != unix.S_IFDIR && !s.touched(e.Ino) {
+				if whole && s.unchanged(e) {
 					continue
 				}
 				was, err := then.GetAttr(e.Ino)
@@ -339,7 +344,7 @@ func (s *sender) arrive(e *entry, path string) error {
 		}
 		return failed
 	}
-	if err != nil || e.Mode != unix.S_IFDIR {
+	if err != nil || e.Mode != unix.S_IFDIR || s.skips(e.Ino) {
 		return err
 	}
 	for after, more := "", true; more; {
@@ -356,7 +361,7 @@ func (s *sender) arrive(e *entry, path string) error {
 			whole := e.then != nil && e.then.Version == e.now.Version
 			for _, d := range ents {
 				n := entry{Dirent: d, placed: whole}
-				if whole && d.Mode != unix.S_IFDIR && !s.touched(d.Ino) {
+				if whole && s.unchanged(d) {
 					continue
 				}
 				if n.now, err = now.GetAttr(d.Ino); err != nil {
