@@ -1,0 +1,185 @@
+package dest
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/iotest"
+	"testing/synctest"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/gateway/s3"
+	"github.com/unum-os/unum/internal/gateway/share"
+	"github.com/unum-os/unum/internal/gateway/sharefs"
+	"github.com/unum-os/unum/internal/gateway/sharefs/sharefstest"
+)
+
+func want(t *testing.T, err error, class errs.Class) {
+	t.Helper()
+	if !errs.Has(err, class) || strings.Contains(err.Error(), "hunter2") {
+		t.Fatalf("got %v, want an error of class %v without the secret", err, class)
+	}
+}
+
+func ok(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// gateway serves the bucket b.
+func gateway(t *testing.T) Credentials {
+	files := sharefstest.NewCluster(t, 1).Nodes[0].Service
+	exports := []*share.Export{{Share: share.Share{Name: "b", S3: true}, FS: files.Open(sharefs.Options{Root: sharefstest.Root})}}
+	server := httptest.NewServer(s3.Handler(share.Endpoint{Files: files, Log: slog.New(slog.DiscardHandler),
+		Exports: func() []*share.Export { return exports },
+		Key: func(context.Context, string) (share.Identity, error) {
+			return share.Identity{Name: "root", Secret: "hunter2"}, nil
+		}}))
+	t.Cleanup(server.Close)
+	return Credentials{Endpoint: server.URL, KeyID: "root", Secret: "hunter2"}
+}
+
+func TestStores(t *testing.T) {
+	ctx, credentials := t.Context(), gateway(t)
+	bucket, err := NewBucket("s3://b/some/prefix/", credentials)
+	ok(t, err)
+	for _, s := range []Store{NewDir(disk.Real, t.TempDir()+"/new"), bucket} {
+		lists := func(dir string, want map[string]int64) {
+			t.Helper()
+			if got, err := s.List(ctx, dir); err != nil || !maps.Equal(got, want) {
+				t.Fatalf("%v: %q has %v, want %v: %v", s, dir, got, want, err)
+			}
+		}
+		lists("", nil)
+		lock, err := s.Lock(ctx)
+		ok(t, err)
+		ok(t, s.Put(ctx, "a/b/empty", nil))
+		ok(t, s.Put(ctx, "a/x +y", []byte("older")))
+		ok(t, s.Put(ctx, "a/x +y", []byte("new")))
+		lists("a/", map[string]int64{"b/": 0, "x +y": 3})
+		if got, err := s.Get(ctx, "a/x +y", 3); string(got) != "new" {
+			t.Fatalf("%v: read %q: %v", s, got, err)
+		}
+		_, err = s.Get(ctx, "a/x +y", 2)
+		want(t, err, errs.Corrupt)
+		for _, name := range []string{"a/b/empty", "a/b/", "a/x +y", "a/none"} {
+			ok(t, s.Delete(ctx, name))
+		}
+		lists("a/", nil)
+		_, err = s.Get(ctx, "a/x +y", 3)
+		want(t, err, errs.NotFound)
+		ok(t, lock.Check(ctx))
+		ok(t, lock.Close())
+		lists(leaseDir, nil)
+	}
+	bucket, _ = NewBucket("s3://none", credentials)
+	_, err = bucket.Get(ctx, "a", 1)
+	want(t, err, errs.Invalid)
+	credentials.Secret += "x"
+	bucket, _ = NewBucket("s3://b", credentials)
+	want(t, bucket.Put(ctx, "a", nil), errs.Unauthorized)
+}
+
+// script answers requests in turn, with "STATUS BODY", "cut" or "stall", and repeats its last answer.
+type script struct {
+	answers []string
+	last    *http.Request
+	calls   int
+}
+
+func (s *script) RoundTrip(r *http.Request) (*http.Response, error) {
+	answer := s.answers[min(s.calls, len(s.answers)-1)]
+	s.calls, s.last = s.calls+1, r
+	reply := &http.Response{StatusCode: 200, Header: http.Header{"Location": {"/elsewhere"}}}
+	switch answer {
+	case "stall":
+		<-r.Context().Done()
+		return nil, context.Cause(r.Context())
+	case "cut":
+		reply.Body = io.NopCloser(iotest.ErrReader(io.ErrUnexpectedEOF))
+	default:
+		fmt.Sscan(answer, &reply.StatusCode)
+		reply.Body = io.NopCloser(strings.NewReader(answer[3:]))
+	}
+	return reply, nil
+}
+
+const (
+	firstPage = "<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>t +</NextContinuationToken><Contents><Key>p/a</Key></Contents></ListBucketResult>"
+	lastPage  = "<ListBucketResult><CommonPrefixes><Prefix>p/b/</Prefix></CommonPrefixes></ListBucketResult>"
+)
+
+func TestUnreliableServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, err := NewBucket("s3://b/p", Credentials{Endpoint: "https://scripted.invalid", KeyID: "id", Secret: "hunter2"})
+		ok(t, err)
+		s := &script{answers: []string{"503", "stall", "200 " + firstPage, "cut", "429", "200 " + lastPage}}
+		b.client.Transport = s
+		if got, err := b.List(t.Context(), ""); len(got) != 2 || s.last.URL.Query().Get("continuation-token") != "t +" {
+			t.Fatalf("listed %v with %v: %v", got, s.last.URL, err)
+		}
+		for answer, class := range map[string]errs.Class{
+			"stall": errs.Unavailable, "500": errs.Unavailable, "507": errs.NoSpace, "307": errs.Invalid, "404": errs.Invalid,
+			"200 <html></html>": errs.Invalid,
+			"200 <ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>": errs.Invalid,
+			"403 <Error><Code>QuotaExceeded</Code><Message>hunter2</Message></Error>":  errs.NoSpace,
+		} {
+			*s = script{answers: []string{answer}}
+			_, err := b.List(t.Context(), "")
+			if want(t, err, class); (s.calls > 1) != (class == errs.Unavailable) {
+				t.Errorf("%s: %d requests", answer, s.calls)
+			}
+		}
+	})
+}
+
+func TestCredentials(t *testing.T) {
+	c, err := ParseCredentials("# ours\r\nexport AWS_ACCESS_KEY_ID = id\r\nAWS_SECRET_ACCESS_KEY='hunter2='\n")
+	if c != (Credentials{KeyID: "id", Secret: "hunter2="}) {
+		t.Fatalf("%+v: %v", c, err)
+	}
+	_, err = ParseCredentials("hunter2=")
+	want(t, err, errs.Invalid)
+	for _, c.Endpoint = range []string{"", "host.invalid:9000", "https://id:hunter2@host.invalid"} {
+		_, err = NewBucket("s3://b", c)
+		want(t, err, errs.Invalid)
+	}
+	for _, address := range []string{"s3://", "s3://id:hunter2@b", "s3://b/../c", "s3://b//c", "b"} {
+		_, _, err = SplitAddress(address)
+		want(t, err, errs.Invalid)
+	}
+}
+
+func FuzzParseCredentials(f *testing.F) {
+	f.Add("export AWS_REGION=\"a\"\n# b\nAWS_SESSION_TOKEN='")
+	f.Fuzz(func(t *testing.T, text string) {
+		if c, err := ParseCredentials(text); err != nil {
+			want(t, err, errs.Invalid)
+		} else if strings.Contains(fmt.Sprint(c), "\n") {
+			t.Errorf("a value spans lines: %q", c)
+		}
+	})
+}
+
+func FuzzParseListing(f *testing.F) {
+	f.Add(firstPage)
+	f.Add(strings.Replace(lastPage, "b/", "../b", 1))
+	f.Fuzz(func(t *testing.T, text string) {
+		sizes := map[string]int64{}
+		parseListing([]byte(text), "p/", sizes)
+		for name := range sizes {
+			if name == "" || strings.Contains(name[:len(name)-1], "/") {
+				t.Errorf("accepted %q", name)
+			}
+		}
+	})
+}

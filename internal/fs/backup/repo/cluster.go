@@ -1,0 +1,38 @@
+package repo
+
+import (
+	"context"
+	"io"
+
+	"github.com/unum-os/unum/internal/fs/backup"
+)
+
+// Cluster is what Create backs up.
+type Cluster interface {
+	// ID distinguishes the cluster from all others, including one that was restored from its backup.
+	ID() string
+	// Capture takes a snapshot of every volume under one name, and exports the definitions.
+	Capture(ctx context.Context, snapshot string, secrets bool) (*Capture, error)
+	// Snapshots lists those of all volumes.
+	Snapshots(ctx context.Context) ([]Snapshot, error)
+	// DeleteSnapshot deletes one.
+	DeleteSnapshot(ctx context.Context, volume, name string) error
+	// Send returns the archive of a snapshot, which is incremental unless since is empty. It ends with ctx.
+	Send(ctx context.Context, volume, snapshot, since string) io.Reader
+}
+
+// Capture is a cluster at one moment.
+type Capture struct {
+	Mount       string
+	Snapshots   []Snapshot
+	Paths       map[uint32]string // of the volumes' mount points, relative to Mount
+	Definitions []byte
+}
+
+// Snapshot is a snapshot of a volume.
+type Snapshot struct {
+	backup.Snapshot
+	Volume       string
+	Number       uint32 // the volume's
+	Files, Bytes uint64
+}

@@ -1,0 +1,151 @@
+package repo
+
+import (
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/disk"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// Damage to any object is named by a restore and by a verification without the key, and spares the earlier backup.
+func TestEveryDamagedObjectIsNamed(t *testing.T) {
+	for _, r := range []*rig{newRig(t), newRig(t).encrypted()} {
+		first, second, good := r.backUp(), r.backUp(), r.disk
+		for _, name := range append(r.objects(dataDir+second.ID+"/"), manifestName(second.ID)) {
+			for how, damage := range damages {
+				if how == "missing" && name == manifestName(second.ID) {
+					continue // then the backup does not exist
+				}
+				r.insert(good.Clone())
+				damage(r, name)
+				_, err := r.restore("")
+				r.refused(err, errs.Corrupt, name)
+				result := must(r.Verify(t.Context(), "", nil))
+				r.refused(result[1].Problem, errs.Corrupt, name)
+				check(result[0].Problem)
+				r.Prune(t.Context(), PruneOptions{Keep: Retention{Last: 1}}) // may refuse
+				must(r.restore(first.ID))
+			}
+		}
+	}
+}
+
+// Parts that are rearranged, with all public checksums recomputed, never give a wrong result.
+func TestRearrangedParts(t *testing.T) {
+	r := newRig(t).encrypted()
+	for range 8 {
+		r.change()
+	}
+	first, _, last, good := r.backUp(), r.backUp(), r.backUp(), r.disk
+	contentOf := func(a Archive) (parts [][]byte) {
+		for _, p := range must(r.parts(t.Context(), a)) {
+			parts = append(parts, r.object(a.Dir+p.String()))
+		}
+		return parts
+	}
+	replace := func(a *Archive, parts ...[]byte) {
+		x := &index{Dir: a.Dir}
+		for i, data := range parts {
+			x.Parts = append(x.Parts, part{i, int64(len(data)), checksum(nil)[:32], checksum(data)})
+			r.put(a.Dir+x.Parts[i].String(), data)
+		}
+		a.describe(x)
+		r.put(a.Dir+indexName, encode(x))
+	}
+	p := contentOf(first.Chains[0].Archives[0])
+	for name, edit := range map[string]func(*Manifest, *Chain){
+		"":                  func(_ *Manifest, c *Chain) { replace(&c.Archives[0], p...) },
+		"swapped parts":     func(_ *Manifest, c *Chain) { replace(&c.Archives[0], append([][]byte{p[0], p[2], p[1]}, p[3:]...)...) },
+		"no first part":     func(_ *Manifest, c *Chain) { replace(&c.Archives[0], p[1:]...) },
+		"no last parts":     func(_ *Manifest, c *Chain) { replace(&c.Archives[0], p[:2]...) },
+		"no parts":          func(_ *Manifest, c *Chain) { replace(c.last()) },
+		"another volume's":  func(m *Manifest, c *Chain) { replace(c.last(), contentOf(*m.Chains[1].last())...) },
+		"skipped increment": func(_ *Manifest, c *Chain) { c.Archives = slices.Delete(c.Archives, 1, 2) },
+		"no full archive":   func(_ *Manifest, c *Chain) { c.Archives = c.Archives[1:] },
+		"dropped volume":    func(m *Manifest, _ *Chain) { m.Chains = m.Chains[:1] },
+		"old definitions":   func(m *Manifest, _ *Chain) { replace(&m.Definitions, contentOf(first.Definitions)...) },
+		"old contents":      func(m *Manifest, _ *Chain) { replace(&m.Contents, contentOf(first.Contents)...) },
+		"old volume": func(_ *Manifest, c *Chain) {
+			c.Archives[0].Dir, c.Archives = c.last().Dir, c.Archives[:1]
+			replace(c.last(), p...)
+		},
+	} {
+		r.insert(good.Clone())
+		m := must(r.manifest(t.Context(), last.ID))
+		edit(m, &m.Chains[0])
+		r.put(manifestName(m.ID), encode(m))
+		_, err := r.restore("")
+		problem := must(r.Verify(t.Context(), "", r.keys))[2].Problem
+		if want := name != ""; errs.Has(err, errs.Corrupt) != want || errs.Has(problem, errs.Corrupt) != want {
+			t.Errorf("%q: restore: %v; verify: %v", name, err, problem)
+		}
+	}
+}
+
+// The disk fills up, or the power fails, at each change that a first and a later backup make.
+func TestFaultsWhileWriting(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Backup)
+	for earlier := range 2 {
+		for _, errno := range []error{syscall.ENOSPC, syscall.EIO} {
+			for at := int64(1); ; at += testenv.Pick[int64](3, 1, 1) {
+				r := newRig(t)
+				var safe []string
+				for range earlier {
+					safe = append(safe, r.backUp().ID)
+				}
+				r.change()
+				failing := disk.NewFailing(r.disk, disk.Fault{At: at, Err: errno})
+				r.use(failing, "/repo")
+				if m, err := r.Create(t.Context(), r, r.options); err == nil {
+					safe = append(safe, m.ID)
+				} else {
+					r.refused(err, errs.ClassOf(errno), "")
+				}
+				after := []*disk.Mem{r.disk.Clone()}
+				if errno == syscall.EIO {
+					after = []*disk.Mem{r.disk.Crash(0), r.disk.Crash(uint64(at))}
+				}
+				for _, d := range after {
+					if r.insert(d); len(safe) > 0 {
+						r.restorable(safe...)
+					}
+				}
+				if r.backUp().Full() && earlier > 0 || len(must(r.Snapshots(t.Context()))) != 2 {
+					t.Fatalf("after %s, the base was lost or snapshots remain:\n%s", failing.Fired(), r.notes)
+				}
+				if r.restorable(safe...); failing.Fired() == "" {
+					break
+				}
+			}
+		}
+	}
+}
+
+func TestPowerLossWhilePruning(t *testing.T) {
+	r := newRig(t)
+	r.options.FullEvery = 2
+	_, _, _, last, full := r.backUp(), r.backUp(), r.backUp(), r.backUp(), r.disk
+	var needed []string
+	for _, a := range last.archives() {
+		needed = append(needed, r.objects(a.Dir)...)
+	}
+	slices.Sort(needed)
+	rule := PruneOptions{Keep: Retention{Last: 1}}
+	for at, done := int64(1), false; !done; at++ {
+		d := full.Clone()
+		r.use(disk.NewFailing(d, disk.Fault{At: at, Err: syscall.EIO}), "/repo")
+		_, err := r.Prune(t.Context(), rule)
+		done = err == nil
+		for _, seed := range []uint64{0, uint64(at)} {
+			r.insert(d.Crash(seed))
+			r.restorable(last.ID)
+			must(r.Prune(t.Context(), rule))
+			if left := r.objects(dataDir); !slices.Equal(left, needed) {
+				t.Fatalf("after a crash at change %d: %v remain, want %v", at, left, needed)
+			}
+		}
+	}
+}

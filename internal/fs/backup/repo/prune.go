@@ -1,0 +1,173 @@
+package repo
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/backup/dest"
+)
+
+// PruneOptions say what Prune removes.
+type PruneOptions struct {
+	Keep       Retention // the zero value keeps everything
+	Remove     []string  // IDs of backups to remove regardless
+	Unfinished bool      // discard an interrupted backup
+	DryRun     bool
+}
+
+// Prune removes backups, and then all archives that no remaining backup needs. It returns the removed IDs.
+func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []string, err error) {
+	if _, err := r.backups(ctx); err != nil { // Lock would create the directory
+		return nil, err
+	}
+	var lock dest.Lock
+	if !o.DryRun {
+		if lock, err = r.store.Lock(ctx); err != nil {
+			return nil, err
+		}
+		defer lock.Close()
+	}
+	all, err := r.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	kept, removed, err := o.choose(all)
+	if err != nil || o.DryRun {
+		return removed, err
+	}
+	unfinished, err := r.Unfinished(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var garbage []string // in the order of deletion
+	if unfinished != nil && !o.Unfinished {
+		kept = append(kept, unfinished)
+	} else {
+		garbage = append(garbage, unfinishedName)
+	}
+	for _, id := range removed {
+		garbage = append(garbage, manifestName(id))
+	}
+	unneeded, err := r.unneeded(ctx, kept)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range append(garbage, unneeded...) {
+		if err := lock.Check(ctx); err != nil {
+			return nil, err
+		}
+		if err := r.removeAll(ctx, name); err != nil {
+			return nil, err
+		}
+	}
+	return removed, nil
+}
+
+// choose divides the backups. A damaged backup never takes the place of an intact one.
+func (o PruneOptions) choose(all []Status) (kept []*Manifest, removed []string, err error) {
+	for _, id := range o.Remove {
+		if !slices.ContainsFunc(all, func(b Status) bool { return b.ID == id }) {
+			return nil, nil, errs.E(errs.NotFound, "", "", "there is no backup %q", id).WithRemedy("unum backup list DEST")
+		}
+	}
+	if len(all) == 0 && !o.Unfinished { // the manifests may be lost, and the archives all that is left
+		return nil, nil, errs.E(errs.NotFound, "", "", "the repository has no finished backup")
+	}
+	var candidates, intact []Status
+	for _, b := range all {
+		if slices.Contains(o.Remove, b.ID) {
+			continue
+		}
+		if b.Manifest == nil {
+			return nil, nil, errs.E(errs.Corrupt, "", "", "%w, so the data that this backup needs is unknown", b.Problem).
+				WithRemedy("replace the file with a copy, or give the backup up: unum backup prune DEST --backup %s", b.ID)
+		}
+		if candidates = append(candidates, b); b.Problem == nil {
+			intact = append(intact, b)
+		}
+	}
+	if len(intact) == 0 && slices.ContainsFunc(all, func(b Status) bool { return b.Problem == nil }) {
+		return nil, nil, errs.E(errs.Invalid, "", "", "no intact backup would remain").WithRemedy("create a new backup first")
+	}
+	keep := map[string]bool{}
+	if o.Keep == (Retention{}) {
+		o.Keep.Last = uint(len(all))
+	}
+	o.Keep.keep(keep, candidates, time.Local)
+	o.Keep.keep(keep, intact, time.Local)
+	for _, b := range all {
+		if keep[b.ID] {
+			kept = append(kept, b.Manifest)
+		} else {
+			removed = append(removed, b.ID)
+		}
+	}
+	return kept, removed, nil
+}
+
+// unneeded returns the directories to which none of the backups refers.
+func (r *Repository) unneeded(ctx context.Context, kept []*Manifest) (dirs []string, err error) {
+	needed := map[string]bool{}
+	for _, m := range kept {
+		for _, a := range m.archives() {
+			needed[a.Dir], needed[a.writer()] = true, true
+		}
+	}
+	ids, err := r.ids(ctx, dataDir, "/")
+	if err != nil {
+		return nil, err
+	}
+	for _, id := range ids {
+		dir := dataDir + id + "/"
+		if !needed[id] {
+			dirs = append(dirs, dir)
+			continue
+		}
+		names, err := r.store.List(ctx, dir)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range slices.Sorted(maps.Keys(names)) {
+			if !needed[dir+name] {
+				dirs = append(dirs, dir+name)
+			}
+		}
+	}
+	return dirs, nil
+}
+
+// removeAll deletes an object, or a directory with its objects. It leaves files that no backup
+// would have written, because a symbolic link may lead out of the repository.
+func (r *Repository) removeAll(ctx context.Context, name string) error {
+	if strings.HasSuffix(name, "/") {
+		names, err := r.store.List(ctx, name)
+		if err != nil {
+			return err
+		}
+		for _, n := range slices.Backward(slices.Sorted(maps.Keys(names))) { // the index first
+			if !ownName(n) {
+				continue
+			}
+			if err := r.removeAll(ctx, name+n); err != nil {
+				return err
+			}
+		}
+	}
+	if err := r.store.Delete(ctx, name); !errs.Has(err, errs.NotEmpty) {
+		return err
+	}
+	return nil
+}
+
+// ownName reports whether a name below a backup's directory is that of an archive, an object or its temporary file.
+func ownName(name string) bool {
+	if dir, ok := strings.CutSuffix(name, "/"); ok {
+		return dir == contentsName || dir == definitionsName || strings.HasPrefix(dir, "volume-")
+	}
+	name = strings.TrimSuffix(strings.TrimPrefix(name, "."), ".tmp")
+	return name == indexName || name == damagedName || new(part).UnmarshalText([]byte(name)) == nil
+}
