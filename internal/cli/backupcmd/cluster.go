@@ -1,0 +1,97 @@
+package backupcmd
+
+import (
+	"context"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/clusterdefs"
+	"github.com/unum-os/unum/internal/cli/volumeio"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/backup"
+	"github.com/unum-os/unum/internal/fs/backup/repo"
+)
+
+// queryLimit bounds a backup command's questions about the cluster and its volumes.
+const queryLimit = 2 * time.Minute
+
+// cluster implements repo.Cluster through the control API.
+type cluster struct {
+	client    *api.Client
+	id, mount string
+	progress  repo.Progress
+}
+
+func newCluster(ctx context.Context, client *api.Client, progress repo.Progress) (*cluster, error) {
+	ctx, cancel := context.WithTimeout(ctx, queryLimit)
+	defer cancel()
+	status, err := client.Node.Status(ctx, &api.StatusRequest{})
+	if err != nil {
+		return nil, err
+	}
+	return &cluster{client, status.Cluster, status.Mount, progress}, nil
+}
+
+func (c *cluster) ID() string { return c.id }
+
+func toSnapshot(s *api.Snapshot, number uint32) repo.Snapshot {
+	return repo.Snapshot{Snapshot: backup.Snapshot{Name: s.Name, Time: s.Taken.AsTime().UnixNano()},
+		Volume: s.Volume, Number: number, Files: s.Files, Bytes: s.Bytes}
+}
+
+func (c *cluster) Capture(ctx context.Context, snapshot string, secrets bool) (*repo.Capture, error) {
+	exported, err := clusterdefs.Export(ctx, c.client, snapshot, secrets)
+	if err != nil {
+		return nil, err
+	}
+	for _, line := range exported.Omitted {
+		c.progress.Notef("%s", line)
+	}
+	for _, node := range exported.Without {
+		c.progress.Notef("no answer from %v: the last few seconds of changes made there may be missing from the backup", ids.Node(node))
+	}
+	out := &repo.Capture{Mount: c.mount, Definitions: exported.Document, Paths: map[uint32]string{}}
+	for _, v := range exported.Volumes {
+		out.Snapshots = append(out.Snapshots, toSnapshot(v.Snapshot, v.Id))
+		out.Paths[v.Id] = strings.TrimPrefix(string(v.Path), "/")
+	}
+	return out, nil
+}
+
+// volumes returns the cluster's volumes by name.
+func (c *cluster) volumes(ctx context.Context) (map[string]*api.Volume, error) {
+	ctx, cancel := context.WithTimeout(ctx, queryLimit)
+	defer cancel()
+	list, err := c.client.Volumes.List(ctx, &api.ListVolumesRequest{})
+	all := map[string]*api.Volume{}
+	for _, v := range list.GetVolumes() {
+		all[v.Name] = v
+	}
+	return all, err
+}
+
+func (c *cluster) Snapshots(ctx context.Context) (all []repo.Snapshot, err error) {
+	volumes, err := c.volumes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, queryLimit)
+	defer cancel()
+	list, err := c.client.Volumes.ListSnapshots(ctx, &api.ListSnapshotsRequest{})
+	for _, s := range list.GetSnapshots() {
+		if v := volumes[s.Volume]; v != nil {
+			all = append(all, toSnapshot(s, v.Id))
+		}
+	}
+	return all, err
+}
+
+func (c *cluster) DeleteSnapshot(ctx context.Context, volume, name string) error {
+	return volumeio.DropSnapshot(ctx, c.client, volume, name)
+}
+
+func (c *cluster) Send(ctx context.Context, volume, snapshot, since string) io.Reader {
+	return volumeio.Open(ctx, c.client, &api.SendRequest{Volume: volume, Snapshot: snapshot, Since: since})
+}

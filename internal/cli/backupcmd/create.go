@@ -1,0 +1,94 @@
+package backupcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"syscall"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/cli/clusterdefs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/backup/repo"
+)
+
+type createFlags struct {
+	policy
+	options repo.CreateOptions
+	asJSON  bool
+}
+
+func createCommand(ask Ask) *cobra.Command {
+	var f createFlags
+	cmd := &cobra.Command{
+		Use: "create DEST", Short: "Back up all volumes and the cluster's definitions",
+		Long: `Back up all volumes with their settings, and the cluster's definitions. Later backups to the same
+destination store only the changes. If the command is interrupted, repeat it to resume.
+
+With --recipient the backup is encrypted with age, and only then includes secrets and access keys.
+The --keep flags prune the destination after a successful backup. The command needs root on a
+storage node.`,
+		Example: "  sudo unum backup create /mnt/backup/unum --recipient \"$(age-keygen -y backup.key)\"\n" +
+			"  sudo unum backup create s3://backups/unum --credentials s3.env --keep-daily 7",
+	}
+	f.addFlags(cmd)
+	cmd.Flags().BoolVar(&f.options.Full, "full", false, "store everything again, not only the changes")
+	cmd.Flags().BoolVar(&f.options.New, "new", false, "start a new repository although earlier backups to DEST are not there")
+	cmd.Flags().BoolVar(&f.options.Adopt, "adopt", false, "take over the repository of the cluster that this one replaces")
+	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
+	return onDestination(cmd, "back up to", func(ctx context.Context, in invocation) error {
+		if err := errors.Join(f.check(), needRoot("back up the cluster"), outsideCluster(in.dest)); err != nil {
+			return err
+		}
+		return ask(ctx, func(client *api.Client) error {
+			result := &api.BackupResult{Destination: in.dest, Started: timestamppb.Now()}
+			err := f.create(ctx, in, client, result)
+			if unrecorded := clusterdefs.Report(ctx, client, result, err); unrecorded != nil && err == nil {
+				in.Notef("the cluster has not recorded this backup: %s", errs.Line(unrecorded))
+			}
+			return err
+		})
+	})
+}
+
+// create makes a backup, prunes, and fills in result.
+func (f *createFlags) create(ctx context.Context, in invocation, client *api.Client, result *api.BackupResult) error {
+	r, err := in.repository()
+	if err != nil {
+		return err
+	}
+	source, err := newCluster(ctx, client, in.meter)
+	if err != nil {
+		return err
+	}
+	f.options.FullEvery = f.fullEvery
+	if f.options.Recipients, err = repo.ParseRecipients(f.recipients); err != nil {
+		return err
+	}
+	in.Begin("locking the destination", 0)
+	m, err := r.Create(ctx, source, f.options)
+	if in.End(); errs.Has(err, errs.NoSpace) || errors.Is(err, syscall.EDQUOT) {
+		return withRemedy(err, "free space, for example with unum backup prune, and repeat this command to resume")
+	} else if err != nil {
+		return err
+	}
+	b := toJSON(repo.Status{ID: m.ID, Manifest: m})
+	if result.Id, result.Bytes = b.ID, b.Added; f.asJSON {
+		err = printJSON(in.cmd, b)
+	} else {
+		_, err = fmt.Fprintf(in.cmd.OutOrStdout(), "backup %s (%s): %d files, %s; wrote %s\n", b.ID, b.kind(), b.Files, units.Bytes(b.Bytes), units.Bytes(b.Added))
+	}
+	if err != nil || f.keep == (repo.Retention{}) {
+		return err
+	}
+	in.Begin("pruning", 0)
+	removed, err := r.Prune(ctx, repo.PruneOptions{Keep: f.keep})
+	for _, id := range removed {
+		in.Notef("removed backup %s", id)
+	}
+	return errs.Wrap(err, "the backup is complete, but pruning failed", "")
+}

@@ -1,0 +1,95 @@
+package backupcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/printable"
+	"github.com/unum-os/unum/internal/base/table"
+	"github.com/unum-os/unum/internal/base/units"
+	"github.com/unum-os/unum/internal/fs/backup/repo"
+)
+
+// backupJSON is a backup as --json shows it.
+type backupJSON struct {
+	ID        string    `json:"id"`
+	Time      time.Time `json:"time,omitzero"`
+	Cluster   string    `json:"cluster"`
+	Full      bool      `json:"full"`
+	Encrypted bool      `json:"encrypted"`
+	Volumes   int       `json:"volumes"`
+	Files     uint64    `json:"files"`
+	Bytes     uint64    `json:"bytes"`
+	Added     uint64    `json:"added_bytes"`
+	Problem   string    `json:"problem,omitempty"`
+}
+
+func toJSON(s repo.Status) backupJSON {
+	b := backupJSON{ID: s.ID}
+	if m := s.Manifest; m != nil {
+		b.Time, b.Cluster, b.Full, b.Encrypted, b.Volumes = m.Time, m.Cluster, m.Full(), m.Encrypted(), len(m.Chains)
+		b.Files, b.Bytes, b.Added = m.Totals()
+	}
+	if s.Problem != nil {
+		b.Problem = printable.String(errs.Line(s.Problem))
+	}
+	return b
+}
+
+func (b backupJSON) kind() string {
+	kind := "incremental"
+	if b.Full {
+		kind = "full"
+	}
+	if b.Encrypted {
+		kind += ", encrypted"
+	}
+	return kind
+}
+
+func listCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "list DEST", Aliases: []string{"ls"}, Short: "List the backups in a destination",
+		Long: `List the backups in a destination, the oldest first, and show which of them lack a part. The command
+needs neither a cluster nor the private key.`,
+		Example: "  sudo unum backup list /mnt/backup/unum",
+	}
+	asJSON := cmd.Flags().Bool("json", false, "print JSON")
+	return onDestination(cmd, "list backups in", func(ctx context.Context, in invocation) error {
+		r, err := in.repository()
+		if err != nil {
+			return err
+		}
+		all, err := r.List(ctx)
+		if err != nil {
+			return err
+		}
+		if m, err := r.Unfinished(ctx); err != nil {
+			return err
+		} else if m != nil {
+			in.Notef("backup %s is unfinished; unless it is still running, unum backup create resumes it", m.ID)
+		}
+		rows := []backupJSON{}
+		for _, s := range all {
+			rows = append(rows, toJSON(s))
+		}
+		if *asJSON {
+			return printJSON(cmd, rows)
+		}
+		w := table.New(cmd.OutOrStdout())
+		fmt.Fprintln(w, "ID\tTIME\tKIND\tVOLUMES\tFILES\tSIZE\tADDED\tSTATE")
+		for _, b := range rows {
+			details := "-\t-\t-\t-\t-\t-"
+			if !b.Time.IsZero() {
+				details = fmt.Sprintf("%s\t%s\t%d\t%d\t%s\t%s", b.Time.Local().Format(time.DateTime), b.kind(), b.Volumes, b.Files, units.Bytes(b.Bytes), units.Bytes(b.Added))
+			}
+			fmt.Fprintf(w, "%s\t%s\t%s\n", b.ID, details, cmp.Or(b.Problem, "complete"))
+		}
+		return w.Flush()
+	})
+}

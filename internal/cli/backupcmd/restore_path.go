@@ -1,0 +1,95 @@
+package backupcmd
+
+import (
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/cli/volumeio"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/backup"
+)
+
+// onePath restores a file or a directory, and returns where it is.
+func (r *restore) onePath(ctx context.Context, ask Ask) (string, error) {
+	from, err := filepath.Abs(r.path)
+	if err != nil {
+		return "", err
+	}
+	selections := r.selections(ctx, from)
+	if selections == nil {
+		return "", errs.E(errs.Invalid, "", "", "%q is not below %s", from, volumeio.Quote(r.backup.Mount))
+	}
+	to := from
+	if r.to != "" {
+		if st, err := os.Stat(r.to); err == nil && st.IsDir() || strings.HasSuffix(r.to, "/") {
+			r.to = filepath.Join(r.to, filepath.Base(from))
+		}
+		if to, err = resolveParent(r.to); err != nil {
+			return "", err
+		}
+	}
+	owners, err := r.owners(ctx, ask)
+	if err != nil {
+		return "", err
+	}
+	switch err = backup.Extract(ctx, to, owners, selections...); errs.ClassOf(err) {
+	case errs.Exists, errs.Loop:
+		err = withRemedy(err, "choose another place with --to PATH")
+	case errs.NotFound:
+		err = withRemedy(err, "check the path, or choose another backup with --backup ID or another place with --to PATH")
+	}
+	return volumeio.Quote(to), errs.Wrap(err, "", volumeio.Quote(from))
+}
+
+// resolveParent makes a path absolute, and follows the symbolic links before its last name.
+func resolveParent(path string) (string, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	dir, err := filepath.EvalSymlinks(filepath.Dir(path))
+	return filepath.Join(dir, filepath.Base(path)), err
+}
+
+// below returns a clean, absolute path relative to dir, if it is dir or lies in it.
+func below(dir, path string) (string, bool) {
+	rest, ok := strings.CutPrefix(path+"/", dir+"/")
+	return strings.TrimSuffix(rest, "/"), ok
+}
+
+// selections returns a path in its volume, followed by the volumes that were mounted below it.
+func (r *restore) selections(ctx context.Context, path string) (all []backup.Selection) {
+	for _, v := range r.backup.Volumes {
+		s := backup.Selection{Archives: len(r.backup.Archives(v)), Open: func(i int) (io.ReadCloser, error) { return r.backup.Read(ctx, v, i) }}
+		mount := filepath.Join(r.backup.Mount, string(v.Path))
+		if rest, ok := below(mount, path); ok {
+			s.Path = rest
+			all = []backup.Selection{s}
+		} else if s.At, ok = below(path, mount); ok && all != nil {
+			all = append(all, s)
+		}
+	}
+	return all
+}
+
+// owners returns this machine's UID map. Without a daemon there is none.
+func (r *restore) owners(ctx context.Context, ask Ask) (way idmap.Way, err error) {
+	ctx, cancel := context.WithTimeout(ctx, queryLimit)
+	defer cancel()
+	err = ask(ctx, func(c *api.Client) error {
+		people, err := c.Users.People(ctx, &api.PeopleRequest{})
+		way = idmap.Way{people.GetLocalUids(), people.GetLocalGids()}
+		return err
+	})
+	if err != nil && r.to == "" { // the original place would be an empty mount point
+		return way, withRemedy(err, "add --to PATH to restore without a cluster")
+	} else if err != nil {
+		r.Notef("no cluster answers here, so the files' owners are cluster UIDs")
+	}
+	return way, nil
+}
