@@ -23,19 +23,19 @@ type sourceError struct{ error }
 func (e sourceError) Unwrap() error { return e.error }
 
 // writeBytes stores a small archive. Its tags are random, so that they confirm no guess of a secret.
-func (r *Repository) writeBytes(ctx context.Context, a *Archive, data []byte, limit int, to Recipients) error {
+func (c *creator) writeBytes(ctx context.Context, a *Archive, data []byte, limit int) error {
 	if len(data) > limit {
 		return errs.E(errs.TooLarge, "write", a.Dir, "it exceeds the limits of the format")
 	}
 	tags := sha256.New()
 	tags.Write([]byte(rand.Text()))
-	return r.write(ctx, a, bytes.NewReader(data), tags, to)
+	return c.write(ctx, a, bytes.NewReader(data), tags)
 }
 
 // write stores a stream as the archive a, and completes a. It keeps those parts of an interrupted run
 // whose tags match: the stream of a snapshot can change when its blocks are compacted.
-func (r *Repository) write(ctx context.Context, a *Archive, stream io.Reader, tags hash.Hash, to Recipients) error {
-	leftovers, err := r.store.List(ctx, a.Dir)
+func (c *creator) write(ctx context.Context, a *Archive, stream io.Reader, tags hash.Hash) error {
+	leftovers, err := c.store.List(ctx, a.Dir)
 	if err != nil {
 		return err
 	}
@@ -46,8 +46,11 @@ func (r *Repository) write(ctx context.Context, a *Archive, stream io.Reader, ta
 			stored[p.tag] = p
 		}
 	}
-	parts, err := r.writeParts(ctx, a.Dir, stream, tags, to, stored)
+	parts, err := c.writeParts(ctx, a.Dir, stream, tags, c.Recipients, stored)
 	if err != nil {
+		return err
+	}
+	if err := c.lock.Check(ctx); err != nil { // a successor may have finished this archive with other parts
 		return err
 	}
 	x := &index{Dir: a.Dir}
@@ -56,12 +59,12 @@ func (r *Repository) write(ctx context.Context, a *Archive, stream io.Reader, ta
 		delete(leftovers, p.String())
 	}
 	for name := range leftovers {
-		if err := r.removeAll(ctx, a.Dir+name); err != nil {
+		if err := c.removeAll(ctx, a.Dir+name); err != nil {
 			return err
 		}
 	}
 	a.describe(x)
-	return r.save(ctx, a.Dir+indexName, x, maxIndex)
+	return c.save(ctx, a.Dir+indexName, x, maxIndex)
 }
 
 func (r *Repository) writeParts(ctx context.Context, dir string, stream io.Reader, tags hash.Hash, to Recipients, stored map[string]part) ([]*part, error) {

@@ -230,5 +230,5 @@ func (c *creator) send(ctx context.Context, chain *Chain) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	return c.write(ctx, a, c.cluster.Send(ctx, volume, a.Snapshot, since), sha256.New(), c.Recipients)
+	return c.write(ctx, a, c.cluster.Send(ctx, volume, a.Snapshot, since), sha256.New())
 }

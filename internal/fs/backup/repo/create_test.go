@@ -2,6 +2,7 @@ package repo
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"io"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/backup/dest"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -91,11 +93,12 @@ func TestResume(t *testing.T) {
 func TestResumeWithAnotherStream(t *testing.T) {
 	r := newRig(t).encrypted()
 	r.backUp()
+	c := creator{Repository: r.Repository, CreateOptions: r.options, lock: must(r.store.Lock(t.Context()))}
 	a, stream := Archive{Dir: "data/x/"}, bytes.Repeat([]byte("a"), 20000)
-	check(r.write(t.Context(), &a, bytes.NewReader(stream), sha256.New(), r.options.Recipients))
+	check(c.write(t.Context(), &a, bytes.NewReader(stream), sha256.New()))
 	damages["truncated"](r, r.objects(a.Dir)[0])
 	stream[9000], stream = 'b', stream[:4*4096]
-	check(r.write(t.Context(), &a, bytes.NewReader(stream), sha256.New(), r.options.Recipients))
+	check(c.write(t.Context(), &a, bytes.NewReader(stream), sha256.New()))
 	if !bytes.Equal(must(r.readBytes(t.Context(), a, r.keys, maxPart)), stream) || len(r.objects(a.Dir)) != 5 {
 		t.Errorf("the archive has parts of the earlier stream: %v", r.objects(a.Dir))
 	}
@@ -177,6 +180,50 @@ func TestTwoRunsAtOnce(t *testing.T) {
 	}
 	r.backUp()
 }
+
+// takeover is a store whose lock passes to whoever asks, as a bucket's does after a pause.
+type takeover struct {
+	dest.Store
+	holders int
+}
+
+type turn struct {
+	store  *takeover
+	number int
+}
+
+func (s *takeover) Lock(context.Context) (dest.Lock, error) {
+	s.holders++
+	return turn{s, s.holders}, nil
+}
+
+func (turn) Close() error { return nil }
+
+func (l turn) Check(context.Context) error {
+	if l.number != l.store.holders {
+		return errs.Busy.Err()
+	}
+	return nil
+}
+
+func TestPausedRunSparesItsSuccessor(t *testing.T) {
+	r := newRig(t).encrypted()
+	r.backUp()
+	r.store = &takeover{Store: r.store}
+	r.tamper = func(_ string, archive []byte) io.Reader {
+		r.tamper = nil
+		return io.MultiReader(pause(func() { r.backUp() }), bytes.NewReader(archive))
+	}
+	r.refused(r.try(), errs.Busy, "")
+	if r.restorable(); r.backUp().Full() {
+		t.Error("the successor's snapshots were deleted")
+	}
+}
+
+// pause is an empty reader that calls a function.
+type pause func()
+
+func (f pause) Read([]byte) (int, error) { f(); return 0, io.EOF }
 
 func TestSnapshotLimit(t *testing.T) {
 	r := newRig(t)

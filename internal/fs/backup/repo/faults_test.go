@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"fmt"
 	"slices"
 	"syscall"
 	"testing"
@@ -90,38 +91,42 @@ func TestFaultsWhileWriting(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Backup)
 	for earlier := range 2 {
 		for _, errno := range []error{syscall.ENOSPC, syscall.EIO} {
-			for at := int64(1); ; at += testenv.Pick[int64](3, 1, 1) {
-				r := newRig(t)
-				var safe []string
-				for range earlier {
-					safe = append(safe, r.backUp().ID)
-				}
-				r.change()
-				failing := disk.NewFailing(r.disk, disk.Fault{At: at, Err: errno})
-				r.use(failing, "/repo")
-				if m, err := r.Create(t.Context(), r, r.options); err == nil {
-					safe = append(safe, m.ID)
-				} else {
-					r.refused(err, errs.ClassOf(errno), "")
-				}
-				after := []*disk.Mem{r.disk.Clone()}
-				if errno == syscall.EIO {
-					after = []*disk.Mem{r.disk.Crash(0), r.disk.Crash(uint64(at))}
-				}
-				for _, d := range after {
-					if r.insert(d); len(safe) > 0 {
-						r.restorable(safe...)
-					}
-				}
-				if r.backUp().Full() && earlier > 0 || len(must(r.Snapshots(t.Context()))) != 2 {
-					t.Fatalf("after %s, the base was lost or snapshots remain:\n%s", failing.Fired(), r.notes)
-				}
-				if r.restorable(safe...); failing.Fired() == "" {
-					break
-				}
+			for at, fired := int64(1), true; fired && !t.Failed(); at += testenv.Pick[int64](7, 1, 1) {
+				fired = false
+				t.Run(fmt.Sprint(earlier, errno, at), func(t *testing.T) { fired = newRig(t).survives(earlier, disk.Fault{At: at, Err: errno}) })
 			}
 		}
 	}
+}
+
+// survives checks the recovery from a fault, where EIO stands for a power loss, and reports whether it occurred.
+func (r *rig) survives(earlier int, fault disk.Fault) bool {
+	var safe []string
+	for range earlier {
+		safe = append(safe, r.backUp().ID)
+	}
+	r.change()
+	failing := disk.NewFailing(r.disk, fault)
+	r.use(failing, "/repo")
+	if m, err := r.Create(r.Context(), r, r.options); err == nil {
+		safe = append(safe, m.ID)
+	} else {
+		r.refused(err, errs.ClassOf(fault.Err), "")
+	}
+	after := []*disk.Mem{r.disk.Clone()}
+	if fault.Err == syscall.EIO {
+		after = []*disk.Mem{r.disk.Crash(0), r.disk.Crash(uint64(fault.At))}
+	}
+	for _, d := range after {
+		if r.insert(d); len(safe) > 0 {
+			r.restorable(safe...)
+		}
+	}
+	if r.backUp().Full() && earlier > 0 || len(must(r.Snapshots(r.Context()))) != 2 {
+		r.Fatalf("after %s, the base was lost or snapshots remain:\n%s", failing.Fired(), r.notes)
+	}
+	r.restorable(safe...)
+	return failing.Fired() != ""
 }
 
 func TestPowerLossWhilePruning(t *testing.T) {

@@ -125,7 +125,7 @@ func (b *Backup) ReadChain(ctx context.Context, v Volume, i int) io.Reader {
 		for ; err == nil && i < len(b.Archives(v)); i++ {
 			var in io.ReadCloser
 			if in, err = b.Read(ctx, v, i); err == nil {
-				_, err = io.CopyBuffer(w, in, make([]byte, chainBuffer))
+				_, err = io.CopyBuffer(w, in, make([]byte, min(chainBuffer-1, b.Archives(v)[i].Size)+1))
 				in.Close()
 			}
 		}

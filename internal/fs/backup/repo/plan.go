@@ -42,10 +42,10 @@ func (c *creator) plan(ctx context.Context) error {
 	if !table.valid() {
 		return errs.E(errs.Unavailable, "", "", "the mount point of a volume cannot be determined now").WithRemedy("unum volume list")
 	}
-	if err := c.writeBytes(ctx, &m.Contents, encode(table), maxManifest, c.Recipients); err != nil {
+	if err := c.writeBytes(ctx, &m.Contents, encode(table), maxManifest); err != nil {
 		return err
 	}
-	if err := c.writeBytes(ctx, &m.Definitions, state.Definitions, maxDefinitions, c.Recipients); err != nil {
+	if err := c.writeBytes(ctx, &m.Definitions, state.Definitions, maxDefinitions); err != nil {
 		return err
 	}
 	if err := c.save(ctx, unfinishedName, m, maxManifest); err != nil {
