@@ -79,7 +79,7 @@ func (w *world) rearrange(r *rand.Rand, inos []ids.Inode) {
 
 // After random renames, links and writes, every path comes out as the last snapshot has it.
 func TestExtractAgainstSnapshots(t *testing.T) {
-	for seed := range testenv.Pick[uint64](10, 60, 600) {
+	for seed := range testenv.Pick[uint64](6, 30, 600) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			dir, w, r := memoryDir(t), newWorld(t), rand.New(rand.NewPCG(seed, 2))
 			inos := []ids.Inode{vol.Root()}

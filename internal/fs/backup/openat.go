@@ -70,6 +70,12 @@ func volumeOf(fd int) (ids.Volume, error) {
 	return ids.Inode(st.Ino).Shown().Volume(), err
 }
 
+// mayBeVolume is false on a local disk, whose large inode numbers only look like those of volumes.
+func mayBeVolume(fd int) bool {
+	var fs unix.Statfs_t
+	return unix.Fstatfs(fd, &fs) != nil || fs.Type == unix.FUSE_SUPER_MAGIC
+}
+
 // errOther is the error of what would lead into another volume, or remove one.
 var errOther = errs.E(errs.Busy, "", "", "another volume is mounted there").WithRemedy("move or delete that volume: unum volume list")
 
@@ -82,7 +88,7 @@ func into(dir int, name string) (int, error) {
 	up, err := volumeOf(dir)
 	if err == nil {
 		var v ids.Volume
-		if v, err = volumeOf(fd); err == nil && v != up {
+		if v, err = volumeOf(fd); err == nil && v != up && mayBeVolume(fd) {
 			err = errOther
 		}
 	}
