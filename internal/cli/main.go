@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/cli/alertcmd"
+	"github.com/unum-os/unum/internal/cli/backupcmd"
 	_ "github.com/unum-os/unum/internal/cli/gopath" // before others look into the caller's home
 	"github.com/unum-os/unum/internal/cli/imagecmd"
 	"github.com/unum-os/unum/internal/cli/offlinecmd"
@@ -102,7 +103,7 @@ the cheapest node: the one where it is slowed least and slows other jobs least.`
 		schedulecmd.Command(asks, complete(schedulecmd.Names)), secretcmd.Command(asks, complete(secretcmd.Names)))...)
 	group("placement", "Place and move jobs", append(priceCommands(), whyCommand(), migrateCommand(), drainCommand(), undrainCommand(),
 		balanceCommand(), powercmd.Command(nodeNames), policyCommand(), simCommand())...)
-	group("files", "Manage files and volumes", volumeCommand(), txcmd.Command(exit), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(asksLong), lostCommand())
+	group("files", "Manage files and volumes", volumeCommand(), backupcmd.Command(askOn), txcmd.Command(exit), dfCommand(), duCommand(), fsckCommand(), reliabilitycmd.Command(asksLong), lostCommand())
 	group("offline", "Work without a network", offlinecmd.Commands(exit)...)
 	group("sharing", "Reach the cluster from other machines", shareCommand(), keyCommand(), consoleCommand())
 	group("users", "Manage users", userCommand(), loginCommand(), logoutCommand(), whoamiCommand(), auditCommand())

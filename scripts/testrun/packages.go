@@ -18,7 +18,7 @@ const (
 var featureTrees = map[testenv.Feature][]string{
 	testenv.Files:     {"fs"},
 	testenv.Storage:   {"store", "base/disk", "node/fsck", "node/reliabilityapi", "cli/reliabilitycmd"},
-	testenv.Backup:    {"fs/backup", "fs/snapshot"},
+	testenv.Backup:    {"fs/backup", "fs/snapshot", "cli/backupcmd"},
 	testenv.Tx:        {"fs/tx", "job/txserver"},
 	testenv.Jobs:      {"job", "sched", "exec", "cli/each", "cluster/jobstate", "gateway/procfs", "lab/schedsim"},
 	testenv.Images:    {"job/rootfs", "job/driver/wasm"},
@@ -34,7 +34,7 @@ var featureTrees = map[testenv.Feature][]string{
 
 // computing are the packages that keep a processor busy. They would starve the timers of other tests.
 var computing = []string{
-	"lab/raftsim", "lab/schedsim", "fs/meta", "cluster/state", "store/segment", "fs/backup", "job/rootfs/image", "sched/policy",
+	"lab/raftsim", "lab/schedsim", "fs/meta", "cluster/state", "store/segment", "fs/backup", "fs/backup/repo", "job/rootfs/image", "sched/policy",
 	"fs/lease", "fs/client/inodestate", "fs/journal", "auth/idmap", "store/placement", "cluster/voters", "lab/chart",
 	"job/checkpoint/pagestore", "internal",
 }

@@ -47,7 +47,7 @@ func (c *cluster) Capture(ctx context.Context, snapshot string, secrets bool) (*
 		return nil, err
 	}
 	for _, line := range exported.Omitted {
-		c.progress.Notef("%s", line)
+		c.progress.Notef("not in the backup: %s", line)
 	}
 	for _, node := range exported.Without {
 		c.progress.Notef("no answer from %v: the last few seconds of changes made there may be missing from the backup", ids.Node(node))

@@ -1,0 +1,62 @@
+package backupcmd
+
+import (
+	"context"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/unum-os/unum/internal/control/api"
+)
+
+// Bad arguments are refused before the daemon is asked, and no message repeats a key.
+func TestBadArguments(t *testing.T) {
+	key, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line, want := range map[string]string{
+		"create DIR --recipient KEY":           "public key",
+		"create DIR --recipient=":              "public key",
+		"create DIR --full-every 0":            "between 1 and",
+		"create host:/backups":                 "s3://BUCKET/PREFIX",
+		"list s3://id:KEY@bucket":              "s3://BUCKET/PREFIX",
+		"list s3://b --credentials /dev/null":  "AWS_ENDPOINT_URL is not set",
+		"list DIR":                             "no backup repository",
+		"verify DIR --identity KEY":            "no such file",
+		"verify DIR --identity /dev/zero":      "not an age identity file",
+		"prune DIR":                            "no rule",
+		"prune DIR --keep-last 0":              "no rule",
+		"restore DIR --path=":                  "--path needs a value",
+		"restore DIR --to x":                   "--to needs",
+		"restore DIR --force":                  "need --volume",
+		"restore DIR --volume a --path /unum/": "exclude each other",
+	} {
+		cmd := Command(func(context.Context, func(*api.Client) error) error { return nil })
+		cmd.SetOut(io.Discard)
+		cmd.SetErr(io.Discard)
+		cmd.SetArgs(strings.Fields(strings.NewReplacer("DIR", t.TempDir(), "KEY", key.String()).Replace(line)))
+		if err := cmd.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), key.String()) {
+			t.Errorf("%s: %v; want %q", line, err, want)
+		}
+	}
+}
+
+func TestProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		m := newMeter(&out)
+		m.Begin("volume a\x1b", 4000<<20)
+		m.Advance(1000 << 20)
+		time.Sleep(logProgress + time.Second)
+		m.End()
+		time.Sleep(time.Hour)
+		if got := out.String(); !strings.HasPrefix(got, "unum: volume a?: ") || !strings.HasSuffix(got, " at 100 MiB/s, 25%, about 30s left\n") {
+			t.Errorf("printed %q", got)
+		}
+	})
+}

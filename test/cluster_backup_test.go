@@ -1,0 +1,196 @@
+package test
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// backupLab is a cluster whose scripts run in a directory that outlives it, with the age key "key".
+type backupLab struct {
+	*cluster
+	dir string
+}
+
+func upForBackups(t *testing.T, dir string, nodes int, flags ...string) backupLab {
+	testenv.Program(t, "age-keygen")
+	c := backupLab{up(t, nodes, flags...), dir}
+	c.ok("test -e key || age-keygen -o key", "")
+	return c
+}
+
+const backupShell = `set -e; exec 2>&1; unset $(env | grep -ioE '^(aws_[a-z0-9_]*|[a-z]*_proxy)')
+	create() { unum backup create --recipient $(age-keygen -y key) "$@"; }
+	restore() { unum backup restore --identity key "$@"; }
+	tree() (cd $1; find . -printf '%P %y %m %U %G %l\n' ! -type d -printf '%P %n %T@ %s\n' | sort; find . -type f -size -99M -exec md5sum {} + | sort)
+	await() { until eval "$1" >/dev/null 2>&1; do sleep 0.02; done; }
+	`
+
+func (c backupLab) exits(code int, script, pattern string) {
+	c.t.Helper()
+	if out, got := c.sh("n1", backupShell+"cd "+c.dir+"\n"+script); got != code || !regexp.MustCompile("(?s)"+pattern).MatchString(out) {
+		c.t.Fatalf("%s\ncode %d: %s\nwant code %d and %q", script, got, out, code, pattern)
+	}
+}
+
+func (c backupLab) ok(script, pattern string)      { c.t.Helper(); c.exits(0, script, pattern) }
+func (c backupLab) refuses(script, pattern string) { c.t.Helper(); c.exits(125, script, pattern) }
+
+// fill creates two nested volumes with an archive of several parts.
+func (c backupLab) fill() {
+	c.ok(`mkdir -p /unum/home/ana; echo draft > /unum/home/ana/thesis; chown -R 4001:4100 /unum/home/ana
+		unum volume create src --at /unum/home/src; unum volume set src --quota 500M
+		cd /unum/home/src; head -c 40M /dev/urandom > large; ln large link; truncate -s 1T holes`, "")
+}
+
+func TestBackupCommands(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c := upForBackups(t, t.TempDir(), 1)
+	c.fill()
+	c.refuses("ln -s /unum/home inside; create inside/new", "inside the shared file system")
+	c.ok("echo hidden | unum secret set token; unum backup create plain", `secret.*\(full\)`)
+
+	// A disk that is too small, and later not mounted.
+	c.refuses("mkdir disk; mount -t tmpfs -o size=30M none disk; create disk/b", "no space left.*resume")
+	c.ok("mount -o remount,size=99M disk; create disk/b", `resuming.*\(incremental, encrypted\)`)
+	c.refuses("umount disk; create disk/b", "may not be mounted")
+
+	c.ok("create b; cp -a /unum/home/src/large before", `\(full, encrypted\)`)
+	c.ok(`mv /unum/home/ana /unum/home/anna; echo final >> /unum/home/anna/thesis; echo more >> /unum/home/src/link
+		create b; unum backup verify b --identity key; unum backup list b`, `wrote [\d.]+ KiB.*: ok\n.*: ok\n.*complete\n.*complete\n`)
+	c.refuses("restore b", "in use")
+	c.refuses("age-keygen -o wrong; restore b --identity wrong", "wrong key")
+	c.refuses("restore b --path /unum/home/anna/thesis", "already exists")
+	c.refuses("restore b --path /unum/home/ana", "no such file")
+	c.ok("f=/unum/home/anna/thesis; rm $f; restore b --path $f; cat $f; stat -c %u $f; ls /unum/home/anna", "draft\nfinal\n4001\nthesis\n$")
+	c.ok("restore b --path /unum/home --to .; tree home > got; tree /unum/home | diff - got", "")
+	c.ok("restore b --backup $(ls b/data | head -1) --path /unum/home/src/link --to old; cmp old before", "")
+	c.refuses("restore b --volume src --force", "--as")
+	c.ok("restore b --volume src --as copy; tree /unum/copy > got; tree /unum/home/src | diff - got; unum volume list | grep copy", "500")
+	c.refuses("restore b --volume src --as copy --force", "in use")
+
+	// The guide's way without Unum.
+	c.ok(`mkdir out; for p in b/data/$(ls b/data | head -1)/volume-1/*.part; do age -d -i key $p; done | tar -xpf - -C out; cmp out/large before
+		cat plain/data/*/volume-0/*.part | tar -xOf - home/ana/thesis`, "draft")
+
+	c.refuses(`printf 12345678 | dd of=$(ls b/data/*/volume-1/00000001-*) bs=1 seek=999 conv=notrunc
+		restore b --path /unum/home/src/large --to bad`, `00000001-.* is damaged`)
+	c.refuses("test ! -e bad; unum backup verify b", "2 of 2 backups")
+	c.ok("create b --keep-last 1; unum backup verify b --identity key; ls b/backups | wc -l", "src is backed up in full.*: ok\n1\n$")
+}
+
+// A backup to a bucket, here one that the cluster serves itself, is read back and pruned.
+func TestBackupToBucket(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c := upForBackups(t, t.TempDir(), 1)
+	c.ok(`mkdir -m 777 /unum/bucket; unum share add bucket /unum/bucket --s3; unum share certificate > ca.pem; unum key create nobody > s3.env
+		echo AWS_ENDPOINT_URL=https://`+fmt.Sprint(c.labNodes()[0].Addr)+`:7402 >> s3.env; head -c 17M /dev/urandom > /unum/file`, "")
+	const bucket = " s3://bucket/nightly --credentials s3.env "
+	c.refuses("create"+bucket, "certificate")
+	c.ok("export SSL_CERT_FILE=ca.pem; create"+bucket+"; echo more >> /unum/file; create"+bucket+"--keep-last 1\n"+
+		"restore"+bucket+"--path /unum/file --to got; cmp got /unum/file; unum backup verify"+bucket, "full.*incremental.*removed.*checksums ok")
+}
+
+// A restore onto a larger cluster refuses a damaged backup, is killed in a full archive and in an increment, and is repeated.
+func TestInterruptedRestore(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c := upForBackups(t, t.TempDir(), 1)
+	c.fill()
+	c.ok(`create b; head -c 60M /dev/urandom > /unum/home/src/later; unum service create reader -- sh -c 'wc -c < /unum/home/src/later >> /tmp/seen; exec sleep 999'
+		create b; tree /unum > want; create b
+		printf 12345678 | dd of=$(ls b/data/*/volume-1/*.part | tail -1) bs=1 seek=999 conv=notrunc`, "")
+	c.lab("down")
+
+	c = upForBackups(t, c.dir, 2)
+	c.refuses("restore b", "is damaged.*--backup")
+	const again = "unum backup restore b --identity key --backup $(ls b/data | sed -n 2p)"
+	for _, file := range []string{"unum-receive.unfinished/files/large", "later"} {
+		c.ok(again+" & await '! kill -0 $! || test -e /unum/home/src/"+file+"'; kill -9 $!; wait $! || echo $?; unum service list --json", `137\n\[\]`)
+	}
+	c.ok(again+"; tree /unum | diff want -; unum volume snapshots --json; unum volume list | grep src", `restored the cluster.*\[\].*500`)
+	until(t, "the service has seen its whole file", hangLimit, func() bool {
+		return strings.HasPrefix(c.must("n1", "cat /tmp/seen; true")+c.must("n2", "cat /tmp/seen; true"), fmt.Sprintln(60<<20))
+	})
+	c.refuses(again, "in use")
+	c.refuses("create b", "another cluster")
+	c.ok("create b --adopt; create b", `\(full.*\(incremental`)
+}
+
+// customers starts buyers, numbered from first, and waits for their sales. leave stops them.
+func (c backupLab) customers(first int, confirmed map[int]string) (cr *crowd, sells, leave func()) {
+	const buyers = 5
+	c.lab("connect")
+	cr = &crowd{t: c.t, nodes: c.labNodes(), confirmed: confirmed,
+		web: http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}}
+	ctx, cancel := context.WithCancel(c.t.Context())
+	var buying sync.WaitGroup
+	c.t.Cleanup(buying.Wait)
+	for i := range buyers {
+		buying.Go(func() { cr.buy(ctx, first+i) })
+	}
+	sells = func() {
+		before := cr.sold()
+		until(c.t, "the shop sells", hangLimit, func() bool { return cr.sold() > before+2*buyers })
+	}
+	sells()
+	return cr, sells, func() { cancel(); buying.Wait() }
+}
+
+// The ticket shop, a VM, a share and two users are backed up under load. One restore brings them back on a smaller cluster.
+func TestClusterIsRestored(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c := upForBackups(t, t.TempDir(), 3, "--disk-size", "4G")
+	example, _ := filepath.Abs("../examples/tickets")
+	c.ok(`unum user add ana --uid 4001 --groups 4100; unum user add ben --uid 4002
+		unum volume create tickets; cp -r `+example+`/. /unum/tickets; chown postgres /unum/tickets
+		head -c 24 /dev/urandom | base64 | unum secret set tickets-password; unum apply /unum/tickets/tickets.toml
+		mkdir /unum/data; echo for-the-group > /unum/data/note; chgrp 4100 /unum/data/note; chmod 640 /unum/data/note
+		unum share add data /unum/data --webdav; unum key create ana > ana.sh; unum key create ben > ben.sh`, "")
+	guest := c.tinyGuest("box")
+	cr, sells, leave := c.customers(0, map[int]string{})
+	c.ok("create b", "full")
+	sells()
+	mark := guest.writes("n1")
+	cr.mu.Lock()
+	sold := maps.Clone(cr.confirmed)
+	cr.mu.Unlock()
+	c.ok("create b", "incremental")
+	sells()
+	leave()
+	c.lab("down")
+
+	c = upForBackups(t, c.dir, 2, "--disk-size", "4G")
+	c.ok("restore b", "restored the cluster")
+	cr, _, leave = c.customers(100, sold) // which fails if a seat is sold again
+	leave()
+	var stored map[string]int
+	until(t, "the shop lists its sales", hangLimit, func() bool {
+		body, ok := cr.ask(0, "GET", "/sales")
+		return ok && json.Unmarshal(body, &stored) == nil
+	})
+	for seat, order := range sold {
+		if stored[order] != seat {
+			t.Fatalf("order %s was confirmed with seat %d, and is stored with %d", order, seat, stored[order])
+		}
+	}
+	if now := (guestVM{c.cluster, "box"}).writes("n1"); now.counter <= mark.counter || now.boot == mark.boot {
+		t.Errorf("the guest wrote %+v before the backup, and now %+v", mark, now)
+	}
+	c.ok(`unum share certificate > ca.pem; for user in ana ben; do . ./$user.sh
+		curl -sS -w ' %{http_code}\n' --cacert ca.pem -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" https://`+fmt.Sprint(cr.nodes[1].Addr)+`:7403/data/note
+		done`, "for-the-group\n 200\n.* 403\n$")
+}
