@@ -1,0 +1,71 @@
+package tx
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/server"
+)
+
+// snapshotLimit bounds how long Snapshot delays commits. It outlasts a leader's wait for slow sessions and an election.
+const snapshotLimit = time.Minute
+
+// Snapshot takes snapshots of several volumes, which have each transaction completely or not at all. It returns them in
+// the order of the volumes. After a failure, some may exist.
+//
+// An empty transaction stays prepared in the root volume, so that no other is decided. Each volume applies the ones
+// that were decided earlier before it takes its snapshot.
+func (m *Manager) Snapshot(ctx context.Context, volumes []ids.Volume, name string, taken int64) ([]server.SnapshotReply, error) {
+	empty, err := m.newTx(ctx, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer empty.Close()
+	replies := make([]server.SnapshotReply, len(volumes))
+	return replies, empty.do(ctx, func(ctx context.Context) error {
+		// Most of the flushing happens before commits have to wait.
+		if err := each(volumes, func(v ids.Volume) error { return m.call(ctx, v, server.MethodTxFlush, caller(v), nil) }); err != nil {
+			return err
+		}
+		return empty.excludeCommits(ctx, func(ctx context.Context) error {
+			return each(volumes, func(v ids.Volume) error {
+				q := server.SnapshotRequest{Caller: caller(v), Name: name, Time: taken, Within: &empty.id}
+				return m.call(ctx, v, server.MethodSnapshot, q, &replies[slices.Index(volumes, v)])
+			})
+		})
+	})
+}
+
+// excludeCommits runs f while t is prepared. It fails if the leader has aborted t meanwhile.
+func (t *Tx) excludeCommits(ctx context.Context, f func(context.Context) error) error {
+	defer t.abort(ctx, []ids.Volume{0})
+	if _, err := t.m.step(ctx, 0, meta.TxCommand{Step: meta.TxPrepare, ID: t.id, Attempt: 1}); err != nil {
+		return err
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithTimeoutCause(ctx, snapshotLimit, errs.E(errs.Timeout, "", "", "not all volumes have taken their snapshots within %v", snapshotLimit).WithRemedy("unum status"))
+	defer cancel()
+	wg.Go(func() {
+		for clock.Sleep(ctx, t.m.timing.every/2) { // waiting commits give up unless this one advances
+			t.steps.Add(1)
+		}
+	})
+	if err := f(ctx); err != nil {
+		return err
+	}
+	if err := t.m.barrier(ctx, 0); err != nil {
+		return err
+	}
+	c, err := t.m.local(0).TxCounts()
+	if err == nil && (c.Prepared == nil || *c.Prepared != t.id) {
+		return errs.E(errs.Stale, "", "", "this node was unresponsive while the snapshots were taken, so a transaction may have come between them").WithRemedy("repeat the command")
+	}
+	return err
+}
