@@ -129,7 +129,8 @@ func (r *round) gather() {
 	all := make([]candidate, 0, len(subs)+len(r.tasks))
 	complete := !r.unreported(func(Node) bool { return true })
 	offer := func(c candidate) {
-		if !r.satisfiable(&c, complete) {
+		// A held job may fit by its release, as after a restore onto a smaller cluster.
+		if (!c.sub.Held || c.sub.Promise != nil) && !r.satisfiable(&c, complete) {
 			return
 		}
 		promised := c.sub.Promise != nil && !c.suspended()

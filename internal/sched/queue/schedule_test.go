@@ -152,6 +152,13 @@ func TestChainFailsInOneRound(t *testing.T) {
 	}
 }
 
+func TestHeldJobNeedNotFit(t *testing.T) {
+	c := equal(t, 1, 8)
+	gang(3)(c.owner(c.submit(alice, hour, held)))
+	c.expect("")
+	c.reason(1, Held, "is held")
+}
+
 func TestHeldBeginAndSingleton(t *testing.T) {
 	c := equal(t, 1, 8)
 	single := func(s *qs.Submission) { s.Name, s.Request.Singleton = "nightly", true }
