@@ -38,13 +38,16 @@
 //
 // # Invariants
 //
-//   - The sender reads what has changed, and all names, because an inode does not record its own.
+//   - The sender reads what has changed. It searches the names only for files changed in place,
+//     because an inode does not record its own.
 //     It keeps in memory the numbers of changed inodes and one path for each file with links still
 //     to come.
 //   - A full backup is received below Unfinished and moved into place once its end is read and its
 //     checksum matches. An incremental backup is applied in place while Unfinished exists in the
 //     root. A receiver that finds Unfinished rolls the volume back to its last snapshot, by the
 //     same mechanism in reverse.
+//   - Other programs can write during a receive. Unexplained compares the result with an outline of
+//     the backup, and the receiver keeps no snapshot that fails this check.
 //   - No symbolic link or ".." is followed out of the volume.
 //
 // # Failure

@@ -80,6 +80,17 @@ type Head struct {
 	Volume   string    `cbor:"2,keyasint"` // its name
 	Snapshot Snapshot  `cbor:"3,keyasint"`
 	Since    *Snapshot `cbor:"4,keyasint,omitempty"` // the backup has what has changed since; nil: it is whole
+	Settings *Settings `cbor:"5,keyasint,omitempty"` // nil: they are not known
+}
+
+// Settings are those of the volume when the backup was sent. Zero means the default.
+type Settings struct {
+	Copies     uint32 `cbor:"1,keyasint,omitempty"`
+	Quota      uint64 `cbor:"2,keyasint,omitempty"`
+	Compressed bool   `cbor:"3,keyasint,omitempty"`
+	Offline    bool   `cbor:"4,keyasint,omitempty"`
+	Session    bool   `cbor:"5,keyasint,omitempty"`
+	EC         string `cbor:"6,keyasint,omitempty"` // K+M
 }
 
 // File is a file of whatever kind.

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -32,6 +33,8 @@ const (
 type Target struct {
 	// Owners translates the tree's numbers of users and groups, which a backup has, to this machine's.
 	Owners idmap.Way
+	// Outline, if set, gets a record of what Apply does, for Unexplained.
+	Outline io.Writer
 
 	root   *os.File
 	mark   *os.File // see marker.go; nil while there is none
@@ -72,6 +75,17 @@ func (t *Target) Empty(others func(name string) bool) (bool, error) {
 	return !slices.ContainsFunc(names, func(n string) bool { return !slices.Contains(t.before, n) && !others(n) }), err
 }
 
+// Wipe removes everything but what others says.
+func (t *Target) Wipe(others func(name string) bool) error {
+	names, err := t.names()
+	for _, n := range names {
+		if err == nil && !others(n) {
+			err = errs.Wrap(removeAll(t.fd(), n), "remove", strconv.Quote(n))
+		}
+	}
+	return err
+}
+
 func (t *Target) names() ([]string, error) { return namesIn(t.fd()) }
 
 // namesIn lists an open directory.
@@ -106,6 +120,9 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 		return err
 	}
 	a := &applier{ctx: ctx, owners: t.Owners, r: r, mark: int(t.mark.Fd()), base: t.fd()}
+	if t.Outline != nil {
+		a.outline = &outline{w: t.Outline, content: h.Since != nil}
+	}
 	if h.Since == nil {
 		if err := mkdirAt(a.mark, nameFiles, 0o700); err != nil {
 			return err
@@ -146,6 +163,9 @@ func (t *Target) Apply(ctx context.Context, r *Reader, h *Head) error {
 	}
 	if a.top == nil {
 		return nil
+	}
+	if a.outline.file(a.top); a.outline != nil && a.outline.err != nil {
+		return a.outline.err
 	}
 	return errs.Wrap(a.set(t.fd(), a.top), "set attributes of", t.root.Name())
 }
@@ -190,8 +210,10 @@ type applier struct {
 	top  *File
 	buf  []byte
 
-	owners idmap.Way
-	vacate func(name string) error // frees a name in base; nil if the mark is not there
+	outline *outline
+	annex   *os.File // see images.go
+	owners  idmap.Way
+	vacate  func(name string) error // frees a name in base; nil if the mark is not there
 
 	// The directories that lead to the last path, open, with the attributes that they get when
 	// the next path leads elsewhere: whatever is done in them changes their time.
@@ -234,7 +256,7 @@ func (a *applier) all() error {
 	if err := a.finish(); err != nil {
 		return err
 	}
-	return a.ascend(0)
+	return cmp.Or(a.ascend(0), a.removeAnnex())
 }
 
 // close frees what is open, whatever has happened.
@@ -242,6 +264,9 @@ func (a *applier) close() error {
 	var err error
 	if a.file != nil {
 		err = a.file.Close()
+	}
+	if a.annex != nil {
+		a.annex.Close()
 	}
 	for _, d := range a.dirs {
 		unix.Close(d)
@@ -327,6 +352,7 @@ func (a *applier) put(it *item) error {
 	if err := a.finish(); err != nil {
 		return err
 	}
+	a.outline.file(f)
 	dir, name, err := a.parent(f.Path)
 	if err != nil {
 		return err
@@ -386,6 +412,7 @@ func (a *applier) copy(off, n int64) error {
 		if _, err := a.file.WriteAt(b, off); err != nil {
 			return err
 		}
+		a.outline.step(step{Act: actData, Off: uint64(off), Data: b})
 		off, n = off+int64(len(b)), n-int64(len(b))
 	}
 	return nil
@@ -512,6 +539,7 @@ func setXattrs(p string, want []Xattr) error {
 
 // step does one step.
 func (a *applier) step(s *step) error {
+	a.outline.step(*s)
 	if s.Act == actData || s.Act == actHole {
 		if a.file == nil || s.Off > a.its.Size || max(s.Len, uint64(len(s.Data))) > a.its.Size-s.Off {
 			return errBad
@@ -542,6 +570,9 @@ func (a *applier) step(s *step) error {
 		return removeAll(dir, name)
 	case actTake:
 		err := renameAt(dir, name, a.mark, number)
+		if err == unix.EXDEV {
+			return a.takeImage(dir, name, number)
+		}
 		if err == unix.EEXIST { // by another of its names
 			err = again(func() error { return unix.Unlinkat(dir, name, 0) })
 		}
@@ -553,7 +584,9 @@ func (a *applier) step(s *step) error {
 		return nil
 	case actPut:
 		var st unix.Stat_t
-		if err := again(func() error { return unix.Fstatat(a.mark, number, &st, unix.AT_SYMLINK_NOFOLLOW) }); err != nil {
+		if err := again(func() error { return unix.Fstatat(a.mark, number, &st, unix.AT_SYMLINK_NOFOLLOW) }); err == unix.ENOENT && a.annex != nil {
+			return renameAt(int(a.annex.Fd()), number, dir, name)
+		} else if err != nil {
 			return err
 		}
 		if st.Mode&unix.S_IFMT == unix.S_IFDIR {

@@ -39,6 +39,8 @@ type Source struct {
 	// Look calls f with the volume's metadata as it is at one moment.
 	Look   func(f func(meta.View) error) error
 	Blocks Blocks
+	// Settings, if known, go into the backup's head.
+	Settings *Settings
 	// Omit, if set, is told of each file whose content is missing or damaged, and a whole
 	// backup continues without the file. Otherwise such a file is an error.
 	Omit func(path string)
@@ -47,7 +49,7 @@ type Source struct {
 // Send writes a backup of a volume as it was in a snapshot: of all, or of what has changed since another one.
 func Send(ctx context.Context, w io.Writer, src Source, now meta.Snapshot, since *meta.Snapshot) error {
 	s := &sender{ctx: ctx, src: src, now: now, since: since, out: newWriter(w), links: map[ids.Inode]*link{}}
-	head := &Head{Version: wholeVersion, Volume: src.Name, Snapshot: Snapshot{now.Name, now.Time}}
+	head := &Head{Version: wholeVersion, Volume: src.Name, Snapshot: Snapshot{now.Name, now.Time}, Settings: src.Settings}
 	if s.out.whole = since == nil; since != nil {
 		head.Version, head.Since = version, &Snapshot{since.Name, since.Time}
 	}
@@ -492,7 +494,7 @@ func (s *sender) whole(f *File, begin cursor) error {
 		parts = []part{{0, f.Size}}
 	}
 	for _, p := range parts {
-		if err := s.copy(&begin, p.off, p.off+p.len); err != nil {
+		if err := begin.copyTo(s.out, p.off, p.off+p.len); err != nil {
 			return err
 		}
 	}
@@ -570,8 +572,8 @@ func (c cursor) parts(size uint64, most int) ([]part, error) {
 // zeros is what is written for holes that are too small.
 var zeros [64 << 10]byte
 
-// copy writes a range of a file as it is.
-func (s *sender) copy(c *cursor, off, end uint64) error {
+// copyTo writes a range of a file as it is.
+func (c *cursor) copyTo(w io.Writer, off, end uint64) error {
 	for off < end {
 		e, err := c.at(off)
 		if err != nil {
@@ -583,7 +585,7 @@ func (s *sender) copy(c *cursor, off, end uint64) error {
 				to = min(to, e.Off)
 			}
 			for off < to {
-				n, err := s.out.Write(zeros[:min(uint64(len(zeros)), to-off)])
+				n, err := w.Write(zeros[:min(uint64(len(zeros)), to-off)])
 				if err != nil {
 					return err
 				}
@@ -592,7 +594,7 @@ func (s *sender) copy(c *cursor, off, end uint64) error {
 			continue
 		}
 		to := min(end, e.End())
-		if err := c.content(e, off, to, func(b []byte) error { _, err := s.out.Write(b); return err }); err != nil {
+		if err := c.content(e, off, to, func(b []byte) error { _, err := w.Write(b); return err }); err != nil {
 			return err
 		}
 		off = to

@@ -1,0 +1,113 @@
+package backup
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/unum-os/unum/internal/auth/idmap"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// outlined applies a backup to a directory, and returns its outline.
+func outlined(t testing.TB, stream []byte, dir string) []byte {
+	t.Helper()
+	in := NewReader(bytes.NewReader(stream))
+	h, err := in.Next()
+	if err != nil {
+		t.Fatal(err)
+	}
+	target, err := Open(dir, anywhere)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer target.Close()
+	var outline bytes.Buffer
+	target.Outline = &outline
+	if err := target.Apply(t.Context(), in, h); err != nil {
+		t.Fatal(err)
+	}
+	return outline.Bytes()
+}
+
+func (w *world) unexplained(since *meta.Snapshot, now meta.Snapshot, outline []byte) (string, bool) {
+	w.t.Helper()
+	path, found, err := Unexplained(w.t.Context(), w.source(), since, now, idmap.Way{}, bytes.NewReader(outline))
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return path, found
+}
+
+// A backup's outline explains its snapshot, but not one with any further change.
+func TestUnexplained(t *testing.T) {
+	for seed := range uint64(10) {
+		dir, r, w, inos := plain(t), rand.New(rand.NewPCG(seed, 2)), newWorld(t), []ids.Inode{vol.Root()}
+		var since *meta.Snapshot
+		for round := range 15 {
+			for range r.IntN(60) {
+				w.change(r, &inos)
+			}
+			sent := w.snapshot(fmt.Sprint(round))
+			outline := outlined(t, w.send(sent, since), dir)
+			for differs := false; !differs; w.change(r, &inos) {
+				later := w.snapshot("later")
+				_, differs, _ = Differ(t.Context(), w.source(), sent, later)
+				if path, found := w.unexplained(since, later, outline); found != differs {
+					t.Fatalf("seed %d, round %d: found %v at %q, want %v", seed, round, found, path, differs)
+				}
+				w.drop(later.Name)
+			}
+			since = &sent
+		}
+	}
+}
+
+// The receiver sets a file's time after its content, which hides a write in between.
+func TestUnexplainedWriteUnderTheSameTime(t *testing.T) {
+	for _, name := range []string{"patched", "new", "bystander"} {
+		for _, off := range []uint64{10, 5000, 9000, 15000, 29999} {
+			w, dir, files := newWorld(t), plain(t), map[string]ids.Inode{}
+			write := func(name string, extents ...meta.Extent) {
+				if files[name] == 0 {
+					files[name] = w.op(meta.Op{Kind: meta.OpCreate, Parent: vol.Root(), Name: name, Mode: unix.S_IFREG | 0o644})
+				}
+				w.op(meta.Op{Kind: meta.OpWrite, Ino: files[name], Extents: extents})
+				w.op(meta.Op{Kind: meta.OpSetAttr, Ino: files[name], Mask: meta.SetMtime | meta.SetSize, Mtime: 7, Size: 30000})
+			}
+			write("patched", w.block(0, 20000))
+			write("bystander", w.block(0, 20000))
+			base := w.snapshot("base")
+			outlined(t, w.send(base, nil), dir)
+			w.op(meta.Op{Kind: meta.OpPunch, Ino: files["patched"], Off: 8192, Len: 4096})
+			write("patched", w.block(4096, 2000))
+			write("new", w.block(4096, 2000))
+			sent := w.snapshot("sent")
+			outline := outlined(t, w.send(sent, &base), dir)
+			data := w.wanted(sent)[name].data
+			for i, b := range []byte{data[off], ^data[off]} {
+				write(name, meta.Extent{Off: off, Len: 1, Data: []byte{b}})
+				if path, _ := w.unexplained(&base, w.snapshot(fmt.Sprint(i)), outline); path != []string{"", name}[i] {
+					t.Errorf("write %d to %s at %d: found %q", i, name, off, path)
+				}
+			}
+		}
+	}
+}
+
+func FuzzOutline(f *testing.F) {
+	w, r, inos := newWorld(f), rand.New(rand.NewPCG(1, 2)), []ids.Inode{vol.Root()}
+	base := w.snapshot("base")
+	for range 60 {
+		w.change(r, &inos)
+	}
+	now := w.snapshot("now")
+	f.Add(outlined(f, w.send(now, &base), plain(f)))
+	f.Fuzz(func(t *testing.T, outline []byte) {
+		_, _, _ = Unexplained(t.Context(), w.source(), &base, now, idmap.Way{}, bytes.NewReader(outline)) // it must not panic
+	})
+}
