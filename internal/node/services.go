@@ -2,6 +2,7 @@ package node
 
 import (
 	"github.com/unum-os/unum/internal/cluster/vip"
+	"github.com/unum-os/unum/internal/node/backups"
 	"github.com/unum-os/unum/internal/service/controller"
 	"github.com/unum-os/unum/internal/service/endpoints"
 	"github.com/unum-os/unum/internal/service/names"
@@ -26,4 +27,5 @@ type serviceParts struct {
 	names     *names.Publisher
 	secrets   *secret.Server
 	schedules *schedule.Server
+	backups   *backups.Server
 }

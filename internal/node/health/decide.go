@@ -506,6 +506,12 @@ func (d *decision) machine() {
 	if names := in.FailingSchedules; len(names) > 0 {
 		d.say(ScheduleFailing, "schedules", "", "the last run failed or was skipped for %s: %.200s", many(len(names), "schedule", "schedules"), strings.Join(names, ", "))
 	}
+	for _, to := range in.FailedBackups {
+		d.say(BackupFailed, to, "", "the last backup to %.200s failed", to)
+	}
+	for _, to := range in.OverdueBackups {
+		d.say(BackupOverdue, to, "", "the scheduled backup to %.200s is overdue", to)
+	}
 	for _, p := range in.Shares {
 		d.say(ShareDown, "share "+p.Share, "", "%v cannot serve share %s: %s", d.here(), p.Share, strings.Join(p.Causes, "; "))
 	}

@@ -61,6 +61,8 @@ const (
 	MetricsOff      Code = "metrics-off"
 	LeaderFailing   Code = "leader-failing"
 	ScheduleFailing Code = "schedule-failing"
+	BackupFailed    Code = "backup-failed"
+	BackupOverdue   Code = "backup-overdue"
 	ShareDown       Code = "share-down"
 	ServiceDegraded Code = "service-degraded"
 	ServicePort     Code = "service-port"
@@ -116,6 +118,8 @@ var table = []Kind{
 	{DescriptorsLow, Warning, "the daemon is close to its limit of open files", "raise the limit of open files (ulimit -n, or LimitNOFILE= in the unit) and restart unum"},
 	{MetricsOff, Warning, "metrics are unavailable because the daemon cannot listen on the metrics address", "set another address, or stop the program that listens there; the daemon keeps retrying"},
 	{LeaderFailing, Warning, "the leader of the cluster state has failed at one of its duties for 30 seconds, such as scheduling the queue or controlling the services", "see the daemon's log on that node; it keeps retrying, and another node takes over if you restart it"},
+	{BackupFailed, Warning, "the last backup to a destination failed or was skipped", "sudo unum backup status shows why; the next successful backup there clears this"},
+	{BackupOverdue, Warning, "a scheduled backup has not succeeded by its next planned time, or within 12 hours", "sudo unum backup status; unum queue shows whether its job is waiting for a node"},
 	{ScheduleFailing, Warning, "the last run of a schedule failed or was skipped", "unum schedule list shows why; the next successful run clears this, and unum schedule run NAME starts one"},
 	{ShareDown, Warning, "this node cannot serve a share: its port is in use, the certificate is unusable, its directory was removed, or no node holds its floating address", "unum share list shows which nodes serve it; the daemon keeps retrying"},
 	{ServiceDegraded, Warning, "a service or a virtual machine lacks replicas: they fail, find no node, or exceed their user's limit", "unum service list NAME shows the cause"},

@@ -162,7 +162,9 @@ type Input struct {
 
 	People           map[ids.Node][]string // where a member's accounts differ from those of older ones, a phrase each
 	FailingSchedules []string              // as USER/NAME
-	FailingLoops     map[string]error      // of the leader, by name
+	FailedBackups    []string              // their destinations
+	OverdueBackups   []string
+	FailingLoops     map[string]error // of the leader, by name
 
 	Shares []ShareProblem
 	Narrow map[string]string // by volume: why its stripes lack nodes

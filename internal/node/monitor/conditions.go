@@ -86,6 +86,7 @@ type Config struct {
 	Loops    *leader.Runner
 
 	FailingSchedules func() []string
+	BackupProblems   func() (failed, overdue []string)
 }
 
 // Monitor reads the node's other parts to report their status, health and metrics.
@@ -191,6 +192,7 @@ func (mo *Monitor) Conditions() []health.Condition {
 		in.Shares = mo.cfg.Shares.Problems()
 		in.ServiceNetwork = health.ServiceNetwork{Unreachable: mo.cfg.Proxy.LocalProblems(), Names: mo.cfg.Names.Problems()}
 		in.FailingSchedules = mo.cfg.FailingSchedules()
+		in.FailedBackups, in.OverdueBackups = mo.cfg.BackupProblems()
 		in.FailingLoops = mo.cfg.Loops.Failing()
 	}
 	if um := mo.cfg.UserMount; um != nil {

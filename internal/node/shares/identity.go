@@ -149,6 +149,6 @@ const secretBytes = 25
 
 // secret returns a key's secret. It has only letters and digits, so that it needs no quoting in a URL or a shell.
 func (s *Service) secret(k *state.AccessKey) string {
-	sum := s.cfg.Secret.Derive("access key", append(k.Salt[:len(k.Salt):len(k.Salt)], k.ID...))
+	sum := RawSecret(s.cfg.Secret, k)
 	return strings.ToLower(base32.StdEncoding.EncodeToString(sum[:secretBytes]))
 }

@@ -2,11 +2,14 @@ package volumes
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"io"
 	"slices"
 
 	"google.golang.org/grpc"
 
+	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/backup"
@@ -70,6 +73,11 @@ func (sv *Service) Send(req *api.SendRequest, out grpc.ServerStreamingServer[api
 			return fail(errs.E(errs.Invalid, "", "", "snapshot %s is not older than %s", since.Name, ss[0].Name).WithRemedy("unum volume snapshots %s", req.Volume))
 		}
 	}
+	set := sv.cfg.Catalog.Settings(src.Volume)
+	src.Settings = &backup.Settings{Copies: uint32(set.Copies), Quota: set.Quota, Compressed: set.Compressed, Offline: set.Offline, Session: set.Session}
+	if set.EC.Valid() {
+		src.Settings.EC = set.EC.String()
+	}
 	w := bufio.NewWriterSize(pieces{out}, sendSize)
 	if err := backup.Send(out.Context(), w, src, ss[0], since); err != nil {
 		return fail(err)
@@ -88,4 +96,18 @@ func (sv *Service) Compare(ctx context.Context, req *api.CompareRequest) (*api.C
 		return nil, errs.Wrap(err, "compare volume", req.Volume)
 	}
 	return &api.CompareResponse{Path: []byte(path), Differs: differs}, nil
+}
+
+// Unexplained looks for a change in a received snapshot that the backup's outline does not have.
+func (sv *Service) Unexplained(ctx context.Context, req *api.CompareRequest, owners idmap.Way, outline io.Reader) (*api.CompareResponse, error) {
+	src, ss, err := sv.source(ctx, "compare volume", req.GetVolume(), req.GetSnapshot(), cmp.Or(req.GetSince(), req.GetSnapshot()))
+	if err != nil {
+		return nil, err
+	}
+	var since *meta.Snapshot
+	if req.Since != "" {
+		since = &ss[1]
+	}
+	path, found, err := backup.Unexplained(ctx, src, since, ss[0], owners, outline)
+	return &api.CompareResponse{Path: []byte(path), Differs: found}, err
 }

@@ -91,13 +91,17 @@ func (sv *Service) Snapshot(ctx context.Context, req *api.SnapshotRequest) (*api
 	if err != nil {
 		return fail(err)
 	}
-	out := &api.SnapshotResponse{Snapshot: showSnapshot(v, sv.Path(ctx, v), r.Snapshot)}
+	return &api.SnapshotResponse{Snapshot: showSnapshot(v, sv.Path(ctx, v), r.Snapshot), Without: sv.missed(r)}, nil
+}
+
+// missed lists the nodes whose last changes a snapshot may lack.
+func (sv *Service) missed(r server.SnapshotReply) (nodes []uint64) {
 	for _, p := range r.Without {
 		if sv.cfg.Catalog.Known()[p].Role != state.RoleClient || sv.cfg.Tracker.Alive(p) { // a client may be away for weeks
-			out.Without = append(out.Without, uint64(p))
+			nodes = append(nodes, uint64(p))
 		}
 	}
-	return out, nil
+	return nodes
 }
 
 // ListSnapshots lists the snapshots of one volume, or of all.

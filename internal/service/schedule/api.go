@@ -58,7 +58,10 @@ func (s *Server) build(ctx context.Context, req *api.AddScheduleRequest) (e entr
 	if e.object, err = s.chooseName(ctx, req); err != nil {
 		return e, err
 	}
-	e.User = s.cfg.Store.Users.UserName(e.object.Owner)
+	if err := s.checkBackup(ctx, req); err != nil {
+		return e, err
+	}
+	e.User, e.Backup = s.cfg.Store.Users.UserName(e.object.Owner), req.Backup
 	switch {
 	case req.Job == nil && req.Volume != "":
 		err = s.checkSnapshots(ctx, req)
@@ -116,7 +119,7 @@ func (s *Server) checkSnapshots(ctx context.Context, req *api.AddScheduleRequest
 // inherit takes over the history of the schedule that e replaces.
 func (e *entry) inherit(old entry) {
 	e.Progress.Used = old.Progress.Used // both expressions may have a time that has just run
-	if e.When == old.When && e.Zone == old.Zone {
+	if e.When == old.When && e.Zone == old.Zone && e.Backup == old.Backup {
 		e.Progress = old.Progress
 	}
 	if e.Volume == old.Volume {

@@ -113,7 +113,7 @@ func (s *Server) Failing() (names []string) {
 		return nil // the leader's round reports it
 	}
 	for _, e := range *s.entries.Load() {
-		if e.Problem != "" {
+		if e.Problem != "" && !e.isBackup() { // those have their own condition
 			names = append(names, s.cfg.Store.Owner(e.object.Owner)+"/"+owned.Name(e.object))
 		}
 	}

@@ -10,6 +10,7 @@ const filters = { "": "All", outages: "Outages", "freezes+restarts+replicas": "W
 /** @type {Record<string, Parameters<typeof badge>[1]>} */
 const tones = {
   "node-back": "good", "quorum-back": "good", "job-thawed": "good", "blocks-repaired": "good", "health-cleared": "good",
+  "backup-completed": "good",
   "quorum-lost": "error", "job-lost": "error", "changes-lost": "error", "node-restarted": "neutral",
 };
 

@@ -1,0 +1,222 @@
+package definitions
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/unum-os/unum/internal/auth/pki"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/dispatch"
+	"github.com/unum-os/unum/internal/node/alert"
+	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/node/shares"
+	"github.com/unum-os/unum/internal/service/owned"
+	"github.com/unum-os/unum/internal/service/power"
+	"github.com/unum-os/unum/internal/service/schedulestate"
+	"github.com/unum-os/unum/internal/service/secret"
+	"github.com/unum-os/unum/internal/service/servicestate"
+)
+
+// kinds are the kinds of objects in a document, in the order of their restoration.
+var kinds = []state.ObjectKind{state.SecretObject, state.PowerObject, state.AlertObject, state.ServiceObject, state.ScheduleObject}
+
+// transientKey reports whether a key describes the cluster's own nodes, or is exported in another form.
+func transientKey(key string) bool {
+	return key == catalog.PlacementKey || key == catalog.VolumesKey || strings.HasPrefix(key, state.FloatingPrefix) || strings.HasPrefix(key, dispatch.DrainedPrefix)
+}
+
+// Source is a cluster whose definitions are exported.
+type Source struct {
+	View  state.View // of one moment
+	Mount string
+	Key   *pki.Secret // nil: omit what is secret
+	// Path returns where a directory is now, from the root of the shared file system.
+	Path func(ids.Inode) (string, error)
+}
+
+type exporter struct {
+	Source
+	doc       Document
+	scheduled map[[16]byte]bool // tokens of the schedules' current jobs
+}
+
+// Export returns a cluster's definitions.
+func Export(src Source) (*Document, error) {
+	e := &exporter{Source: src, scheduled: map[[16]byte]bool{}}
+	for _, step := range []func() error{e.cluster, e.users, e.keys, e.volumes, e.shares, e.accessKeys, e.objects, e.jobs} {
+		if err := step(); err != nil {
+			return nil, err
+		}
+	}
+	return &e.doc, nil
+}
+
+func (e *exporter) omit(format string, args ...any) {
+	e.doc.Omitted = appendLine(e.doc.Omitted, format, args...)
+}
+
+// withholds reports whether secret things of some kind stay out of the document, and lists them as omitted.
+func (e *exporter) withholds(what string, count int) bool {
+	if e.Key == nil && count > 0 {
+		e.omit("%s (%d): only an encrypted backup contains them", what, count)
+	}
+	return e.Key == nil
+}
+
+func (e *exporter) cluster() error {
+	info, err := e.View.Info()
+	if err != nil {
+		return err
+	}
+	e.doc = Document{Rules: info.Rules, Mount: e.Mount, NextJob: info.NextJob, Nodes: map[ids.Node]string{}}
+	members, err := e.View.Members()
+	for _, m := range members {
+		if m.Role == state.RoleStore {
+			e.doc.Nodes[m.ID] = m.Hostname
+		}
+	}
+	return err
+}
+
+func (e *exporter) users() (err error) {
+	if e.doc.Users, err = e.View.Users(); err != nil {
+		return err
+	}
+	people, err := e.View.People()
+	if err != nil || people.Table == nil {
+		return err
+	}
+	return wire.Unmarshal(people.Table, &e.doc.People)
+}
+
+func (e *exporter) keys() error {
+	for from := ""; ; {
+		page, more, err := e.View.List("", from, state.MaxKeys)
+		for _, k := range page {
+			if from = k.Key; !transientKey(k.Key) {
+				e.doc.Keys = append(e.doc.Keys, state.Put{Key: k.Key, Value: k.Value})
+			}
+		}
+		if err != nil || !more {
+			return err
+		}
+	}
+}
+
+func gone(err error) bool { return errs.Has(err, errs.NotFound) || errs.Has(err, errs.Stale) }
+
+func (e *exporter) volumes() error {
+	all, err := e.View.Volumes()
+	if err != nil {
+		return err
+	}
+	settings, _, err := catalog.ReadSettings(e.View.Get)
+	if err != nil {
+		return err
+	}
+	for _, v := range catalog.WithRoot(all) {
+		if v.Mount == 0 {
+			e.omit("volume %s: its creation has not finished", v.Name)
+			continue
+		}
+		at, err := e.Path(v.Mount)
+		if gone(err) && v.State == state.VolumeDeleting {
+			continue
+		} else if err != nil {
+			return errs.Wrap(err, "locate volume", v.Name)
+		}
+		out := Volume{Name: v.Name, Path: at, Settings: catalog.VolumeSettings{ID: v.ID}}
+		if i := slices.IndexFunc(settings, func(s catalog.VolumeSettings) bool { return s.ID == v.ID }); i >= 0 {
+			out.Settings = settings[i]
+		}
+		e.doc.Volumes = append(e.doc.Volumes, out)
+	}
+	slices.SortFunc(e.doc.Volumes, func(a, b Volume) int { return cmp.Compare(a.Path, b.Path) })
+	return nil
+}
+
+func (e *exporter) shares() error {
+	all, err := e.View.Shares()
+	if err != nil {
+		return err
+	}
+	for _, s := range all {
+		switch s.Path, err = e.Path(s.Root); {
+		case gone(err):
+			e.omit("share %s: its directory has been removed", s.Name)
+		case err != nil:
+			return errs.Wrap(err, "locate share", s.Name)
+		default:
+			e.doc.Shares = append(e.doc.Shares, s)
+		}
+	}
+	return nil
+}
+
+func (e *exporter) accessKeys() error {
+	all, err := e.View.AccessKeys()
+	if err != nil || e.withholds("access keys", len(all)) {
+		return err
+	}
+	for _, k := range all {
+		e.doc.AccessKeys = append(e.doc.AccessKeys, AccessKey{k, shares.RawSecret(*e.Key, &k)})
+	}
+	return nil
+}
+
+func (e *exporter) objects() error {
+	for _, kind := range kinds {
+		all, err := e.View.Objects(kind)
+		if err != nil {
+			return err
+		}
+		if kind == state.SecretObject && e.withholds("secrets", len(all)) || kind == state.AlertObject && e.withholds("alerts", len(all)) {
+			continue
+		}
+		for _, o := range all {
+			if keep, err := e.object(&o); err != nil { // it is unusable here too, and must not prevent all backups
+				e.omit("%s: %s", describe(o), errs.Line(err))
+			} else if keep {
+				o.Mod = 0
+				e.doc.Objects = append(e.doc.Objects, o)
+			}
+		}
+	}
+	return nil
+}
+
+// object decrypts an object, and reports whether it belongs in the document.
+func (e *exporter) object(o *state.Object) (keep bool, err error) {
+	switch o.Kind {
+	case state.SecretObject:
+		o.Value, err = secret.Unseal(*e.Key, *o)
+	case state.AlertObject:
+		o.Value, err = alert.Unseal(*e.Key, *o)
+	case state.PowerObject:
+		return power.IsSettings(*o), nil
+	case state.ServiceObject:
+		s, err := servicestate.Decode(*o)
+		return err == nil && !s.Removing, err
+	case state.ScheduleObject:
+		var s schedulestate.Schedule
+		if err = wire.Unmarshal(o.Value, &s); s.Job != nil && s.Last.Result == schedulestate.Running {
+			e.scheduled[s.Last.Token] = true
+		}
+	}
+	return true, err
+}
+
+func describe(o state.Object) string {
+	if o.Kind == state.AlertObject {
+		return "alert " + owned.Name(o)
+	}
+	if name := owned.Name(o); name != "" {
+		return fmt.Sprintf("%v %s of UID %d", o.Kind, name, o.Owner)
+	}
+	return o.Kind.String() + " " + o.Name
+}

@@ -1,0 +1,184 @@
+package definitions
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
+	"github.com/unum-os/unum/internal/cluster/jobstate"
+	"github.com/unum-os/unum/internal/cluster/queuestate"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/job/jobapi"
+	"github.com/unum-os/unum/internal/job/proto"
+	"github.com/unum-os/unum/internal/job/queueserver"
+	"github.com/unum-os/unum/internal/sched/queue"
+)
+
+// jobs exports the usage and the unfinished submissions. Running tasks become pending.
+func (e *exporter) jobs() error {
+	usage, err := e.View.Usage(0, math.MaxInt64)
+	if err != nil {
+		return err
+	}
+	e.doc.Usage = slices.Collect(slices.Chunk(usage, queuestate.MaxRestoredUsage))
+	q, err := e.View.Queue()
+	if err != nil {
+		return err
+	}
+	running, launches := map[ids.Job][]ids.Job{}, map[[sha256.Size]byte]uint32{}
+	for _, a := range q.Tasks {
+		if a.Want != queuestate.Stop {
+			running[a.Submission] = append(running[a.Submission], a.Job)
+		}
+	}
+	for _, s := range q.Submissions {
+		if s.Unplace(running[s.ID]); len(s.Pending) == 0 || e.scheduled[s.Token] {
+			continue
+		}
+		if len(s.Pending)+len(s.Dropped) > queuestate.MaxFragments {
+			e.omit("job %d: its unfinished tasks are too scattered", s.ID)
+			continue
+		}
+		if possible, err := e.resolveDependencies(&s); err != nil {
+			return err
+		} else if !possible {
+			continue
+		}
+		launch, err := e.View.Launch(s.ID)
+		if err != nil {
+			return err
+		}
+		sum := sha256.Sum256(launch)
+		if _, known := launches[sum]; !known {
+			launches[sum], e.doc.Launches = uint32(len(e.doc.Launches)), append(e.doc.Launches, launch)
+		}
+		e.doc.Jobs = append(e.doc.Jobs, Job{s, launches[sum]})
+	}
+	return nil
+}
+
+// resolveDependencies removes the dependencies on jobs that the document lacks. It reports whether s can still run.
+func (e *exporter) resolveDependencies(s *queuestate.Submission) (possible bool, _ error) {
+	var open []queuestate.Dependency
+	for _, d := range s.Request.After {
+		if findJob(e.doc.Jobs, d.Job) >= 0 {
+			open = append(open, d)
+			continue
+		}
+		switch end, err := queueserver.EndOf(e.View, d.Job); {
+		case err != nil && !errs.Has(err, errs.NotFound):
+			return false, err
+		case err != nil || end == queue.Unfinished:
+			e.omit("the dependency of job %d on job %d, which is not backed up", s.ID, d.Job)
+		case d.When != queuestate.AfterAny && (d.When == queuestate.AfterOK) != (end == queue.Succeeded):
+			e.omit("job %d: its dependency on job %d can never be met", s.ID, d.Job)
+			return false, nil
+		}
+	}
+	s.Request.After = open
+	return true, nil
+}
+
+// jobs restores the queue. All jobs get new IDs, above those after which restored output files and checkpoints are named.
+func (r *Restore) jobs(ctx context.Context) error {
+	do := func(c queuestate.Restore) (*state.Result, error) { return r.AsNode(ctx, state.RestoreCommand(c)) }
+	if _, err := do(queuestate.Restore{NextJob: r.Doc.NextJob}); err != nil {
+		return err
+	}
+	for _, part := range r.Doc.Usage {
+		if _, err := do(queuestate.Restore{Usage: part}); err != nil {
+			return errs.Wrap(err, "restore the usage accounts", "")
+		}
+	}
+	var restored []ids.Job
+	for _, j := range r.Doc.Jobs {
+		c := queuestate.Submit{Submission: j.Submission, Launch: r.Doc.Launches[j.Launch]}
+		s := &c.Submission
+		token := sha256.Sum256(fmt.Append(r.Doc.sum[:], uint64(s.ID))) // makes a repetition find the job
+		s.Token, s.Request.After = [16]byte(token[:]), slices.Clone(s.Request.After)
+		for i, d := range s.Request.After {
+			on := findJob(r.Doc.Jobs, d.Job)
+			s.Request.After[i].Job = restored[on] + d.Job - r.Doc.Jobs[on].Submission.ID
+		}
+		if s.Request.Deadline != 0 {
+			s.Request.Deadline, s.Promise = 0, nil
+			r.note("held jobs: their deadlines are removed, because this cluster has not accepted them")
+		}
+		if err := r.adaptJob("held jobs", &c); err != nil {
+			return err
+		}
+		res, err := do(queuestate.Restore{Submit: &c})
+		if err != nil {
+			return errs.Wrap(err, "restore job", fmt.Sprint(uint64(s.ID)))
+		}
+		restored = append(restored, res.FirstJob)
+	}
+	if len(restored) > 0 {
+		r.note("queued jobs (%d) are held, with new IDs from %d on; after the restore, start each with: unum release JOB", len(restored), restored[0])
+	}
+	return nil
+}
+
+// adaptJob replaces a submission's references to the original cluster.
+func (r *Restore) adaptJob(what string, c *queuestate.Submit) (err error) {
+	req := &c.Submission.Request
+	on := r.sameNodes(req.On)
+	switch {
+	case len(req.On) == 0 || len(on) >= int(req.Nodes):
+	case req.Nodes == 1:
+		on = []ids.Node{r.Self}
+		r.note("%s: this cluster has no node %s, so %v takes its place", what, r.Doc.Nodes[req.On[0]], r.Self)
+	default:
+		on = nil
+		r.note("%s: this cluster lacks some of the chosen nodes, so any are allowed", what)
+	}
+	c.Submission.Home, req.On, req.NotOn = r.Self, on, r.sameNodes(req.NotOn)
+	if int(req.Nodes) > len(r.nodes) {
+		r.note("%s: %d nodes are needed, but this cluster has %d", what, req.Nodes, len(r.nodes))
+	}
+	l, err := r.adaptLaunch(c.Launch)
+	c.Launch = wire.MustMarshal(l)
+	r.checkLabels(what, req.Labels)
+	return err
+}
+
+// adaptLaunch makes this node the home of a launch specification.
+func (r *Restore) adaptLaunch(b []byte) (*proto.Launch, error) {
+	l := new(proto.Launch)
+	if err := wire.Unmarshal(b, l); err != nil {
+		return l, damaged("%w", err)
+	}
+	if l.Client = 0; l.As != nil {
+		l.As.Home, l.As.Seen = r.people.ToLocal.IDs(l.As.Tree), r.people.Version
+	}
+	for _, d := range []*jobstate.Demand{l.Restart, l.Wants} {
+		if d != nil {
+			d.NotOn = r.sameNodes(d.NotOn)
+		}
+	}
+	return l, nil
+}
+
+// sameNodes returns the nodes that have the host names of some nodes of the original cluster.
+func (r *Restore) sameNodes(old []ids.Node) (out []ids.Node) {
+	for _, m := range r.nodes {
+		if slices.ContainsFunc(old, func(n ids.Node) bool { return r.Doc.Nodes[n] == m.Hostname }) {
+			out = append(out, m.ID)
+		}
+	}
+	return out
+}
+
+func (r *Restore) checkLabels(what string, labels []jobstate.Label) {
+	for i, l := range labels {
+		has := func(m state.Member) bool { return m.Labels[l.Key] == l.Value }
+		if jobapi.ProcessorOf(labels[i:i+1]) == "" && !slices.ContainsFunc(r.nodes, has) {
+			r.note("%s: no node has the required label %s=%s", what, l.Key, l.Value)
+		}
+	}
+}

@@ -1,0 +1,110 @@
+package volumes
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cluster/state"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/tx"
+	"github.com/unum-os/unum/internal/node/catalog"
+	"github.com/unum-os/unum/internal/store/erasure"
+	"github.com/unum-os/unum/internal/store/placement"
+)
+
+// SnapshotAll takes snapshots of volumes that split no transaction, and passes them to use, with the nodes whose last
+// changes they may lack. If anything fails, it deletes them. The caller has checked the rights.
+func (sv *Service) SnapshotAll(ctx context.Context, m *tx.Manager, names []string, name string, use func(taken []*api.Snapshot, without []uint64) error) (err error) {
+	if err := validSnapshot(name); err != nil {
+		return err
+	}
+	var all []state.Volume
+	var numbers []ids.Volume
+	for _, volume := range names {
+		v, err := sv.snapshotVolume(ctx, volume)
+		if err == nil {
+			err = sv.checkNewSnapshot(ctx, v, name)
+		}
+		if err != nil {
+			return errs.Wrap(err, "create a snapshot of volume", volume)
+		}
+		all, numbers = append(all, v), append(numbers, v.ID)
+	}
+	now := time.Now().UnixNano()
+	defer func() {
+		if err != nil {
+			sv.dropAll(ctx, all, name, now)
+		}
+	}()
+	replies, err := m.Snapshot(ctx, numbers, name, now)
+	if err != nil {
+		return errs.Wrap(err, "create snapshots", name)
+	}
+	var taken []*api.Snapshot
+	var without []uint64
+	for i, r := range replies {
+		taken, without = append(taken, showSnapshot(all[i], sv.Path(ctx, all[i]), r.Snapshot)), append(without, sv.missed(r)...)
+	}
+	slices.Sort(without)
+	return use(taken, slices.Compact(without))
+}
+
+// snapshots lists a volume's snapshots, after a read barrier.
+func (sv *Service) snapshots(ctx context.Context, v ids.Volume) (all []meta.Snapshot, err error) {
+	if err := sv.cfg.Replicas.Sync(ctx, v); err != nil {
+		return nil, err
+	}
+	err = sv.cfg.Replicas.View(v, func(now meta.View) (err error) { all, err = now.Snapshots(); return err })
+	return all, err
+}
+
+func (sv *Service) checkNewSnapshot(ctx context.Context, v state.Volume, name string) error {
+	all, err := sv.snapshots(ctx, v.ID)
+	switch {
+	case slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Name == name }):
+		return errs.E(errs.Exists, "", "", "the volume already has a snapshot %s", name)
+	case len(all) >= meta.MaxSnapshots:
+		return errs.E(errs.TooLarge, "", "", "the volume already has %d snapshots", len(all)).WithRemedy("unum volume snapshot --delete %s SNAPSHOT", v.Name)
+	}
+	return err
+}
+
+// dropAll deletes the snapshots with this name and time, even if ctx has ended.
+func (sv *Service) dropAll(ctx context.Context, volumes []state.Volume, name string, taken int64) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keepLimit)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, v := range volumes {
+		wg.Go(func() {
+			all, err := sv.snapshots(ctx, v.ID)
+			if slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Name == name && s.Time == taken }) {
+				_, err = sv.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: v.Name, Name: name})
+			}
+			if err != nil {
+				sv.cfg.Log.Warn("a failed backup may have left a snapshot", "volume", v.Name, "snapshot", name, "err", err)
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// RestoreSettings gives a volume the settings that it had in another cluster, and says what does not fit this one.
+func (sv *Service) RestoreSettings(ctx context.Context, set catalog.VolumeSettings) (note string, _ error) {
+	nodes := sv.cfg.Layout.storageNodes(0)
+	if why := placement.Shortfall(set.EC, nodes); why != "" {
+		note = "it keeps copies instead of stripes, because " + why
+		if set.Copies != 0 || set.EC.M >= catalog.DefaultCopies { // it must tolerate as many failures
+			set.Copies = min(max(set.Copies, set.EC.M+1), catalog.MaxCopies)
+		}
+		set.EC = erasure.Layout{}
+	} else if set.Copies > len(nodes) {
+		note = fmt.Sprintf("it has only %d of its %d copies until more storage nodes join", len(nodes), set.Copies)
+	}
+	return note, sv.Update(ctx, set.ID, func(s *catalog.VolumeSettings) { *s = set })
+}
