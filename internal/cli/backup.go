@@ -93,9 +93,10 @@ func volumeReceive() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "receive VOLUME", Short: "Create or update a volume from a backup", Args: cobra.ExactArgs(1),
 		Long: `Read a backup written by unum volume send from standard input. A full backup creates the
-volume or fills an empty one. An incremental backup updates a volume, which must still match the
-snapshot that the backup is based on. If the volume has changed since, or an earlier receive was
-interrupted, --force discards those changes.
+volume with its original settings, or fills an empty one. An incremental backup updates a volume,
+which must still match the snapshot that the backup is based on. The command fails if another
+program writes to the volume meanwhile. --force discards such changes, and those of an interrupted
+receive.
 
 The volume keeps the backup's snapshot as the base for the next incremental backup. If the backup
 is invalid or the command is interrupted, the volume is rolled back. The command needs root on a

@@ -109,6 +109,9 @@ func (r *restore) wholeCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := clusterdefs.Check(ctx, client, definitions); err != nil {
+		return err
+	}
 	if err := r.verify(ctx); err != nil {
 		return err
 	}
@@ -217,6 +220,10 @@ func (r *restore) received(ctx context.Context, v repo.Volume, volume string) (p
 
 // receive applies the archives of v that an interrupted restore has not applied.
 func (r *restore) receive(ctx context.Context, v repo.Volume, to *volumeio.Receiver) error {
+	to.Client, to.DropBase, to.Settings, to.Err = r.cluster.client, true, true, r.cmd.ErrOrStderr()
+	if err := to.DropUnchecked(ctx); err != nil {
+		return err
+	}
 	done, err := r.received(ctx, v, to.Volume)
 	next := slices.Max(append(done, -1)) + 1
 	if err != nil || next == len(r.backup.Archives(v)) {
@@ -224,7 +231,6 @@ func (r *restore) receive(ctx context.Context, v repo.Volume, to *volumeio.Recei
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	to.Client, to.DropBase = r.cluster.client, true
 	return to.Receive(ctx, r.backup.ReadChain(ctx, v, next))
 }
 

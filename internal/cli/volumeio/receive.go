@@ -11,8 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/unum-os/unum/internal/auth/idmap"
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -35,14 +33,16 @@ type Receiver struct {
 	At       string    // where a new volume is mounted; "": the default
 	Force    bool      // discard changes since a backup's base
 	DropBase bool      // delete the base snapshot of each incremental backup afterwards
+	Settings bool      // apply the backup's settings; Receive sets it if it creates the volume
 	Out, Err io.Writer // for results and for notices; either may be nil
 
-	ctx    context.Context
-	in     *backup.Reader
-	owners idmap.Way
-	path   string // of the volume's root
-	id     ids.Volume
-	quota  uint64 // in bytes; 0: there is none
+	ctx      context.Context
+	in       *backup.Reader
+	owners   idmap.Way
+	settings *backup.Settings // of the latest backup
+	path     string           // of the volume's root
+	id       ids.Volume
+	quota    uint64 // in bytes; 0: there is none
 }
 
 func (r *Receiver) init(ctx context.Context) error {
@@ -59,8 +59,14 @@ func (r *Receiver) Receive(ctx context.Context, stream io.Reader) error {
 	if err := r.init(ctx); err != nil {
 		return err
 	}
+	if err := r.DropUnchecked(ctx); err != nil {
+		return err
+	}
 	r.in = backup.NewReader(readAhead(ctx, stream))
 	err := r.all()
+	if err == nil && r.settings != nil {
+		err = r.setAccess(*r.settings)
+	}
 	if errs.Has(err, errs.NoSpace) {
 		return errs.E(errs.NoSpace, "", "", "%w", err).WithRemedy("%s", r.moreRoom())
 	}
@@ -136,7 +142,7 @@ func (r *Receiver) one(h *backup.Head) error {
 			WithRemedy("unum volume snapshot --delete %s %s, or receive into another volume", r.Volume, h.Snapshot.Name)
 	}
 	if h.Since == nil {
-		return r.whole(h, all, !there)
+		return r.whole(h, all, snapshots, !there)
 	}
 	if !there {
 		return errs.E(errs.NotFound, "", "", "there is no such volume, and the backup holds only the changes since snapshot %s", h.Since.Name).
@@ -152,8 +158,8 @@ func (r *Receiver) one(h *backup.Head) error {
 	return DropSnapshot(r.ctx, r.Client, r.Volume, h.Since.Name)
 }
 
-// whole receives all of a volume. Nothing is left of it if that fails.
-func (r *Receiver) whole(h *backup.Head, all []*api.Volume, make bool) (err error) {
+// whole receives all of a volume. If that fails, a new volume is deleted, unless somebody has written to it.
+func (r *Receiver) whole(h *backup.Head, all []*api.Volume, snapshots []*api.Snapshot, make bool) error {
 	if make {
 		ctx, cancel := context.WithTimeout(r.ctx, volumeTimeout)
 		defer cancel()
@@ -161,37 +167,55 @@ func (r *Receiver) whole(h *backup.Head, all []*api.Volume, make bool) (err erro
 		if err != nil {
 			return err
 		}
-		r.path, r.id = string(v.Volume.Mount), ids.Volume(v.Volume.Id)
+		r.path, r.id, r.Settings = string(v.Volume.Mount), ids.Volume(v.Volume.Id), true
 	}
+	if err := r.ensureEmpty(all, slices.ContainsFunc(snapshots, pendingFor(h.Snapshot.Time))); err != nil {
+		return err
+	}
+	var before *api.Snapshot
+	err := cmp.Or(r.dropTemporary(snapshots), r.followSettings(h))
+	if err == nil {
+		before, err = r.snapshotAt(h, pending)
+	}
+	if err == nil {
+		err = r.apply(h, before.Name)
+	}
+	switch {
+	case err == nil:
+		return nil
+	case make && !errors.Is(err, errWritten):
+		return errors.Join(err, r.unmake())
+	case make && r.settings != nil: // a repetition takes the volume for the user's, and leaves its settings alone
+		err = errors.Join(err, r.setAccess(*r.settings))
+	case r.ensureEmpty(all, false) == nil:
+		return errors.Join(err, r.withdraw(h, before.GetName()))
+	}
+	return errors.Join(err, r.withdraw(h)) // the pending snapshot stays, and lets --force empty the volume
+}
+
+// ensureEmpty refuses a volume with files. If it was empty before an earlier attempt, Force removes them.
+func (r *Receiver) ensureEmpty(all []*api.Volume, attempted bool) error {
 	t, err := r.open()
 	if err != nil {
 		return err
 	}
-	empty, err := t.Empty(func(name string) bool {
+	defer t.Close()
+	mounted := func(name string) bool {
 		return slices.ContainsFunc(all, func(v *api.Volume) bool { return string(v.Mount) == filepath.Join(r.path, name) })
-	})
-	if err == nil && !empty {
-		remedy := "receive it into a new volume"
-		if r.id != 0 { // the root cannot be deleted
-			remedy += ", or first unum volume delete --force " + r.Volume
-		}
-		err = errs.E(errs.NotEmpty, "", "", "this is a full backup, and the volume has files").WithRemedy("%s", remedy)
-		return errors.Join(err, t.Close())
 	}
-	if err == nil {
-		err = t.Apply(r.ctx, r.in, h)
+	remedy := "receive it into a new volume"
+	switch empty, err := t.Empty(mounted); {
+	case err != nil || empty:
+		return err
+	case attempted && r.Force:
+		return t.Wipe(mounted)
+	case attempted:
+		return errs.E(errs.Busy, "", "", "an earlier attempt to receive this backup did not finish, and the volume has files").
+			WithRemedy("unum volume receive --force %s, which discards them", r.Volume)
+	case r.id != 0: // the root cannot be deleted
+		remedy += ", or first unum volume delete --force " + r.Volume
 	}
-	if err != nil {
-		err = errors.Join(err, t.Clear())
-	}
-	err = errors.Join(err, t.Close())
-	if err == nil {
-		err = r.keep(h)
-	}
-	if err != nil && make {
-		err = errors.Join(err, r.unmake())
-	}
-	return err
+	return errs.E(errs.NotEmpty, "", "", "this is a full backup, and the volume has files").WithRemedy("%s", remedy)
 }
 
 // unmake deletes the volume that was made for the backup. The kernel may say a little later that
@@ -210,16 +234,6 @@ func (r *Receiver) unmake() error {
 	}
 }
 
-// keep makes the snapshot that the backup was made of.
-func (r *Receiver) keep(h *backup.Head) error {
-	s, err := TakeSnapshot(r.ctx, r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: h.Snapshot.Name, Taken: timestamppb.New(time.Unix(0, h.Snapshot.Time))})
-	if err != nil {
-		return err
-	}
-	fmt.Fprintln(r.Out, Quote(string(s.Path)))
-	return nil
-}
-
 // changes receives what has changed.
 func (r *Receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 	t, err := r.open()
@@ -234,9 +248,10 @@ func (r *Receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 	for _, s := range snapshots {
 		if !strings.HasPrefix(s.Name, between) {
 			last = s.Name
-		} else if err := DropSnapshot(r.ctx, r.Client, r.Volume, s.Name); err != nil { // of one that was killed
-			return err
 		}
+	}
+	if err := r.dropTemporary(snapshots); err != nil {
+		return err
 	}
 	if cut && !r.Force { // people may have worked there since
 		return errs.E(errs.Busy, "", "", "an earlier backup was cut off here: the volume must first be rolled back to snapshot %s", last).
@@ -248,18 +263,18 @@ func (r *Receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 			return err
 		}
 	}
-	if err := r.unchanged(h.Since.Name); err != nil {
+	if err := r.followSettings(h); err != nil {
 		return err
 	}
-	if t, err = r.open(); err != nil {
+	before, err := r.unchanged(h, r.Force)
+	if err != nil {
 		return err
 	}
-	err = errors.Join(t.Apply(r.ctx, r.in, h), t.Close())
-	if err == nil {
-		err = r.keep(h)
-	}
-	if err == nil {
+	if err = r.apply(h, before); err == nil {
 		return nil
+	}
+	if err = errors.Join(err, r.withdraw(h, before)); errors.Is(err, errWritten) { // a rollback would discard those writes
+		return err
 	}
 	fmt.Fprintf(r.Err, "unum: volume %s is rolled back to snapshot %s\n", r.Volume, h.Since.Name)
 	if berr := r.back(h.Since.Name); berr != nil {
@@ -278,20 +293,27 @@ func (r *Receiver) now(ctx context.Context, f func(name string) error) error {
 	return errors.Join(f(s.Name), DropSnapshot(ctx, r.Client, r.Volume, s.Name))
 }
 
-// unchanged is an error if the volume is not as it was in a snapshot; with force it is put back.
-func (r *Receiver) unchanged(since string) error {
-	var d *api.CompareResponse
-	if err := r.now(r.ctx, func(name string) (err error) {
-		d, err = r.Client.Volumes.Compare(r.ctx, &api.CompareRequest{Volume: r.Volume, Snapshot: name, Since: since})
-		return err
-	}); err != nil || !d.Differs {
-		return err
+// unchanged takes the pending snapshot, which must equal the backup's base. With force, it rolls the volume back if need be.
+func (r *Receiver) unchanged(h *backup.Head, force bool) (name string, _ error) {
+	s, err := r.snapshotAt(h, pending)
+	if err != nil {
+		return "", err
 	}
-	if r.Force {
-		return r.back(since)
+	d, err := r.Client.Volumes.Compare(r.ctx, &api.CompareRequest{Volume: r.Volume, Snapshot: s.Name, Since: h.Since.Name})
+	if err == nil && !d.Differs {
+		return s.Name, nil
 	}
-	return errs.E(errs.Busy, "", "", "the volume has been changed since snapshot %s: %s", since, Quote(filepath.Join(r.path, string(d.Path)))).
-		WithRemedy("unum volume receive --force %s, which discards those changes", r.Volume)
+	if err := errors.Join(err, DropSnapshot(r.ctx, r.Client, r.Volume, s.Name)); err != nil {
+		return "", err
+	}
+	if !force {
+		return "", errs.E(errs.Busy, "", "", "the volume has been changed since snapshot %s: %s", h.Since.Name, Quote(filepath.Join(r.path, string(d.Path)))).
+			WithRemedy("unum volume receive --force %s, which discards those changes", r.Volume)
+	}
+	if err := r.back(h.Since.Name); err != nil {
+		return "", err
+	}
+	return r.unchanged(h, false)
 }
 
 // back makes the volume what it was in a snapshot, also when the command is told to end.

@@ -1,0 +1,46 @@
+package volumeio
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/backup"
+)
+
+// setLayout applies the settings that decide how files are stored.
+func (r *Receiver) setLayout(s backup.Settings) error {
+	if err := r.set(&api.SetVolumeRequest{Copies: &s.Copies, Compress: &s.Compressed}); err != nil {
+		return err
+	}
+	err := r.set(&api.SetVolumeRequest{Ec: new(cmp.Or(s.EC, "none"))})
+	if errs.Has(err, errs.Invalid) || errs.Has(err, errs.NoSpace) {
+		fmt.Fprintf(r.Err, "unum: the volume does not get its original layout: %s\n", errs.Line(err))
+		return nil
+	}
+	return err
+}
+
+// setAccess applies the other settings. They come last, because a quota may be below what the files once took.
+func (r *Receiver) setAccess(s backup.Settings) error {
+	return r.set(&api.SetVolumeRequest{Quota: &s.Quota, Offline: &s.Offline, Session: &s.Session})
+}
+
+func (r *Receiver) set(req *api.SetVolumeRequest) error {
+	ctx, cancel := context.WithTimeout(r.ctx, volumeTimeout)
+	defer cancel()
+	req.Name = r.Volume
+	_, err := r.Client.Volumes.Set(ctx, req)
+	return err
+}
+
+// followSettings takes over a backup's settings before its files are written, if the volume is to get them.
+func (r *Receiver) followSettings(h *backup.Head) error {
+	if !r.Settings || h.Settings == nil || r.settings != nil && *r.settings == *h.Settings {
+		return nil
+	}
+	r.settings = h.Settings
+	return r.setLayout(*h.Settings)
+}
