@@ -27,7 +27,7 @@ AWS_SECRET_ACCESS_KEY and perhaps AWS_REGION, in the environment or in the file 
 		Example: "  sudo unum backup create /mnt/backup/unum\n  sudo unum backup list /mnt/backup/unum\n" +
 			"  sudo unum backup restore /mnt/backup/unum --path /unum/home/ana/thesis.tex",
 	}
-	root.AddCommand(createCommand(ask), listCommand(), verifyCommand(), restoreCommand(ask), pruneCommand())
+	root.AddCommand(createCommand(ask), listCommand(), verifyCommand(), restoreCommand(ask), pruneCommand(), scheduleCommand(ask), statusCommand(ask))
 	return root
 }
 

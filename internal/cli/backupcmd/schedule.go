@@ -1,0 +1,118 @@
+package backupcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/cli/schedulecmd"
+	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/fs/backup/dest"
+	"github.com/unum-os/unum/internal/job/frontend"
+	"github.com/unum-os/unum/internal/job/view"
+)
+
+// askLimit bounds the commands that only talk to the daemon.
+const askLimit = time.Minute
+
+type scheduleFlags struct {
+	policy
+	spec    schedulecmd.Spec
+	replace bool
+}
+
+func scheduleCommand(ask Ask) *cobra.Command {
+	var f scheduleFlags
+	cmd := &cobra.Command{
+		Use: "schedule DEST", Short: "Back up the cluster at set times",
+		Long: `Add a schedule that runs unum backup create as a queued job of root, by default every night at 03:00.
+A directory belongs to this node, so the job runs only here. The credentials of a bucket are stored as
+the secret NAME.credentials, and the job runs on any node. Without a --keep flag, all backups are kept.
+
+A failed or overdue backup is a health condition. unum backup status shows the results, and
+unum schedule run NAME and unum schedule remove NAME work as for any schedule.`,
+		Example: "  sudo unum backup schedule /mnt/backup/unum --recipient \"$(age-keygen -y backup.key)\" --keep-daily 14\n" +
+			"  sudo unum backup schedule s3://backups/unum --credentials s3.env --name offsite --when @weekly",
+	}
+	f.addFlags(cmd)
+	cmd.Flags().StringVar(&f.spec.When, "when", "0 3 * * *", "the `TIMES`: five crontab fields, or a word such as @hourly")
+	cmd.Flags().StringVar(&f.spec.TZ, "tz", "", "time `ZONE`, such as Europe/Berlin (default: this machine's)")
+	cmd.Flags().StringVar(&f.spec.Name, "name", "backup", "`NAME` of the schedule and its jobs")
+	cmd.Flags().BoolVar(&f.replace, "replace", false, "replace the schedule of that name, if there is one")
+	return onDestination(cmd, "schedule backups to", func(ctx context.Context, in invocation) error {
+		if err := cmp.Or(f.check(), needRoot("back up the cluster"), outsideCluster(in.dest)); err != nil {
+			return err
+		}
+		ctx, cancel := context.WithTimeout(ctx, askLimit)
+		defer cancel()
+		return ask(ctx, func(c *api.Client) error { return f.add(ctx, in, c) })
+	})
+}
+
+func (f *scheduleFlags) add(ctx context.Context, in invocation, c *api.Client) error {
+	f.spec.Dir, f.spec.Command = "/", append([]string{program(), "backup", "create", in.dest}, f.args()...)
+	where := "any node"
+	if filepath.IsAbs(in.dest) {
+		st, err := c.Node.Status(ctx, &api.StatusRequest{})
+		if err != nil {
+			return err
+		}
+		where = ids.Node(st.Node).String()
+		f.spec.Flags = [][2]string{{"on", where}}
+	} else if err := f.storeCredentials(ctx, in, c); err != nil {
+		return err
+	}
+	added, err := f.submit(ctx, in, c, false)
+	if err != nil {
+		return err
+	}
+	if len(f.recipients) == 0 {
+		in.Notef("without --recipient, the backups are not encrypted, and lack secrets, access keys and alerts")
+	}
+	s := view.ToScheduleJSON(added.Schedule)
+	_, err = fmt.Fprintf(in.cmd.OutOrStdout(), "schedule %s runs next at %s (%s), on %s\nto try it now: sudo unum schedule run %[1]s, then sudo unum backup status\n", s.Name, s.Next.Format(minuteFormat), s.TZ, where)
+	return err
+}
+
+// program returns how a job finds this program. A name on the PATH also works where it is installed elsewhere.
+func program() string {
+	found, _ := exec.LookPath("unum")
+	if target, err := filepath.EvalSymlinks(found); err == nil && target == frontend.Program {
+		return "unum"
+	}
+	return frontend.Program
+}
+
+func (f *scheduleFlags) submit(ctx context.Context, in invocation, c *api.Client, dryRun bool) (*api.AddScheduleResponse, error) {
+	req, err := f.spec.Request(ctx, dryRun, in.cmd.ErrOrStderr())
+	if err != nil {
+		return nil, err
+	}
+	req.Replace, req.Backup = f.replace, api.Text(in.dest)
+	return c.Schedules.Add(ctx, req)
+}
+
+// storeCredentials puts a bucket's credentials into a secret, and gives that to the job.
+func (f *scheduleFlags) storeCredentials(ctx context.Context, in invocation, c *api.Client) error {
+	credentials := dest.CredentialsFrom(os.Getenv)
+	if err := readKeyFile(in.cmd, "credentials", &credentials, dest.ParseCredentials); err != nil {
+		return err
+	}
+	if _, err := dest.NewBucket(in.dest, credentials); err != nil {
+		return err
+	}
+	if _, err := f.submit(ctx, in, c, true); err != nil { // a refused schedule must not change the secret of an existing one
+		return err
+	}
+	name := f.spec.Name + ".credentials"
+	f.spec.Command, f.spec.Flags = append(f.spec.Command, "--credentials=/run/secrets/"+name), [][2]string{{"secret", name}}
+	_, err := c.Secrets.Set(ctx, &api.SetSecretRequest{Name: name, Value: credentials.File()})
+	return err
+}
