@@ -217,6 +217,7 @@ func (v *volume) reach(ctx context.Context) error {
 	if _, err := v.mirror.Restat(ctx, v.id.Root()); err != nil {
 		return err
 	}
+	v.mirror.AdvanceTimes()
 	v.reachable.begin()
 	v.t.hoardDue.Notify()
 	return nil

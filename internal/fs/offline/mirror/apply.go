@@ -35,6 +35,10 @@ func (m *Mirror) Apply(op meta.Op) (meta.Attr, error) {
 	if err != nil {
 		return meta.Attr{}, err
 	}
+	if setsPresentTime(&op) {
+		n.Written = n.Cur.Attr.Mtime
+	}
+	m.repos.note(Link{op.Parent, op.Name}, n.name())
 	return n.attr(), nil
 }
 

@@ -154,6 +154,7 @@ func (m *Mirror) assemble(ctx context.Context, b Batch, units []*unit) (*assembl
 		for _, id := range creates {
 			created[id], next = next, next+1
 		}
+		c.guards = append(c.guards, u.surveyed...)
 		for _, g := range u.guards {
 			if subject := m.nodes[cmp.Or(g.Parent, g.Ino)]; subject != nil && subject.Remote != 0 {
 				if g.Parent, g.Ino = remote(g.Parent), remote(g.Ino); g.Name == "" {

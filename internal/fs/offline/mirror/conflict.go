@@ -26,6 +26,10 @@ const (
 	RemovedHere      Kind = "removed-here"  // changed there
 	RenamedThere     Kind = "renamed-there" // renamed differently or removed here
 	AttributesDiffer Kind = "attributes"
+	// Repository is a directory whose files belong together. Copy has this machine's side, whole.
+	Repository Kind = "repository"
+	// GitDiverged is a merged Git repository. Copy is a file in it, which lists where this machine's refs are kept.
+	GitDiverged Kind = "git"
 )
 
 const (
@@ -83,7 +87,9 @@ func (m *Mirror) Conflicts() (list []Conflict) {
 		if m.within(m.nodes[c.At.Dir], m.nodes[m.cfg.Volume.Root()]) {
 			out.Path = m.path(c.At)
 		}
-		if c.Copy != "" {
+		if c.Kind == GitDiverged {
+			out.Path, out.Copy = path.Clean(out.Path), path.Join(out.Path, c.Copy)
+		} else if c.Copy != "" {
 			out.Copy = path.Join(path.Dir(out.Path), c.Copy)
 		}
 		if c.Grouped {

@@ -51,6 +51,14 @@ func (s *store) putChunk(data []byte) uint64 {
 	return s.lastChunk
 }
 
+func (s *store) putContent(data []byte) *content {
+	c := &content{Size: uint64(len(data))}
+	for chunk := range slices.Chunk(data, chunkSize) {
+		c.Chunks = append(c.Chunks, s.putChunk(chunk))
+	}
+	return c
+}
+
 func (s *store) getChunk(chunk uint64, f func([]byte)) error {
 	return s.use(func(db *pebble.DB) error {
 		data, closer, err := db.Get(key(tagChunk, chunk, ""))
@@ -92,6 +100,12 @@ func (s *store) writeTo(w io.Writer, c *content) error {
 		}
 	}
 	return nil
+}
+
+// equal reports whether two contents are known to be equal. It reads at most maxBase bytes of each.
+func (s *store) equal(a, b *content) bool {
+	var x, y bytes.Buffer
+	return a != nil && b != nil && a.Size == b.Size && a.Size <= maxBase && s.writeTo(&x, a) == nil && s.writeTo(&y, b) == nil && bytes.Equal(x.Bytes(), y.Bytes())
 }
 
 // hold protects content from the sweep until release.

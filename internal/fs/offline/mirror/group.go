@@ -51,13 +51,18 @@ func (m *Mirror) rewritten(l Link) bool {
 // frozen reports whether a name and its file must stay as they are cached. A fetch would mix two versions of a group
 // that is in use, or hide the volume's change from the rebase.
 func (m *Mirror) frozen(l Link) bool {
+	if m.head.Disconnected && m.repos.frozen(l) {
+		return true
+	}
 	return m.head.Disconnected && !m.concernsDir(l) && slices.ContainsFunc(m.members(stemOf(l)), func(l Link) bool {
 		n := m.at(l)
 		return m.rewritten(l) || n != nil && n.opens > 0 && n.cached()
 	})
 }
 
-func (m *Mirror) frozenNode(n *node) bool { return slices.ContainsFunc(n.names, m.frozen) }
+func (m *Mirror) frozenNode(n *node) bool {
+	return !n.isDir() && slices.ContainsFunc(n.names, m.frozen)
+}
 
 // siblings returns the other possible names of the group of a file, if it is a database or has such files.
 func (m *Mirror) siblings(n *node, data *content) []Link {
@@ -91,7 +96,7 @@ func (m *Mirror) changedGroups() []Link {
 func (r *rebase) group(stem Link) {
 	m := r.m
 	members := m.members(stem)
-	if !slices.ContainsFunc(members, m.rewritten) {
+	if !slices.ContainsFunc(members, m.rewritten) || r.waits(stem) {
 		return
 	}
 	if !m.grouped(stem) && !slices.ContainsFunc(members, func(l Link) bool { return l != stem && r.at(l) != 0 }) {

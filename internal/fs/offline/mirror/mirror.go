@@ -95,6 +95,7 @@ type Mirror struct {
 	changed   Tick // of the latest change by a program
 	planned   map[ids.Inode]bool
 	refusals  map[Link]*refusal
+	repos     repositories
 	uploaded  int64 // bytes of the commit in progress
 }
 
@@ -109,6 +110,7 @@ func Open(cfg Config) (*Mirror, error) {
 	}
 	m := &Mirror{cfg: cfg, store: s, head: header{Format: format}, nodes: map[ids.Inode]*node{}, byRemote: map[ids.Inode]*node{},
 		dirty: map[ids.Inode]*node{}, changes: map[Link]*change{}, refusals: map[Link]*refusal{}}
+	m.repos.m = m
 	if err := m.load(); err != nil {
 		return nil, errors.Join(err, s.close())
 	}
@@ -158,7 +160,7 @@ func (m *Mirror) Disconnected() bool {
 func (m *Mirror) Disconnect() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.head.Disconnected, m.store.headChanged = true, true
+	m.head.Disconnected, m.store.headChanged, m.repos.unsent = true, true, nil
 	for _, n := range m.dirty {
 		n.Lost, n.gap = n.Lost || n.gap != 0, 0
 		m.modified(n)

@@ -26,7 +26,10 @@ type trial struct {
 
 // seeds runs a test with many seeds. -run selects one.
 func seeds(t *testing.T, run func(*trial)) {
-	count := testenv.Pick(15, 100, 10_000)
+	someSeeds(t, testenv.Pick(15, 100, 10_000), run)
+}
+
+func someSeeds(t *testing.T, count int, run func(*trial)) {
 	for seed := 0; seed < count && !t.Failed(); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { run(&trial{rand.New(rand.NewPCG(uint64(seed), 0)), t, newVolume(t).peer()}) })
 	}

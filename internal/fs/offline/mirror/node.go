@@ -51,6 +51,8 @@ type node struct {
 	Lost     bool      `cbor:"13,keyasint,omitempty"` // it had a gap at the disconnection
 	// Unstamped has tentative content that the volume may have under the unknown ctime of an interrupted change.
 	Unstamped *version `cbor:"14,keyasint,omitempty"`
+	// Written is the last modification time that this machine's clock gave it while disconnected.
+	Written int64 `cbor:"20,keyasint,omitempty"`
 
 	entries  map[string]*node
 	names    []Link
@@ -338,6 +340,7 @@ func (m *Mirror) tidy() {
 	if !m.head.Disconnected {
 		return
 	}
+	m.repos.unsent = nil
 	for _, n := range m.dirty {
 		switch {
 		case m.planned[n.ID] || n.Born != 0 || len(n.Stamps)+len(n.former)+len(m.additions(n)) > 0:

@@ -344,7 +344,7 @@ func (m *Mirror) installDir(d *node, v *version, list []meta.Dirent, found map[i
 	if !d.alive() {
 		return nil, true
 	}
-	d.Complete, d.Filled = true, v.Attr.Ctime
+	d.Filled = v.Attr.Ctime
 	for name := range d.entries {
 		if !listed[name] {
 			m.observeEntry(Link{d.ID, name}, nil)
@@ -358,6 +358,7 @@ func (m *Mirror) installDir(d *node, v *version, list []meta.Dirent, found map[i
 			m.observeEntry(Link{d.ID, e.Name}, n)
 		}
 	}
+	d.Complete = true
 	if d.changing > 0 { // such a change hides the volume's entry, and may cancel out
 		d.Filled = 0
 	}

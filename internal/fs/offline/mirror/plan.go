@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"syscall"
@@ -18,6 +17,10 @@ type unit struct {
 	uploads  map[int]upload // by the index of their OpWrite
 	effects  []effect
 	destroys bool // it removes or overwrites something
+
+	in       repository
+	phase    phase
+	surveyed []meta.Guard // with the volume's inode numbers
 }
 
 // effect is what a commit does to a base: to that of the entry At, or else to that of the node.
@@ -49,11 +52,6 @@ type planner struct {
 func (m *Mirror) plan() ([]*unit, []*content) {
 	m.sealAll()
 	p := &planner{m: m, at: map[Link]*node{}, sources: map[*node][]Link{}, inside: map[ids.Inode][]Link{}, sent: map[*node]bool{}, visited: map[Link]bool{}}
-	type item struct {
-		at Tick
-		l  Link
-		n  *node
-	}
 	var items []item
 	for _, l := range m.changedLinks() {
 		if was := m.was(l); was != m.at(l) {
@@ -63,12 +61,13 @@ func (m *Mirror) plan() ([]*unit, []*content) {
 	}
 	for _, n := range m.dirtyNodes() {
 		if n.Remote != 0 && n.differs() {
-			items = append(items, item{n.Touched, n.name(), n})
+			items = append(items, item{at: n.Touched, l: n.name(), n: n})
 		}
 	}
-	slices.SortStableFunc(items, func(a, b item) int { return cmp.Compare(a.at, b.at) })
+	p.order(items)
 	for _, it := range items {
 		p.begin(it.l)
+		p.unit.in, p.unit.phase = it.in, it.phase
 		if it.n != nil && len(it.n.names) > 0 {
 			p.placeDir(m.parent(it.n))
 		}
@@ -255,6 +254,7 @@ func (p *planner) clear(dir ids.Inode) {
 		if n := p.at[l]; p.pending(l) && n != nil && !p.wanted(n) {
 			p.clear(n.ID)
 			p.begin(l)
+			p.unit.in, _ = p.m.repos.locate(l)
 			p.remove(l)
 		}
 	}

@@ -93,13 +93,14 @@ func (m *Mirror) Reintegrate(ctx context.Context, force bool) error {
 	if _, err := m.resolveIntent(ctx); err != nil {
 		return err
 	}
-	denied, err := m.rebase(ctx)
+	judged, denied, err := m.rebase(ctx)
 	if err != nil {
 		return err
 	}
 	m.mu.Lock()
 	units, held := m.plan()
-	p := &push{m: m, earlier: m.refusals, refusals: map[Link]*refusal{}, force: force}
+	units = judged.bundle(units)
+	p := &push{m: m, earlier: m.refusals, refusals: map[Link]*refusal{}, force: force, stopped: map[repository]bool{}}
 	for _, u := range units {
 		addNodes(m.planned, u.effects)
 	}
@@ -124,11 +125,13 @@ type push struct {
 	force               bool
 	failed, failedAgain int
 	// wary holds back removals and overwrites, because they may rely on content that has yet to arrive.
-	wary  bool
-	first error
+	wary    bool
+	first   error
+	stopped map[repository]bool
 }
 
 func (u *unit) size() (cost int, bytes int64) {
+	cost = opCost / 2 * len(u.surveyed)
 	for _, op := range u.ops {
 		cost += opCost + len(op.Name) + len(op.ToName) + len(op.Target) + len(op.Value)
 	}
@@ -177,11 +180,15 @@ func (p *push) retry(ctx context.Context, u *unit) error {
 
 // bisect commits as many units as the volume accepts. One that depends on a refused one fails by its own preconditions.
 func (p *push) bisect(ctx context.Context, units []*unit, failed *int) error {
-	if p.wary {
-		units = slices.DeleteFunc(slices.Clone(units), func(u *unit) bool { return u.destroys })
-	}
-	if *failed >= maxRefusals || len(units) == 0 {
-		p.wary = true
+	p.wary = p.wary || *failed >= maxRefusals
+	units = slices.DeleteFunc(slices.Clone(units), func(u *unit) bool {
+		skip := *failed >= maxRefusals || p.wary && u.destroys || p.stopped[u.in]
+		if skip {
+			p.stop(u)
+		}
+		return skip
+	})
+	if len(units) == 0 {
 		return nil
 	}
 	err := p.m.commit(ctx, units)
@@ -208,6 +215,7 @@ func (p *push) bisect(ctx context.Context, units []*unit, failed *int) error {
 func (p *push) refuse(u *unit, r *refusal) {
 	p.m.mu.Lock()
 	defer p.m.mu.Unlock()
+	p.stop(u)
 	p.wary = p.wary || len(u.uploads) > 0 && (r.pause == 0 || errs.Has(r.err, errs.NoSpace))
 	if p.refusals[u.key] = r; p.first == nil || Outdated(p.first) && !Outdated(r.err) {
 		p.first = &RefusedError{p.m.path(u.key), r.err}

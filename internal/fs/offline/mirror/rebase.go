@@ -9,7 +9,7 @@ import (
 const maxRounds = 256
 
 // rebase rewrites the pending changes so that they apply to the volume's present state. This file has the rules for
-// nodes, and rebase_names.go those for names.
+// nodes, and the other rebase files those for names, directories, attributes and repositories.
 type rebase struct {
 	*survey
 	rewrote bool
@@ -17,14 +17,17 @@ type rebase struct {
 	yielded map[Link]bool // names that now show the volume's side
 	index   changeIndex
 	indexed Tick // when index was built
+	judged  verdicts
+	omitted map[*node]int // how many uncached files the copy of a repository lacks
 }
 
-func (m *Mirror) rebase(ctx context.Context) (denied, err error) {
-	r := &rebase{survey: m.newSurvey(), rewrote: true, yielded: map[Link]bool{}}
+func (m *Mirror) rebase(ctx context.Context) (judged verdicts, denied, err error) {
+	r := &rebase{survey: m.newSurvey(), rewrote: true, yielded: map[Link]bool{}, judged: verdicts{}, omitted: map[*node]int{}}
+	settled := false
 	nodes := func(rule func(*node)) {
 		if err == nil {
 			err = each(ctx, r.survey, m.dirtyNodes, func(n *node) {
-				if n.Base != nil && n.Remote != 0 {
+				if n.Base != nil && n.Remote != 0 && !(settled && slices.ContainsFunc(slices.Concat(n.names, n.former), r.waits)) {
 					rule(n)
 				}
 			})
@@ -33,7 +36,7 @@ func (m *Mirror) rebase(ctx context.Context) (denied, err error) {
 	links := func(rule func(Link)) {
 		if err == nil {
 			err = each(ctx, r.survey, m.changedLinks, func(l Link) {
-				if m.changes[l] != nil {
+				if m.changes[l] != nil && !(settled && r.waits(l)) {
 					rule(l)
 				}
 			})
@@ -41,8 +44,10 @@ func (m *Mirror) rebase(ctx context.Context) (denied, err error) {
 	}
 	links(r.settleEntry)
 	nodes(r.settleNode)
+	settled = true
 	for round := 0; r.rewrote && err == nil && round < maxRounds; round++ {
 		r.rewrote = false
+		err = each(ctx, r.survey, m.repos.changed, r.repository)
 		links(r.movedDir)
 		if err == nil {
 			err = each(ctx, r.survey, m.changedGroups, r.group)
@@ -52,7 +57,7 @@ func (m *Mirror) rebase(ctx context.Context) (denied, err error) {
 		links(r.move)
 	}
 	nodes(r.adopt)
-	return r.denied, err
+	return r.judged, r.denied, err
 }
 
 // settleEntry finds out which tentative changes of a name have reached the volume.
@@ -194,7 +199,9 @@ func (r *rebase) removedThere(n *node, added []Link) {
 	case r.blind || r.passBack(n):
 	case n.cached() && (n.differs() || len(added) > 0):
 		for _, l := range added {
-			m.report(l, RemovedThere, "", nil)
+			if in, _ := m.repos.locate(l); in.top == nil { // a local clone links the objects of its origin
+				m.report(l, RemovedThere, "", nil)
+			}
 		}
 		r.split(n)
 	default:

@@ -30,6 +30,10 @@ func (r *rebase) entry(l Link) {
 	renamed := !unchanged && was != nil && r.renamed(was)
 	mergeable := !converged && (!unchanged || contested) && r.mergeable(l, theirs)
 	shared := now != nil && r.namedElsewhere(now)
+	var restoredHere, restoredThere bool
+	if !converged && (!unchanged || contested) {
+		restoredHere, restoredThere = r.restored(l, theirs)
+	}
 	if r.blind || unchanged && !contested {
 		return
 	}
@@ -42,6 +46,12 @@ func (r *rebase) entry(l Link) {
 		m.setBase(l, now, nil)
 	case mergeable:
 		r.unite(l, theirs)
+	case restoredHere:
+		r.withdraw(l)
+		r.yield(l, "")
+	case restoredThere:
+		r.yield(l, "")
+		r.impose(l, now)
 	case now == nil:
 		m.report(l, RemovedHere, "", nil)
 		r.yield(l, "")
@@ -59,7 +69,10 @@ func (r *rebase) entry(l Link) {
 		}
 		now.restrict(revokedRights(was, theirs))
 		name := r.copyName(l)
-		m.report(l, kind, name, was)
+		c := m.report(l, kind, name, was)
+		if layout := m.repos.layout(now); layout != nil {
+			c.Kind, c.Detail = Repository, "the copy is this machine's "+layout.Name+omission(r.omitted[now])
+		}
 		r.yield(l, name)
 	}
 }
@@ -91,6 +104,22 @@ func (r *rebase) renamed(n *node) bool {
 	return !slices.ContainsFunc(n.names, func(l Link) bool { return r.leadsTo(l, n) })
 }
 
+// restored reports which side has only written a file again as it was, as a checkout of another branch and back does.
+func (r *rebase) restored(l Link, theirs *version) (here, there bool) {
+	m := r.m
+	was, now := m.was(l), m.at(l)
+	if was == nil || now == nil || theirs == nil || !was.isFile() || !now.isFile() || now.Remote != 0 || m.grouped(stemOf(l)) {
+		return false, false
+	}
+	base := was.base()
+	alike := func(v *version) bool {
+		return v.Attr.Mode == base.Attr.Mode && v.Attr.Gid == base.Attr.Gid && len(changedXattrs(base.Xattrs, v.Xattrs)) == 0
+	}
+	m.seal(now)
+	here = now.opens == 0 && alike(&now.Cur) && m.store.equal(base.Data, now.Cur.Data)
+	return here, !here && alike(theirs) && r.same(theirs.Attr.Ino, was, askSameAsBase)
+}
+
 // namedElsewhere reports whether a file with one name here would keep another in the volume. As a conflict copy, it
 // would be a hard link of that.
 func (r *rebase) namedElsewhere(n *node) bool {
@@ -120,6 +149,8 @@ func (r *rebase) mergeable(l Link, theirs *version) bool {
 	}
 	mine := &now.Cur.Attr
 	switch {
+	case m.repos.layout(now) != nil && len(r.ask(query{kind: askEntries, ino: theirs.Attr.Ino}, nil).entries) > 0:
+		return false
 	case now.isDir():
 		return theirs.Attr.Mode&^mine.Mode&0o044 == 0 // private files must not land in a public directory
 	case (mine.Mode^theirs.Attr.Mode)&0o700 != 0:

@@ -39,6 +39,9 @@ const (
 	askSameAsBase
 	askSameAsCur
 	askSameAsUnstamped
+	askContent   // of the version that askVersion has returned; same says that it still is that version
+	askUnchanged // likewise, without the content
+	askFill      // caches the node, if that is possible
 )
 
 type query struct {
@@ -53,6 +56,7 @@ type answer struct {
 	entries map[string]ids.Inode
 	data    *content // what was compared
 	same    bool
+	bytes   []byte
 }
 
 func (s *survey) ask(q query, data *content) *answer {
@@ -170,6 +174,13 @@ func (s *survey) answer(ctx context.Context, q query, a *answer) error {
 			a.version = v
 		}
 		return err
+	case askContent, askUnchanged:
+		return s.reread(ctx, q, a)
+	case askFill:
+		if err := s.m.Fill(ctx, q.id); !slices.Contains([]errs.Class{errs.Busy, errs.TooLarge, errs.NoSpace}, errs.ClassOf(err)) {
+			return err
+		}
+		return nil
 	case askEntries:
 		list, err := s.m.cfg.Remote.Entries(ctx, q.ino)
 		a.entries = make(map[string]ids.Inode, len(list))
@@ -191,6 +202,21 @@ func (s *survey) answer(ctx context.Context, q query, a *answer) error {
 	}
 	a.same = true
 	return nil
+}
+
+func (s *survey) reread(ctx context.Context, q query, a *answer) error {
+	seen := s.answers[query{kind: askVersion, ino: q.ino}].version.Attr
+	if q.kind == askContent {
+		a.bytes = make([]byte, seen.Size)
+	}
+	for off := 0; off < len(a.bytes); off += ids.MaxBlock {
+		if _, err := s.m.cfg.Remote.ReadAt(ctx, q.ino, a.bytes[off:min(off+ids.MaxBlock, len(a.bytes))], int64(off)); err != nil {
+			return err
+		}
+	}
+	now, err := s.m.cfg.Remote.Stat(ctx, q.ino)
+	a.same = err == nil && now.Ctime == seen.Ctime
+	return err
 }
 
 // each applies a rule to all items, and fetches what it needs. It leaves out an item that the volume refuses to show.

@@ -1,0 +1,45 @@
+package mirror
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/unum-os/unum/internal/fs/meta"
+)
+
+// touchDelay is how old the time that touch sets can be when the request arrives.
+const touchDelay = time.Second
+
+// setsPresentTime reports whether an operation gives a file the present time, rather than one that a program has chosen.
+func setsPresentTime(op *meta.Op) bool {
+	if op.Kind == meta.OpSetAttr && op.Mask&meta.SetMtime != 0 {
+		return op.Atime == op.Mtime && time.Duration(op.Time-op.Mtime).Abs() < touchDelay
+	}
+	return op.Kind == meta.OpCreate || op.Kind == meta.OpWrite || op.Kind == meta.OpPunch || op.Kind == meta.OpSetAttr && op.Mask&meta.SetSize != 0
+}
+
+// AdvanceTimes is called when the volume becomes reachable. It moves the modification times of pending edits to the
+// present, in their order, so that make finds them newer than what other nodes have built meanwhile.
+//
+// New files that precede every edit keep their times: they may be built from sources that another node has edited since.
+func (m *Mirror) AdvanceTimes() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.head.Disconnected {
+		return
+	}
+	files := slices.DeleteFunc(m.dirtyNodes(), func(n *node) bool {
+		in, _ := m.repos.locate(n.name()) // they compare their own times with those of the files that they track
+		return !n.isFile() || !n.alive() || n.Remote != 0 && !n.differs() || n.Written == 0 || n.Written != n.Cur.Attr.Mtime || in.top != nil
+	})
+	slices.SortStableFunc(files, func(a, b *node) int { return cmp.Compare(a.Written, b.Written) })
+	now, edited := m.cfg.Now(), false
+	for i, n := range files {
+		if edited = edited || m.was(n.name()) != nil || n.Remote != 0; edited {
+			n.Written = max(n.Written, now.Add(time.Duration(i-len(files))*time.Microsecond).UnixNano())
+			n.Cur.Attr.Mtime = n.Written
+			m.modified(n)
+		}
+	}
+}
