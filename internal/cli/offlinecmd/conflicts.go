@@ -3,6 +3,7 @@ package offlinecmd
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -43,12 +44,13 @@ name, and this machine's becomes a copy beside it. Either path names the conflic
 
 func resolveCommand(exit Exit) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "resolve PATH",
+		Use:   "resolve PATH...",
 		Short: "Choose a version, keep both, or merge them",
-		Long: `Resolve a conflict. If a path has several, name the copy. A merge that is not possible changes
-nothing; edit the file by hand then, and use --theirs to remove the copy.`,
-		Example: "  unum conflicts resolve notes.txt --merge\n  unum conflicts resolve photo.jpg --mine",
-		Args:    cobra.ExactArgs(1),
+		Long: `Resolve conflicts. If a path has several, name the copy. A directory without a conflict of its own
+stands for all conflicts below it. A merge that is not possible changes nothing; edit the file by
+hand then, and use --theirs to remove the copy. No choice removes a repository's commits.`,
+		Example: "  unum conflicts resolve notes.txt --merge\n  unum conflicts resolve photo.jpg drafts/ --mine",
+		Args:    cobra.MinimumNArgs(1),
 	}
 	flags := map[conflict.Choice]*bool{
 		conflict.Mine:   cmd.Flags().Bool("mine", false, "replace the cluster's version with this machine's"),
@@ -66,7 +68,7 @@ nothing; edit the file by hand then, and use --theirs to remove the copy.`,
 		if len(chosen) != 1 {
 			return errs.E(errs.Invalid, "conflicts resolve", "", "want exactly one of --mine, --theirs, --both and --merge").WithRemedy("unum conflicts resolve --help")
 		}
-		return errs.Wrap(in.resolve(args[0], chosen[0]), "resolve", args[0])
+		return in.resolveAll(args, chosen[0])
 	})
 	return cmd
 }
@@ -86,6 +88,8 @@ var explanations = map[mirror.Kind]string{
 	mirror.RemovedHere:      "removed on this machine, but changed in the cluster",
 	mirror.RenamedThere:     "renamed or removed on this machine, but moved elsewhere in the cluster",
 	mirror.AttributesDiffer: "given different attributes on both sides; the cluster's apply",
+	mirror.Repository:       "changed on both sides, and its files belong together",
+	mirror.GitDiverged:      "changed on both sides; it now has the commits of both",
 }
 
 func (in *invocation) conflicts() ([]listedConflict, error) {
@@ -96,29 +100,6 @@ func (in *invocation) conflicts() ([]listedConflict, error) {
 		list = append(list, listedConflict{files, c.Detail, c.Time.AsTime(), c.HasBase, &api.ConflictRequest{Volume: c.Volume, Id: c.Id}})
 	}
 	return list, err
-}
-
-// named returns the conflicts at a path, or else the one whose copy it is.
-func (in *invocation) named(typed string) ([]listedConflict, error) {
-	all, err := in.conflicts()
-	if err != nil {
-		return nil, err
-	}
-	l := locate(typed) // it need not exist
-	if l.name == "" {
-		return nil, l.err
-	}
-	for _, path := range []string{typed, l.name, l.target} {
-		if at := slices.DeleteFunc(slices.Clone(all), func(c listedConflict) bool { return c.Path != path }); len(at) > 0 {
-			return at, nil
-		}
-		for _, c := range all {
-			if c.Copy == path {
-				return []listedConflict{c}, nil
-			}
-		}
-	}
-	return nil, errs.E(errs.NotFound, "", "", "there is no conflict at %s", l.name).WithRemedy("unum conflicts")
 }
 
 func (in *invocation) listConflicts([]string) error {
@@ -145,7 +126,10 @@ func (in *invocation) listConflicts([]string) error {
 }
 
 func (in *invocation) showConflicts(args []string) error {
-	list, err := in.named(args[0])
+	list, err := in.conflicts()
+	if err == nil {
+		list, err = named(list, args[0])
+	}
 	if err != nil {
 		return err
 	}
@@ -160,7 +144,7 @@ func (in *invocation) showConflicts(args []string) error {
 		if len(c.Suffixes) > 0 {
 			printf(in.out, "It is a database: the files that end in %s belong to it.\n", strings.Join(c.Suffixes, ", "))
 		}
-		if c.Copy == "" {
+		if c.Copy == "" || c.Kind == mirror.GitDiverged {
 			continue
 		}
 		printf(in.out, "theirs: %s (%s)\nmine:   %s (%s)\n", c.Path, conflict.Describe(c.Path), c.Copy, conflict.Describe(c.Copy))
@@ -173,15 +157,42 @@ func (in *invocation) showConflicts(args []string) error {
 	return nil
 }
 
-func (in *invocation) resolve(typed string, choice conflict.Choice) error {
-	list, err := in.named(typed)
+// resolveAll changes nothing if a path names no conflict. Otherwise it resolves all that it can, directories last.
+func (in *invocation) resolveAll(paths []string, choice conflict.Choice) error {
+	all, err := in.conflicts()
 	if err != nil {
 		return err
 	}
-	if len(list) > 1 && choice != conflict.Both && slices.ContainsFunc(list, func(c listedConflict) bool { return c.Copy != "" }) {
+	byPath, err := selected(all, paths)
+	if err != nil {
+		return err
+	}
+	rest := matching(all, func(c listedConflict) bool { return byPath[c.Path] == nil })
+	var first error
+	for _, path := range slices.Backward(slices.Sorted(maps.Keys(byPath))) {
+		if err := in.ctx.Err(); err != nil {
+			return err
+		}
+		err := in.resolve(byPath[path], choice)
+		if first = cmp.Or(first, errs.Wrap(err, "resolve", path)); err != nil && len(byPath) > 1 {
+			printf(in.out, "Not resolved: %s: %s.\n", path, errs.Line(err))
+		} else if err == nil && len(below(rest, path)) > 0 {
+			printf(in.out, "There are more conflicts below it. Repeat the command to resolve them too.\n")
+		}
+	}
+	return first
+}
+
+// resolve resolves the conflicts of one path.
+func (in *invocation) resolve(list []listedConflict, choice conflict.Choice) error {
+	ambiguous := func(c listedConflict) bool {
+		return c.Copy != "" && (c.Kind != mirror.GitDiverged || choice != conflict.Theirs)
+	}
+	if len(list) > 1 && choice != conflict.Both && slices.ContainsFunc(list, ambiguous) {
 		return errs.E(errs.Invalid, "", "", "the path has %d conflicts", len(list)).WithRemedy("name one by its copy, as unum conflicts lists them")
 	}
 	for _, c := range list {
+		c.Note = func(text string) { printf(in.out, "%s.\n", text) }
 		err := c.Resolve(in.ctx, choice, func() (base []byte, _ error) {
 			chunks, err := collect(in.daemon.Base(in.ctx, c.id))
 			for _, m := range chunks {

@@ -24,6 +24,8 @@ type Conflict struct {
 	Copy     string      `json:"copy"`
 	Kind     mirror.Kind `json:"kind"`
 	Suffixes []string    `json:"suffixes,omitempty"`
+	// Note, if set, is told where Resolve has kept the side that was not chosen.
+	Note func(string) `json:"-"`
 }
 
 // Choice is a way to resolve a conflict.
@@ -66,6 +68,12 @@ func (c Conflict) Resolve(ctx context.Context, choice Choice, base func() ([]byt
 	switch {
 	case err != nil:
 		return err
+	case c.Kind == mirror.GitDiverged && (theirs == nil || !theirs.IsDir()):
+		return refuse("the repository was moved or removed")
+	case c.Kind == mirror.GitDiverged:
+		return c.resolveGit(choice)
+	case c.Kind == mirror.Repository:
+		return c.resolveRepository(choice, theirs, mine)
 	case choice == Theirs && mine != nil && (theirs == nil && c.Kind != mirror.RemovedThere || startsWith(c.Path, placeholder)):
 		return refuse("the cluster's version is gone, so the copy is the only one left").WithRemedy("use --mine, or remove the copy yourself first")
 	case choice == Theirs:
