@@ -260,9 +260,9 @@ func consoleStorage(u *consoleUser) {
 		mkdir results "$(printf 'bad\377dir')" many && (cd many && seq -w 120 | xargs touch) && ln -s results latest &&
 		echo old >report.txt && echo gone >gone.txt && echo secret >private && chmod 600 private &&
 		echo '<script>throw 1</script>' >"$(printf 'bad\377dir/<img src=x onerror=alert(1)>\n+&%%41#.html')" &&
-		UNUM share add projects /unum/projects --s3 --read-only`)
+		UNUM share add projects /unum/projects --s3 --read-only --public --cors https://app.test`)
 	u.click("Storage")
-	u.see("No snapshots", "of 1 GiB")
+	u.see("No snapshots", "of 1 GiB", "public", "CORS: https://app.test")
 	u.seeIn(".badge.good", "served")
 	for _, name := range []string{"spare", "monday"} {
 		u.click("Snapshot") // of the root volume

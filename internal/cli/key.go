@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -20,19 +21,22 @@ import (
 
 // accessKeyJSON is an access key as --json shows it.
 type accessKeyJSON struct {
-	ID      string     `json:"id"`
-	Secret  string     `json:"secret,omitempty"` // only when the key is created
-	User    string     `json:"user"`
-	UID     uint32     `json:"uid"`
-	GID     uint32     `json:"gid"`
-	Groups  []uint32   `json:"groups"`
-	Created time.Time  `json:"created"`
-	Expires *time.Time `json:"expires"` // null: never
-	Problem string     `json:"problem,omitempty"`
+	ID       string     `json:"id"`
+	Secret   string     `json:"secret,omitempty"` // only when the key is created
+	User     string     `json:"user"`
+	UID      uint32     `json:"uid"`
+	GID      uint32     `json:"gid"`
+	Groups   []uint32   `json:"groups"`
+	Created  time.Time  `json:"created"`
+	Expires  *time.Time `json:"expires"` // null: never
+	ReadOnly bool       `json:"read_only"`
+	Shares   []string   `json:"shares"` // empty: all
+	Problem  string     `json:"problem,omitempty"`
 }
 
 func toAccessKeyJSON(k *api.AccessKey) accessKeyJSON {
-	j := accessKeyJSON{ID: k.Id, User: k.User, UID: k.Uid, GID: k.Gid, Groups: append([]uint32{}, k.Groups...), Created: k.Created.AsTime().Local(), Problem: k.Problem}
+	j := accessKeyJSON{ID: k.Id, User: k.User, UID: k.Uid, GID: k.Gid, Groups: append([]uint32{}, k.Groups...), Created: k.Created.AsTime().Local(), Problem: k.Problem,
+		ReadOnly: k.ReadOnly, Shares: append([]string{}, k.Shares...)}
 	if k.Expires != nil {
 		j.Expires = new(k.Expires.AsTime().Local())
 	}
@@ -40,6 +44,15 @@ func toAccessKeyJSON(k *api.AccessKey) accessKeyJSON {
 }
 
 func (k *accessKeyJSON) owner() string { return cmp.Or(seen(k.User), fmt.Sprintf("uid %d", k.UID)) }
+
+func (k *accessKeyJSON) shares() string { return cmp.Or(strings.Join(k.Shares, ","), "*") }
+
+func (k *accessKeyJSON) access() string {
+	if k.ReadOnly {
+		return "read-only"
+	}
+	return "read-write"
+}
 
 func (k *accessKeyJSON) expiry() string {
 	if k.Expires == nil {
@@ -52,7 +65,7 @@ func keyCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "key",
 		Short: "Manage access keys for S3 and WebDAV",
-		Long: `Manage access keys. A client that presents a key acts as the key's user, in all S3 and WebDAV shares.
+		Long: `Manage access keys. A client that presents a key acts as the key's user, in S3 and WebDAV shares.
 Users manage their own keys, and administrators everybody's. The commands need a storage node.`,
 		Example: "  unum key create\n  sudo unum key create ana --expires 720h\n  unum key list",
 	}
@@ -62,6 +75,8 @@ Users manage their own keys, and administrators everybody's. The commands need a
 
 func keyCreate() *cobra.Command {
 	var life time.Duration
+	var shares []string
+	var readOnly bool
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "create [USER]", Short: "Create an access key and print its secret", Args: cobra.MaximumNArgs(1),
@@ -70,27 +85,38 @@ an account on this machine. The secret is printed only once. S3 clients take the
 access key ID and the secret access key, and WebDAV clients as the user name and the password.
 
 The output is a list of shell variables, which S3 clients read from the environment.`,
-		Example: "  unum key create\n  sudo unum key create ana --expires 720h\n  eval \"$(unum key create)\"",
+		Example: "  unum key create\n  sudo unum key create ana --expires 720h\n  unum key create --share photos --read-only\n  eval \"$(unum key create)\"",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 && args[0] == "" { // an unset shell variable must not yield a key for root
 				return errs.E(errs.Invalid, "create access key", "", "the user's name is empty")
 			}
+			if cmd.Flags().Changed("share") && len(shares) == 0 { // nor one for all shares
+				return errs.E(errs.Invalid, "create access key", "", "--share cannot be empty")
+			}
 			return asks(cmd, func(ctx context.Context, c *api.Client) error {
-				r, err := c.Shares.CreateKey(ctx, &api.CreateAccessKeyRequest{User: api.Text(strings.Join(args, "")), Lifetime: durationpb.New(life)})
+				r, err := c.Shares.CreateKey(ctx, &api.CreateAccessKeyRequest{User: api.Text(strings.Join(args, "")), Lifetime: durationpb.New(life),
+					ReadOnly: readOnly, Shares: apiTexts(shares)})
 				if err != nil {
 					return err
+				}
+				if readOnly && !r.Key.ReadOnly || len(shares) > 0 && len(r.Key.Shares) == 0 {
+					_, err := c.Shares.RevokeKey(ctx, &api.RevokeAccessKeyRequest{Id: r.Key.Id})
+					return errors.Join(errs.E(errs.NotSupported, "create access key", "", "the daemon is too old to limit a key"), err)
 				}
 				warnIfReadable(os.Stderr, os.Stdout)
 				k := toAccessKeyJSON(r.Key)
 				if k.Secret = r.Secret; asJSON {
 					return printJSON(k)
 				}
-				_, err = fmt.Printf("# This key acts as %s. Expires: %s. Its secret is not shown again.\nexport AWS_ACCESS_KEY_ID=%s\nexport AWS_SECRET_ACCESS_KEY=%s\n",
-					k.owner(), k.expiry(), k.ID, k.Secret)
+				_, err = fmt.Printf("# This key acts as %s. Shares: %s, %s. Expires: %s. Its secret is not shown again.\nexport AWS_ACCESS_KEY_ID=%s\nexport AWS_SECRET_ACCESS_KEY=%s\n",
+					k.owner(), k.shares(), k.access(), k.expiry(), k.ID, k.Secret)
 				return err
 			})
 		},
 	}
+	cmd.Flags().StringSliceVar(&shares, "share", nil, "limit the key to the shares with these `NAMES`; may be repeated")
+	cmd.RegisterFlagCompletionFunc("share", shareNames)
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "let the key read and list, but change nothing")
 	cmd.Flags().Var(units.DurationFlag(&life, 0), "expires", "how long the key is valid; 0 means until it is revoked")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
@@ -124,9 +150,9 @@ func keyList() *cobra.Command {
 				return printJSON(list)
 			}
 			w := table.New(os.Stdout)
-			fmt.Fprintln(w, "ID\tUSER\tCREATED\tEXPIRES\tSTATE")
+			fmt.Fprintln(w, "ID\tUSER\tCREATED\tEXPIRES\tSHARES\tACCESS\tSTATE")
 			for _, k := range list {
-				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", k.ID, k.owner(), k.Created.Format(time.DateTime), k.expiry(), cmp.Or(k.Problem, "valid"))
+				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", k.ID, k.owner(), k.Created.Format(time.DateTime), k.expiry(), k.shares(), k.access(), cmp.Or(k.Problem, "valid"))
 			}
 			return w.Flush()
 		},

@@ -27,12 +27,12 @@ func shareCommand() *cobra.Command {
 serve a share, and check the permissions of each file as they do for local programs.`,
 		Example: "  unum share add photos /unum/photos --nfs --allow 192.168.1.0/24\n  unum share add backup /unum/backup --s3\n  unum share list",
 	}
-	root.AddCommand(shareAdd(), shareList(), shareRemove(), shareCertificate())
+	root.AddCommand(shareAdd(), shareSet(), shareList(), shareRemove(), shareCertificate())
 	return root
 }
 
 func shareAdd() *cobra.Command {
-	var s api.Share
+	var s shareSettings
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "add NAME PATH", Short: "Export a directory", Args: cobra.ExactArgs(2),
@@ -41,19 +41,15 @@ the NFS export, the S3 bucket and the WebDAV folder. It has 3 to 63 lower-case l
 dashes and dots. The command needs an administrator on a storage node.
 
 NFS believes the user IDs that a client sends, so it needs --allow. S3 and WebDAV use TLS, and
-each user needs an access key from unum key create.
+each user needs an access key from unum key create. With --public, reading needs none.
 
 Every storage node serves the share on its own addresses. With --address, one node at a time
 serves it on that address, and another takes over if it fails.`,
 		Example: "  unum share add photos /unum/photos --nfs --allow 192.168.1.0/24\n  unum share add docs . --s3 --webdav --read-only\n" +
 			"  unum share add vms /unum/vms --nfs --allow 10.0.0.7 --no-root-squash --address 10.0.0.50",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if cmd.Flags().Changed("allow") && len(s.Allow) == 0 || cmd.Flags().Changed("address") && s.Address == "" { // as from an unset shell variable
-				return errs.E(errs.Invalid, "add share", seen(args[0]), "--allow and --address cannot be empty")
-			}
-			s.Name, s.Address = api.Text(args[0]), api.Text(s.Address)
-			for i := range s.Allow {
-				s.Allow[i] = api.Text(s.Allow[i])
+			if _, err := s.finish(args[0]); err != nil {
+				return errs.Wrap(err, "add share", seen(args[0]))
 			}
 			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {
 				path, err := sharedPath(ctx, c, args[1])
@@ -61,9 +57,12 @@ serves it on that address, and another takes over if it fails.`,
 					return errs.Wrap(err, "add share", seen(args[0]))
 				}
 				s.Path = []byte(path)
-				r, err := c.Shares.Add(ctx, &api.AddShareRequest{Share: &s})
+				r, err := c.Shares.Add(ctx, &api.AddShareRequest{Share: &s.Share})
 				if err != nil {
 					return err
+				}
+				if r.Share.Public != s.Public || len(r.Share.Cors) != len(s.Cors) {
+					return errs.E(errs.NotSupported, "add share", seen(args[0]), "the share was added without --public and --cors, because the daemon is too old")
 				}
 				warnOfShare(r.Share)
 				if asJSON {
@@ -74,16 +73,8 @@ serves it on that address, and another takes over if it fails.`,
 			})
 		},
 	}
-	f := cmd.Flags()
-	f.BoolVar(&s.Nfs, "nfs", false, "serve it over NFS 4.0 and 4.1")
-	f.BoolVar(&s.S3, "s3", false, "serve it as an S3 bucket")
-	f.BoolVar(&s.Webdav, "webdav", false, "serve it over WebDAV")
-	f.BoolVar(&s.ReadOnly, "read-only", false, "refuse all changes")
-	f.StringSliceVar(&s.Allow, "allow", nil, "admit only clients at these addresses or in these `NETWORKS`, such as 192.168.1.0/24; may be repeated")
-	f.StringVar(&s.Address, "address", "", "serve it on this floating `IP` address, which must be unused and in the nodes' subnet")
-	f.BoolVar(&s.NoRootSquash, "no-root-squash", false, "NFS: let root on a client act as root, instead of as nobody")
-	f.BoolVar(&s.AnyPort, "any-port", false, "NFS: admit source ports above 1023, which lets any user of a client act as any other")
-	f.BoolVar(&asJSON, "json", false, "print the share as JSON")
+	s.addTo(cmd)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the share as JSON")
 	return cmd
 }
 
@@ -197,8 +188,8 @@ func shareRemove() *cobra.Command {
 	return &cobra.Command{
 		Use: "remove NAME", Short: "Stop exporting a directory", Args: cobra.ExactArgs(1), ValidArgsFunction: shareNames,
 		Long: `Stop exporting a directory. Its files stay. Transfers in progress fail, and NFS clients lose their
-locks and must mount again even if you add a share with the same name. The command needs an
-administrator on a storage node.`,
+locks and must mount again even if you add a share with the same name. Keys that are limited to
+this share are revoked. The command needs an administrator on a storage node.`,
 		Example: "  unum share remove photos",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return asksLong(cmd, func(ctx context.Context, c *api.Client) error {

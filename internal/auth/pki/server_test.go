@@ -122,3 +122,17 @@ func TestAdministratorsCertificate(t *testing.T) {
 		t.Errorf("after its end: %v", err)
 	}
 }
+
+func TestSubdomains(t *testing.T) {
+	_, ca := serverCA(t)
+	s := &ServerCerts{CA: ca, Hosts: []string{"N1"}, Now: time.Now}
+	covers := func(config *tls.Config, name string) bool {
+		c, err := config.GetCertificate(&tls.ClientHelloInfo{ServerName: name, Conn: connectedTo{ip: "192.0.2.1"}})
+		return err == nil && c.Leaf.VerifyHostname(name) == nil
+	}
+	for name, want := range map[string]bool{"data.n1": true, "my.data.n1": true, "xn1": false, "n1.example.org": false, "*.n1": false} {
+		if covers(s.SubdomainConfig(), name) != want || covers(s.Config(), name) {
+			t.Errorf("%s: want %v with subdomains, and false without", name, want)
+		}
+	}
+}

@@ -36,6 +36,8 @@ type share struct {
 	Path      string   `json:"path"`
 	Protocols []string `json:"protocols"`
 	ReadOnly  bool     `json:"read_only"`
+	Public    bool     `json:"public"`
+	CORS      []string `json:"cors,omitempty"`
 	Allow     []string `json:"allow,omitempty"`
 	Address   string   `json:"address,omitempty"`
 	Servers   []string `json:"servers,omitempty"`
@@ -107,7 +109,8 @@ func listShares(r *request) (any, error) {
 	resp, err := r.client.Shares.List(r.ctx, &api.ListSharesRequest{})
 	rows := []share{}
 	for _, s := range resp.GetShares() {
-		row := share{Name: s.Name, Path: r.server.encodePath(s.Path), Protocols: []string{}, ReadOnly: s.ReadOnly, Allow: s.Allow, Address: s.Address, Problems: s.Problems}
+		row := share{Name: s.Name, Path: r.server.encodePath(s.Path), Protocols: []string{}, ReadOnly: s.ReadOnly, Public: s.Public, CORS: s.Cors,
+			Allow: s.Allow, Address: s.Address, Problems: s.Problems}
 		for i, served := range []bool{s.Nfs, s.S3, s.Webdav} {
 			if served {
 				row.Protocols = append(row.Protocols, []string{"NFS", "S3", "WebDAV"}[i])

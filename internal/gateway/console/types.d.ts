@@ -22,7 +22,7 @@ interface Volume {
 interface Capacity { free_bytes: number; used_bytes: number; copies: number; nodes: Disk[]; volumes: Volume[] }
 interface Snapshot { volume: string; name: string; path: string; taken: string; files: number; bytes: number }
 interface Share {
-  name: string; path: string; protocols: string[]; read_only: boolean; allow?: string[]; address?: string;
+  name: string; path: string; protocols: string[]; read_only: boolean; public: boolean; cors?: string[]; allow?: string[]; address?: string;
   servers?: string[]; problems?: string[];
 }
 

@@ -4,8 +4,6 @@ import (
 	"context"
 	"strconv"
 	"strings"
-
-	"github.com/unum-os/unum/internal/gateway/httpfs"
 )
 
 // owner identifies a user by the cluster's user ID.
@@ -17,16 +15,26 @@ func ownerOf(uid uint32) *owner {
 }
 
 func (c *call) listBuckets(ctx context.Context) error {
+	limit, err := c.number("max-buckets", maxPage, maxPage)
+	if err != nil || limit == 0 {
+		return invalid("max-buckets must be a positive number.")
+	}
 	type item struct{ Name, CreationDate string }
 	result := struct {
-		Owner   *owner
-		Buckets struct{ Bucket []item }
-	}{Owner: ownerOf(c.user.Who.UID)}
+		Owner                     *owner
+		Buckets                   struct{ Bucket []item }
+		Prefix, ContinuationToken string `xml:",omitempty"`
+	}{Owner: ownerOf(c.user.Who.UID), Prefix: c.query.Get("prefix")}
 	for _, e := range c.endpoint.Exports() {
-		if e.S3 && e.Allows(httpfs.Peer(c.r)) && strings.HasPrefix(e.Name, c.query.Get("prefix")) {
-			root, _ := e.FS.As(c.user.Who).Root(ctx) // a broken share is listed too, without a date
-			result.Buckets.Bucket = append(result.Buckets.Bucket, item{e.Name, timestamp(root.Btime)})
+		if !e.Permits(c.use(false)) || !strings.HasPrefix(e.Name, result.Prefix) || e.Name < c.query.Get("continuation-token") {
+			continue
 		}
+		if len(result.Buckets.Bucket) == limit {
+			result.ContinuationToken = e.Name
+			break
+		}
+		root, _ := e.View(c.user).Root(ctx) // a broken share is listed too, without a date
+		result.Buckets.Bucket = append(result.Buckets.Bucket, item{e.Name, timestamp(root.Btime)})
 	}
 	return c.reply("ListAllMyBucketsResult", result)
 }
@@ -43,20 +51,11 @@ func (c *call) createBucket(ctx context.Context) error {
 		LocationConstraint string
 		Others             []element `xml:",any"`
 	}
-	p, err := c.payload()
-	if err != nil {
-		return err
-	}
-	if err := c.readXML(p, &request); err != nil {
+	if err := c.readSetting(&request); err != nil {
 		return err
 	}
 	if len(request.Others) > 0 {
 		return unsupported("The bucket setting %q is not supported.", request.Others[0].XMLName.Local)
 	}
 	return c.headBucket(ctx)
-}
-
-// emptyResult serves a bucket setting that always has its default value.
-func emptyResult(element string) func(*call, context.Context) error {
-	return func(c *call, _ context.Context) error { return c.reply(element, struct{}{}) }
 }

@@ -41,7 +41,9 @@ type checksum struct {
 func (s checksum) header() string { return checksumPrefix + strings.ToLower(s.Algorithm) }
 
 func (s checksum) kind() string {
-	if strings.Contains(s.Value, "-") {
+	if s.Algorithm == "" {
+		return ""
+	} else if strings.Contains(s.Value, "-") {
 		return composite
 	}
 	return fullObject

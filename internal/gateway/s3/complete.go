@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/unum-os/unum/internal/gateway/httpfs"
+	"github.com/unum-os/unum/internal/gateway/s3/sigv4"
 )
 
 type completeRequest struct {
@@ -75,9 +76,10 @@ func (c *call) completeUpload(ctx context.Context) error {
 		}
 	}
 	return c.reply("CompleteMultipartUploadResult", struct {
-		Bucket, Key, ETag string
-		Checksum          checksum
-	}{c.bucket.Name, c.key.text, quoted(etag), r.Checksum})
+		Location, Bucket, Key, ETag string
+		Checksum                    checksum
+		ChecksumType                string `xml:",omitempty"`
+	}{"https://" + c.r.Host + sigv4.EscapePath(c.r.URL.Path), c.bucket.Name, c.key.text, quoted(etag), r.Checksum, r.Checksum.kind()})
 }
 
 // assemble joins the parts, publishes the object and discards the upload.
@@ -117,7 +119,7 @@ func (c *call) assemble(ctx context.Context, request completeRequest, etag strin
 		}
 	}
 	r = d.record(u.Headers)
-	if r.ETag, r.Upload = etag, u.id; u.ChecksumType == composite {
+	if r.ETag, r.Upload, r.PartSize = etag, u.id, commonSize(parts); u.ChecksumType == composite {
 		r.Checksum = combine(u.Algorithm, parts)
 	}
 	// Clients may omit the number of parts.

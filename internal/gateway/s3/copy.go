@@ -20,8 +20,8 @@ func copied(r record) copyResult { return copyResult{quoted(r.ETag), timestamp(r
 
 // openSource opens the object in x-amz-copy-source and checks the request's conditions on it.
 func (c *call) openSource(ctx context.Context) (source, error) {
-	escaped := c.header.Get("X-Amz-Copy-Source")
-	if strings.Contains(escaped, "?") {
+	escaped, query, hasQuery := strings.Cut(c.header.Get("X-Amz-Copy-Source"), "?")
+	if version, ok := strings.CutPrefix(query, "versionId="); hasQuery && !(ok && isCurrent(version)) {
 		return source{}, unsupported("Versions are not supported. Write a question mark in a key as %%3F.")
 	}
 	path, err := url.PathUnescape(escaped)
@@ -29,7 +29,7 @@ func (c *call) openSource(ctx context.Context) (source, error) {
 	if err != nil || text == "" {
 		return source{}, invalid("x-amz-copy-source must have the form BUCKET/KEY, percent-encoded.")
 	}
-	b, err := c.openBucket(name)
+	b, err := c.openBucket(name, false)
 	if err != nil {
 		return source{}, err
 	}
@@ -76,10 +76,11 @@ func (c *call) copyObject(ctx context.Context) error {
 	return c.reply("CopyObjectResult", result)
 }
 
-// replaceHeaders copies an object onto itself, which is how clients change metadata. It leaves the content alone.
+// replaceHeaders copies an object onto itself, which is how clients change its metadata or renew its date.
+// It leaves the content alone.
 func (c *call) replaceHeaders(ctx context.Context, o object, headers map[string]string) (result copyResult, err error) {
 	o.Headers = headers
-	if o.file, err = c.bucket.seal(ctx, o.file, o.record); err != nil {
+	if o, err = c.bucket.touch(ctx, o); err != nil {
 		return result, err
 	}
 	return copyResult{quoted(o.etag()), timestamp(o.Mtime), o.Checksum}, c.bucket.view.Sync(ctx, o.file.ID)

@@ -54,8 +54,8 @@ func (c *call) deleteObject(ctx context.Context) error {
 type deleteRequest struct {
 	Quiet  bool
 	Object []struct {
-		Key    string
-		Others []element `xml:",any"` // a version or a condition
+		Key, VersionId string
+		Others         []element `xml:",any"` // conditions
 	}
 }
 
@@ -71,9 +71,13 @@ func (c *call) deleteObjects(ctx context.Context) error {
 	if n := len(request.Object); n == 0 || n > maxDeletes {
 		return malformedXML("it must name between 1 and 1,000 objects")
 	}
+	type deleted struct {
+		Key       string
+		VersionId string `xml:",omitempty"`
+	}
 	type failure struct{ Key, Code, Message string }
 	var result struct {
-		Deleted []struct{ Key string }
+		Deleted []deleted
 		Error   []failure
 	}
 	changed := map[sharefs.ID]trail{}
@@ -82,6 +86,8 @@ func (c *call) deleteObjects(ctx context.Context) error {
 		k, err := parseKey(o.Key)
 		if err == nil && len(o.Others) > 0 {
 			err = unsupported("%.40q is not supported in a deletion.", o.Others[0].XMLName.Local)
+		} else if err == nil && !isCurrent(o.VersionId) {
+			err = unsupported("Versions are not supported.")
 		} else if err == nil {
 			t, err = c.bucket.remove(ctx, k)
 		}
@@ -95,7 +101,7 @@ func (c *call) deleteObjects(ctx context.Context) error {
 		}
 		changed[t.last().ID] = t
 		if !request.Quiet {
-			result.Deleted = append(result.Deleted, struct{ Key string }{o.Key})
+			result.Deleted = append(result.Deleted, deleted{o.Key, o.VersionId})
 		}
 	}
 	for _, t := range changed {

@@ -1,4 +1,4 @@
-// Package s3 serves shares as buckets of the S3 API, with path-style addresses.
+// Package s3 serves shares as buckets of the S3 API, with path-style and host-style addresses.
 //
 // # Terms
 //
@@ -12,11 +12,11 @@
 // # Invariants
 //
 //   - The package keeps no state between requests, so any node can serve any request.
-//   - It reaches objects only as the user of the request's key, and the staging directory only as root.
+//   - It reaches objects only as the user of the request's key or as share.Anybody, and the staging directory only as root.
 //   - A request changes nothing until its signature, length and checksums are verified, and succeeds
 //     only when its change is durable.
 //   - An ETag has the form of an MD5 sum only if it is the MD5 sum of the content.
-//   - A parameter or x-amz header that an operation does not list in route.go is refused.
+//   - A parameter or header is ignored only if that breaks no promise; see route.go and headers.go.
 //
 // # Failure
 //

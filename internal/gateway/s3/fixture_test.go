@@ -29,17 +29,19 @@ import (
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/s3/sigv4"
 	"github.com/unum-os/unum/internal/gateway/share"
+	"github.com/unum-os/unum/internal/gateway/share/sharetest"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 	"github.com/unum-os/unum/internal/gateway/sharefs/sharefstest"
 )
 
-var users = map[string]inproc.Who{"ann": {UID: 1001, GID: 1001}, "bob": {UID: 1002, GID: 1002}, "root": {}}
+var users = map[string]inproc.Who{"ann": {UID: 1001, GID: 1001}, "bob": {UID: 1002, GID: 1002}, "root": {}, "reader": {}, "only-b": {}}
 
 // fixture serves one directory through two nodes: as the bucket b, and as buckets with restrictions.
-// Its requests come from user, through node.
+// Its requests come from user, through node. Without a user they are not signed.
 type fixture struct {
 	*testing.T
 	cluster *sharefstest.Cluster
+	tables  []*sharetest.Table
 	servers []*httptest.Server
 	export  *share.Export // b, on the first node
 	files   *sharefs.View // root's view of b on the second node, as a program has it
@@ -55,20 +57,19 @@ func setUp(t *testing.T) fixture {
 	removed := make(chan struct{})
 	f.remove = sync.OnceFunc(func() { close(removed) })
 	for _, node := range f.cluster.Nodes {
-		var exports []*share.Export
-		for _, s := range []share.Share{
+		table := sharetest.NewTable(node.Service, sharefstest.Root, removed, []share.Share{
 			{Name: "b", S3: true},
 			{Name: "far", S3: true, Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}},
 			{Name: "nfs", NFS: true},
 			{Name: "ro", S3: true, ReadOnly: true},
-		} {
-			exports = append(exports, &share.Export{Share: s, Removed: removed, FS: node.Service.Open(sharefs.Options{Root: sharefstest.Root, ReadOnly: s.ReadOnly})})
-		}
+		}...)
+		exports := table.Exports()
+		f.tables = append(f.tables, table)
 		handler := Handler(share.Endpoint{Files: node.Service, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
-			Exports: func() []*share.Export { return exports },
+			Exports: table.Exports, Confirm: func(context.Context) error { return nil },
 			Key: func(_ context.Context, id string) (share.Identity, error) {
 				if who, ok := users[id]; ok {
-					return share.Identity{Name: id, Who: who, Secret: "secret of " + id}, nil
+					return share.Identity{Name: id, Who: who, Secret: "secret of " + id, ReadOnly: id == "reader", Shares: strings.Split(id, "only-")[1:]}, nil
 				}
 				return share.Identity{}, errs.NotFound.Err()
 			}})
@@ -81,6 +82,13 @@ func setUp(t *testing.T) fixture {
 		f.servers, f.export, f.files = append(f.servers, server), cmp.Or(f.export, exports[0]), exports[0].FS.As(inproc.Who{})
 	}
 	return f
+}
+
+// set changes a share on both nodes.
+func (f fixture) set(name string, change func(*share.Share)) {
+	for _, table := range f.tables {
+		table.Set(name, change)
+	}
 }
 
 func (f fixture) as(user string) fixture { f.user = user; return f }
@@ -103,6 +111,9 @@ func (f fixture) request(line, body string, headers ...string) *http.Request {
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
 		r.Header.Set(name, value)
+	}
+	if f.user == "" {
+		return r
 	}
 	values := map[string]string{"host": r.Host}
 	for name := range r.Header {

@@ -59,7 +59,7 @@ func (s source) ReadAt(ctx context.Context, p []byte, off int64) (int, error) {
 		return 0, err
 	}
 	now, err := s.open.Stat(ctx)
-	if err == nil && (now.Mtime != s.Mtime || now.Size != s.Size) {
+	if err == nil && !s.describes(now) {
 		err = errs.E(errs.Busy, "read", "", "the file changed while it was being read")
 	}
 	return n, err
@@ -148,13 +148,22 @@ func (c *call) getObject(ctx context.Context) error {
 	if since := c.header.Get("If-Range"); since != "" && since != quoted(s.etag()) && since != response.header.Get("Last-Modified") {
 		ranged = false
 	}
+	numbered := c.query.Get("partNumber") != ""
+	if numbered {
+		if part, err = c.requestedPart(s); err != nil {
+			return err
+		}
+		if ranged = s.Size > 0; strings.Contains(s.etag(), "-") { // clients take such an ETag for that of parts
+			response.header.Set("X-Amz-Mp-Parts-Count", strconv.Itoa(s.partCount()))
+		}
+	}
+	if (!ranged || numbered && part == s.whole()) && c.header.Get("X-Amz-Checksum-Mode") == "ENABLED" && s.Checksum.Algorithm != "" {
+		s.Checksum.setIn(response.header)
+		response.header.Set("X-Amz-Checksum-Type", s.Checksum.kind())
+	}
 	switch {
 	case !ranged:
 		part = s.whole()
-		if c.header.Get("X-Amz-Checksum-Mode") == "ENABLED" && s.Checksum.Algorithm != "" {
-			s.Checksum.setIn(response.header)
-			response.header.Set("X-Amz-Checksum-Type", s.Checksum.kind())
-		}
 	case part.start == part.end:
 		c.w.Header().Set("Content-Range", fmt.Sprintf("bytes */%d", s.Size))
 		return refuse(http.StatusRequestedRangeNotSatisfiable, "InvalidRange", "The range lies outside the object, which has %d bytes.", s.Size)
@@ -174,10 +183,14 @@ func (c *call) getObject(ctx context.Context) error {
 	return nil
 }
 
+func (o object) lastModified() string {
+	return time.Unix(0, o.file.Mtime).UTC().Format(http.TimeFormat)
+}
+
 // objectHeader returns the headers that describe an object.
 func (c *call) objectHeader(o object) http.Header {
 	h := http.Header{"ETag": {quoted(o.etag())}, "Accept-Ranges": {"bytes"}}
-	h.Set("Last-Modified", time.Unix(0, o.file.Mtime).UTC().Format(http.TimeFormat))
+	h.Set("Last-Modified", o.lastModified())
 	for name, value := range o.Headers {
 		if strings.HasPrefix(name, "x-amz-meta-") {
 			h[name] = []string{value} // SDKs pass the name's case on to programs
@@ -186,7 +199,7 @@ func (c *call) objectHeader(o object) http.Header {
 		}
 	}
 	for param, values := range c.query {
-		if name, ok := strings.CutPrefix(param, "response-"); ok && validHeader(name, values[0]) {
+		if name := strings.TrimPrefix(param, "response-"); listed(overrides, param) && validHeader(name, values[0]) {
 			h.Set(name, values[0])
 		}
 	}
@@ -219,14 +232,4 @@ func (l *lazyResponse) start() {
 func (l *lazyResponse) Write(p []byte) (int, error) {
 	l.start()
 	return l.w.Write(p)
-}
-
-// getTags reports that an object has no tags. The AWS CLI asks before it copies a large object.
-func (c *call) getTags(ctx context.Context) error {
-	s, err := c.bucket.open(ctx, c.key)
-	if err != nil {
-		return err
-	}
-	s.close()
-	return c.reply("Tagging", struct{ TagSet struct{} }{})
 }

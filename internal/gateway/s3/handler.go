@@ -1,6 +1,7 @@
 package s3
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"net/url"
@@ -37,7 +38,7 @@ type call struct {
 	budget   *xmlBudget
 	reserved int64 // of the budget, until the operation ends
 
-	signature *sigv4.Signature
+	signature *sigv4.Signature // nil if the user is anonymous
 	user      share.Identity
 	query     url.Values
 	header    http.Header // with the x-amz parameters of the query, where presigned URLs carry them
@@ -51,25 +52,39 @@ type bucket struct {
 	view *sharefs.View
 }
 
+const corsMethods = "GET, HEAD, PUT, POST, DELETE"
+
 func (c *call) serve(ctx context.Context) error {
-	if err := c.authenticate(ctx); err != nil {
+	bucketName, keyText, ambiguous := address(c.endpoint, c.r.Host, c.r.URL.Path)
+	if allowed := c.allowOrigin(bucketName); httpfs.IsPreflight(c.r) {
+		if !allowed {
+			return refuse(http.StatusForbidden, "AccessForbidden", "The bucket does not allow this origin. An administrator allows it with `unum share set NAME --cors ORIGIN`.")
+		}
+		return nil
+	}
+	if err := cmp.Or(c.authenticate(ctx, bucketName), ambiguous); err != nil {
 		return err
 	}
-	bucketName, keyText, _ := strings.Cut(strings.TrimPrefix(c.r.URL.Path, "/"), "/")
+	if err := c.readParameters(); err != nil {
+		return err
+	}
 	op, err := c.route(bucketName, keyText)
 	if err != nil {
 		return err
 	}
+	if c.user.Anonymous && !op.public {
+		return sigv4.ErrUnsigned
+	}
 	if op.target != onService {
-		c.bucket, err = c.openBucket(bucketName)
+		c.bucket, err = c.openBucket(bucketName, op.writes)
 		if err == errNoSuchBucket && op.name == "CreateBucket" {
 			return refuse(http.StatusForbidden, "AccessDenied", "A bucket is a share. An administrator creates it with `unum share add NAME PATH --s3`.")
 		} else if err != nil {
 			return err
 		}
 	}
-	if op.writes && c.bucket.ReadOnly {
-		return refuse(http.StatusForbidden, "AccessDenied", "The share is read-only.")
+	if err := c.checkHeaders(op); err != nil {
+		return err
 	}
 	if op.target == onObject {
 		if c.key, err = parseKey(keyText); err != nil {
@@ -80,8 +95,30 @@ func (c *call) serve(ctx context.Context) error {
 	return op.serve(c, ctx)
 }
 
-func (c *call) authenticate(ctx context.Context) (err error) {
-	if c.signature, err = sigv4.Parse(c.r); err != nil {
+func (c *call) allowOrigin(bucket string) bool {
+	var origins []string
+	if e := c.endpoint.Find(bucket); e != nil && e.S3 && e.Allows(httpfs.Peer(c.r)) {
+		origins = e.CORS
+	}
+	return httpfs.AllowOrigin(c.w.Header(), c.r, origins, corsMethods)
+}
+
+// admitAnybody accepts a read without a signature if the bucket is public. It does not reveal which others exist.
+func (c *call) admitAnybody(ctx context.Context, bucket string) error {
+	c.user, c.query = share.Anybody(), c.r.URL.Query()
+	if e := c.endpoint.Find(bucket); e == nil || !e.Permits(c.use(!c.reads())) {
+		return sigv4.ErrUnsigned
+	}
+	if c.endpoint.Confirm(ctx) != nil {
+		return refuse(http.StatusServiceUnavailable, "ServiceUnavailable", "The node cannot confirm that the bucket is still public.")
+	}
+	return nil
+}
+
+func (c *call) authenticate(ctx context.Context, bucket string) (err error) {
+	if c.signature, err = sigv4.Parse(c.r); err == sigv4.ErrUnsigned {
+		return c.admitAnybody(ctx, bucket)
+	} else if err != nil {
 		return err
 	}
 	if c.user, err = c.endpoint.Key(ctx, c.signature.KeyID); errs.Has(err, errs.NotFound) {
@@ -90,10 +127,13 @@ func (c *call) authenticate(ctx context.Context) (err error) {
 		c.endpoint.Log.Debug("cannot look up an S3 key", "err", err)
 		return refuse(http.StatusServiceUnavailable, "ServiceUnavailable", "The cluster cannot check keys at the moment.")
 	}
-	if err := c.signature.Verify(c.user.Secret, clock.Wall()); err != nil {
-		return err
-	}
-	c.query, c.header = c.signature.Query, c.r.Header.Clone()
+	c.query = c.signature.Query
+	return c.signature.Verify(c.user.Secret, clock.Wall())
+}
+
+// readParameters moves the x-amz parameters to the header.
+func (c *call) readParameters() error {
+	c.header = c.r.Header.Clone()
 	for name, values := range c.query {
 		if len(values) > 1 {
 			return invalid("The parameter %q is repeated.", name)
@@ -106,17 +146,30 @@ func (c *call) authenticate(ctx context.Context) (err error) {
 	return nil
 }
 
-// openBucket finds a share that the client may use, and ties the request to its existence.
-func (c *call) openBucket(name string) (bucket, error) {
-	for _, e := range c.endpoint.Exports() {
-		if e.Name != name || !e.S3 {
-			continue
-		}
-		if peer := httpfs.Peer(c.r); !e.Allows(peer) {
-			return bucket{}, refuse(http.StatusForbidden, "AccessDenied", "The share does not allow the address %s.", peer)
-		}
-		c.w.StopOn(e.Removed)
-		return bucket{e, e.FS.As(c.user.Who)}, nil
+func (c *call) use(writes bool) share.Use {
+	return share.Use{Protocol: func(s *share.Share) bool { return s.S3 }, Peer: httpfs.Peer(c.r), Identity: c.user, Writes: writes}
+}
+
+// openBucket finds a share that the client may use, and breaks the request off when it no longer may.
+func (c *call) openBucket(name string, writes bool) (bucket, error) {
+	e, use := c.endpoint.Find(name), c.use(writes)
+	var why string
+	switch {
+	case e == nil || !e.S3:
+		return bucket{}, errNoSuchBucket
+	case e.Permits(use):
+		c.w.StopOn(c.endpoint.Withdrawn(c.r.Context(), e, use))
+		return bucket{e, e.View(c.user)}, nil
+	case c.user.Anonymous:
+		return bucket{}, sigv4.ErrUnsigned
+	case !e.Allows(use.Peer):
+		why = "The share does not allow the address " + use.Peer.String()
+	case !e.Accepts(c.user):
+		why = "The key is limited to other shares"
+	case e.ReadOnly:
+		why = "The share is read-only"
+	default:
+		why = "The key is read-only"
 	}
-	return bucket{}, errNoSuchBucket
+	return bucket{}, refuse(http.StatusForbidden, "AccessDenied", "%s.", why)
 }

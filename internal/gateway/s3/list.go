@@ -69,7 +69,7 @@ type listing struct {
 
 // list returns a page and its last key or common prefix.
 func (c *call) list(ctx context.Context, after string, owners bool, e *keyEncoder) (l listing, last string, err error) {
-	p := page{bucket: c.bucket, prefix: c.query.Get("prefix"), delimiter: c.query.Get("delimiter"), after: after}
+	p := page{bucket: c.bucket, prefix: c.query.Get("prefix"), delimiter: c.query.Get("delimiter"), after: after, publicOnly: c.user.Anonymous}
 	if p.limit, err = c.number("max-keys", maxPage, maxPage); err != nil {
 		return l, "", err
 	}
@@ -136,4 +136,35 @@ func (c *call) listObjectsV2(ctx context.Context) error {
 		result.NextContinuationToken = base64.RawURLEncoding.EncodeToString([]byte(last))
 	}
 	return c.reply("ListBucketResult", result)
+}
+
+// listVersions lists each object as its only version.
+func (c *call) listVersions(ctx context.Context) error {
+	if !isCurrent(c.query.Get("version-id-marker")) {
+		return invalid("version-id-marker must be %s.", nullVersion)
+	}
+	type version struct {
+		listedObject
+		VersionId string
+		IsLatest  bool
+	}
+	e := c.keyEncoder()
+	result := struct {
+		KeyMarker, VersionIdMarker         string
+		NextKeyMarker, NextVersionIdMarker string `xml:",omitempty"`
+		listing
+		Version []version
+	}{KeyMarker: e.encode(c.query.Get("key-marker")), VersionIdMarker: c.query.Get("version-id-marker")}
+	l, last, err := c.list(ctx, c.query.Get("key-marker"), true, e)
+	if err != nil {
+		return err
+	}
+	for _, o := range l.Contents {
+		result.Version = append(result.Version, version{o, nullVersion, true})
+	}
+	l.Contents = nil
+	if result.listing = l; l.IsTruncated {
+		result.NextKeyMarker, result.NextVersionIdMarker = e.encode(last), nullVersion
+	}
+	return c.reply("ListVersionsResult", result)
 }

@@ -84,9 +84,9 @@ func (c *call) openUpload(ctx context.Context) (s staging, u upload, err error) 
 
 // storePart stores the part that fill writes. A failed attempt leaves an earlier part of that number.
 func (c *call) storePart(ctx context.Context, algorithm string, fill func(*draft) error) (r record, err error) {
-	number, err := c.number("partNumber", 0, maxParts+1)
-	if err != nil || number < 1 || number > maxParts {
-		return r, invalid("partNumber must be between 1 and %d.", maxParts)
+	number, err := c.partNumber()
+	if err != nil {
+		return r, err
 	}
 	s, u, err := c.openUpload(ctx)
 	if err != nil {
@@ -179,6 +179,7 @@ func (c *call) listParts(ctx context.Context) (err error) {
 		ChecksumAlgorithm, ChecksumType                  string `xml:",omitempty"`
 		PartNumberMarker, NextPartNumberMarker, MaxParts int
 		IsTruncated                                      bool
+		Initiator, Owner                                 *owner
 		Part                                             []part
 	}{Bucket: c.bucket.Name, Key: c.key.text, StorageClass: "STANDARD"}
 	if result.MaxParts, err = c.number("max-parts", maxPage, maxPage); err != nil {
@@ -192,6 +193,7 @@ func (c *call) listParts(ctx context.Context) (err error) {
 		return err
 	}
 	result.UploadId, result.ChecksumAlgorithm, result.ChecksumType = u.id, u.Algorithm, u.ChecksumType
+	result.Initiator, result.Owner = u.owner(), u.owner()
 	files, err := s.children(ctx, u.dir.ID, "", partName(result.PartNumberMarker), result.MaxParts+1)
 	if err != nil {
 		return err
@@ -237,7 +239,10 @@ func (c *call) uploadsByKey(ctx context.Context, prefix string) (list []upload, 
 }
 
 func (c *call) listUploads(ctx context.Context) (err error) {
-	type item struct{ Key, UploadId, Initiated, StorageClass string }
+	type item struct {
+		Key, UploadId, Initiated, StorageClass string
+		Initiator, Owner                       *owner
+	}
 	e := c.keyEncoder()
 	prefix, delimiter := c.query.Get("prefix"), c.query.Get("delimiter")
 	afterKey, afterID := c.query.Get("key-marker"), c.query.Get("upload-id-marker")
@@ -270,7 +275,7 @@ func (c *call) listUploads(ctx context.Context) (err error) {
 		if afterKey, afterID = key, u.id; group != "" {
 			result.CommonPrefixes = append(result.CommonPrefixes, commonPrefix{e.encode(group)})
 		} else {
-			result.Upload = append(result.Upload, item{e.encode(key), u.id, timestamp(u.dir.Btime), "STANDARD"})
+			result.Upload = append(result.Upload, item{e.encode(key), u.id, timestamp(u.dir.Btime), "STANDARD", u.owner(), u.owner()})
 		}
 	}
 	if result.IsTruncated {

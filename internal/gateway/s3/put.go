@@ -10,6 +10,8 @@ import (
 	"sync"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/httpfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
@@ -244,6 +246,9 @@ func (c *call) putDirectory(ctx context.Context, headers map[string]string) erro
 		t, err := c.bucket.makeDirs(ctx, c.key.names)
 		if err == nil {
 			err = c.bucket.view.SetXattr(ctx, t.last().ID, recordName, record{ETag: emptyMD5, Headers: headers}.encode())
+		}
+		if err == nil {
+			_, err = c.bucket.view.SetAttr(ctx, t.last().ID, vfs.SetAttr{}, meta.SetMtime)
 		}
 		if err != nil {
 			c.bucket.prune(ctx, t, c.key.names)

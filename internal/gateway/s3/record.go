@@ -43,14 +43,20 @@ type record struct {
 	Sealed   int64             `json:"sealed,omitempty"`
 	ETag     string            `json:"etag,omitempty"`
 	Checksum checksum          `json:"checksum,omitzero"`
-	Headers  map[string]string `json:"headers,omitempty"` // by lower-case name
-	Upload   string            `json:"upload,omitempty"`  // the multipart upload that made the file
-	Implied  string            `json:"implied,omitempty"` // an implied directory's original mode and owner
+	Headers  map[string]string `json:"headers,omitempty"`  // by lower-case name
+	Upload   string            `json:"upload,omitempty"`   // the multipart upload that made the file
+	PartSize uint64            `json:"partSize,omitempty"` // see commonSize
+	Implied  string            `json:"implied,omitempty"`  // an implied directory's original mode and owner
 }
 
 // implied returns the record that makes dir an implied directory, for as long as its mode and owner stay.
 func implied(dir sharefs.File) record {
 	return record{Implied: fmt.Sprintf("%o %d:%d", dir.Mode&0o7777, dir.Uid, dir.Gid)}
+}
+
+// describes reports whether f still has the record's content, judging by its size and mtime.
+func (r record) describes(f sharefs.File) bool {
+	return r.Size == f.Size && onlyTouched(r.Mtime, f.Mtime)
 }
 
 func (r record) encode() []byte {
@@ -119,7 +125,7 @@ func (b bucket) describe(ctx context.Context, f sharefs.File) (object, error) {
 	switch {
 	case f.IsDir():
 		r.Size = 0
-	case r.Size != f.Size || r.Mtime != f.Mtime:
+	case !r.describes(f):
 		// Clients keep times and checksums in the metadata, so only the type outlives a change.
 		stale := r
 		r = record{Size: f.Size, Mtime: f.Mtime}

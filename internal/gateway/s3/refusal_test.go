@@ -103,15 +103,16 @@ func TestUnsupportedRequests(t *testing.T) {
 	f := setUp(t)
 	f.put("k", "old")
 	for _, line := range []string{
-		"PUT /b/k?acl", "PUT /b/k?tagging", "PUT /b/k?retention", "PUT /b/k?partNumber=1", "DELETE /b/k?tagging", "DELETE /b/k?versionId=1",
-		"GET /b/k?versionId=1", "GET /b/k?acl", "POST /b/k?restore", "PATCH /b/k", "PUT /b/k?x-amz-acl=public-read",
-		"PUT /b?versioning", "PUT /b?policy", "PUT /b?lifecycle", "GET /b?versions", "DELETE /b", "POST /b",
+		"PUT /b/k?acl", "PUT /b/k?tagging", "PUT /b/k?retention", "PUT /b/k?partNumber=1", "DELETE /b/k?acl", "DELETE /b/k?versionId=1",
+		"GET /b/k?versionId=1", "GET /b/k?torrent", "POST /b/k?restore", "PATCH /b/k", "PUT /b/k?x-amz-acl=public-read",
+		"PUT /b?versioning", "PUT /b?policy", "PUT /b?lifecycle", "GET /b?inventory", "PUT /b?cors", "DELETE /b", "POST /b",
 	} {
 		f.want("NotImplemented", line, "")
 	}
 	for _, header := range []string{
 		"X-Amz-Server-Side-Encryption: AES256", "X-Amz-Server-Side-Encryption-Customer-Key: k", "X-Amz-Object-Lock-Mode: COMPLIANCE",
 		"X-Amz-Acl: public-read", "X-Amz-Grant-Read: id=1", "X-Amz-Tagging: a=b", "X-Amz-Storage-Class: GLACIER", "X-Amz-Write-Offset-Bytes: 3",
+		"X-Amz-Object-Lock-Legal-Hold: ON", "X-Amz-Expected-Bucket-Owner: 1", "X-Amz-Rename-Source: b/x", "X-Amz-If-Match-Size: 1",
 		"X-Amz-Checksum-Xxhash64: AAAA", "Content-Range: bytes 0-2/9", "If-Unmodified-Since: Mon, 01 Jan 2001 00:00:00 GMT",
 	} {
 		f.want("NotImplemented", "PUT /b/k", "new", header)

@@ -2,6 +2,7 @@ package s3
 
 import (
 	"context"
+	"net/http"
 	"slices"
 	"strings"
 )
@@ -23,70 +24,85 @@ type operation struct {
 	selector string // the parameter that tells it from later operations with that method and target
 	copies   bool   // x-amz-copy-source does so too
 	writes   bool
-	params   string
-	headers  string // those that it understands, of the ones that mustUnderstand lists
+	public   bool   // a public share serves it without a key
+	params   string // the further ones that it understands, if it is a change
+	headers  string // those that it understands, of the ones that guardedInChanges lists
 	serve    func(*call, context.Context) error
 }
 
 const (
-	// mustUnderstand lists the headers that can change the meaning of a request.
-	mustUnderstand = "x-amz-* if-* content-range"
-	// harmless lists the headers that every operation accepts.
-	harmless = "x-amz-date x-amz-content-sha256 x-amz-user-agent x-amz-api-version x-amz-te x-amz-checksum-mode x-amz-optional-object-attributes"
-
-	checksumHeaders  = " x-amz-checksum-crc32 x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256"
-	bodyHeaders      = " x-amz-decoded-content-length x-amz-trailer x-amz-sdk-checksum-algorithm" + checksumHeaders
-	objectHeaders    = " x-amz-meta-* x-amz-acl x-amz-storage-class"
-	directiveHeaders = " x-amz-metadata-directive x-amz-tagging-directive x-amz-object-annotation-directive"
 	writeConditions  = " if-match if-none-match"
-	readConditions   = " if-match if-none-match if-modified-since if-unmodified-since if-range"
-	sourceHeaders    = " x-amz-copy-source x-amz-copy-source-if-match x-amz-copy-source-if-none-match" +
-		" x-amz-copy-source-if-modified-since x-amz-copy-source-if-unmodified-since"
+	sourceConditions = " x-amz-copy-source-if-match x-amz-copy-source-if-none-match x-amz-copy-source-if-modified-since x-amz-copy-source-if-unmodified-since"
 
-	listParams = " prefix delimiter encoding-type"
-	getParams  = "response-cache-control response-content-disposition response-content-encoding response-content-language" +
+	// overrides lists the parameters that replace a header of a download.
+	overrides = "response-cache-control response-content-disposition response-content-encoding response-content-language" +
 		" response-content-type response-expires"
+	// subresources lists the parameters by which a read of an object asks for something other than its content.
+	subresources = "acl annotation* attributes legal-hold restore retention select tagging torrent uploadId uploads versions"
+	// listParams lists the parameters that clients send to a listing even if they have no value.
+	listParams = "prefix delimiter encoding-type marker continuation-token start-after fetch-owner key-marker upload-id-marker version-id-marker max-* bucket-region"
+
+	// nullVersion is the ID of an object's only version.
+	nullVersion = "null"
 )
 
-// onlyValues lists the supported values of the headers that have others.
-var onlyValues = map[string]string{
-	"x-amz-acl":                         "private bucket-owner-full-control",
-	"x-amz-storage-class":               "STANDARD",
-	"x-amz-bucket-object-lock-enabled":  "false False",
-	"x-amz-metadata-directive":          "COPY REPLACE",
-	"x-amz-tagging-directive":           "COPY REPLACE", // of no tags
-	"x-amz-object-annotation-directive": "COPY EXCLUDE", // of no annotations
-	"x-amz-checksum-type":               composite + " " + fullObject,
-}
-
 var operations = []operation{
-	{name: "ListBuckets", method: "GET", target: onService, params: "prefix", serve: (*call).listBuckets},
+	{name: "ListBuckets", method: "GET", target: onService, serve: (*call).listBuckets},
 
-	{name: "HeadBucket", method: "HEAD", target: onBucket, serve: (*call).headBucket},
-	{name: "CreateBucket", method: "PUT", target: onBucket, headers: "x-amz-acl x-amz-bucket-object-lock-enabled" + bodyHeaders, serve: (*call).createBucket},
-	{name: "GetBucketLocation", method: "GET", target: onBucket, selector: "location", serve: emptyResult("LocationConstraint")},
-	{name: "GetBucketVersioning", method: "GET", target: onBucket, selector: "versioning", serve: emptyResult("VersioningConfiguration")},
-	{name: "ListMultipartUploads", method: "GET", target: onBucket, selector: "uploads", params: "key-marker upload-id-marker max-uploads" + listParams, serve: (*call).listUploads},
-	{name: "ListObjectsV2", method: "GET", target: onBucket, selector: "list-type", params: "continuation-token start-after fetch-owner max-keys" + listParams, serve: (*call).listObjectsV2},
-	{name: "ListObjects", method: "GET", target: onBucket, params: "marker max-keys" + listParams, serve: (*call).listObjectsV1},
-	{name: "DeleteObjects", method: "POST", target: onBucket, selector: "delete", writes: true, headers: bodyHeaders, serve: (*call).deleteObjects},
+	{name: "GetBucketAcl", method: "GET", target: onBucket, selector: "acl", serve: (*call).getACL},
+	{name: "GetBucketCors", method: "GET", target: onBucket, selector: "cors", serve: (*call).getCORS},
+	{name: "GetBucketPolicyStatus", method: "GET", target: onBucket, selector: "policyStatus", serve: (*call).getPolicyStatus},
+	{name: "GetBucketVersioning", method: "GET", target: onBucket, selector: "versioning", serve: fixed("VersioningConfiguration", struct{}{})},
+	{name: "GetBucketLogging", method: "GET", target: onBucket, selector: "logging", serve: fixed("BucketLoggingStatus", struct{}{})},
+	{name: "GetBucketNotificationConfiguration", method: "GET", target: onBucket, selector: "notification", serve: fixed("NotificationConfiguration", struct{}{})},
+	{name: "GetBucketAccelerateConfiguration", method: "GET", target: onBucket, selector: "accelerate", serve: fixed("AccelerateConfiguration", struct{}{})},
+	{name: "GetBucketRequestPayment", method: "GET", target: onBucket, selector: "requestPayment", serve: fixed("RequestPaymentConfiguration", struct{ Payer string }{"BucketOwner"})},
+	{name: "GetBucketPolicy", method: "GET", target: onBucket, selector: "policy", serve: absent("NoSuchBucketPolicy")},
+	{name: "GetBucketTagging", method: "GET", target: onBucket, selector: "tagging", serve: absent("NoSuchTagSet")},
+	{name: "GetBucketLifecycleConfiguration", method: "GET", target: onBucket, selector: "lifecycle", serve: absent("NoSuchLifecycleConfiguration")},
+	{name: "GetBucketEncryption", method: "GET", target: onBucket, selector: "encryption", serve: absent("ServerSideEncryptionConfigurationNotFoundError")},
+	{name: "GetBucketReplication", method: "GET", target: onBucket, selector: "replication", serve: absent("ReplicationConfigurationNotFoundError")},
+	{name: "GetBucketWebsite", method: "GET", target: onBucket, selector: "website", serve: absent("NoSuchWebsiteConfiguration")},
+	{name: "GetBucketOwnershipControls", method: "GET", target: onBucket, selector: "ownershipControls", serve: absent("OwnershipControlsNotFoundError")},
+	{name: "GetPublicAccessBlock", method: "GET", target: onBucket, selector: "publicAccessBlock", serve: absent("NoSuchPublicAccessBlockConfiguration")},
+	{name: "GetObjectLockConfiguration", method: "GET", target: onBucket, selector: "object-lock", serve: absent("ObjectLockConfigurationNotFoundError")},
+	{name: "GetBucketLocation", method: "GET", target: onBucket, selector: "location", public: true, serve: fixed("LocationConstraint", struct{}{})},
+	{name: "PutBucketAcl", method: "PUT", target: onBucket, selector: "acl", writes: true, serve: (*call).putACL},
+	{name: "PutBucketCors", method: "PUT", target: onBucket, selector: "cors", serve: setByAdministrator},
+	{name: "PutBucketPolicy", method: "PUT", target: onBucket, selector: "policy", serve: setByAdministrator},
 
-	{name: "CreateMultipartUpload", method: "POST", target: onObject, selector: "uploads", writes: true, headers: "x-amz-checksum-algorithm x-amz-checksum-type" + objectHeaders, serve: (*call).createUpload},
-	{name: "UploadPartCopy", method: "PUT", target: onObject, selector: "uploadId", copies: true, writes: true, params: "partNumber", headers: "x-amz-copy-source-range" + sourceHeaders, serve: (*call).copyPart},
-	{name: "UploadPart", method: "PUT", target: onObject, selector: "uploadId", writes: true, params: "partNumber", headers: bodyHeaders, serve: (*call).putPart},
-	{name: "ListParts", method: "GET", target: onObject, selector: "uploadId", params: "max-parts part-number-marker", serve: (*call).listParts},
-	{name: "CompleteMultipartUpload", method: "POST", target: onObject, selector: "uploadId", writes: true, headers: "x-amz-checksum-type x-amz-mp-object-size" + checksumHeaders + writeConditions, serve: (*call).completeUpload},
+	{name: "HeadBucket", method: "HEAD", target: onBucket, public: true, serve: (*call).headBucket},
+	{name: "CreateBucket", method: "PUT", target: onBucket, serve: (*call).createBucket},
+	{name: "ListMultipartUploads", method: "GET", target: onBucket, selector: "uploads", serve: (*call).listUploads},
+	{name: "ListObjectVersions", method: "GET", target: onBucket, selector: "versions", public: true, serve: (*call).listVersions},
+	{name: "ListObjectsV2", method: "GET", target: onBucket, selector: "list-type", public: true, serve: (*call).listObjectsV2},
+	{name: "ListObjects", method: "GET", target: onBucket, public: true, serve: (*call).listObjectsV1},
+	{name: "DeleteObjects", method: "POST", target: onBucket, selector: "delete", writes: true, serve: (*call).deleteObjects},
+
+	{name: "CreateMultipartUpload", method: "POST", target: onObject, selector: "uploads", writes: true, serve: (*call).createUpload},
+	{name: "UploadPartCopy", method: "PUT", target: onObject, selector: "uploadId", copies: true, writes: true, params: "partNumber", headers: "x-amz-copy-source-range" + sourceConditions, serve: (*call).copyPart},
+	{name: "UploadPart", method: "PUT", target: onObject, selector: "uploadId", writes: true, params: "partNumber", serve: (*call).putPart},
+	{name: "ListParts", method: "GET", target: onObject, selector: "uploadId", serve: (*call).listParts},
+	{name: "CompleteMultipartUpload", method: "POST", target: onObject, selector: "uploadId", writes: true, headers: writeConditions, serve: (*call).completeUpload},
 	{name: "AbortMultipartUpload", method: "DELETE", target: onObject, selector: "uploadId", writes: true, serve: (*call).abortUpload},
 
-	{name: "GetObjectTagging", method: "GET", target: onObject, selector: "tagging", serve: (*call).getTags},
-	{name: "GetObject", method: "GET", target: onObject, params: getParams, headers: readConditions, serve: (*call).getObject},
-	{name: "HeadObject", method: "HEAD", target: onObject, params: getParams, headers: readConditions, serve: (*call).getObject},
-	{name: "CopyObject", method: "PUT", target: onObject, copies: true, writes: true, headers: "x-amz-checksum-algorithm" + directiveHeaders + sourceHeaders + objectHeaders + writeConditions, serve: (*call).copyObject},
-	{name: "PutObject", method: "PUT", target: onObject, writes: true, headers: bodyHeaders + objectHeaders + writeConditions, serve: (*call).putObject},
+	{name: "GetObjectAcl", method: "GET", target: onObject, selector: "acl", serve: (*call).getACL},
+	{name: "GetObjectRetention", method: "GET", target: onObject, selector: "retention", serve: absent("NoSuchObjectLockConfiguration")},
+	{name: "GetObjectLegalHold", method: "GET", target: onObject, selector: "legal-hold", serve: absent("NoSuchObjectLockConfiguration")},
+	{name: "GetObjectAttributes", method: "GET", target: onObject, selector: "attributes", public: true, serve: (*call).getAttributes},
+	{name: "GetObjectTagging", method: "GET", target: onObject, selector: "tagging", public: true, serve: fixed("Tagging", struct{ TagSet struct{} }{})},
+	{name: "PutObjectAcl", method: "PUT", target: onObject, selector: "acl", writes: true, serve: (*call).putACL},
+	{name: "PutObjectTagging", method: "PUT", target: onObject, selector: "tagging", writes: true, serve: (*call).putTags},
+	{name: "DeleteObjectTagging", method: "DELETE", target: onObject, selector: "tagging", writes: true, serve: (*call).deleteTags},
+
+	{name: "GetObject", method: "GET", target: onObject, public: true, serve: (*call).getObject},
+	{name: "HeadObject", method: "HEAD", target: onObject, public: true, serve: (*call).getObject},
+	{name: "CopyObject", method: "PUT", target: onObject, copies: true, writes: true, headers: sourceConditions + writeConditions, serve: (*call).copyObject},
+	{name: "PutObject", method: "PUT", target: onObject, writes: true, headers: writeConditions, serve: (*call).putObject},
 	{name: "DeleteObject", method: "DELETE", target: onObject, writes: true, serve: (*call).deleteObject},
 }
 
-// route finds the request's operation, and refuses whatever that operation would ignore.
+// route finds the request's operation, and refuses the parameters that may ask for another.
 func (c *call) route(bucket, key string) (*operation, error) {
 	target := onObject
 	if key == "" && bucket == "" {
@@ -103,22 +119,32 @@ func (c *call) route(bucket, key string) (*operation, error) {
 	}
 	op := &operations[i]
 	for name := range c.query {
-		// SDKs repeat the operation's name in x-id.
-		if !listed(op.selector+" x-id "+op.params, name) {
+		if c.user.Anonymous && listed(overrides, name) { // a link must not be able to disguise a file
+			return nil, refuse(http.StatusBadRequest, "InvalidRequest", "The parameter %q needs a signed request.", name)
+		}
+		if !c.accepts(op, name, c.query.Get(name)) {
 			return nil, unsupported("The parameter %q is not supported.", name)
-		}
-	}
-	for name, values := range c.header {
-		name = strings.ToLower(name)
-		if listed(mustUnderstand, name) && !listed(harmless, name) && !listed(op.headers, name) {
-			return nil, unsupported("%s does not support the header %q.", op.name, name)
-		}
-		if only, ok := onlyValues[name]; ok && (len(values) > 1 || !listed(only, values[0])) {
-			return nil, unsupported("%s: %q is not supported. The supported values are: %s.", name, strings.Join(values, ","), only)
 		}
 	}
 	return op, nil
 }
+
+// accepts reports whether an operation understands a parameter or can ignore it, like one that only defeats a cache.
+func (c *call) accepts(op *operation, name, value string) bool {
+	switch {
+	case name == "versionId":
+		return isCurrent(value)
+	case listed(op.selector+" x-* "+op.params, name): // S3 leaves x-* to clients
+		return true
+	case !c.reads():
+		return false
+	case op.target == onObject:
+		return !listed(subresources, name)
+	}
+	return value != "" || listed(listParams, name) // a name without a value selects a setting
+}
+
+func isCurrent(version string) bool { return version == "" || version == nullVersion }
 
 func listed(list, name string) bool {
 	for item := range strings.FieldsSeq(list) {

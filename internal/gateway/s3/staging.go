@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 
@@ -57,6 +58,11 @@ type upload struct {
 	manifest
 	id  string
 	dir sharefs.File
+}
+
+func (u upload) owner() *owner {
+	uid, _ := strconv.ParseUint(u.id[:len(userPrefix(0))], 16, 32) // the ID has uploadIDForm
+	return ownerOf(uint32(uid))
 }
 
 // openStaging returns errNoSuchUpload if the share has no staging directory and create is false.

@@ -28,6 +28,7 @@ type page struct {
 	bucket            bucket
 	prefix, delimiter string
 	limit             int
+	publicOnly        bool // it omits what not everybody may read
 
 	after     string // the last key or group of the previous page, then of this one
 	objects   []entry
@@ -176,7 +177,7 @@ func (p *page) visitChildren(ctx context.Context, path string, dir sharefs.ID) e
 	}
 	err := p.eachChild(ctx, path, dir, func(c child) error {
 		switch err := visitBefore(c.name, false); {
-		case err != nil || c.name == stagingName:
+		case err != nil || c.name == stagingName || p.publicOnly && !worldReadable(c.file):
 			return err
 		case c.file.IsDir():
 			waiting = append(waiting, c)

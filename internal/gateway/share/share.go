@@ -13,7 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
-// Share is an exported directory. It never changes.
+// Share is one version of the settings of an exported directory.
 type Share struct {
 	ID   uint64 // random, and never reused
 	Name string // valid as a bucket name
@@ -27,6 +27,8 @@ type Share struct {
 	AnyPort      bool           // NFS: a client need not use a reserved source port
 	Allow        []netip.Prefix // empty: all addresses; an NFS share always has some
 	Address      netip.Addr     // the floating address; zero: the addresses of every storage node
+	Public       bool           // S3 and WebDAV: clients without a key may read
+	CORS         []string       // S3 and WebDAV: the origins whose pages may use it, or "*"
 }
 
 // Allows reports whether a client at addr may use the share.
@@ -39,15 +41,11 @@ func (s *Share) Allows(addr netip.Addr) bool {
 type Export struct {
 	Share
 	FS *sharefs.FS
-	// Removed is closed when the share is removed. A server then stops the share's transfers and drops its state.
+	// Removed is closed when the share is removed or moves to another address. A server then stops the share's
+	// transfers and drops its state.
 	Removed <-chan struct{}
-}
-
-// Identity is the owner of an access key.
-type Identity struct {
-	Name   string
-	Who    inproc.Who
-	Secret string
+	// Replaced is closed when Endpoint.Exports has another Export with the share's new settings.
+	Replaced <-chan struct{}
 }
 
 // Endpoint is what one listener serves.
@@ -57,11 +55,15 @@ type Endpoint struct {
 	Domain uint64
 	Files  *sharefs.Service
 	// Exports returns the current shares of all protocols, sorted by name. It does no I/O. A share keeps its
-	// *Export, and the caller must not modify the slice.
+	// *Export until its settings change, and the caller must not modify the slice.
 	Exports func() []*Export
 	// Key looks up an access key. Class NotFound means that it is unknown, expired or revoked, or that its
 	// user is disabled. Any other error means that the node cannot tell.
 	Key func(ctx context.Context, id string) (Identity, error)
+	// Confirm brings Exports up to date with the cluster, as Key does, or fails if the node cannot tell.
+	Confirm func(ctx context.Context) error
+	// Hosts returns the names that the node has or was given, and those in an administrator's certificate, in lower case.
+	Hosts func() (own, certified []string)
 	// User completes the IDs that an NFS client sends, after root squashing. It does no I/O.
 	User func(uid, gid uint32, groups []uint32) inproc.Who
 	// Patience returns the cluster's patience. It does no I/O.

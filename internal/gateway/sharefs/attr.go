@@ -79,11 +79,14 @@ func (v *View) maySetAttr(ctx context.Context, f File, s vfs.SetAttr, now uint32
 	return v.who.CheckChown(&f.Attr, s.Mask, s.Uid, s.Gid)
 }
 
+// userXattrs begins the names of the extended attributes that a View offers.
+const userXattrs = "user."
+
 func (v *View) checkXattrName(name string) error {
 	switch {
-	case !strings.HasPrefix(name, v.xattrs):
-		return errs.E(errs.NotSupported, "", "", "a share offers only extended attributes that begin with %q", v.xattrs)
-	case name == v.xattrs || strings.Contains(name, "\x00"):
+	case !strings.HasPrefix(name, userXattrs):
+		return errs.E(errs.NotSupported, "", "", "a share offers only extended attributes that begin with %q", userXattrs)
+	case name == userXattrs || strings.Contains(name, "\x00"):
 		return errs.E(errs.Invalid, "", "", "%q is not a valid attribute name", name)
 	case len(name) > meta.MaxName:
 		return errs.E(errs.Range, "", "", "an attribute name of %d bytes, limit %d", len(name), meta.MaxName)
@@ -129,7 +132,7 @@ func (v *View) ListXattr(ctx context.Context, id ID) ([]string, error) {
 		return nil, err
 	}
 	names, err := t.ListXattr(ctx, ino)
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !strings.HasPrefix(name, v.xattrs) }), stale(err)
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !strings.HasPrefix(name, userXattrs) }), stale(err)
 }
 
 // SetXattr sets an extended attribute.

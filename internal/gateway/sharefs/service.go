@@ -92,19 +92,10 @@ type View struct {
 	fs      *FS
 	who     inproc.Who
 	files   *inproc.Tree // acts as who
-	xattrs  string       // the prefix of the extended attributes that it offers
 	changed atomic.Int64 // the clock.Instant before its first change, or 0
 }
 
 // As returns a user's view. It does no I/O.
 func (fs *FS) As(who inproc.Who) *View {
-	return &View{fs: fs, who: who, xattrs: "user.", files: fs.service.cfg.Files.As(vfs.Request{Uid: who.UID, Gid: who.GID, Groups: who.Groups})}
-}
-
-// Trusted returns the superuser's view for a gateway's own records. Its extended attributes are those that begin
-// with "trusted.", which only root can read or change on a node, and no client of a share.
-func (fs *FS) Trusted() *View {
-	v := fs.As(inproc.Who{})
-	v.xattrs = "trusted."
-	return v
+	return &View{fs: fs, who: who, files: fs.service.cfg.Files.As(vfs.Request{Uid: who.UID, Gid: who.GID, Groups: who.Groups})}
 }

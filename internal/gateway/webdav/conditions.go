@@ -9,8 +9,9 @@ import (
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
-// maxConditions bounds the conditions of an If header. A client needs one or two for each lock.
-const maxConditions = 2 * maxLocks
+// maxConditions bounds the conditions of an If header. A client needs one or two for each lock, and a
+// request's header has space for about a thousand tokens.
+const maxConditions = 2000
 
 // An ifHeader holds if any of its lists does (RFC 4918, section 10.4).
 type ifHeader []ifList

@@ -58,6 +58,10 @@ func (q *request) put() error {
 	if coding := q.Header.Get("Content-Encoding"); coding != "" && coding != "identity" {
 		return refuse(http.StatusUnsupportedMediaType, "PUT cannot have a Content-Encoding")
 	}
+	mtime, err := q.requestedMtime()
+	if err != nil {
+		return err
+	}
 	e, err := q.locate(q.path)
 	if err != nil {
 		return err
@@ -74,6 +78,11 @@ func (q *request) put() error {
 	if err := q.receive(up); err != nil {
 		return err
 	}
+	if mtime != nil {
+		if err := up.SetMtime(q.ctx, *mtime); err != nil {
+			return err
+		}
+	}
 	f, err := up.Commit(q.ctx, e.name, func(old *sharefs.File) error {
 		e.file = old
 		if err := r.prepare(old); err != nil && !q.gone(old) { // else Commit tries again
@@ -84,9 +93,10 @@ func (q *request) put() error {
 	if err != nil {
 		return err
 	}
-	q.pins.keep(r.pin)
+	q.store.keep(r.pin)
 	r.pin = nil
 	q.w.Header().Set("ETag", etag(f))
+	q.confirmMtime(mtime)
 	q.done(e.file == nil)
 	return nil
 }
@@ -150,7 +160,7 @@ func (r *replacement) prepare(old *sharefs.File) error {
 	if err != nil {
 		return err
 	}
-	r.pin = &pin{export: r.export, lock: *l, file: file}
+	r.pin = &pin{lock: *l, file: file}
 	return r.lockFile(file, true, never)
 }
 

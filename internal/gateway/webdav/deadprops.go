@@ -93,18 +93,31 @@ func (q *request) copyProperties(from sharefs.ID, set func(ctx context.Context, 
 }
 
 // patchProperties applies all changes durably, or none.
-func (q *request) patchProperties(id sharefs.ID, patches []dav.Proppatch) ([]dav.Propstat, error) {
+func (q *request) patchProperties(f sharefs.File, patches []dav.Proppatch) ([]dav.Propstat, error) {
+	id := f.ID
 	before, err := q.storedProperties(id)
 	if err != nil {
 		return nil, err
 	}
 	after := maps.Clone(before)
+	var mtime *int64
 	var names []dav.Property
 	refused := map[xml.Name]int{}
 	for _, patch := range patches {
 		for _, p := range patch.Props {
 			names = append(names, dav.Property{XMLName: p.XMLName})
 			attribute := attributeFor(p.XMLName)
+			if !patch.Remove && (p.XMLName == ownCloudMtime || p.XMLName == windowsMtime) {
+				ns, ok := parseTime(string(p.InnerXML))
+				if mtime = &ns; !ok {
+					refused[p.XMLName] = http.StatusConflict
+				} else if !q.isOwner(f) {
+					refused[p.XMLName] = http.StatusForbidden
+				}
+				if p.XMLName == ownCloudMtime {
+					continue
+				}
+			}
 			if delete(after, attribute); !patch.Remove {
 				after[attribute] = wire.MustMarshal(storedProperty{p.XMLName.Space, p.XMLName.Local, p.Lang, p.InnerXML})
 			}
@@ -123,7 +136,10 @@ func (q *request) patchProperties(id sharefs.ID, patches []dav.Proppatch) ([]dav
 	if len(refused) > 0 {
 		return refusedPatch(names, refused), nil
 	}
-	if err := q.storeProperties(q.ctx, id, before, after); err != nil {
+	if err = q.storeProperties(q.ctx, id, before, after); err == nil {
+		err = q.setMtime(id, mtime)
+	}
+	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(q.ctx), cleanupLimit)
 		defer cancel()
 		return nil, errors.Join(err, q.storeProperties(ctx, id, after, before))

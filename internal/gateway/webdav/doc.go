@@ -18,7 +18,7 @@
 //
 // # Locks
 //
-// pins.mu is a leaf.
+// handler.mu and shareLocks.mu are leaves. shareLocks.turn is held while the lock table is changed.
 //
 // # Failure
 //

@@ -43,12 +43,11 @@ func (q *request) lock() error {
 	if err != nil {
 		return err
 	}
-	store := storeOf(q.export)
-	locks, dead, err := store.load(q.ctx)
+	locks, dead, err := q.store.load(q.ctx)
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(locks.accepts(l), store.remove(q.ctx, dead...)); err != nil {
+	if err := cmp.Or(locks.accepts(l), q.store.remove(q.ctx, (*lock).expired, dead...)); err != nil {
 		return err
 	}
 	f, created, err := q.lockTarget()
@@ -60,13 +59,13 @@ func (q *request) lock() error {
 	if err != nil {
 		return err
 	}
-	if err := store.put(q.ctx, l); err != nil {
+	if err := q.store.put(q.ctx, l); err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(q.ctx), cleanupLimit)
 		defer cancel()
 		defer p.discard()
-		return errors.Join(err, store.remove(ctx, l.Token))
+		return errors.Join(err, q.store.remove(ctx, nil, l.Token))
 	}
-	q.pins.keep(p)
+	q.store.keep(p)
 	q.w.Header().Set("Lock-Token", "<"+l.Token+">")
 	q.describe(l, created)
 	return nil
@@ -92,10 +91,10 @@ func (q *request) requestedLock(body []byte) (*lock, error) {
 
 // newToken returns a URI with a random UUID.
 func newToken() string {
-	var b [16]byte
+	var b lockID
 	rand.Read(b[:])
 	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("opaquelocktoken:%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+	return b.token()
 }
 
 // expiry returns when a lock ends that is granted now. The client's Timeout is only a wish.
@@ -136,8 +135,7 @@ func (q *request) lockTarget() (f sharefs.File, created bool, err error) {
 }
 
 func (q *request) refresh() error {
-	store := storeOf(q.export)
-	locks, _, err := store.load(q.ctx)
+	locks, _, err := q.store.load(q.ctx)
 	if err != nil {
 		return err
 	}
@@ -150,11 +148,12 @@ func (q *request) refresh() error {
 	if err != nil {
 		return err
 	}
+	l = new(*l) // other requests may be reading it
 	l.Expires = q.expiry()
 	if err := q.repin(l, f); err != nil {
 		return err
 	}
-	if err := store.put(q.ctx, l); err != nil {
+	if err := q.store.put(q.ctx, l); err != nil {
 		return err
 	}
 	q.describe(l, false)
@@ -166,7 +165,7 @@ func (q *request) unlock() error {
 	if token == "" {
 		return refuse(http.StatusBadRequest, "UNLOCK needs a Lock-Token")
 	}
-	locks, _, err := storeOf(q.export).load(q.ctx)
+	locks, _, err := q.store.load(q.ctx)
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/testenv"
-	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
@@ -140,10 +139,7 @@ func TestLocksEnd(t *testing.T) {
 	r.ana2.want(204, "PUT", "/s/short", "")
 	r.ana2.shows("/s/long", "<D:timeout>Second-3", true)
 
-	for i := range maxUserLocks - 1 {
-		l := lock{Path: lockPath{uint64(i)}, UID: users["ana"].UID, Expires: time.Now().Add(time.Hour).UnixNano()}
-		r.must(r.cluster.Nodes[1].Service.Open(sharefs.Options{Root: r.root}).Trusted().SetXattr(t.Context(), r.root, fmt.Sprint(lockPrefix, i), wire.MustMarshal(l)))
-	}
+	r.fillPages(maxUserLockBytes/(lockBytes+nameBytes)-1, time.Hour)
 	r.ana2.want(507, "LOCK", "/s/short", exclusive)
 	r.ben2.lock("/s/ben")
 

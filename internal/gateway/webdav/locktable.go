@@ -1,30 +1,27 @@
 package webdav
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/base/wire"
-	"github.com/unum-os/unum/internal/gateway/share"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
 const (
-	// maxLocks bounds the locks of a share. Each is one of the 256 extended attributes that its root can have.
-	maxLocks = 200
-	// maxUserLocks bounds those of one user, so that one client cannot take them all.
-	maxUserLocks = 100
+	// maxLockBytes bounds the stored size of a share's locks. It stays below maxRootBytes.
+	maxLockBytes = 720 << 10
+	// maxUserLockBytes bounds those of one user, so that one client cannot take all the space.
+	maxUserLockBytes = 540 << 10
+	// lockBytes is the stored size of a lock without its path and owner.
+	lockBytes = 44
+	// nameBytes is the stored size of each name in its path.
+	nameBytes = 9
 	// maxTimeout is the longest time for which a lock is granted or refreshed. Microsoft Office asks for as much.
 	maxTimeout = time.Hour
-
-	lockPrefix = "trusted.webdav.lock." // and the token
 )
 
 // A lockPath has a hash for each name of a path, which keeps the lock table small.
@@ -58,8 +55,14 @@ func (l *lock) covers(p lockPath) bool { return p.within(l.Path) && (l.Deep || l
 
 func (l *lock) left() time.Duration { return time.Unix(0, l.Expires).Sub(clock.Wall()) }
 
-// live is false also for a lock from a clock that was far ahead, which would otherwise last too long.
-func (l *lock) live() bool { left := l.left(); return left > 0 && left < 2*maxTimeout }
+// liveAt is false also for a lock from a clock that was far ahead, which would otherwise last too long.
+func (l *lock) liveAt(now time.Time) bool {
+	return l.Expires > now.UnixNano() && l.Expires < now.UnixNano()+int64(2*maxTimeout)
+}
+
+func (l *lock) expired() bool { return !l.liveAt(clock.Wall()) }
+
+func (l *lock) size() int { return lockBytes + nameBytes*len(l.Path) + len(l.Owner) }
 
 // A lockTable lists the live locks of a share.
 type lockTable []*lock
@@ -91,89 +94,26 @@ func (t lockTable) below(p resourcePath, self bool) lockTable {
 	return t.filter(func(l *lock) bool { return l.Path.within(d) && (self || len(l.Path) > len(d)) })
 }
 
-// A lockStore keeps a share's lock table in extended attributes of its root, which users can neither read nor change.
-type lockStore struct {
-	view *sharefs.View // the superuser's
-	root sharefs.ID
-}
-
-func storeOf(e *share.Export) lockStore { return lockStore{e.FS.Trusted(), e.Root} }
-
-// get returns a lock, or nil if it is absent, expired or malformed.
-func (s lockStore) get(ctx context.Context, token string) (*lock, error) {
-	value, err := s.view.GetXattr(ctx, s.root, lockPrefix+token)
-	if errs.Has(err, errs.NoData) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	if l := (&lock{Token: token}); wire.Unmarshal(value, l) == nil && l.live() {
-		return l, nil
-	}
-	return nil, nil
-}
-
-// load returns the live locks, and the tokens of the others.
-func (s lockStore) load(ctx context.Context) (live lockTable, dead []string, err error) {
-	names, err := s.view.ListXattr(ctx, s.root)
-	if err != nil {
-		return nil, nil, err
-	}
-	for _, name := range names {
-		token, ok := strings.CutPrefix(name, lockPrefix)
-		if !ok {
-			continue
-		}
-		if l, err := s.get(ctx, token); err != nil {
-			return nil, nil, err
-		} else if l != nil {
-			live = append(live, l)
-		} else {
-			dead = append(dead, token)
-		}
-	}
-	return live, dead, nil
-}
-
-// put stores l, and then checks that no other lock conflicts with it. Of two nodes that do so at once, at least
-// one sees the other's lock and withdraws its own.
-func (s lockStore) put(ctx context.Context, l *lock) error {
-	if err := s.view.SetXattr(ctx, s.root, lockPrefix+l.Token, wire.MustMarshal(l)); err != nil {
-		return err
-	}
-	locks, _, err := s.load(ctx)
-	if err == nil {
-		err = locks.accepts(l)
-	}
-	if err == nil {
-		return s.view.Sync(ctx, s.root)
-	}
-	return err
-}
-
-// remove durably deletes locks.
-func (s lockStore) remove(ctx context.Context, tokens ...string) error {
-	if len(tokens) == 0 {
-		return nil
-	}
-	for _, token := range tokens {
-		if err := s.view.RemoveXattr(ctx, s.root, lockPrefix+token); err != nil && !errs.Has(err, errs.NoData) {
-			return err
-		}
-	}
-	return s.view.Sync(ctx, s.root)
-}
-
-var errLocked = refuse(http.StatusLocked, "it is locked by a WebDAV client")
+var (
+	errLocked       = refuse(http.StatusLocked, "it is locked by a WebDAV client")
+	errTooManyLocks = refuse(http.StatusInsufficientStorage, "the share or the user has too many locks")
+)
 
 // accepts checks that l conflicts with no other lock and exceeds no limit.
 func (t lockTable) accepts(l *lock) error {
-	others := t.filter(func(o *lock) bool { return o.Token != l.Token })
-	if others.first(func(o *lock) bool { return o.covers(l.Path) || l.covers(o.Path) }) != nil {
-		return errLocked
+	all, own := l.size(), l.size()
+	for _, o := range t {
+		if o.Token == l.Token {
+			continue
+		} else if o.covers(l.Path) || l.covers(o.Path) {
+			return errLocked
+		}
+		if all += o.size(); o.UID == l.UID {
+			own += o.size()
+		}
 	}
-	if len(others) >= maxLocks || len(others.filter(func(o *lock) bool { return o.UID == l.UID })) >= maxUserLocks {
-		return refuse(http.StatusInsufficientStorage, "a share can have %d locks, and %d of one user", maxLocks, maxUserLocks)
+	if all > maxLockBytes || own > maxUserLockBytes {
+		return errTooManyLocks
 	}
 	return nil
 }
@@ -189,7 +129,7 @@ const (
 
 // admit checks the request's conditions and the locks on its path, where there is f or nothing.
 func (q *request) admit(f *sharefs.File, changes scope) (lockTable, error) {
-	locks, _, err := storeOf(q.export).load(q.ctx)
+	locks, _, err := q.store.load(q.ctx)
 	if err == nil {
 		err = q.precondition(f, locks)
 	}
@@ -219,11 +159,11 @@ func (q *request) dropLocks(locks lockTable) error {
 	for _, l := range locks {
 		tokens = append(tokens, l.Token)
 	}
-	if err := storeOf(q.export).remove(q.ctx, tokens...); err != nil {
+	if err := q.store.remove(q.ctx, nil, tokens...); err != nil {
 		return err
 	}
 	for _, token := range tokens {
-		q.pins.drop(token)
+		q.store.unpin(token)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package webdav
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -15,6 +16,10 @@ import (
 func (q *request) mkcol() error {
 	if q.hasBody() {
 		return refuse(http.StatusUnsupportedMediaType, "MKCOL cannot have a body")
+	}
+	mtime, err := q.requestedMtime()
+	if err != nil {
+		return err
 	}
 	exists := refuse(http.StatusMethodNotAllowed, "the name exists")
 	e, err := q.locate(q.path)
@@ -32,9 +37,10 @@ func (q *request) mkcol() error {
 	} else if err != nil {
 		return err
 	}
-	if err := q.view.Sync(q.ctx, f.ID); err != nil {
+	if err := cmp.Or(q.setMtime(f.ID, mtime), q.view.Sync(q.ctx, f.ID)); err != nil {
 		return err
 	}
+	q.confirmMtime(mtime)
 	q.done(true)
 	return nil
 }
@@ -114,6 +120,10 @@ func (q *request) copy() error {
 	if depth != "" && depth != "0" && depth != "infinity" {
 		return refuse(http.StatusBadRequest, "COPY needs Depth: 0 or infinity")
 	}
+	mtime, err := q.requestedMtime()
+	if err != nil {
+		return err
+	}
 	locks, err := q.admit(&f, nothing)
 	if err != nil {
 		return err
@@ -128,8 +138,11 @@ func (q *request) copy() error {
 	}
 	draft := entry{dir: to.dir, name: temporaryName()}
 	copied, err := q.copyTree(f, draft, depth != "0", 0)
+	if err == nil {
+		err = q.setMtime(copied.ID, mtime)
+	}
 	if err == nil { // another client may have locked or replaced the destination meanwhile
-		locks, _, err = storeOf(q.export).load(q.ctx)
+		locks, _, err = q.store.load(q.ctx)
 	}
 	if err == nil {
 		to, err = q.destination(from, locks)
@@ -141,6 +154,7 @@ func (q *request) copy() error {
 		q.discard(draft)
 		return err
 	}
+	q.confirmMtime(mtime)
 	return q.replaced(to, *copied, locks)
 }
 

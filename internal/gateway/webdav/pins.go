@@ -10,7 +10,6 @@ import (
 
 	"github.com/unum-os/unum/internal/base/backoff"
 	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/gateway/share"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
@@ -69,7 +68,7 @@ func never() bool { return false }
 // whileUnlocked is patient until p has a lock.
 func (q *request) whileUnlocked(p resourcePath) func() bool {
 	return func() bool {
-		locks, _, err := storeOf(q.export).load(q.ctx)
+		locks, _, err := q.store.load(q.ctx)
 		return err != nil || locks.at(p) == nil
 	}
 }
@@ -107,11 +106,9 @@ func (g *guards) release() {
 
 // A pin is this node's fcntl lock for a WebDAV lock. The nil pin stands for a directory, which needs none.
 type pin struct {
-	export *share.Export
-	lock   lock
-	file   *sharefs.OpenFile
-	stop   context.CancelFunc
-	done   chan struct{}
+	lock    lock
+	file    *sharefs.OpenFile
+	closing sync.Once
 }
 
 // pinAtPath pins the file at the request's path for a new lock. That file is f, unless a request has just replaced it.
@@ -120,7 +117,7 @@ func (q *request) pinAtPath(l *lock, f sharefs.File) (*pin, error) {
 		var p *pin
 		file, failed := q.openLocked(f, true, q.whileUnlocked(q.path))
 		if failed == nil {
-			p = &pin{export: q.export, lock: *l, file: file}
+			p = &pin{lock: *l, file: file}
 		}
 		now, err := q.resolve(q.path)
 		if err == nil && now.ID == f.ID {
@@ -141,83 +138,16 @@ func (q *request) repin(l *lock, f sharefs.File) error {
 	}
 	file, err := q.openLocked(f, true, never)
 	if err == nil {
-		q.pins.keep(&pin{export: q.export, lock: *l, file: file})
+		q.store.keep(&pin{lock: *l, file: file})
 	} else if err != errLocked && err != errNotWritable {
 		return err
 	}
 	return nil
 }
 
-// discard releases a pin that was not kept.
+// discard releases the pin's fcntl lock.
 func (p *pin) discard() {
 	if p != nil {
-		p.file.Close()
-	}
-}
-
-// watch returns when the pin is obsolete. Any node may have ended the lock or replaced the file.
-func (p *pin) watch(ctx context.Context) {
-	store, tick := storeOf(p.export), time.NewTicker(pinCheck)
-	defer tick.Stop()
-	for l := &p.lock; l != nil && l.live(); {
-		select {
-		case <-tick.C:
-		case <-p.export.Removed:
-			return
-		case <-ctx.Done():
-			return
-		}
-		ctx, cancel := context.WithTimeout(ctx, pinWait)
-		if now, err := store.get(ctx, l.Token); err == nil { // else the pin lasts until the last known expiry
-			l = now
-		}
-		if f, err := p.file.Stat(ctx); errs.Has(err, errs.Stale) || err == nil && f.Nlink == 0 {
-			l = nil
-		}
-		cancel()
-	}
-}
-
-// pins are the pins of one handler.
-type pins struct {
-	mu   sync.Mutex
-	held map[string]*pin // by token
-}
-
-// keep holds p for as long as its lock lasts, in place of an earlier pin of that lock.
-func (ps *pins) keep(p *pin) {
-	if p == nil {
-		return
-	}
-	var ctx context.Context
-	ctx, p.stop = context.WithCancel(context.Background())
-	p.done = make(chan struct{})
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	if old := ps.held[p.lock.Token]; old != nil {
-		old.stop()
-	}
-	ps.held[p.lock.Token] = p
-	go func() {
-		defer close(p.done)
-		defer p.stop()
-		p.watch(ctx)
-		p.file.Close()
-		ps.mu.Lock()
-		defer ps.mu.Unlock()
-		if ps.held[p.lock.Token] == p {
-			delete(ps.held, p.lock.Token)
-		}
-	}()
-}
-
-// drop releases the pin of a lock, if this handler has it.
-func (ps *pins) drop(token string) {
-	ps.mu.Lock()
-	p := ps.held[token]
-	ps.mu.Unlock()
-	if p != nil {
-		p.stop()
-		<-p.done
+		p.closing.Do(p.file.Close)
 	}
 }

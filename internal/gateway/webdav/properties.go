@@ -83,9 +83,9 @@ func (q *request) propertySource(doc document) (func(*resource) ([]dav.Property,
 		dead = dead || name.Space != davSpace
 	}
 	var locks lockTable
-	if all || doc.elements[davName("lockdiscovery")] {
+	if !q.anonymous && (all || doc.elements[davName("lockdiscovery")]) { // a lock names its owner
 		var err error
-		if locks, _, err = storeOf(q.export).load(q.ctx); err != nil {
+		if locks, _, err = q.store.load(q.ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -116,6 +116,9 @@ func (q *request) propertySource(doc document) (func(*resource) ([]dav.Property,
 		stored, err := q.visibleProperties(r.file.ID)
 		for _, value := range stored {
 			if p, ok := decodeProperty(value); ok {
+				if p.XMLName == windowsMtime { // the file may have changed since
+					p.InnerXML = []byte(r.ModTime().UTC().Format(http.TimeFormat))
+				}
 				props = append(props, p)
 			}
 		}
@@ -166,7 +169,7 @@ func (q *request) proppatch() error {
 		return err
 	}
 	lib := newLibrary(q.urlPath(q.path), f)
-	lib.patch = func(patches []dav.Proppatch) ([]dav.Propstat, error) { return q.patchProperties(f.ID, patches) }
+	lib.patch = func(patches []dav.Proppatch) ([]dav.Propstat, error) { return q.patchProperties(f, patches) }
 	return lib.serve(q.w, q.Request, doc)
 }
 

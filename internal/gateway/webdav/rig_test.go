@@ -5,6 +5,7 @@ import (
 	"encoding/xml"
 	"io"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -18,11 +19,12 @@ import (
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/share"
+	"github.com/unum-os/unum/internal/gateway/share/sharetest"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
 	"github.com/unum-os/unum/internal/gateway/sharefs/sharefstest"
 )
 
-var users = map[string]inproc.Who{"ana": {UID: 1000, GID: 1000}, "ben": {UID: 1001, GID: 1001}}
+var users = map[string]inproc.Who{"ana": {UID: 1000, GID: 1000}, "ben": {UID: 1001, GID: 1001}, "reader": {}, "only-s": {}}
 
 // rig serves one directory through two nodes: as the share s, read-only as ro, to other clients as far, and without
 // WebDAV as nfs.
@@ -31,6 +33,7 @@ type rig struct {
 	cluster    *sharefstest.Cluster
 	root       sharefs.ID
 	local      *sharefs.View // the superuser on the second node
+	tables     []*sharetest.Table
 	remove     func()
 	ana, ben   client // through the first node
 	ana2, ben2 client // through the second
@@ -52,20 +55,19 @@ func startRig(t *testing.T) *rig {
 	r.remove = sync.OnceFunc(func() { close(removed) })
 	var urls []string
 	for _, node := range r.cluster.Nodes {
-		var exports []*share.Export
-		for _, s := range []share.Share{
+		table := sharetest.NewTable(node.Service, r.root, removed, []share.Share{
 			{Name: "far", WebDAV: true, Allow: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}},
 			{Name: "nfs", NFS: true}, {Name: "ro", WebDAV: true, ReadOnly: true}, {Name: "s", WebDAV: true},
-		} {
-			s.Root = r.root
-			exports = append(exports, &share.Export{Share: s, FS: node.Service.Open(sharefs.Options{Root: r.root, ReadOnly: s.ReadOnly, Snapshots: true}), Removed: removed})
-		}
-		h := Handler(share.Endpoint{Exports: func() []*share.Export { return exports }, Key: key, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+		}...)
+		r.tables = append(r.tables, table)
+		h := Handler(share.Endpoint{Exports: table.Exports, Confirm: func(context.Context) error { return nil }, Key: key, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 		server := httptest.NewServer(h)
 		t.Cleanup(func() {
 			r.remove()
 			server.Close()
-			h.(*handler).pins.dropAll()
+			for _, s := range h.(*handler).locks {
+				s.unpinAll()
+			}
 		})
 		urls = append(urls, server.URL)
 	}
@@ -73,21 +75,25 @@ func startRig(t *testing.T) *rig {
 	return r
 }
 
-func (ps *pins) dropAll() {
-	ps.mu.Lock()
-	var tokens []string
-	for token := range ps.held {
-		tokens = append(tokens, token)
+// set changes a share on both nodes.
+func (r *rig) set(name string, change func(*share.Share)) {
+	for _, table := range r.tables {
+		table.Set(name, change)
 	}
-	ps.mu.Unlock()
-	for _, token := range tokens {
-		ps.drop(token)
+}
+
+func (s *shareLocks) unpinAll() {
+	s.mu.Lock()
+	pins := maps.Clone(s.pins)
+	s.mu.Unlock()
+	for token := range pins {
+		s.unpin(token)
 	}
 }
 
 func key(_ context.Context, id string) (share.Identity, error) {
 	if who, ok := users[id]; ok {
-		return share.Identity{Name: id, Who: who, Secret: "secret of " + id}, nil
+		return share.Identity{Name: id, Who: who, Secret: "secret of " + id, ReadOnly: id == "reader", Shares: strings.Split(id, "only-")[1:]}, nil
 	} else if id == "unsure" {
 		return share.Identity{}, errs.NoQuorum.Err()
 	}
@@ -137,7 +143,9 @@ func (c client) request(method, path string, body io.Reader, headers ...string) 
 	if err != nil {
 		panic(err)
 	}
-	req.SetBasicAuth(c.user, "secret of "+c.user)
+	if c.user != "" {
+		req.SetBasicAuth(c.user, "secret of "+c.user)
+	}
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
 		req.Header.Set(name, value)

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"slices"
@@ -21,6 +22,8 @@ type ShareJSON struct {
 	ReadOnly     bool              `json:"read_only"`
 	NoRootSquash bool              `json:"no_root_squash"`
 	AnyPort      bool              `json:"any_port"`
+	Public       bool              `json:"public"`
+	CORS         []string          `json:"cors"`
 	Allow        []string          `json:"allow"`
 	Address      string            `json:"address"`
 	Created      time.Time         `json:"created"`
@@ -53,6 +56,7 @@ func chosen(words []string, flags ...bool) []string {
 func ToShareJSON(s *api.Share) ShareJSON {
 	j := ShareJSON{Name: s.Name, Path: string(s.Path), Protocols: chosen([]string{"nfs", "s3", "webdav"}, s.Nfs, s.S3, s.Webdav),
 		ReadOnly: s.ReadOnly, NoRootSquash: s.NoRootSquash, AnyPort: s.AnyPort, Allow: append([]string{}, s.Allow...), Address: s.Address,
+		Public: s.Public, CORS: append([]string{}, s.Cors...),
 		Created: s.Created.AsTime(), Servers: []ShareServerJSON{}, Problems: append([]string{}, s.Problems...)}
 	for _, x := range s.Servers {
 		j.Servers = append(j.Servers, toShareServerJSON(s.Name, x))
@@ -62,7 +66,11 @@ func ToShareJSON(s *api.Share) ShareJSON {
 
 // Options names the flags of unum share add that are set.
 func (j *ShareJSON) Options() []string {
-	return chosen([]string{"read-only", "no-root-squash", "any-port"}, j.ReadOnly, j.NoRootSquash, j.AnyPort)
+	options := chosen([]string{"public", "read-only", "no-root-squash", "any-port"}, j.Public, j.ReadOnly, j.NoRootSquash, j.AnyPort)
+	for _, origin := range j.CORS {
+		options = append(options, "cors="+origin)
+	}
+	return options
 }
 
 func toShareServerJSON(name string, x *api.ShareServer) ShareServerJSON {
@@ -108,11 +116,17 @@ func ShareInstructions(s *api.Share) string {
 		if s.ReadOnly {
 			options += ",ro"
 		}
-		fmt.Fprintf(&b, "\nNFS, on Linux:\n  sudo mkdir -p /mnt/%[1]s && sudo mount -t nfs -o vers=4.1%[2]s %[3]s /mnt/%[1]s\n", s.Name, options, at.NFS)
+		fmt.Fprintf(&b, "\nNFS, on Linux:\n  sudo mkdir -p /mnt/%[1]s && sudo mount -t nfs -o vers=4%[2]s %[3]s /mnt/%[1]s\n", s.Name, options, at.NFS)
 		fmt.Fprintf(&b, "NFS, on macOS:\n  mkdir -p ~/%[1]s && sudo mount -t nfs -o vers=4.0,resvport%[2]s %[3]s ~/%[1]s\n", s.Name, options, at.NFS)
 	}
 	if at.S3 == "" && at.WebDAV == "" {
 		return b.String()
+	}
+	if len(s.Cors) > 0 {
+		fmt.Fprintf(&b, "\nWeb pages from these origins may use it: %s\n", strings.Join(s.Cors, ", "))
+	}
+	if s.Public {
+		fmt.Fprintf(&b, "\nThe share is public. The files that every user may read need no key: %sFILE\n", cmp.Or(at.WebDAV, at.S3+"/"+s.Name+"/"))
 	}
 	b.WriteString("\nFirst, on this node:\n  (umask 077; unum key create > unum-key.sh)\n")
 	awsTrust, curlTrust, files := "", "", "that file"

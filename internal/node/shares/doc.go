@@ -14,8 +14,9 @@
 //   - A connection to a floating address reaches only that address's shares, and only while this node holds
 //     the address. Its connections close before the address moves.
 //   - A share's Removed channel closes before the server that it leaves without shares is stopped.
+//   - A share's Replaced channel closes after the table has its new settings.
 //   - An access key is checked after a read barrier, so no node accepts a revoked one. Its secret is derived
-//     when it is needed, and never stored.
+//     when it is needed, and never stored. A request without a key passes the same barrier.
 //
 // # Lock order
 //

@@ -78,14 +78,22 @@ func (s *Service) complete(uid, gid uint32, groups []uint32) inproc.Who {
 // confirmLimit bounds the read barrier before an access key is checked. It exceeds an election.
 const confirmLimit = 8 * time.Second
 
+// confirm is share.Endpoint.Confirm.
+func (s *Service) confirm(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, confirmLimit)
+	defer cancel()
+	if _, err := s.cfg.People.Fresh(ctx); err != nil { // a read barrier
+		return err
+	}
+	return s.load()
+}
+
 // identify is share.Endpoint.Key.
 func (s *Service) identify(ctx context.Context, id string) (share.Identity, error) {
 	if !state.ValidAccessKeyID(id) {
 		return share.Identity{}, errs.E(errs.NotFound, "", "", "there is no such access key")
 	}
-	ctx, cancel := context.WithTimeout(ctx, confirmLimit)
-	defer cancel()
-	if _, err := s.cfg.People.Fresh(ctx); err != nil { // a read barrier
+	if err := s.confirm(ctx); err != nil {
 		return share.Identity{}, errs.E(errs.Unavailable, "", "", "this node cannot confirm the access key with a majority of the cluster: %s", errs.Line(err))
 	}
 	k, err := s.cfg.State.View().AccessKey(id)
@@ -95,7 +103,7 @@ func (s *Service) identify(ctx context.Context, id string) (share.Identity, erro
 	if err != nil {
 		return share.Identity{}, err
 	}
-	return share.Identity{Name: k.Owner(), Who: s.complete(k.UID, k.GID, k.Groups), Secret: s.secret(&k)}, nil
+	return share.Identity{Name: k.Owner(), Who: s.complete(k.UID, k.GID, k.Groups), Secret: s.secret(&k), ReadOnly: k.ReadOnly, Shares: k.Shares}, nil
 }
 
 // UserName returns the name that a cluster UID has now, or "".

@@ -29,6 +29,7 @@ const keyPrefix = "UK"
 func (s *Service) CreateKey(ctx context.Context, req *api.CreateAccessKeyRequest) (*api.CreateAccessKeyResponse, error) {
 	k, err := s.newKey(ctx, req.User, req.Lifetime.AsDuration())
 	if err == nil {
+		k.ReadOnly, k.Shares = req.ReadOnly, slices.Compact(slices.Sorted(slices.Values(req.Shares)))
 		_, err = s.cfg.Callers.Do(ctx, state.SharingCommand(state.Sharing{AddKey: k}))
 	}
 	if err != nil {
@@ -99,7 +100,8 @@ func localAccount(name string) (c socket.Cred, err error) {
 }
 
 func keyToAPI(k *state.AccessKey) *api.AccessKey {
-	out := &api.AccessKey{Id: k.ID, User: api.Text(k.User), Uid: k.UID, Gid: k.GID, Groups: k.Groups, Created: timestamppb.New(time.Unix(0, k.Created))}
+	out := &api.AccessKey{Id: k.ID, User: api.Text(k.User), Uid: k.UID, Gid: k.GID, Groups: k.Groups, Created: timestamppb.New(time.Unix(0, k.Created)),
+		ReadOnly: k.ReadOnly, Shares: k.Shares}
 	if k.Expires != 0 {
 		out.Expires = timestamppb.New(time.Unix(0, k.Expires))
 	}

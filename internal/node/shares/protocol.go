@@ -42,8 +42,8 @@ const (
 func protocols(set config.Gateways, certs *pki.ServerCerts) [protocolCount]*protocol {
 	return [...]*protocol{
 		indexNFS:    {"NFS", set.NFSPort, false, func(e *share.Export) bool { return e.NFS }, nfs.NewNode().Serve},
-		indexS3:     {"S3", set.S3Port, true, func(e *share.Export) bool { return e.S3 }, withSweeper(overHTTPS(certs, s3.Handler))},
-		indexWebDAV: {"WebDAV", set.WebDAVPort, true, func(e *share.Export) bool { return e.WebDAV }, overHTTPS(certs, webdav.Handler)},
+		indexS3:     {"S3", set.S3Port, true, func(e *share.Export) bool { return e.S3 }, withSweeper(overHTTPS(certs.SubdomainConfig(), s3.Handler))},
+		indexWebDAV: {"WebDAV", set.WebDAVPort, true, func(e *share.Export) bool { return e.WebDAV }, overHTTPS(certs.Config(), webdav.Handler)},
 	}
 }
 
@@ -60,7 +60,7 @@ const (
 
 // overHTTPS returns a server for a handler. The handler bounds the time for bodies itself, because only it
 // can tell a slow client from a long operation.
-func overHTTPS(certs *pki.ServerCerts, handler func(share.Endpoint) http.Handler) server {
+func overHTTPS(security *tls.Config, handler func(share.Endpoint) http.Handler) server {
 	return func(ctx context.Context, l net.Listener, ep share.Endpoint) error {
 		var conns sync.WaitGroup
 		defer conns.Wait()
@@ -80,7 +80,7 @@ func overHTTPS(certs *pki.ServerCerts, handler func(share.Endpoint) http.Handler
 		}
 		defer srv.Close()
 		defer context.AfterFunc(ctx, func() { srv.Close() })()
-		return srv.Serve(tls.NewListener(l, certs.Config()))
+		return srv.Serve(tls.NewListener(l, security))
 	}
 }
 

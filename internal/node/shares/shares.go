@@ -22,11 +22,12 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/snapshot"
+	"github.com/unum-os/unum/internal/gateway/httpfs"
 	"github.com/unum-os/unum/internal/gateway/procfs"
 )
 
 const (
-	// settleLimit is how long Add and Remove wait for the nodes. It exceeds the lease of a floating address's
+	// settleLimit is how long Add, Set and Remove wait for the nodes. It exceeds the lease of a floating address's
 	// previous holder.
 	settleLimit = 20 * time.Second
 	// settlePoll is the pause between their questions to the nodes.
@@ -74,7 +75,7 @@ func (s *Service) prepare(ctx context.Context, req *api.Share) (*state.Share, er
 		return nil, err
 	}
 	if slices.ContainsFunc(t.entries, func(e *entry) bool { return e.Name == x.Name }) {
-		return nil, errs.E(errs.Exists, "", "", "a share with this name exists").WithRemedy("to change it, run unum share remove %s first", x.Name)
+		return nil, errs.E(errs.Exists, "", "", "a share with this name exists").WithRemedy("to change it, run unum share set %s", x.Name)
 	}
 	root, err := s.cfg.Files.Resolve(ctx, inproc.Who{}, x.Path)
 	if errs.Has(err, errs.NotDir) {
@@ -105,10 +106,13 @@ func (s *Service) checkUnused(ctx context.Context, at netip.Addr) error {
 
 // parseShare converts a request to a share with a new ID, but without its root.
 func parseShare(req *api.Share, mount string) (*state.Share, error) {
+	x, err := parseSettings(req)
+	if err != nil {
+		return nil, err
+	}
 	var id [8]byte
 	rand.Read(id[:])
-	x := &state.Share{ID: binary.BigEndian.Uint64(id[:]), Name: req.Name, NFS: req.Nfs, S3: req.S3, WebDAV: req.Webdav,
-		ReadOnly: req.ReadOnly, NoRootSquash: req.NoRootSquash, AnyPort: req.AnyPort}
+	x.ID, x.Name = binary.BigEndian.Uint64(id[:]), req.Name
 	full := path.Clean(string(req.Path))
 	rest, inside := strings.CutPrefix(full+"/", mount+"/")
 	switch {
@@ -120,6 +124,19 @@ func parseShare(req *api.Share, mount string) (*state.Share, error) {
 		return nil, errs.E(errs.Invalid, "", "", "a snapshot cannot be shared by itself").WithRemedy("share the directory; clients find its snapshots in %s", snapshot.Name)
 	}
 	x.Path = path.Clean("/" + rest)
+	return x, x.Check()
+}
+
+// parseSettings converts the fields of a request that Set can change.
+func parseSettings(req *api.Share) (*state.Share, error) {
+	x := &state.Share{NFS: req.Nfs, S3: req.S3, WebDAV: req.Webdav, ReadOnly: req.ReadOnly, NoRootSquash: req.NoRootSquash, AnyPort: req.AnyPort, Public: req.Public}
+	for _, text := range req.Cors {
+		origin, err := httpfs.ParseOrigin(text)
+		if err != nil {
+			return nil, err
+		}
+		x.CORS = append(x.CORS, origin)
+	}
 	networks, err := parseNetworks(req.Allow)
 	if err != nil {
 		return nil, err
@@ -137,7 +154,7 @@ func parseShare(req *api.Share, mount string) (*state.Share, error) {
 		}
 		x.Address = at.Unmap().String()
 	}
-	return x, x.Check()
+	return x, nil
 }
 
 // parseNetworks reads networks in CIDR notation and single addresses.
@@ -169,9 +186,9 @@ func (s *Service) awaitReports(ctx context.Context, settled func([]*report) bool
 	}
 }
 
-// awaitServed waits until each node serves a new share or has said why it cannot. If none serves all its
-// protocols, it removes the share.
-func (s *Service) awaitServed(ctx context.Context, x *state.Share) (*api.Share, error) {
+// awaitServers waits until each node serves a share or has said why it cannot, and reports whether one serves all
+// its protocols. done says what has happened to the share.
+func (s *Service) awaitServers(ctx context.Context, x *state.Share, done string) (*api.Share, bool, error) {
 	served := func(r *report) bool { return r.Shares[x.ID].Complete }
 	starting := func(r *report) bool { return r.err == nil && !served(r) && len(r.Shares[x.ID].Problems) == 0 }
 	silent := func(r *report) bool { return r.err != nil }
@@ -183,15 +200,20 @@ func (s *Service) awaitServed(ctx context.Context, x *state.Share) (*api.Share, 
 	})
 	t, err := s.freshTable(ctx)
 	if err != nil {
-		return nil, errs.E(errs.ClassOf(err), "", "", "the share was added, but may not be served: %s", errs.Line(err)).WithRemedy("unum share list")
+		return nil, false, errs.E(errs.ClassOf(err), "", "", "the share was %s, but may not be served: %s", done, errs.Line(err)).WithRemedy("unum share list")
 	}
 	e := t.find(x.ID)
 	if e == nil {
-		return nil, errs.E(errs.NotFound, "", "", "the share was removed meanwhile")
+		return nil, false, errs.E(errs.NotFound, "", "", "the share was removed meanwhile")
 	}
-	out := s.describe(ctx, e, reports)
-	if slices.ContainsFunc(reports, served) {
-		return out, nil
+	return s.describe(ctx, e, reports), slices.ContainsFunc(reports, served), nil
+}
+
+// awaitServed waits until a new share is served, and otherwise removes it.
+func (s *Service) awaitServed(ctx context.Context, x *state.Share) (*api.Share, error) {
+	out, served, err := s.awaitServers(ctx, x, "added")
+	if served || err != nil {
+		return out, err
 	}
 	why := strings.Join(append([]string{"no node can serve it"}, out.Problems...), "\n  ")
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoLimit)
@@ -216,8 +238,13 @@ func (s *Service) remove(ctx context.Context, drop state.DropShare) error {
 	if _, err := s.cfg.Callers.Do(ctx, state.SharingCommand(state.Sharing{DropShare: &drop})); err != nil {
 		return err
 	}
-	s.awaitReports(ctx, func(rs []*report) bool { return !slices.ContainsFunc(rs, func(r *report) bool { return r.Closing }) })
+	s.awaitClosed(ctx)
 	return nil
+}
+
+// awaitClosed waits until the nodes that answer have given up the ports and addresses that no share needs.
+func (s *Service) awaitClosed(ctx context.Context) {
+	s.awaitReports(ctx, func(rs []*report) bool { return !slices.ContainsFunc(rs, func(r *report) bool { return r.Closing }) })
 }
 
 // List describes all shares.
@@ -238,7 +265,7 @@ func (s *Service) List(ctx context.Context, _ *api.ListSharesRequest) (*api.List
 
 func (s *Service) describe(ctx context.Context, e *entry, reports []*report) *api.Share {
 	out := &api.Share{Name: e.Name, Nfs: e.NFS, S3: e.S3, Webdav: e.WebDAV, ReadOnly: e.ReadOnly, NoRootSquash: e.NoRootSquash,
-		AnyPort: e.AnyPort, Created: timestamppb.New(e.created)}
+		AnyPort: e.AnyPort, Public: e.Public, Cors: e.CORS, Created: timestamppb.New(time.Unix(0, e.stored.Created))}
 	for _, n := range e.Allow {
 		out.Allow = append(out.Allow, n.String())
 	}

@@ -75,3 +75,22 @@ func TestDerivedValuesAreStable(t *testing.T) {
 		t.Errorf("domains %#x and %#x", a, b)
 	}
 }
+
+func TestApplySettings(t *testing.T) {
+	x := state.Share{Name: "docs", NFS: true, S3: true, AnyPort: true, ReadOnly: true, Allow: []string{"10.0.0.0/8"}}
+	want := state.Share{Name: "docs", S3: true, ReadOnly: true, Allow: x.Allow, CORS: []string{"https://app.example.org", "http://[::1]:8080", "*"}}
+	req := &api.Share{Public: true, Cors: []string{"HTTPS://App.example.org:443/", "http://[::1]:8080", "*"}}
+	if err := applySettings(&x, req, []string{"cors", "nfs"}); err != nil || !reflect.DeepEqual(x, want) {
+		t.Errorf("got %+v, %v; want %+v", x, err, want)
+	}
+	for _, field := range []string{"path", "s3", "any_port"} {
+		if applySettings(new(x), &api.Share{AnyPort: true}, []string{field}) == nil {
+			t.Errorf("%s was accepted", field)
+		}
+	}
+	for _, origin := range []string{"", "null", "example.org", "https://*.example.org", "https://example.org/app", "https://a@example.org"} {
+		if applySettings(new(x), &api.Share{Cors: []string{origin}}, []string{"cors"}) == nil {
+			t.Errorf("the origin %q was accepted", origin)
+		}
+	}
+}

@@ -19,9 +19,14 @@ import (
 // entry is a share on this node.
 type entry struct {
 	share.Export
-	created time.Time
-	removed chan struct{}
-	gone    atomic.Bool // its directory was removed
+	stored            state.Share
+	removed, replaced chan struct{}
+	gone              atomic.Bool // its directory was removed
+}
+
+// is reports whether e has x's settings. A restored share has its old ID, but a new time of creation.
+func (e *entry) is(x state.Share) bool {
+	return e.ID == x.ID && e.stored.Version == x.Version && e.stored.Created == x.Created
 }
 
 // table is one version of the shares. It never changes.
@@ -77,21 +82,29 @@ func (s *Service) load() error {
 		return err
 	}
 	old := s.table.Load()
-	if slices.EqualFunc(list, old.entries, func(a state.Share, b *entry) bool { return a.ID == b.ID }) {
+	if slices.EqualFunc(list, old.entries, func(a state.Share, b *entry) bool { return b.is(a) }) {
 		return nil
 	}
 	entries := make([]*entry, len(list))
 	for i, x := range list {
-		if entries[i] = old.find(x.ID); entries[i] == nil {
-			if entries[i], err = s.newEntry(x); err != nil {
-				return err
-			}
+		was := old.find(x.ID)
+		if entries[i] = was; was != nil && was.is(x) {
+			continue
+		}
+		if entries[i], err = s.newEntry(x); err != nil {
+			return err
+		}
+		if e := entries[i]; was != nil && was.Address == e.Address && was.Root == e.Root {
+			e.removed, e.Removed = was.removed, was.removed
+			e.gone.Store(was.gone.Load())
 		}
 	}
 	next := newTable(entries)
 	for _, e := range old.entries {
-		if next.find(e.ID) == nil {
+		if now := next.find(e.ID); now == nil || now.removed != e.removed {
 			close(e.removed)
+		} else if now != e {
+			defer close(e.replaced)
 		}
 	}
 	s.table.Store(next)
@@ -100,10 +113,11 @@ func (s *Service) load() error {
 }
 
 func (s *Service) newEntry(x state.Share) (_ *entry, err error) {
-	e := &entry{created: time.Unix(0, x.Created), removed: make(chan struct{})}
+	e := &entry{stored: x, replaced: make(chan struct{}), removed: make(chan struct{})}
 	e.Share = share.Share{
 		ID: x.ID, Name: x.Name, Path: x.Path, Root: sharefs.ID{Inode: x.Root},
 		NFS: x.NFS, S3: x.S3, WebDAV: x.WebDAV, ReadOnly: x.ReadOnly, NoRootSquash: x.NoRootSquash, AnyPort: x.AnyPort,
+		Public: x.Public, CORS: x.CORS,
 	}
 	if e.Allow, err = parseNetworks(x.Allow); err == nil && x.Address != "" {
 		e.Address, err = netip.ParseAddr(x.Address)
@@ -111,7 +125,7 @@ func (s *Service) newEntry(x state.Share) (_ *entry, err error) {
 	if err != nil {
 		return nil, errs.E(errs.Corrupt, "read share", x.Name, "%w", err)
 	}
-	e.Removed = e.removed
+	e.Removed, e.Replaced = e.removed, e.replaced
 	e.FS = s.cfg.Files.Open(sharefs.Options{Root: e.Root, ReadOnly: x.ReadOnly, Snapshots: true,
 		HandleKey: s.cfg.Secret.Derive("file handles", binary.BigEndian.AppendUint64(nil, x.ID))})
 	return e, nil

@@ -46,6 +46,9 @@ func denied(code, format string, args ...any) *Error {
 	return &Error{http.StatusForbidden, code, fmt.Sprintf(format, args...)}
 }
 
+// ErrUnsigned is the error of Parse for a well-formed request without any signature.
+var ErrUnsigned error = denied("AccessDenied", "The request is not signed. Create a key with `unum key create`.")
+
 // Signature is what a request claims about its sender and its payload.
 type Signature struct {
 	KeyID string
@@ -82,7 +85,7 @@ func Parse(r *http.Request) (*Signature, error) {
 		// Clients recognise this wording and switch to version 4.
 		err = bad("InvalidRequest", "The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256.")
 	default:
-		err = denied("AccessDenied", "The request is not signed. Create a key with `unum key create`.")
+		err = ErrUnsigned
 	}
 	if err != nil {
 		return nil, err

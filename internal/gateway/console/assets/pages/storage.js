@@ -90,8 +90,8 @@ function snapshotTable(snapshots, session, refresh) {
 function shareTable(shares, session) {
   if (shares.length === 0) return empty("directory", "No shares", "Serve a directory over NFS, S3 or WebDAV with ", h("code", {}, "unum share add"), ".");
   return table(shares, (s) => s.name, [
-    ["Share", (s) => [browse(s.name, s.path), fullPath(session, s.path), s.problems?.map((text) => h("p", { class: "risk" }, text))], "grow"],
-    ["Protocols", (s) => s.protocols.join(", ")],
+    ["Share", (s) => [browse(s.name, s.path), " ", s.public && badge("public", "warning"), fullPath(session, s.path), s.problems?.map((text) => h("p", { class: "risk" }, text))], "grow"],
+    ["Protocols", (s) => [s.protocols.join(", "), s.cors && h("small", {}, `CORS: ${s.cors.join(", ")}`)]],
     ["Access", (s) => [s.read_only ? "read-only" : "read and write", h("small", {}, s.allow ? `from ${s.allow.join(", ")}` : "from anywhere")], "wide"],
     ["Address", (s) => [s.address ?? "each node's own", s.servers && h("small", {}, `served by ${s.servers.length > 4 ? `${s.servers.length} nodes` : s.servers.join(", ")}`)], "wide"],
     ["State", (s) => (!s.servers ? badge("not served", "error") : s.problems ? badge("degraded", "warning") : badge("served", "good"))],
