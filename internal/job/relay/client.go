@@ -187,6 +187,11 @@ func (c *Client) call(ctx context.Context, m api.Method, req proto.Message, send
 			return errs.E(errs.IO, "", "", "%s", err) // unum submit takes a transient class for an unknown outcome
 		}
 	}
+	if ch, ok := req.(*api.ChangeQueueRequest); ok && (ch.Op == api.ChangeQueueRequest_RELEASE || ch.Op == api.ChangeQueueRequest_REQUEUE) {
+		if err := c.prepare(ctx); err != nil {
+			return err
+		}
+	}
 	mapUIDs(req, swap(caller.UID, who.UID))
 	body, err := proto.Marshal(req)
 	if err != nil {
