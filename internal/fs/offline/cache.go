@@ -78,22 +78,6 @@ func (v *volume) worthCaching(id ids.Inode) bool {
 	return int64(a.Size) <= min(autoFile, v.t.cfg.Limit()/8)
 }
 
-// revalidate looks for a newer version of a node in a disconnected volume. The program waits for it only if a refused
-// change, rather than the link, keeps the volume disconnected.
-func (v *volume) revalidate(ctx context.Context, id ids.Inode) {
-	if v.reachable.current() == nil {
-		return
-	}
-	v.mu.Lock()
-	stuck := v.problem != nil
-	v.mu.Unlock()
-	if stuck && v.mirror.Cached(id) && v.t.link.quality(clock.Now()) == strong {
-		_ = v.demand(ctx, func(ctx context.Context) error { return v.mirror.Fill(ctx, id) }) // the cached version will do
-	} else {
-		v.fetches.add(id)
-	}
-}
-
 // demand is online for a program that waits. Background fetches pause meanwhile.
 func (v *volume) demand(ctx context.Context, f func(context.Context) error) error {
 	v.t.demands.Add(1)

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
@@ -32,6 +33,9 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 	}
 	m, writes, truncates := v.mirror, flags&syscall.O_ACCMODE != syscall.O_RDONLY, flags&syscall.O_TRUNC != 0
 	truncate := meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: meta.SetSize | killMask(killPriv)}
+	if writes || truncates {
+		v.awaitComplete(ctx)
+	}
 	return serve(ctx, v, req, ino, func(ctx context.Context) (o vfs.Opened, err error) {
 		remote := v.remote(ctx, req, ino)
 		open := func() (_ meta.Attr, err error) {
@@ -47,34 +51,62 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 			t.below.Release(remote, o.Handle, 0, false)
 			return o, err
 		}
-		o.Handle = v.open(ino, flags, &clientHandle{remote, o.Handle})
+		o.Handle = v.open(ino, flags, &clientHandle{ino: remote, number: o.Handle})
 		if v.want(ino); !req.InProcess && !v.isCoherent() { // the kernel may still have the Mirror's version
 			v.invalidate(ino, false)
 			o.KeepCache = false
 		}
 		return o, nil
-	}, func() (o vfs.Opened, err error) {
-		if !truncates {
-			v.revalidate(ctx, ino)
+	}, func() (vfs.Opened, error) { return v.openDisconnected(ctx, req, flags, truncate) })
+}
+
+// openDisconnected opens the file that truncate would empty.
+func (v *volume) openDisconnected(ctx context.Context, req vfs.Request, flags uint32, truncate meta.Op) (o vfs.Opened, err error) {
+	m, ino := v.mirror, truncate.Ino
+	if err := v.revalidateNode(ctx, ino); err != nil {
+		return o, err
+	}
+	o = v.openLocal(ino, flags)
+	switch h := v.handle(ino, o.Handle); {
+	case m.Undo.Withdrawn(ino):
+		err = errs.Stale.Err() // the kernel looks the name up again
+	case flags&syscall.O_TRUNC != 0:
+		err = v.truncate(truncate)
+	case m.Cached(ino):
+	case h.writes() || v.reachable.current() == nil:
+		err = mirror.MissError{ID: ino}
+	default: // reads go to the cluster, which must keep the file even if it is removed
+		err = v.demand(ctx, func(ctx context.Context) error {
+			b, err := v.attach(ctx, h)
+			if b == nil && err == nil {
+				err = errs.Stale.Err()
+			}
+			return err
+		})
+	}
+	if err != nil {
+		v.handles.remove(o.Handle)
+		m.Opened(ino, -1)
+		return vfs.Opened{}, err
+	}
+	if v.want(ino); !req.InProcess { // a fetch may have changed the size since the lookup
+		v.invalidate(ino, false)
+	}
+	return o, nil
+}
+
+// truncate empties a file at its opening. An empty one only gets a new time: shells open lock files that way, and a change
+// of content could not be sent while another node holds the lock.
+func (v *volume) truncate(op meta.Op) error {
+	if a, err := v.mirror.Stat(op.Ino); err == nil && a.Size == 0 && a.Uid == v.t.cfg.Rights().UID && v.mirror.Check(op.Ino) == nil {
+		if !v.mirror.Cached(op.Ino) && v.reachable.current() != nil {
+			return mirror.MissError{ID: op.Ino}
+		} else if v.mirror.Cached(op.Ino) {
+			op.Mask, op.Mtime = op.Mask&^meta.SetSize|meta.SetMtime, clock.Wall().UnixNano()
 		}
-		m.Opened(ino, 1)
-		defer m.Opened(ino, -1)
-		switch {
-		case truncates:
-			_, err = m.Apply(truncate)
-		case !m.Cached(ino) && (writes || v.reachable.current() == nil):
-			err = mirror.MissError{ID: ino}
-		case !m.Cached(ino):
-			err = v.demand(ctx, func(ctx context.Context) error { _, err := m.Restat(ctx, ino); return err })
-		}
-		if err != nil {
-			return o, err
-		}
-		if !req.InProcess { // a fetch may have changed the size since the lookup
-			v.invalidate(ino, false)
-		}
-		return v.openLocal(ino, flags), nil
-	})
+	}
+	_, err := v.mirror.Apply(op)
+	return err
 }
 
 // openLocal chooses the page cache's use as the client does, because the handle may pass to it.
@@ -101,6 +133,9 @@ func (t *Tree) Read(ctx context.Context, req vfs.Request, ino ids.Inode, fh, off
 		forwarded = true
 		return t.below.Read(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), off, buf)
 	}, func() (int, error) {
+		if err := v.check(ino, fh); err != nil {
+			return 0, err
+		}
 		n, err := v.mirror.Read(ino, buf, off)
 		if remote := v.mirror.RemoteOf(ino); isMiss(err) && remote != 0 { // a reader does not wait for the whole file
 			err = v.demand(ctx, func(ctx context.Context) (err error) {
@@ -137,7 +172,8 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, ino ids.Inode, fh, of
 				return meta.Attr{}, err
 			})
 		}, func() (_ none, err error) {
-			switch {
+			switch err = v.check(ino, fh); {
+			case err != nil: // the volume has disconnected meanwhile
 			case w.FromCache:
 				err = v.writeBack(op)
 			case client.Direct(v.handle(ino, fh).flags):
@@ -210,7 +246,7 @@ func (t *Tree) Fsync(ctx context.Context, req vfs.Request, ino ids.Inode, fh uin
 		return t.below.Fsync(ctx, req, ino, fh, dataOnly)
 	}
 	_, err := serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
-		now := v.mirror.Now()
+		now := v.mirror.BeginFlush()
 		err := t.below.Fsync(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), dataOnly)
 		if err == nil && (v.cluster.Lost() || v.mirror.Disconnected()) { // it may have flushed a later session
 			return none{}, mirror.ErrDisconnected
@@ -240,11 +276,20 @@ func (t *Tree) Flush(ctx context.Context, req vfs.Request, ino ids.Inode, fh, ow
 	if v == nil {
 		return t.below.Flush(ctx, req, ino, fh, owner)
 	}
+	process := ownedBy(meta.LockPosix, owner)
+	// The kernel reports the last close, which ends an flock, only after the program has gone on. It must not take long.
+	if v.locks.has(ino, process) || v.locks.has(ino, takenThrough(fh)) {
+		v.sendBeforeUnlock(req)
+	}
 	_, err := serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
-		v.locks.closed(ino, owner)
+		v.locks.release(ino, process)
 		return none{}, t.below.Flush(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), owner)
 	}, func() (none, error) {
-		v.locks.closed(ino, owner)
+		if v.locks.has(ino, process) {
+			v.locking.Lock()
+			defer v.locking.Unlock()
+			v.unlockBelow(v.locks.release(ino, process))
+		}
 		return none{}, nil
 	})
 	return cmp.Or(err, v.check(ino, fh))
@@ -254,9 +299,17 @@ func (t *Tree) Flush(ctx context.Context, req vfs.Request, ino ids.Inode, fh, ow
 func (t *Tree) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 	v := t.of(ino)
 	if v != nil {
+		locked := v.locks.has(ino, takenThrough(fh))
+		if locked && v.connected.current() == nil { // for mappings, which outlast the last close
+			v.sendBeforeUnlock(vfs.Request{})
+		}
 		v.gate.enter(vfs.Request{})
 		defer v.gate.leave()
-		v.locks.released(ino, fh)
+		if locked {
+			v.locking.Lock()
+			defer v.locking.Unlock()
+			v.locks.release(ino, takenThrough(fh))
+		}
 	}
 	if v == nil || fh&ownHandle == 0 {
 		t.below.Release(ino, fh, owner, unlock)

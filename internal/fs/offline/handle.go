@@ -10,34 +10,68 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // ownHandle marks the numbers of the layer's handles. Others are the client's, from before the volume was managed.
 const ownHandle = 0x0100_0000_0000_0000
+
+// routeHandle also marks those for the directories of routes.
+const routeHandle = 0x0080_0000_0000_0000
 
 // handle is an open file or directory.
 type handle struct {
 	id     ids.Inode
 	number uint64
 	flags  uint32
-	below  atomic.Pointer[clientHandle] // set while the volume is connected and has the file
+	below  atomic.Pointer[clientHandle] // set if the client has the file open too
 	lost   atomic.Bool                  // changes through it were lost
+
+	attaching sync.Mutex
 
 	listing sync.Mutex
 	list    []meta.Dirent
 }
 
 type clientHandle struct {
-	ino    ids.Inode
-	number uint64
+	ino     ids.Inode
+	number  uint64
+	session uint64                 // see volume.attach; 0 if it was opened while the volume was connected
+	flock   atomic.Pointer[uint64] // the owner, if it may have an flock
+}
+
+// noteLock precedes a lock request through a handle, which may be nil.
+func (b *clientHandle) noteLock(l meta.Lock) {
+	if b != nil && l.Kind == meta.LockFlock {
+		b.flock.Store(&l.Owner)
+	}
 }
 
 func (h *handle) writes() bool { return h.flags&syscall.O_ACCMODE != syscall.O_RDONLY }
 
+// closeBelow closes the client's handle, which releases its locks too.
 func (h *handle) closeBelow(c *client.Tree) {
 	if b := h.below.Swap(nil); b != nil {
-		c.Release(b.ino, b.number, 0, false)
+		if owner := b.flock.Load(); owner != nil {
+			c.Release(b.ino, b.number, *owner, true)
+		} else {
+			c.Release(b.ino, b.number, 0, false)
+		}
 	}
+}
+
+// readDir lists a directory. It calls load at the beginning.
+func (h *handle) readDir(cookie uint64, emit func(meta.Dirent, uint64, *vfs.Entry) bool, load func() ([]meta.Dirent, error)) (err error) {
+	h.listing.Lock()
+	defer h.listing.Unlock()
+	if cookie == 0 || h.list == nil {
+		if h.list, err = load(); err != nil {
+			return err
+		}
+	}
+	for i := cookie; i < uint64(len(h.list)) && emit(h.list[i], i+1, nil); i++ {
+	}
+	return nil
 }
 
 type handleTable struct {
@@ -53,7 +87,7 @@ func (ht *handleTable) add(h *handle) uint64 {
 		ht.byNumber = map[uint64]*handle{}
 	}
 	ht.last++
-	h.number = ownHandle | ht.last
+	h.number |= ownHandle | ht.last
 	ht.byNumber[h.number] = h
 	return h.number
 }

@@ -25,6 +25,8 @@ const (
 	hoardMost = 10 * time.Minute
 	// hoardRest is how many times its own duration a walk pauses between those bounds.
 	hoardRest = 20
+	// noticedRest replaces hoardRest, without the lower bound, once a program has met a change to the kept paths.
+	noticedRest = 4
 	// hoardWorkers is how many files are fetched at once over a strong link.
 	hoardWorkers = 8
 	// settingsDelay is how long Keep waits for a volume's setting, which may have been changed just now.
@@ -109,7 +111,7 @@ func (t *Tree) Hoard(ctx context.Context, fetch bool) (all []mirror.Kept, err er
 	if fetch {
 		select {
 		case t.hoarding <- none{}:
-			defer func() { <-t.hoarding }()
+			defer func() { t.hoards.Add(1); <-t.hoarding }()
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -158,18 +160,39 @@ func (v *volume) hoard(ctx context.Context, fetch bool, budget int64) (reports [
 }
 
 func (t *Tree) runHoard(ctx context.Context) {
+	var least time.Duration
 	for ctx.Err() == nil {
 		began := clock.Now()
 		if _, err := t.Hoard(ctx, true); err != nil && ctx.Err() == nil {
 			t.cfg.Log.Warn("cannot update the kept files", "err", err)
 		}
+		took := clock.Now().Sub(began)
+		most := min(max(hoardEvery, hoardRest*took), hoardMost)
+		if !t.partial() { // otherwise the files keep changing, and the pause grows
+			least = 0
+		}
+		least = min(max(2*least, min(noticedRest*took, hoardEvery), tick), most)
+		t.restHoard(ctx, least, most)
+	}
+}
+
+// restHoard pauses between two refreshes, and only for the least time if a change is known.
+func (t *Tree) restHoard(ctx context.Context, least, most time.Duration) {
+	for end, pause := clock.Now().Add(most), least; clock.Now().Before(end); pause = tick {
 		select {
-		case <-time.After(min(max(hoardEvery, hoardRest*clock.Now().Sub(began)), hoardMost)):
+		case <-time.After(pause):
 		case <-t.hoardDue:
+			return
 		case <-ctx.Done():
+			return
+		}
+		if t.partial() {
+			return
 		}
 	}
 }
+
+func (t *Tree) partial() bool { return slices.ContainsFunc(t.all(), (*volume).partial) }
 
 // Watched is what some processes have opened.
 type Watched struct {

@@ -1,121 +1,24 @@
 package offline
 
 import (
+	"cmp"
 	"context"
-	"maps"
-	"slices"
-	"sync"
 	"syscall"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
-	"github.com/unum-os/unum/internal/base/notify"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline/mirror"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
-// lockTable has the locks of this machine's programs. It records what the cluster grants, and decides while the volume
-// is disconnected.
-type lockTable struct {
-	mu      sync.Mutex
-	byFile  map[ids.Inode]map[lockOwner]heldLocks
-	changed notify.Broadcast
-}
+// Programs that lock files share them with other nodes, often through mappings. A lock therefore connects the volume,
+// however weak the link is. If the volume is reachable but cannot connect, the cluster still grants the locks.
 
-type lockOwner struct {
-	kind  meta.LockKind
-	owner uint64
-}
-
-type heldLocks struct {
-	handle *handle // through which the last one was taken
-	locks  []meta.Lock
-}
-
-// obstacle returns a lock of another owner that conflicts with l. The caller holds lt.mu.
-func (lt *lockTable) obstacle(id ids.Inode, l meta.Lock) *meta.Lock {
-	for _, held := range lt.byFile[id] {
-		if _, in, _ := meta.WithLock(held.locks, l); in != nil {
-			return in
-		}
-	}
-	return nil
-}
-
-// set takes or releases a lock. If granted returns true, other owners' locks do not count: their release may not have
-// been recorded yet.
-func (lt *lockTable) set(h *handle, l meta.Lock, granted func() bool) error {
-	lt.mu.Lock()
-	defer lt.mu.Unlock()
-	owner := lockOwner{l.Kind, l.Owner}
-	if !granted() && lt.obstacle(h.id, l) != nil {
-		if l.Kind == meta.LockFlock { // as in Linux, a conversion gives the old lock up first
-			lt.drop(h.id, func(o lockOwner, _ heldLocks) bool { return o == owner })
-		}
-		return errs.LockHeld.Err()
-	}
-	locks, _, ok := meta.WithLock(lt.byFile[h.id][owner].locks, l)
-	if !ok {
-		return syscall.ENOLCK
-	}
-	if lt.byFile == nil {
-		lt.byFile = map[ids.Inode]map[lockOwner]heldLocks{}
-	}
-	if lt.byFile[h.id] == nil {
-		lt.byFile[h.id] = map[lockOwner]heldLocks{}
-	}
-	lt.byFile[h.id][owner] = heldLocks{h, locks}
-	lt.drop(h.id, func(_ lockOwner, held heldLocks) bool { return len(held.locks) == 0 })
-	lt.changed.Notify()
-	return nil
-}
-
-// drop releases some owners' locks on a file. The caller holds lt.mu.
-func (lt *lockTable) drop(id ids.Inode, which func(lockOwner, heldLocks) bool) {
-	owners := lt.byFile[id]
-	before := len(owners)
-	if maps.DeleteFunc(owners, which); len(owners) == 0 {
-		delete(lt.byFile, id)
-	}
-	if len(owners) < before {
-		lt.changed.Notify()
-	}
-}
-
-// closed releases a process's POSIX locks.
-func (lt *lockTable) closed(id ids.Inode, owner uint64) {
-	lt.mu.Lock()
-	defer lt.mu.Unlock()
-	lt.drop(id, func(o lockOwner, _ heldLocks) bool { return o == lockOwner{meta.LockPosix, owner} })
-}
-
-// released releases the locks that belong to a handle.
-func (lt *lockTable) released(id ids.Inode, fh uint64) {
-	lt.mu.Lock()
-	defer lt.mu.Unlock()
-	lt.drop(id, func(_ lockOwner, held heldLocks) bool { return held.handle.number == fh })
-}
-
-func (lt *lockTable) flockOf(h *handle) (owner uint64, flocked bool) {
-	lt.mu.Lock()
-	defer lt.mu.Unlock()
-	for o, held := range lt.byFile[h.id] {
-		if o.kind == meta.LockFlock && held.handle == h {
-			return o.owner, true
-		}
-	}
-	return 0, false
-}
-
-func (lt *lockTable) all() (list []heldLocks) {
-	lt.mu.Lock()
-	defer lt.mu.Unlock()
-	for _, owners := range lt.byFile {
-		list = slices.AppendSeq(list, maps.Values(owners))
-	}
-	return list
-}
+// lockPoll is how often a waiting program asks again for a lock in a disconnected volume.
+const lockPoll = 500 * time.Millisecond
 
 // GetLock implements vfs.Tree.
 func (t *Tree) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, l meta.Lock) (meta.Lock, error) {
@@ -123,17 +26,34 @@ func (t *Tree) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 	if v == nil {
 		return t.below.GetLock(ctx, req, ino, fh, l)
 	}
-	return serve(ctx, v, req, ino, func(ctx context.Context) (meta.Lock, error) {
+	ask := func(ctx context.Context) (meta.Lock, error) {
 		return t.below.GetLock(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), l)
-	}, func() (meta.Lock, error) {
-		v.locks.mu.Lock()
-		defer v.locks.mu.Unlock()
-		if in := v.locks.obstacle(ino, l); in != nil {
-			return *in, nil
+	}
+	return serve(ctx, v, req, ino, ask, func() (meta.Lock, error) {
+		found := v.locks.test(ino, l)
+		if found.Type != syscall.F_UNLCK {
+			return found, nil
 		}
-		l.Type = syscall.F_UNLCK
-		return l, nil
+		err := v.inCluster(ctx, ino, func(ctx context.Context) error {
+			theirs, err := ask(ctx)
+			if err == nil {
+				found = theirs
+			}
+			return err
+		})
+		return found, err
 	})
+}
+
+// inCluster calls f, and succeeds without it if the cluster is unreachable or lacks the file.
+func (v *volume) inCluster(ctx context.Context, id ids.Inode, f func(context.Context) error) error {
+	if v.mirror.RemoteOf(id) == 0 {
+		return nil
+	}
+	if err := v.demand(ctx, f); !isMiss(err) && !errs.Has(err, errs.NotFound) {
+		return err
+	}
+	return nil
 }
 
 // SetLock implements vfs.Tree.
@@ -142,19 +62,27 @@ func (t *Tree) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 	if v == nil {
 		return t.below.SetLock(ctx, req, ino, fh, l, wait)
 	}
-	h, connected := v.handle(ino, fh), func() bool { return v.connected.current() != nil }
+	h, takes := v.handle(ino, fh), l.Type != syscall.F_UNLCK
+	if v.locks.weakens(ino, l) {
+		v.sendBeforeUnlock(req)
+	}
+	if takes {
+		v.switching.Lock() // a withdrawal has either ended, or sees the request
+		defer v.locks.request()()
+		v.switching.Unlock()
+	}
 	for {
+		if takes && v.passHelps() {
+			select {
+			case <-v.startPass():
+			case <-ctx.Done():
+				return errs.Interrupted.Err()
+			}
+		}
 		changed := v.locks.changed.Wait()
-		_, err := serve(ctx, v, req, ino, func(ctx context.Context) (none, error) {
-			if err := t.below.SetLock(ctx, req, v.mirror.RemoteOf(ino), t.numberBelow(ino, fh), l, wait); err != nil {
-				return none{}, err
-			}
-			if !connected() {
-				return none{}, mirror.ErrDisconnected
-			}
-			return none{}, v.locks.set(h, l, connected)
-		}, func() (none, error) { return none{}, v.locks.set(h, l, func() bool { return false }) })
-		if err == nil && l.Type != syscall.F_UNLCK && connected() && !v.isCoherent() { // pages from the Mirror must not be read under it
+		_, err := serve(ctx, v, req, ino, func(ctx context.Context) (none, error) { return none{}, v.lockConnected(ctx, req, h, l, wait) },
+			func() (none, error) { return none{}, v.lockDisconnected(ctx, h, l) })
+		if err == nil && takes && v.reachable.current() != nil && !v.isCoherent() { // older pages must not be read under it
 			v.invalidateOpen()
 		}
 		if !wait || !errs.Has(err, errs.LockHeld) {
@@ -162,8 +90,145 @@ func (t *Tree) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 		}
 		select {
 		case <-changed:
+		case <-time.After(lockPoll):
 		case <-ctx.Done():
 			return errs.Interrupted.Err()
 		}
 	}
+}
+
+// passHelps reports whether a pass may connect the volume, or at least create the file that is about to be locked.
+func (v *volume) passHelps() bool {
+	if v.blocked() {
+		return v.reachable.current() != nil && v.unoffered()
+	}
+	return !v.isCoherent() && v.t.link.quality(clock.Now()) != down
+}
+
+// unoffered reports whether there are changes that the cluster has neither accepted nor refused.
+func (v *volume) unoffered() bool { return v.mirror.Changed() > mirror.Tick(v.offered.Load()) }
+
+func (v *volume) lockConnected(ctx context.Context, req vfs.Request, h *handle, l meta.Lock, wait bool) error {
+	b, connected := h.below.Load(), func() bool { return v.connected.current() != nil }
+	b.noteLock(l)
+	if err := v.t.below.SetLock(ctx, req, v.mirror.RemoteOf(h.id), v.t.numberBelow(h.id, h.number), l, wait); err != nil {
+		if l.Kind == meta.LockFlock && errs.Has(err, errs.LockHeld) { // a conversion gives the old lock up first
+			v.locks.release(h.id, ownedBy(l.Kind, l.Owner))
+		}
+		return err
+	}
+	if !connected() {
+		return mirror.ErrDisconnected
+	}
+	return v.locks.set(h, l, b, connected)
+}
+
+// lockDisconnected does not wait for another owner.
+func (v *volume) lockDisconnected(ctx context.Context, h *handle, l meta.Lock) error {
+	v.locking.Lock()
+	defer v.locking.Unlock()
+	var grant *clientHandle
+	err := errs.LockHeld.Err()
+	if l.Type == syscall.F_UNLCK || v.locks.test(h.id, l).Type == syscall.F_UNLCK {
+		err = v.inCluster(context.WithoutCancel(ctx), h.id, func(ctx context.Context) (err error) {
+			grant, err = v.lockBelow(ctx, h, l)
+			return err
+		})
+	}
+	if l.Kind == meta.LockFlock && errs.Has(err, errs.LockHeld) { // as in Linux, a conversion gives the old lock up first
+		v.unlockBelow(v.locks.release(h.id, ownedBy(l.Kind, l.Owner)))
+	}
+	if err != nil && l.Type != syscall.F_UNLCK {
+		return err
+	}
+	if err := cmp.Or(v.locks.set(h, l, grant, func() bool { return false }), err); err != nil || grant == nil || l.Type == syscall.F_UNLCK {
+		return err
+	}
+	for _, open := range v.handles.all() { // the lock may guard any of them
+		err = cmp.Or(err, v.revalidateNode(context.WithoutCancel(ctx), open.id))
+	}
+	return err
+}
+
+// lockBelow changes locks in the cluster, and returns the client's handle with which they end.
+func (v *volume) lockBelow(ctx context.Context, h *handle, locks ...meta.Lock) (*clientHandle, error) {
+	b, err := v.attach(ctx, h)
+	if b == nil {
+		return nil, err
+	}
+	for _, l := range locks {
+		b.noteLock(l)
+		if err := v.t.below.SetLock(ctx, vfs.Request{}, b.ino, b.number, l, false); err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// unlockBelow releases locks of a disconnected volume in the cluster. The caller holds v.locking.
+func (v *volume) unlockBelow(released []heldLocks) {
+	for _, held := range released {
+		l := held.locks[0]
+		l.Type, l.Start, l.End = syscall.F_UNLCK, 0, meta.LockEnd
+		err := v.inCluster(context.Background(), held.handle.id, func(ctx context.Context) error {
+			_, err := v.lockBelow(ctx, held.handle, l)
+			return err
+		})
+		if err != nil { // the client keeps trying to release the locks of a closed handle
+			held.handle.closeBelow(v.t.below)
+		}
+	}
+}
+
+// sendBeforeUnlock sends this machine's changes, so that a lock's next holder sees them even if a weak link fails. It
+// gives up if the cluster refuses them or becomes unreachable.
+func (v *volume) sendBeforeUnlock(req vfs.Request) {
+	if v.reachable.current() == nil {
+		return
+	}
+	if period := v.connected.current(); period != nil && v.t.link.quality(clock.Now()) == weak {
+		req.Waits()
+		v.flushWithin(period)
+	}
+	if v.connected.current() == nil {
+		req.Waits()
+		if v.writeBackMappings(); v.unoffered() {
+			<-v.startPass()
+		}
+	}
+}
+
+// relock asks the cluster for the locks that programs have taken, or kept, without it.
+func (v *volume) relock(ctx context.Context) (err error) {
+	v.locking.Lock()
+	defer v.locking.Unlock()
+	for _, held := range v.locks.all() {
+		err = cmp.Or(err, errs.Wrap(v.relockOwner(ctx, held), "lock", v.pathOf(held.handle.id)))
+	}
+	return err
+}
+
+// relockOwner fails if the file has changed, because a program that holds a lock presumes that it has not.
+func (v *volume) relockOwner(ctx context.Context, held heldLocks) error {
+	if b, err := v.attach(ctx, held.handle); b == nil || b == held.grant {
+		return err
+	}
+	unchanged := func() error {
+		current, err := v.mirror.Current(ctx, held.handle.id)
+		if err == nil && !current {
+			err = errs.E(errs.LockHeld, "", "", "another node has changed the file, and a program here has it locked").WithRemedy("end that program")
+		}
+		return err
+	}
+	if err := unchanged(); err != nil { // a lock on an outdated version must not hinder other nodes
+		return err
+	}
+	b, err := v.lockBelow(ctx, held.handle, held.locks...)
+	if err == nil {
+		err = unchanged()
+	}
+	if err == nil {
+		v.locks.confirm(held, b)
+	}
+	return err
 }

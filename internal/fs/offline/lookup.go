@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// promiseFor is for how long the kernel may cache what the Mirror says. The mount subtracts 100 ms.
+	// promiseFor is for how long the kernel may cache what the Mirror of an unreachable volume says. The mount subtracts 100 ms.
 	promiseFor = 300 * time.Millisecond
 	// statBlock is the block size that statfs shows for a disconnected volume.
 	statBlock = 4096
@@ -24,7 +24,8 @@ const (
 
 // localEntry returns the Mirror's attributes of a node to the front end.
 func (v *volume) localEntry(a meta.Attr) vfs.Entry {
-	if a.Ino.Volume() != v.id {
+	reachable := v.reachable.current() != nil // no lease covers the kernel's cache then, and other nodes' changes must show
+	if a.Ino.Volume() != v.id || reachable {
 		return vfs.Entry{Attr: a}
 	}
 	until := clock.Now().Add(promiseFor)
@@ -36,6 +37,14 @@ func (v *volume) promise(until clock.Instant) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.promised = max(v.promised, until)
+}
+
+// awaitPromises waits until the kernel uses no name that a lease does not cover.
+func (v *volume) awaitPromises(ctx context.Context) {
+	v.mu.Lock()
+	left := v.promised.Sub(clock.Now())
+	v.mu.Unlock()
+	clock.Sleep(ctx, left)
 }
 
 // found counts a lookup of a node, which the client has counted too unless remote is 0.
@@ -112,7 +121,9 @@ func (v *volume) lookup(ctx context.Context, req vfs.Request, l mirror.Link) (vf
 		}
 		return e, err
 	}, func() (vfs.Entry, error) {
-		v.revalidate(ctx, l.Dir)
+		if err := v.revalidateName(ctx, l); err != nil {
+			return vfs.Entry{}, err
+		}
 		a, err := m.Lookup(l)
 		if isMiss(err) {
 			if err = v.demand(ctx, func(ctx context.Context) error { return m.FetchName(ctx, l) }); err == nil {
@@ -147,6 +158,11 @@ func (t *Tree) GetAttr(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs
 		e.Attr.Ino = ino
 		return e, err
 	}, func() (vfs.Entry, error) {
+		if !req.Reentrant() {
+			if err := v.revalidateNode(ctx, ino); err != nil {
+				return vfs.Entry{}, err
+			}
+		}
 		a, err := v.mirror.Stat(ino)
 		return v.localEntry(a), err
 	})
@@ -170,18 +186,18 @@ func (t *Tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 	v := t.of(ino)
 	if v == nil {
 		d := t.routes.all()[ino]
-		if d == nil || name != meta.AccessList {
+		if d == nil {
 			return t.below.GetXattr(ctx, req, ino, name)
 		}
 		ask := func(ctx context.Context) ([]byte, error) {
 			acl, err := t.below.GetXattr(ctx, req, ino, name)
-			if errs.Has(err, errs.NotSupported) { // the client's answer for the root during an outage
+			if errs.Has(err, errs.NotSupported) && name == meta.AccessList { // the client's answer for the root during an outage
 				err = errs.Timeout.Err()
 			}
 			return acl, err
 		}
 		return onRoute(ctx, t, ask, func() ([]byte, error) {
-			if d.ACL == nil {
+			if d.ACL == nil || name != meta.AccessList {
 				return nil, errs.NoData.Err()
 			}
 			return d.ACL, nil
@@ -203,7 +219,16 @@ func (t *Tree) GetXattr(ctx context.Context, req vfs.Request, ino ids.Inode, nam
 func (t *Tree) ListXattr(ctx context.Context, req vfs.Request, ino ids.Inode) ([]string, error) {
 	v := t.of(ino)
 	if v == nil {
-		return t.below.ListXattr(ctx, req, ino)
+		d := t.routes.all()[ino]
+		if d == nil {
+			return t.below.ListXattr(ctx, req, ino)
+		}
+		return onRoute(ctx, t, func(ctx context.Context) ([]string, error) { return t.below.ListXattr(ctx, req, ino) }, func() ([]string, error) {
+			if d.ACL == nil {
+				return nil, nil
+			}
+			return []string{meta.AccessList}, nil
+		})
 	}
 	return serve(ctx, v, req, ino, func(ctx context.Context) ([]string, error) {
 		return t.below.ListXattr(ctx, req, v.mirror.RemoteOf(ino))
@@ -232,6 +257,9 @@ func (t *Tree) StatFS(ctx context.Context, req vfs.Request, ino ids.Inode) (vfs.
 func (t *Tree) OpenDir(ctx context.Context, req vfs.Request, ino ids.Inode, flags uint32) (vfs.Opened, error) {
 	t.watches.note(t, req, ino)
 	v := t.of(ino)
+	if v == nil && t.routes.all()[ino] != nil {
+		return vfs.Opened{Handle: t.routes.handles.add(&handle{id: ino, number: routeHandle, flags: flags})}, nil
+	}
 	if v == nil {
 		return t.below.OpenDir(ctx, req, ino, flags)
 	}
@@ -239,25 +267,22 @@ func (t *Tree) OpenDir(ctx context.Context, req vfs.Request, ino ids.Inode, flag
 }
 
 // ReadDir implements vfs.Tree.
-func (t *Tree) ReadDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh, cookie uint64, plus bool, emit func(meta.Dirent, uint64, *vfs.Entry) bool) (err error) {
+func (t *Tree) ReadDir(ctx context.Context, req vfs.Request, dir ids.Inode, fh, cookie uint64, plus bool, emit func(meta.Dirent, uint64, *vfs.Entry) bool) error {
 	v := t.of(dir)
+	if h := t.routes.handles.get(fh); h != nil && v == nil {
+		return h.readDir(cookie, emit, func() ([]meta.Dirent, error) { return t.routeEntries(ctx, dir, h.flags) })
+	}
 	if v == nil || fh != 0 && fh&ownHandle == 0 {
 		return t.below.ReadDir(ctx, req, dir, fh, cookie, plus && v == nil, emit)
 	}
 	h := v.handle(dir, fh)
-	h.listing.Lock()
-	defer h.listing.Unlock()
-	if cookie == 0 || h.list == nil {
-		if h.list, err = v.entries(ctx, req, dir); err != nil {
-			return err
-		}
-		if fh != 0 && v.connected.current() != nil {
+	return h.readDir(cookie, emit, func() ([]meta.Dirent, error) {
+		list, err := v.entries(ctx, req, dir)
+		if err == nil && fh != 0 && v.connected.current() != nil {
 			t.below.Accessed(v.mirror.RemoteOf(dir), h.flags)
 		}
-	}
-	for i := cookie; i < uint64(len(h.list)) && emit(h.list[i], i+1, nil); i++ {
-	}
-	return nil
+		return list, err
+	})
 }
 
 func (v *volume) entries(ctx context.Context, req vfs.Request, dir ids.Inode) ([]meta.Dirent, error) {
@@ -269,7 +294,9 @@ func (v *volume) entries(ctx context.Context, req vfs.Request, dir ids.Inode) ([
 		v.want(dir)
 		return list, err
 	}, func() ([]meta.Dirent, error) {
-		v.revalidate(ctx, dir)
+		if err := revalidate(ctx, v, v.mirror.Revalidate.Listing, dir); err != nil {
+			return nil, err
+		}
 		return v.mirror.Entries(dir)
 	})
 }
@@ -278,7 +305,7 @@ func (v *volume) entries(ctx context.Context, req vfs.Request, dir ids.Inode) ([
 func (t *Tree) ReleaseDir(ino ids.Inode, fh uint64) {
 	if v := t.of(ino); v != nil && v.handles.remove(fh) {
 		v.mirror.Opened(ino, -1)
-	} else {
+	} else if !t.routes.handles.remove(fh) {
 		t.below.ReleaseDir(ino, fh)
 	}
 }

@@ -28,9 +28,21 @@ func (t *Tree) change(ctx context.Context, req vfs.Request, op meta.Op, open *ui
 	if other := cmp.Or(op.ToParent, op.Ino, subject); v == nil || other.Volume() != v.id { // the client refuses the latter
 		return below(ctx, req, op)
 	}
+	if op.Parent != 0 {
+		v.awaitComplete(ctx)
+	}
 	return serve(ctx, v, req, subject, func(ctx context.Context) (result, error) {
 		return v.changeConnected(ctx, req, op, open, below)
-	}, func() (result, error) { return v.changeLocal(op, open) })
+	}, func() (result, error) {
+		if op.Kind == meta.OpRmdir { // another node may have filled or emptied it
+			if a, err := v.mirror.Lookup(mirror.Link{Dir: op.Parent, Name: op.Name}); err == nil {
+				if err := revalidate(ctx, v, v.mirror.Revalidate.Listing, a.Ino); err != nil {
+					return result{}, err
+				}
+			}
+		}
+		return v.changeLocal(op, open)
+	})
 }
 
 func looksUp(op *meta.Op) bool { return op.Kind == meta.OpCreate || op.Kind == meta.OpLink }
@@ -82,7 +94,7 @@ func (v *volume) changeConnected(ctx context.Context, req vfs.Request, op meta.O
 		v.t.found(r.Attr.Ino, remote)
 	}
 	if open != nil {
-		r.Handle = v.open(r.Attr.Ino, *open, &clientHandle{remote, r.Handle})
+		r.Handle = v.open(r.Attr.Ino, *open, &clientHandle{ino: remote, number: r.Handle})
 	}
 	return r, nil
 }

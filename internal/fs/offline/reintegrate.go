@@ -1,6 +1,7 @@
 package offline
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -40,6 +41,7 @@ func (v *volume) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	defer v.reachable.end() // stops the passes that programs have started
 	defer cancel()
 	wg.Go(func() { v.runPasses(ctx) })
 	wg.Go(func() { v.runFetches(ctx) })
@@ -63,15 +65,22 @@ func (v *volume) watch(ctx context.Context) bool {
 	if unreachable {
 		v.reachable.end()
 	}
+	if !v.partial() {
+		v.complete.Store(int64(clock.Now()))
+	}
 	switch {
 	case !allowed && v.retire(ctx, !exists):
 		return true
+	case v.connected.current() == nil && unreachable:
+		v.releaseBelow()
+		v.rollBack()
 	case v.connected.current() == nil:
 	case v.cluster.Lost():
 		v.disconnect(sessionLost)
 	case unreachable && (allowed || !exists):
 		v.disconnect(linkDown)
-	case link == weak && allowed && v.lossless():
+		v.rollBack()
+	case link == weak && allowed && !v.locks.inUse() && v.lossless():
 		v.withdraw(ctx)
 	case !unreachable:
 		v.reachable.begin()
@@ -147,7 +156,7 @@ func (v *volume) runPasses(ctx context.Context) {
 			passedAt, rest = 0, 0
 			continue
 		}
-		if since := now.Sub(passedAt); passedAt != 0 && (since < rest || since < sendEvery && now.Sub(changedAt) < quietFor) {
+		if since := now.Sub(passedAt); !v.urgent.Swap(false) && passedAt != 0 && (since < rest || since < sendEvery && now.Sub(changedAt) < quietFor) {
 			continue
 		}
 		if _, err := v.pass(ctx, false); err == nil {
@@ -157,8 +166,18 @@ func (v *volume) runPasses(ctx context.Context) {
 	}
 }
 
-// pass sends the pending changes, and connects the volume if the link is strong. sent says that the cluster has all
-// changes that were made before the call.
+// startPass makes a pass for a program, whose signals must not abort an upload. The channel closes at its end.
+func (v *volume) startPass() <-chan none {
+	done := make(chan none)
+	go func() {
+		defer close(done)
+		_, _ = v.pass(context.Background(), false) // the status shows a failure
+	}()
+	return done
+}
+
+// pass sends the pending changes, and connects the volume if the link is strong or programs use locks. sent says that
+// the cluster has all changes that were made before the call.
 func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
 	select {
 	case v.stepping <- none{}:
@@ -173,10 +192,10 @@ func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
 	if err = v.reach(ctx); err == nil {
 		err = v.online(ctx, func(ctx context.Context) error {
 			err := v.send(ctx, force)
-			if sent = err == nil; sent && (v.t.link.quality(clock.Now()) == strong || !v.allowed()) {
+			if sent = err == nil; sent && (v.t.link.quality(clock.Now()) == strong || v.locks.inUse() || !v.allowed()) {
 				return v.connect(ctx)
 			}
-			return err
+			return cmp.Or(err, v.relock(ctx))
 		})
 	}
 	if isMiss(err) {
@@ -193,10 +212,14 @@ func (v *volume) pass(ctx context.Context, force bool) (sent bool, err error) {
 }
 
 func (v *volume) send(ctx context.Context, force bool) (err error) {
+	now := v.mirror.Now()
 	for try := 0; try < outdatedTries && !v.mirror.Clean(); try++ {
 		if err = v.mirror.Reintegrate(ctx, force); !mirror.Outdated(err) && !errs.Has(err, errs.BlockTooOld) {
 			break
 		}
+	}
+	if _, refused := errors.AsType[*mirror.RefusedError](err); err == nil || refused {
+		v.offered.Store(uint64(now))
 	}
 	return err
 }
@@ -217,9 +240,11 @@ func (v *volume) reach(ctx context.Context) error {
 	if _, err := v.mirror.Restat(ctx, v.id.Root()); err != nil {
 		return err
 	}
+	v.writeBackMappings() // before a fetch replaces the version that they belong to
 	v.mirror.AdvanceTimes()
 	v.reachable.begin()
 	v.t.hoardDue.Notify()
+	v.awaitPromises(ctx)
 	return nil
 }
 

@@ -2,11 +2,13 @@ package offline
 
 import (
 	"context"
+	"maps"
 	"path"
 	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
@@ -22,6 +24,7 @@ const maxHops = 256
 type routes struct {
 	dirs      atomic.Pointer[map[ids.Inode]*routeDir]
 	reachable period
+	handles   handleTable
 	mounts    sync.Map // ids.Volume to the mirror.Link at which its root was last found
 }
 
@@ -123,4 +126,25 @@ func (v *volume) path(within string) string {
 func (v *volume) pathOf(id ids.Inode) string {
 	p, _ := v.mirror.Path(id) // the volume's own path will do for an unknown node
 	return v.path(p)
+}
+
+// routeEntries lists a directory of a route. Without the cluster, it has only the names that lead to cached volumes.
+func (t *Tree) routeEntries(ctx context.Context, dir ids.Inode, flags uint32) ([]meta.Dirent, error) {
+	ask := func(ctx context.Context) ([]meta.Dirent, error) {
+		list, err := t.below.Entries(ctx, dir)
+		if err == nil {
+			t.below.Accessed(dir, flags)
+		}
+		return list, err
+	}
+	d := t.routes.all()[dir]
+	if d == nil {
+		return ask(ctx)
+	}
+	return onRoute(ctx, t, ask, func() (list []meta.Dirent, _ error) {
+		for _, name := range slices.Sorted(maps.Keys(d.next)) {
+			list = append(list, meta.Dirent{Name: name, Ino: d.next[name], Mode: syscall.S_IFDIR})
+		}
+		return list, nil
+	})
 }

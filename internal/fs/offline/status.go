@@ -35,10 +35,11 @@ const (
 
 // Status describes a volume. All paths in this file start at the root of the file system.
 type Status struct {
-	Volume ids.Volume
-	Name   string // its number, if it was deleted and another volume has its name
-	Path   string // empty if this machine has not used it yet
-	State  State
+	Volume     ids.Volume
+	Name       string // its number, if it was deleted and another volume has its name
+	FormerName string // set in that case
+	Path       string // empty if this machine has not used it yet
+	State      State
 	// Changes and Bytes are waiting to be sent.
 	Changes   int
 	Bytes     int64
@@ -51,6 +52,9 @@ type Status struct {
 func (t *Tree) Status() (list []Status) {
 	for _, v := range t.all() {
 		s := Status{Volume: v.id, Name: v.name(), Conflicts: len(v.mirror.Conflicts()), Cached: v.mirror.Usage()}
+		if last := v.mirror.Name(""); last != s.Name {
+			s.FormerName = last
+		}
 		if v.id == 0 || v.mirror.Route() != nil {
 			s.Path = v.path("/")
 		}
@@ -132,6 +136,9 @@ func (v *volume) sync(ctx context.Context) error {
 	}
 	for end := clock.Now().Add(returnGrace); v.t.link.quality(clock.Now()) == down && clock.Now().Before(end) && ctx.Err() == nil; {
 		clock.Sleep(ctx, tick)
+	}
+	if v.connected.current() == nil {
+		v.writeBackMappings()
 	}
 	sent, err := v.pass(ctx, true)
 	if sent || v.mirror.Clean() {

@@ -29,7 +29,7 @@ var errBusy = errs.E(errs.Busy, "", "", "programs are changing files faster than
 func (v *volume) disconnect(why string) {
 	v.switching.Lock()
 	defer v.switching.Unlock()
-	if v.connected.current() == nil {
+	if v.connected.current() == nil || why == linkWeak && v.locks.inUse() {
 		return
 	}
 	v.confirmFlushed()
@@ -51,7 +51,10 @@ func (v *volume) disconnect(why string) {
 
 // confirmFlushed confirms the tentative changes if the client has flushed them all.
 func (v *volume) confirmFlushed() {
-	if now := v.mirror.Now(); v.t.below.Started(v.id) && v.t.below.Flushed(v.id) {
+	if !v.t.below.Started(v.id) || !v.t.below.Flushed(v.id) {
+		return
+	}
+	if now := v.mirror.BeginFlush(); v.t.below.Flushed(v.id) {
 		v.mirror.Confirm(now)
 	}
 }
@@ -86,6 +89,13 @@ func (v *volume) isCoherent() bool {
 	return v.coherent
 }
 
+// blocked reports whether the last pass has failed although the cluster answers.
+func (v *volume) blocked() bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.problem != nil
+}
+
 // flushWithin flushes the tentative changes. A flush that has begun cannot be stopped, so it may outlast the call.
 func (v *volume) flushWithin(ctx context.Context) {
 	if v.mirror.Clean() {
@@ -102,38 +112,35 @@ func (v *volume) flushWithin(ctx context.Context) {
 // releaseBelow closes the client's handles, which releases their locks too.
 func (v *volume) releaseBelow() {
 	for _, h := range v.handles.all() {
-		if b := h.below.Swap(nil); b != nil {
-			owner, flocked := v.locks.flockOf(h)
-			v.t.below.Release(b.ino, b.number, owner, flocked)
+		h.closeBelow(v.t.below)
+	}
+}
+
+// writeBackMappings brings the changes to mappings into the Mirror.
+func (v *volume) writeBackMappings() {
+	for _, h := range v.handles.all() {
+		if h.flags&syscall.O_ACCMODE == syscall.O_RDWR {
+			v.invalidate(h.id, true)
 		}
 	}
 }
 
 // connect sends the last changes while programs wait, and hands their open files and locks to the client.
 func (v *volume) connect(ctx context.Context) error {
-	for _, h := range v.handles.all() {
-		if h.flags&syscall.O_ACCMODE == syscall.O_RDWR { // changes to mappings must meet the version that they were made to
-			v.invalidate(h.id, true)
-		}
-	}
-	v.releaseBelow() // of opens that overlapped the disconnection
+	v.writeBackMappings() // they must meet the version that they were made to
 	err := v.reopen(ctx)
 	var known []ids.Inode
 	if err == nil {
 		known, err = v.handOver(ctx)
 	}
 	if err != nil {
-		v.releaseBelow()
 		return err
 	}
 	v.invalidateOpen()
 	for _, id := range append(known, v.id.Root()) {
 		v.invalidate(id, true)
 	}
-	v.mu.Lock()
-	left := v.promised.Sub(clock.Now())
-	v.mu.Unlock()
-	clock.Sleep(ctx, left)
+	v.awaitPromises(ctx)
 	v.mu.Lock()
 	v.coherent = v.connected.current() != nil
 	v.mu.Unlock()
@@ -179,46 +186,34 @@ func (v *volume) handOver(ctx context.Context) (known []ids.Inode, err error) {
 // reopen opens the programs' files in the client.
 func (v *volume) reopen(ctx context.Context) error {
 	for _, h := range v.handles.all() {
-		remote := v.mirror.RemoteOf(h.id)
-		if b := h.below.Load(); h.flags&syscall.O_DIRECTORY != 0 || b != nil && b.ino == remote {
-			continue
-		}
-		if h.closeBelow(v.t.below); remote == 0 {
-			continue
-		}
-		o, err := v.t.below.Open(ctx, vfs.Request{}, remote, h.flags&^syscall.O_TRUNC, false)
-		if errs.Has(err, errs.NotFound) {
-			v.mirror.Orphan(h.id)
-			continue
-		}
-		if err != nil {
+		if _, err := v.attach(ctx, h); err != nil {
 			return errs.Wrap(err, "reopen", v.pathOf(h.id))
-		}
-		if h.below.Store(&clientHandle{remote, o.Handle}); v.handles.get(h.number) == nil { // it was released meanwhile
-			h.closeBelow(v.t.below)
 		}
 	}
 	return nil
 }
 
-// relock takes the programs' locks in the cluster. A program that holds a lock presumes that the file has not changed.
-func (v *volume) relock(ctx context.Context) error {
-	for _, held := range v.locks.all() {
-		b := held.handle.below.Load()
-		if b == nil {
-			continue
-		}
-		for _, l := range held.locks {
-			if err := v.t.below.SetLock(ctx, vfs.Request{}, b.ino, b.number, l, false); err != nil {
-				return errs.Wrap(err, "lock", v.pathOf(held.handle.id))
-			}
-		}
-		if current, err := v.mirror.Current(ctx, held.handle.id); err != nil {
-			return err
-		} else if !current {
-			return errs.E(errs.LockHeld, "lock", v.pathOf(held.handle.id), "another node has changed the file, and a program here has it locked").
-				WithRemedy("end that program")
-		}
+// attach opens a file of a disconnected volume in the client's present session. It returns nil if the volume lacks it.
+func (v *volume) attach(ctx context.Context, h *handle) (*clientHandle, error) {
+	h.attaching.Lock()
+	defer h.attaching.Unlock()
+	remote, session := v.mirror.RemoteOf(h.id), func() uint64 { return v.t.below.Standing(v.id.Root()).Losses + 1 }
+	if b := h.below.Load(); h.flags&syscall.O_DIRECTORY != 0 || b != nil && b.ino == remote && b.session == session() {
+		return b, nil
 	}
-	return nil
+	if h.closeBelow(v.t.below); remote == 0 {
+		return nil, nil
+	}
+	o, err := v.t.below.Open(ctx, vfs.Request{}, remote, h.flags&^syscall.O_TRUNC, false)
+	if errs.Has(err, errs.NotFound) {
+		v.mirror.Orphan(h.id)
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if h.below.Store(&clientHandle{ino: remote, number: o.Handle, session: session()}); v.handles.get(h.number) == nil { // it was released meanwhile
+		h.closeBelow(v.t.below)
+	}
+	return h.below.Load(), nil
 }

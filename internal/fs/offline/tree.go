@@ -73,6 +73,7 @@ type Tree struct {
 
 	hoarding chan struct{} // one walk at a time
 	hoardDue notify.Signal
+	hoards   atomic.Int64 // counts the refreshes that have ended
 	demands  atomic.Int64 // programs that wait for a fetch
 
 	mu      sync.Mutex

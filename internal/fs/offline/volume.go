@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -36,9 +37,15 @@ type volume struct {
 	locks     lockTable
 	direct    directWrites
 	fetches   fetchQueue
+	waits     allowance
+	complete  atomic.Int64  // the last clock.Instant at which no refresh was needed
+	urgent    atomic.Bool   // a program waits for the next pass
+	offered   atomic.Uint64 // the mirror.Tick up to which the cluster has accepted or refused all changes
 
 	stepping  chan struct{} // one reintegration at a time
 	switching sync.Mutex
+	locking   sync.Mutex // keeps the table of locks and the cluster in step while disconnected
+	rolling   sync.Mutex
 
 	mu       sync.Mutex
 	problem  error         // why the volume is not connected, other than the link
@@ -55,7 +62,7 @@ func openVolume(t *Tree, id ids.Volume) (v *volume, err error) {
 		fetches: fetchQueue{wake: notify.NewSignal()}}
 	v.cluster.since.Store(int64(clock.Now()))
 	v.mirror, err = mirror.Open(mirror.Config{Volume: id, Remote: v.cluster, FS: cfg.FS, Dir: t.dirOf(id), User: cfg.User, Machine: cfg.Machine,
-		Rights: cfg.Rights, Limit: cfg.Limit, Now: clock.Wall, Log: v.log})
+		Rights: cfg.Rights, Pinned: v.locks.unconfirmed, Limit: cfg.Limit, Now: clock.Wall, Log: v.log})
 	if err != nil {
 		return nil, err
 	}
@@ -89,6 +96,7 @@ func serve[R any](ctx context.Context, v *volume, req vfs.Request, id ids.Inode,
 	}
 	var began clock.Instant
 	for {
+		v.rollBack()
 		r, err := local()
 		miss, missed := errors.AsType[mirror.MissError](err)
 		if !missed || v.mirror.RemoteOf(miss.ID) == 0 || began != 0 && clock.Now().Sub(began) > opctx.Limit {

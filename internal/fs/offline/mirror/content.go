@@ -127,6 +127,7 @@ func (m *Mirror) release(cs ...*content) {
 
 // edit is called before a node's content changes.
 func (m *Mirror) edit(n *node) {
+	m.Undo.changingContent(n)
 	m.pinBase(n)
 	if n.buffers == nil {
 		n.Cur.Data = &content{n.Cur.Data.Size, slices.Clone(n.Cur.Data.Chunks)}
@@ -201,6 +202,7 @@ func (m *Mirror) zero(n *node, from, to uint64) error {
 
 func (m *Mirror) truncate(n *node, size uint64) error {
 	if size == 0 { // the old content is not needed
+		m.Undo.changingContent(n)
 		m.pinBase(n)
 		m.setData(n, &content{})
 		n.Lost, n.gap = false, 0

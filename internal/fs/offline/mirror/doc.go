@@ -20,6 +20,7 @@
 //   - The disk holds the state of one instant, so a crash preserves a prefix of the changes.
 //   - A commit's effects are on disk before it is sent. No further commit is sent, and no name is cached, until its
 //     outcome is known.
+//   - Whatever replaces a kept name or version by another node's tells the UndoLog first.
 //   - The cached directories form no cycle, and each has at most one name.
 //
 // # Lock order

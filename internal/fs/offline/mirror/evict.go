@@ -101,6 +101,7 @@ func (m *Mirror) Sweep(referenced func(ids.Inode) bool) error {
 			mark(m.nodes[n.Last.Dir])
 		}
 	}
+	m.Undo.markNodes(mark)
 	for _, c := range m.changes {
 		for _, t := range c.Tried {
 			mark(m.nodes[t.ID])
@@ -116,6 +117,7 @@ func (m *Mirror) Sweep(referenced func(ids.Inode) bool) error {
 		m.bind(n, 0)
 		m.setData(n, nil)
 		delete(m.nodes, id)
+		delete(m.Undo.added, id)
 	}
 	m.sweepChunks()
 	return m.save()
@@ -141,7 +143,14 @@ func (m *Mirror) sweepChunks() {
 		if n.Unstamped != nil {
 			mark(n.Unstamped.Data)
 		}
+		if n.Flushed != nil {
+			mark(n.Flushed.Data)
+		}
+		for _, p := range n.flushing {
+			mark(p.Data)
+		}
 	}
+	m.Undo.markContent(mark)
 	for c := range s.held {
 		mark(c)
 	}

@@ -182,7 +182,7 @@ func TestCrashWhileConnected(t *testing.T) {
 	must(t, l.Sync())
 	l.reboot(l.disk.Crash(0))
 	l.Disconnect()
-	expect(t, l, "a=? b=0")
+	expect(t, l, "a=0 b=0")
 	l.comeHome()
 }
 

@@ -227,7 +227,7 @@ func (f *following) end() {
 
 // Flush makes the tentative changes durable in the volume.
 func (m *Mirror) Flush(ctx context.Context) error {
-	now := m.Now()
+	now := m.BeginFlush()
 	err := m.cfg.Remote.Flush(ctx)
 	if err == nil {
 		m.Confirm(now)
@@ -257,6 +257,7 @@ func (m *Mirror) confirm(until Tick) {
 			m.dropBase(n)
 			continue
 		}
+		n.confirmVersion(until)
 		if n.Born <= until {
 			n.Born = 0
 		}

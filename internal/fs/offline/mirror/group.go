@@ -56,7 +56,7 @@ func (m *Mirror) frozen(l Link) bool {
 	}
 	return m.head.Disconnected && !m.concernsDir(l) && slices.ContainsFunc(m.members(stemOf(l)), func(l Link) bool {
 		n := m.at(l)
-		return m.rewritten(l) || n != nil && n.opens > 0 && n.cached()
+		return m.rewritten(l) || n != nil && m.pinned(n)
 	})
 }
 

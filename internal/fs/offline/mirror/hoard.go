@@ -74,27 +74,47 @@ type hoardWalk struct {
 	ctx     context.Context
 	fetches *errgroup.Group // nil if the volume is unreachable
 	budget  int64
+	began   Tick
+	skip    map[ids.Inode]bool
 	seen    map[ids.Inode]bool
 	dirs    map[ids.Inode]error
 
-	mu sync.Mutex // guards the reports
+	mu      sync.Mutex
+	reports []Kept
+	failed  bool // a node could not be compared with the volume
 }
 
 // Hoard brings the kept paths up to date, with up to workers concurrent fetches, and protects them from eviction. With
 // no workers it only reports. It keeps at most budget bytes, and returns how many it has kept.
+// Only one call at a time may have workers.
 func (m *Mirror) Hoard(ctx context.Context, workers int, budget int64) (reports []Kept, used int64, err error) {
+	var w *hoardWalk
+	if workers == 0 {
+		w, err = walkHoard(ctx, m, 0, budget, nil), context.Cause(ctx)
+	} else {
+		w, err = (&refresh{m: m, workers: workers, budget: budget}).run(ctx)
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	w.releaseUnseen()
+	return w.reports, budget - w.budget, nil
+}
+
+// walkHoard visits the kept paths once. It does not fetch the files in skip.
+func walkHoard(ctx context.Context, m *Mirror, workers int, budget int64, skip map[ids.Inode]bool) *hoardWalk {
 	m.mu.Lock()
+	w := &hoardWalk{m: m, ctx: ctx, budget: budget, began: m.head.Tick, skip: skip, seen: map[ids.Inode]bool{}, dirs: map[ids.Inode]error{}}
 	for _, p := range slices.Sorted(maps.Keys(m.head.kept)) {
-		reports = append(reports, Kept{Path: p, Subtree: m.head.kept[p], Checked: workers > 0})
+		w.reports = append(w.reports, Kept{Path: p, Subtree: m.head.kept[p], Checked: workers > 0})
 	}
 	m.mu.Unlock()
-	w := &hoardWalk{m: m, ctx: ctx, budget: budget, seen: map[ids.Inode]bool{}, dirs: map[ids.Inode]error{}}
 	if workers > 0 {
 		w.fetches = &errgroup.Group{}
 		w.fetches.SetLimit(workers)
 	}
-	for i := range reports {
-		k := &reports[i]
+	for i := range w.reports {
+		k := &w.reports[i]
 		if a, err := w.resolve(k.Path); err == nil {
 			w.visit(k, k.Path, a)
 		} else if k.Subtree || !errs.Has(err, errs.NotFound) { // a watched command also opens temporary files
@@ -104,20 +124,13 @@ func (m *Mirror) Hoard(ctx context.Context, workers int, budget int64) (reports 
 	if w.fetches != nil {
 		_ = w.fetches.Wait() // the reports have the errors
 	}
-	if ctx.Err() != nil {
-		return nil, 0, context.Cause(ctx)
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for id, n := range m.nodes {
-		m.setKept(n, w.seen[id])
-	}
-	return reports, budget - w.budget, nil
+	return w
 }
 
 func (m *Mirror) setKept(n *node, kept bool) {
 	if n.Kept != kept {
 		n.Kept = kept
+		m.Undo.notice(n) // no round has watched it so far
 		m.modified(n)
 	}
 }
@@ -166,17 +179,29 @@ func (w *hoardWalk) admit(a meta.Attr) error {
 		return errNoRoom
 	}
 	w.seen[a.Ino], w.budget = true, w.budget-cost
-	w.m.mu.Lock()
-	defer w.m.mu.Unlock()
-	if n := w.m.nodes[a.Ino]; n != nil {
-		w.m.setKept(n, true)
-	}
+	w.protect(a.Ino)
 	return nil
 }
 
+func (w *hoardWalk) protect(id ids.Inode) {
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	if n := w.m.nodes[id]; n != nil {
+		w.m.setKept(n, true)
+	}
+}
+
 func (w *hoardWalk) fill(id ids.Inode) (err error) {
+	if w.skip[id] {
+		return nil
+	}
 	if w.fetches != nil {
-		if err = w.m.Fill(w.ctx, id); !errs.Has(err, errs.Busy) {
+		if err = w.m.Fill(w.ctx, id); err != nil && !w.permanent(err) {
+			w.mu.Lock()
+			w.failed = true
+			w.mu.Unlock()
+		}
+		if !errs.Has(err, errs.Busy) {
 			return err
 		}
 	}
@@ -198,6 +223,7 @@ func (w *hoardWalk) fillDir(a meta.Attr) error {
 	if !done {
 		if err = w.admit(a); err == nil {
 			err = w.fill(a.Ino)
+			w.protect(a.Ino) // the root may be new
 		}
 		w.dirs[a.Ino] = err
 	}
@@ -251,4 +277,40 @@ func (w *hoardWalk) count(k *Kept, p string, a meta.Attr, err error) {
 	case !isDir:
 		k.Files, k.Bytes = k.Files+1, k.Bytes+size
 	}
+}
+
+// releaseUnseen allows the eviction of what belongs neither to the kept paths nor to their last complete state.
+func (w *hoardWalk) releaseUnseen() {
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	if w.m.Undo.round != nil { // that refresh knows more
+		return
+	}
+	var retain func(*node)
+	retain = func(n *node) {
+		if n.Kept && !w.seen[n.ID] {
+			w.seen[n.ID] = true
+			for _, child := range n.entries {
+				retain(child)
+			}
+		}
+	}
+	for _, n := range w.m.Undo.nodes() {
+		retain(n)
+	}
+	for id, n := range w.m.nodes {
+		if !w.seen[id] && (!w.seen[n.name().Dir] || len(n.names) == 0 || n.Touched <= w.began) { // or it was created behind the walk
+			w.m.setKept(n, false)
+		}
+	}
+}
+
+// permanent reports whether a fetch has failed for a reason that no further round would remove. The kept paths count as
+// complete without such a file.
+func (w *hoardWalk) permanent(err error) bool {
+	if errs.Has(err, errs.Unauthorized) { // this also refuses everything after a login has expired
+		_, err := w.m.cfg.Remote.Stat(w.ctx, w.m.cfg.Volume.Root())
+		return err == nil
+	}
+	return slices.Contains([]errs.Class{errs.TooLarge, errs.Permission, errs.Corrupt}, errs.ClassOf(err))
 }

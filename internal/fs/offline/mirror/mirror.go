@@ -55,6 +55,9 @@ type Config struct {
 	User, Machine string
 	// Rights returns the user's IDs, by which the cluster will judge the changes.
 	Rights func() meta.User
+	// Pinned reports whether a program has a lock on a file that the cluster has not granted. The file then keeps its
+	// cached version. It must not call the Mirror.
+	Pinned func(ids.Inode) bool
 	// Limit returns the size of the cache in bytes. Pending changes may exceed it.
 	Limit func() int64
 	Now   func() time.Time
@@ -80,6 +83,9 @@ var ErrDisconnected = errors.New("the volume was disconnected during the operati
 
 // Mirror is the local copy of one volume.
 type Mirror struct {
+	Undo       *UndoLog
+	Revalidate Revalidator
+
 	cfg     Config
 	merging sync.Mutex
 
@@ -111,19 +117,11 @@ func Open(cfg Config) (*Mirror, error) {
 	m := &Mirror{cfg: cfg, store: s, head: header{Format: format}, nodes: map[ids.Inode]*node{}, byRemote: map[ids.Inode]*node{},
 		dirty: map[ids.Inode]*node{}, changes: map[Link]*change{}, refusals: map[Link]*refusal{}}
 	m.repos.m = m
+	m.Undo, m.Revalidate = newUndoLog(m), Revalidator{m}
 	if err := m.load(); err != nil {
 		return nil, errors.Join(err, s.close())
 	}
-	// After a crash while connected, the volume has all that was synced. It may have fewer of the tentative changes than
-	// this disk, or later ones, so they are neither shown nor sent.
-	if !m.head.Disconnected {
-		for _, n := range m.dirty {
-			if n.Cur.Edit != n.Base.Edit {
-				n.Base.Data = nil
-			}
-		}
-		m.revert()
-	}
+	recoverFromCrash(m)
 	return m, nil
 }
 
@@ -163,6 +161,7 @@ func (m *Mirror) Disconnect() {
 	m.head.Disconnected, m.store.headChanged, m.repos.unsent = true, true, nil
 	for _, n := range m.dirty {
 		n.Lost, n.gap = n.Lost || n.gap != 0, 0
+		n.Flushed, n.flushing = nil, nil
 		m.modified(n)
 	}
 }

@@ -135,7 +135,7 @@ func TestRandomFlapping(t *testing.T) {
 		for range 2 {
 			must(r.t, l.Flush(r.t.Context()))
 			r.work(l, model.Names, r.IntN(4))
-			now, durable := l.Now(), len(l.link.log)
+			now, durable := l.BeginFlush(), len(l.link.log)
 			r.work(l, model.Names, r.IntN(6))
 			l.Confirm(now)
 			l.sweep()

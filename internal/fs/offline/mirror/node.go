@@ -51,6 +51,8 @@ type node struct {
 	Lost     bool      `cbor:"13,keyasint,omitempty"` // it had a gap at the disconnection
 	// Unstamped has tentative content that the volume may have under the unknown ctime of an interrupted change.
 	Unstamped *version `cbor:"14,keyasint,omitempty"`
+	// Flushed is its version at the last confirmed flush, if that is later than Base.
+	Flushed *version `cbor:"15,keyasint,omitempty"`
 	// Written is the last modification time that this machine's clock gave it while disconnected.
 	Written int64 `cbor:"20,keyasint,omitempty"`
 
@@ -65,6 +67,9 @@ type node struct {
 	tenure    uint64 // of the write lease under which Cur is known to be current
 	stale     bool   // the volume has a newer version
 	gap       Tick   // of a tentative change that is missing here, because the content is not cached
+
+	flushing  []flushPoint
+	withdrawn bool // see UndoLog.Withdrawn
 }
 
 func (n *node) isDir() bool  { return n.Cur.kind() == syscall.S_IFDIR }
@@ -188,6 +193,7 @@ func (m *Mirror) pinBase(n *node) {
 // dropBase declares that the volume has the node's current version.
 func (m *Mirror) dropBase(n *node) {
 	n.Base, n.Stamps, n.Unstamped, n.Born, n.gap = nil, nil, nil, 0, 0
+	n.Flushed, n.flushing = nil, nil
 	delete(m.dirty, n.ID)
 	m.modified(n)
 }
@@ -261,6 +267,7 @@ func (m *Mirror) setBase(l Link, was *node, tries []tried) {
 
 // changeEntry is setEntry for a change that was made on this machine.
 func (m *Mirror) changeEntry(l Link, n *node) {
+	m.Undo.changingName(l, n)
 	was := m.was(l)
 	var tries []tried
 	if c := m.changes[l]; c != nil {
@@ -276,6 +283,7 @@ func (m *Mirror) changeEntry(l Link, n *node) {
 
 // forgetEntry removes a name and its change from the cache.
 func (m *Mirror) forgetEntry(l Link) {
+	m.Undo.saveName(l)
 	m.setEntry(l, nil)
 	m.setBase(l, nil, nil)
 }

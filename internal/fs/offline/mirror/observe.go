@@ -69,11 +69,17 @@ func (m *Mirror) intern(a meta.Attr) *node {
 func (m *Mirror) observe(since Tick, a meta.Attr) *node {
 	n := m.intern(a)
 	switch {
-	case !m.quiet(n, since) || m.head.Disconnected && (n.Base != nil || a.Nlink == 0):
+	case !m.quiet(n, since) || m.head.Disconnected && a.Nlink == 0:
+	case m.head.Disconnected && n.Base != nil:
+		if n.isFile() && a.Ctime != n.Base.Attr.Ctime && m.namesSettled(since) { // the rebase has yet to see it
+			m.Undo.notice(n)
+		}
+	case m.frozenNode(n) && a.Ctime == n.Cur.Attr.Ctime:
+		n.stale = false
 	case m.frozenNode(n):
-		n.stale = a.Ctime != n.Cur.Attr.Ctime
+		m.Undo.markStale(n)
 	case n.Cur.Data != nil && n.Base == nil && a.Ctime != n.Cur.Attr.Ctime && (m.head.Disconnected || n.opens == 0):
-		n.stale = true // an old version is better than none until Fill has the new one
+		m.Undo.markStale(n) // an old version is better than none until Fill has the new one
 	default:
 		m.update(n, a)
 	}
@@ -88,6 +94,8 @@ func (m *Mirror) update(n *node, a meta.Attr) {
 	if n.isFile() && (a.Ctime != n.Cur.Attr.Ctime || a.Size != n.Cur.Attr.Size) {
 		m.uncache(n)
 		m.touch(n)
+	} else if old := &n.Cur.Attr; a.Mode != old.Mode || a.Uid != old.Uid || a.Gid != old.Gid || a.Nlink == 0 {
+		m.Undo.saveNode(n)
 	}
 	if b := n.Base; b != nil && attrMask(&n.Cur, &version{Attr: a}) != 0 { // another node has changed it after this one
 		b.Attr.Mode, b.Attr.Gid, b.Attr.Mtime = a.Mode, a.Gid, a.Mtime
@@ -98,6 +106,7 @@ func (m *Mirror) update(n *node, a meta.Attr) {
 
 // uncache drops the content of a file that has no pending changes. It may have tentative ones.
 func (m *Mirror) uncache(n *node) {
+	m.Undo.saveNode(n)
 	if n.Base != nil {
 		if n.Cur.Edit != n.Base.Edit {
 			n.gap = m.tick()
@@ -112,6 +121,9 @@ func (m *Mirror) observeEntry(l Link, n *node) {
 	old := m.at(l)
 	if old == n {
 		return
+	}
+	if n != m.was(l) {
+		m.Undo.notice(m.nodes[l.Dir])
 	}
 	if m.frozen(l) || m.head.Disconnected && n != nil && !n.isDir() && n.Base != nil {
 		m.nodes[l.Dir].Filled = 0
@@ -131,7 +143,7 @@ func (m *Mirror) learn(l Link, n *node) {
 		return
 	}
 	m.forgetEntry(l)
-	if n == nil {
+	if m.Undo.learned(l, n); n == nil {
 		return
 	}
 	if n.isDir() {
@@ -185,7 +197,7 @@ func (m *Mirror) Fill(ctx context.Context, id ids.Inode) error {
 	n := m.observe(since, v.Attr)
 	done := n.filled(v.Attr.Ctime) || !n.isDir() && n.cached() && n.Base != nil
 	current := n.cached() && n.Cur.Attr.Ctime == v.Attr.Ctime
-	inUse := n.base().Attr.Ctime != v.Attr.Ctime && (n.Cur.Data != nil && n.opens > 0 || m.frozenNode(n))
+	inUse := n.base().Attr.Ctime != v.Attr.Ctime && (n.isFile() && m.pinned(n) || m.frozenNode(n))
 	m.mu.Unlock()
 	switch {
 	case n.ID != id:
@@ -280,10 +292,14 @@ func (m *Mirror) install(n *node, v *version, since Tick, siblings ...Link) erro
 	case n.Base != nil && (newer || n.cached()), newer && m.frozenNode(n):
 		return errChanging
 	case n.Base != nil:
+		m.Undo.notice(n)
 		n.Base.Data, n.Base.Target = v.Data, v.Target
-	case newer && n.Cur.Data != nil && (n.opens > 0 || v.Data == nil):
+	case newer && n.Cur.Data != nil && (m.pinned(n) || v.Data == nil):
 		return errChanging
 	default:
+		if newer || !n.cached() {
+			m.Undo.saveNode(n)
+		}
 		n.Cur.Attr, n.Cur.Xattrs, n.Filled, n.stale = v.Attr, v.Xattrs, v.Attr.Ctime, false
 	}
 	if n.Cur.Target = v.Target; v.Data != nil {
@@ -344,6 +360,9 @@ func (m *Mirror) installDir(d *node, v *version, list []meta.Dirent, found map[i
 	if !d.alive() {
 		return nil, true
 	}
+	if !d.Complete || d.Filled != 0 && d.Filled != v.Attr.Ctime { // a name may have come and gone
+		m.Undo.notice(d)
+	}
 	d.Filled = v.Attr.Ctime
 	for name := range d.entries {
 		if !listed[name] {
@@ -358,7 +377,7 @@ func (m *Mirror) installDir(d *node, v *version, list []meta.Dirent, found map[i
 			m.observeEntry(Link{d.ID, e.Name}, n)
 		}
 	}
-	d.Complete = true
+	d.Complete = true   // only now, because a first listing replaces nothing
 	if d.changing > 0 { // such a change hides the volume's entry, and may cancel out
 		d.Filled = 0
 	}

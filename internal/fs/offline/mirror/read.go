@@ -149,7 +149,7 @@ func (n *node) check() error {
 	return nil
 }
 
-// Opened adds delta to the number of a node's open handles. Content is neither evicted nor replaced while it is open.
+// Opened adds delta to the number of a node's open handles. Content is not evicted while it is open.
 func (m *Mirror) Opened(id ids.Inode, delta int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

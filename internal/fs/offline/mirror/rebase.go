@@ -226,6 +226,7 @@ func (r *rebase) split(n *node) {
 	}
 	old := m.add(remote, *n.Base)
 	m.pinBase(old)
+	old.Kept = n.Kept
 	old.Cur.Attr.Nlink, old.Last = 0, n.Last
 	for _, l := range slices.Concat(n.former, n.names) {
 		if m.was(l) == n {
@@ -276,9 +277,10 @@ func (r *rebase) adopt(n *node) {
 		return
 	case edited && (n.edited() || m.losesName(n)): // it has changed again since the other rules saw it
 		return
-	case edited && n.opens > 0 && n.cached(): // the program keeps the version that it knows
+	case edited && m.pinned(n): // the program keeps the version that it knows
 		return
 	case edited:
+		m.Undo.saveNode(n)
 		m.setData(n, nil)
 		n.Base.Data, n.Base.Edit = nil, n.Cur.Edit
 		n.Cur.Attr.Size, n.Cur.Attr.Mtime = theirs.Attr.Size, theirs.Attr.Mtime

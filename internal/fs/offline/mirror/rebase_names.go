@@ -203,6 +203,7 @@ func (r *rebase) yield(l Link, copyName string) {
 		n := m.intern(theirs.Attr)
 		m.learn(l, n)
 		if n.isFile() && n.base().Attr.Ctime != theirs.Attr.Ctime && !n.differs() && n.opens+len(n.former) == 0 { // nobody needs the old version
+			m.Undo.saveNode(n)
 			m.setData(n, nil)
 			if n.Cur = *theirs; n.Base != nil {
 				*n.Base = *theirs

@@ -17,7 +17,10 @@ import (
 )
 
 // format is the version of the layout in docs/internals/formats.md.
-const format = 0x1
+const format = 0x2
+
+// firstFormat lacks the undo log and node.Flushed.
+const firstFormat = 0x1
 
 // The first byte of each key. Records load in this order.
 const (
@@ -28,6 +31,8 @@ const (
 	tagKept
 	tagLength
 	tagChunk
+	tagOldVersion
+	tagOldName
 )
 
 // header is the state of the Mirror as a whole.
@@ -117,6 +122,11 @@ func (m *Mirror) load() error {
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		err = m.loadRecord(it.Key(), it.Value())
 	}
+	err = errors.Join(err, it.Error())
+	it.SetBounds([]byte{tagChunk + 1}, nil)
+	for ok := it.First(); ok && err == nil; ok = it.Next() {
+		err = m.loadRecord(it.Key(), it.Value())
+	}
 	if err = errors.Join(err, it.Close()); err != nil {
 		return errs.E(errs.Corrupt, "read offline cache", m.cfg.Dir, "%w", err)
 	}
@@ -133,8 +143,8 @@ func (m *Mirror) loadRecord(k, v []byte) (err error) {
 	number, name := binary.BigEndian.Uint64(k[1:]), string(k[9:])
 	switch s := m.store; k[0] {
 	case tagHeader:
-		if err = wire.Unmarshal(v, &m.head); err == nil && m.head.Format != format {
-			err = fmt.Errorf("it has format %d, and this version of Unum reads format %d", m.head.Format, format)
+		if err = wire.Unmarshal(v, &m.head); err == nil && (m.head.Format < firstFormat || m.head.Format > format) {
+			err = fmt.Errorf("it has format %d, and this version of Unum reads up to format %d", m.head.Format, format)
 		}
 	case tagNode:
 		n := &node{}
@@ -152,6 +162,10 @@ func (m *Mirror) loadRecord(k, v []byte) (err error) {
 		var subtree bool
 		err = wire.Unmarshal(v, &subtree)
 		m.head.kept[name] = subtree
+	case tagOldVersion:
+		err = m.Undo.loadVersion(ids.Inode(number), v)
+	case tagOldName:
+		err = m.Undo.loadName(Link{ids.Inode(number), name}, v)
 	case tagLength:
 		var n int32
 		err = wire.Unmarshal(v, &n)

@@ -1,0 +1,111 @@
+package mirror
+
+// This file has the rules for changes that this machine makes while the undo log is not empty. Such a change survives a
+// rollback. In a database or a git repository it depends on the other files, so those survive too. If they are not all
+// cached, the change is logged instead, and a rollback hides it once the volume has it.
+
+// changingName is called before this machine makes a name lead to n, which may be nil.
+func (u *UndoLog) changingName(l Link, n *node) {
+	d := u.m.nodes[l.Dir]
+	d.Filled = 0 // its next ctime is no sign of another node's work
+	switch {
+	case u.empty():
+	case u.acceptCompanions(l):
+		u.dropName(l)
+		u.need(d)
+		delete(u.added, idOf(n))
+	default:
+		u.saveName(l)
+	}
+}
+
+// changingContent is called before this machine changes a file's content.
+func (u *UndoLog) changingContent(n *node) {
+	switch {
+	case u.empty():
+	case len(n.names) == 0 || u.acceptCompanions(n.name()):
+		u.dropVersion(n.Remote)
+		u.need(n)
+	default:
+		u.saveNode(n)
+	}
+}
+
+// need keeps a node reachable after a rollback.
+func (u *UndoLog) need(n *node) {
+	for ; n != nil && len(n.names) > 0; n = u.m.parent(n) {
+		delete(u.added, n.ID)
+		if old := u.names[n.name()]; old != nil && old.Needed != n.ID {
+			u.putName(n.name(), &oldName{old.Remote, n.ID})
+		}
+	}
+}
+
+// acceptCompanions makes the files that belong with a name part of the complete state, if they are all cached.
+func (u *UndoLog) acceptCompanions(l Link) bool {
+	m := u.m
+	for d := m.nodes[l.Dir]; d != nil; d = m.parent(d) {
+		if d.Kept && d.entries["HEAD"] != nil && d.entries["objects"] != nil {
+			return u.acceptRepository(d)
+		}
+	}
+	if m.concernsDir(l) {
+		return true
+	}
+	others := without(m.members(stemOf(l)), l)
+	for _, other := range others {
+		if !whollyCached(m.at(other)) {
+			return false
+		}
+	}
+	for _, other := range others {
+		u.dropName(other)
+		u.accept(m.at(other))
+	}
+	return true
+}
+
+// acceptRepository accepts a git directory, and what is cached of its working tree.
+func (u *UndoLog) acceptRepository(top *node) bool {
+	m := u.m
+	if whole, known := u.checked[top]; known {
+		return whole
+	}
+	if u.checked[top] = whollyCached(top); !u.checked[top] {
+		return false
+	}
+	if len(top.names) > 0 && top.name().Name == ".git" {
+		top = m.parent(top)
+	}
+	for l := range u.names {
+		if m.within(m.nodes[l.Dir], top) && whollyCached(m.at(l)) {
+			u.dropName(l)
+		}
+	}
+	u.accept(top)
+	return true
+}
+
+// accept makes the cached versions of a node, and of those below it, part of the complete state.
+func (u *UndoLog) accept(n *node) {
+	if n != nil && n.cached() {
+		delete(u.added, n.ID)
+		u.dropVersion(n.Remote)
+		for _, child := range n.entries {
+			u.accept(child)
+		}
+	}
+}
+
+// whollyCached reports whether nothing is known to be missing or outdated in or below a node, which may be nil.
+func whollyCached(n *node) bool {
+	if n == nil {
+		return true
+	}
+	for _, child := range n.entries {
+		if !whollyCached(child) {
+			return false
+		}
+	}
+	return n.cached() && !n.stale
+}
