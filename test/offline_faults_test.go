@@ -40,7 +40,8 @@ func TestOfflineRefusals(t *testing.T) {
 		t.Errorf("sync: %v", r)
 	}
 	c.prints(laptop, "UNUM offline export - | tar -xO closed/d/f deleted/d/f full/d/f | grep -c 400000", "3")
-	c.must("n1", "UNUM volume set full --quota 100MiB")
+	c.must("n1", "UNUM volume set full --quota 100MiB && UNUM volume create deleted")
+	until(t, "another volume has the name", time.Minute, func() bool { return c.offlineState(laptop, "deleted").Changes == 0 })
 	c.must(laptop, "UNUM offline discard --yes closed && UNUM offline discard --yes deleted")
 	c.awaitOffline(laptop, "closed", "connected")
 	c.awaitOffline(laptop, "full", "connected")
@@ -83,8 +84,10 @@ func TestOfflineUnsteadyLinks(t *testing.T) {
 	c.awaitOffline(laptop, "work", "connected")
 	c.lab("delay", laptop, "50ms")
 	c.lab("rate", laptop, "1mbit")
-	c.awaitOffline(laptop, "work", "weak-link")
+	c.awaitOffline(laptop, "cold", "weak-link")
+	c.anaSees("n1", "work", "flock -n log true || echo locked", "locked")
 	lines := stop()
+	c.awaitOffline(laptop, "work", "weak-link")
 
 	sum := c.ana(laptop, "work", "head -c 3M /dev/urandom > big; sync big; md5sum big")
 	c.anaSees(laptop, "cold", "cat f", "remote")

@@ -54,6 +54,18 @@ func TestLongReportStaysReadable(t *testing.T) {
 	}
 }
 
+func TestFindDeletedVolume(t *testing.T) {
+	volumes := []*api.OfflineVolume{
+		{Id: 1, Name: "1", FormerName: "work", Changes: 1}, {Id: 2, Name: "work"},
+		{Id: 3, Name: "3", FormerName: "both", Changes: 1}, {Id: 4, Name: "both", Changes: 1}, {Id: 5, Name: "idle"},
+	}
+	for name, want := range map[string]int{"work": 0, "3": 2, "4": 3, "idle": 4, "both": -1, "other": -1, "": -1} {
+		if got, err := findVolume(volumes, name); (err != nil) != (want < 0) || err == nil && got != want {
+			t.Errorf("%q: %d, %v; want %d", name, got, err, want)
+		}
+	}
+}
+
 // exporter sends one message, and then ends the stream with an error.
 type exporter struct {
 	api.OfflineClient

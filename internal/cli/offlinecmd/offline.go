@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -175,21 +176,48 @@ func (in *invocation) writeArchive(w io.Writer) error {
 func (in *invocation) discard(name string, yes bool) error {
 	const op = "discard the changes in volume"
 	summary := summarize(in.state)
-	i := slices.IndexFunc(summary, func(v Volume) bool { return v.Name == name })
+	i, err := findVolume(in.state.Volumes, name)
 	switch {
-	case i < 0:
-		return errs.E(errs.NotFound, op, name, "this machine has no copy of such a volume").WithRemedy("unum offline")
+	case err != nil:
+		return errs.Wrap(err, op, name)
 	case yes:
 	case !isTerminal(os.Stdin):
 		return errs.E(errs.Invalid, op, name, "%s would be lost", summary[i].Waiting()).WithRemedy("unum offline export FILE to save them, then add --yes")
 	case !in.confirm("Permanently discard " + summary[i].Waiting() + " in volume " + name + "?"):
 		return errs.E(errs.Interrupted, op, name, "not confirmed")
 	}
-	_, err := in.daemon.Discard(in.ctx, &api.DiscardRequest{Volume: &in.state.Volumes[i].Id})
+	_, err = in.daemon.Discard(in.ctx, &api.DiscardRequest{Volume: &in.state.Volumes[i].Id})
 	if err == nil {
 		printf(in.out, "Discarded %s in volume %s.\n", summary[i].Waiting(), name)
 	}
 	return err
+}
+
+// findVolume returns the index of the volume with a name or a number. Deleted volumes can share a name with a later one,
+// and the name then means the one with changes.
+func findVolume(volumes []*api.OfflineVolume, name string) (int, error) {
+	found := slices.IndexFunc(volumes, func(v *api.OfflineVolume) bool { return fmt.Sprint(v.Id) == name })
+	var changed []string
+	for i, v := range volumes {
+		if v.Name != name && (v.FormerName != name || name == "") {
+			continue
+		}
+		if len(changed) == 0 {
+			found = i
+		}
+		if v.Changes > 0 && v.FormerName != "" {
+			changed = append(changed, fmt.Sprint(v.Id, " (deleted)"))
+		} else if v.Changes > 0 {
+			changed = append(changed, fmt.Sprint(v.Id))
+		}
+	}
+	switch {
+	case found < 0:
+		return 0, errs.E(errs.NotFound, "", "", "this machine has no copy of such a volume").WithRemedy("unum offline")
+	case len(changed) > 1:
+		return 0, errs.E(errs.Invalid, "", "", "several volumes of that name have changes").WithRemedy("give a number instead: %s", strings.Join(changed, ", "))
+	}
+	return found, nil
 }
 
 func (in *invocation) confirm(question string) bool {

@@ -80,7 +80,7 @@ func (s *Service) Volumes(ctx context.Context, _ *api.OfflineRequest) (*api.Offl
 	r := &api.OfflineVolumesResponse{Mount: []byte(s.cfg.Mount)}
 	for _, v := range t.Status() {
 		r.Volumes = append(r.Volumes, &api.OfflineVolume{Id: uint32(v.Volume), Name: api.Text(v.Name), Path: []byte(v.Path), State: string(v.State),
-			Changes: int64(v.Changes), Bytes: v.Bytes, Conflicts: int64(v.Conflicts), Problem: reason(v.Problem)})
+			Changes: int64(v.Changes), Bytes: v.Bytes, Conflicts: int64(v.Conflicts), Problem: reason(v.Problem), FormerName: api.Text(v.FormerName)})
 	}
 	for _, err := range t.Damage() {
 		r.Damage = append(r.Damage, reason(err))
