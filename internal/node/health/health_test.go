@@ -199,6 +199,9 @@ func TestDecide(t *testing.T) {
 		{"blocks that nobody has, perhaps because no file has them", func(in *Input) {
 			in.Missing, in.MissingFor, in.NoCopy, in.NoCopyFor = 2, time.Second, 2, LostFor-1
 		}, nil},
+		{"waiting does not bring back a block without a copy", func(in *Input) {
+			in.Missing, in.MissingFor, in.NoCopy, in.NoCopyFor = 2, BlocksFor, 2, LostFor-1
+		}, []string{"blocks-missing n1;no node has a good copy of 2 blocks;unum fsck"}},
 		{"many copies missing", func(in *Input) { in.Missing, in.MissesSize, in.MissingFor = 5, 3<<30, time.Minute }, []string{"blocks-missing n1;5 copies of blocks (3 GiB)"}},
 		{"copies missing", func(in *Input) { in.Missing, in.MissingFor = 5, time.Minute }, []string{"blocks-missing n1;lacks 5 copies;"}},
 		{"changes set aside", func(in *Input) { in.Lost = 2 }, []string{"changes-lost n1;n1 (a) keeps 2 sets of changes that are not in the shared file system;unum lost list"}},
