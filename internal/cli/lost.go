@@ -15,6 +15,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/printable"
 	"github.com/unum-os/unum/internal/base/table"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
@@ -23,7 +24,7 @@ import (
 func lostCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "lost",
-		Short: "List, restore and drop changes that this node could not flush",
+		Short: "List, restore and drop changes that this node could not flush or has discarded",
 		Long: `When a node is cut off for more than five seconds, other nodes may take over the
 files it was changing. If they do, or if the volume's leader changes meanwhile, the
 node cannot flush its unsynced writes, and its programs get an I/O error on those
@@ -34,7 +35,10 @@ another directory, compare them with the files in /unum, and then drop them.
 A node that restores a checkpoint also keeps the writes that it rolls back. The
 job normally repeats those writes, so you can drop them.
 
-Root sees all lost changes. Other users see the changes to their own files.`,
+The node also keeps, for up to a week, the files of aborted transactions, and the
+versions that its programs have replaced unseen in session volumes.
+
+Root sees all lost changes. Other users see those of their own files and transactions.`,
 		Example: "  unum lost list\n  unum lost show 3\n  unum lost restore 3 --to /unum/home/ana/found\n  unum lost drop 3",
 	}
 	root.AddCommand(lostList(), lostShow(), lostRestore(), lostDrop())
@@ -51,6 +55,8 @@ type restJSON struct {
 	Why   string    `json:"why"`
 	Part  bool      `json:"incomplete"`
 	Held  bool      `json:"in_memory_only"`
+
+	Expires time.Time `json:"expires,omitzero"`
 }
 
 func lostList() *cobra.Command {
@@ -67,9 +73,15 @@ func lostList() *cobra.Command {
 				w := table.New(os.Stdout)
 				fmt.Fprintln(w, "ID\tTIME\tUID\tFILES\tBYTES\tWHY")
 				for _, x := range r.Rests {
-					list = append(list, restJSON{x.Id, x.Time.AsTime(), x.Owner, x.Files, x.Bytes, x.Why, x.Part, x.Held})
-					why := x.Why
-					if x.Part {
+					list = append(list, restJSON{x.Id, x.Time.AsTime(), x.Owner, x.Files, x.Bytes, x.Why, x.Part, x.Held, time.Time{}})
+					why := printable.String(x.Why)
+					if x.Expires != nil {
+						list[len(list)-1].Expires = x.Expires.AsTime()
+						why += " (expires " + x.Expires.AsTime().Local().Format(time.DateOnly) + ")"
+					}
+					if x.Part && x.Expires != nil {
+						why += " (incomplete: the later changes did not fit)"
+					} else if x.Part {
 						why += " (incomplete: the daemon ended while saving it)"
 					}
 					if x.Held {
@@ -143,6 +155,7 @@ last column shows the file's current state in /unum:
   committed   it has all the changes; only the acknowledgement was lost
   changed     others have changed it since
   removed     it no longer exists
+  absent      an aborted transaction has created it
   ?           the shared file system is unavailable`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := restID(args[0])
@@ -217,8 +230,9 @@ never overwritten. Each restored file includes its earlier content.
 
 If some of that content is gone, because others have changed the file since or no
 node stores it any more, the file is written as NAME.incomplete with zeros in those
-ranges. The command then lists the ranges and exits with 1. Either way the node
-keeps the changes until you drop them.`,
+ranges. The command then lists the ranges and exits with 1. A file that a transaction
+was still writing gets that name too. Either way the node keeps the changes until
+you drop them or they expire.`,
 		Example: "  unum lost restore 3\n  unum lost restore 3 --to /unum/home/ana/found",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := restID(args[0])

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
@@ -25,7 +26,11 @@ func restoreLost(ctx context.Context, id uint64, dir string) error {
 	r := &lostRestorer{dir: dir, out: os.Stdout, problems: os.Stderr}
 	err := withDaemon(ctx, socket.Path(), func(c *api.Client) error {
 		list, err := c.Lost.List(ctx, &api.ListLostRequest{})
-		r.truncated = slices.ContainsFunc(list.GetRests(), func(x *api.LostRest) bool { return x.Id == id && x.Part })
+		for _, x := range list.GetRests() {
+			if x.Id == id && x.Part {
+				r.truncated, r.overflowed = x.Expires == nil, x.Expires != nil
+			}
+		}
 		return err
 	})
 	if err == nil {
@@ -39,9 +44,11 @@ type lostRestorer struct {
 	dir           string
 	out, problems io.Writer
 	truncated     bool // the daemon ended while it saved the changes
+	overflowed    bool // the node had no space for the later changes
 
 	below   *os.Root
 	damaged int // files
+	dirs    []restoredDir
 
 	// The current file.
 	as      *api.LostFile
@@ -104,6 +111,9 @@ func (r *lostRestorer) file(x *api.LostFile) (err error) {
 		fmt.Fprintf(r.out, "%s: only mode, owner or times were changed (%04o, %d:%d); not written\n", lostName(string(x.Path), x.Inode), x.Mode&07777, x.Uid, x.Gid)
 		return nil
 	}
+	if kind := x.Mode & syscall.S_IFMT; kind != 0 && kind != syscall.S_IFREG {
+		return r.node(x)
+	}
 	r.as, r.gone, r.written = x, nil, nil
 	if x.Bare {
 		r.gone = []span{{0, x.Size}}
@@ -135,15 +145,12 @@ func (r *lostRestorer) finish(cut bool) error {
 		return nil
 	}
 	r.f = nil
-	err := errors.Join(f.Truncate(int64(as.Size)), f.Chmod(fs.FileMode(as.Mode&0o777)))
-	if os.Geteuid() == 0 {
-		err = errors.Join(err, f.Chown(int(as.Uid), int(as.Gid)))
-	}
+	err := errors.Join(f.Truncate(int64(as.Size)), r.setAttributes(f, as))
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = r.below.Chtimes(r.workName(), as.Atime.AsTime(), as.Mtime.AsTime())
 	}
 	missing, suffix := r.missing(), ""
-	if cut || len(missing) > 0 {
+	if cut || as.Unfinished || len(missing) > 0 {
 		suffix = incomplete
 	}
 	name := r.freeName(suffix)
@@ -158,8 +165,11 @@ func (r *lostRestorer) finish(cut bool) error {
 	if len(missing) > 0 {
 		r.damaged++
 		fmt.Fprintf(r.problems, "unum: %s: the earlier content of bytes %s is gone, and reads as zeros\n", shown, strings.Join(missing, ","))
+	} else if as.Unfinished {
+		r.damaged++
+		fmt.Fprintf(r.problems, "unum: %s: it was still being written\n", shown)
 	}
-	return nil
+	return r.link(name, suffix)
 }
 
 // freeName returns a name for the current file. Its own may be taken, because a removed file or directory had it too.
@@ -178,7 +188,7 @@ func (r *lostRestorer) freeName(suffix string) string {
 // end takes the outcome of reading the changes, and returns that of the command.
 func (r *lostRestorer) end(id uint64, err error) error {
 	if err == nil {
-		err = r.finish(r.truncated)
+		err = errors.Join(r.finish(r.truncated), r.finishDirs())
 	}
 	if r.f != nil {
 		err = errors.Join(err, r.f.Close())
@@ -186,8 +196,11 @@ func (r *lostRestorer) end(id uint64, err error) error {
 	if r.below != nil {
 		err = errors.Join(err, r.below.Close())
 	}
-	if err != nil || r.damaged == 0 && !r.truncated {
+	if err != nil || r.damaged == 0 && !r.truncated && !r.overflowed {
 		return errs.Wrap(err, "restore lost changes", fmt.Sprint(id))
+	}
+	if r.overflowed {
+		fmt.Fprintln(r.problems, "unum: the node could not keep the later changes: files may be missing, or in an earlier state")
 	}
 	if r.truncated {
 		fmt.Fprintln(r.problems, "unum: the daemon ended while it saved these changes: the last file may lack some, and further files may be missing")

@@ -105,8 +105,12 @@ func (a *lostAPI) List(ctx context.Context, _ *api.ListLostRequest) (*api.ListLo
 	out := &api.ListLostResponse{}
 	for _, r := range a.cfg.Lost.List() {
 		if a.mayRead(api.Peer(ctx), r.Owner) {
-			out.Rests = append(out.Rests, &api.LostRest{Id: r.ID, Time: timestamppb.New(time.Unix(0, r.Time)), Owner: a.localID(idmap.User, r.Owner),
-				Files: int64(r.Files), Bytes: r.Bytes, Why: api.Text(r.Why), Part: r.Part, Held: r.Held})
+			x := &api.LostRest{Id: r.ID, Time: timestamppb.New(time.Unix(0, r.Time)), Owner: a.localID(idmap.User, r.Owner),
+				Files: int64(r.Files), Bytes: r.Bytes, Why: api.Text(r.Why), Part: r.Part, Held: r.Held}
+			if r.Discarded() {
+				x.Expires = timestamppb.New(time.Unix(0, r.Expires))
+			}
+			out.Rests = append(out.Rests, x)
 		}
 	}
 	return out, nil
@@ -121,10 +125,11 @@ func (a *lostAPI) Drop(ctx context.Context, req *api.DropLostRequest) (*api.Drop
 
 func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[api.ReadLostResponse]) error {
 	ctx := out.Context()
-	if _, err := a.find(ctx, req.Id); err != nil {
+	rest, err := a.find(ctx, req.Id)
+	if err != nil {
 		return err
 	}
-	ask, files := true, a.files()
+	ask, files := !rest.Discarded() || !req.Content, a.files()
 	send := func(e meta.Extent, data []byte) error {
 		return out.Send(&api.ReadLostResponse{Offset: e.Off, Length: uint64(e.Len), Data: data})
 	}
@@ -147,15 +152,24 @@ func (a *lostAPI) Read(req *api.ReadLostRequest, out grpc.ServerStreamingServer[
 		base = &client.LostBase{File: f, Get: get, Committed: files.Committed}
 		at := &f.Attr
 		x := &api.LostFile{Path: []byte(f.Path), Inode: uint64(at.Ino), Size: at.Size, Mode: at.Mode, Uid: a.localID(idmap.User, at.Uid), Gid: a.localID(idmap.Group, at.Gid),
-			Atime: timestamppb.New(time.Unix(0, at.Atime)), Mtime: timestamppb.New(time.Unix(0, at.Mtime)), Attributes: !f.Content}
+			Atime: timestamppb.New(time.Unix(0, at.Atime)), Mtime: timestamppb.New(time.Unix(0, at.Mtime)), Attributes: !f.Content,
+			Unfinished: f.Unfinished, Target: f.Target, Xattrs: f.Xattrs, Rdev: at.Rdev}
+		for _, path := range f.Links {
+			x.Links = append(x.Links, []byte(path))
+		}
 		if ask {
 			fctx, cancel := context.WithTimeout(ctx, fateLimit)
 			fate, err := files.Fate(fctx, &f)
 			cancel()
 			x.Fate, ask = string(fate), err == nil
+			if rest.Discarded() && at.Version == 0 && fate == client.Removed {
+				x.Fate = "absent"
+			}
 		}
 		var es []meta.Extent
-		if req.Content && f.Content && !f.Known {
+		if !f.Known && !a.mayRead(api.Peer(ctx), at.Uid) { // a transaction may write to a file that it cannot read
+			x.Bare = true
+		} else if req.Content && f.Content && !f.Known {
 			var ok bool
 			var err error
 			if es, ok, err = files.Committed(ctx, &f); err != nil {
