@@ -134,6 +134,7 @@ func (t *Tree) endDraft(d *draft, failure error) {
 		if failure != nil {
 			t.setAside(c, failure.Error())
 		} else { // the file was removed
+			t.saveRemoved(d)
 			t.markSafe(c)
 		}
 	} else if r := c.Record(); r.Sums != nil && r.Attr.Size > 0 {

@@ -59,7 +59,7 @@ func (t *Tree) Write(ctx context.Context, req vfs.Request, id ids.Inode, fh, off
 		}
 		end := off + uint64(len(data))
 		if err = t.makeRoom(ctx, d, end, uint64(len(data)), w.FromCache); err == nil {
-			err = t.modify(req, d, fh, off, end)
+			err = t.modify(req, d, fh, off, end, w.Append)
 		}
 		if err == nil {
 			if n, err = t.store.WriteAt(c, data, off); err == nil {
@@ -91,7 +91,7 @@ func (t *Tree) Fallocate(ctx context.Context, req vfs.Request, id ids.Inode, fh,
 		if mode&(punch|zero) == 0 {
 			err = t.makeRoom(ctx, d, end, length, false)
 		} else if err = checkSize(size); err == nil && off < size {
-			if err = t.modify(req, d, fh, off, min(end, size)); err == nil {
+			if err = t.modify(req, d, fh, off, min(end, size), false); err == nil {
 				err = unix.Fallocate(int(c.File.Fd()), punch|keep, int64(off), int64(length))
 			}
 		}

@@ -17,6 +17,8 @@
 //   - Each handle has one with the same number below, which checks permissions, holds the locks and keeps a
 //     removed file.
 //   - A draft is published before its writer's lock is released, and before a rename or link of its file.
+//   - A publication is guarded by the version that it replaces. If the writer has not seen that version, appends are
+//     added to it. Other changes fail if a transaction has made it, and otherwise keep it for unum lost.
 //   - Recalls never touch the pages of a view, so writes may wait for a publication.
 //   - Views, drafts and handles are recorded in fusefs.Memory for the next process.
 //

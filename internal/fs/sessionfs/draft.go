@@ -40,6 +40,7 @@ type draft struct {
 	mu      sync.Mutex
 	copy    *copies.Copy
 	over    bool
+	path    string           // at the first change; empty after a restart
 	cut     uint64           // the base counts only below this offset
 	changed map[uint64]bool  // chunks that differ from the base
 	written uint64           // bytes since the base
@@ -48,6 +49,7 @@ type draft struct {
 }
 
 func (d *draft) mtime() int64         { return int64(d.slot[draftMtime].Load()) }
+func (d *draft) baseCtime() int64     { return int64(d.slot[draftBase].Load()) }
 func (d *draft) has(flag uint64) bool { return d.slot[draftFlags].Load()&flag != 0 }
 
 // rebase notes that the draft equals its copy's record. The caller holds d.mu.
@@ -56,7 +58,12 @@ func (d *draft) rebase() {
 	d.size.Store(a.Size)
 	d.cut, d.changed, d.written = a.Size, map[uint64]bool{}, 0
 	d.slot[draftMtime].Store(uint64(a.Mtime))
-	d.slot[draftBase].Store(uint64(a.Ctime))
+	if a.Ctime != 0 { // otherwise it lacks the appends of others
+		d.slot[draftBase].Store(uint64(a.Ctime))
+	}
+	d.slot[draftTail].Store(a.Size)
+	d.slot[draftSentEnd].Store(0)
+	d.slot[draftFlags].Or(flagAppends)
 	d.slot[draftFlags].And(^(flagTimed | flagKillPriv | flagKillSetgid | flagEmptied | flagIncomplete))
 }
 
@@ -104,8 +111,9 @@ func (t *Tree) workingCopy(ctx context.Context, a meta.Attr, empty bool) (*copie
 	if empty || a.Size == 0 {
 		c, err := t.store.Create(0, 0)
 		if err == nil {
+			layout := t.layoutAt(ctx, &a) // for overtaken
 			a.Size = 0
-			c.SetRecord(&copies.Record{Attr: a, Sums: copies.Sums{}})
+			c.SetRecord(&copies.Record{Attr: a, Layout: layout, Sums: copies.Sums{}})
 		}
 		return c, err
 	}
@@ -201,14 +209,19 @@ func (t *Tree) hasDrafts(volume ids.Volume) bool {
 }
 
 // modify precedes each change of [off, end) through a handle, which may be 0. The caller holds d.mu.
-func (t *Tree) modify(req vfs.Request, d *draft, fh, off, end uint64) error {
+func (t *Tree) modify(req vfs.Request, d *draft, fh, off, end uint64, appends bool) error {
 	ino := d.view.file.ino
 	if !d.copy.Unpublished() {
 		d.slot[draftMtime].Store(uint64(d.copy.Record().Attr.Mtime))
-		if err := d.copy.MarkUnpublished(t.path(ino)); err != nil {
+		d.path = t.path(ino)
+		if err := d.copy.MarkUnpublished(d.path); err != nil {
 			return err
 		}
 		d.session = new(t.cfg.Client.Standing(ino))
+		d.slot[draftBase].Store(uint64(max(d.baseCtime(), d.copy.Record().Attr.Ctime))) // it may have been found current since
+	}
+	if !appends || off < d.tail() {
+		d.slot[draftFlags].And(^flagAppends)
 	}
 	for i := off / copies.ChunkSize; i*copies.ChunkSize < end; i++ {
 		d.changed[i] = true
@@ -241,7 +254,8 @@ func (t *Tree) resize(req vfs.Request, d *draft, fh, size uint64) error {
 	if err := checkSize(size); err != nil {
 		return err
 	}
-	if err := t.modify(req, d, fh, size, size); err != nil { // marks a chunk that is cut in two
+	idle := size == 0 && d.size.Load() == 0 && d.has(flagNew) && fh == 0 // O_TRUNC on an empty file, as for a job's output
+	if err := t.modify(req, d, fh, size, size, idle); err != nil {       // marks a chunk that is cut in two
 		return err
 	}
 	if size != d.size.Load() { // ext4 starts writing a file at close if it was ever truncated to 0

@@ -172,6 +172,7 @@ func (t *Tree) Unlink(ctx context.Context, req vfs.Request, parent ids.Inode, na
 		return err
 	}
 	if f != nil {
+		f.unlinked.Store(true)
 		defer t.unpin(f)
 		defer t.changed(f.ino, 0)
 	}

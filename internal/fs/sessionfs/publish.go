@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -51,12 +50,12 @@ func (t *Tree) publish(req vfs.Request, d *draft, fh uint64, nameless bool) erro
 	}
 	if err == nil {
 		err = t.cfg.Rewrite(ctx, vfs.Request{Uid: req.Uid, Gid: req.Gid, Pid: req.Pid}, ino, func() (err error) {
-			for i := range attempts {
+			for range attempts {
 				losses := t.cfg.Client.Standing(ino).Losses
-				err = t.commit(ctx, d, i > 0)
+				err = t.commit(ctx, d)
 				// Any program's loss fails the commits in progress. The next attempt checks whose loss it was.
 				interrupted := err != nil && d.session != nil && losses != t.cfg.Client.Standing(ino).Losses
-				if !interrupted && !errs.Has(err, errs.NameTooOld) && !errs.Has(err, errs.BlockTooOld) {
+				if !interrupted && !errs.Has(err, errs.BlockTooOld) {
 					break
 				}
 			}
@@ -69,61 +68,6 @@ func (t *Tree) publish(req vfs.Request, d *draft, fh uint64, nameless bool) erro
 	if err != nil {
 		return errs.Wrap(err, "publish", t.path(ino))
 	}
-	return nil
-}
-
-// commit sends the chunks that have changed since the base, or the whole draft if another version has replaced
-// the base. The caller holds d.mu.
-func (t *Tree) commit(ctx context.Context, d *draft, whole bool) error {
-	ino, size := d.view.file.ino, d.size.Load()
-	batch, err := t.cfg.Client.Begin(ctx, ino.Volume())
-	if err != nil {
-		return err
-	}
-	if d.session != nil && !t.cfg.Client.WritersSpared(ino, *d.session) { // the writer's job may have restarted elsewhere
-		return errs.E(errs.IO, "", "", "this node lost its session while the file was being written")
-	}
-	a, err := t.stat(ctx, ino)
-	if err != nil {
-		return err
-	}
-	var guards []meta.Guard
-	var chunks []uint64
-	cut, sums := uint64(0), copies.Sums{}
-	if !whole && d.cut > 0 && d.copy.Record().Sums != nil && t.sameLayout(ctx, d.copy, &a) {
-		base := d.copy.Record()
-		guards, cut, sums = []meta.Guard{{Ino: ino, Ctime: base.Attr.Ctime}}, d.cut, maps.Clone(base.Sums)
-		maps.DeleteFunc(sums, func(i uint64, _ copies.Sum) bool { return d.changed[i] || i*copies.ChunkSize >= cut })
-		chunks = slices.Sorted(maps.Keys(d.changed))
-	} else if chunks, err = d.copy.Chunks(); err != nil {
-		return err
-	}
-	extents, err := upload(ctx, batch, d, chunks, cut, sums)
-	if err != nil {
-		return err
-	}
-	ops, err := t.operations(ctx, d, &a, cut, extents)
-	if err != nil {
-		return err
-	}
-	bounded, cancel := t.cfg.Client.Waits(ino.Volume()).Bounded(ctx)
-	defer cancel()
-	results, err := batch.Commit(bounded, 0, guards, ops)
-	if err != nil {
-		return err
-	}
-	r := &copies.Record{Attr: meta.Attr{Ino: ino, Size: size}, Sums: sums}
-	for i := range results {
-		if a := results[i].AttrOf(ino); a != nil {
-			r.Attr = *a
-		}
-	}
-	if cut == 0 {
-		r.Layout = layoutOf(size, extents)
-	} else if a, es, err := t.cfg.Client.Version(ctx, ino); err == nil && r.Matches(&a) {
-		r.Layout = layoutOf(size, es)
-	}
-	t.published(d, r)
 	return nil
 }
 
@@ -174,13 +118,13 @@ func upload(ctx context.Context, batch *client.Batch, d *draft, chunks []uint64,
 	return extents, err
 }
 
-// operations returns those that turn a file with attributes a into the draft.
-func (t *Tree) operations(ctx context.Context, d *draft, a *meta.Attr, cut uint64, extents []meta.Extent) ([]meta.Op, error) {
+// operations returns those that publish the draft over a file with attributes a.
+func (t *Tree) operations(ctx context.Context, d *draft, a *meta.Attr, cut, size uint64, extents []meta.Extent) ([]meta.Op, error) {
 	now, mtime := time.Now().UnixNano(), d.mtime()
 	if !d.has(flagTimed) && a.Mtime != d.copy.Record().Attr.Mtime { // it replaces a version that may be younger
 		mtime = max(mtime, a.Ctime+1)
 	}
-	write := meta.Op{Kind: meta.OpWrite, Ino: a.Ino, Extents: extents, Size: d.size.Load(), Time: now}
+	write := meta.Op{Kind: meta.OpWrite, Ino: a.Ino, Extents: extents, Size: size, Time: now}
 	if d.has(flagKillPriv) {
 		write.Mask = meta.KillPriv
 	}

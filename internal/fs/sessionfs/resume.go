@@ -35,7 +35,10 @@ const (
 	draftView = 1 + iota
 	draftFlags
 	draftMtime
-	draftBase // its ctime
+	draftBase    // its ctime
+	draftTail    // with flagAppends, where the unpublished bytes begin
+	draftSentAt  // where in the file a commit without an answer may have put them
+	draftSentEnd // and the draft's size at that time
 )
 
 // Flags of a draft.
@@ -48,6 +51,7 @@ const (
 	flagKillPriv                      // publishing clears the set-ID bits
 	flagEmptied                       // it was truncated to nothing since its base
 	flagKillSetgid                    // a writer was not in the file's group
+	flagAppends                       // all changes since its base were appends
 )
 
 // Words of a handle's slot.

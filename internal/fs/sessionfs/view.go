@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/unum-os/unum/internal/base/ids"
@@ -26,6 +27,8 @@ type file struct {
 	views   []*view
 	current *view    // where lookups of the published version lead; may be nil
 	drafts  []*draft // oldest first
+
+	unlinked atomic.Bool // by a program on this node
 }
 
 // view is a kernel inode of a file.
