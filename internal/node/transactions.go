@@ -10,7 +10,7 @@ import (
 // openTransactions builds the daemon's side of unum tx, after openFiles.
 func (n *Node) openTransactions() *txserver.Server {
 	f := &n.fs
-	s := txserver.New(txserver.Config{Engine: f.tx, Mount: n.cfg.Mount, Log: n.part("tx"),
+	s := txserver.New(txserver.Config{Engine: f.tx, Lost: f.lost, Mount: n.cfg.Mount, Log: n.part("tx"),
 		View:  txfs.Config{Used: f.rollback.Used, StatFS: f.tree.StatFS, Patience: n.filePatience},
 		Local: func(view vfs.Tree) vfs.Tree { return f.people.Local(view) }})
 	api.RegisterTransactionsServer(n.calls, s)

@@ -8,6 +8,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"strings"
 	"syscall"
 	"time"
 
@@ -27,13 +28,18 @@ const (
 	// The random pause before a retry is at most firstPause at first, and that bound doubles up to longestPause.
 	firstPause   = 100 * time.Millisecond
 	longestPause = 3 * time.Second
+	// abortLimit is how long an interrupted transaction waits to learn where its files are kept.
+	abortLimit = 5 * time.Second
 )
 
 type options struct {
 	retries      uint32
 	dryRun, json bool
+	writeOutside bool
 	status       string
 }
+
+func (o *options) isolates() bool { return o.dryRun && !o.writeOutside }
 
 // Command returns the subcommand. exit makes an error of an exit code.
 func Command(exit func(int) error) *cobra.Command {
@@ -44,7 +50,10 @@ its changes there become visible and durable at once. Otherwise none does. If so
 it read or wrote has changed meanwhile, that is a conflict, and nothing changes either.
 
 Files outside /unum are not part of the transaction, nor are those that your shell opens for
-a redirection: write unum tx -- sh -c 'COMMAND >FILE'.
+a redirection: write unum tx -- sh -c 'COMMAND >FILE'. A dry run discards the command's
+changes to this node's other files too.
+
+The files of a transaction that does not commit are kept for up to a week: see unum lost.
 
 Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (see --status);
 125 if Unum refused or failed; otherwise the command's own.`,
@@ -83,6 +92,7 @@ Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (
 	f.SetInterspersed(false)
 	f.Uint32Var(&o.retries, "retry", 0, "after a conflict, run the command again, up to `N` times")
 	f.BoolVar(&o.dryRun, "dry-run", false, "run the command, list its changes to /unum, and discard them")
+	f.BoolVar(&o.writeOutside, "write-outside", false, "let a dry run really change and delete files outside /unum")
 	f.BoolVar(&o.json, "json", false, "print the outcome as JSON; the command's output goes to stderr")
 	f.StringVar(&o.status, "status", "", "run nothing, and tell whether the transaction `ID` has committed")
 	return cmd
@@ -94,8 +104,9 @@ func (o *options) run(ctx context.Context, c api.TransactionsClient, command []s
 	offset, unseekable := unix.Seek(0, 0, io.SeekCurrent)
 	_, noTerminal := unix.IoctlGetTermios(0, unix.TCGETS)
 	pause := backoff.New(firstPause, longestPause)
+	var lost []uint64
 	for n := uint32(1); ; n++ {
-		a := attempt{options: o, signals: sigs, result: result{Attempts: n}}
+		a := attempt{options: o, signals: sigs, result: result{Attempts: n, Lost: lost}}
 		a.run(ctx, c, command)
 		r := &a.result
 		if r.Outcome != conflict || n > o.retries {
@@ -107,9 +118,11 @@ func (o *options) run(ctx context.Context, c api.TransactionsClient, command []s
 			rewound = err == nil
 		}
 		if !rewound {
-			r.Warning = "the command is not retried, because it has consumed its standard input; redirect that from a file"
+			r.Warning = strings.TrimPrefix(r.Warning+"; the command is not retried, because it has consumed its standard input; redirect that from a file", "; ")
 			return r
 		}
+		lost = r.Lost
+		r.warn()
 		say("%s; retry %d of %d", r.conflict(), n, o.retries)
 		select {
 		case <-time.After(rand.N(pause.Next())):
@@ -137,9 +150,16 @@ func (a *attempt) run(ctx context.Context, c api.TransactionsClient, command []s
 	if a.stream, err = c.Run(ctx); err == nil {
 		resp, err = a.step(api.TransactionRequest_BEGIN)
 	}
+	if err == nil && a.isolates() && !resp.Isolated {
+		err = errs.E(errs.NotSupported, "", "", "the daemon is too old to protect the files outside /unum from a dry run").WithRemedy("restart the daemon, or add --write-outside")
+	}
 	if err == nil && a.signal == 0 {
 		a.ID = resp.Id
-		err = a.execute(command)
+		if err = a.execute(command); a.signal != 0 {
+			defer time.AfterFunc(abortLimit, a.cancel).Stop()
+			resp, _ = a.step(api.TransactionRequest_ABORT) // the end of the stream aborts too
+			a.Warning = resp.GetWarning()
+		}
 	}
 	if a.signal != 0 {
 		return
@@ -170,7 +190,7 @@ func (a *attempt) step(step api.TransactionRequest_Step) (resp *api.TransactionR
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = a.stream.Send(&api.TransactionRequest{Step: step}) // Recv reports why
+		_ = a.stream.Send(&api.TransactionRequest{Step: step, DryRun: a.dryRun, Isolate: a.isolates()}) // Recv reports why
 		for {
 			if resp, err = a.stream.Recv(); len(resp.GetChanges()) == 0 {
 				return
@@ -187,6 +207,10 @@ func (a *attempt) step(step api.TransactionRequest_Step) (resp *api.TransactionR
 		<-done
 		a.interrupt(s)
 	}
+	if id := resp.GetLost(); id != 0 {
+		a.Lost = append(a.Lost, id)
+	}
+	a.unanswered = err != nil && a.ID != ""
 	return resp, err
 }
 

@@ -39,9 +39,11 @@ type result struct {
 	Reason   string   `json:"reason,omitempty"`
 	Warning  string   `json:"warning,omitempty"`
 	Changes  []change `json:"changes,omitzero"`
+	Lost     []uint64 `json:"lost,omitempty"` // of all attempts
 
-	signal    syscall.Signal // that aborted the transaction
-	inputRead bool
+	signal     syscall.Signal // that aborted the transaction
+	inputRead  bool
+	unanswered bool // the daemon has not said where the files are kept
 }
 
 type change struct {
@@ -93,6 +95,24 @@ func isOutput(path string) bool {
 
 func say(format string, args ...any) { fmt.Fprintf(os.Stderr, "unum: tx: "+format+"\n", args...) }
 
+func (r *result) warn() {
+	if r.Warning != "" {
+		say("%s", printable.String(r.Warning))
+	}
+}
+
+// mentionLost also speaks after a commit, because an earlier attempt may have consumed files that the last did not find.
+func (r *result) mentionLost() {
+	switch {
+	case r.unanswered:
+		say("look for the files that the command wrote with: unum lost list")
+	case len(r.Lost) == 1 && r.Attempts == 1:
+		say("the files that the command wrote are kept for at least a day: unum lost restore %d --to DIR", r.Lost[0])
+	case len(r.Lost) > 0:
+		say("the files of the aborted attempts are kept for at least a day: unum lost restore ID --to DIR, with the IDs %v", r.Lost)
+	}
+}
+
 func (r *result) print(o *options) error {
 	if r.Outcome != dryRun {
 		signal.Ignore(syscall.SIGPIPE) // a missing reader must not change the exit code
@@ -100,8 +120,8 @@ func (r *result) print(o *options) error {
 	if o.json {
 		return r.printJSON()
 	}
-	if r.Warning != "" {
-		say("%s", printable.String(r.Warning))
+	if r.warn(); !o.isolates() {
+		r.mentionLost()
 	}
 	switch r.Outcome {
 	case conflict:
@@ -116,7 +136,7 @@ func (r *result) print(o *options) error {
 		say("it is unknown whether the transaction has committed: %s\ntry: unum tx --status %s", r.Reason, r.ID)
 	case dryRun:
 		if len(r.Changes) == 0 {
-			say("the command changes nothing in /unum; a dry run does not undo changes elsewhere")
+			say("the command changes nothing in /unum")
 		}
 		w := bufio.NewWriter(os.Stdout)
 		for _, c := range r.Changes {

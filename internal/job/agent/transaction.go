@@ -1,8 +1,6 @@
 package agent
 
 import (
-	"os"
-
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/job/jobapi"
@@ -11,9 +9,9 @@ import (
 
 // Transactions connects jobs with the open transactions of this node.
 type Transactions interface {
-	// Enter makes a sandbox the only job of a local user's transaction. It returns a driver.Spec.View, and a
+	// Enter makes a sandbox the only job of a local user's transaction. It sets spec.View and spec.Isolated, and returns a
 	// channel that is closed when the transaction can no longer commit.
-	Enter(id string, uid uint32, sandbox int) (view *os.File, aborted <-chan struct{}, err error)
+	Enter(id string, uid uint32, sandbox int, spec *driver.Spec) (aborted <-chan struct{}, err error)
 	// Exited says that all processes of that job have ended. It must not block.
 	Exited(id string, succeeded, inputRead bool)
 }
@@ -40,11 +38,10 @@ func (j *job) enterTransaction(spec *driver.Spec) error {
 	if j.m.cfg.Transactions == nil {
 		return errs.E(errs.NotSupported, "", "", "it has no transactions")
 	}
-	view, aborted, err := j.m.cfg.Transactions.Enter(j.l.Transaction, j.l.As.Home.UID, j.task.PID())
+	aborted, err := j.m.cfg.Transactions.Enter(j.l.Transaction, j.l.As.Home.UID, j.task.PID(), spec)
 	if err != nil {
 		return err
 	}
-	spec.View = view
 	go func() {
 		select {
 		case <-aborted:

@@ -95,6 +95,8 @@ type Spec struct {
 
 	// View is a detached mount that replaces the one at its Name for the task; the caller closes it.
 	View *os.File
+	// Isolated, with View, discards the task's changes to all other files.
+	Isolated bool
 
 	// Lease is when the task must stop running unless it is renewed, even if the daemon hangs or is gone; 0: never.
 	// An attached task dies then. A detached one is frozen until the next renewal.

@@ -77,6 +77,8 @@ type shim struct {
 	frozen  atomic.Bool // by stopAll
 	forking atomic.Bool // the program is being started
 
+	interruption interruption
+
 	mu      sync.Mutex // guards what follows, and writes on link
 	program int        // its pid
 	size    int64      // of its file, if it is known
@@ -103,6 +105,9 @@ func (s *shim) main(streams []*os.File, first bool) []*os.File {
 		s.hear(r)
 	}
 	err := setup()
+	if err == nil {
+		err = s.spec.isolate()
+	}
 	if err == nil {
 		r.fds, err = s.spec.mountView(r.fds)
 	}
@@ -423,6 +428,7 @@ func (s *shim) tell(m *ToShim) {
 		s.stopped = nil
 	}
 	if m.Signal != 0 {
+		s.interruption.sent(syscall.Signal(m.Signal))
 		unix.Kill(-s.pgid, syscall.Signal(m.Signal))
 	}
 }
@@ -469,6 +475,9 @@ func (s *shim) run() {
 	if s.dir >= 0 {
 		s.ends.keepIn(s.dir, s.spec.Output)
 	}
+	if s.spec.View != "" {
+		s.watchKeys(pid)
+	}
 	s.ends.resume(s.set)
 	s.mu.Unlock()
 	for {
@@ -514,7 +523,10 @@ func (s *shim) exited(ws syscall.WaitStatus, ru *syscall.Rusage) {
 	if s.dir >= 0 {
 		leave(s.dir, e)
 	}
-	e.Stragglers = s.spec.View != "" && ws == 0 && !awaitStragglers()
+	if s.spec.View != "" && ws == 0 {
+		e.Stragglers = s.interruption.signal() == 0 && !awaitStragglers()
+		e.Signal = s.interruption.signal()
+	}
 	// What the program leaves behind ends with it, before anybody hears of its end.
 	unix.Kill(-1, unix.SIGKILL)
 	for {

@@ -79,7 +79,8 @@ type Spec struct {
 
 	Files int `cbor:"90,keyasint,omitempty"` // the program inherits so many descriptors, the last that come with the spec
 
-	View string `cbor:"140,keyasint,omitempty"` // where to attach the mount that is the first descriptor of the spec
+	View     string `cbor:"140,keyasint,omitempty"` // where to attach the mount that is the first descriptor of the spec
+	Isolated bool   `cbor:"141,keyasint,omitempty"` // see isolate
 
 	Job      uint64 `cbor:"13,keyasint,omitempty"` // its number, for who comes through the door
 	Arrives  bool   `cbor:"14,keyasint,omitempty"` // from another node, by the door: of Program only Argv, Env and Stdio count

@@ -40,6 +40,7 @@ type ends struct {
 	kept    [2]io.Writer              // where that goes if it is detached
 	first   []byte                    // input that it gets before the ring's, after a move
 	typed   []byte                    // what was taken out of its terminal, for a move
+	watch   func(keys []byte)         // sees what is typed before the terminal does; may be nil
 	given   chan struct{}             // told when a process group gets the terminal
 	dead    chan struct{}             // closed when nothing of the job runs any more
 	over    chan struct{}             // closed when nobody needs the streams any more
@@ -287,6 +288,9 @@ func (k keys) Write(p []byte) (int, error) {
 		case <-k.e.over:
 			return 0, os.ErrClosed
 		}
+	}
+	if k.e.watch != nil {
+		k.e.watch(p)
 	}
 	return k.e.master.Write(p)
 }

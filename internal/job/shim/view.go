@@ -125,7 +125,7 @@ func subtree(view int, path string) (int, error) {
 		return -1, err
 	}
 	defer unix.Close(fd)
-	return unix.OpenTree(fd, "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	return cloneMount(fd)
 }
 
 // mountOver attaches a detached mount at the path of m, with m's restrictions.
@@ -136,8 +136,7 @@ func mountOver(m *procinfo.Mount, source int) error {
 	for option := range strings.SplitSeq(m.Options, ",") {
 		attr.Attr_set |= flags[option]
 	}
-	// A user may own part of the path, and must not redirect the mount.
-	at, err := unix.Openat2(unix.AT_FDCWD, m.Mountpoint, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
+	at, err := openExactly(m.Mountpoint)
 	if err == nil {
 		defer unix.Close(at)
 		err = unix.MountSetattr(source, "", unix.AT_EMPTY_PATH, &attr)

@@ -1,15 +1,18 @@
 package txserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/fs/tx/txfs"
 )
@@ -23,12 +26,13 @@ const (
 
 // Run holds one transaction.
 func (s *Server) Run(stream api.Transactions_RunServer) error {
-	if req, err := stream.Recv(); err != nil {
+	req, err := stream.Recv()
+	if err != nil {
 		return err
 	} else if req.Step != api.TransactionRequest_BEGIN {
 		return errs.E(errs.Invalid, "", "", "the first step must be BEGIN")
 	}
-	resp, err := s.hold(stream)
+	resp, err := s.hold(stream, req)
 	if err != nil {
 		return err
 	}
@@ -36,13 +40,14 @@ func (s *Server) Run(stream api.Transactions_RunServer) error {
 }
 
 // hold opens a transaction, and returns the last response when it has released everything.
-func (s *Server) hold(stream api.Transactions_RunServer) (*api.TransactionResponse, error) {
+func (s *Server) hold(stream api.Transactions_RunServer, begin *api.TransactionRequest) (*api.TransactionResponse, error) {
 	t, err := s.add(api.LocalPeer(stream.Context()).UID)
 	if err != nil {
 		return nil, err
 	}
 	defer s.remove(t)
-	txn, err := s.cfg.Engine.Begin(stream.Context(), api.Peer(stream.Context()).UID)
+	owner := api.Peer(stream.Context())
+	txn, err := s.cfg.Engine.Begin(stream.Context(), owner.UID)
 	if err != nil {
 		return nil, err
 	}
@@ -51,6 +56,9 @@ func (s *Server) hold(stream api.Transactions_RunServer) (*api.TransactionRespon
 	defer cancel()
 	cfg := s.cfg.View
 	cfg.Source, cfg.Memory = txn, func(bytes int) error { return s.resize(t, bytes) }
+	cfg.IsOwner = func(uid uint32) bool { return uid == owner.UID || slices.Contains(owner.Also, uid) }
+	isolated := begin.DryRun && begin.Isolate
+	cfg.Journal = s.cfg.Lost.Begin(owner.UID, "transaction "+txn.ID()+": the daemon stopped", isolated)
 	view := txfs.New(ctx, cfg)
 	mount, err := fusefs.ServeDetached(fusefs.Config{Dir: s.cfg.Mount, Tree: s.cfg.Local(view), Log: s.cfg.Log, MaxRequests: maxRequests,
 		Patience: s.cfg.View.Patience})
@@ -58,13 +66,39 @@ func (s *Server) hold(stream api.Transactions_RunServer) (*api.TransactionRespon
 		return nil, err
 	}
 	s.mu.Lock()
-	t.id, t.view, t.mount = txn.ID(), view, mount
+	t.id, t.view, t.mount, t.isolated = txn.ID(), view, mount, isolated
 	s.mu.Unlock()
 	defer s.unmount(t)
-	if err := stream.Send(&api.TransactionResponse{Id: txn.ID()}); err != nil {
+	if err := stream.Send(&api.TransactionResponse{Id: txn.ID(), Isolated: isolated}); err != nil { // no job knows the ID, so the journal is empty
 		return nil, err
 	}
-	return s.conclude(stream, t, txn, awaitStep(ctx, stream)), nil
+	step := awaitStep(ctx, stream)
+	if begin.DryRun && step == api.TransactionRequest_COMMIT {
+		step = api.TransactionRequest_ABORT
+	}
+	resp := s.conclude(stream, t, txn, step)
+	if resp.Outcome == api.TransactionResponse_COMMITTED {
+		cfg.Journal.Drop()
+	} else {
+		view.Close() // no write may succeed after the journal has ended
+		s.keep(cfg.Journal, resp, begin.DryRun)
+	}
+	return resp, nil
+}
+
+// keep turns the journal of a transaction that has not certainly committed into lost changes.
+func (s *Server) keep(journal *lostfound.Journal, resp *api.TransactionResponse, dryRun bool) {
+	why, _, _ := strings.Cut(cmp.Or(resp.Reason, "aborted"), "\n")
+	if dryRun {
+		why = "dry run"
+	} else if resp.Outcome == api.TransactionResponse_CONFLICT {
+		why = "conflict on " + string(resp.Path)
+	}
+	var err error
+	if resp.Lost, err = journal.Keep("transaction " + resp.Id + ": " + why); err != nil {
+		s.cfg.Log.Warn("cannot keep all files of an aborted transaction", "id", resp.Id, "err", err)
+		resp.Warning = strings.TrimPrefix(resp.Warning+"; not all that the command wrote could be kept: "+api.Text(errs.Line(err)), "; ")
+	}
 }
 
 // exitLimit is how long the job of an aborted transaction may take to exit.

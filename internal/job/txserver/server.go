@@ -2,14 +2,14 @@
 // call that holds it.
 //
 // A transaction commits only if its job has succeeded, all the job's processes have ended, and the caller then asks
-// for it. Until then, the end of the call or of the daemon aborts it and kills the job.
+// for it. Until then, the end of the call or of the daemon aborts it and kills the job. What it has written then
+// becomes lost changes.
 //
 // Server.mu is a leaf; a view takes it under its own lock.
 package txserver
 
 import (
 	"log/slog"
-	"os"
 	"slices"
 	"sync"
 
@@ -17,9 +17,11 @@ import (
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/fusefs"
+	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/tx"
 	"github.com/unum-os/unum/internal/fs/tx/txfs"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/job/driver"
 	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
@@ -38,7 +40,9 @@ const (
 // Config is what New needs.
 type Config struct {
 	Engine *tx.Manager
-	// View lacks Source and Memory, which differ for each transaction.
+	// Lost keeps the files of transactions that do not commit.
+	Lost *lostfound.Store
+	// View lacks the fields that differ for each transaction.
 	View txfs.Config
 	// Local gives a view this machine's user and group IDs.
 	Local func(vfs.Tree) vfs.Tree
@@ -60,9 +64,10 @@ type transaction struct {
 	uid    uint32 // on this machine
 	memory int
 
-	id    string // empty until it has a view and a mount
-	view  *txfs.View
-	mount *fusefs.Detached
+	id       string // empty until it has a view and a mount
+	view     *txfs.View
+	mount    *fusefs.Detached
+	isolated bool // see driver.Spec
 
 	sandbox                       int           // of its job while that runs
 	exited                        chan struct{} // closed when that has ended
@@ -122,16 +127,17 @@ func (s *Server) find(id string) *transaction {
 }
 
 // Enter implements agent.Transactions.
-func (s *Server) Enter(id string, uid uint32, sandbox int) (*os.File, <-chan struct{}, error) {
+func (s *Server) Enter(id string, uid uint32, sandbox int, spec *driver.Spec) (<-chan struct{}, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.find(id)
 	if t == nil || t.uid != uid || t.entered {
-		return nil, nil, errs.E(errs.NotFound, "", "", "you have no such transaction that waits for its command")
+		return nil, errs.E(errs.NotFound, "", "", "you have no such transaction that waits for its command")
 	}
 	t.entered, t.sandbox = true, sandbox
 	view, err := t.mount.File()
-	return view, t.view.Doomed(), err
+	spec.View, spec.Isolated = view, t.isolated
+	return t.view.Doomed(), err
 }
 
 // Exited implements agent.Transactions.

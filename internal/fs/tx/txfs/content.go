@@ -13,6 +13,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -150,8 +151,12 @@ func (v *View) Write(_ context.Context, req vfs.Request, ino ids.Inode, _, off u
 		if err == nil && !w.FromCache {
 			_, err = vol.dropPrivileges(req, ino, w.KillPriv)
 		}
+		var a meta.Attr
 		if err == nil {
-			_, err = vol.apply(meta.Op{Kind: meta.OpWrite, Ino: ino, Size: off + uint64(len(data))})
+			a, err = vol.apply(meta.Op{Kind: meta.OpWrite, Ino: ino, Size: off + uint64(len(data))})
+		}
+		if err == nil {
+			v.note(lostfound.Record{Kind: lostfound.Write, Ino: ino, Off: off, Data: data, Time: a.Mtime})
 		}
 		for rest := data; len(rest) > 0 && err == nil; {
 			n := min(uint64(len(rest)), ids.MaxBlock-off%ids.MaxBlock)
@@ -183,7 +188,9 @@ func (v *View) Fallocate(_ context.Context, req vfs.Request, ino ids.Inode, _, o
 			}
 		}
 		if err == nil && mode&unix.FALLOC_FL_KEEP_SIZE == 0 && off+length > a.Size {
-			_, err = vol.apply(meta.Op{Kind: meta.OpWrite, Ino: ino, Size: off + length})
+			if a, err = vol.apply(meta.Op{Kind: meta.OpWrite, Ino: ino, Size: off + length}); err == nil {
+				v.noteAttr(a)
+			}
 		}
 		return err
 	})

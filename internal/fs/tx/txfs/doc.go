@@ -16,6 +16,7 @@
 //   - If the read set is unchanged, the commit gives each file the names, content and attributes that it has in the
 //     draft, apart from its ctime.
 //   - The log never mentions an inode while that has no name.
+//   - The journal has every change before the program learns that it has succeeded.
 //
 // # Lock order
 //

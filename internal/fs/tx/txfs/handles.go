@@ -37,6 +37,9 @@ func (v *View) open(flags uint32) vfs.Opened {
 // Open opens a file.
 func (v *View) Open(_ context.Context, req vfs.Request, ino ids.Inode, flags uint32, killPriv bool) (o vfs.Opened, err error) {
 	err = v.do(ino, func(vol *volume) error {
+		if flags&syscall.O_ACCMODE != syscall.O_RDONLY {
+			v.noteWriter(req)
+		}
 		err := vol.report(ino)
 		if err == nil && flags&syscall.O_TRUNC != 0 {
 			s := vfs.SetAttr{Mask: meta.SetSize}
@@ -53,15 +56,17 @@ func (v *View) Open(_ context.Context, req vfs.Request, ino ids.Inode, flags uin
 	return o, err
 }
 
-// Fsync makes nothing durable; only the commit does.
+// Fsync makes only the journal durable.
 func (v *View) Fsync(context.Context, vfs.Request, ids.Inode, uint64, bool) error {
+	v.cfg.Journal.Sync()
 	return v.fatal(v.Err())
 }
 
 // Flush releases the POSIX locks of a process that closes a file.
 func (v *View) Flush(_ context.Context, _ vfs.Request, ino ids.Inode, fh, owner uint64) error {
-	return v.do(ino, func(*volume) error {
+	return v.do(ino, func(vol *volume) error {
 		if h := v.handles[fh]; h != nil {
+			vol.noteClose(ino, h)
 			h.owners = slices.DeleteFunc(h.owners, func(o uint64) bool { return o == owner })
 		}
 		v.unlock(ino, meta.LockPosix, owner)
@@ -71,7 +76,7 @@ func (v *View) Flush(_ context.Context, _ vfs.Request, ino ids.Inode, fh, owner 
 
 // Release ends a handle.
 func (v *View) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
-	_ = v.do(ino, func(*volume) error { // an error has doomed the view
+	_ = v.do(ino, func(vol *volume) error { // an error has doomed the view
 		h := v.handles[fh]
 		if h == nil {
 			return nil
@@ -86,6 +91,7 @@ func (v *View) Release(ino ids.Inode, fh, owner uint64, unlock bool) {
 		if !h.writes {
 			return nil
 		}
+		vol.noteClose(ino, h)
 		v.writers--
 		v.wake()
 		return v.endRun(ino)

@@ -188,6 +188,7 @@ func (v *View) ReadDir(_ context.Context, _ vfs.Request, dir ids.Inode, fh, cook
 
 // FsyncDir is Fsync.
 func (v *View) FsyncDir(context.Context, vfs.Request, ids.Inode, uint64, bool) error {
+	v.cfg.Journal.Sync()
 	return v.fatal(v.Err())
 }
 

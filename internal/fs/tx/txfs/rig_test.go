@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -16,10 +17,12 @@ import (
 	pebblefs "github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
 
+	"github.com/unum-os/unum/internal/base/disk"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/cluster/multiraft"
+	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 )
@@ -67,6 +70,7 @@ func (r *rig) apply(c meta.Command) *meta.Results {
 type transaction struct {
 	*rig
 	view    *View
+	disk    *disk.Mem // of the journal
 	base    meta.View
 	session ids.Session
 	broken  error // of Store and Read
@@ -75,11 +79,22 @@ type transaction struct {
 	slots   [2]slot
 }
 
+const testOwner = 1000
+
+func (r *rig) openLost(d disk.FS) *lostfound.Store {
+	s, err := lostfound.Open(d, "/lost", slog.New(slog.DiscardHandler))
+	check(r.t, err)
+	return s
+}
+
 func (r *rig) begin() *transaction {
 	snap := r.db.NewSnapshot()
 	x := &transaction{rig: r, base: meta.NewView(snap, space), limit: 1 << 30}
 	x.session = r.apply(meta.Command{Open: &meta.OpenSession{Node: ids.Node(r.index + 1)}}).Session
-	x.view = New(r.t.Context(), Config{Source: x,
+	x.disk = disk.NewMem()
+	journal := r.openLost(x.disk).Begin(testOwner, "", false)
+	r.t.Cleanup(journal.Drop)
+	x.view = New(r.t.Context(), Config{Source: x, Journal: journal, IsOwner: func(uid uint32) bool { return uid == testOwner },
 		Used: func(_ context.Context, ino ids.Inode, _ func(ids.Inode, string) ([]byte, error)) error {
 			x.used = append(x.used, ino)
 			return nil

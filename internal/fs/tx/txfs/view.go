@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/opctx"
+	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/server"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -43,6 +44,10 @@ type Source interface {
 // Config is what New needs.
 type Config struct {
 	Source Source
+	// Journal gets the changes, in case they are not committed.
+	Journal *lostfound.Journal
+	// IsOwner reports whether a UID is one of the journal's owner.
+	IsOwner func(uid uint32) bool
 	// Memory is told how many bytes the view's metadata occupies. An error dooms the view.
 	Memory func(bytes int) error
 	// Used is called before a file of the base is first opened or changed. xattr reads the base.
@@ -67,6 +72,9 @@ type View struct {
 	memory  int   // bytes, apart from the drafts and file contents
 	refused place // the latest reserved name that was looked up
 
+	origins map[ids.Inode][]place // names of the base that the journal lacks
+	notes   []lostfound.Record    // of the current request
+
 	handles    map[uint64]*handle
 	lastHandle uint64
 	writers    int // handles that may write
@@ -82,7 +90,8 @@ var _ vfs.Tree = (*View)(nil)
 
 // New returns a view that the end of ctx dooms. The caller closes it.
 func New(ctx context.Context, cfg Config) *View {
-	v := &View{cfg: cfg, volumes: map[ids.Volume]*volume{}, handles: map[uint64]*handle{}, locks: map[ids.Inode][]meta.Lock{}, runs: map[ids.Inode]*run{}}
+	v := &View{cfg: cfg, volumes: map[ids.Volume]*volume{}, handles: map[uint64]*handle{}, locks: map[ids.Inode][]meta.Lock{}, runs: map[ids.Inode]*run{},
+		origins: map[ids.Inode][]place{}}
 	v.ctx, v.doom = context.WithCancelCause(ctx)
 	rand.Read(v.nonce[:])
 	return v
@@ -156,7 +165,8 @@ func (v *View) do(ino ids.Inode, f func(*volume) error) error {
 	if err != nil {
 		return v.fatal(err)
 	}
-	if err = f(vol); errs.Has(err, errs.IO) || errs.Has(err, errs.Corrupt) {
+	err = f(vol)
+	if v.appendNotes(); errs.Has(err, errs.IO) || errs.Has(err, errs.Corrupt) {
 		v.doom(err)
 	}
 	if v.frozen { // while f waited; the drafts may be gone

@@ -34,6 +34,7 @@ const (
 	exclusive     // nobody else may hold a lock on it
 	shared        // nobody else may hold an exclusive lock on it, if the transaction changes anything
 	reported      // Config.Used was called
+	journaled     // the journal has its attributes in the base
 )
 
 // edit is a set of changes to an inode.
@@ -43,6 +44,7 @@ const (
 	edited      edit = 1 << iota // its attributes or content
 	written                      // the commit has to write it
 	writtenLast                  // and nothing else has changed it since
+	unclosed                     // no writer has closed it since
 )
 
 // volume is what the transaction has done in one volume.
@@ -116,6 +118,11 @@ func (vol *volume) lookup(dir ids.Inode, name string) (meta.Attr, error) {
 	}
 	vol.names[at] = a.Ino
 	vol.view.memory += recordCost + len(name)
+	if a.Volume != 0 {
+		vol.view.found(a.Volume.Root(), at)
+	} else if a.Ino != 0 {
+		vol.view.found(a.Ino, at)
+	}
 	if isDir(&a) {
 		vol.depend(a.Ino, traversed)
 	} else if a.Ino != 0 { // the kernel answers stat from this reply
@@ -128,6 +135,9 @@ func (vol *volume) lookup(dir ids.Inode, name string) (meta.Attr, error) {
 func (vol *volume) apply(op meta.Op) (meta.Attr, error) {
 	op.Time = clock.Wall().UnixNano()
 	res, err := vol.draft.Apply(op)
+	if err == nil {
+		err = vol.view.fatal(vol.noteOp(&op, res.Attrs))
+	}
 	if err != nil {
 		return meta.Attr{}, err
 	}
@@ -149,7 +159,7 @@ func (vol *volume) apply(op meta.Op) (meta.Attr, error) {
 	case op.Dirs() != nil:
 		vol.record(op)
 	case op.Kind == meta.OpWrite:
-		vol.mark(a.Ino, edited|written|writtenLast)
+		vol.mark(a.Ino, edited|written|writtenLast|unclosed)
 	case a.Nlink > 0:
 		vol.mark(a.Ino, edited)
 		vol.record(op)
@@ -220,6 +230,7 @@ func (vol *volume) create(req vfs.Request, op meta.Op) (vfs.Entry, error) {
 		vol.draft.Reserve(first, vol.reserve)
 		vol.reserve = min(2*vol.reserve, meta.MaxReserved)
 	}
+	vol.view.noteWriter(req)
 	op.Kind, op.Ino, op.Uid, op.Gid, op.Umask = meta.OpCreate, vol.draft.Next(), req.Uid, req.Gid, req.Umask
 	a, err := vol.apply(op)
 	return vol.view.entry(a), err

@@ -183,7 +183,7 @@ func (t *task) give(link *net.UnixConn, s *shim.Spec, spec *driver.Spec) error {
 		files = append(files, dir)
 	}
 	if spec.View != nil {
-		s.View, files = spec.View.Name(), append([]*os.File{spec.View}, files...)
+		s.View, s.Isolated, files = spec.View.Name(), spec.Isolated, append([]*os.File{spec.View}, files...)
 	}
 	s.Files = len(spec.Files)
 	return shim.Give(link, shim.ToShim{Spec: s}, append(files, spec.Files...))

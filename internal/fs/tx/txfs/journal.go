@@ -1,0 +1,113 @@
+package txfs
+
+import (
+	"strings"
+	"unicode/utf8"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+// A program such as mv deletes its source once it has written the copy. The view therefore appends each change to
+// Config.Journal before it answers the request.
+
+// note queues a record, which View.do appends.
+func (v *View) note(r lostfound.Record) { v.notes = append(v.notes, r) }
+
+func (v *View) noteName(at place, ino ids.Inode) {
+	v.note(lostfound.Record{Kind: lostfound.Bind, Dir: at.dir, Name: []byte(at.name), Ino: ino})
+}
+
+func (v *View) appendNotes() {
+	v.cfg.Journal.Append(v.notes...)
+	clear(v.notes)
+	v.notes = v.notes[:0]
+}
+
+// found remembers a name of the base until the journal needs it.
+func (v *View) found(ino ids.Inode, at place) {
+	v.origins[ino] = append(v.origins[ino], at)
+	v.memory += recordCost
+}
+
+// notePath tells the journal where an inode of the base is.
+func (v *View) notePath(ino ids.Inode) {
+	names := v.origins[ino]
+	delete(v.origins, ino)
+	for _, at := range names {
+		v.memory -= recordCost
+		v.notePath(at.dir)
+		v.noteName(at, ino)
+	}
+}
+
+// noteWriter keeps what a set-user-ID program writes from the transaction's owner.
+func (v *View) noteWriter(req vfs.Request) {
+	if !v.cfg.IsOwner(req.Uid) {
+		v.cfg.Journal.Restrict()
+	}
+}
+
+// noteOp follows an operation that has succeeded and left these attributes.
+func (vol *volume) noteOp(op *meta.Op, attrs []meta.Attr) error {
+	v := vol.view
+	for _, ino := range op.Inodes() {
+		v.notePath(ino)
+	}
+	if op.Dirs() == nil && !vol.draft.Created(op.Ino) && vol.uses[op.Ino]&journaled == 0 {
+		a, err := vol.base.GetAttr(op.Ino)
+		if err != nil {
+			return err
+		}
+		vol.depend(op.Ino, journaled)
+		v.note(lostfound.Record{Kind: lostfound.Base, Ino: op.Ino, Attr: &a})
+	}
+	at, userXattr := place{op.Parent, op.Name}, strings.HasPrefix(op.Name, "user.") && utf8.ValidString(op.Name)
+	switch {
+	case op.Kind == meta.OpCreate:
+		a := attrs[0]
+		a.Version = 0 // the volume has none
+		v.note(lostfound.Record{Kind: lostfound.Create, Ino: op.Ino, Attr: &a, Value: []byte(op.Target)})
+		if attrs = attrs[1:]; op.Name != "" {
+			v.noteName(at, op.Ino)
+		}
+	case op.Kind == meta.OpLink:
+		v.noteName(at, op.Ino)
+	case op.Kind == meta.OpUnlink, op.Kind == meta.OpRmdir:
+		v.noteName(at, 0)
+	case op.Kind == meta.OpRename && op.Ino != op.ToIno:
+		if v.noteName(place{op.ToParent, op.ToName}, op.Ino); op.Flags&meta.RenameExchange != 0 {
+			v.noteName(at, op.ToIno)
+		} else {
+			v.noteName(at, 0)
+		}
+	case op.Kind == meta.OpWrite && attrs[0].Nlink > 0: // the caller notes the data or the size, but the base may have had a name
+		return nil
+	case op.Kind == meta.OpPunch:
+		v.note(lostfound.Record{Kind: lostfound.Punch, Ino: op.Ino, Off: op.Off, Len: op.Len})
+	case op.Kind == meta.OpSetXattr && userXattr:
+		v.note(lostfound.Record{Kind: lostfound.SetXattr, Ino: op.Ino, Name: []byte(op.Name), Value: op.Value})
+	case op.Kind == meta.OpRemoveXattr && userXattr:
+		v.note(lostfound.Record{Kind: lostfound.RemoveXattr, Ino: op.Ino, Name: []byte(op.Name)})
+	}
+	for _, a := range attrs {
+		if a.Ino == op.Ino || a.Ino == op.ToIno {
+			v.noteAttr(a)
+		}
+	}
+	return nil
+}
+
+func (v *View) noteAttr(a meta.Attr) {
+	v.note(lostfound.Record{Kind: lostfound.SetAttr, Ino: a.Ino, Attr: &a})
+}
+
+// noteClose follows a flush or release of a handle.
+func (vol *volume) noteClose(ino ids.Inode, h *handle) {
+	if h.writes && vol.edits[ino]&unclosed != 0 {
+		vol.edits[ino] &^= unclosed
+		vol.view.note(lostfound.Record{Kind: lostfound.Close, Ino: ino})
+	}
+}

@@ -1,0 +1,89 @@
+package txfs
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/lostfound"
+	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
+)
+
+type recovered struct {
+	lostfound.File
+	data []byte
+}
+
+// crash returns, by path, what the next daemon would find of the transaction.
+func (x *transaction) crash() map[string]*recovered {
+	s, base, files := x.openLost(x.disk.Clone()), x.begin(), map[string]*recovered{}
+	for _, r := range s.List() {
+		var last *recovered
+		check(x.t, s.Read(r.ID, lostfound.Visitor{File: func(f lostfound.File) (err error) {
+			last = &recovered{f, make([]byte, f.Attr.Size)}
+			for _, p := range append(f.Links, f.Path) {
+				files["/"+p] = last
+			}
+			if !f.Known {
+				_, err = base.view.Read(x.t.Context(), root, f.Attr.Ino, 0, 0, last.data[:f.Cut])
+			}
+			return err
+		}, Piece: func(e meta.Extent, _ bool) error { copy(last.data[e.Off:e.End()], e.Data); return nil }}))
+	}
+	return files
+}
+
+// The journal gives exactly the files that a random transaction has created or written, as the view shows them.
+func TestJournalMatchesTheView(t *testing.T) {
+	noise := make([]byte, 2*ids.MaxBlock)
+	rand.NewChaCha8([32]byte{}).Read(noise)
+	r, random, compared := newRig(t), rand.New(rand.NewPCG(1, 0)), map[bool]int{}
+	for round := range 60 {
+		x := r.begin()
+		x.survey("/") // the journal knows only the hard links that were looked up
+		trace(randomActions(random, noise, 80), x.do)
+		files, vol := x.crash(), x.view.volumes[0]
+		looks, _ := x.survey("/")
+		for _, look := range looks {
+			_, a, err := x.walk(look.path)
+			check(t, err)
+			f := files[look.path]
+			if delete(files, look.path); (f != nil) != (vol.draft.Created(a.Ino) || vol.edits[a.Ino]&written != 0) {
+				t.Fatalf("round %d: %s is kept: %v", round, look.path, f != nil)
+			}
+			if f == nil || isDir(&a) {
+				continue
+			}
+			want, err := x.read(a.Ino, 0, a.Size)
+			if compared[f.Known]++; err != nil || digest(f.data) != want || f.Attr.Mode != a.Mode || f.Attr.Mtime != a.Mtime {
+				t.Fatalf("round %d: %s is %s %+v, want %s %+v (%v)", round, look.path, digest(f.data), f.Attr, want, a, err)
+			}
+		}
+		for path := range files {
+			t.Fatalf("round %d: %s does not exist", round, path)
+		}
+		x.commit()
+	}
+	if compared[true] == 0 || compared[false] == 0 {
+		t.Errorf("%d new files and %d changed ones", compared[true], compared[false])
+	}
+}
+
+func TestJournalMarksOpenFiles(t *testing.T) {
+	files := newRig(t).begin().script("open /closed; write; open /open; write").crash()
+	if files["/closed"].Unfinished || !files["/open"].Unfinished {
+		t.Errorf("%+v\n%+v", files["/closed"], files["/open"])
+	}
+}
+
+func TestJournalOfAnotherUsersFileIsRoots(t *testing.T) {
+	x := newRig(t).begin()
+	for _, step := range []struct{ writer, want uint32 }{{testOwner, testOwner}, {testOwner + 1, 0}} {
+		_, err := x.view.Mkdir(t.Context(), vfs.Request{Uid: step.writer}, ids.RootInode, string(rune(step.writer)), 0o700)
+		check(t, err)
+		if got := x.openLost(x.disk.Clone()).List()[0].Owner; got != step.want {
+			t.Errorf("after a write of %d, it belongs to %d", step.writer, got)
+		}
+	}
+}

@@ -1,0 +1,98 @@
+package test
+
+import (
+	"testing"
+
+	"github.com/unum-os/unum/internal/base/testenv"
+)
+
+// discarding starts the scripts of this test. fill makes a tree, and same compares two. latest restores the newest lost changes.
+const discarding = `d=$(mktemp -d /run/d.XXXXXX)
+	fill() { mkdir -p $1/sub/empty; seq 300000 >$1/sub/big; echo text >$1/f; ln $1/f $1/sub/hard; ln -s f $1/soft; mkfifo $1/fifo; chmod 750 $1/sub $1/f; }
+	pack() { tar c --sort=name --mtime=@0 -C $1 . | cksum; }; same() { test "$(pack $1)" = "$(pack $2)" && echo same; }
+	latest() { rm -rf $d/found; UNUM lost restore $(UNUM lost list | awk '$1+0 {n=$1} END {print n}') --to $d/found >/dev/null; }
+	fill $d/want
+	`
+
+// TestDiscardedData checks that no end of a transaction, and no close in a session volume, destroys the only copy.
+func TestDiscardedData(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Tx)
+	for _, name := range []string{"rsync", "script", "python3"} {
+		testenv.Program(t, name)
+	}
+	t.Parallel()
+	c := up(t, 2, "--resources", "cpus=1")
+	c.must("n1", `UNUM volume create soft && UNUM volume set soft --semantics session && mkdir -m 777 /unum/work &&
+		UNUM volume create small && UNUM volume set small --quota 1MiB && chmod 777 /unum/small && chmod 1777 /run`)
+	t.Run("aborts", func(t *testing.T) { c.in(t).discardedByAborts() })
+	t.Run("dry runs", func(t *testing.T) { c.in(t).dryRuns() })
+	t.Run("keys", func(t *testing.T) { c.in(t).txKeys() })
+	t.Run("sessions", func(t *testing.T) { c.in(t).discardedBySessions() })
+	t.Run("power loss", func(t *testing.T) { c.in(t).discardedByPowerLoss() })
+}
+
+// asOwner is inTx for an unprivileged user on n1.
+func (c *cluster) asOwner(script, want string) {
+	c.t.Helper()
+	c.inTx("n1", "cat >$flag.sh <<'END'\n"+inTx+discarding+script+"\nEND\n"+asUID(1000, "sh /dev/fd/3")+" 3<$flag.sh", want)
+}
+
+func (c *cluster) discardedByAborts() {
+	const start, check = "fill $d/t; ", "; test ! -e $d/t/f; test ! -e t; latest; same $d/want $d/found/*/t"
+	for script, want := range map[string]string{
+		`UNUM tx sh -c "mv $d/t .; exit 7" || echo $?`:                                                      "7",
+		`UNUM tx mv $d/t ../small || echo $?`:                                                               "quota... 125",
+		`UNUM tx sh -c "tar c -C $d --remove-files t | tar xp; $pause; sleep 999" & meanwhile 'kill $!'`:    "143",
+		`UNUM tx sh -c "test -e c1; rsync -aH --remove-source-files $d/t .; $pause" & meanwhile 'touch c1'`: "123",
+		`UNUM tx --retry 1 sh -c "test -e c2 || mv $d/t .; $pause" & meanwhile 'touch c2'`:                  "0",
+	} {
+		c.asOwner(start+script+check, "...unum lost restore..."+want+" same")
+	}
+	c.asOwner(start+`n=$(UNUM lost list | wc -l); UNUM tx sh -c "mv $d/t .; $pause; sleep 999" & meanwhile 'kill -9 $!'
+		until [ $(UNUM lost list | wc -l) != $n ]; do sleep .02; done`+check, "...137 same")
+	c.asOwner(`n=$(UNUM lost list); UNUM tx cp -a $d/want done; UNUM tx rm -r done missing || test "$n" = "$(UNUM lost list)"`, "...exited with code 1")
+	c.inTx("n1", "echo secret >drop; chmod 622 drop; "+asUID(1001, "UNUM lost list --json"), "[]")
+	c.asOwner(`echo 1 >log; UNUM tx sh -c 'echo 2 | tee -a log >>drop; false' || latest || cat $d/found/work/log $d/found/work/drop.incomplete | tr -d '\0'`, "...are whole 1 2 2")
+}
+
+func (c *cluster) dryRuns() {
+	c.asOwner(`for place in /tmp /var/tmp /dev/shm /run; do s=$(mktemp -d -p $place); fill $s/t
+		for command in "mv $s/t ." "rsync -a --remove-source-files $s/t ." "cd $s; mv t u; echo >u/f; tar cf /unum/work/t.tar --remove-files u; rm -r /..$s"; do
+			UNUM tx --dry-run sh -ec "$command" >$d/out; grep -q '^added' $d/out
+		done; same $d/want $s/t; rm -r $s; done`, "same same same same")
+	c.asOwner(`cd $d; UNUM tx --dry-run sh -ec 'f=$(mktemp); seq 99999 | sort -rnS 64k >$f; head -n1 $f; rm want/f; echo >/dev/null; mkdir /x || :
+		python3 -c "import multiprocessing, pty; multiprocessing.Lock(); pty.openpty()"; UNUM status || :'; cat want/f`, "99999 ...denied...cannot be used inside a transaction... text")
+	c.asOwner(`UNUM tx --dry-run --write-outside sh -c "echo report >$d/r"; cat $d/r`, "... report")
+	c.inTx("n1", `echo kept | tee /run/file >/run/bound; mount --bind /run/file /run/bound; UNUM tx --dry-run tee /run/bound /run/file </dev/null || cat /run/file`, "...Read-only... kept")
+}
+
+func (c *cluster) txKeys() {
+	const terminal = `echo "trap 'exit 0' INT; echo >half; echo \$UNUM_JOB >$flag.job; : >$flag; while :; do sleep .02; done" >$flag.sh
+		press() { { eval "$1"; await $flag.end; } | { env --default-signal script -qec "$2" /dev/null >/dev/null && echo 0 || echo $?; : >$flag.end; }; }
+		`
+	c.inTx("n1", terminal+`press 'await $flag; printf "\003y\n"' "UNUM tx sh $flag.sh"; test ! -e half`, "130")
+	c.inTx("n1", terminal+`UNUM tx sh -c "trap 'exit 0' TERM; . $flag.sh" & meanwhile 'UNUM kill $(cat $flag.job)'; test ! -e half`, "... 143")
+	for _, shell := range []string{"sh", "bash --norc"} {
+		c.inTx("n1", terminal+`press 'echo "sh $flag.sh"; await $flag; printf "\003exit 0\n"' "UNUM tx `+shell+`"; rm half`, "0")
+	}
+}
+
+func (c *cluster) discardedBySessions() {
+	c.inTx("n1", `cd ../soft; UNUM submit --wait --array 1-2 --out all sh -c 'echo start; mkdir ../work/at$UNUM_JOB; until [ $(ls -d ../work/at* | wc -l) = 2 ]; do sleep .02; done; hostname' >/dev/null 2>&1
+		wc -l <all; sort -u all | wc -l`, "4 3")
+	c.inTx("n1", discarding+`cd ../soft; echo old >f; exec 3>f; echo last >&3; UNUM run --on n2 sh -c 'echo first >f'; exec 3>&-; latest; cat f $d/found/soft/f
+		! UNUM status | grep changes-lost`, "last first")
+	for _, node := range []string{"n1", "n2"} {
+		c.inTx("n1", discarding+`cd ../soft; echo old | tee a b c >log; exec 3>a 4>>log; echo draft >&3; echo line >&4
+			UNUM run --on `+node+` UNUM tx sh -c 'echo tx | tee a b c >log'; chmod 600 a; exec 3>&-; exec 4>&-; sync a 2>/dev/null || echo refused
+			echo later >c; cat a b c log; latest; cat $d/found/soft/a`, "refused tx tx later tx line draft")
+	}
+}
+
+func (c *cluster) discardedByPowerLoss() {
+	c.inTx("n1", discarding+`setsid UNUM tx sh -c "mv $d/want t; sync t; $pause" >/dev/null 2>&1 </dev/null & await $flag`, "")
+	c.lab("kill", "n1")
+	c.lab("start", "n1")
+	until(c.t, "n1 has its files", hangLimit, func() bool { _, code := c.sh("n1", "test -d /unum/work"); return code == 0 })
+	c.inTx("n1", discarding+"test ! -e t; latest; same $d/want $d/found/work/t", "same")
+}
