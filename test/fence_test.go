@@ -60,11 +60,12 @@ func TestLostShellLogSparesTheJobBeside(t *testing.T) {
 	job := c.q("n1", "cat >long.sh <<'END'\nexec 8>/unum/soft/draft; echo kept >&8; sync /unum/soft\n"+longJob+"\nEND\nunum submit --on n3 --out long/out sh long.sh")
 	c.qUntil("n3", "head -1 long/out", "1")
 	c.q("n3", "setsid sh -c 'while echo x; do sleep 0.05; done >shell/log; echo failed >/run/shell' </dev/null >/dev/null 2>&1 &\nuntil [ -s shell/log ]; do sleep 0.1; done; sync shell/log")
-	c.q("n3", "mkdir /unum/soft/d; sync /unum/soft; setsid sh -c 'while mkdir /unum/soft/d/$((i+=1)); do sleep 0.05; done; echo failed >/run/names' </dev/null >/dev/null 2>&1 &\nuntil [ -d /unum/soft/d/3 ]; do sleep 0.1; done")
+	c.q("n3", "mkdir /unum/soft/d; sync /unum/soft; setsid sh -c 'until [ -e /run/end ]; do mkdir /unum/soft/d/$((i+=1)) && echo $i >>/run/names; sleep 0.05; done' </dev/null >/dev/null 2>&1 &\nuntil [ -d /unum/soft/d/3 ]; do sleep 0.1; done")
 	c.lab("cut", "n3")
 	c.q("n1", "tail shell/log long/out; ls /unum/soft/d")
 	c.lab("heal")
-	c.qUntil("n3", "cat /run/shell /run/names", "failed\nfailed")
+	c.qUntil("n3", "cat /run/shell", "failed")
+	c.q("n3", "cd /unum/soft/d && ! xargs ls -d </run/names") // the shell has lost names beside the job's draft
 	c.q("n3", "touch /run/end; unum wait "+job)
 	c.qWant("n3", "cat /run/starts", "start")
 	c.qWant("n1", "cat /unum/soft/draft", "kept")
@@ -96,8 +97,7 @@ func failOverBesideJob(t *testing.T, silence, heal func(c *cluster, node string)
 	c.q(other, "seq $(cat long/count) | cmp - long/out; cmp long/out long/data")
 	c.qWant(other, "uniq db/log; cat /unum/soft/draft db/page", "old\nnew\none\nnew")
 	c.qWant(other, "wc -l <step/beat", beats)
-	saved := c.q(cut, "unum lost list | awk 'NR > 1 && $1 ~ /^[0-9]/ {print $1}' | "+
-		"while read n; do unum lost show $n >/run/entry; grep -q 'last additions' /run/entry || cat /run/entry; done")
+	saved := c.q(cut, "unum lost list | awk 'NR > 1 && $1 ~ /^[0-9]/ && !/another node read/ {print $1}' | xargs -n1 unum lost show")
 	has := func(path string) bool { // a restarted daemon knows only the inodes
 		var ino ids.Inode
 		if _, err := fmt.Sscan(c.q(other, "stat -c %i "+path), &ino); err != nil {
