@@ -125,7 +125,7 @@ func (fw *fileWriter) setTag(ctx context.Context, in *inode, name string, value 
 // Standing is the state of an inode and of its volume's session.
 type Standing struct {
 	Epoch  uint64        // changes when a session is lost or released
-	Losses uint64        // grows when a session is kept only for jobs
+	Losses uint64        // grows with Epoch, and also when a session is kept only for jobs
 	Sure   bool          // there is a session, and it is not in doubt
 	Wanted time.Duration // how long a revocation has waited for the inode's pages to be invalidated
 	Lost   bool          // its lease was lost, so pages that are written back are quarantined
@@ -141,7 +141,7 @@ func (t *Tree) Standing(ino ids.Inode) Standing {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	s, sure := c.sess.Current()
-	st := Standing{Epoch: s.Epoch, Losses: s.Losses, Sure: sure, Lost: in.hold.Purging()}
+	st := Standing{Epoch: s.Epoch, Losses: s.Epoch + s.Losses, Sure: sure, Lost: in.hold.Purging()}
 	if in.hold.Revoking() && !in.hold.Storing() {
 		st.Wanted = clock.Now().Sub(in.revoked)
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client/authors"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // A refusal does not kill shells, gateways and commands on their caller's node. They get the errors of a lost
@@ -65,21 +66,44 @@ func (bl *backlog) harmedSince(a *authors.Author, losses uint64) bool {
 	return bl.harmed[a] > losses
 }
 
-// WritersSpared reports whether the programs that have a file open for writing have lost nothing since an earlier
-// standing. After a loss, that is unknown for a file without writers.
-func (t *Tree) WritersSpared(ino ids.Inode, since Standing) (spared bool) {
-	c, now := t.at(ino), t.Standing(ino)
-	if c == nil || now.Epoch != since.Epoch || now.Losses == since.Losses {
-		return now.Epoch == since.Epoch
+// Writers are the authors of changes that a layer above the client has not committed yet.
+type Writers struct {
+	epoch uint64
+	since map[*authors.Author]uint64 // session.State.Losses at each one's first change
+}
+
+// AddWriter records the author of a change through a handle, which may be 0.
+func (t *Tree) AddWriter(w *Writers, req vfs.Request, ino ids.Inode, fh uint64) {
+	c := t.at(ino)
+	if c == nil {
+		return
 	}
-	for _, h := range c.handles.all() {
-		if h.in.ino != ino || !h.writes() {
-			continue
-		}
-		if a := h.author; a == nil || a.Job() == nil || a.Ended() || c.backlog.harmedSince(a, since.Losses) {
+	var a *authors.Author
+	if h := c.handles.get(fh); h != nil {
+		a = h.author
+	}
+	if a == nil {
+		a = t.cfg.authors.Of(req.Pid)
+	}
+	if w.since == nil {
+		w.epoch, w.since = c.sess.Epoch(), map[*authors.Author]uint64{}
+	}
+	if _, known := w.since[a]; !known {
+		w.since[a] = c.sess.Losses()
+	}
+}
+
+// Spared reports whether no writer has lost anything in the file's volume since its first change.
+func (t *Tree) Spared(w *Writers, ino ids.Inode) bool {
+	c := t.at(ino)
+	if c == nil || c.sess.Epoch() != w.epoch {
+		return false
+	}
+	for a, losses := range w.since {
+		unknown := a.Job() == nil || a.Ended() // backlog.harmed may not list these
+		if a.Check() != nil || c.backlog.harmedSince(a, losses) || unknown && losses != c.sess.Losses() {
 			return false
 		}
-		spared = true
 	}
-	return spared
+	return true
 }

@@ -42,6 +42,11 @@ func TestLossOutsideJobsSparesJobs(t *testing.T) {
 			tmp, opened, err := n.node.Tmpfile(n.ctx, who, direct.dir, 0o644, syscall.O_RDWR)
 			n.ok(err)
 			upload, standing := &tenant{req: who, file: tmp.Attr.Ino, fh: opened.Handle}, n.node.Standing(direct.file)
+			var shared, own Writers
+			n.node.AddWriter(&shared, who, n.long.file, 0)
+			for _, w := range []*Writers{&shared, &own} {
+				n.node.AddWriter(w, vfs.Request{}, n.long.file, n.long.fh)
+			}
 			batch, err := n.node.Begin(n.ctx, 0)
 			n.ok(err)
 			if n.work(true); !lock {
@@ -83,10 +88,11 @@ func TestLossOutsideJobsSparesJobs(t *testing.T) {
 			n.refused(n.put(contested, "bad"), errs.IO)
 			_, err = batch.Commit(n.ctx, 0, nil, []meta.Op{writeOp(written.file, "bad")})
 			n.refused(err, errs.IO)
-			if err := n.node.Secure(n.ctx, 1); !errors.Is(err, authors.ErrLost) || n.node.Losses() == 0 {
+			if err := n.node.Secure(n.ctx, 1); !errors.Is(err, authors.ErrLost) || n.node.Losses() == 0 || n.node.Standing(direct.file).Losses == standing.Losses {
 				t.Errorf("after the loss: %v, and a count of %d", err, n.node.Losses())
 			}
-			if shell, job := n.node.WritersSpared(direct.file, standing), n.node.WritersSpared(n.long.file, standing); shell || !job {
+			n.node.AddWriter(&own, who, n.long.file, 0) // a shell that joins later has lost nothing of the draft
+			if shell, job := n.node.Spared(&shared, n.long.file), n.node.Spared(&own, n.long.file); shell || !job {
 				t.Errorf("drafts may be published: the shell's %v, the job's %v", shell, job)
 			}
 			for _, s := range []*tenant{contested, synced, written, renamed, direct} {

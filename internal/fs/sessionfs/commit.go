@@ -49,7 +49,7 @@ func (t *Tree) commit(ctx context.Context, d *draft) error {
 	if err != nil {
 		return err
 	}
-	if d.session != nil && !t.cfg.Client.WritersSpared(ino, *d.session) { // the writer's job may have restarted elsewhere
+	if d.session != nil && !t.cfg.Client.Spared(d.session, ino) { // the writer's job may have restarted elsewhere
 		return errs.E(errs.IO, "", "", "this node lost its session while the file was being written")
 	}
 	p, pause := &publication{Tree: t, d: d, batch: batch}, backoff.New(firstRacePause, longestRacePause)

@@ -40,12 +40,12 @@ type draft struct {
 	mu      sync.Mutex
 	copy    *copies.Copy
 	over    bool
-	path    string           // at the first change; empty after a restart
-	cut     uint64           // the base counts only below this offset
-	changed map[uint64]bool  // chunks that differ from the base
-	written uint64           // bytes since the base
-	room    uint64           // bytes that may be written before the store is asked again
-	session *client.Standing // at the first change; nil after a restart
+	path    string          // at the first change; empty after a restart
+	cut     uint64          // the base counts only below this offset
+	changed map[uint64]bool // chunks that differ from the base
+	written uint64          // bytes since the base
+	room    uint64          // bytes that may be written before the store is asked again
+	session *client.Writers // of the unpublished changes; nil after a restart
 }
 
 func (d *draft) mtime() int64         { return int64(d.slot[draftMtime].Load()) }
@@ -217,8 +217,11 @@ func (t *Tree) modify(req vfs.Request, d *draft, fh, off, end uint64, appends bo
 		if err := d.copy.MarkUnpublished(d.path); err != nil {
 			return err
 		}
-		d.session = new(t.cfg.Client.Standing(ino))
+		d.session = &client.Writers{}
 		d.slot[draftBase].Store(uint64(max(d.baseCtime(), d.copy.Record().Attr.Ctime))) // it may have been found current since
+	}
+	if d.session != nil {
+		t.cfg.Client.AddWriter(d.session, req, ino, fh)
 	}
 	if !appends || off < d.tail() {
 		d.slot[draftFlags].And(^flagAppends)

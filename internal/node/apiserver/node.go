@@ -206,9 +206,9 @@ func (a *nodeAPI) Remove(ctx context.Context, req *api.RemoveRequest) (*api.Remo
 	r := &api.RemoveResponse{}
 	if volumes := a.cfg.Leaver.Endangered(ids.Node(req.Node)); volumes != "" {
 		r.Loss = api.Text("the other running nodes may lack file content of " + volumes)
-		if req.KeepContent {
+		if req.KeepContent && (req.Force || !a.cfg.Tracker.Alive(ids.Node(req.Node))) { // Remove has better advice for a live node
 			return nil, errs.E(errs.Busy, "remove node", ids.Node(req.Node).String(), "%s", r.Loss).
-				WithRemedy("unum leave on that node, if it can run. Otherwise sudo unum fsck names the files, and --force accepts their loss")
+				WithRemedy("start the node if you can. Otherwise sudo unum fsck names the files, and --force accepts their loss")
 		}
 		r.Loss += "; " + recovery.ExportHint
 	}
