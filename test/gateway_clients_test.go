@@ -34,8 +34,9 @@ func TestGatewayClients(t *testing.T) {
 	c.must("n1", "unum share set data --webdav")
 	for _, client := range []struct{ name, script, want string }{
 		{"s3fs", `(umask 077; echo $AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY > passwd)
-			CURL_CA_BUNDLE=$PWD/ca.pem s3fs data mnt -o url=https://n1:7402,passwd_file=$PWD/passwd
-			echo old > mnt/f; echo new > dated; touch -d @1600000000 dated; cp -p dated mnt/f; cat /unum/data/f; stat -c %Y mnt/f
+			attach() { CURL_CA_BUNDLE=$PWD/ca.pem s3fs data mnt -o url=https://n1:7402,passwd_file=$PWD/passwd; }; attach
+			echo old > mnt/f; echo new > dated; touch -d @1600000000 dated; cp -p dated mnt/f; cat /unum/data/f
+			umount mnt; attach; stat -c %Y mnt/f # s3fs caches the old time
 			mv dated mnt/moved; tar c tree | tar x -C mnt; rsync -a tree/ mnt/synced; mv mnt/synced mnt/renamed
 			diff -r tree /unum/data/tree; diff -r tree /unum/data/renamed; diff -r tree mnt/renamed
 			cat tree/d/large tree/d/large > twice; cp -p twice mnt/a; echo end | tee -a twice >> mnt/a; chmod 600 mnt/a; mv mnt/a mnt/b; cmp twice /unum/data/b
@@ -44,7 +45,7 @@ func TestGatewayClients(t *testing.T) {
 		{"go", fmt.Sprintf(`cp tree/d/large /unum/data/native; SSL_CERT_FILE=ca.pem %s/transfer https://n1:7402 data tree back
 			diff -r /unum/data back; rm back/native; diff -r tree back`, s3Clients), ""},
 		{"minio", fmt.Sprintf(`NODE_EXTRA_CA_CERTS=ca.pem node %s/minio.cjs $n2 data; ls -A /unum/data`, s3Clients), ""},
-		{"davfs2", `mount -t tmpfs cache /var/cache/davfs2; echo "trust_ca_cert $PWD/ca.pem" > davfs2.conf
+		{"davfs2", `mount -t tmpfs cache /var/cache/davfs2; cp ca.pem /run; echo trust_ca_cert /run/ca.pem > davfs2.conf
 			printf '%s\n' $AWS_ACCESS_KEY_ID $AWS_SECRET_ACCESS_KEY | mount -t davfs -o conf=$PWD/davfs2.conf https://n1:7403/data mnt >&2
 			mkdir many; for i in $(seq 300); do echo $i > many/$i; done
 			cp -r many tree mnt; umount mnt >&2; diff -r many /unum/data/many; diff -r tree /unum/data/tree`, ""},

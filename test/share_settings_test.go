@@ -18,7 +18,7 @@ func TestShareSettings(t *testing.T) {
 	testenv.Program(t, "nfs-cat")
 	c := up(t, 3)
 	c.installCommands("n1")
-	c.must("n1", "mkdir -m 777 /unum/q; cd /unum/q; echo x > f; echo x > private; UNUM snapshot create old; chmod 600 private")
+	c.must("n1", "mkdir -m 777 /unum/q; cd /unum/q; echo x > f; echo x > private; UNUM volume snapshot root old; chmod 600 private")
 	c.saveGatewayCA("n1")
 	c.must("n1", "cp "+gatewayCA+" /run/ca.pem")
 	own := c.addShare("n1", "docs /unum --s3 --webdav").Servers[0].Host

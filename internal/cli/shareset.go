@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -89,6 +90,9 @@ setting, give --allow all, --cors none or --address none.`,
 					return err
 				}
 				warnOfShare(r.Share)
+				if s.Public && !asJSON {
+					fmt.Println(view.PublicUploads)
+				}
 				if asJSON {
 					return printJSON(view.ToShareJSON(r.Share))
 				}

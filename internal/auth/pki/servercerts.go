@@ -48,7 +48,7 @@ func (s *ServerCerts) SubdomainConfig() *tls.Config {
 	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		name := strings.ToLower(hello.ServerName)
 		own, _ := s.Names()
-		if !ValidHostName(name) || !slices.ContainsFunc(own, func(host string) bool { return strings.HasSuffix(name, "."+host) }) {
+		if !ValidHostName(name) || name[0] == '*' || !slices.ContainsFunc(own, func(host string) bool { return strings.HasSuffix(name, "."+host) }) {
 			name = ""
 		}
 		return s.certificateWith(hello, name)

@@ -64,6 +64,17 @@ func TestPublicBucket(t *testing.T) {
 	anybody.want("InvalidRequest", "GET /b/k?response-content-type=text/css", "")
 	f.as("revoked").want("InvalidAccessKeyId", "GET /b/k", "")
 
+	for source, outcome := range map[string]string{"k": "200", "private": "AccessDenied", "private-dir/k": "AccessDenied"} {
+		f.put("copy/"+source, "", "X-Amz-Copy-Source: b/"+source)
+		anybody.want(outcome, "GET /b/copy/"+source, "")
+		var upload struct{ UploadId string }
+		path := "/b/parts/" + source
+		f.decode(f.want("200", "POST "+path+"?uploads", ""), &upload)
+		f.want("200", "PUT "+path+"?partNumber=1&uploadId="+upload.UploadId, "", "X-Amz-Copy-Source: b/"+source)
+		f.want("200", "POST "+path+"?uploadId="+upload.UploadId, "<C><Part><PartNumber>1</PartNumber><ETag>"+md5ETag("x")+"</ETag></Part></C>")
+		anybody.want(outcome, "GET "+path, "")
+	}
+
 	f.put("k", "x", "X-Amz-Acl: public-read")
 	f.want("NotImplemented", "PUT /b/k?acl", "", "X-Amz-Acl: private")
 	f.shows("GET /b/k?acl", "AllUsers", true)
@@ -136,12 +147,13 @@ func TestAddress(t *testing.T) {
 			return []*share.Export{{Share: share.Share{Name: "data"}}, {Share: share.Share{Name: "my.data"}}}
 		},
 		Hosts: func() (own, certified []string) {
-			return []string{"n1", "own.test", "s3.own.test"}, []string{"*.wild.test", "data.alone.test", "both.test", "data.both.test", "www.own.test"}
+			return []string{"n1", "own.test", "s3.own.test"}, []string{"*.wild.test", "data.alone.test", "both.test", "data.both.test", "www.own.test", "data.own.test"}
 		},
 	}
 	for url, want := range map[string]string{
 		"n1:7402/a/k": "a k", "[::1]:7402/a/k": "a k", "s3.own.test/a/k": "a k", "www.own.test/a/k": "a k", "s3.wild.test/a/k": "a k",
 		"Data.N1.:7402/a/k": "data a/k", "my.data.n1/": "my.data ", "data.s3.own.test/k": "data k", "missing.n1/data/k": "missing data/k",
+		"data.own.test/k": "data k", "data.own.test/my.data/k": "", "data.own.test/data/k": "",
 		"data.alone.test/a/k": "a k", "data.wild.test/data/k": "data k", "data.wild.test/a/k": "", "data.both.test/a/k": "",
 	} {
 		host, path, _ := strings.Cut(url, "/")

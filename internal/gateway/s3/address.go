@@ -30,13 +30,14 @@ func address(e share.Endpoint, hostPort, path string) (bucket, key string, err e
 		}
 		name, server := host[:i], host[i+1:]
 		exists := e.Find(name) != nil
-		if slices.Contains(own, server) && (exists || !listed) {
+		below := slices.Contains(own, server)
+		// A name in an administrator's certificate may be that of the server, although it begins like a share.
+		if below && (!listed || exists && e.Find(bucket) == nil) {
 			return name, path, nil
 		}
-		// An unknown host that begins with a share's name could mean either style, and so another bucket.
-		if exists && name != bucket && (!listed || slices.Contains(certified, server)) {
+		if exists && (below || name != bucket && (!listed || slices.Contains(certified, server))) {
 			err = refuse(http.StatusBadRequest, "InvalidRequest", "The host %q may or may not name the bucket %q. "+
-				"Add %q to the setting tls-names if it does, and else the whole host.", host, name, server)
+				"If it does not, add it to the setting tls-names. If it does, add %q, and cover the host only by a wildcard in the certificate.", host, name, server)
 		}
 	}
 	return bucket, key, err

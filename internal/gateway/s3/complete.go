@@ -103,7 +103,11 @@ func (c *call) assemble(ctx context.Context, request completeRequest, etag strin
 	if kind := c.header.Get("X-Amz-Checksum-Type"); kind != "" && u.Algorithm != "" && kind != u.ChecksumType {
 		return r, badDigest("x-amz-checksum-type")
 	}
-	d, err := c.newObject(ctx, "")
+	var withheld uint32
+	for _, part := range parts {
+		withheld |= part.Withheld
+	}
+	d, err := c.newObject(ctx, "", withheld)
 	if err != nil {
 		return r, err
 	}
@@ -171,7 +175,7 @@ func (s staging) appendPart(ctx context.Context, d *draft, part object) error {
 		return err
 	}
 	defer open.Close()
-	content := source{part, open}
+	content := source{object: part, open: open}
 	_, err = httpfs.Copy(ctx, d, content.reader(ctx, content.whole()))
 	return err
 }

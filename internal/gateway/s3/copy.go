@@ -4,10 +4,13 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/gateway/httpfs"
+	"github.com/unum-os/unum/internal/gateway/sharefs"
 )
 
 // copyResult is the result of CopyObject and UploadPartCopy.
@@ -17,6 +20,18 @@ type copyResult struct {
 }
 
 func copied(r record) copyResult { return copyResult{quoted(r.ETag), timestamp(r.Mtime), r.Checksum} }
+
+// withheld returns the mode bits that a copy of f, which is at the end of t, must not get. Clients rename by
+// copying, and that must not publish a private file.
+func (b bucket) withheld(f sharefs.File, t trail) (bits uint32) {
+	if f.Mode&syscall.S_IRGRP == 0 {
+		bits |= syscall.S_IRWXG
+	}
+	if f.Mode&syscall.S_IROTH == 0 || b.Public && slices.ContainsFunc(t, func(dir sharefs.File) bool { return dir.Mode&syscall.S_IXOTH == 0 }) {
+		bits |= syscall.S_IRWXO
+	}
+	return bits
+}
 
 // openSource opens the object in x-amz-copy-source and checks the request's conditions on it.
 func (c *call) openSource(ctx context.Context) (source, error) {
@@ -90,7 +105,7 @@ func (c *call) copyContent(ctx context.Context, s source, headers map[string]str
 	if s.Size > maxObject {
 		return copyResult{}, errTooLarge
 	}
-	d, err := c.newObject(ctx, algorithm)
+	d, err := c.newObject(ctx, algorithm, s.withheld)
 	if err != nil {
 		return copyResult{}, err
 	}

@@ -21,18 +21,20 @@ import (
 // source is an object that is open for reading.
 type source struct {
 	object
-	open *sharefs.OpenFile // nil for a directory
+	open     *sharefs.OpenFile // nil for a directory
+	withheld uint32            // see bucket.withheld
 }
 
 // open opens an object. Its content stays readable if the key is replaced or deleted.
 func (b bucket) open(ctx context.Context, k key) (s source, err error) {
 	err = retry(func() error {
 		s = source{}
-		f, _, err := b.find(ctx, k)
+		f, t, err := b.find(ctx, k)
 		if err == nil && !k.isDir {
 			s.open, err = b.view.Open(ctx, f.ID, true, false)
 		}
 		if err == nil {
+			s.withheld = b.withheld(f, t)
 			s.object, err = b.describe(ctx, f)
 		}
 		if err == nil && !s.exists() {

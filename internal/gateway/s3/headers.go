@@ -16,9 +16,9 @@ const (
 	// checksumHeaders are honoured by every operation that has content.
 	checksumHeaders = "x-amz-checksum-crc32 x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256" +
 		" x-amz-checksum-algorithm x-amz-checksum-mode"
-	// meaningfulIfEmpty lists the headers of a change that an empty value does not cancel. Without the last two, a
+	// meaningfulIfEmpty lists the headers of a change that an empty value does not cancel. Without the last three, a
 	// client's mistake would overwrite an object.
-	meaningfulIfEmpty = "x-amz-meta-* x-amz-copy-source if-match"
+	meaningfulIfEmpty = "x-amz-meta-* x-amz-copy-source x-amz-copy-source-if-match if-match"
 
 	privateACLs = "private bucket-owner-read bucket-owner-full-control"
 )

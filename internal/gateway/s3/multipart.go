@@ -83,7 +83,7 @@ func (c *call) openUpload(ctx context.Context) (s staging, u upload, err error) 
 }
 
 // storePart stores the part that fill writes. A failed attempt leaves an earlier part of that number.
-func (c *call) storePart(ctx context.Context, algorithm string, fill func(*draft) error) (r record, err error) {
+func (c *call) storePart(ctx context.Context, algorithm string, withheld uint32, fill func(*draft) error) (r record, err error) {
 	number, err := c.partNumber()
 	if err != nil {
 		return r, err
@@ -100,7 +100,7 @@ func (c *call) storePart(ctx context.Context, algorithm string, fill func(*draft
 			err = errNoSuchUpload
 		}
 	}()
-	d, err := s.newDraft(ctx, u.dir, cmp.Or(algorithm, u.Algorithm))
+	d, err := s.newDraft(ctx, u.dir, cmp.Or(algorithm, u.Algorithm), 0)
 	if err != nil {
 		return r, err
 	}
@@ -109,6 +109,7 @@ func (c *call) storePart(ctx context.Context, algorithm string, fill func(*draft
 		return r, err
 	}
 	r = d.record(nil)
+	r.Withheld = withheld
 	if err := d.finish(ctx, r); err != nil {
 		return r, err
 	}
@@ -124,7 +125,7 @@ func (c *call) putPart(ctx context.Context) error {
 	if err := p.checkSize(); err != nil {
 		return err
 	}
-	return c.acknowledge(c.storePart(ctx, p.checksum.Algorithm, func(d *draft) error { return d.receive(ctx, p) }))
+	return c.acknowledge(c.storePart(ctx, p.checksum.Algorithm, 0, func(d *draft) error { return d.receive(ctx, p) }))
 }
 
 func (c *call) copyPart(ctx context.Context) error {
@@ -145,7 +146,7 @@ func (c *call) copyPart(ctx context.Context) error {
 	}
 	r, err := func() (record, error) {
 		defer c.keepAlive(heartbeat)()
-		return c.storePart(ctx, "", func(d *draft) error {
+		return c.storePart(ctx, "", s.withheld, func(d *draft) error {
 			_, err := httpfs.Copy(ctx, d, s.reader(ctx, part))
 			return err
 		})

@@ -30,8 +30,8 @@ type draft struct {
 	summer summer
 }
 
-func (b bucket) newDraft(ctx context.Context, dir sharefs.File, algorithm string) (*draft, error) {
-	upload, err := b.view.NewUpload(ctx, dir.ID, modeIn(dir)&^0o111)
+func (b bucket) newDraft(ctx context.Context, dir sharefs.File, algorithm string, withheld uint32) (*draft, error) {
+	upload, err := b.view.NewUpload(ctx, dir.ID, modeIn(dir)&^0o111&^withheld)
 	if err != nil {
 		return nil, err
 	}
@@ -140,12 +140,13 @@ func (c *call) checkTarget(ctx context.Context) (dir sharefs.File, err error) {
 	return dir, err
 }
 
-// newObject starts the content of the request's key. The caller must abort the draft's upload in the end.
-func (c *call) newObject(ctx context.Context, algorithm string) (d *draft, err error) {
+// newObject starts the content of the request's key, without the mode bits withheld. The caller must
+// abort the draft's upload in the end.
+func (c *call) newObject(ctx context.Context, algorithm string, withheld uint32) (d *draft, err error) {
 	err = retry(func() error {
 		dir, err := c.checkTarget(ctx)
 		if err == nil {
-			d, err = c.bucket.newDraft(ctx, dir, algorithm)
+			d, err = c.bucket.newDraft(ctx, dir, algorithm, withheld)
 		}
 		return err
 	})
@@ -213,7 +214,7 @@ func (c *call) putObject(ctx context.Context) error {
 		}
 		return c.acknowledge(record{ETag: emptyMD5}, c.putDirectory(ctx, headers))
 	}
-	d, err := c.newObject(ctx, p.checksum.Algorithm)
+	d, err := c.newObject(ctx, p.checksum.Algorithm, 0)
 	if err != nil {
 		return err
 	}

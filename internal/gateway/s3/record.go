@@ -46,6 +46,7 @@ type record struct {
 	Headers  map[string]string `json:"headers,omitempty"`  // by lower-case name
 	Upload   string            `json:"upload,omitempty"`   // the multipart upload that made the file
 	PartSize uint64            `json:"partSize,omitempty"` // see commonSize
+	Withheld uint32            `json:"withheld,omitempty"` // of a copied part; see bucket.withheld
 	Implied  string            `json:"implied,omitempty"`  // an implied directory's original mode and owner
 }
 

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	dav "golang.org/x/net/webdav"
 
@@ -111,7 +112,9 @@ func (q *request) patchProperties(f sharefs.File, patches []dav.Proppatch) ([]da
 				ns, ok := parseTime(string(p.InnerXML))
 				if mtime = &ns; !ok {
 					refused[p.XMLName] = http.StatusConflict
-				} else if !q.isOwner(f) {
+				} else if !q.isOwner(f) && time.Unix(0, ns).Unix() == time.Unix(0, f.Mtime).Unix() {
+					mtime = nil // Windows repeats it beside other properties
+				} else if !q.isOwner(f) && !isPresent(ns) {
 					refused[p.XMLName] = http.StatusForbidden
 				}
 				if p.XMLName == ownCloudMtime {
@@ -137,7 +140,7 @@ func (q *request) patchProperties(f sharefs.File, patches []dav.Proppatch) ([]da
 		return refusedPatch(names, refused), nil
 	}
 	if err = q.storeProperties(q.ctx, id, before, after); err == nil {
-		err = q.setMtime(id, mtime)
+		err = q.setMtime(f, mtime)
 	}
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(q.ctx), cleanupLimit)

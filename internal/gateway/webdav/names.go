@@ -37,7 +37,7 @@ func (q *request) mkcol() error {
 	} else if err != nil {
 		return err
 	}
-	if err := cmp.Or(q.setMtime(f.ID, mtime), q.view.Sync(q.ctx, f.ID)); err != nil {
+	if err := cmp.Or(q.setMtime(f, mtime), q.view.Sync(q.ctx, f.ID)); err != nil {
 		return err
 	}
 	q.confirmMtime(mtime)
@@ -139,7 +139,7 @@ func (q *request) copy() error {
 	draft := entry{dir: to.dir, name: temporaryName()}
 	copied, err := q.copyTree(f, draft, depth != "0", 0)
 	if err == nil {
-		err = q.setMtime(copied.ID, mtime)
+		err = q.setMtime(*copied, mtime)
 	}
 	if err == nil { // another client may have locked or replaced the destination meanwhile
 		locks, _, err = q.store.load(q.ctx)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
 	"github.com/unum-os/unum/internal/gateway/sharefs"
@@ -45,15 +46,24 @@ func (q *request) requestedMtime() (*int64, error) {
 	return &ns, nil
 }
 
-// setMtime durably sets a modification time, unless ns is nil.
-func (q *request) setMtime(id sharefs.ID, ns *int64) error {
+// presentSlack is how far a client's idea of the present may be off.
+const presentSlack = 5 * time.Minute
+
+func isPresent(ns int64) bool { return clock.Wall().Sub(time.Unix(0, ns)).Abs() < presentSlack }
+
+// setMtime durably sets a modification time, unless ns is nil. Others than the owner can only set the present.
+func (q *request) setMtime(f sharefs.File, ns *int64) error {
 	if ns == nil {
 		return nil
 	}
-	if _, err := q.view.SetAttr(q.ctx, id, vfs.SetAttr{Mask: meta.SetMtime, Mtime: *ns}, 0); err != nil {
+	var now uint32
+	if !q.isOwner(f) {
+		now = meta.SetMtime
+	}
+	if _, err := q.view.SetAttr(q.ctx, f.ID, vfs.SetAttr{Mask: meta.SetMtime, Mtime: *ns}, now); err != nil {
 		return err
 	}
-	return q.view.Sync(q.ctx, id)
+	return q.view.Sync(q.ctx, f.ID)
 }
 
 // confirmMtime tells the client that the time in its header was set.

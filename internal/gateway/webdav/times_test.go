@@ -1,6 +1,7 @@
 package webdav
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -38,7 +39,12 @@ func TestModificationTimes(t *testing.T) {
 	patch(r.ben, "<D:lastmodified>10</D:lastmodified>", "403")
 	patch(r.ana, "<D:lastmodified>soon</D:lastmodified>", "409")
 	patch(r.ana, "<D:lastmodified>10</D:lastmodified><D:other/>", "424")
+	patch(r.ben, "<D:lastmodified>9</D:lastmodified>", "200")
 	dated("f", 9e9)
+	patch(r.ben, `<Win32LastModifiedTime xmlns="urn:schemas-microsoft-com:">`+time.Now().UTC().Format(http.TimeFormat)+"</Win32LastModifiedTime>", "200")
+	if !isPresent(r.file("f").Mtime) {
+		t.Error("a writer cannot touch the file")
+	}
 }
 
 func FuzzTime(f *testing.F) {

@@ -90,6 +90,9 @@ func toShareServerJSON(name string, x *api.ShareServer) ShareServerJSON {
 // standardNFSPort is the port that NFS clients assume.
 const standardNFSPort = 2049
 
+// PublicUploads warns whoever makes a share public.
+const PublicUploads = "Anybody can read new uploads, even with S3's private ACL, unless their directory is private (chmod o=)."
+
 // ShareInstructions says where a share is served, and what to type on a client.
 func ShareInstructions(s *api.Share) string {
 	var b strings.Builder
@@ -127,6 +130,7 @@ func ShareInstructions(s *api.Share) string {
 	}
 	if s.Public {
 		fmt.Fprintf(&b, "\nThe share is public. The files that every user may read need no key: %sFILE\n", cmp.Or(at.WebDAV, at.S3+"/"+s.Name+"/"))
+		fmt.Fprintln(&b, PublicUploads)
 	}
 	b.WriteString("\nFirst, on this node:\n  (umask 077; unum key create > unum-key.sh)\n")
 	awsTrust, curlTrust, files := "", "", "that file"
