@@ -26,6 +26,7 @@ type Selection struct {
 
 // Extract restores selections as the new file or directory to, an absolute path without symbolic links.
 // It writes only what is selected, and the result appears only when every checksum has matched.
+// After damage it keeps what it has read under another name, because there may be no other copy.
 // Its memory grows with the renames, removals and hard links in a chain.
 func Extract(ctx context.Context, to string, owners idmap.Way, selections ...Selection) (err error) {
 	dir, name := path.Split(to)
@@ -44,10 +45,19 @@ func Extract(ctx context.Context, to string, owners idmap.Way, selections ...Sel
 	if err != nil {
 		return errs.Wrap(err, "create a directory in", dir)
 	}
-	defer func() { err = errors.Join(err, unix.Close(stage), removeAll(parent, staging), unix.Fsync(parent)) }()
-	for _, s := range selections {
+	defer unix.Close(stage)
+	salvaged := false
+	defer func() {
+		if !salvaged {
+			err = errors.Join(err, removeAll(parent, staging), unix.Fsync(parent))
+		}
+	}()
+	for i, s := range selections {
 		x := extraction{Selection: s, ctx: ctx, owners: owners, stage: stage}
-		if err := x.run(); err != nil {
+		err := x.run()
+		if salvaged = (x.found || i > 0) && (errs.Has(err, errs.Corrupt) || errs.Has(err, errs.NotSupported)); salvaged {
+			return errs.E(errs.ClassOf(err), "", "", "%s; what was read until then, perhaps incomplete or outdated, is in %q", errs.Line(err), path.Join(dir, staging, nameFiles))
+		} else if err != nil {
 			return err
 		}
 	}

@@ -112,10 +112,12 @@ func TestExtractAgainstSnapshots(t *testing.T) {
 	}
 }
 
-func TestExtractLeavesNothingAfterAFailure(t *testing.T) {
+func TestExtractFailures(t *testing.T) {
 	dir, w := plain(t), newWorld(t)
-	one, _ := story(w)
-	full := w.send(one, nil)
+	home := w.op(meta.Op{Kind: meta.OpCreate, Parent: vol.Root(), Name: "home", Mode: unix.S_IFDIR | 0o755})
+	file := w.op(meta.Op{Kind: meta.OpCreate, Parent: home, Name: "file", Mode: unix.S_IFREG | 0o644})
+	w.op(meta.Op{Kind: meta.OpWrite, Ino: file, Extents: []meta.Extent{{Len: 6, Data: []byte("second")}}})
+	full := w.send(w.snapshot("one"), nil)
 	if err := os.Symlink(".", dir+"/link"); err != nil {
 		t.Fatal(err)
 	}
@@ -131,6 +133,13 @@ func TestExtractLeavesNothingAfterAFailure(t *testing.T) {
 		{"new", selection("home", full[:len(full)-4096]), errs.Corrupt},
 	} {
 		err := Extract(t.Context(), filepath.Join(dir, c.to), idmap.Way{}, c.from)
+		if c.want == errs.Corrupt {
+			kept, _ := filepath.Glob(dir + "/unum-restore.unfinished-*/files/file")
+			if len(kept) != 1 || !strings.Contains(fmt.Sprint(err), filepath.Dir(kept[0])) {
+				t.Fatalf("%v; salvaged %v", err, kept)
+			}
+			os.RemoveAll(filepath.Join(kept[0], "../.."))
+		}
 		if left, _ := os.ReadDir(dir); !errs.Has(err, c.want) || len(left) != 1 {
 			t.Errorf("%s: %v, leaving %v; want %v", c.to, err, left, c.want)
 		}
@@ -158,5 +167,36 @@ func TestIncrementSkipsUnchangedDirectories(t *testing.T) {
 		if err := Send(t.Context(), &out, src, w.snapshot(fmt.Sprint(most)), &base); err != nil || looks > most || !strings.Contains(out.String(), "changed") {
 			t.Errorf("%d reads of the metadata, want at most %d and the change: %v", looks, most, err)
 		}
+	}
+}
+
+// A regular file's content must not reach a special file that an earlier entry has put in its place.
+func TestSpecialFilesAreNotOpened(t *testing.T) {
+	regular := &File{Path: "x", Mode: unix.S_IFREG}
+	for _, second := range []func(*writer){
+		func(w *writer) { w.file(regular, nil) },
+		func(w *writer) { w.step(step{Act: actChange, File: regular}) },
+	} {
+		var archive bytes.Buffer
+		w := newWriter(&archive)
+		w.top = headers(&File{Mode: unix.S_IFDIR}, 0, false)
+		w.note(note{Head: &Head{Version: version}})
+		w.file(&File{Path: "x", Mode: unix.S_IFIFO}, nil)
+		second(w)
+		w.end()
+		// Opening the FIFO would fail with ENXIO.
+		if err := Extract(t.Context(), plain(t)+"/x", idmap.Way{}, selection("x", archive.Bytes())); !errs.Has(err, errs.Exists) {
+			t.Error(err)
+		}
+	}
+}
+
+func TestDeepNestingIsRefused(t *testing.T) {
+	w, dir := newWorld(t), vol.Root()
+	for range 520 {
+		dir = w.op(meta.Op{Kind: meta.OpCreate, Parent: dir, Name: strings.Repeat("d", 255), Mode: unix.S_IFDIR | 0o755})
+	}
+	if err := Send(t.Context(), io.Discard, w.source(), w.snapshot("deep"), nil); !errs.Has(err, errs.TooLong) {
+		t.Error(err)
 	}
 }

@@ -37,6 +37,28 @@ func openAt(dir int, name string, flags int, mode uint32) (fd int, err error) {
 	return fd, err
 }
 
+// openRegular opens an existing file for writing. It checks the type first, because a forged backup
+// could create a device and then write to it.
+func openRegular(dir int, name string, flags int) (fd int, err error) {
+	path, err := openAt(dir, name, unix.O_PATH, 0)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(path)
+	var st unix.Stat_t
+	if err := unix.Fstat(path, &st); err != nil {
+		return -1, err
+	}
+	if st.Mode&unix.S_IFMT != unix.S_IFREG {
+		return -1, errs.E(errs.Exists, "", "", "a file of another type has that name")
+	}
+	err = again(func() error {
+		fd, err = unix.Open("/proc/self/fd/"+strconv.Itoa(path), flags|unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+		return err
+	})
+	return fd, err
+}
+
 func mkdirAt(dir int, name string, mode uint32) error {
 	return again(func() error { return unix.Mkdirat(dir, name, mode) })
 }

@@ -376,7 +376,10 @@ func (a *applier) put(it *item) error {
 	case f.kind() != unix.S_IFREG:
 		return a.make(f, dir, name)
 	}
-	fd, err := openAt(dir, name, unix.O_CREAT|unix.O_WRONLY|unix.O_TRUNC|unix.O_NONBLOCK, 0o600)
+	fd, err := openAt(dir, name, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, 0o600)
+	if err == unix.EEXIST {
+		fd, err = openRegular(dir, name, unix.O_TRUNC)
+	}
 	if err != nil {
 		return err
 	}
@@ -605,7 +608,7 @@ func (a *applier) step(s *step) error {
 		if s.File.kind() != unix.S_IFREG {
 			return a.setAt(dir, name, s.File)
 		}
-		fd, err := openAt(dir, name, unix.O_WRONLY|unix.O_NONBLOCK, 0)
+		fd, err := openRegular(dir, name, 0)
 		if err != nil {
 			return err
 		}

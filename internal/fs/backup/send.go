@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -25,6 +26,9 @@ const (
 	// leastHole is the first length, in bytes, below which holes are sent as zeros, when a file has more
 	// than maxParts parts. It is doubled until they are few enough.
 	leastHole = 4096
+	// maxNesting bounds a path's length times its depth. The sender holds the paths of all ancestors, so this
+	// is about its memory in bytes. It also keeps a path far below maxHeader.
+	maxNesting = 64 << 20
 )
 
 // Blocks has content. The bytes are the caller's until he calls done; once: he reads them only now.
@@ -203,6 +207,14 @@ func join(dir, name string) string {
 	return dir + "/" + name
 }
 
+func checkNesting(path string) error {
+	if depth := strings.Count(path, "/"); len(path)*depth > maxNesting {
+		return errs.E(errs.TooLong, "", "", "directories are nested over %d levels deep, beginning with %.200q", depth, path).
+			WithRemedy("move or remove them, and make a full backup")
+	}
+	return nil
+}
+
 // leads reports whether a name leads to an inode.
 func leads(v meta.View, dir ids.Inode, name string, to ids.Inode) (bool, error) {
 	a, _, err := named(v, dir, name)
@@ -221,6 +233,9 @@ func attr(v meta.View, ino ids.Inode) (a meta.Attr, there bool, err error) {
 // leave says which names are no more what they were, below a directory of then. What is deepest comes
 // first: so all paths are still as they were then when it is their turn.
 func (s *sender) leave(dir ids.Inode, path string) error {
+	if err := checkNesting(path); err != nil {
+		return err
+	}
 	type name struct {
 		meta.Dirent
 		act act
@@ -327,6 +342,9 @@ func (e *entry) was(then meta.View) error {
 // arrive says what a name leads to, and all below it. What is above comes first: so all paths
 // are as they are now.
 func (s *sender) arrive(e *entry, path string) error {
+	if err := checkNesting(path); err != nil {
+		return err
+	}
 	if e.then != nil && !e.placed {
 		if err := s.out.step(step{Act: actPut, Path: path, Number: uint64(e.Ino)}); err != nil {
 			return err
