@@ -80,6 +80,8 @@ func TestBackupCommands(t *testing.T) {
 	c.ok("restore b --volume src --as copy; tree /unum/copy > got; tree /unum/home/src | diff - got; unum volume list | grep copy", "500")
 	c.refuses("restore b --volume src --as copy --force", "in use")
 
+	c.ok("UNUM_SOCKET=$PWD/none restore b --path /unum/home/anna/thesis --to alone; cat alone", "no cluster answers.*final")
+
 	// The guide's way without Unum.
 	c.ok(`mkdir out; for p in b/data/$(ls b/data | head -1)/volume-1/*.part; do age -d -i key $p; done | tar -xpf - -C out; cmp out/large before
 		cat plain/data/*/volume-0/*.part | tar -xOf - home/ana/thesis`, "draft")
@@ -88,6 +90,12 @@ func TestBackupCommands(t *testing.T) {
 		restore b --path /unum/home/src/large --to bad`, `00000001-.* is damaged`)
 	c.refuses("test ! -e bad; unum backup verify b", "2 of 2 backups")
 	c.ok("create b --keep-last 1; unum backup verify b --identity key; ls b/backups | wc -l", "src is backed up in full.*: ok\n1\n$")
+	c.refuses("restore b --volume src --as copy", "in use") // copy now has this backup's snapshot too
+
+	// A volume that is being received does not hold up the others.
+	c.refuses("m=/unum/copy/unum-receive.unfinished; mkdir -m 700 $m; touch $m/lock; echo saved > /unum/new; create b", "is partial.*volume copy")
+	c.ok("restore b --path /unum/new --to .; cat new", "saved")
+	c.refuses("restore b --path /unum --to all", "lacks volume copy")
 }
 
 // A backup to a bucket, here one that the cluster serves itself, is read back and pruned.
@@ -120,7 +128,7 @@ func TestInterruptedRestore(t *testing.T) {
 	for _, file := range []string{"unum-receive.unfinished/files/large", "later"} {
 		c.ok(again+" & await '! kill -0 $! || test -e /unum/home/src/"+file+"'; kill -9 $!; wait $! || echo $?; unum service list --json", `137\n\[\]`)
 	}
-	c.ok(again+"; tree /unum | diff want -; unum volume snapshots --json; unum volume list | grep src", `restored the cluster.*\[\].*500`)
+	c.ok(again+"; tree /unum | diff want -; unum volume snapshots | grep -c backup- || true; unum volume list | grep src", `restored the cluster.*\n0\n.*500`)
 	until(t, "the service has seen its whole file", hangLimit, func() bool {
 		return strings.HasPrefix(c.must("n1", "cat /tmp/seen; true")+c.must("n2", "cat /tmp/seen; true"), fmt.Sprintln(60<<20))
 	})

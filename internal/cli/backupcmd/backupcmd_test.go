@@ -28,7 +28,7 @@ func TestBadArguments(t *testing.T) {
 		"list s3://b --credentials /dev/null":  "AWS_ENDPOINT_URL is not set",
 		"list DIR":                             "no backup repository",
 		"verify DIR --identity KEY":            "no such file",
-		"verify DIR --identity /dev/zero":      "not an age identity file",
+		"verify DIR --identity /dev/null":      "not an age identity file",
 		"prune DIR":                            "no rule",
 		"prune DIR --keep-last 0":              "no rule",
 		"restore DIR --path=":                  "--path needs a value",

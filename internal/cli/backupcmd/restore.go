@@ -182,14 +182,14 @@ func (r *restore) oneVolume(ctx context.Context) error {
 	case err == nil:
 		r.dropSnapshots(ctx, v, to.Volume)
 	case errs.Has(err, errs.NotEmpty):
-		err = errs.E(errs.NotEmpty, "", "", "volume %s exists and is in use", to.Volume).WithRemedy("add --as NAME to restore it as another volume")
+		err = errs.E(errs.NotEmpty, "", "", "volume %s exists and is in use", to.Volume).WithRemedy("add --as NAME to restore it as another volume, or delete that one first")
 	case errs.Has(err, errs.Busy) && !r.force:
 		err = withRemedy(err, "if an earlier restore was interrupted, add --force, which discards the changes made to the volume since")
 	}
 	return err
 }
 
-// receiverFor says where a single volume goes. Class NotEmpty: that is the volume which was backed up.
+// receiverFor says where a single volume goes. Class NotEmpty: that volume was itself backed up.
 func (r *restore) receiverFor(ctx context.Context, v repo.Volume) (to *volumeio.Receiver, err error) {
 	to = &volumeio.Receiver{Volume: cmp.Or(r.as, v.Name), Force: r.force}
 	if r.to != "" {
@@ -200,8 +200,9 @@ func (r *restore) receiverFor(ctx context.Context, v repo.Volume) (to *volumeio.
 		to.At = filepath.Join(r.cluster.mount, string(v.Path))
 	}
 	volumes, err := r.cluster.volumes(ctx)
-	// The original has the backup's snapshot, and would pass for a finished restore.
-	if old := volumes[to.Volume]; old != nil && old.Id == v.Number && r.cluster.id == r.backup.Cluster {
+	// The originals have the backup's snapshot, which would pass for progress.
+	if old := volumes[to.Volume]; old != nil && r.cluster.id == r.backup.Cluster &&
+		slices.ContainsFunc(r.backup.Volumes, func(v repo.Volume) bool { return v.Number == old.Id }) {
 		err = errs.NotEmpty.Err()
 	}
 	return to, err
@@ -227,6 +228,9 @@ func (r *restore) receive(ctx context.Context, v repo.Volume, to *volumeio.Recei
 	done, err := r.received(ctx, v, to.Volume)
 	next := slices.Max(append(done, -1)) + 1
 	if err != nil || next == len(r.backup.Archives(v)) {
+		if err == nil && r.volume != "" { // it may have changed since, or lack its settings
+			err = errs.NotEmpty.Err()
+		}
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)

@@ -20,9 +20,9 @@ func (r *restore) onePath(ctx context.Context, ask Ask) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	selections := r.selections(ctx, from)
-	if selections == nil {
-		return "", errs.E(errs.Invalid, "", "", "%q is not below %s", from, volumeio.Quote(r.backup.Mount))
+	selections, err := r.selections(ctx, from)
+	if err != nil {
+		return "", err
 	}
 	to := from
 	if r.to != "" {
@@ -37,11 +37,14 @@ func (r *restore) onePath(ctx context.Context, ask Ask) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if _, err := os.Stat(filepath.Dir(to)); err != nil {
+		return "", withRemedy(err, "restore or create that directory, or choose another place with --to PATH")
+	}
 	switch err = backup.Extract(ctx, to, owners, selections...); errs.ClassOf(err) {
-	case errs.Exists, errs.Loop:
+	case errs.Exists, errs.Loop, errs.NotSupported:
 		err = withRemedy(err, "choose another place with --to PATH")
 	case errs.NotFound:
-		err = withRemedy(err, "check the path, or choose another backup with --backup ID or another place with --to PATH")
+		err = withRemedy(err, "check the path, or choose another backup with --backup ID")
 	}
 	return volumeio.Quote(to), errs.Wrap(err, "", volumeio.Quote(from))
 }
@@ -63,18 +66,19 @@ func below(dir, path string) (string, bool) {
 }
 
 // selections returns a path in its volume, followed by the volumes that were mounted below it.
-func (r *restore) selections(ctx context.Context, path string) (all []backup.Selection) {
+func (r *restore) selections(ctx context.Context, path string) (all []backup.Selection, err error) {
+	err = errs.E(errs.Invalid, "", "", "%q is not below %s", path, volumeio.Quote(r.backup.Mount))
 	for _, v := range r.backup.Volumes {
 		s := backup.Selection{Archives: len(r.backup.Archives(v)), Open: func(i int) (io.ReadCloser, error) { return r.backup.Read(ctx, v, i) }}
 		mount := filepath.Join(r.backup.Mount, string(v.Path))
 		if rest, ok := below(mount, path); ok {
 			s.Path = rest
-			all = []backup.Selection{s}
-		} else if s.At, ok = below(path, mount); ok && all != nil {
-			all = append(all, s)
+			all, err = []backup.Selection{s}, r.backup.Has(v)
+		} else if s.At, ok = below(path, mount); ok && err == nil {
+			all, err = append(all, s), r.backup.Has(v)
 		}
 	}
-	return all
+	return all, err
 }
 
 // owners returns this machine's UID map. Without a daemon there is none.

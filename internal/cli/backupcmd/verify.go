@@ -30,13 +30,15 @@ shows decay but not whether your key opens them. The command needs no cluster.`,
 		}
 		all, err := r.Verify(ctx, *id, keys)
 		in.End()
-		damaged := 0
+		damaged, remedy := 0, "unum backup create, which does not build on damaged data"
 		for _, s := range all {
 			verdict := "ok"
 			switch b := toJSON(s); {
 			case b.Problem != "":
 				verdict = b.Problem
-				damaged++
+				if damaged++; errs.Has(s.Problem, errs.Unauthorized) {
+					remedy = "give --identity a file with all keys that you have used"
+				}
 			case b.Encrypted && len(keys) == 0:
 				verdict = "checksums ok; not decrypted"
 			case !b.Encrypted && len(keys) > 0:
@@ -45,7 +47,7 @@ shows decay but not whether your key opens them. The command needs no cluster.`,
 			fmt.Fprintf(cmd.OutOrStdout(), "%s: %s\n", s.ID, verdict)
 		}
 		if err == nil && damaged > 0 {
-			err = errs.E(errs.Corrupt, "", "", "%d of %d backups cannot be restored completely", damaged, len(all)).WithRemedy("unum backup create, which does not build on damaged data")
+			err = errs.E(errs.Corrupt, "", "", "%d of %d backups cannot be restored completely", damaged, len(all)).WithRemedy("%s", remedy)
 		}
 		return err
 	})

@@ -45,7 +45,7 @@ type creator struct {
 }
 
 // Create backs up a cluster. It first finishes an interrupted backup, and then adds an increment to it,
-// so that the result is never older than the call.
+// so that the result is never older than the call. A volume that cannot be read is an error, but the others are saved.
 func (r *Repository) Create(ctx context.Context, cluster Cluster, o CreateOptions) (*Manifest, error) {
 	c := &creator{Repository: r, CreateOptions: o, cluster: cluster, known: results{}}
 	if err := c.claim(ctx); err != nil {
@@ -148,7 +148,7 @@ func (c *creator) resume(ctx context.Context) (err error) {
 	if err = c.finish(ctx); err == nil {
 		c.Full = false
 	} else if c.pending == nil {
-		c.progress.Notef("discarded the unfinished backup %s: %s", m.ID, errs.Line(err))
+		c.progress.Notef("%s", errs.Line(err))
 		return nil
 	}
 	return err
@@ -158,13 +158,6 @@ func (c *creator) resume(ctx context.Context) (err error) {
 func (c *creator) obstacle(ctx context.Context, m *Manifest) (string, error) {
 	if m.Cluster != c.cluster.ID() || m.Recipients != c.Recipients.hash || c.Full && !m.Full() {
 		return "it was started with other options or by another cluster", nil
-	}
-	for _, chain := range m.Chains {
-		for _, a := range chain.Archives[max(0, len(chain.Archives)-2):] {
-			if c.volumeWith(chain.Number, &a) == "" {
-				return "snapshot " + a.Snapshot + " was deleted", nil
-			}
-		}
 	}
 	err := c.intact(ctx, c.known, slices.DeleteFunc(m.archives(), func(a Archive) bool { return a.Index == "" }))
 	if isDamage(err) {
@@ -178,23 +171,30 @@ func (c *creator) discard(ctx context.Context) error {
 	if err := c.lock.Check(ctx); err != nil {
 		return err
 	}
-	if err := c.store.Delete(ctx, unfinishedName); err != nil {
+	if err := c.removeAll(ctx, dataDir+c.pending.ID+"/"); err != nil {
 		return err
 	}
-	dir := dataDir + c.pending.ID + "/"
 	c.pending = nil
-	return c.removeAll(ctx, dir)
+	return c.store.Delete(ctx, unfinishedName)
 }
 
 // finish writes the volumes of the unfinished backup, and then its manifest.
 func (c *creator) finish(ctx context.Context) error {
-	m := c.pending
-	for i := range m.Chains {
-		if err := c.send(ctx, &m.Chains[i]); hopeless(err) {
-			return errors.Join(err, c.discard(ctx))
-		} else if err != nil {
+	m := new(*c.pending)
+	m.Chains = nil
+	var unread error
+	for _, chain := range c.pending.Chains {
+		switch err := c.send(ctx, &chain); {
+		case err == nil:
+			m.Chains = append(m.Chains, chain)
+		case hopeless(err):
+			m.Failed, unread = append(m.Failed, chain.Number), errors.Join(unread, err)
+		default:
 			return err
 		}
+	}
+	if len(m.Chains) == 0 {
+		return errors.Join(unread, c.discard(ctx))
 	}
 	if err := c.intact(ctx, c.known, m.archives()); err != nil {
 		return err
@@ -207,12 +207,15 @@ func (c *creator) finish(ctx context.Context) error {
 	}
 	c.latest, c.pending = m, nil
 	_ = c.store.Delete(ctx, unfinishedName) // the manifest overrides it
-	return nil
+	for _, number := range m.Failed {
+		unread = errors.Join(unread, c.removeAll(ctx, archiveDir(m.ID, volumeName(number))))
+	}
+	return errs.Wrap(unread, "backup "+m.ID+" is partial", "")
 }
 
 // hopeless reports whether sending the same snapshot would fail again, as for a file with lost content.
 func hopeless(err error) bool {
-	return errors.As(err, new(sourceError)) && (isDamage(err) || errs.Has(err, errs.Invalid) || errs.Has(err, errs.NotFound))
+	return errors.As(err, new(sourceError)) && (isDamage(err) || errs.Has(err, errs.Invalid) || errs.Has(err, errs.NotFound) || errs.Has(err, errs.TooLong))
 }
 
 // send writes the last archive of a chain.
@@ -222,6 +225,11 @@ func (c *creator) send(ctx context.Context, chain *Chain) error {
 		return err
 	}
 	volume, since := c.volumeWith(chain.Number, a), ""
+	for _, needed := range chain.Archives[max(0, len(chain.Archives)-2):] {
+		if c.volumeWith(chain.Number, &needed) == "" {
+			return sourceError{errs.E(errs.NotFound, "", "", "snapshot %s or its volume was deleted", needed.Snapshot)}
+		}
+	}
 	if n := len(chain.Archives); n > 1 {
 		since = chain.Archives[n-2].Snapshot
 		c.progress.Begin("volume "+volume+", changes", 0)

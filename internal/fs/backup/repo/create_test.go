@@ -108,10 +108,7 @@ func TestUnresumableBackupIsDiscarded(t *testing.T) {
 	for name, do := range map[string]func(*rig, *Manifest){
 		"other recipient":     func(r *rig, _ *Manifest) { r.encrypted() },
 		"--full":              func(r *rig, _ *Manifest) { r.options.Full = true },
-		"deleted volume":      func(r *rig, _ *Manifest) { r.addVolume("private", 3) },
-		"deleted base":        func(r *rig, m *Manifest) { r.DeleteSnapshot(r.Context(), "private", m.Chains[1].Archives[0].Snapshot) },
 		"missing definitions": func(r *rig, m *Manifest) { damages["missing"](r, r.objects(m.Definitions.Dir)[0]) },
-		"lost file":           func(r *rig, _ *Manifest) { r.interrupt(errs.IO) },
 		"pruned":              func(r *rig, _ *Manifest) { must(r.Prune(r.Context(), PruneOptions{Unfinished: true})) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -125,6 +122,28 @@ func TestUnresumableBackupIsDiscarded(t *testing.T) {
 			}
 			r.restorable()
 		})
+	}
+}
+
+func TestUnreadableVolumeSparesTheOthers(t *testing.T) {
+	r := newRig(t).encrypted()
+	complete := r.backUp()
+	r.interrupt(errs.IO)
+	must(r.Prune(t.Context(), PruneOptions{Keep: Retention{Last: 1}}))
+	must(r.restore(complete.ID))
+	r.refused(must(r.Verify(t.Context(), "", r.keys))[1].Problem, errs.Corrupt, "partial")
+	b := must(r.Open(t.Context(), "", r.keys))
+	r.refused(b.Complete(t.Context(), b.Volumes...), errs.Corrupt, "lacks volume private")
+	if n := bytes.Count(must(io.ReadAll(b.ReadChain(t.Context(), b.Volumes[0], 0))), []byte("private-file")); n != len(r.files)/2 {
+		t.Errorf("the root volume has %d files", n)
+	}
+	if got := lengths(r.backUp()); got != "3 1" {
+		t.Errorf("after a partial backup: chains of %s", got)
+	}
+	r.interrupt(errs.Unavailable)
+	r.addVolume("private", 3)
+	if got := lengths(r.backUp()); got != "5 1" {
+		t.Errorf("after resuming without a volume: chains of %s", got)
 	}
 }
 
@@ -161,6 +180,7 @@ func TestAnotherClustersRepository(t *testing.T) {
 	if r.options.Adopt = true; !r.backUp().Full() {
 		t.Error("the increment builds on another cluster's backup")
 	}
+	must(r.Prune(t.Context(), PruneOptions{Keep: Retention{Last: 1}}))
 	r.id, r.options.Adopt = "one", false
 	r.refused(r.try(), errs.Exists, "another cluster")
 	damages["missing"](r, configName)
@@ -255,11 +275,12 @@ func TestEncryption(t *testing.T) {
 	wrong := newRig(t).encrypted().keys
 	_, err = r.Open(t.Context(), "", wrong)
 	r.refused(err, errs.Unauthorized, "wrong key")
-	_, err = r.Verify(t.Context(), "", wrong)
-	r.refused(err, errs.Unauthorized, "wrong key")
+	r.refused(must(r.Verify(t.Context(), "", wrong))[0].Problem, errs.Unauthorized, "wrong key")
 	if r.backUp().Full() {
 		t.Error("a wrong key counted as damage")
 	}
+	r.encrypted().backUp()
+	check(must(r.Verify(t.Context(), "", r.keys[1:]))[3].Problem)
 	r.options.Recipients = Recipients{}
 	r.refused(r.try(), errs.Invalid, "--recipient")
 

@@ -16,10 +16,7 @@ func TestEveryDamagedObjectIsNamed(t *testing.T) {
 	for _, r := range []*rig{newRig(t), newRig(t).encrypted()} {
 		first, second, good := r.backUp(), r.backUp(), r.disk
 		for _, name := range append(r.objects(dataDir+second.ID+"/"), manifestName(second.ID)) {
-			for how, damage := range damages {
-				if how == "missing" && name == manifestName(second.ID) {
-					continue // then the backup does not exist
-				}
+			for _, damage := range damages {
 				r.insert(good.Clone())
 				damage(r, name)
 				_, err := r.restore("")
@@ -82,6 +79,9 @@ func TestRearrangedParts(t *testing.T) {
 		problem := must(r.Verify(t.Context(), "", r.keys))[2].Problem
 		if want := name != ""; errs.Has(err, errs.Corrupt) != want || errs.Has(problem, errs.Corrupt) != want {
 			t.Errorf("%q: restore: %v; verify: %v", name, err, problem)
+		}
+		if keyless := must(r.Verify(t.Context(), "", nil))[2].Problem; keyless == nil && (name == "swapped parts" || name == "old definitions") {
+			t.Errorf("%q: a verification without the key has cleared the mark", name)
 		}
 	}
 }

@@ -25,7 +25,7 @@ const (
 	// maxIndex bounds an index, in bytes, and thereby one volume's archive to over 60 TiB.
 	maxIndex = 512 << 20
 	// maxDefinitions bounds the cluster's definitions, in bytes.
-	maxDefinitions = 1 << 30
+	maxDefinitions = 2 << 30
 	// MaxChain bounds the archives of a chain.
 	MaxChain = 1000
 )
@@ -37,7 +37,7 @@ const (
 	manifestDir     = "backups/"
 	dataDir         = "data/"
 	indexName       = "index.json"
-	damagedName     = "damaged" // beside an index: verification has failed
+	damagedName     = "damaged" // beside an index: verification has failed; not empty if it decoded the archive
 	contentsName    = "contents"
 	definitionsName = "definitions"
 	idLayout        = "20060102T150405Z"
@@ -112,6 +112,15 @@ type Manifest struct {
 	Contents    Archive   `json:"contents"`
 	Definitions Archive   `json:"definitions"`
 	Chains      []Chain   `json:"volumes"`
+	Failed      []uint32  `json:"failed,omitempty"` // volumes that could not be read, and have no chain
+}
+
+// partial is an error if the backup lacks a volume.
+func (m *Manifest) partial() error {
+	if len(m.Failed) == 0 {
+		return nil
+	}
+	return errs.E(errs.Corrupt, "", "", "partial: %d of %d volumes could not be read", len(m.Failed), len(m.Failed)+len(m.Chains))
 }
 
 // Chain lists the archives of a volume in the order in which they are applied.

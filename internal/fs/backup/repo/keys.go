@@ -56,6 +56,9 @@ func (r Recipients) encrypt(plain []byte) ([]byte, error) {
 	return out.Bytes(), err
 }
 
+var errWrongKey = errs.E(errs.Unauthorized, "", "", "wrong key: the backup was encrypted for another recipient").
+	WithRemedy("give --identity the private key that belongs to the backup's --recipient")
+
 // Identities are private keys. None are needed for a backup that is not encrypted.
 type Identities []age.Identity
 
@@ -74,7 +77,7 @@ func (keys Identities) decrypt(name string, stored []byte) ([]byte, error) {
 	}
 	r, err := age.Decrypt(bytes.NewReader(stored), keys...)
 	if errors.As(err, new(*age.NoIdentityMatchError)) {
-		return nil, errs.E(errs.Unauthorized, "", "", "wrong key: the backup was encrypted for another recipient").WithRemedy("give --identity the private key that belongs to the backup's --recipient")
+		return nil, errWrongKey
 	}
 	plain := bytes.NewBuffer(make([]byte, 0, len(stored)+bytes.MinRead))
 	if err == nil {

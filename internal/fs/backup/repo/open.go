@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/fs/backup"
@@ -48,10 +49,10 @@ func (r *Repository) open(ctx context.Context, m *Manifest, keys Identities) (*B
 	if err := decode(m.Contents.Dir, data, &c); err != nil {
 		return nil, err
 	}
-	matches := c.ID == m.ID && len(c.Volumes) == len(m.Chains)
+	matches := c.ID == m.ID && len(c.Volumes) == len(m.Chains)+len(m.Failed)
 	for _, v := range c.Volumes {
 		chain := m.chain(v.Number)
-		matches = matches && chain != nil && chain.last().Taken == v.Taken
+		matches = matches && (chain == nil && slices.Contains(m.Failed, v.Number) || chain != nil && chain.last().Taken == v.Taken)
 	}
 	if !matches {
 		return nil, errDamaged(manifestName(m.ID), "it does not match the backup's contents")
@@ -68,12 +69,28 @@ func (b *Backup) ReadDefinitions(ctx context.Context) ([]byte, error) {
 	return data, err
 }
 
-// Archives returns a volume's chain.
-func (b *Backup) Archives(v Volume) []Archive { return b.chain(v.Number).Archives }
+// Archives returns a volume's chain. That is empty if Has fails.
+func (b *Backup) Archives(v Volume) []Archive {
+	if chain := b.chain(v.Number); chain != nil {
+		return chain.Archives
+	}
+	return nil
+}
+
+// Has is an error if the backup is partial and lacks a volume.
+func (b *Backup) Has(v Volume) error {
+	if b.chain(v.Number) == nil {
+		return errs.E(errs.Corrupt, "", "", "backup %s lacks volume %s, which could not be read", b.ID, v.Name)
+	}
+	return nil
+}
 
 // Complete checks that no part of these volumes is missing or truncated.
 func (b *Backup) Complete(ctx context.Context, volumes ...Volume) error {
 	for _, v := range volumes {
+		if err := b.Has(v); err != nil {
+			return err
+		}
 		for _, a := range b.Archives(v) {
 			if _, err := b.repo.complete(ctx, a); err != nil {
 				return errs.Wrap(err, "volume", v.Name)
@@ -121,7 +138,7 @@ func (b *Backup) ReadChain(ctx context.Context, v Volume, i int) io.Reader {
 	stop := context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
 	go func() {
 		defer stop()
-		var err error
+		err := b.Has(v)
 		for ; err == nil && i < len(b.Archives(v)); i++ {
 			var in io.ReadCloser
 			if in, err = b.Read(ctx, v, i); err == nil {

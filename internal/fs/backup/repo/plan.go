@@ -82,7 +82,7 @@ func (c *creator) base(ctx context.Context, s Snapshot) ([]Archive, error) {
 	case c.latest.Recipients != c.Recipients.hash:
 		why = "the recipients have changed"
 	case chain == nil:
-		why = "it is new"
+		why = "the last backup does not have it"
 	case c.volumeWith(s.Number, chain.last()) == "":
 		why = "the snapshot of the last backup is gone"
 	case len(chain.Archives) >= cmp.Or(c.FullEvery, DefaultChain):

@@ -46,6 +46,8 @@ func (r *Repository) Prune(ctx context.Context, o PruneOptions) (removed []strin
 	var garbage []string // in the order of deletion
 	if unfinished != nil && !o.Unfinished {
 		kept = append(kept, unfinished)
+	} else if unfinished != nil {
+		garbage = append(garbage, dataDir+unfinished.ID+"/", unfinishedName)
 	} else {
 		garbage = append(garbage, unfinishedName)
 	}
@@ -99,6 +101,11 @@ func (o PruneOptions) choose(all []Status) (kept []*Manifest, removed []string, 
 	}
 	o.Keep.keep(keep, candidates, time.Local)
 	o.Keep.keep(keep, intact, time.Local)
+	for i := 1; i < len(intact); i++ { // the cluster that adopted the repository may not have been restored from it
+		if intact[i-1].Manifest.Cluster != intact[i].Manifest.Cluster {
+			keep[intact[i-1].ID] = true
+		}
+	}
 	for _, b := range all {
 		if keep[b.ID] {
 			kept = append(kept, b.Manifest)

@@ -1,7 +1,9 @@
 package repo
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -72,9 +74,35 @@ func (r *Repository) backups(ctx context.Context) ([]string, error) {
 	return ids, err
 }
 
+// listed adds the latest backup to backups if its manifest is lost, so that an earlier one does not pass for it.
+// It reads in the order in which Create writes, and so does not mistake a running backup for such a one.
+func (r *Repository) listed(ctx context.Context) ([]string, error) {
+	written, err := r.ids(ctx, dataDir, "/")
+	if err != nil {
+		return nil, err
+	}
+	if len(written) == 0 {
+		return r.backups(ctx)
+	}
+	last := written[len(written)-1]
+	root, err := r.store.List(ctx, archiveDir(last, volumeName(0)))
+	if err != nil {
+		return nil, err
+	}
+	unfinished, err := r.Unfinished(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ids, err := r.backups(ctx)
+	if _, indexed := root[indexName]; indexed && unfinished == nil && (len(ids) == 0 || ids[len(ids)-1] < last) {
+		ids = append(ids, last)
+	}
+	return ids, err
+}
+
 // selected returns the ID of one backup, or all if id is empty. The result is not empty.
 func (r *Repository) selected(ctx context.Context, id string) ([]string, error) {
-	ids, err := r.backups(ctx)
+	ids, err := r.listed(ctx)
 	switch {
 	case err != nil:
 		return nil, err
@@ -90,7 +118,9 @@ func (r *Repository) selected(ctx context.Context, id string) ([]string, error) 
 
 func (r *Repository) manifest(ctx context.Context, id string) (*Manifest, error) {
 	m := new(Manifest)
-	if err := r.load(ctx, manifestName(id), m); err != nil {
+	if err := r.load(ctx, manifestName(id), m); errs.Has(err, errs.NotFound) {
+		return nil, errMissing(manifestName(id))
+	} else if err != nil {
 		return nil, err
 	}
 	if m.ID != id {
@@ -137,7 +167,7 @@ func (known results) of(a Archive, check func() error) error {
 // List returns all backups, the oldest first. It finds missing and truncated parts, and the damage
 // that Verify has recorded, but reads no part.
 func (r *Repository) List(ctx context.Context) ([]Status, error) {
-	ids, err := r.backups(ctx)
+	ids, err := r.listed(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -150,9 +180,9 @@ func (r *Repository) survey(ctx context.Context, ids []string, check func(*Manif
 	for _, id := range ids {
 		m, err := r.manifest(ctx, id)
 		if err == nil {
-			err = check(m)
+			err = cmp.Or(check(m), m.partial())
 		}
-		if err != nil && !isDamage(err) {
+		if err != nil && !isDamage(err) && !errors.Is(err, errWrongKey) {
 			return all, errs.Wrap(err, "backup", id)
 		}
 		all = append(all, Status{id, m, err})

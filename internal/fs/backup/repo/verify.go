@@ -16,6 +16,7 @@ func (r *Repository) Verify(ctx context.Context, id string, keys Identities) ([]
 		return nil, err
 	}
 	v := verifier{r, results{}, map[Archive]*backup.Head{}}
+	marks := results{}
 	return r.survey(ctx, ids, func(m *Manifest) error {
 		switch {
 		case !m.Encrypted():
@@ -23,7 +24,10 @@ func (r *Repository) Verify(ctx context.Context, id string, keys Identities) ([]
 		case len(keys) > 0:
 			return v.decoded(ctx, m, keys)
 		}
-		return v.stored(ctx, m.archives())
+		if err := v.stored(ctx, m.archives()); err != nil {
+			return err
+		}
+		return r.intact(ctx, marks, m.archives())
 	})
 }
 
@@ -33,30 +37,42 @@ type verifier struct {
 	heads map[Archive]*backup.Head // an archive is read once, but must fit every chain that names it
 }
 
-// archive runs a check once for an archive, and records the result in the repository.
-func (v verifier) archive(ctx context.Context, a Archive, check func() error) error {
+// The marks of the two kinds of checks.
+const (
+	markStored  = ""
+	markDecoded = "decoded\n"
+)
+
+// archive runs a check once for an archive, and records the result.
+func (v verifier) archive(ctx context.Context, a Archive, mark string, check func() error) error {
 	return v.known.of(a, func() error {
-		marked, err := v.complete(ctx, a)
-		if err != nil {
+		if _, err := v.complete(ctx, a); err != nil {
 			return err // everyone sees this without a mark
 		}
-		var unrecorded error
-		if err = check(); isDamage(err) && !marked {
-			unrecorded = v.store.Put(ctx, a.Dir+damagedName, nil)
-		} else if err == nil && marked {
-			unrecorded = v.store.Delete(ctx, a.Dir+damagedName)
-		}
-		if unrecorded != nil {
-			v.progress.Notef("the result cannot be recorded, so make the next backup with --full: %v", unrecorded)
-		}
-		return err
+		return v.record(ctx, a, mark, check())
 	})
+}
+
+// record sets or clears an archive's mark, and returns the result. Matching checksums do not clear what decoding found.
+func (v verifier) record(ctx context.Context, a Archive, mark string, result error) error {
+	old, unmarked := v.store.Get(ctx, a.Dir+damagedName, int64(len(markDecoded)))
+	var err error
+	switch {
+	case isDamage(result) && unmarked != nil:
+		err = v.store.Put(ctx, a.Dir+damagedName, []byte(mark))
+	case result == nil && unmarked == nil && (mark == markDecoded || string(old) == markStored):
+		err = v.store.Delete(ctx, a.Dir+damagedName)
+	}
+	if err != nil {
+		v.progress.Notef("the result cannot be recorded, so make the next backup with --full: %v", err)
+	}
+	return result
 }
 
 // stored checks the checksums of parts. It continues after damage, so that all of it is marked.
 func (v verifier) stored(ctx context.Context, archives []Archive) (damage error) {
 	for _, a := range archives {
-		err := v.archive(ctx, a, func() error {
+		err := v.archive(ctx, a, markStored, func() error {
 			v.progress.Begin(a.Dir, uint64(a.Size))
 			in, err := v.read(ctx, a, nil)
 			if err != nil {
@@ -80,16 +96,16 @@ func (v verifier) decoded(ctx context.Context, m *Manifest, keys Identities) err
 		return v.stored(ctx, m.archives())
 	}
 	b, err := v.open(ctx, m, keys)
-	if err != nil {
-		return err
+	if err == nil {
+		_, err = b.ReadDefinitions(ctx)
 	}
-	if _, err := b.ReadDefinitions(ctx); err != nil {
+	if v.record(ctx, m.Contents, markDecoded, err) != nil {
 		return err
 	}
 	var damage error
 	for _, volume := range b.Volumes {
 		for i, a := range b.Archives(volume) {
-			err := v.archive(ctx, a, func() (err error) {
+			err := v.archive(ctx, a, markDecoded, func() (err error) {
 				v.heads[a], err = b.scan(ctx, volume, i)
 				return err
 			})
