@@ -126,8 +126,10 @@ func (c *checker) confirm(e *outlineEntry) error {
 		case s.Act == actPut:
 			c.placed[c.key(d)] = true
 			return c.unless(a.Ino == c.taken[s.Number], s.Path)
+		case s.Act != actHold:
+			c.removed[c.key(d)] = true
 		}
-		c.taken[s.Number], c.removed[c.key(d)] = a.Ino, s.Act != actHold
+		c.taken[s.Number] = a.Ino
 		return nil
 	})
 }

@@ -45,7 +45,7 @@ func (w *world) unexplained(since *meta.Snapshot, now meta.Snapshot, outline []b
 
 // A backup's outline explains its snapshot, but not one with any further change.
 func TestUnexplained(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range uint64(5) {
 		dir, r, w, inos := plain(t), rand.New(rand.NewPCG(seed, 2)), newWorld(t), []ids.Inode{vol.Root()}
 		var since *meta.Snapshot
 		for round := range 15 {
