@@ -21,7 +21,7 @@ const snapshotLimit = time.Minute
 //
 // An empty transaction stays prepared in the root volume, so that no other is decided. Each volume applies the ones
 // that were decided earlier before it takes its snapshot.
-func (m *Manager) Snapshot(ctx context.Context, volumes []ids.Volume, name string, taken int64) ([]server.SnapshotReply, error) {
+func (m *Manager) Snapshot(ctx context.Context, volumes []ids.Volume, name string, taken func(ids.Volume) int64) ([]server.SnapshotReply, error) {
 	empty, err := m.newTx(ctx, 0)
 	if err != nil {
 		return nil, err
@@ -35,7 +35,7 @@ func (m *Manager) Snapshot(ctx context.Context, volumes []ids.Volume, name strin
 		}
 		return empty.excludeCommits(ctx, func(ctx context.Context) error {
 			return each(volumes, func(v ids.Volume) error {
-				q := server.SnapshotRequest{Caller: caller(v), Name: name, Time: taken, Within: &empty.id}
+				q := server.SnapshotRequest{Caller: caller(v), Name: name, Time: taken(v), Within: &empty.id}
 				return m.call(ctx, v, server.MethodSnapshot, q, &replies[slices.Index(volumes, v)])
 			})
 		})

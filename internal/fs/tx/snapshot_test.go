@@ -10,6 +10,7 @@ import (
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/testenv"
 )
 
 var threeVolumes = []ids.Volume{0, 1, 2}
@@ -17,7 +18,7 @@ var threeVolumes = []ids.Volume{0, 1, 2}
 // snapshotNumbers takes snapshots of all volumes, and returns the numbers in them.
 func (n *node) snapshotNumbers(name string) (numbers [3]uint64, _ error) {
 	ctx := n.c.Context()
-	replies, err := n.Snapshot(ctx, threeVolumes, name, 1)
+	replies, err := n.Snapshot(ctx, threeVolumes, name, func(ids.Volume) int64 { return 1 })
 	for _, v := range threeVolumes {
 		if err := cmp.Or(err, n.barrier(ctx, v)); err != nil {
 			return numbers, err
@@ -33,6 +34,7 @@ func (n *node) snapshotNumbers(name string) (numbers [3]uint64, _ error) {
 }
 
 func TestSnapshotsUnderTransfers(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
 	c := start(t, 3)
 	c.fill()
 	var stop atomic.Bool

@@ -37,12 +37,13 @@ func (sv *Service) SnapshotAll(ctx context.Context, m *tx.Manager, names []strin
 		all, numbers = append(all, v), append(numbers, v.ID)
 	}
 	now := time.Now().UnixNano()
+	timeOf := func(v ids.Volume) int64 { return now + int64(v) } // a receiver tells snapshots apart by name and time
 	defer func() {
 		if err != nil {
-			sv.dropAll(ctx, all, name, now)
+			sv.dropAll(ctx, all, name, timeOf)
 		}
 	}()
-	replies, err := m.Snapshot(ctx, numbers, name, now)
+	replies, err := m.Snapshot(ctx, numbers, name, timeOf)
 	if err != nil {
 		return errs.Wrap(err, "create snapshots", name)
 	}
@@ -76,14 +77,14 @@ func (sv *Service) checkNewSnapshot(ctx context.Context, v state.Volume, name st
 }
 
 // dropAll deletes the snapshots with this name and time, even if ctx has ended.
-func (sv *Service) dropAll(ctx context.Context, volumes []state.Volume, name string, taken int64) {
+func (sv *Service) dropAll(ctx context.Context, volumes []state.Volume, name string, timeOf func(ids.Volume) int64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), keepLimit)
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, v := range volumes {
 		wg.Go(func() {
 			all, err := sv.snapshots(ctx, v.ID)
-			if slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Name == name && s.Time == taken }) {
+			if slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Name == name && s.Time == timeOf(v.ID) }) {
 				_, err = sv.DeleteSnapshot(ctx, &api.DeleteSnapshotRequest{Volume: v.Name, Name: name})
 			}
 			if err != nil {
