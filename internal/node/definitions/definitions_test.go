@@ -203,6 +203,25 @@ func TestWhatDoesNotFit(t *testing.T) {
 	same(t, "keys", must(r.view().AccessKeys()), "[]")
 }
 
+// A user who buries a shared directory or a mount point must not prevent backups or restores.
+func TestBuriedDirectories(t *testing.T) {
+	old := original(t)
+	for _, at := range []string{"/pub", "/a/v"} {
+		old.inodes[strings.Repeat("/deep", 1000)+at] = old.inodes[at]
+		delete(old.inodes, at)
+	}
+	mentions(t, must(fresh(t).restore(old.export(&old.key))), "share pub: the path", "a restore uses /unum/v.")
+}
+
+func TestHalfDeletedVolume(t *testing.T) {
+	old := original(t)
+	old.admin(state.Command{UpdateVolume: &state.UpdateVolume{ID: 1, Delete: true}})
+	_, err := Export(Source{View: old.view(), Path: func(ids.Inode) (string, error) { return "/", nil }})
+	mentions(t, fmt.Sprint(err), "deletion of volume v has not finished")
+	delete(old.inodes, "/a/v")
+	same(t, "volumes", len(old.export(nil).Volumes), 1)
+}
+
 func TestClusterInUse(t *testing.T) {
 	old := original(t)
 	doc := old.export(nil)

@@ -2,7 +2,9 @@ package definitions
 
 import (
 	"cmp"
+	"crypto/rand"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
@@ -108,6 +110,18 @@ func (e *exporter) keys() error {
 	}
 }
 
+// maxPath bounds the bytes of a mount point or a shared directory. It leaves room for any cluster's mount.
+const maxPath = state.MaxPath - 512
+
+// locate is Source.Path for a directory that a restore must find. Class TooLong: its owner has moved it out of reach.
+func (e *exporter) locate(dir ids.Inode) (string, error) {
+	at, err := e.Path(dir)
+	if len(at) > maxPath || errs.Has(err, errs.Loop) {
+		return "", errs.TooLong.Err()
+	}
+	return at, err
+}
+
 func gone(err error) bool { return errs.Has(err, errs.NotFound) || errs.Has(err, errs.Stale) }
 
 func (e *exporter) volumes() error {
@@ -124,10 +138,16 @@ func (e *exporter) volumes() error {
 			e.omit("volume %s: its creation has not finished", v.Name)
 			continue
 		}
-		at, err := e.Path(v.Mount)
-		if gone(err) && v.State == state.VolumeDeleting {
+		at, err := e.locate(v.Mount)
+		switch {
+		case v.State == state.VolumeDeleting && gone(err):
 			continue
-		} else if err != nil {
+		case v.State == state.VolumeDeleting: // it may yet stay
+			return errs.E(errs.Busy, "", "", "the deletion of volume %s has not finished", v.Name).WithRemedy("unum volume delete %s, then repeat this command", v.Name)
+		case errs.Has(err, errs.TooLong):
+			at = "/" + v.Name + "." + rand.Text()
+			e.omit("the mount point of volume %s, whose path is too long; a restore uses %s", v.Name, path.Join(e.Mount, at))
+		case err != nil:
 			return errs.Wrap(err, "locate volume", v.Name)
 		}
 		out := Volume{Name: v.Name, Path: at, Settings: catalog.VolumeSettings{ID: v.ID}}
@@ -146,7 +166,9 @@ func (e *exporter) shares() error {
 		return err
 	}
 	for _, s := range all {
-		switch s.Path, err = e.Path(s.Root); {
+		switch s.Path, err = e.locate(s.Root); {
+		case errs.Has(err, errs.TooLong):
+			e.omit("share %s: the path of its directory is too long", s.Name)
 		case gone(err):
 			e.omit("share %s: its directory has been removed", s.Name)
 		case err != nil:

@@ -88,7 +88,10 @@ func TestInventory(t *testing.T) {
 	}
 	must(0, fs.WalkDir(tree, ".", func(name string, _ fs.DirEntry, err error) error {
 		if path.Ext(name) == ".go" && !strings.HasSuffix(name, "_test.go") && !strings.Contains(name, "testdata/") {
-			all.source(name, must(parser.ParseFile(token.NewFileSet(), name, must(fs.ReadFile(tree, name)), parser.SkipObjectResolution)))
+			text := string(must(fs.ReadFile(tree, name)))
+			if path.Dir(name) == "cluster/state" || privateTypes[name] != "" || strings.Contains(text, "settings/") || strings.Contains(text, "ObjectKind") {
+				all.source(name, must(parser.ParseFile(token.NewFileSet(), name, text, parser.SkipObjectResolution)))
+			}
 		}
 		return err
 	}))

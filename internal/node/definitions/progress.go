@@ -52,7 +52,8 @@ func (r *Restore) progress() (p progress, _ error) {
 	case p.Stage == finished:
 		return p, inUse("a restore has already been completed here")
 	case p.Document != r.Doc.sum:
-		return p, inUse("the restore of another backup has begun here, and only that one can be continued")
+		return p, errs.E(errs.NotEmpty, "", "", "the cluster is in use: the restore of another backup has begun here").
+			WithRemedy("continue with that backup (--backup ID); for a different one, create the cluster again")
 	}
 	return p, nil
 }

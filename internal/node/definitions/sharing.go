@@ -16,9 +16,7 @@ import (
 
 // sharing restores the shares, and then the access keys, which may name them.
 func (r *Restore) sharing(ctx context.Context) error {
-	if err := each(ctx, r.Doc.Shares, func(s state.Share) error { return errs.Wrap(r.share(ctx, s), "restore share", s.Name) }); err != nil {
-		return err
-	}
+	failed := each(ctx, r.Doc.Shares, func(s state.Share) error { return errs.Wrap(r.share(ctx, s), "restore share", s.Name) })
 	present, err := r.View.Shares()
 	if err != nil {
 		return err
@@ -26,9 +24,12 @@ func (r *Restore) sharing(ctx context.Context) error {
 	if len(present) > 0 {
 		r.note("shares: NFS clients must mount again, and TLS clients need this cluster's certificate (unum share certificate)")
 	}
-	return each(ctx, r.Doc.AccessKeys, func(k AccessKey) error {
+	return cmp.Or(failed, each(ctx, r.Doc.AccessKeys, func(k AccessKey) error {
+		if failed != nil && slices.ContainsFunc(k.Key.Shares, func(name string) bool { return !hasShare(present, name) }) {
+			return nil // a repetition restores it with all its shares
+		}
 		return errs.Wrap(r.accessKey(ctx, k, present), "restore access key", k.Key.ID)
-	})
+	}))
 }
 
 func hasShare(all []state.Share, name string) bool {
