@@ -11,10 +11,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/cli/schedulecmd"
 	"github.com/unum-os/unum/internal/control/api"
 	"github.com/unum-os/unum/internal/fs/backup/dest"
+	"github.com/unum-os/unum/internal/fs/backup/repo"
 	"github.com/unum-os/unum/internal/job/frontend"
 	"github.com/unum-os/unum/internal/job/view"
 )
@@ -24,8 +26,9 @@ const askLimit = time.Minute
 
 type scheduleFlags struct {
 	policy
-	spec    schedulecmd.Spec
-	replace bool
+	spec        schedulecmd.Spec
+	replace     bool
+	credentials dest.Credentials
 }
 
 func scheduleCommand(ask Ask) *cobra.Command {
@@ -50,10 +53,47 @@ unum schedule run NAME and unum schedule remove NAME work as for any schedule.`,
 		if err := cmp.Or(f.check(), needRoot("back up the cluster"), outsideCluster(in.dest)); err != nil {
 			return err
 		}
+		if err := f.checkDestination(ctx, in); err != nil {
+			return err
+		}
 		ctx, cancel := context.WithTimeout(ctx, askLimit)
 		defer cancel()
 		return ask(ctx, func(c *api.Client) error { return f.add(ctx, in, c) })
 	})
+}
+
+// repository also keeps the credentials, whose file may be a pipe.
+func (f *scheduleFlags) repository(in invocation) (*repo.Repository, error) {
+	if filepath.IsAbs(in.dest) {
+		return in.repository()
+	}
+	f.credentials = dest.CredentialsFrom(os.Getenv)
+	if err := readKeyFile(in.cmd, "credentials", &f.credentials, dest.ParseCredentials); err != nil {
+		return nil, err
+	}
+	bucket, err := dest.NewBucket(in.dest, f.credentials)
+	return repo.New(bucket, in.meter), err
+}
+
+// checkDestination finds the mistakes that would otherwise show only at the first run.
+func (f *scheduleFlags) checkDestination(ctx context.Context, in invocation) error {
+	if filepath.IsAbs(in.dest) {
+		if _, err := os.Stat(filepath.Dir(in.dest)); err != nil {
+			return withRemedy(err, "mount the backup disk, or create that directory")
+		}
+	}
+	r, err := f.repository(in)
+	if err != nil {
+		return err
+	}
+	all, err := r.List(ctx)
+	if errs.Has(err, errs.NotFound) { // the first run creates the repository
+		return nil
+	}
+	if n := len(all); n > 0 && toJSON(all[n-1]).Encrypted && len(f.recipients) == 0 {
+		return errs.E(errs.Invalid, "", "", "its backups are encrypted, and these would not be").WithRemedy("add --recipient, or choose another destination")
+	}
+	return err
 }
 
 func (f *scheduleFlags) add(ctx context.Context, in invocation, c *api.Client) error {
@@ -101,18 +141,16 @@ func (f *scheduleFlags) submit(ctx context.Context, in invocation, c *api.Client
 
 // storeCredentials puts a bucket's credentials into a secret, and gives that to the job.
 func (f *scheduleFlags) storeCredentials(ctx context.Context, in invocation, c *api.Client) error {
-	credentials := dest.CredentialsFrom(os.Getenv)
-	if err := readKeyFile(in.cmd, "credentials", &credentials, dest.ParseCredentials); err != nil {
-		return err
-	}
-	if _, err := dest.NewBucket(in.dest, credentials); err != nil {
-		return err
-	}
 	if _, err := f.submit(ctx, in, c, true); err != nil { // a refused schedule must not change the secret of an existing one
 		return err
 	}
 	name := f.spec.Name + ".credentials"
 	f.spec.Command, f.spec.Flags = append(f.spec.Command, "--credentials=/run/secrets/"+name), [][2]string{{"secret", name}}
-	_, err := c.Secrets.Set(ctx, &api.SetSecretRequest{Name: name, Value: credentials.File()})
+	for _, variable := range []string{"SSL_CERT_FILE", "SSL_CERT_DIR"} { // the job must trust what the check has trusted
+		if value := os.Getenv(variable); value != "" {
+			f.spec.Flags = append(f.spec.Flags, [2]string{"env", variable + "=" + value})
+		}
+	}
+	_, err := c.Secrets.Set(ctx, &api.SetSecretRequest{Name: name, Value: f.credentials.File()})
 	return err
 }
