@@ -76,18 +76,23 @@ func TestDefinitionsAreRestored(t *testing.T) {
 	c, dir := folk{up(t, 3)}, t.TempDir()
 	in := "cd " + dir + "; "
 	create := in + "unum backup create b --recipient $(age-keygen -y key)"
+	subnet := func() string { return strings.TrimRight(fmt.Sprint(c.labNodes()[0].Addr), "0123456789") }
+	floating := subnet() + "200"
 	c.account("n1", "ana", 41001)
 	c.account("n1", "bob", 41002)
 	c.comes("ana@n1", "echo hers | unum secret set db && echo done", "done") // once the nodes have declared their rules
 	c.does("n1", in+`age-keygen -o key; chmod 1777 /unum; unum patience 7m; unum alert add ops --command 'cat > `+dir+`/alerted'
 		unum volume create cold; unum volume set cold --ec 2+1 --quota 9MiB; cd /unum; mkdir a; mv cold a
-		mkdir -p .roots/0/unpacking/bin pub; unum share add pub /unum/pub --s3; mv pub a
+		mkdir -p .roots/0/unpacking/bin pub; unum share add pub /unum/pub --s3 --address `+floating+`; mv pub a
 		unum submit --hold --nodes 3 --name wide -- true; unum schedule add @daily --tz UTC --name pinned --on n3 -- touch ran`)
 	c.does("ana@n1", `a=$(unum submit --array 1-3%1 --secret db --name array -- sh -c 'test -e go -o ! -e log || exec sleep 999; cat /run/secrets/db >> log')
 		unum submit --after $a --name last -- sh -c 'id -un >> log'`)
 	c.comes("n1", "unum queue --all", "completed")
 	c.fails("ana@n1", "unum backup status", "administrator")
 	c.does("n1", create+"; mv /unum/.roots/0/unpacking /unum/.roots/0/image; "+create)
+	c.fails("n1", in+"unum backup schedule b", "--recipient")
+	// The snapshots of one backup have the same name, but one volume's must not pass for another's.
+	c.fails("n1", "unum volume send cold --snapshot $(ls .snapshot) | unum volume receive root", "differs")
 	c.lab("down")
 
 	c = folk{up(t, 1)}
@@ -106,6 +111,10 @@ func TestDefinitionsAreRestored(t *testing.T) {
 	}
 	c.reads("n1", "unum patience", "7m")
 	c.reads("n1", "unum share list", "/unum/a/pub")
+	fits := strings.HasPrefix(floating, subnet()) // a lab takes any free subnet
+	if list := c.does("n1", "unum share list"); strings.Contains(list, floating) != fits || strings.Contains(said, "instead of "+floating) == fits {
+		t.Errorf("in the subnet %s, the shares are: %s", subnet(), list)
+	}
 	c.does("n1", in+"rm -f alerted; unum alert test ops; test -s alerted; unum schedule run pinned")
 	c.comes("n1", "ls", "ran")
 	c.does("ana@n1", "touch go; for name in last array; do unum release $(unum queue | grep -w $name | grep -oE '^ *[0-9]+'); done")
@@ -121,13 +130,14 @@ func TestScheduledBackups(t *testing.T) {
 	run := func(name, result string) {
 		t.Helper()
 		c.does("n1", "unum schedule run "+name)
-		c.comes("n1", lastRun(name)+"; unum backup status | tr a-z A-Z", result)
+		c.comes("n1", lastRun(name), result)
 	}
 	// Only the lab's clocks make it due.
 	schedule := in + fmt.Sprintf("unum backup schedule --tz UTC --when '%d * * * *' --keep-last 1 ", time.Now().UTC().Add(-30*time.Minute).Minute())
 	c.comes("n2", schedule+"b", "on n2") // once the nodes have declared their rules
 	c.fails("n2", schedule+"b", "--replace")
 	c.fails("n2", schedule+"/unum/b --name inside", "inside the shared file system")
+	c.fails("n2", schedule+"no/disk --name missing", "mount the backup disk")
 	c.reads("n1", "unum backup status", "planned")
 	run("backup", "succeeded")
 
@@ -146,11 +156,30 @@ func TestScheduledBackups(t *testing.T) {
 	c.gets("n2", in+"ls b/backups | wc -l", "1")
 	c.reads("n1", "unum events", "backup-completed")
 
-	// A bucket's credentials reach the job as a secret. This one is the lab's own, whose certificate the job does not trust.
-	c.does("n1", in+`mkdir /unum/bucket; unum share add bucket /unum/bucket --s3; unum key create nobody > s3.env
+	// A bucket's credentials reach the job as a secret. This bucket is the lab's own.
+	c.lab("clock", "n1,n2", "+0h") // commands sign their requests with the real time
+	c.does("n1", in+`mkdir -m 777 /unum/bucket; unum share certificate > ca.pem; unum share add bucket /unum/bucket --s3; unum key create nobody > s3.env
 		echo AWS_ENDPOINT_URL=https://`+fmt.Sprint(c.labNodes()[0].Addr)+`:7402 >> s3.env`)
+	schedule = "unset $(env | grep -ioE '^[a-z]*_proxy'); " + schedule
+	c.fails("n1", schedule+"s3://bucket --credentials s3.env --name offsite", "certificate")
+	schedule = in + "export SSL_CERT_FILE=$PWD/ca.pem; " + schedule
 	c.fails("n1", schedule+"s3://bucket --credentials s3.env", "--replace")
 	c.reads("n1", schedule+"s3://bucket --credentials s3.env --name offsite", "any node")
 	c.gets("n1", "unum secret list | cut -d' ' -f1", "NAME offsite.credentials")
-	run("offsite", "CERTIFICATE")
+	run("offsite", "succeeded")
+}
+
+// A repeated restore rolls an unfinished volume back, but keeps what somebody has written there meanwhile.
+func TestResumedRestoreKeepsFiles(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c := upForBackups(t, t.TempDir(), 1)
+	c.ok(`head -c 40M /dev/urandom > /unum/first; create b; head -c 40M /dev/urandom > /unum/second; create b; tree /unum > want`, "")
+	c.lab("down")
+
+	c = upForBackups(t, c.dir, 1)
+	for i, file := range []string{"unum-receive.unfinished/files/first", "second"} {
+		c.ok(fmt.Sprintf("unum backup restore b --identity key & await '! kill -0 $! || test -e /unum/%s'; kill -9 $!; wait $! || echo %d > /unum/mine", file, i), "")
+	}
+	c.ok("restore b; tree /unum | diff want -; cat /unum/.snapshot/before-restore*/mine | sort", "are kept in.*\n0\n1\n$")
 }

@@ -124,7 +124,7 @@ func (r *restore) wholeCluster(ctx context.Context) error {
 		if begun.FilesDone {
 			break
 		}
-		to := &volumeio.Receiver{Volume: v.Name, At: filepath.Join(r.cluster.mount, string(v.Path)), Force: true}
+		to := &volumeio.Receiver{Volume: v.Name, At: filepath.Join(r.cluster.mount, string(v.Path)), Force: true, KeepDiscarded: true}
 		if err := r.receive(ctx, v, to); err != nil {
 			return errs.Wrap(err, "volume", v.Name)
 		}

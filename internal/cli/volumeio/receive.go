@@ -28,13 +28,14 @@ const unmakePause = 200 * time.Millisecond
 
 // Receiver applies backups to a volume. It needs root.
 type Receiver struct {
-	Client   *api.Client
-	Volume   string
-	At       string    // where a new volume is mounted; "": the default
-	Force    bool      // discard changes since a backup's base
-	DropBase bool      // delete the base snapshot of each incremental backup afterwards
-	Settings bool      // apply the backup's settings; Receive sets it if it creates the volume
-	Out, Err io.Writer // for results and for notices; either may be nil
+	Client        *api.Client
+	Volume        string
+	At            string    // where a new volume is mounted; "": the default
+	Force         bool      // discard changes since a backup's base
+	KeepDiscarded bool      // take a snapshot before Force discards anything
+	DropBase      bool      // delete the base snapshot of each incremental backup afterwards
+	Settings      bool      // apply the backup's settings; Receive sets it if it creates the volume
+	Out, Err      io.Writer // for results and for notices; either may be nil
 
 	ctx      context.Context
 	in       *backup.Reader
@@ -208,6 +209,9 @@ func (r *Receiver) ensureEmpty(all []*api.Volume, attempted bool) error {
 	case err != nil || empty:
 		return err
 	case attempted && r.Force:
+		if err := r.keepDiscarded(); err != nil {
+			return err
+		}
 		return t.Wipe(mounted)
 	case attempted:
 		return errs.E(errs.Busy, "", "", "an earlier attempt to receive this backup did not finish, and the volume has files").
@@ -246,7 +250,7 @@ func (r *Receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 	}
 	last := ""
 	for _, s := range snapshots {
-		if !strings.HasPrefix(s.Name, between) {
+		if !strings.HasPrefix(s.Name, between) && !strings.HasPrefix(s.Name, discarded) {
 			last = s.Name
 		}
 	}
@@ -259,7 +263,7 @@ func (r *Receiver) changes(h *backup.Head, snapshots []*api.Snapshot) error {
 	}
 	if cut {
 		fmt.Fprintf(r.Err, "unum: an earlier backup was cut off here: volume %s is rolled back to snapshot %s\n", r.Volume, last)
-		if err := r.back(last); err != nil {
+		if err := r.discard(last); err != nil {
 			return err
 		}
 	}
@@ -310,10 +314,32 @@ func (r *Receiver) unchanged(h *backup.Head, force bool) (name string, _ error) 
 		return "", errs.E(errs.Busy, "", "", "the volume has been changed since snapshot %s: %s", h.Since.Name, Quote(filepath.Join(r.path, string(d.Path)))).
 			WithRemedy("unum volume receive --force %s, which discards those changes", r.Volume)
 	}
-	if err := r.back(h.Since.Name); err != nil {
+	if err := r.discard(h.Since.Name); err != nil {
 		return "", err
 	}
 	return r.unchanged(h, false)
+}
+
+// discarded begins the names of the snapshots that KeepDiscarded takes.
+const discarded = "before-restore"
+
+func (r *Receiver) keepDiscarded() error {
+	if !r.KeepDiscarded {
+		return nil
+	}
+	s, err := TakeSnapshot(r.ctx, r.Client, &api.SnapshotRequest{Volume: r.Volume, Name: discarded, Unique: true})
+	if err == nil {
+		fmt.Fprintf(r.Err, "unum: any files written since the interruption are kept in %s; to delete them: unum volume snapshot --delete %s %s\n", Quote(string(s.Path)), r.Volume, s.Name)
+	}
+	return err
+}
+
+// discard is back for changes that may be a user's.
+func (r *Receiver) discard(to string) error {
+	if err := r.keepDiscarded(); err != nil {
+		return err
+	}
+	return r.back(to)
 }
 
 // back makes the volume what it was in a snapshot, also when the command is told to end.
