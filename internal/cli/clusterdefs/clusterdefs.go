@@ -62,7 +62,9 @@ func upload(ctx context.Context, c *api.Client, document []byte, phase *api.Impo
 	if err != nil {
 		return nil, err
 	}
-	w := api.ChunkWriter(func(b []byte) error { return stream.Send(&api.ImportRequest{Data: b, Finish: phase.Finish, Check: phase.Check}) })
+	w := api.ChunkWriter(func(b []byte) error {
+		return stream.Send(&api.ImportRequest{Data: b, Finish: phase.Finish, Check: phase.Check})
+	})
 	if _, err := w.Write(document); err != nil && err != io.EOF { // after EOF, the response has the cause
 		return nil, err
 	}
