@@ -48,7 +48,7 @@ func (c *cluster) discardedByAborts() {
 	} {
 		c.asOwner(start+script+check, "...unum lost restore..."+want+" same")
 	}
-	c.asOwner(start+`n=$(UNUM lost list | wc -l); UNUM tx sh -c "mv $d/t .; $pause; sleep 999" & meanwhile 'kill -9 $!'
+	c.asOwner(start+`n=$(UNUM lost list | wc -l); UNUM tx sh -c "mv $d/t .; $pause; sleep 999" 2>/dev/null & meanwhile 'kill -9 $!'
 		until [ $(UNUM lost list | wc -l) != $n ]; do sleep .02; done`+check, "...137 same")
 	c.asOwner(`n=$(UNUM lost list); UNUM tx cp -a $d/want done; UNUM tx rm -r done missing || test "$n" = "$(UNUM lost list)"`, "...exited with code 1")
 	c.inTx("n1", "echo secret >drop; chmod 622 drop; "+asUID(1001, "UNUM lost list --json"), "[]")
@@ -57,7 +57,7 @@ func (c *cluster) discardedByAborts() {
 
 func (c *cluster) dryRuns() {
 	c.asOwner(`for place in /tmp /var/tmp /dev/shm /run; do s=$(mktemp -d -p $place); fill $s/t
-		for command in "mv $s/t ." "rsync -a --remove-source-files $s/t ." "cd $s; mv t u; echo >u/f; tar cf /unum/work/t.tar --remove-files u; rm -r /..$s"; do
+		for command in "mv $s/t ." "rsync -a --remove-source-files $s/t ." "tar cf t.tar -C $s --remove-files t" "touch t; cd $s; mv t u; echo >u/f; rm -r /..$s"; do
 			UNUM tx --dry-run sh -ec "$command" >$d/out; grep -q '^added' $d/out
 		done; same $d/want $s/t; rm -r $s; done`, "same same same same")
 	c.asOwner(`cd $d; UNUM tx --dry-run sh -ec 'f=$(mktemp); seq 99999 | sort -rnS 64k >$f; head -n1 $f; rm want/f; echo >/dev/null; mkdir /x || :
