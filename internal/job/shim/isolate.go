@@ -48,8 +48,8 @@ func isolateMounts(shared string) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil { // a later mount would be writable
 		return os.NewSyscallError("mount", err)
 	}
-	sockets := cloneSockets(shared)
 	mounts, err := replaceMounts(shared)
+	sockets := cloneSockets(mounts)
 	for _, r := range slices.Concat(sockets, mounts) {
 		defer unix.Close(r.fd)
 	}
@@ -105,6 +105,10 @@ func replaceMounts(shared string) (list []replacement, err error) {
 	return list, unix.Unmount(fdPath(layers, ""), unix.MNT_DETACH)
 }
 
+func getsOverlay(m *procinfo.Mount) bool {
+	return slices.Contains(localTypes, m.FSType) && m.Mountpoint != "/dev" || m.Mountpoint == "/" || m.Mountpoint == "/tmp"
+}
+
 func replace(m *procinfo.Mount, layers int, unchanged bool) (replacement, error) {
 	r := replacement{Mount: *m}
 	lower, err := openExactly(m.Mountpoint)
@@ -113,7 +117,7 @@ func replace(m *procinfo.Mount, layers int, unchanged bool) (replacement, error)
 	}
 	defer unix.Close(lower)
 	if !unchanged && !strings.HasPrefix(m.Options, "ro") {
-		if slices.Contains(localTypes, m.FSType) && m.Mountpoint != "/dev" || m.Mountpoint == "/" || m.Mountpoint == "/tmp" {
+		if getsOverlay(m) {
 			if r.fd, err = overlay(lower, fdPath(layers, strconv.Itoa(m.ID))); err == nil {
 				return r, nil
 			} else if errors.Is(err, unix.ENODEV) {
@@ -181,13 +185,19 @@ func mkdirLike(dir, model string) error {
 const maxSockets = 512
 
 // cloneSockets returns mounts of the node's named sockets, such as a name service's or ssh-agent's, which refuse
-// connections through an overlay.
-func cloneSockets(shared string) (list []replacement) {
+// connections through an overlay. It follows no link, because that could lead to a file system that hangs.
+func cloneSockets(mounts []replacement) (list []replacement) {
 	table, _ := os.ReadFile("/proc/thread-self/net/unix") // without it, the command reports what it cannot reach
 	seen := map[string]bool{}
 	for line := range strings.Lines(string(table)) {
 		_, path, named := strings.Cut(strings.TrimSuffix(line, "\n"), " /")
-		if path = "/" + path; !named || seen[path] || strings.HasPrefix(path, shared+"/") || len(list) == maxSockets {
+		if path = filepath.Clean("/" + path); strings.HasPrefix(path, "/var/run/") {
+			path = strings.TrimPrefix(path, "/var")
+		}
+		remote := func(r replacement) bool {
+			return strings.HasPrefix(path, r.Mountpoint+"/") && !getsOverlay(&r.Mount) && r.Mountpoint != "/dev"
+		}
+		if !named || seen[path] || len(list) == maxSockets || slices.ContainsFunc(mounts, remote) {
 			continue
 		}
 		seen[path] = true
@@ -199,10 +209,7 @@ func cloneSockets(shared string) (list []replacement) {
 }
 
 func cloneSocket(path string) (r replacement, err error) {
-	if r.Mountpoint, err = filepath.EvalSymlinks(path); err != nil {
-		return r, err
-	}
-	fd, err := openExactly(r.Mountpoint)
+	fd, err := openExactly(path)
 	if err != nil {
 		return r, err
 	}
@@ -211,7 +218,7 @@ func cloneSocket(path string) (r replacement, err error) {
 	if unix.Fstat(fd, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFSOCK {
 		return r, unix.ENOTSOCK
 	}
-	r.Options = "ro"
+	r.Mountpoint, r.Options = path, "ro"
 	r.fd, err = cloneMount(fd)
 	return r, err
 }
