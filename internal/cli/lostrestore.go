@@ -167,7 +167,7 @@ func (r *lostRestorer) finish(cut bool) error {
 		fmt.Fprintf(r.problems, "unum: %s: the earlier content of bytes %s is gone, and reads as zeros\n", shown, strings.Join(missing, ","))
 	} else if as.Unfinished {
 		r.damaged++
-		fmt.Fprintf(r.problems, "unum: %s: it was still being written\n", shown)
+		fmt.Fprintf(r.problems, "unum: %s: it was still being written, or its saved data is damaged\n", shown)
 	}
 	return r.link(name, suffix)
 }

@@ -154,7 +154,9 @@ func (a *attempt) run(ctx context.Context, c api.TransactionsClient, command []s
 		err = errs.E(errs.NotSupported, "", "", "the daemon is too old to protect the files outside /unum from a dry run").WithRemedy("restart the daemon, or add --write-outside")
 	}
 	if err == nil && a.signal == 0 {
-		a.ID = resp.Id
+		if a.ID = resp.Id; resp.Warning != "" {
+			say("%s", resp.Warning)
+		}
 		if err = a.execute(command); a.signal != 0 {
 			defer time.AfterFunc(abortLimit, a.cancel).Stop()
 			resp, _ = a.step(api.TransactionRequest_ABORT) // the end of the stream aborts too

@@ -37,38 +37,65 @@ func (u usage) plus(v usage, sign int64) usage {
 	return usage{u.sets + sign*v.sets, u.bytes + sign*v.bytes}
 }
 
-// charge changes a user's usage. The caller holds s.mu.
-func (s *Store) charge(owner uint32, u usage, sign int64) {
-	s.used, s.usedBy[owner] = s.used.plus(u, sign), s.usedBy[owner].plus(u, sign)
+// account is charged for discarded data. Other users can cause replaced versions of a user's files, so those have
+// their own account, with half the limits.
+type account struct {
+	UID      uint32 `cbor:"1,keyasint"`
+	Versions bool   `cbor:"2,keyasint,omitempty"`
 }
 
-// claim charges a user for more space, for which it may drop that user's unprotected sets.
-func (s *Store) claim(owner uint32, more usage) error {
-	for {
-		total, free := int64(diskPart*maxBytes), int64(diskPart*maxBytes) // if the file system does not tell
-		if u, err := s.fs.GetDiskUsage(filepath.Dir(s.dir)); err == nil {
-			total, free = int64(u.TotalBytes), int64(u.AvailBytes)-keepFree
-		}
+var errFull = errs.E(errs.NoSpace, "", "", "this node has no more space for discarded data").WithRemedy("unum lost list, unum lost drop")
+
+// charge changes an account's usage. The caller holds s.mu.
+func (s *Store) charge(a account, u usage, sign int64) {
+	s.used, s.usedBy[a] = s.used.plus(u, sign), s.usedBy[a].plus(u, sign)
+}
+
+// reserve charges a journal's account for more space, and returns the sets that must go for it.
+func (s *Store) reserve(by *journalHead, more usage) (victims []*journalHead, _ error) {
+	total, free := int64(diskPart*maxBytes), int64(diskPart*maxBytes) // if the file system does not tell
+	if u, err := s.fs.GetDiskUsage(filepath.Dir(s.dir)); err == nil {
+		total, free = int64(u.TotalBytes), int64(u.AvailBytes)-keepFree
+	}
+	var freed usage
+	take := func() bool {
 		s.mu.Lock()
-		all, own := s.used.plus(more, 1), s.usedBy[owner].plus(more, 1)
+		defer s.mu.Unlock()
+		growth := more.plus(freed, -1)
+		all, own := s.used.plus(growth, 1), s.usedBy[by.Payer].plus(growth, 1)
+		if by.Payer.Versions {
+			own = own.plus(own, 1)
+		}
 		fits := all.sets <= maxDiscarded && own.sets <= maxDiscardedByUser &&
-			all.bytes <= total/diskPart && own.bytes <= min(total/userDiskPart, free/2) // the rest is for data that is wanted
+			all.bytes <= total/diskPart && own.bytes <= min(total/userDiskPart, (free+freed.bytes)/2) // the rest is for data that is wanted
 		if fits {
-			s.charge(owner, more, 1)
+			s.charge(by.Payer, more, 1)
 		}
-		s.mu.Unlock()
-		if fits {
-			return nil
+		return fits
+	}
+	if take() {
+		return nil, nil
+	}
+	spare := func(h *journalHead) bool { return h.Payer == by.Payer && h.Spare }
+	old := func(h *journalHead) bool {
+		return h.Payer == by.Payer && !h.Spare && !by.Spare && h.age() >= protectedFor
+	}
+	for _, h := range slices.Concat(s.selectDiscarded(spare), s.selectDiscarded(old)) {
+		if victims, freed = append(victims, h), freed.plus(usage{1, h.Length}, 1); take() {
+			return victims, nil
 		}
-		victims := s.selectDiscarded(func(h *journalHead) bool { return h.Rest.Owner == owner && (h.Spare || h.age() >= protectedFor) })
-		if len(victims) == 0 {
-			return errs.E(errs.NoSpace, "", "", "this node has no more space for discarded data").WithRemedy("unum lost list, unum lost drop")
-		}
-		spare := slices.IndexFunc(victims, func(h *journalHead) bool { return h.Spare })
-		if err := s.Drop(victims[max(spare, 0)].Rest.ID); err != nil && !errs.Has(err, errs.NotFound) {
+	}
+	return nil, errFull
+}
+
+func (s *Store) evict(victims []*journalHead) error {
+	for _, h := range victims {
+		s.log.Info("removing discarded data early to free space", "lost", h.Rest.ID, "uid", h.Rest.Owner, "bytes", h.Length)
+		if err := s.Drop(h.Rest.ID); err != nil && !errs.Has(err, errs.NotFound) {
 			return err
 		}
 	}
+	return nil
 }
 
 func (h *journalHead) age() time.Duration { return time.Since(time.Unix(0, h.Rest.Time)) }
@@ -108,7 +135,7 @@ func (s *Store) addDiscarded(id uint64, h journalHead) {
 	defer s.mu.Unlock()
 	h.Rest.ID, h.Rest.Part, h.Rest.Expires = id, h.Part, h.Rest.Time+int64(discardedFor)
 	s.discarded[id] = &h
-	s.charge(h.Rest.Owner, usage{1, h.Length}, 1)
+	s.charge(h.Payer, usage{1, h.Length}, 1)
 }
 
 // keepJournal gives an open journal a number, or removes it if it leaves no file.
@@ -117,7 +144,7 @@ func (s *Store) keepJournal(path string, f disk.File, h journalHead) (uint64, er
 	if err != nil {
 		return 0, err
 	}
-	t, end, err := replay(f, size)
+	t, end, err := replay(f, size, false)
 	if err != nil {
 		return 0, err
 	}
@@ -186,7 +213,7 @@ func (s *Store) readDiscarded(h *journalHead, v Visitor) error {
 		return err
 	}
 	defer f.Close()
-	t, end, err := replay(f, h.Length)
+	t, end, err := replay(f, h.Length, true)
 	if err == nil {
 		err = t.visit(f, v)
 	}

@@ -58,7 +58,7 @@ type File struct {
 	Changed   []meta.Extent `cbor:"-"` // with Data, later ones over earlier ones
 
 	// Only discarded data has the following, and files that are not regular.
-	Unfinished bool              `cbor:"-"` // its last write was not followed by a close
+	Unfinished bool              `cbor:"-"` // its last write was not followed by a close, or a write is damaged
 	Target     []byte            `cbor:"-"` // of a symbolic link
 	Links      []string          `cbor:"-"` // further paths
 	Xattrs     map[string][]byte `cbor:"-"`

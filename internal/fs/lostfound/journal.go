@@ -27,7 +27,6 @@ const (
 type Journal struct {
 	store *Store
 	path  string
-	payer uint32 // whose space it takes
 
 	syncing sync.Mutex // taken before mu
 	linked  bool       // its name is durable
@@ -45,10 +44,35 @@ type Journal struct {
 }
 
 // Begin returns an empty journal, which costs nothing before its first record. why is its reason after a crash.
-// A spare journal is probably not needed, and gives way to its owner's later ones.
+// A spare journal is probably not needed, so it gives way to its owner's later ones, and displaces only spare ones.
 func (s *Store) Begin(owner uint32, why string, spare bool) *Journal {
-	return &Journal{store: s, path: filepath.Join(s.dir, discardedDir, openPrefix+rand.Text()), payer: owner, end: headSize,
-		head: journalHead{Rest: Rest{Owner: owner, Why: why}, Spare: spare}}
+	return &Journal{store: s, path: filepath.Join(s.dir, discardedDir, openPrefix+rand.Text()), end: headSize,
+		head: journalHead{Rest: Rest{Owner: owner, Why: why}, Spare: spare, Payer: account{UID: owner}}}
+}
+
+// BeginVersion is Begin for a version of a file that another writer displaces.
+func (s *Store) BeginVersion(owner uint32, why string) *Journal {
+	j := s.Begin(owner, why, false)
+	j.head.Payer.Versions = true
+	return j
+}
+
+// Check fails if the journal would have space for almost nothing.
+func (j *Journal) Check() error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	least := usage{1, 2 * claimStep}
+	if _, err := j.store.reserve(&j.head, least); err != nil {
+		return err
+	}
+	j.release(least)
+	return nil
+}
+
+func (j *Journal) release(u usage) {
+	j.store.mu.Lock()
+	defer j.store.mu.Unlock()
+	j.store.charge(j.head.Payer, u, -1)
 }
 
 // Append returns when the records would survive the daemon.
@@ -77,10 +101,14 @@ func (j *Journal) write(b []byte) error {
 	}
 	if lacks := j.end + int64(len(b)) - j.claimed.bytes; lacks > 0 {
 		more := usage{sets: 1 - j.claimed.sets, bytes: lacks + min(j.end, claimStep)}
-		if err := j.store.claim(j.payer, more); err != nil {
+		victims, err := j.store.reserve(&j.head, more)
+		if err != nil {
 			return err
 		}
 		j.claimed = j.claimed.plus(more, 1)
+		if err := j.store.evict(victims); err != nil {
+			return err
+		}
 	}
 	if j.file == nil {
 		if err := j.store.fs.MkdirAll(filepath.Dir(j.path), 0o700); err != nil {
@@ -156,9 +184,7 @@ func (j *Journal) finish(f func(disk.File) error) (err error) {
 	if j.stopTimer(); j.file != nil {
 		err = errors.Join(f(j.file), j.file.Close())
 	}
-	j.store.mu.Lock()
-	defer j.store.mu.Unlock()
-	j.store.charge(j.payer, j.claimed, -1)
+	j.release(j.claimed)
 	j.file, j.claimed, j.ended = nil, usage{}, true
 	return err
 }

@@ -46,10 +46,11 @@ type Record struct {
 
 // journalHead describes a journal.
 type journalHead struct {
-	Rest   Rest  `cbor:"1,keyasint"`
-	Length int64 `cbor:"2,keyasint,omitempty"` // of the intact part, once the journal is kept
-	Part   bool  `cbor:"3,keyasint,omitempty"` // it had no space for later records
-	Spare  bool  `cbor:"4,keyasint,omitempty"` // see Store.Begin
+	Rest   Rest    `cbor:"1,keyasint"`
+	Length int64   `cbor:"2,keyasint,omitempty"` // of the intact part, once the journal is kept
+	Part   bool    `cbor:"3,keyasint,omitempty"` // it had no space for later records
+	Spare  bool    `cbor:"4,keyasint,omitempty"` // see Store.Begin
+	Payer  account `cbor:"5,keyasint"`
 }
 
 const (

@@ -82,8 +82,18 @@ func TestDiscardedDataIsBounded(t *testing.T) {
 		discard(1, false, 12, false, 1, 2, 4, 5)
 		time.Sleep(protectedFor)
 		discard(2, false, 15, false, 1, 2, 4, 5, 6)
-		discard(1, false, 5, true, 1, 4, 5, 6, 7)
-		s.charge(3, usage{sets: maxDiscardedByUser}, 1)
+		discard(1, true, 5, false, 1, 2, 4, 5, 6, 7)
+		discard(1, false, 5, true, 1, 4, 5, 6, 8)
+		j := writeFile(s, 4, false, 0, nil)
+		j.Restrict()
+		if j.Keep(""); s.usedBy[account{UID: 4}].sets != 1 {
+			t.Errorf("a set that only root may read: %v", s.usedBy)
+		}
+		s.charge(account{4, true}, usage{sets: maxDiscardedByUser / 2}, 1)
+		if version, tx := s.BeginVersion(4, "").Check(), s.Begin(4, "", false).Check(); version == nil || tx != nil {
+			t.Errorf("after many replaced versions: %v, and for a transaction: %v", version, tx)
+		}
+		s.charge(account{UID: 3}, usage{sets: maxDiscardedByUser}, 1)
 		if id, err := writeFile(s, 3, false, 0, nil).Keep(""); id != 0 || !errs.Has(err, errs.NoSpace) {
 			t.Errorf("one set too many: %d, %v", id, err)
 		}
@@ -115,7 +125,8 @@ func TestJournalFormat(t *testing.T) {
 		}
 		for at := int64(headSize); at < int64(len(got)); at++ {
 			f.WriteAt([]byte{^got[at]}, at)
-			if _, err := text(s, id); !errs.Has(err, errs.Corrupt) {
+			inData := bytes.Contains(got[at-2:min(at+3, int64(len(got)))], []byte("abc"))
+			if files, err := text(s, id); errs.Has(err, errs.Corrupt) == inData || inData && !strings.Contains(files, "Unfinished:true") {
 				t.Fatalf("damage at byte %d: %v", at, err)
 			}
 			f.WriteAt(got[at:at+1], at)
@@ -130,7 +141,7 @@ func FuzzJournal(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b, record []byte) {
 		in := bytes.NewReader(appendEncoded(slices.Clip(b), record))
 		readHead(in)
-		tree, _, err := replay(in, in.Size())
+		tree, _, err := replay(in, in.Size(), true)
 		if err != nil {
 			t.Fatal(err)
 		}

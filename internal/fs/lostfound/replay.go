@@ -15,8 +15,9 @@ import (
 
 // tree is the state that a journal's records lead to.
 type tree struct {
-	names map[binding]ids.Inode
-	nodes map[ids.Inode]*node
+	names   map[binding]ids.Inode
+	nodes   map[ids.Inode]*node
+	content bool // the nodes get their pieces, which count does not need
 }
 
 type binding struct {
@@ -26,7 +27,8 @@ type binding struct {
 
 type node struct {
 	File
-	pieces []piece // later ones over earlier ones
+	written uint64  // bytes
+	pieces  []piece // later ones over earlier ones
 }
 
 // piece is the range of a file that remains of a Write, or zeros if at is 0.
@@ -37,9 +39,21 @@ type piece struct {
 	size, sum uint32
 }
 
+// read returns all data of the piece's Write.
+func (p piece) read(f io.ReaderAt) ([]byte, error) {
+	data := make([]byte, p.size)
+	if got, err := f.ReadAt(data, p.at); got < len(data) {
+		return nil, err
+	}
+	if crc32.Checksum(data, castagnoli) != p.sum {
+		return nil, damaged("checksum mismatch at byte %d", p.at)
+	}
+	return data, nil
+}
+
 // replay also returns where the intact records end.
-func replay(f io.ReaderAt, length int64) (*tree, int64, error) {
-	t := &tree{names: map[binding]ids.Inode{}, nodes: map[ids.Inode]*node{}}
+func replay(f io.ReaderAt, length int64, content bool) (*tree, int64, error) {
+	t := &tree{names: map[binding]ids.Inode{}, nodes: map[ids.Inode]*node{}, content: content}
 	end, err := readRecords(f, length, t.apply)
 	maps.DeleteFunc(t.nodes, func(_ ids.Inode, n *node) bool { return !n.Content || n.Attr.Nlink == 0 })
 	return t, end, err
@@ -56,7 +70,9 @@ func (t *tree) apply(r *Record, data int64) {
 	case r.Kind == Base:
 		t.nodes[r.Ino] = &node{File: File{Attr: *r.Attr, Cut: r.Attr.Size}}
 	case n != nil:
-		n.apply(r, data)
+		if n.apply(r, data); !t.content {
+			n.pieces = n.pieces[:0]
+		}
 	}
 }
 
@@ -69,6 +85,7 @@ func (n *node) apply(r *Record, data int64) {
 		r.Attr.Version = n.Attr.Version
 		n.Attr, n.Cut = *r.Attr, min(n.Cut, r.Attr.Size)
 	case Write:
+		n.written += r.Len
 		n.pieces = append(n.pieces, piece{r.Off, r.Off + r.Len, r.Off, data, uint32(r.Len), r.Sum})
 		n.Attr.Size, n.Attr.Mtime, n.Content, n.Unfinished = max(n.Attr.Size, r.Off+r.Len), r.Time, true, true
 	case Punch:
@@ -107,11 +124,7 @@ func (n *node) remove(from, to uint64) {
 
 func (t *tree) count() (files int, bytes int64) {
 	for _, n := range t.nodes {
-		var written uint64
-		for _, p := range n.pieces {
-			written += p.to - p.from
-		}
-		bytes += int64(min(written, n.Attr.Size))
+		bytes += int64(min(n.written, n.Attr.Size))
 	}
 	return len(t.nodes), bytes
 }
@@ -147,7 +160,9 @@ func (t *tree) sorted() []*node {
 
 func (t *tree) visit(f io.ReaderAt, v Visitor) error {
 	for _, n := range t.sorted() {
-		n.Known = n.Cut == 0
+		count := len(n.pieces) // damage costs only its own file
+		n.pieces = slices.DeleteFunc(n.pieces, func(p piece) bool { _, err := p.read(f); return err != nil })
+		n.Known, n.Unfinished = n.Cut == 0, n.Unfinished || len(n.pieces) < count
 		if err := v.File(n.File); err != nil {
 			return err
 		}
@@ -162,11 +177,9 @@ func (t *tree) visit(f io.ReaderAt, v Visitor) error {
 func (n *node) visitPieces(f io.ReaderAt, v Visitor) error {
 	var e meta.Extent
 	for _, p := range n.pieces {
-		data := make([]byte, p.size)
-		if got, err := f.ReadAt(data, p.at); got < len(data) && err != io.EOF {
+		data, err := p.read(f)
+		if err != nil {
 			return err
-		} else if crc32.Checksum(data, castagnoli) != p.sum {
-			return damaged("checksum mismatch at byte %d", p.at)
 		}
 		for off := p.from; off < p.to; off = e.End() {
 			if e.Len > 0 && (e.End() != off || e.Len == ids.MaxBlock) {

@@ -51,7 +51,7 @@ type Store struct {
 
 	discarded map[uint64]*journalHead // they share only the numbers with rests
 	used      usage
-	usedBy    map[uint32]usage
+	usedBy    map[account]usage
 }
 
 // kept is a rest with its files while it is held.
@@ -66,7 +66,7 @@ const suffixPart = ".part"
 
 // Open returns the store in dir, which it makes when there is something to keep.
 func Open(fs disk.FS, dir string, log *slog.Logger) (*Store, error) {
-	s := &Store{fs: fs, dir: dir, log: log, rests: map[uint64]*kept{}, next: 1, discarded: map[uint64]*journalHead{}, usedBy: map[uint32]usage{}}
+	s := &Store{fs: fs, dir: dir, log: log, rests: map[uint64]*kept{}, next: 1, discarded: map[uint64]*journalHead{}, usedBy: map[account]usage{}}
 	is, err := disk.Exists(fs, dir)
 	if err != nil || !is {
 		return s, errs.Wrap(err, "look for lost changes", dir)
@@ -395,7 +395,7 @@ func (s *Store) Drop(id uint64) error {
 	}
 	s.mu.Lock()
 	if h := s.discarded[id]; h != nil {
-		s.charge(r.Owner, usage{1, h.Length}, -1)
+		s.charge(h.Payer, usage{1, h.Length}, -1)
 	}
 	delete(s.discarded, id)
 	delete(s.rests, id)

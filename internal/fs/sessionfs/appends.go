@@ -70,6 +70,10 @@ func (t *Tree) skipSent(ctx context.Context, d *draft) error {
 			return nil
 		}
 	}
+	// Another writer may have appended the same bytes there.
+	if err := t.saveDraft(d, "appears to have these appends, but the cluster has not confirmed them"); err != nil {
+		return err
+	}
 	d.slot[draftTail].Store(end)
 	return nil
 }

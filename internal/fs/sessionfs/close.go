@@ -133,8 +133,9 @@ func (t *Tree) endDraft(d *draft, failure error) {
 		c.SetRecord(&copies.Record{Attr: a, Path: []byte(t.path(f.ino))})
 		if failure != nil {
 			t.setAside(c, failure.Error())
-		} else { // the file was removed
-			t.saveRemoved(d)
+		} else if t.saveRemoved(d) != nil {
+			t.setAside(c, "the file was replaced or removed before it was published")
+		} else {
 			t.markSafe(c)
 		}
 	} else if r := c.Record(); r.Sums != nil && r.Attr.Size > 0 {

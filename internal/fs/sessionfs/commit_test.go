@@ -54,6 +54,9 @@ func TestUnansweredAppendIsNotRepeated(t *testing.T) {
 		}()
 		w.sh(fmt.Sprintf(`echo old >b/f; exec 3>>a/f; echo one >&3; : >written; until [ -e sent ]; do sleep .01; done
 			echo %s >>b/f; echo two >&3; exec 3>&-; test "$(xargs <b/f)" = %q`, applied, want))
+		if got := w.kept(w.a); slices.Equal(got, []string{"f:old\none\ntwo\n"}) != (applied == "one") {
+			t.Errorf("after %q, the node keeps %q", applied, got)
+		}
 	}
 }
 

@@ -36,9 +36,10 @@ func (t *Tree) overtaken(ctx context.Context, d *draft, a *meta.Attr) bool {
 func (t *Tree) saveReplaced(ctx context.Context, a *meta.Attr, next *copies.Record, commit func() error) error {
 	path := t.path(a.Ino)
 	why := "a later close replaced this version of " + path
-	j := t.cfg.Lost.Begin(a.Uid, why, false)
+	j := t.cfg.Lost.BeginVersion(a.Uid, why)
 	defer j.Drop()
 	unsaved := t.journalVersion(ctx, j, a, next, path)
+	j.Sync()
 	err := commit()
 	if err != nil && !errors.Is(err, client.ErrOutcomeUnknown) {
 		return err
@@ -64,17 +65,22 @@ func (t *Tree) journalVersion(ctx context.Context, j *lostfound.Journal, a *meta
 
 // saveRemoved keeps an unpublished draft whose file has lost its name. Whoever replaced or removed the file, like sed -i
 // or gzip, has not seen the changes. Temporary files are not kept. The caller holds d.mu.
-func (t *Tree) saveRemoved(d *draft) {
+func (t *Tree) saveRemoved(d *draft) error {
 	r := d.copy.Record()
 	if r.Attr.Nlink == 0 || r.Attr.Size == 0 || d.view.file.unlinked.Load() && !d.has(flagAppends) {
-		return
+		return nil
 	}
-	why := cmp.Or(d.path, "a file") + " was replaced or removed before this version was published"
-	j := t.cfg.Lost.Begin(r.Attr.Uid, why, false)
-	unsaved := journalCopy(j, d.copy, &r.Attr, d.path)
-	if _, err := j.Keep(why); err != nil || unsaved != nil {
-		t.cfg.Log.Warn("cannot keep the changes to a removed file", "path", d.path, "err", errors.Join(unsaved, err))
-	}
+	return t.saveDraft(d, "was replaced or removed before this version was published")
+}
+
+// saveDraft keeps the draft's content for the file's owner. The caller holds d.mu.
+func (t *Tree) saveDraft(d *draft, why string) error {
+	a := d.copy.Record().Attr
+	a.Size, a.Mtime, why = d.size.Load(), d.mtime(), cmp.Or(d.path, "a file")+" "+why
+	j := t.cfg.Lost.BeginVersion(a.Uid, why)
+	unsaved := journalCopy(j, d.copy, &a, d.path)
+	_, err := j.Keep(why)
+	return errors.Join(unsaved, err)
 }
 
 func journalCopy(j *lostfound.Journal, c *copies.Copy, a *meta.Attr, path string) error {

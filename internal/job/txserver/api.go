@@ -69,7 +69,11 @@ func (s *Server) hold(stream api.Transactions_RunServer, begin *api.TransactionR
 	t.id, t.view, t.mount, t.isolated = txn.ID(), view, mount, isolated
 	s.mu.Unlock()
 	defer s.unmount(t)
-	if err := stream.Send(&api.TransactionResponse{Id: txn.ID(), Isolated: isolated}); err != nil { // no job knows the ID, so the journal is empty
+	begun := &api.TransactionResponse{Id: txn.ID(), Isolated: isolated}
+	if err := cfg.Journal.Check(); err != nil && !isolated {
+		begun.Warning = "an abort would lose the files that the command writes: " + api.Text(errs.Line(err))
+	}
+	if err := stream.Send(begun); err != nil { // no job knows the ID, so the journal is empty
 		return nil, err
 	}
 	step := awaitStep(ctx, stream)
