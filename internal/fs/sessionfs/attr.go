@@ -27,6 +27,11 @@ func (t *Tree) SetAttr(ctx context.Context, req vfs.Request, id ids.Inode, fh ui
 		return t.Tree.SetAttr(ctx, req, ino, fh, s)
 	}
 	if _, d := t.binding(v); d != nil {
+		if s.Mask&meta.SetSize != 0 && s.Mask&meta.KillPriv != 0 {
+			if a, err := t.stat(ctx, ino); err == nil && a.Mode&setID == 0 {
+				s.Mask &^= meta.KillPriv // the file itself need not change
+			}
+		}
 		if s.Mask, err = t.setDraftAttr(req, d, fh, s); err != nil {
 			return e, err
 		}
@@ -60,7 +65,7 @@ func (t *Tree) setDraftAttr(req vfs.Request, d *draft, fh uint64, s vfs.SetAttr)
 		if err := t.resize(req, d, fh, s.Size); err != nil {
 			return 0, err
 		}
-		s.Mask &^= meta.SetSize | meta.KillPriv
+		s.Mask &^= meta.SetSize
 	}
 	if s.Mask&meta.SetMtime != 0 && d.copy.Unpublished() {
 		d.slot[draftMtime].Store(uint64(s.Mtime))
