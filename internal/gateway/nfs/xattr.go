@@ -114,6 +114,10 @@ func (c *compound) keysAfter(cookie uint64) (keys []listedKey, st status) {
 	return keys, c.status(err)
 }
 
+// firstKeySlack is how many bytes a single key may exceed the client's limit by. Older Linux clients underestimate
+// the reply by that much, and would fail with ERANGE although the program's buffer is large enough.
+const firstKeySlack = 4
+
 func decodeListXattrs(r *xdr.Reader, _ uint32) action {
 	cookie, maxCount := r.Uint64(), r.Uint32()
 	return func(c *compound) status {
@@ -126,7 +130,7 @@ func decodeListXattrs(r *xdr.Reader, _ uint32) action {
 		room, n := c.room(maxCount)-frame, 0
 		for _, k := range keys {
 			at := page.Len()
-			if page.String(k.key); page.Len() > room {
+			if page.String(k.key); page.Len() > room && (n > 0 || page.Len() > room+firstKeySlack) {
 				page.Truncate(at)
 				break
 			}

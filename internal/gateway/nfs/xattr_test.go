@@ -67,7 +67,8 @@ func TestXattrsAreListedInPages(t *testing.T) {
 	for i := range 9 {
 		c.want(ok, file, encode(opSetXattr, setEither, fmt.Sprint("key", i), ""))
 	}
-	c.want(errTooSmall, file, encode(opListXattrs, uint64(0), 23))
+	c.want(errTooSmall, file, encode(opListXattrs, uint64(0), 19))
+	equal(t, "bytes for a client that asks for too few", len(c.want(ok, file, encode(opListXattrs, uint64(0), 20)).Rest()), 24)
 	var pages []uint32
 	for cookie, eof := uint64(0), false; !eof; {
 		reply := c.want(ok, file, encode(opListXattrs, cookie, 32))
