@@ -5,6 +5,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -24,7 +25,11 @@ func (t *tree) Lookup(ctx context.Context, req vfs.Request, dir ids.Inode, name 
 	if c.err != nil {
 		return vfs.Entry{}, c.err
 	}
-	return show(t.Tree.Lookup(ctx, c.req, dir, name))
+	e, err := t.Tree.Lookup(ctx, c.req, dir, name)
+	if name == meta.SnapshotsName && meta.Reserved(dir, name) && errs.Has(err, errs.NotFound) { // ENOENT would say that there are none
+		return vfs.Entry{}, errs.E(errs.NotSupported, "", "", "a client cannot read snapshots")
+	}
+	return show(e, err)
 }
 
 func (t *tree) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, handle uint64, s vfs.SetAttr) (vfs.Entry, error) {

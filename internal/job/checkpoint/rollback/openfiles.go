@@ -8,6 +8,7 @@ import (
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/inproc"
 	"github.com/unum-os/unum/internal/fs/meta"
+	"github.com/unum-os/unum/internal/fs/snapshot"
 )
 
 // A job needs more than that its own changes are undone: what it has open must be there, as it was. That is found out before
@@ -25,8 +26,11 @@ type Held struct {
 func (t *Tree) Hold(ctx context.Context, log ids.Inode, held []Held) error {
 	var b []byte
 	for i, h := range held {
+		if h.Ino >= snapshot.Inodes { // its number means nothing on another node
+			return errs.E(errs.NotSupported, "", t.shown(h.Path, h.Ino), "the job is using a file or directory of a snapshot")
+		}
 		e := entry{Kind: kindHeld, Ino: h.Ino, Path: h.Path}
-		a, err := t.direct.Stat(ctx, h.Ino) // a snapshot's is not found, here or later
+		a, err := t.direct.Stat(ctx, h.Ino)
 		if err != nil {
 			return errs.Wrap(err, "", t.shown(h.Path, h.Ino))
 		}
