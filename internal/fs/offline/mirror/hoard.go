@@ -81,7 +81,6 @@ type hoardWalk struct {
 
 	mu      sync.Mutex
 	reports []Kept
-	failed  bool // a node could not be compared with the volume
 }
 
 // Hoard brings the kept paths up to date, with up to workers concurrent fetches, and protects them from eviction. With
@@ -197,9 +196,11 @@ func (w *hoardWalk) fill(id ids.Inode) (err error) {
 	}
 	if w.fetches != nil {
 		if err = w.m.Fill(w.ctx, id); err != nil && !w.permanent(err) {
-			w.mu.Lock()
-			w.failed = true
-			w.mu.Unlock()
+			w.m.mu.Lock()
+			if n := w.m.nodes[id]; n != nil { // it may differ
+				w.m.Undo.notice(n)
+			}
+			w.m.mu.Unlock()
 		}
 		if !errs.Has(err, errs.Busy) {
 			return err

@@ -94,14 +94,19 @@ func (f *refresh) conclude(r *round, w *hoardWalk, last bool) bool {
 	defer m.mu.Unlock()
 	maps.DeleteFunc(r.changed, func(n *node, _ bool) bool { return !w.seen[n.ID] })
 	rolledBack, differences := u.round != r, r.differences()
-	switch u.round = nil; {
-	case w.ctx.Err() != nil:
+	if u.round = nil; w.ctx.Err() != nil {
 		return true
-	case len(differences) == 0 && !w.failed && !rolledBack:
+	}
+	if !rolledBack {
+		u.verifyRepositories(r.changes())
+	}
+	switch {
+	case len(differences) == 0 && !rolledBack:
 		u.reset()
 		for remote, v := range r.versions {
 			u.putVersion(remote, v)
 		}
+		u.verifyRepositories(r.changes())
 		u.outdated = len(r.changed) > 0
 	case !last:
 		f.busy = slices.DeleteFunc(r.changes(), func(n *node) bool { return !n.isFile() })

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/offline/repo"
 )
 
 // RolledBack lists what a rollback has changed.
@@ -45,14 +47,18 @@ func (u *UndoLog) Withdrawn(id ids.Inode) bool {
 // rollback only makes the cache older. It creates no pending change, so it cannot harm the volume.
 type rollback struct {
 	*UndoLog
-	done RolledBack
+	done   RolledBack
+	unsent map[*node]bool // the tops of the repositories with pending changes
 }
 
 func (u *UndoLog) rollBack() RolledBack {
-	m, r := u.m, &rollback{UndoLog: u}
+	m, r := u.m, &rollback{UndoLog: u, unsent: map[*node]bool{}}
 	m.tidy()
+	for _, changed := range m.repos.changed() {
+		r.unsent[changed.top] = true
+	}
 	links := slices.SortedFunc(maps.Keys(u.names), func(a, b Link) int { return cmp.Or(cmp.Compare(a.Dir, b.Dir), cmp.Compare(a.Name, b.Name)) })
-	links = slices.DeleteFunc(links, func(l Link) bool { return m.changes[l] != nil || r.inChangedGroup(l) })
+	links = slices.DeleteFunc(links, func(l Link) bool { return m.changes[l] != nil || r.pendingNeeds(l) })
 	for _, remote := range slices.Sorted(maps.Keys(u.versions)) {
 		r.restoreVersion(remote, *u.versions[remote])
 	}
@@ -73,9 +79,13 @@ func (u *UndoLog) rollBack() RolledBack {
 	return r.done
 }
 
-// inChangedGroup reports whether a name belongs to a database with pending changes, which fit no older version.
-func (r *rollback) inChangedGroup(l Link) bool {
+// pendingNeeds reports whether the pending changes to a database or a repository fit no older state of a name.
+func (r *rollback) pendingNeeds(l Link) bool {
 	m := r.m
+	if in, path := m.repos.locate(l); r.unsent[in.top] {
+		n := m.at(l)
+		return in.layout != repo.Git || strings.HasPrefix(path, "objects/") && n != nil && (n.isDir() || n.cached())
+	}
 	return !m.concernsDir(l) && slices.ContainsFunc(without(m.members(stemOf(l)), l), m.rewritten)
 }
 
@@ -88,7 +98,7 @@ func (r *rollback) restoreVersion(remote ids.Inode, old version) {
 	}
 	now := n.base().Attr
 	switch {
-	case n.Cur.kind() != old.kind() || n.edited() || m.planned[n.ID] || slices.ContainsFunc(n.names, r.inChangedGroup):
+	case n.Cur.kind() != old.kind() || n.edited() || m.planned[n.ID] || slices.ContainsFunc(n.names, r.pendingNeeds):
 		return
 	case n.cached() && n.alive() && now.Ctime == old.Attr.Ctime, n.Base != nil && !n.isFile():
 		return

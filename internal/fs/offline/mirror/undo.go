@@ -21,8 +21,9 @@ type UndoLog struct {
 	outdated bool               // a program may have seen a version that is not cached
 	paused   bool
 	round    *round // of the refresh in progress, or nil
-	// checked remembers whether a git directory is wholly cached, until the next change by another node.
-	checked map[*node]bool
+	// repos has the tops of the repositories that other nodes have changed. The value says that a round has since found
+	// no difference in one.
+	repos map[*node]bool
 }
 
 // oldName is a directory entry of the complete state.
@@ -33,7 +34,7 @@ type oldName struct {
 }
 
 func newUndoLog(m *Mirror) *UndoLog {
-	return &UndoLog{m: m, versions: map[ids.Inode]*version{}, names: map[Link]*oldName{}, added: map[ids.Inode]bool{}, checked: map[*node]bool{}}
+	return &UndoLog{m: m, versions: map[ids.Inode]*version{}, names: map[Link]*oldName{}, added: map[ids.Inode]bool{}, repos: map[*node]bool{}}
 }
 
 func (u *UndoLog) empty() bool { return len(u.versions)+len(u.names) == 0 }
@@ -47,8 +48,28 @@ func (u *UndoLog) Partial() bool {
 
 // notice records that a node differs, or has just differed, from the volume's.
 func (u *UndoLog) notice(n *node) {
-	if clear(u.checked); n.Kept && u.round != nil {
+	if !n.Kept {
+		return
+	}
+	if u.round != nil {
 		u.round.changed[n] = true
+	}
+	inside := n.name()
+	if n.isDir() {
+		inside = Link{Dir: n.ID}
+	}
+	if r, _ := u.m.repos.locate(inside); r.top != nil {
+		u.repos[r.top] = false
+	}
+}
+
+// verifyRepositories takes the result of a round that has found differences.
+func (u *UndoLog) verifyRepositories(changed []*node) {
+	for top := range u.repos {
+		u.repos[top] = true
+	}
+	for _, n := range changed {
+		u.notice(n)
 	}
 }
 
@@ -157,6 +178,7 @@ func (u *UndoLog) reset() {
 		u.dropName(l)
 	}
 	clear(u.added)
+	clear(u.repos)
 }
 
 func (u *UndoLog) loadVersion(remote ids.Inode, data []byte) error {

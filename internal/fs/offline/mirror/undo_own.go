@@ -1,7 +1,13 @@
 package mirror
 
+import (
+	"strings"
+
+	"github.com/unum-os/unum/internal/fs/offline/repo"
+)
+
 // This file has the rules for changes that this machine makes while the undo log is not empty. Such a change survives a
-// rollback. In a database or a git repository it depends on the other files, so those survive too. If they are not all
+// rollback. In a database or a repository it depends on the other files, so those survive too. If they are not all
 // cached, the change is logged instead, and a rollback hides it once the volume has it.
 
 // changingName is called before this machine makes a name lead to n, which may be nil.
@@ -44,10 +50,9 @@ func (u *UndoLog) need(n *node) {
 // acceptCompanions makes the files that belong with a name part of the complete state, if they are all cached.
 func (u *UndoLog) acceptCompanions(l Link) bool {
 	m := u.m
-	for d := m.nodes[l.Dir]; d != nil; d = m.parent(d) {
-		if d.Kept && d.entries["HEAD"] != nil && d.entries["objects"] != nil {
-			return u.acceptRepository(d)
-		}
+	if r, path := m.repos.locate(l); r.top != nil && r.top.Kept {
+		role := r.layout.Role(path)
+		return role == repo.Lock || role == repo.Scratch || u.acceptRepository(r.top)
 	}
 	if m.concernsDir(l) {
 		return true
@@ -65,16 +70,14 @@ func (u *UndoLog) acceptCompanions(l Link) bool {
 	return true
 }
 
-// acceptRepository accepts a git directory, and what is cached of its working tree.
+// acceptRepository accepts a repository that a round has verified, and what is cached of its working tree.
 func (u *UndoLog) acceptRepository(top *node) bool {
 	m := u.m
-	if whole, known := u.checked[top]; known {
-		return whole
+	if verified, changed := u.repos[top]; !verified {
+		return !changed
 	}
-	if u.checked[top] = whollyCached(top); !u.checked[top] {
-		return false
-	}
-	if len(top.names) > 0 && top.name().Name == ".git" {
+	delete(u.repos, top)
+	if len(top.names) > 0 && strings.HasPrefix(top.name().Name, ".") { // as in .git and .hg
 		top = m.parent(top)
 	}
 	for l := range u.names {

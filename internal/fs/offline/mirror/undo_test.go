@@ -221,9 +221,7 @@ func TestRollbackAfterOwnChanges(t *testing.T) {
 		"conflict of two saves":   {"write a 0", "replace a C", "", "", "replace a L", "a=0 a!=L"},
 		"cached database":         {"write a 0; write a-wal 0", "write a C", "a", "", "append a-wal L", "a=C a-wal=0L"},
 		"uncached database":       {"write a 0; write a-wal 0", "write a C", "", "a", "append a-wal L", "a=0 a-wal=0"},
-		"cached repository": {repo, "write g/objects/c C; replace g/refs/m C", "g/refs/m g/objects/c", "", "write g/objects/l L; replace g/refs/m L",
-			"g/ g/HEAD=h g/objects/ g/objects/c=C g/objects/l=L g/refs/ g/refs/m=L"},
-		"uncached repository": {repo, "write g/objects/c C; replace g/refs/m C", "g/refs/m", "g/objects/c", "write g/objects/l L; replace g/refs/m L",
+		"unverified repository": {repo, "write g/objects/c C; replace g/refs/m C", "g/refs/m", "", "write g/objects/l L; replace g/refs/m L",
 			"g/ g/HEAD=h g/objects/ g/refs/ g/refs/m=0"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -243,6 +241,36 @@ func TestRollbackAfterOwnChanges(t *testing.T) {
 			l.comeHome()
 		})
 	}
+}
+
+// A file that never rests must not hide the commits in a repository that has been fetched.
+func TestRollbackKeepsAVerifiedRepository(t *testing.T) {
+	cluster, l := away(t, "mkdir g; mkdir g/.git; mkdir g/.git/objects; mkdir g/.git/refs; write g/.git/HEAD 0; write g/f 0; write log 0")
+	script(t, cluster, "write g/.git/index C; write g/f C")
+	l.link.fault = serialized(func(string) error {
+		script(t, cluster, "write log C")
+		return nil
+	})
+	reports, _, err := l.Hoard(t.Context(), 1, l.limit)
+	if l.link.fault = nil; err != nil || reports[0].Missing != 1 || reports[0].Problems[0].Path != "/log" {
+		t.Fatalf("%+v, %v", reports, err)
+	}
+	script(t, l, "replace g/.git/HEAD L")
+	must(t, l.Reintegrate(t.Context(), true))
+	l.loseLink()
+	expect(t, l, "g/ g/.git/ g/.git/HEAD=L g/.git/index=C g/.git/objects/ g/.git/refs/ g/f=C log=0")
+}
+
+func TestRollbackKeepsTheParentOfAPendingCommit(t *testing.T) {
+	const parent = ".git/objects/aa/00000000000000000000000000000000000000"
+	cluster, l := away(t, "mkdir .git; mkdir .git/refs; mkdir .git/objects; write .git/HEAD 0; write .git/config 0")
+	script(t, cluster, "mkdir .git/objects/aa; write "+parent+" C; write .git/config C")
+	l.examine(parent, true)
+	l.examine(".git/objects/aa", true)
+	l.examine(".git/config", false)
+	script(t, l, "replace .git/HEAD L")
+	l.loseLink()
+	expect(t, l, ".git/ .git/HEAD=L .git/config=0 .git/objects/ .git/objects/aa/ "+parent+"=C .git/refs/")
 }
 
 func TestRollbackLeavesAnOpenFileItsVersion(t *testing.T) {
