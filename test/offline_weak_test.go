@@ -69,7 +69,8 @@ func TestOfflineLocks(t *testing.T) {
 	c.lab("delay", laptop, "20ms")
 	c.awaitOffline(laptop, "work", "weak-link")
 	release := c.holdLock("n1", "lock")
-	c.anaSees(laptop, "work", "(flock -n 9 || echo locked) 9> lock", "locked")
+	c.ana("n1", "work", "echo 1 > lock")
+	c.anaSees(laptop, "work", "exec 9> lock; UNUM run sh -c 'echo 2 > lock'; flock -n 9 2>&1 || echo locked", "locked")
 	release("true")
 	for _, journal := range []string{"delete", "wal"} {
 		c.awaitOffline(laptop, "work", "weak-link")
@@ -105,6 +106,13 @@ func TestOfflineLocks(t *testing.T) {
 	release("true")
 	until(t, "the lock is free", time.Minute, func() bool { return c.ana("n1", "work", tryLock) == "free" })
 	c.prints(laptop, "UNUM conflicts --json; UNUM lost list --json", "[]\n[]")
+
+	c.leaveWith(laptop, "work")
+	c.ana("n1", "work", "echo theirs > lock")
+	c.ana(laptop, "work", `exec 9> lock; echo mine >&9
+		(until [ -e lock.conflict* ]; do sleep 0.2; done; flock 9 && echo taken || echo refused) </dev/null >result 2>/dev/null &`)
+	c.lab("heal")
+	until(t, "a lock on a conflict copy is refused", time.Minute, func() bool { return c.ana(laptop, "work", "cat result") == "refused" })
 }
 
 // TestOfflineKeptTreeIsWhole loses the link, and then the power, while a large file holds up the refresh.

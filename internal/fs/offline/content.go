@@ -7,7 +7,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
@@ -33,6 +32,12 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, ino ids.Inode, flags u
 	}
 	m, writes, truncates := v.mirror, flags&syscall.O_ACCMODE != syscall.O_RDONLY, flags&syscall.O_TRUNC != 0
 	truncate := meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: meta.SetSize | killMask(killPriv)}
+	if truncates && v.isBusyLockFile(ctx, ino) {
+		defer v.requestLock()()
+		if err := v.connectForLock(ctx); err != nil {
+			return vfs.Opened{}, err
+		}
+	}
 	if writes || truncates {
 		v.awaitComplete(ctx)
 	}
@@ -71,7 +76,7 @@ func (v *volume) openDisconnected(ctx context.Context, req vfs.Request, flags ui
 	case m.Undo.Withdrawn(ino):
 		err = errs.Stale.Err() // the kernel looks the name up again
 	case flags&syscall.O_TRUNC != 0:
-		err = v.truncate(truncate)
+		_, err = m.Apply(truncate)
 	case m.Cached(ino):
 	case h.writes() || v.reachable.current() == nil:
 		err = mirror.MissError{ID: ino}
@@ -93,20 +98,6 @@ func (v *volume) openDisconnected(ctx context.Context, req vfs.Request, flags ui
 		v.invalidate(ino, false)
 	}
 	return o, nil
-}
-
-// truncate empties a file at its opening. An empty one only gets a new time: shells open lock files that way, and a change
-// of content could not be sent while another node holds the lock.
-func (v *volume) truncate(op meta.Op) error {
-	if a, err := v.mirror.Stat(op.Ino); err == nil && a.Size == 0 && a.Uid == v.t.cfg.Rights().UID && v.mirror.Check(op.Ino) == nil {
-		if !v.mirror.Cached(op.Ino) && v.reachable.current() != nil {
-			return mirror.MissError{ID: op.Ino}
-		} else if v.mirror.Cached(op.Ino) {
-			op.Mask, op.Mtime = op.Mask&^meta.SetSize|meta.SetMtime, clock.Wall().UnixNano()
-		}
-	}
-	_, err := v.mirror.Apply(op)
-	return err
 }
 
 // openLocal chooses the page cache's use as the client does, because the handle may pass to it.

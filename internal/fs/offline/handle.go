@@ -6,7 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
+	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/client"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -24,6 +26,7 @@ type handle struct {
 	id     ids.Inode
 	number uint64
 	flags  uint32
+	opened time.Time
 	below  atomic.Pointer[clientHandle] // set if the client has the file open too
 	lost   atomic.Bool                  // changes through it were lost
 
@@ -114,7 +117,7 @@ func (ht *handleTable) all() []*handle {
 
 // open creates a handle.
 func (v *volume) open(id ids.Inode, flags uint32, below *clientHandle) uint64 {
-	h := &handle{id: id, flags: flags}
+	h := &handle{id: id, flags: flags, opened: clock.Wall()}
 	h.below.Store(below)
 	v.mirror.Opened(id, 1)
 	return v.handles.add(h)

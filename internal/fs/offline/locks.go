@@ -3,12 +3,14 @@ package offline
 import (
 	"cmp"
 	"context"
+	"slices"
 	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/fs/client/opctx"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/offline/mirror"
 	"github.com/unum-os/unum/internal/fs/vfs"
@@ -19,6 +21,9 @@ import (
 
 // lockPoll is how often a waiting program asks again for a lock in a disconnected volume.
 const lockPoll = 500 * time.Millisecond
+
+// maxLockFile is the size in bytes up to which a file may be a lock file with its holder's PID or name.
+const maxLockFile = 256
 
 // GetLock implements vfs.Tree.
 func (t *Tree) GetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, l meta.Lock) (meta.Lock, error) {
@@ -67,22 +72,21 @@ func (t *Tree) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 		v.sendBeforeUnlock(req)
 	}
 	if takes {
-		v.switching.Lock() // a withdrawal has either ended, or sees the request
-		defer v.locks.request()()
-		v.switching.Unlock()
+		defer v.requestLock()()
 	}
 	for {
-		if takes && v.passHelps() {
-			select {
-			case <-v.startPass():
-			case <-ctx.Done():
-				return errs.Interrupted.Err()
+		if takes {
+			if err := cmp.Or(v.connectForLock(ctx), v.checkNotCopied(h)); err != nil {
+				return err
 			}
 		}
 		changed := v.locks.changed.Wait()
 		_, err := serve(ctx, v, req, ino, func(ctx context.Context) (none, error) { return none{}, v.lockConnected(ctx, req, h, l, wait) },
 			func() (none, error) { return none{}, v.lockDisconnected(ctx, h, l) })
 		if err == nil && takes && v.reachable.current() != nil && !v.isCoherent() { // older pages must not be read under it
+			for _, open := range v.handles.all() {
+				_ = v.revalidateNode(ctx, open.id) // the next read tries again, and reports a failure
+			}
 			v.invalidateOpen()
 		}
 		if !wait || !errs.Has(err, errs.LockHeld) {
@@ -95,6 +99,58 @@ func (t *Tree) SetLock(ctx context.Context, req vfs.Request, ino ids.Inode, fh u
 			return errs.Interrupted.Err()
 		}
 	}
+}
+
+// requestLock keeps a weak link from disconnecting the volume, until done is called.
+func (v *volume) requestLock() (done func()) {
+	v.switching.Lock() // a withdrawal has either ended, or sees the request
+	defer v.switching.Unlock()
+	return v.locks.request()
+}
+
+// connectForLock connects the volume if that is possible. Only a signal makes it fail.
+func (v *volume) connectForLock(ctx context.Context) error {
+	if v.passHelps() {
+		select {
+		case <-v.startPass():
+		case <-ctx.Done():
+			return errs.Interrupted.Err()
+		}
+	}
+	return nil
+}
+
+// isBusyLockFile reports whether a small file of a disconnected volume is locked in the cluster. Programs truncate such a
+// file before they wait for its lock. In the Mirror, that would conflict with what the holders write.
+func (v *volume) isBusyLockFile(ctx context.Context, id ids.Inode) (busy bool) {
+	if a, err := v.mirror.Stat(id); err != nil || a.Size > maxLockFile || v.connected.current() != nil {
+		return false
+	}
+	for _, kind := range []meta.LockKind{meta.LockFlock, meta.LockPosix} {
+		err := v.inCluster(ctx, id, func(ctx context.Context) error {
+			held, err := v.t.below.GetLock(ctx, vfs.Request{}, v.mirror.RemoteOf(id), 0, meta.Lock{Kind: kind, Type: syscall.F_WRLCK, End: meta.LockEnd})
+			busy = err == nil && held.Type != syscall.F_UNLCK
+			return err
+		})
+		if busy || err != nil {
+			break
+		}
+	}
+	return busy
+}
+
+// checkNotCopied refuses the first lock through a handle whose file has become a conflict copy. It would exclude nobody
+// who uses the name that the program has opened.
+func (v *volume) checkNotCopied(h *handle) error {
+	conflicts := v.mirror.Conflicts()
+	if len(conflicts) == 0 || v.locks.has(h.id, takenThrough(h.number)) {
+		return nil
+	}
+	p, err := v.mirror.Path(h.id)
+	if err == nil && slices.ContainsFunc(conflicts, func(c mirror.Conflict) bool { return c.Copy == p && c.Time.After(h.opened) }) {
+		return errs.Stale.Err()
+	}
+	return nil
 }
 
 // passHelps reports whether a pass may connect the volume, or at least create the file that is about to be locked.
@@ -141,13 +197,7 @@ func (v *volume) lockDisconnected(ctx context.Context, h *handle, l meta.Lock) e
 	if err != nil && l.Type != syscall.F_UNLCK {
 		return err
 	}
-	if err := cmp.Or(v.locks.set(h, l, grant, func() bool { return false }), err); err != nil || grant == nil || l.Type == syscall.F_UNLCK {
-		return err
-	}
-	for _, open := range v.handles.all() { // the lock may guard any of them
-		err = cmp.Or(err, v.revalidateNode(context.WithoutCancel(ctx), open.id))
-	}
-	return err
+	return cmp.Or(v.locks.set(h, l, grant, func() bool { return false }), err)
 }
 
 // lockBelow changes locks in the cluster, and returns the client's handle with which they end.
@@ -181,9 +231,10 @@ func (v *volume) unlockBelow(released []heldLocks) {
 }
 
 // sendBeforeUnlock sends this machine's changes, so that a lock's next holder sees them even if a weak link fails. It
-// gives up if the cluster refuses them or becomes unreachable.
+// gives up if the cluster refuses them, keeps failing or becomes unreachable.
 func (v *volume) sendBeforeUnlock(req vfs.Request) {
-	if v.reachable.current() == nil {
+	reachable := v.reachable.current()
+	if reachable == nil {
 		return
 	}
 	if period := v.connected.current(); period != nil && v.t.link.quality(clock.Now()) == weak {
@@ -192,7 +243,9 @@ func (v *volume) sendBeforeUnlock(req vfs.Request) {
 	}
 	if v.connected.current() == nil {
 		req.Waits()
-		if v.writeBackMappings(); v.unoffered() {
+		v.writeBackMappings()
+		changed, giveUp := uint64(v.mirror.Changed()), clock.Now().Add(opctx.Limit)
+		for pause := time.Duration(0); v.offered.Load() < changed && v.connected.current() == nil && clock.Now().Before(giveUp) && clock.Sleep(reachable, pause); pause = lockPoll {
 			<-v.startPass()
 		}
 	}

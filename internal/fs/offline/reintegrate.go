@@ -218,7 +218,7 @@ func (v *volume) send(ctx context.Context, force bool) (err error) {
 			break
 		}
 	}
-	if _, refused := errors.AsType[*mirror.RefusedError](err); err == nil || refused {
+	if _, refused := errors.AsType[*mirror.RefusedError](err); err == nil || refused && !mirror.Outdated(err) || errs.Has(err, errs.Unauthorized) || errs.Has(err, errs.Permission) {
 		v.offered.Store(uint64(now))
 	}
 	return err
