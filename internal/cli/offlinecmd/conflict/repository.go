@@ -158,7 +158,7 @@ func (g gitDir) change(from, to gitmerge.Files) (err error) {
 func (g gitDir) lock(p, data string) error {
 	model, err := g.Stat("HEAD")
 	if err == nil {
-		err = g.MkdirAll(filepath.Dir(p), 0o777)
+		err = g.mkdir(filepath.Dir(p))
 	}
 	if err != nil {
 		return err
@@ -176,6 +176,24 @@ func (g gitDir) lock(p, data string) error {
 		return errors.Join(err, g.Remove(p+".lock"))
 	}
 	return nil
+}
+
+// mkdir gives new directories their parent's mode, since a group may share the repository.
+func (g gitDir) mkdir(dir string) error {
+	if _, err := g.Stat(dir); dir == "." || !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := g.mkdir(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	parent, err := g.Stat(filepath.Dir(dir))
+	if err == nil {
+		err = g.Mkdir(dir, parent.Mode().Perm())
+	}
+	if err != nil {
+		return err
+	}
+	return g.Chmod(dir, parent.Mode())
 }
 
 // remove also removes the directories that become empty. Git takes even an empty rebase-merge for a rebase.

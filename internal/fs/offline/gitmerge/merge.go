@@ -151,7 +151,9 @@ func (m *merger) keepDiverged() {
 				m.refs[kept] = value
 				m.files.set("logs/"+kept, m.mine.files[log])
 			}
-			m.record.refs = append(m.record.refs, saved{name, kept})
+			if !strings.HasPrefix(name, "refs/remotes/") && !strings.HasPrefix(name, "refs/prefetch/") { // the next fetch corrects those
+				m.record.refs = append(m.record.refs, saved{name, kept})
+			}
 		case m.refs[name] == "":
 			delete(m.files, log)
 		default:

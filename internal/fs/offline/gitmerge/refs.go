@@ -104,7 +104,7 @@ func (r refs) beside(name, mark string) string {
 	stem := cmp.Or(r.above(name), name)
 	dir, last := path.Split(stem)
 	for ; ; mark += "+" {
-		if free := dir + last[:max(0, min(len(last), maxComponent-len(mark)-1))] + "." + mark + name[len(stem):]; r[free] == "" {
+		if free := dir + strings.ToValidUTF8(last[:max(1, min(len(last), maxComponent-len(mark)-1))], "_") + "." + mark + name[len(stem):]; r[free] == "" {
 			return free
 		}
 	}

@@ -102,6 +102,13 @@ func (s *store) writeTo(w io.Writer, c *content) error {
 	return nil
 }
 
+// startsWith reports whether content begins with one of the prefixes, which have at most 16 bytes.
+func (s *store) startsWith(c *content, prefixes ...string) bool {
+	var head [16]byte
+	n, err := s.read(c, nil, head[:], 0)
+	return err == nil && slices.ContainsFunc(prefixes, func(p string) bool { return bytes.HasPrefix(head[:n], []byte(p)) })
+}
+
 // equal reports whether two contents are known to be equal. It reads at most maxBase bytes of each.
 func (s *store) equal(a, b *content) bool {
 	var x, y bytes.Buffer

@@ -58,8 +58,9 @@ type node struct {
 
 	entries  map[string]*node
 	names    []Link
-	former   []Link // the changed entries whose base it is
-	changing int    // its changed entries
+	former   []Link          // the changed entries whose base it is
+	changing int             // its changed entries
+	changed  map[string]bool // their names
 
 	buffers   map[int][]byte // chunks that are not stored yet; if not nil, Cur.Data is not shared
 	opens     int
@@ -244,7 +245,7 @@ func (m *Mirror) setBase(l Link, was *node, tries []tried) {
 	if c == nil {
 		c = &change{At: m.tick()}
 		m.changes[l] = c
-		d.changing++
+		d.setChanged(l.Name, true)
 	} else if old := m.nodes[c.Was]; old != nil {
 		old.former = without(old.former, l)
 	}
@@ -252,7 +253,7 @@ func (m *Mirror) setBase(l Link, was *node, tries []tried) {
 	now := m.at(l)
 	if was == now && len(tries) == 0 {
 		delete(m.changes, l)
-		d.changing--
+		d.setChanged(l.Name, false)
 		return
 	}
 	c.Was, c.Tried = idOf(was), tries
@@ -262,6 +263,18 @@ func (m *Mirror) setBase(l Link, was *node, tries []tried) {
 	}
 	if now != nil {
 		m.pinBase(now)
+	}
+}
+
+func (n *node) setChanged(name string, changed bool) {
+	if n.changed == nil {
+		n.changed = map[string]bool{}
+	}
+	if n.changed[name] = true; !changed {
+		delete(n.changed, name)
+	}
+	if n.changing = len(n.changed); n.changing == 0 {
+		n.changed = nil
 	}
 }
 

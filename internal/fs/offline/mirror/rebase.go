@@ -15,8 +15,6 @@ type rebase struct {
 	rewrote bool
 	listed  map[Link]bool // the copies of earlier conflicts
 	yielded map[Link]bool // names that now show the volume's side
-	index   changeIndex
-	indexed Tick // when index was built
 	judged  verdicts
 	omitted map[*node]int // how many uncached files the copy of a repository lacks
 }

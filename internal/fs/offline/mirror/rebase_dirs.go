@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -18,7 +17,7 @@ func (r *rebase) movedDir(l Link) {
 		return
 	}
 	if was != nil && was.isDir() && len(m.additions(was)) == 0 && r.theirs(was) != nil && !r.leadsTo(l, was) && !r.blind {
-		if r.dropRemovals(was, r.changedIn()); r.at(l) == 0 {
+		if r.dropRemovals(was); r.at(l) == 0 {
 			m.report(l, RenamedThere, "", nil).Detail = "the directory keeps its files where the cluster has it"
 			m.setBase(l, nil, nil)
 		}
@@ -43,28 +42,23 @@ func (n *node) descend(visit func(*node) bool) {
 	}
 }
 
-// changeIndex lists changed entries by directory. It may include some whose change has been dropped since.
-type changeIndex map[ids.Inode][]Link
-
-func (r *rebase) changedIn() changeIndex {
-	if r.index == nil || r.indexed != r.m.head.Tick {
-		r.index, r.indexed = changeIndex{}, r.m.head.Tick
-		for l := range r.m.changes {
-			r.index[l.Dir] = append(r.index[l.Dir], l)
-		}
+// changedEntries lists a directory's changed entries.
+func (n *node) changedEntries() (links []Link) {
+	for _, name := range slices.Sorted(maps.Keys(n.changed)) {
+		links = append(links, Link{n.ID, name})
 	}
-	return r.index
+	return links
 }
 
 // dropRemovals forgets that this machine has removed the files below a directory. Moves out of it still apply.
-func (r *rebase) dropRemovals(d *node, changed changeIndex) {
+func (r *rebase) dropRemovals(d *node) {
 	m := r.m
-	for _, l := range changed[d.ID] {
+	for _, l := range d.changedEntries() {
 		if was := m.was(l); was != nil && m.at(l) == nil && len(was.former) > len(m.additions(was)) {
 			m.forgetEntry(l)
 			d.Complete, d.Filled = false, 0
 			m.touch(d)
-			r.dropRemovals(was, changed)
+			r.dropRemovals(was)
 		}
 	}
 }

@@ -49,7 +49,6 @@ func (e *member) here() bool { return e.mine != e.base || e.mine != nil && e.min
 type comparison struct {
 	*rebase
 	repository
-	changed changeIndex
 	members []*member // parents first
 	guards  []meta.Guard
 }
@@ -59,7 +58,7 @@ func (r *rebase) repository(in repository) {
 	if r.judged.allow(in) {
 		return
 	}
-	c := &comparison{rebase: r, repository: in, changed: r.changedIn()}
+	c := &comparison{rebase: r, repository: in}
 	theirs := r.theirs(in.top)
 	if theirs != nil {
 		c.guards = []meta.Guard{{Ino: in.top.Remote, Ctime: theirs.Attr.Ctime}}
@@ -73,7 +72,7 @@ func (r *rebase) repository(in repository) {
 	case !clash:
 		c.dropScratch()
 	case !in.top.alive():
-		r.dropRemovals(in.top, c.changed)
+		r.dropRemovals(in.top)
 		c.guards = nil
 	case theirs != nil && in.layout == repo.Git && c.mergeGit():
 	default:
@@ -94,7 +93,7 @@ func (c *comparison) walk(dir *member) {
 	for _, d := range []*node{dir.base, dir.mine} {
 		if d != nil {
 			names = slices.AppendSeq(names, maps.Keys(d.entries))
-			for _, l := range c.changed[d.ID] {
+			for _, l := range d.changedEntries() {
 				names = append(names, l.Name)
 			}
 		}
@@ -208,8 +207,17 @@ func (c *comparison) fork() {
 			WithRemedy("copy the directory elsewhere, then run unum offline discard"))
 		return
 	}
+	var asOf int64 // a file that has changed after this machine's state belongs to the volume's side
+	for _, e := range c.members {
+		if e.role == repo.State && e.base != nil && e.base.base().Data != nil {
+			asOf = max(asOf, e.base.base().Attr.Ctime)
+		}
+	}
 	complete := func(n *node) bool {
-		if !n.cached() {
+		if n.cached() {
+			return true
+		}
+		if v := c.theirs(n); v != nil && (n.isDir() || n.Base != nil || v.Attr.Ctime <= asOf) {
 			c.ask(query{kind: askFill, id: n.ID}, nil)
 		}
 		return true
@@ -240,10 +248,10 @@ func (c *comparison) fork() {
 // detach drops the removals below a directory, and the names of files that are not cached, which it counts.
 func (c *comparison) detach(d *node) (missing int) {
 	m := c.m
-	for _, l := range c.changed[d.ID] {
+	for _, l := range d.changedEntries() {
 		if was := m.was(l); was != nil && was != m.at(l) {
 			m.setBase(l, nil, nil)
-			c.dropRemovals(was, c.changed)
+			c.dropRemovals(was)
 		}
 	}
 	for name, n := range d.entries {
@@ -251,6 +259,10 @@ func (c *comparison) detach(d *node) (missing int) {
 			missing += c.detach(n)
 		} else if !n.cached() {
 			m.forgetEntry(Link{d.ID, name})
+			for _, l := range n.former { // it was moved here, and must not be removed instead
+				m.setBase(l, nil, nil)
+				m.nodes[l.Dir].Filled = 0
+			}
 			missing++
 		}
 	}

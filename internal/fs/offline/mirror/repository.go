@@ -24,7 +24,7 @@ func (rs *repositories) layout(d *node) *repo.Layout {
 		return nil
 	}
 	return repo.Detect(d.name().Name, func(name string) bool {
-		return d.entries[name] != nil || d.changing > 0 && rs.m.changes[Link{d.ID, name}] != nil
+		return d.entries[name] != nil || d.changed[name]
 	})
 }
 

@@ -24,6 +24,7 @@ const gitPrelude = `ci() { echo $1 > $1; git add $1; git commit -qm $1; }
 	sound() { refs; echo @$(git branch --show-current); git diff --cached --name-status; }; `
 
 func TestGit(t *testing.T) {
+	testenv.Declare(t, testenv.Quick, testenv.Laptop)
 	testenv.Program(t, "git")
 	const diverged = "git /.git"
 	const bare = "git init -q --bare -b main r; mkdir a; cd a; new; git push -q ../r main; cd ..; git clone -q r b"
@@ -55,6 +56,7 @@ func TestGit(t *testing.T) {
 		{"stashes", "new; stash A; stash B", "git stash drop; stash L; gc", "stash C", "fsck; for i in 0 1 2; do git show stash@{$i}:0; done; git stash list | wc -l", "C L A 3", ""},
 		{"rebase ends here", "new; ci 1; git rebase -x false HEAD~ || :", "git rebase --continue", "git tag t", "sound; test ! -e .git/rebase-merge", "main=1 t=1 @main", ""},
 		{"rebase begins here", "new; ci 1", "git rebase -x false HEAD~ || :", "ci C", "sound; test ! -e .git/rebase-merge", "detached!=1 main=C @main", diverged},
+		{"both fetch", "new; aside o O", "git fetch . main:refs/remotes/r/x", "git fetch . o:refs/remotes/r/x", "git branch -r", "r/x r/x!", ""},
 		{"settings", "new", "git config a.b L; ci L", "git config a.b C", "sound; git config a.b", "main=L @main C", "both-changed /.git/config"},
 		{"two worktrees", "new; git worktree add w", "cd w; ci L", "ci C; gc", "cd w; sound", "main=C w=L @w", ""},
 		{"one worktree", "new; git worktree add w", "cd w; ci L", "cd w; ci C", "cd w; sound", "main=0 w=C w!=L @w", diverged},
@@ -153,22 +155,27 @@ func TestRepositoryWaitsForItsLock(t *testing.T) {
 }
 
 func TestCopyOfAPartlyCachedRepository(t *testing.T) {
-	cluster, l := away(t, "mkdir .hg; mkdir .hg/d; write .hg/d/a 0; write .hg/dirstate 0")
-	for _, p := range []string{".hg/d/a", ".hg/d"} {
+	cluster, l := away(t, "mkdir .hg; mkdir .hg/d; write .hg/d/a 0; write .hg/d/b 0; write big 0123456789; write .hg/dirstate 0")
+	for _, p := range []string{"big", ".hg/d/a", ".hg/d/b", ".hg/d"} {
 		n := l.nodes[inode(l, p)]
 		n.Kept = false
 		l.Evict(Victim{ID: n.ID, Used: n.Used})
 	}
-	script(t, l, "write .hg/b L")
-	expect(t, l, ".hg/ .hg/b=L .hg/d/ .hg/dirstate=0")
-	script(t, cluster, "write .hg/dirstate C")
+	script(t, l, "write .hg/b L; rename big .hg/big")
+	expect(t, l, ".hg/ .hg/b=L .hg/big=? .hg/d/ .hg/dirstate=0")
+	script(t, cluster, "write .hg/d/b C; write .hg/dirstate C")
+	l.limit = 5
+	must(t, l.Reintegrate(t.Context(), true))
+	if l.limit = 1 << 30; !strings.Contains(l.Conflicts()[0].Detail, "without 2 files") {
+		t.Errorf("%+v", l.Conflicts())
+	}
 	l.comeHome()
-	expect(t, cluster, ".hg/ .hg!/ .hg!/b=L .hg!/d/ .hg!/d/a=0 .hg!/dirstate=0 .hg/d/ .hg/d/a=0 .hg/dirstate=C")
+	expect(t, cluster, ".hg/ .hg!/ .hg!/b=L .hg!/d/ .hg!/d/a=0 .hg!/dirstate=0 .hg/d/ .hg/d/a=0 .hg/d/b=C .hg/dirstate=C big=0123456789")
 }
 
 func TestEditsArriveNewerThanTheClustersBuild(t *testing.T) {
 	cluster, l := away(t, "write source 0; write header 0; write dated 0")
-	script(t, l, "write early L; write source L; write object L; replace header L; write dated L; chmod source 600")
+	script(t, l, "write early L; write source L; write program \x7fELF; write object L; replace header L; write dated L; chmod source 600")
 	_, err := l.Apply(meta.Op{Kind: meta.OpSetAttr, Ino: inode(l, "dated"), Mask: meta.SetMtime, Mtime: 7})
 	must(t, err)
 	script(t, cluster, "write result C")
@@ -177,11 +184,43 @@ func TestEditsArriveNewerThanTheClustersBuild(t *testing.T) {
 	l.AdvanceTimes()
 	l.comeHome()
 	var last int64
-	for _, p := range []string{"dated", "early", "result", "source", "object", "header"} {
+	for _, p := range []string{"dated", "early", "program", "result", "source", "object", "header"} {
 		a, err := cluster.Stat(t.Context(), inode(cluster, p))
 		if must(t, err); a.Mtime <= last {
 			t.Errorf("%s is too old", p)
 		}
 		last = a.Mtime
+	}
+}
+
+// The link fails again before a refresh, with the merge sent or not. The laptop must still have its commit.
+func TestGitIsUsableAfterTheMerge(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Laptop)
+	testenv.Program(t, "git")
+	for _, there := range []string{"ci C", "aside f/c C; gc"} {
+		for _, failing := range []string{"commit", "none"} {
+			t.Run(there+", "+failing, func(t *testing.T) {
+				b, cluster, l := story{base: "new", here: "ci L", there: there}.apart(t, gitPrelude)
+				_, _, err := l.Hoard(t.Context(), 1, l.limit)
+				must(t, err)
+				l.link.fault = func(step string) error {
+					if step == failing {
+						return errs.Unavailable.Err()
+					}
+					return nil
+				}
+				t.Log(l.Reintegrate(t.Context(), true))
+				l.Undo.RollBack()
+				l.link.fault = nil
+				const commits = "git fsck --no-dangling; git diff --cached --name-only; git log --branches --format=%s | sort"
+				if got := b.run(l, gitPrelude+"ci M; "+commits); got != "0 C L M" && got != "0 L M" {
+					t.Errorf("the laptop has %s", got)
+				}
+				l.comeHome()
+				if got := b.run(cluster, commits); got != "0 C L M" {
+					t.Errorf("the cluster has %s", got)
+				}
+			})
+		}
 	}
 }

@@ -3,10 +3,7 @@ package mirror
 import "slices"
 
 func (s *store) isSQLite(data *content) bool {
-	const magic = "SQLite format 3\x00"
-	head := make([]byte, len(magic))
-	_, err := s.read(data, nil, head, 0)
-	return err == nil && string(head) == magic
+	return s.startsWith(data, "SQLite format 3\x00")
 }
 
 // queryTrace reports whether a mere query can have changed a file of an SQLite database from one version to another.

@@ -185,7 +185,7 @@ func (m *Mirror) loadEntry(l Link, v []byte) error {
 	}
 	if m.setEntry(l, m.nodes[e.ID]); e.Change != nil {
 		m.changes[l] = e.Change
-		m.nodes[l.Dir].changing++
+		m.nodes[l.Dir].setChanged(l.Name, true)
 		if was := m.nodes[e.Change.Was]; was != nil {
 			was.former = append(was.former, l)
 		}

@@ -11,6 +11,10 @@ import (
 // touchDelay is how old the time that touch sets can be when the request arrives.
 const touchDelay = time.Second
 
+// products are the first bytes of what compilers write: ELF, archives, LLVM bitcode, precompiled headers, Java classes,
+// WebAssembly and PDF.
+var products = []string{"\x7fELF", "!<arch>\n", "!<thin>\n", "BC\xc0\xde", "gpch", "CPCH", "\xca\xfe\xba\xbe", "\x00asm", "%PDF-"}
+
 // setsPresentTime reports whether an operation gives a file the present time, rather than one that a program has chosen.
 func setsPresentTime(op *meta.Op) bool {
 	if op.Kind == meta.OpSetAttr && op.Mask&meta.SetMtime != 0 {
@@ -22,16 +26,19 @@ func setsPresentTime(op *meta.Op) bool {
 // AdvanceTimes is called when the volume becomes reachable. It moves the modification times of pending edits to the
 // present, in their order, so that make finds them newer than what other nodes have built meanwhile.
 //
-// New files that precede every edit keep their times: they may be built from sources that another node has edited since.
+// Products, and new files that precede every edit, keep their times: they may be built from sources that another node has
+// edited since.
 func (m *Mirror) AdvanceTimes() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.head.Disconnected {
 		return
 	}
+	m.sealAll()
 	files := slices.DeleteFunc(m.dirtyNodes(), func(n *node) bool {
 		in, _ := m.repos.locate(n.name()) // they compare their own times with those of the files that they track
-		return !n.isFile() || !n.alive() || n.Remote != 0 && !n.differs() || n.Written == 0 || n.Written != n.Cur.Attr.Mtime || in.top != nil
+		return !n.isFile() || !n.alive() || n.Remote != 0 && !n.differs() || n.Written == 0 || n.Written != n.Cur.Attr.Mtime ||
+			in.top != nil || n.cached() && m.store.startsWith(n.Cur.Data, products...)
 	})
 	slices.SortStableFunc(files, func(a, b *node) int { return cmp.Compare(a.Written, b.Written) })
 	now, edited := m.cfg.Now(), false
