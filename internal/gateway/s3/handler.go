@@ -87,7 +87,9 @@ func (c *call) serve(ctx context.Context) error {
 		return err
 	}
 	if op.target == onObject {
-		if c.key, err = parseKey(keyText); err != nil {
+		if c.key, err = parseKey(keyText); err == errLongName && c.reads() {
+			return errNoSuchKey // s3fs probes for NAME_$folder$, and takes status 400 for an object
+		} else if err != nil {
 			return err
 		}
 	}

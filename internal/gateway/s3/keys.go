@@ -46,10 +46,12 @@ func parseKey(text string) (key, error) {
 	return k, nil
 }
 
+var errLongName = refuse(http.StatusBadRequest, "KeyTooLongError", "A key is a path, and each name in it can have at most %d bytes.", meta.MaxName)
+
 func checkName(name string) error {
 	switch {
 	case len(name) > meta.MaxName:
-		return refuse(http.StatusBadRequest, "KeyTooLongError", "A key is a path, and each name in it can have at most %d bytes.", meta.MaxName)
+		return errLongName
 	case name == "", name == ".", name == "..", strings.Contains(name, "\x00"):
 		return invalid("A key is a path. It cannot start with a slash, or contain `//`, a NUL byte, or `.` or `..` as a name.")
 	case name == stagingName:

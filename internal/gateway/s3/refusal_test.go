@@ -90,6 +90,7 @@ func TestKeysThatFilesCannotHave(t *testing.T) {
 	} {
 		f.want(outcome, "PUT /b/"+sigv4.EscapePath(key), "content")
 	}
+	f.want("404", "HEAD /b/"+strings.Repeat("x", 256), "")
 	f.want("KeyConflict", "PUT /b/d/file/", "")
 	for _, key := range []string{"d", "d/", "d/file/", "d/file/x", "link", "link/file"} {
 		f.want("NoSuchKey", "GET /b/"+key, "")
