@@ -202,11 +202,13 @@ func init() {
 			a := p.locker("f")
 			for _, how := range []string{"fcntl", "flock"} {
 				a.does(how+" w 0 0 try", "ok")
-				out, _ := p.command("python3", "-c", `
+				out, _ := p.command("python3", "-Ic", `
 import fcntl, signal, sys
 f, lock, waiting = open("f", "r+"), fcntl.lockf if sys.argv[1] == "fcntl" else fcntl.flock, False
 def ring(*_):
-    if waiting: raise InterruptedError
+    if waiting:
+        signal.signal(signal.SIGALRM, signal.SIG_IGN)
+        raise InterruptedError
 signal.signal(signal.SIGALRM, ring)
 signal.setitimer(signal.ITIMER_REAL, 0.1, 0.1)
 try:

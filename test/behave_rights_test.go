@@ -206,6 +206,15 @@ func init() {
 			p.chown("f", user{uid: bob.uid, gid: 5100})
 			f, fd := p.at("f"), p.open("f", unix.O_RDWR, 0)
 			write := func() error { _, err := unix.Pwrite(fd, []byte("x"), 0); return err }
+			opening := func(change func(fd int) error) func() error {
+				return func() error {
+					own := p.open("f", unix.O_WRONLY, 0)
+					defer p.close(own)
+					return change(own)
+				}
+			}
+			openAndWrite := opening(func(fd int) error { _, err := unix.Write(fd, []byte("x")); return err })
+			openAndGrow := opening(func(fd int) error { return unix.Fallocate(fd, 0, 0, 5000) })
 			nothing := func() error { return unix.Chown(f, -1, -1) }
 			for _, c := range []struct {
 				what string
@@ -217,6 +226,9 @@ func init() {
 			}{
 				{"write by a member", bob, write, 0o2000},
 				{"write by a stranger", ann, write, 0},
+				{"open and write by a member", bob, openAndWrite, 0o2000},
+				{"open and write by a stranger", ann, openAndWrite, 0},
+				{"open and fallocate by a stranger", ann, openAndGrow, 0},
 				{"ftruncate by a member", bob, func() error { return unix.Ftruncate(fd, 3) }, 0o2000},
 				{"ftruncate by a stranger", ann, func() error { return unix.Ftruncate(fd, 3) }, 0},
 				{"truncate by a stranger", ann, func() error { return unix.Truncate(f, 3) }, 0},
@@ -229,6 +241,7 @@ func init() {
 				{"chown to nobody by root", user{}, nothing, 0o2000},
 			} {
 				for _, mode := range []uint32{0o6777, 0o6767, 0o4767, 0o2777, 0o2767, 0o767} {
+					p.ok(unix.Ftruncate(fd, 7), "truncate") // an NFS client omits a truncation to the same size
 					p.chmod("f", mode)
 					p.as(c.by, func() { p.ok(c.do(), c.what) })
 					want := mode &^ 0o6000
@@ -290,6 +303,8 @@ func init() {
 			p.is(unix.ERANGE, err, "too small a buffer")
 			_, err = unix.Listxattr(p.at("f"), make([]byte, 38))
 			p.is(unix.ERANGE, err, "too small a buffer for the list")
+			_, err = unix.Listxattr(p.at("d"), make([]byte, len("user.large\x00")))
+			p.ok(err, "list into a buffer that just fits")
 			count := func() int {
 				b := make([]byte, 4096)
 				n, err := unix.Listxattr(p.at("f"), b)

@@ -3,6 +3,7 @@ package test
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -42,13 +43,18 @@ type place struct {
 	fds []int
 	mu  sync.Mutex
 	end []func()
+	// expected, if set, reports whether the behaviour continues after a check has failed with this message.
+	expected func(message string) bool
 }
 
 type failure string
 
 func (p *place) fail(format string, args ...any) {
 	_, file, line, _ := runtime.Caller(2)
-	panic(failure(fmt.Sprintf("%s:%d: ", filepath.Base(file), line) + fmt.Sprintf(format, args...)))
+	message := fmt.Sprintf("%s:%d: ", filepath.Base(file), line) + fmt.Sprintf(format, args...)
+	if p.expected == nil || !p.expected(message) {
+		panic(failure(message))
+	}
 }
 
 // at returns the path of a name in the place.
@@ -228,6 +234,7 @@ func try(dir string, f func(*place)) (wrong string) {
 type verdict struct {
 	Name, Wrong string
 	Took        time.Duration
+	Differs     []string // the messages of the checks that were expected to fail
 }
 
 func init() { workers["behave"] = behaveWorker }
@@ -235,18 +242,26 @@ func init() { workers["behave"] = behaveWorker }
 // behaveLimit is when a behaviour counts as hanging.
 const behaveLimit = 60 * time.Second
 
+// serialVariable makes the worker try one behaviour at a time.
+const serialVariable = "UNUM_BEHAVE_SERIAL"
+
 // behaveWorker does ("do") or looks at ("look") the behaviours below a directory,
 // several at once; further arguments name those wanted.
 func behaveWorker(args []string) int {
 	what, top, only := args[0], args[1], args[2:]
 	unix.Umask(0o022)
-	if err := os.MkdirAll(top, 0o755); err != nil {
+	var known []difference
+	err := json.Unmarshal([]byte(cmp.Or(os.Getenv(differencesVariable), "[]")), &known)
+	if err := errors.Join(err, os.MkdirAll(top, 0o755)); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	var wg sync.WaitGroup
 	out := make(chan verdict, len(behaviours))
 	sem := make(chan struct{}, 6)
+	if os.Getenv(serialVariable) != "" {
+		sem = make(chan struct{}, 1)
+	}
 	for _, b := range behaviours {
 		f := b.do
 		if what == "look" {
@@ -266,13 +281,14 @@ func behaveWorker(args []string) int {
 				}
 			}
 			start := time.Now()
-			done := make(chan string, 1)
-			go func() { done <- try(dir, f) }()
+			done := make(chan verdict, 1)
+			go func() { done <- tryExpecting(known, b.name, dir, f) }()
 			select {
-			case wrong := <-done:
-				out <- verdict{b.name, wrong, time.Since(start)}
+			case v := <-done:
+				v.Took = time.Since(start)
+				out <- v
 			case <-time.After(behaveLimit):
-				out <- verdict{b.name, "hangs", time.Since(start)}
+				out <- verdict{Name: b.name, Wrong: "hangs", Took: time.Since(start)}
 			}
 		})
 	}
@@ -311,21 +327,25 @@ func (c *cluster) behave(node, what, dir string) int {
 }
 
 // verdicts runs a worker that tries behaviours.
-func (c *cluster) verdicts(node, worker string, args ...string) (all []verdict) {
+func (c *cluster) verdicts(node, worker string, args ...string) []verdict {
 	c.t.Helper()
-	cmd := c.worker(node, worker, args...)
+	return c.verdictsOf(fmt.Sprint(node, " ", args[:2]), c.worker(node, worker, args...))
+}
+
+func (c *cluster) verdictsOf(what string, cmd *exec.Cmd) (all []verdict) {
+	c.t.Helper()
 	var complaints bytes.Buffer
 	cmd.Stderr = &complaints
 	out, err := cmd.Output()
 	for s := bufio.NewScanner(bytes.NewReader(out)); s.Scan(); {
 		var v verdict
 		if err := json.Unmarshal(s.Bytes(), &v); err != nil {
-			c.t.Fatalf("%s %v: %v: %s", node, args[:2], err, s.Text())
+			c.t.Fatalf("%s: %v: %s", what, err, s.Text())
 		}
 		all = append(all, v)
 	}
 	if err != nil {
-		c.t.Errorf("%s %v: %v after %d behaviours: %s", node, args[:2], err, len(all), complaints.Bytes())
+		c.t.Errorf("%s: %v after %d behaviours: %s", what, err, len(all), complaints.Bytes())
 	}
 	return all
 }

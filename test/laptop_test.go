@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -57,7 +56,7 @@ func TestLaptop(t *testing.T) {
 	c.must("n1", "UNUM volume create v && UNUM volume set v --quota 1MiB && chown 1000 /unum/v")
 	until(t, "the client knows the quota", time.Minute, func() bool { return c.run(laptop, "df -k --output=size /unum/v | grep -w 1024").code == 0 })
 	c.prints(laptop, "head -c 3M /dev/urandom 2>&1 > /unum/v/f | grep -c 'No space'; df -k --output=size /unum/v | sed 1d | tr -dc 0-9; rm /unum/v/f", "1\n1024")
-	c.behaveAsUser("n1", laptop, "/unum/ana/behave", func() {})
+	c.behavesIn(clientView(laptop, "/unum/ana/behave"), "n1")
 
 	// A second account gets the mount when the first logs out.
 	c.must("n1", "UNUM user add ben --uid 2001 --groups 3000,3001")
@@ -91,31 +90,6 @@ func TestLaptop(t *testing.T) {
 		t.Errorf("a removed client reads %v", r)
 	}
 	c.prints(laptop, "UNUM logout --account 2002 && ls -A /unum", "")
-}
-
-// behaveAsUser checks on a client the behaviours that ana can show on ext4. It calls between before a storage
-// node looks at the results.
-func (c *cluster) behaveAsUser(store, client, dir string, between func(), except ...string) {
-	c.t.Helper()
-	plain := c.plain(client)
-	c.must(client, "chown 1000 "+plain)
-	defer c.must(client, "umount "+plain+" && rm -r "+plain)
-	var able []string
-	for _, v := range c.verdicts(client, "behave-user", "do", plain) {
-		if v.Wrong == "" && !slices.Contains(except, v.Name) && v.Name != "whiteouts" { // those are device files
-			able = append(able, v.Name)
-		}
-	}
-	got := c.verdicts(client, "behave-user", append([]string{"do", dir}, able...)...)
-	if c.t.Logf("%d of %d behaviours need no root", len(able), len(behaviours)); len(able) < len(behaviours)/2 || len(got) != len(able) {
-		c.t.Errorf("%d were tried", len(got))
-	}
-	between()
-	for _, v := range slices.Concat(got, c.verdicts(store, "behave-user", append([]string{"look", dir}, able...)...)) {
-		if v.Wrong != "" {
-			c.t.Errorf("%s: %s", v.Name, v.Wrong)
-		}
-	}
 }
 
 func init() {

@@ -150,20 +150,6 @@ func (c *cluster) keepWriting(laptop, volume string) (stop func() string) {
 	}
 }
 
-// TestOfflineBehaviours checks what a user can rely on in a volume that allows offline work, with and without a network.
-func TestOfflineBehaviours(t *testing.T) {
-	testenv.Declare(t, testenv.Full, testenv.Laptop)
-	t.Parallel()
-	c, laptop := upWithClient(t, 1)
-	c.offlineVolume("work", "true", laptop)
-	c.behaveAsUser("n1", laptop, "/unum/work/connected", func() {})
-	c.leaveWith(laptop, "work")
-	c.behaveAsUser("n1", laptop, "/unum/work/offline", func() {
-		c.lab("heal")
-		c.awaitOffline(laptop, "work", "connected")
-	}, "times of access", "holes") // the guide lists both limits
-}
-
 // TestOfflineModel checks up to 20 seeds of random work on both sides of a partition.
 func TestOfflineModel(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Laptop)

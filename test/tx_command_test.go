@@ -5,11 +5,9 @@ import (
 	"fmt"
 	"os"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -183,33 +181,8 @@ os.link(str(fd), "src/mapped", src_dir_fd=os.open("/proc/self/fd", 0)); m = mmap
 		sqlite3 db 'pragma integrity_check; select sum(n) from t'; stat -c %b src/sparse; cat src/mapped`, strings.TrimSpace(inside)+" ok 3 1 mapped")
 }
 
-// txDiffers are the behaviours of local file systems that a transaction lacks.
-var txDiffers = []string{"times of access", "whiteouts", "upper layer of an overlay", "handles of files"}
-
 // txBehaviours tries the behaviours in a transaction, and looks at the result from another node.
-func (c *cluster) txBehaviours() {
-	var names []string
-	for _, b := range behaviours {
-		if !slices.Contains(txDiffers, b.name) {
-			names = append(names, b.name)
-		}
-	}
-	done := c.verdicts("n1", "behave in tx", append([]string{c.bin, "do", "/unum/behave"}, names...)...)
-	if len(done) != len(names) || c.t.Failed() {
-		c.t.Fatalf("%d of %d behaviours were tried", len(done), len(names))
-	}
-	for i, v := range append(done, c.verdicts("n2", "behave", append([]string{"look", "/unum/behave"}, names...)...)...) {
-		if v.Wrong != "" {
-			c.t.Errorf("%s (after the commit: %v): %s", v.Name, i >= len(done), v.Wrong)
-		}
-	}
-}
-
-func init() {
-	workers["behave in tx"] = func(args []string) int {
-		panic(syscall.Exec(args[0], append([]string{"unum", "tx", "env", "UNUM_TEST_WORKER=behave", os.Args[0]}, args[1:]...), os.Environ()))
-	}
-}
+func (c *cluster) txBehaviours() { c.behavesIn(c.txView("/unum/behave"), "n2") }
 
 // TestLargeTransaction commits 150,000 files and 11 GiB, or UNUM_TX_PERCENT of that (1 in the full tier).
 // No two blocks are equal, so it needs that much disk space twice.

@@ -33,6 +33,12 @@ func TestMain(m *testing.M) {
 // worker is the command that runs a worker on a node; its standard streams are
 // the caller's to connect.
 func (c *cluster) worker(node, name string, args ...string) *exec.Cmd {
+	return c.command(context.Background(), append([]string{"lab", "exec", "--name", c.name, node, "--",
+		"env", "UNUM_TEST_WORKER=" + name, c.self()}, args...)...)
+}
+
+// self returns the path of this test binary.
+func (c *cluster) self() string {
 	self, err := os.Executable()
 	if err != nil {
 		c.t.Fatal(err)
@@ -40,6 +46,5 @@ func (c *cluster) worker(node, name string, args ...string) *exec.Cmd {
 	if self, err = filepath.EvalSymlinks(self); err != nil {
 		c.t.Fatal(err)
 	}
-	return c.command(context.Background(), append([]string{"lab", "exec", "--name", c.name, node, "--",
-		"env", "UNUM_TEST_WORKER=" + name, self}, args...)...)
+	return self
 }
