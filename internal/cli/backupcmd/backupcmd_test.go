@@ -15,7 +15,7 @@ import (
 
 // Bad arguments are refused before the daemon is asked, and no message repeats a key.
 func TestBadArguments(t *testing.T) {
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -256,7 +256,7 @@ func TestSnapshotLimit(t *testing.T) {
 		t.Errorf("%d snapshots remain", n)
 	}
 	check(r.DeleteSnapshot(t.Context(), "private", "backup-0"))
-	if r.backUp().Full() || r.backUp().Full() {
+	if first, second := r.backUp(), r.backUp(); first.Full() || second.Full() {
 		t.Error("one free snapshot is not enough for increments")
 	}
 }

@@ -31,6 +31,7 @@ func ParseRecipients(keys []string) (r Recipients, err error) {
 		return r, errs.E(errs.Invalid, "", "", "a backup can have at most %d recipients", maxRecipients)
 	}
 	for _, key := range keys {
+		//lint:ignore SA1019 Debian 12's age-keygen makes only X25519 keys. Post-quantum keys are accepted too.
 		one, err := age.ParseRecipients(strings.NewReader(key))
 		if err != nil || strings.Contains(key, "\n") {
 			return r, errs.E(errs.Invalid, "", "", "a recipient must be an age public key, which begins with age1").WithRemedy("age-keygen -y KEYFILE prints it")

@@ -91,7 +91,7 @@ func newRig(t *testing.T) *rig {
 }
 
 func (r *rig) encrypted() *rig {
-	key := must(age.GenerateX25519Identity())
+	key := must(age.GenerateHybridIdentity())
 	r.keys, r.options.Recipients = append(r.keys, key), must(ParseRecipients([]string{key.Recipient().String()}))
 	return r
 }
