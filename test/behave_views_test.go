@@ -136,16 +136,15 @@ func (l viewLab) sessionView() fileView {
 	return fileView{node: "n1", dir: "/unum/session", differences: []string{"session"}}
 }
 
-// keptView is the client's view of a volume that allows offline work. Its differences have the same name.
+// keptView is the client's view of a volume that allows offline work.
 func (l viewLab) keptView(volume string) fileView {
 	l.offlineVolume(volume, "true", l.laptop)
-	v := clientView(l.laptop, "/unum/"+volume)
-	v.differences = append(v.differences, volume)
-	return v
+	return clientView(l.laptop, "/unum/"+volume)
 }
 
 func (l viewLab) offlineView() fileView {
 	v := l.keptView("offline")
+	v.differences = append(v.differences, "offline")
 	l.leaveWith(l.laptop, "offline")
 	v.publish = func() {
 		l.lab("heal")

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"syscall"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
@@ -71,6 +72,11 @@ func (t *Tree) Recovered(v ids.Volume, still func(ids.Inode) bool) {
 			_ = in.takeDamage() // this is the error that programs must not get
 		}
 	}
+}
+
+// Target is Readlink for a cache: the access time does not change.
+func (t *Tree) Target(ctx context.Context, ino ids.Inode) (string, error) {
+	return looked(t, ctx, ino, func(ctx context.Context, c *Client) (string, error) { return c.readlink(ctx, ino, syscall.O_NOATIME) })
 }
 
 // Accessed updates the access time of a directory that the layer has listed for a program, with the flags of open(2).

@@ -403,6 +403,11 @@ func (c *Client) Rename(ctx context.Context, req vfs.Request, parent ids.Inode, 
 
 // Readlink returns a symbolic link's target.
 func (c *Client) Readlink(ctx context.Context, _ vfs.Request, ino ids.Inode) (string, error) {
+	return c.readlink(ctx, ino, 0)
+}
+
+// readlink takes the flags of open(2), for O_NOATIME.
+func (c *Client) readlink(ctx context.Context, ino ids.Inode, flags uint32) (string, error) {
 	ctx, cancel := c.sess.Bounded(ctx)
 	defer cancel()
 	in := c.inodes.get(ino)
@@ -410,7 +415,7 @@ func (c *Client) Readlink(ctx context.Context, _ vfs.Request, ino ids.Inode) (st
 	if _, err := c.leases.ensure(ctx, in, need{mode: server.Read, once: true}, func() { target = in.target }); err != nil {
 		return "", err
 	}
-	c.flusher.atimes.touch(in, 0)
+	c.flusher.atimes.touch(in, flags)
 	if target != "" {
 		return target, nil
 	}

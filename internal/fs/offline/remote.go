@@ -33,6 +33,10 @@ func (c *cluster) Entries(ctx context.Context, dir ids.Inode) ([]meta.Dirent, er
 	return c.client.Entries(ctx, dir)
 }
 
+func (c *cluster) Readlink(ctx context.Context, ino ids.Inode) (string, error) {
+	return c.client.Target(ctx, ino)
+}
+
 func (c *cluster) Lease(ctx context.Context, ino ids.Inode, writeBack bool) (meta.Attr, uint64, error) {
 	return c.client.Lease(ctx, ino, writeBack)
 }
