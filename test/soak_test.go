@@ -45,6 +45,7 @@ var soakWorkloads = []soakWorkload{
 	{"pipe", "run", []string{soakLaptop}, nil},
 	{"snapshots", "run", []string{"n2"}, nil},
 	{"stripes", "run", []string{"n3"}, nil},
+	{"backup", "client", []string{"n2"}, nil},
 }
 
 // soakAddresses only observes.

@@ -9,9 +9,9 @@ run() {
   while running 5; do
     put /unum/history/file $((++n)) 100000 || continue
     snapshot $n && has /unum/history/.snapshot/$n/file $n 100000 && verify && note progress
-    all=$(try ls -v /unum/history/.snapshot)
+    all=$(try ls -v -I "backup-*" /unum/history/.snapshot)
     for old in $(head -n -3 <<<"$all"); do snapshot --delete "$old"; done
   done
 }
 
-verify() { for dir in /unum/history/.snapshot/*; do has "$dir/file" "${dir##*/}" 100000 || return; done; }
+verify() { for dir in /unum/history/.snapshot/[0-9]*; do has "$dir/file" "${dir##*/}" 100000 || return; done; }
