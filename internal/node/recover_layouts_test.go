@@ -12,6 +12,7 @@ import (
 	"github.com/unum-os/unum/internal/base/testenv"
 	"github.com/unum-os/unum/internal/cluster/state"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/store/block"
 )
 
 // Of three nodes with a 2+1 volume, one may go without a question. Giving up a second needs a confirmation.
@@ -29,7 +30,8 @@ func TestRecoveryKnowsStripes(t *testing.T) {
 	n2, _, stop2 := join(t, ctx, n1, state.RoleStore)
 	n3, _, stop3 := join(t, ctx, n1, state.RoleStore)
 	awaitVoters(t, n1, 1, 2, 3)
-	put(t, ctx, n1, 0, "f", strings.Repeat("x", 200_000))
+	content := strings.Repeat("x", 200_000)
+	put(t, ctx, n1, 0, "f", content)
 	convertToStripes(t, ctx, []*Node{n1, n2, n3}, 0)
 	if volumes := n1.leaver.Endangered(3); volumes != "" {
 		t.Errorf("the first removal endangers %s", volumes)
@@ -49,6 +51,7 @@ func TestRecoveryKnowsStripes(t *testing.T) {
 	if n1, _ = start(t, cfg, skipSettling); n1.file.Fenced(ids.Node(2)) {
 		t.Fatal("the refusal has fenced n2")
 	}
+	n1.fs.segments.Forget(block.NameOf(n1.fs.key, []byte(content))) // a restart finds a dropped copy again until its segment is cleaned
 	for _, confirmed := range []bool{false, true} {
 		r, err := n1.recovery.Recover(asRoot(ctx, n1), &api.RecoverRequest{Lost: []string{"n2"}, Confirmed: confirmed})
 		if err != nil || !confirmed && !strings.Contains(fmt.Sprint(r.Warnings), "2+1") {
