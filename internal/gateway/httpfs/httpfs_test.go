@@ -1,9 +1,11 @@
 package httpfs
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -187,4 +189,39 @@ func TestStopOn(t *testing.T) {
 	eachProtocol(t, time.Hour, stopping(flood), stalledReceiver)
 	// A handler that returns without a response must not produce the default, 200.
 	eachProtocol(t, time.Hour, stopping(func(t *Transfer) error { <-t.Request.Context().Done(); return nil }), stalledReceiver)
+}
+
+func TestRefusalReachesASender(t *testing.T) {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		transfer := begin(w, r, time.Hour)
+		defer transfer.End()
+		if r.Header.Get("Read") != "" {
+			transfer.Request.Body.Read(make([]byte, 1))
+		}
+		transfer.Refuse(http.StatusForbidden, "text/plain", []byte("why"))
+	}))
+	defer s.Close()
+	const size = 32 << 20 // more than the sockets hold
+	for header, sent := range map[string]int{"Sends: all": size, "Sends: some": 1, "Expect: 100-continue": 0, "Expect: 100-continue\r\nRead: 1": size} {
+		conn, err := net.Dial("tcp", s.Listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n%s\r\n\r\n", size, header)
+		if _, err := conn.Write(make([]byte, sent)); err != nil {
+			t.Fatal(header, err)
+		}
+		r := bufio.NewReader(conn)
+		resp, err := http.ReadResponse(r, nil)
+		if err == nil && resp.StatusCode == http.StatusContinue && sent > 0 {
+			resp, err = http.ReadResponse(r, nil)
+		}
+		if err != nil {
+			t.Fatal(header, err)
+		}
+		if got, err := io.ReadAll(resp.Body); resp.StatusCode != http.StatusForbidden || string(got) != "why" || err != nil {
+			t.Errorf("%s: status %d, %q, %v", header, resp.StatusCode, got, err)
+		}
+	}
 }

@@ -6,7 +6,9 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
@@ -17,6 +19,10 @@ const (
 	idleLimit = time.Minute
 	// writeStep is how many bytes a client must accept within idleLimit.
 	writeStep = 256 << 10
+	// smallBody is the size in bytes below which the HTTP server itself discards a body that was not read.
+	smallBody = 256 << 10
+	// lingerLimit is how long Refuse discards a body. It is nginx's default.
+	lingerLimit = 30 * time.Second
 )
 
 var (
@@ -41,6 +47,7 @@ type Transfer struct {
 	idle     time.Duration
 	cancel   context.CancelFunc
 	watchers sync.WaitGroup
+	asked    atomic.Bool // the body was read, which sends "100 Continue" to a client that waits for it
 
 	mu      sync.Mutex
 	unread  bool // the client may still send some of the body
@@ -128,6 +135,29 @@ func (t *Transfer) FlushError() error {
 	return err
 }
 
+// Refuse sends an error response, and then discards the rest of the request. Many clients read the response only
+// after they have sent everything, and would report a broken connection instead of the cause.
+func (t *Transfer) Refuse(status int, contentType string, message []byte) {
+	t.mu.Lock()
+	sending := t.unread && (t.asked.Load() || t.Request.Header.Get("Expect") == "")
+	t.mu.Unlock()
+	linger := sending && t.Request.ProtoMajor == 1 && (t.Request.ContentLength < 0 || t.Request.ContentLength >= smallBody)
+	if linger {
+		t.control.EnableFullDuplex()
+		t.Header().Set("Connection", "close") // tells the other clients to stop sending
+	}
+	t.Header().Set("Content-Type", contentType)
+	t.Header().Set("Content-Length", strconv.Itoa(len(message)))
+	t.WriteHeader(status)
+	if _, err := t.Write(message); err != nil || !linger {
+		return
+	}
+	err, buf := t.FlushError(), make([]byte, minRead)
+	for began := time.Now(); err == nil && time.Since(began) < lingerLimit; {
+		_, err = t.Request.Body.Read(buf)
+	}
+}
+
 type body struct {
 	io.ReadCloser
 	t   *Transfer
@@ -138,6 +168,7 @@ func (b *body) Read(p []byte) (n int, err error) {
 	if b.err != nil {
 		return 0, b.err
 	}
+	b.t.asked.Store(true)
 	n, b.err = b.t.timed(false, func() (int, error) { return b.ReadCloser.Read(p) })
 	if b.err == nil || b.err == errStopped {
 		return n, b.err

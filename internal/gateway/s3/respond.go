@@ -79,26 +79,29 @@ func (c *call) warn(message string, err error) {
 
 func (c *call) fail(err error) {
 	e := c.translate(err)
-	c.send(e.Status, xml.Name{Local: "Error"}, struct{ Code, Message string }{e.Code, e.Message})
+	message, _ := xml.Marshal(struct { // its types cannot fail
+		XMLName       xml.Name `xml:"Error"`
+		Code, Message string
+	}{Code: e.Code, Message: e.Message})
+	if c.started {
+		c.w.Write(message)
+	} else {
+		c.w.Refuse(e.Status, "application/xml", append([]byte(xml.Header), message...))
+	}
 }
 
-// reply sends the result of a successful operation.
+// reply sends the result of a successful operation. It ignores errors: they mean that the client has gone.
 func (c *call) reply(element string, result any) error {
-	c.send(http.StatusOK, xml.Name{Space: "http://s3.amazonaws.com/doc/2006-03-01/", Local: element}, result)
+	c.start()
+	xml.NewEncoder(c.w).EncodeElement(result, xml.StartElement{Name: xml.Name{Space: "http://s3.amazonaws.com/doc/2006-03-01/", Local: element}})
 	return nil
 }
 
-// send ignores errors: they mean that the client has gone.
-func (c *call) send(status int, element xml.Name, content any) {
-	c.start(status)
-	xml.NewEncoder(c.w).EncodeElement(content, xml.StartElement{Name: element})
-}
-
-func (c *call) start(status int) {
+func (c *call) start() {
 	if !c.started {
 		c.started = true
 		c.w.Header().Set("Content-Type", "application/xml")
-		c.w.WriteHeader(status)
+		c.w.WriteHeader(http.StatusOK)
 		io.WriteString(c.w, xml.Header)
 	}
 }
@@ -116,7 +119,7 @@ func (c *call) keepAlive(interval time.Duration) (stop func()) {
 			case <-done:
 				return
 			case <-ticker.C:
-				c.start(http.StatusOK)
+				c.start()
 				io.WriteString(c.w, " ")
 				c.w.FlushError()
 			}

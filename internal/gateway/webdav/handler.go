@@ -87,7 +87,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case status == http.StatusMethodNotAllowed:
 		t.Header().Set("Allow", allMethods)
 	}
-	http.Error(t, printable.String(errs.Line(err)), status)
+	t.Refuse(status, "text/plain; charset=utf-8", []byte(printable.String(errs.Line(err))+"\n"))
 }
 
 func hasWebDAV(s *share.Share) bool { return s.WebDAV }
