@@ -233,6 +233,9 @@ func (f fixture) treeIs(want ...string) {
 	var walk func(prefix string, dir sharefs.ID)
 	walk = func(prefix string, dir sharefs.ID) {
 		var children []child
+		if file, err := f.files.Lookup(f.Context(), dir, stagingName); err == nil && prefix == "" { // listings omit it
+			children = append(children, child{stagingName, file})
+		}
 		f.check(f.files.Names(f.Context(), dir, "", false, func(name string, file sharefs.File) bool {
 			children = append(children, child{name, file})
 			return true

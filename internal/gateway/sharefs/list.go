@@ -15,6 +15,10 @@ const (
 	laterBatch = 1024
 )
 
+// StagingName is the directory in a share's root that holds unfinished S3 uploads. Listings omit it: a client that
+// mirrors the share would fail to read it, or delete it.
+const StagingName = ".unum-uploads"
+
 // entry is a name in a directory.
 type entry struct {
 	name string
@@ -123,7 +127,7 @@ func (v *View) newLister(ctx context.Context, id ID, attrs bool, emit func(strin
 // add takes the next entry, and reports whether the listing continues.
 func (l *lister) add(ctx context.Context, e entry, next uint64) bool {
 	switch {
-	case hidden(l.dir.ID, e.name):
+	case hidden(l.dir.ID, e.name), e.name == StagingName && l.dir.ID.Inode == l.view.fs.Root.Inode:
 	case !l.attrs:
 		l.done = !l.emit(e.name, next, File{ID: e.id, Attr: meta.Attr{Ino: e.id.Inode, Mode: e.mode}})
 	default:

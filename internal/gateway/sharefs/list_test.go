@@ -148,3 +148,14 @@ func TestListingShowsVolumes(t *testing.T) {
 	r.page(v, volume, 0, false, 1)
 	r.refused(v.Names(r.ctx, volume, "", true, func(string, sharefs.File) bool { return true }), syscall.EACCES)
 }
+
+func TestListingsOmitUnfinishedUploads(t *testing.T) {
+	r := newRig(t)
+	r.mkdir(r.a, sharefs.StagingName)
+	r.mkdir(r.a, "d")
+	root, err := r.b.Root(r.ctx)
+	r.ok(err)
+	if names, _ := r.page(r.b, root.ID, 0, true, 10); !slices.Equal(names, []string{"d"}) {
+		t.Errorf("the root lists %q", names)
+	}
+}
