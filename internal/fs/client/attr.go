@@ -66,6 +66,11 @@ const perAnswer = 64 << 10
 // SetAttr changes attributes. It changes a file's locally under a write lease, and may send a directory's to the
 // leader.
 func (c *Client) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, a vfs.SetAttr) (vfs.Entry, error) {
+	return c.setAttrIf(ctx, req, ino, fh, a, nil)
+}
+
+// setAttrIf is SetAttr with an optional check of a file's attributes, which runs in one step with the change.
+func (c *Client) setAttrIf(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64, a vfs.SetAttr, check func(meta.Attr) error) (vfs.Entry, error) {
 	ctx, cancel := c.sess.Uninterruptible(ctx, req)
 	defer cancel()
 	if err := c.handles.get(fh).check(); err != nil {
@@ -123,6 +128,11 @@ func (c *Client) SetAttr(ctx context.Context, req vfs.Request, ino ids.Inode, fh
 		}
 		if err := c.cfg.authorize(&meta.Op{Kind: meta.OpSetAttr, Ino: ino, Mask: a.Mask, Mode: a.Mode, Uid: a.Uid, Gid: a.Gid}, in); err != nil {
 			return err
+		}
+		if check != nil {
+			if err := check(in.attr); err != nil {
+				return err
+			}
 		}
 		t := now()
 		if a.Mask&meta.KillPriv != 0 {

@@ -99,6 +99,15 @@ func (t *Tree) Publish(ctx context.Context, ino, dir ids.Inode, name string, old
 	})
 }
 
+// SetMtimeIf sets a regular file's modification time unless check refuses its attributes. No write, on any node,
+// can come between the two. check must not block.
+func (t *Tree) SetMtimeIf(ctx context.Context, ino ids.Inode, mtime int64, check func(meta.Attr) error) (meta.Attr, error) {
+	e, err := on(t, ctx, ino, func(c *Client) (vfs.Entry, error) {
+		return c.setAttrIf(ctx, inProcess, ino, 0, vfs.SetAttr{Mask: meta.SetMtime, Mtime: mtime}, check)
+	})
+	return e.Attr, err
+}
+
 // locate records a name of the inode for Tree.Place.
 func (in *inode) locate(dir ids.Inode, name string) {
 	in.mu.Lock()

@@ -30,6 +30,9 @@ func (t *Tree) setAttr(ctx context.Context, ino ids.Inode, handle uint64, s vfs.
 	return t.forget(ino, noPages, 0)
 }
 
+// AttrChanged makes the kernel forget an inode's attributes, for callers that have changed them without this Tree.
+func (t *Tree) AttrChanged(ino ids.Inode) error { return t.forget(ino, noPages, 0) }
+
 // StatFS returns the capacity of an inode's volume.
 func (t *Tree) StatFS(ctx context.Context, ino ids.Inode) (vfs.StatFS, error) {
 	return t.backend.StatFS(ctx, t.caller, ino)

@@ -1,6 +1,7 @@
 package s3
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"strings"
@@ -92,6 +93,43 @@ func TestCopyOntoItselfRenewsTheDate(t *testing.T) {
 	for _, old := range []int64{math.MinInt64, -1, 0, before, math.MaxInt64} {
 		if now := touched(old, before); !onlyTouched(old, now) || onlyTouched(old, now+1e9) || now <= before || now > before+touchStep {
 			t.Errorf("%d became %d at %d", old, now, before)
+		}
+	}
+}
+
+// stepped is a context that calls step before each change, when the file system asks whether it is vfs.Abortable.
+type stepped struct {
+	context.Context
+	step func()
+}
+
+func (s stepped) Value(key any) any {
+	if strings.HasPrefix(fmt.Sprintf("%T", key), "vfs.") {
+		s.step()
+	}
+	return s.Context.Value(key)
+}
+
+func TestCopyOntoItselfDuringAWrite(t *testing.T) {
+	f := setUp(t)
+	b := bucket{f.export, f.export.FS.As(users["ann"])}
+	for at := 1; ; at++ {
+		f.put("k", "old")
+		s, err := b.open(t.Context(), key{names: []string{"k"}})
+		f.check(err)
+		s.close()
+		steps := 0
+		_, err = b.touch(stepped{t.Context(), func() {
+			if steps++; steps == at {
+				f.write("k", "new")
+			}
+		}}, s.object)
+		if steps > 0 && steps < at {
+			f.check(err)
+			return
+		}
+		if f.holds("k", "new").Get("ETag") == md5ETag("old") {
+			t.Fatalf("a write at step %d left the old ETag", at)
 		}
 	}
 }

@@ -4,10 +4,6 @@ import (
 	"context"
 
 	"github.com/unum-os/unum/internal/base/clock"
-	"github.com/unum-os/unum/internal/base/errs"
-	"github.com/unum-os/unum/internal/fs/inproc"
-	"github.com/unum-os/unum/internal/fs/meta"
-	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 // touchStep is the unit, in nanoseconds, by which the gateway moves the mtime of unchanged content. A file's time
@@ -27,15 +23,9 @@ func (b bucket) touch(ctx context.Context, o object) (object, error) {
 	if err := b.view.SetXattr(ctx, o.file.ID, recordName, o.encode()); err != nil {
 		return o, err
 	}
-	f, err := b.view.Stat(ctx, o.file.ID)
-	if err != nil {
-		return o, err
-	} else if !o.describes(f) {
-		return o, errs.E(errs.Busy, "copy", "", "the file changed while it was being copied")
-	}
-	// SetXattr has checked for write permission. That suffices for touch(1), but only owners may name the exact time.
 	o.Mtime = touched(o.Mtime, clock.Wall().UnixNano())
-	if f, err = b.FS.As(inproc.Who{}).SetAttr(ctx, f.ID, vfs.SetAttr{Mask: meta.SetMtime, Mtime: o.Mtime}, 0); err != nil {
+	f, err := b.view.Touch(ctx, o.file.ID, o.Mtime, o.describes)
+	if err != nil {
 		return o, err
 	}
 	o.file, err = b.seal(ctx, f, o.record)

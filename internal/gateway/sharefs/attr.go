@@ -1,6 +1,7 @@
 package sharefs
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -54,6 +55,28 @@ func (v *View) SetAttr(ctx context.Context, id ID, s vfs.SetAttr, now uint32) (F
 		return File{}, stale(err)
 	}
 	return v.get(ctx, f.ID)
+}
+
+// Touch sets a regular file's modification time to the caller's reading of the present, for which write permission
+// suffices. It returns class Busy unless unchanged, which must not block, accepts the file at that very moment.
+func (v *View) Touch(ctx context.Context, id ID, now int64, unchanged func(File) bool) (File, error) {
+	f, err := v.Stat(ctx, id)
+	if err == nil {
+		err = cmp.Or(needRegular(f), v.beginChange(id), v.permits(ctx, f, meta.MayWrite))
+	}
+	if err != nil {
+		return File{}, err
+	}
+	a, err := v.fs.service.cfg.Client.SetMtimeIf(ctx, f.ID.Inode, now, func(a meta.Attr) error {
+		if !unchanged(liveFile(a)) {
+			return errs.E(errs.Busy, "", "", "the file has changed meanwhile")
+		}
+		return nil
+	})
+	if err != nil {
+		return File{}, stale(err)
+	}
+	return liveFile(a), v.files.AttrChanged(f.ID.Inode)
 }
 
 func (v *View) maySetAttr(ctx context.Context, f File, s vfs.SetAttr, now uint32) error {
