@@ -133,3 +133,25 @@ func TestCopyOntoItselfDuringAWrite(t *testing.T) {
 		}
 	}
 }
+
+func TestKeyOfTheRoot(t *testing.T) {
+	f := setUp(t).as("root")
+	f.want("NoSuchKey", "GET /b//", "")
+	f.want("InvalidArgument", "PUT /b//", "content")
+	f.want("InvalidArgument", "POST /b//?uploads", "")
+	f.put("/", "", "X-Amz-Meta-Mtime: 1")
+	f.put("/", "", "X-Amz-Copy-Source: /b//", "X-Amz-Metadata-Directive: REPLACE", "X-Amz-Meta-Mtime: 2")
+	f.chmod(".", 0o755)
+	f.as("ann").want("AccessDenied", "PUT /b//", "", "X-Amz-Meta-Mtime: 3")
+	f.as("ann").want("AccessDenied", "DELETE /b//", "")
+	if r := f.holds("/", ""); r.Get("X-Amz-Meta-Mtime") != "2" {
+		t.Error(r.Header)
+	}
+	f.shows("GET /b", "<Key>", false)
+	f.put("k", "x")
+	f.shows("GET /b?prefix=/", "<Key>", false)
+	f.want("204", "DELETE /b//", "")
+	f.want("204", "DELETE /b//", "")
+	f.want("NoSuchKey", "GET /b//", "")
+	f.treeIs("k")
+}

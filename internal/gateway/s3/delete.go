@@ -17,6 +17,10 @@ func (b bucket) remove(ctx context.Context, k key) (trail, error) {
 	f, t, err := b.find(ctx, k)
 	switch {
 	case err != nil:
+	case k.text == rootKey:
+		if err = b.view.RemoveXattr(ctx, f.ID, recordName); errs.Has(err, errs.NoData) {
+			err = nil
+		}
 	case !k.isDir:
 		err = b.view.Unlink(ctx, t.last().ID, k.name())
 	default:

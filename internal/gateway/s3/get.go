@@ -37,7 +37,7 @@ func (b bucket) open(ctx context.Context, k key) (s source, err error) {
 			s.withheld = b.withheld(f, t)
 			s.object, err = b.describe(ctx, f)
 		}
-		if err == nil && !s.exists() {
+		if err == nil && (!s.exists() || k.text == rootKey && s.ETag == "") {
 			err = errNoSuchKey
 		}
 		if err != nil {

@@ -28,13 +28,20 @@ type key struct {
 	isDir bool // text ends in a slash
 }
 
-func (k key) parents() []string { return k.names[:len(k.names)-1] }
+// rootKey names the share's root. s3fs keeps the attributes of its mount point there. It exists only after a
+// client has put it, and is never listed.
+const rootKey = "/"
+
+func (k key) parents() []string { return k.names[:max(0, len(k.names)-1)] }
 func (k key) name() string      { return k.names[len(k.names)-1] }
 
 // parseKey refuses a key that no file can have. It never cleans one: two keys must not name one file.
 func parseKey(text string) (key, error) {
 	if len(text) > maxKey {
 		return key{}, refuse(http.StatusBadRequest, "KeyTooLongError", "The key has more than %d bytes.", maxKey)
+	}
+	if text == rootKey {
+		return key{text: text, isDir: true}, nil
 	}
 	path, isDir := strings.CutSuffix(text, "/")
 	k := key{text, strings.Split(path, "/"), isDir}
@@ -127,6 +134,9 @@ func (b bucket) find(ctx context.Context, k key) (sharefs.File, trail, error) {
 	t, err := b.descend(ctx, k.parents())
 	if err != nil {
 		return sharefs.File{}, nil, err
+	}
+	if k.text == rootKey {
+		return t.last(), t, nil
 	}
 	if len(t) < len(k.names) {
 		return sharefs.File{}, t, errNoSuchKey

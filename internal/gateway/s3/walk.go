@@ -57,7 +57,7 @@ func (p *page) fill(ctx context.Context) error {
 	var k key
 	if path != "" {
 		var err error
-		if k, err = parseKey(path); err != nil {
+		if k, err = parseKey(path); err != nil || path == rootKey {
 			return nil // no key has such a prefix
 		}
 	}
