@@ -76,7 +76,6 @@ func TestPublicBucket(t *testing.T) {
 	}
 
 	f.put("k", "x", "X-Amz-Acl: public-read")
-	f.want("NotImplemented", "PUT /b/k?acl", "", "X-Amz-Acl: private")
 	f.shows("GET /b/k?acl", "AllUsers", true)
 	f.shows("GET /b/private-dir/k?acl", "AllUsers", false)
 }

@@ -107,7 +107,7 @@ func (c *call) assemble(ctx context.Context, request completeRequest, etag strin
 	for _, part := range parts {
 		withheld |= part.Withheld
 	}
-	d, err := c.newObject(ctx, "", withheld)
+	d, err := c.newObject(ctx, "", u.ACL, withheld)
 	if err != nil {
 		return r, err
 	}

@@ -19,8 +19,6 @@ const (
 	// meaningfulIfEmpty lists the headers of a change that an empty value does not cancel. Without the last three, a
 	// client's mistake would overwrite an object.
 	meaningfulIfEmpty = "x-amz-meta-* x-amz-copy-source x-amz-copy-source-if-match if-match"
-
-	privateACLs = "private bucket-owner-read bucket-owner-full-control"
 )
 
 // onlyValues lists the supported values of the headers that have others.
@@ -41,7 +39,7 @@ func (c *call) checkHeaders(op *operation) error {
 		name, value := strings.ToLower(key), strings.Join(values, ",")
 		only, restricted := onlyValues[name]
 		if name == "x-amz-acl" && c.bucket.Export != nil && c.bucket.Public {
-			only += " public-read"
+			only += " " + publicACL
 		}
 		switch {
 		case value == "" && (c.reads() || !listed(meaningfulIfEmpty, name)):

@@ -28,6 +28,7 @@ type draft struct {
 	size   uint64
 	md5    hash.Hash // nil if the ETag does not depend on it
 	summer summer
+	acl    string // the canned ACL that it gets with its key, if any
 }
 
 func (b bucket) newDraft(ctx context.Context, dir sharefs.File, algorithm string, withheld uint32) (*draft, error) {
@@ -142,7 +143,7 @@ func (c *call) checkTarget(ctx context.Context) (dir sharefs.File, err error) {
 
 // newObject starts the content of the request's key, without the mode bits withheld. The caller must
 // abort the draft's upload in the end.
-func (c *call) newObject(ctx context.Context, algorithm string, withheld uint32) (d *draft, err error) {
+func (c *call) newObject(ctx context.Context, algorithm, acl string, withheld uint32) (d *draft, err error) {
 	err = retry(func() error {
 		dir, err := c.checkTarget(ctx)
 		if err == nil {
@@ -150,6 +151,9 @@ func (c *call) newObject(ctx context.Context, algorithm string, withheld uint32)
 		}
 		return err
 	})
+	if err == nil {
+		d.acl = acl
+	}
 	return d, err
 }
 
@@ -169,6 +173,9 @@ func (c *call) publish(ctx context.Context, d *draft, r record) error {
 			return err
 		}
 		if err := c.inheritAccess(ctx, d, t.last()); err != nil {
+			return err
+		}
+		if err := c.bucket.applyACL(ctx, d); err != nil {
 			return err
 		}
 		file, err = d.upload.CommitIn(ctx, t.last().ID, c.key.name(), check)
@@ -214,7 +221,7 @@ func (c *call) putObject(ctx context.Context) error {
 		}
 		return c.acknowledge(record{ETag: emptyMD5}, c.putDirectory(ctx, headers))
 	}
-	d, err := c.newObject(ctx, p.checksum.Algorithm, 0)
+	d, err := c.newObject(ctx, p.checksum.Algorithm, c.header.Get("X-Amz-Acl"), 0)
 	if err != nil {
 		return err
 	}

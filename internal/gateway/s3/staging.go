@@ -22,7 +22,7 @@ import (
 const (
 	// stagingName is the directory in a share's root that has one directory of parts for each upload.
 	// It belongs to root, because an uploader may have no right to the share's root, and exists only while needed.
-	stagingName = ".unum-uploads"
+	stagingName = sharefs.StagingName
 	// manifestName is the attribute of an upload's directory that holds its manifest. Without it the upload is over.
 	manifestName = "user.unum.s3.upload"
 
@@ -45,6 +45,7 @@ type manifest struct {
 	Headers      map[string]string `json:"headers,omitempty"`
 	Algorithm    string            `json:"algorithm,omitempty"`
 	ChecksumType string            `json:"checksumType,omitempty"`
+	ACL          string            `json:"acl,omitempty"`
 }
 
 // staging is the staging directory of a share, as root sees it.

@@ -75,6 +75,11 @@ func (u *Upload) SetMtime(ctx context.Context, ns int64) error {
 	return u.change(func() error { return u.file.SetAttr(ctx, vfs.SetAttr{Mask: meta.SetMtime, Mtime: ns}) })
 }
 
+// SetMode sets the permission bits.
+func (u *Upload) SetMode(ctx context.Context, mode uint32) error {
+	return u.change(func() error { return u.file.SetAttr(ctx, vfs.SetAttr{Mask: meta.SetMode, Mode: mode & 0o777}) })
+}
+
 // Stat returns the upload's attributes.
 func (u *Upload) Stat(ctx context.Context) (f File, err error) {
 	err = u.change(func() error {
