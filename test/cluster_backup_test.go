@@ -98,6 +98,22 @@ func TestBackupCommands(t *testing.T) {
 	c.refuses("restore b --path /unum --to all", "lacks volume copy")
 }
 
+// A tree that is too deep is named by the backup and by each restore that it concerns, and everything else returns.
+func TestPartialBackup(t *testing.T) {
+	testenv.Declare(t, testenv.Full, testenv.Backup)
+	t.Parallel()
+	c := upForBackups(t, t.TempDir(), 1)
+	c.ok(`cd /unum; echo saved > file; name=$(printf %0255d 0); mkdir deep
+		for i in $(seq 40); do p=new/$(yes $name | head -13 | paste -sd/); mkdir -p $p; mv deep $p; mv new deep; done`, "")
+	c.refuses("create b", "left out of volume root: deep/0.*is partial")
+	c.refuses("create b --keep-last 1", "removed backup.*is partial")
+	c.ok("restore b --path /unum/file --to .; cat file", "saved")
+	c.lab("down")
+	c = upForBackups(t, c.dir, 1)
+	c.refuses("restore b", "not in the backup: /unum/deep/0.*restored the cluster.*is partial")
+	c.ok("cat /unum/file", "saved")
+}
+
 // A backup to a bucket, here one that the cluster serves itself, is read back and pruned.
 func TestBackupToBucket(t *testing.T) {
 	testenv.Declare(t, testenv.Full, testenv.Backup)

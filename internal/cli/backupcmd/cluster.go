@@ -92,6 +92,6 @@ func (c *cluster) DeleteSnapshot(ctx context.Context, volume, name string) error
 	return volumeio.DropSnapshot(ctx, c.client, volume, name)
 }
 
-func (c *cluster) Send(ctx context.Context, volume, snapshot, since string) io.Reader {
-	return volumeio.Open(ctx, c.client, &api.SendRequest{Volume: volume, Snapshot: snapshot, Since: since})
+func (c *cluster) Send(ctx context.Context, volume, snapshot, since string, omit func(path string)) io.Reader {
+	return volumeio.OpenOmitting(ctx, c.client, &api.SendRequest{Volume: volume, Snapshot: snapshot, Since: since, Shallow: true, Omit: omit != nil}, omit)
 }

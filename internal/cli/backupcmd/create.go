@@ -13,6 +13,7 @@ import (
 	"github.com/unum-os/unum/internal/base/units"
 	"github.com/unum-os/unum/internal/cli/clusterdefs"
 	"github.com/unum-os/unum/internal/control/api"
+	"github.com/unum-os/unum/internal/control/socket"
 	"github.com/unum-os/unum/internal/fs/backup/repo"
 )
 
@@ -44,37 +45,46 @@ storage node.`,
 		if err := errors.Join(f.check(), needRoot("back up the cluster"), outsideCluster(in.dest)); err != nil {
 			return err
 		}
-		return ask(ctx, func(client *api.Client) error {
-			result := &api.BackupResult{Destination: in.dest, Started: timestamppb.Now()}
-			err := f.create(ctx, in, client, result)
-			if unrecorded := clusterdefs.Report(ctx, client, result, err); unrecorded != nil && err == nil {
-				in.Notef("the cluster has not recorded this backup: %s", errs.Line(unrecorded))
-			}
-			return err
+		retry := &retrier{ask: ask, notef: in.Notef, patience: socket.Patience(socket.Path(), 0), furthest: map[[2]string]int64{}}
+		result := &api.BackupResult{Destination: in.dest, Started: timestamppb.Now()}
+		err := retry.do(ctx, func(client *api.Client, last bool) error {
+			f.options.OmitUnreachable = last
+			return f.create(ctx, in, client, retry, result)
 		})
+		report := func(client *api.Client) error { return fromCluster(clusterdefs.Report(ctx, client, result, err)) }
+		if err != nil {
+			_ = ask(context.WithoutCancel(ctx), report) // the backup's own error matters more
+		} else if unrecorded := retry.do(ctx, func(client *api.Client, _ bool) error { return report(client) }); unrecorded != nil {
+			in.Notef("the cluster has not recorded this backup: %s", errs.Line(unrecorded))
+		}
+		return err
 	})
 }
 
 // create makes a backup, prunes, and fills in result.
-func (f *createFlags) create(ctx context.Context, in invocation, client *api.Client, result *api.BackupResult) error {
+func (f *createFlags) create(ctx context.Context, in invocation, client *api.Client, retry *retrier, result *api.BackupResult) error {
 	r, err := in.repository()
 	if err != nil {
 		return err
 	}
 	source, err := newCluster(ctx, client, in.meter)
 	if err != nil {
-		return err
+		return fromCluster(err)
 	}
 	f.options.FullEvery = f.fullEvery
 	if f.options.Recipients, err = repo.ParseRecipients(f.recipients); err != nil {
 		return err
 	}
 	in.Begin("locking the destination", 0)
-	m, err := r.Create(ctx, source, f.options)
+	m, err := r.Create(ctx, watched{source, retry}, f.options)
 	if in.End(); errs.Has(err, errs.NoSpace) || errors.Is(err, syscall.EDQUOT) {
-		return withRemedy(err, "free space, for example with unum backup prune, and repeat this command to resume")
-	} else if err != nil {
+		return withRemedy(err, "raise the quota or free space, for example with unum backup prune, and repeat this command to resume")
+	} else if m == nil {
 		return err
+	}
+	var partial error // pruning continues, or one lost file would fill the destination
+	if err != nil {
+		partial = errs.E(errs.Corrupt, "", "", "backup %s is %w", m.ID, err).WithRemedy("start any stopped nodes, or replace or remove those files, and repeat this command; unum fsck lists lost files")
 	}
 	b := toJSON(repo.Status{ID: m.ID, Manifest: m})
 	if result.Id, result.Bytes = b.ID, b.Added; f.asJSON {
@@ -83,12 +93,12 @@ func (f *createFlags) create(ctx context.Context, in invocation, client *api.Cli
 		_, err = fmt.Fprintf(in.cmd.OutOrStdout(), "backup %s (%s): %d files, %s; wrote %s\n", b.ID, b.kind(), b.Files, units.Bytes(b.Bytes), units.Bytes(b.Added))
 	}
 	if err != nil || f.keep == (repo.Retention{}) {
-		return err
+		return errors.Join(partial, err)
 	}
 	in.Begin("pruning", 0)
 	removed, err := r.Prune(ctx, repo.PruneOptions{Keep: f.keep})
 	for _, id := range removed {
 		in.Notef("removed backup %s", id)
 	}
-	return errs.Wrap(err, "the backup is complete, but pruning failed", "")
+	return errors.Join(partial, errs.Wrap(err, "the backup is stored, but pruning failed", ""))
 }

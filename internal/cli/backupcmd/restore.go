@@ -58,13 +58,17 @@ The command needs root and overwrites nothing. If it is interrupted, repeat it.`
 			return err
 		}
 		what, err := r.run(ctx, ask)
+		var lacking error
+		if err == nil || r.path != "" && r.backup != nil && errs.Has(err, errs.NotFound) {
+			lacking = r.reportOmitted(ctx)
+		}
 		if in.End(); errs.Has(err, errs.Corrupt) {
 			return withRemedy(err, "unum backup verify, then choose an intact backup with --backup ID")
 		} else if err != nil {
 			return err
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "restored %s from backup %s of %s\n", what, r.backup.ID, r.backup.Time.Local().Format(time.DateTime))
-		return err
+		return cmp.Or(lacking, err)
 	})
 }
 
@@ -101,6 +105,36 @@ func (r *restore) run(ctx context.Context, ask Ask) (what string, err error) {
 		}
 		return do(ctx)
 	})
+}
+
+// reportOmitted names the requested files that the backup lacks, and is an error if there are any.
+func (r *restore) reportOmitted(ctx context.Context) (lacking error) {
+	wanted, err := filepath.Abs(cmp.Or(r.path, r.backup.Mount))
+	if err != nil {
+		return err
+	}
+	for _, v := range r.backup.Volumes {
+		if r.volume != "" && r.volume != v.Name {
+			continue
+		}
+		paths, err := r.backup.Omitted(ctx, v)
+		if err != nil {
+			return err
+		}
+		for _, p := range paths {
+			path := filepath.Join(r.backup.Mount, string(v.Path), p)
+			_, inside := below(wanted, path)
+			if _, above := below(path, wanted); !inside && !above {
+				continue
+			}
+			if p == "" {
+				path = "more files of volume " + v.Name + " than it can list"
+			}
+			r.Notef("not in the backup: %s", repo.Abbreviate(path))
+			lacking = errs.E(errs.Corrupt, "", "", "backup %s is %w", r.backup.ID, repo.ErrOmitted).WithRemedy("restore those files from an earlier backup with --backup ID --path PATH")
+		}
+	}
+	return lacking
 }
 
 func (r *restore) wholeCluster(ctx context.Context) error {
@@ -155,7 +189,7 @@ func (r *restore) verify(ctx context.Context) error {
 	}
 	r.Notef("verifying backup %s before restoring it", r.backup.ID)
 	result, err := r.repo.Verify(ctx, r.backup.ID, r.keys)
-	if err != nil {
+	if err != nil || errors.Is(result[0].Problem, repo.ErrOmitted) {
 		return err
 	}
 	return result[0].Problem

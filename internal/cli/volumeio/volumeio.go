@@ -49,12 +49,20 @@ func DropSnapshot(ctx context.Context, c *api.Client, volume, name string) error
 
 // Open returns the stream of a backup. It ends with ctx.
 func Open(ctx context.Context, c *api.Client, req *api.SendRequest) io.Reader {
+	return OpenOmitting(ctx, c, req, nil)
+}
+
+// OpenOmitting is Open for a request with Omit. Reading calls omit with each path that is left out.
+func OpenOmitting(ctx context.Context, c *api.Client, req *api.SendRequest, omit func(path string)) io.Reader {
 	stream, err := c.Volumes.Send(ctx, req)
 	return &api.ChunkReader{Next: func() ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
 		r, err := stream.Recv()
+		if omit != nil && len(r.GetOmitted()) > 0 {
+			omit(string(r.Omitted))
+		}
 		return r.GetData(), err
 	}}
 }

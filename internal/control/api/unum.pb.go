@@ -8237,8 +8237,10 @@ type SendRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Snapshot      string                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	Since         string                 `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"` // empty: all
-	Back          bool                   `protobuf:"varint,4,opt,name=back,proto3" json:"back,omitempty"`  // since is the later one: the backup leads back
+	Since         string                 `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`      // empty: all
+	Back          bool                   `protobuf:"varint,4,opt,name=back,proto3" json:"back,omitempty"`       // since is the later one: the backup leads back
+	Shallow       bool                   `protobuf:"varint,5,opt,name=shallow,proto3" json:"shallow,omitempty"` // refuse trees so deep that receiving them takes much time and memory
+	Omit          bool                   `protobuf:"varint,6,opt,name=omit,proto3" json:"omit,omitempty"`       // leave out unreadable files and refused trees, and continue; not with since
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8301,9 +8303,24 @@ func (x *SendRequest) GetBack() bool {
 	return false
 }
 
+func (x *SendRequest) GetShallow() bool {
+	if x != nil {
+		return x.Shallow
+	}
+	return false
+}
+
+func (x *SendRequest) GetOmit() bool {
+	if x != nil {
+		return x.Omit
+	}
+	return false
+}
+
 type SendResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"` // the next piece
+	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`       // the next piece
+	Omitted       []byte                 `protobuf:"bytes,2,opt,name=omitted,proto3" json:"omitted,omitempty"` // a path that is left out, from the volume's root
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8341,6 +8358,13 @@ func (*SendResponse) Descriptor() ([]byte, []int) {
 func (x *SendResponse) GetData() []byte {
 	if x != nil {
 		return x.Data
+	}
+	return nil
+}
+
+func (x *SendResponse) GetOmitted() []byte {
+	if x != nil {
+		return x.Omitted
 	}
 	return nil
 }
@@ -13593,14 +13617,17 @@ const file_unum_proto_rawDesc = "" +
 	"\x15DeleteSnapshotRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x18\n" +
-	"\x16DeleteSnapshotResponse\"k\n" +
+	"\x16DeleteSnapshotResponse\"\x99\x01\n" +
 	"\vSendRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\tR\x05since\x12\x12\n" +
-	"\x04back\x18\x04 \x01(\bR\x04back\"\"\n" +
+	"\x04back\x18\x04 \x01(\bR\x04back\x12\x18\n" +
+	"\ashallow\x18\x05 \x01(\bR\ashallow\x12\x12\n" +
+	"\x04omit\x18\x06 \x01(\bR\x04omit\"<\n" +
 	"\fSendResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"Z\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x18\n" +
+	"\aomitted\x18\x02 \x01(\fR\aomitted\"Z\n" +
 	"\x0eCompareRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +

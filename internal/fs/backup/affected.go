@@ -20,7 +20,7 @@ func (s *sender) findAffected() error {
 			return err
 		}
 	}
-	return search.below(s.src.Volume.Root(), "")
+	return search.below(s.src.Volume.Root(), nil)
 }
 
 // maxSearched is the number of changed inodes above which skipping directories is not worth the search.
@@ -75,8 +75,8 @@ func (f *affectedSearch) climb(then, now meta.View, dir ids.Inode) error {
 }
 
 // below searches a tree until all names of changed files are found.
-func (f *affectedSearch) below(dir ids.Inode, path string) error {
-	if err := checkNesting(path); err != nil {
+func (f *affectedSearch) below(dir ids.Inode, path walkPath) error {
+	if err := f.s.checkNesting(path); err != nil {
 		return err
 	}
 	for after, more := "", true; more && f.names > 0; {
@@ -91,7 +91,7 @@ func (f *affectedSearch) below(dir ids.Inode, path string) error {
 		for _, e := range page {
 			var err error
 			if after = e.Name; e.Mode == unix.S_IFDIR {
-				err = f.below(e.Ino, join(path, e.Name))
+				err = f.below(e.Ino, path.child(e.Name))
 			} else if e.Ino < f.s.next && f.s.touched(e.Ino) {
 				f.names--
 				err = f.s.look(func(then, now meta.View) error { return f.climb(then, now, dir) })

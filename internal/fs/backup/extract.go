@@ -183,8 +183,10 @@ func (x *extraction) apply(it *item, recorded bool) error {
 	case f == nil:
 	case f.link != "":
 		return x.move(recorded, f.Path, f.link)
-	case x.redirect(f):
-		return errs.Wrap(x.out.put(it), "write", strconv.Quote(path.Base(f.Path)))
+	default:
+		if name := f.Path; x.redirect(f) {
+			return errs.Wrap(x.out.put(it), "restore", strconv.Quote(path.Base(name)))
+		}
 	}
 	for _, s := range it.note.Steps {
 		var err error

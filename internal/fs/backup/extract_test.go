@@ -190,13 +190,3 @@ func TestSpecialFilesAreNotOpened(t *testing.T) {
 		}
 	}
 }
-
-func TestDeepNestingIsRefused(t *testing.T) {
-	w, dir := newWorld(t), vol.Root()
-	for range 520 {
-		dir = w.op(meta.Op{Kind: meta.OpCreate, Parent: dir, Name: strings.Repeat("d", 255), Mode: unix.S_IFDIR | 0o755})
-	}
-	if err := Send(t.Context(), io.Discard, w.source(), w.snapshot("deep"), nil); !errs.Has(err, errs.TooLong) {
-		t.Error(err)
-	}
-}

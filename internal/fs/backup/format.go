@@ -27,9 +27,9 @@ const (
 const (
 	// unit is what a tar archive is made of, in bytes: headers, and content filled up to it.
 	unit = 512
-	// maxHeader bounds the records of one header: all extended attributes that a file can have, or
-	// a piece of a file.
-	maxHeader = 2 << 20
+	// maxHeader bounds the records of one header, in bytes: a path with all extended attributes that a file
+	// can have, the two paths of a hard link, or a piece of a file.
+	maxHeader = 2*maxPath + maxNote
 )
 
 // magic is the name of the notes, of which the first begins every backup.
@@ -277,16 +277,12 @@ func moment(ns int64) string {
 
 func parseMoment(s string) (int64, error) {
 	whole, frac, _ := strings.Cut(s, ".")
-	digits, neg := strings.CutPrefix(whole, "-")
 	if len(frac) > 9 {
 		return 0, errBad
 	}
-	n, err := strconv.ParseInt(digits+frac+strings.Repeat("0", 9-len(frac)), 10, 64)
-	if err != nil || n < 0 {
+	n, err := strconv.ParseInt(whole+frac+strings.Repeat("0", 9-len(frac)), 10, 64)
+	if err != nil {
 		return 0, errBad
-	}
-	if neg {
-		n = -n
 	}
 	return n, nil
 }

@@ -8,9 +8,16 @@ import (
 	"github.com/unum-os/unum/internal/base/errs"
 )
 
-// omits reports whether a file is left out because its content cannot be read, and tells the
-// source. It reads the file once before it is sent: an entry that has begun cannot be taken back.
-func (s *sender) omits(e *entry, path string) (bool, error) {
+// omits reports whether a name is left out because it is too deep or its content cannot be read, and tells
+// the source. It reads a file once before it is sent: an entry that has begun cannot be taken back.
+func (s *sender) omits(e *entry, path walkPath) (bool, error) {
+	if err := s.checkNesting(path); err != nil {
+		if s.src.Omit == nil {
+			return false, err
+		}
+		s.src.Omit(string(path))
+		return true, nil
+	}
 	if s.src.Omit == nil || e.Mode != unix.S_IFREG {
 		return false, nil
 	}
@@ -22,8 +29,8 @@ func (s *sender) omits(e *entry, path string) (bool, error) {
 		}
 		off = min(x.End(), e.now.Size)
 		err = c.content(x, x.Off, off, func([]byte) error { return nil })
-		if errors.As(err, new(unread)) && (errs.Has(err, errs.NotFound) || errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO)) {
-			s.src.Omit(path)
+		if errors.As(err, new(unread)) && (errs.Has(err, errs.NotFound) || errs.Has(err, errs.Corrupt) || errs.Has(err, errs.IO) || errs.Has(err, errs.Unavailable)) {
+			s.src.Omit(string(path))
 			return true, nil
 		}
 		if err != nil {

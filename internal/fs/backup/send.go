@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -26,9 +25,6 @@ const (
 	// leastHole is the first length, in bytes, below which holes are sent as zeros, when a file has more
 	// than maxParts parts. It is doubled until they are few enough.
 	leastHole = 4096
-	// maxNesting bounds a path's length times its depth. The sender holds the paths of all ancestors, so this
-	// is about its memory in bytes. It also keeps a path far below maxHeader.
-	maxNesting = 64 << 20
 )
 
 // Blocks has content. The bytes are the caller's until he calls done; once: he reads them only now.
@@ -45,13 +41,18 @@ type Source struct {
 	Blocks Blocks
 	// Settings, if known, go into the backup's head.
 	Settings *Settings
-	// Omit, if set, is told of each file whose content is missing or damaged, and a whole
-	// backup continues without the file. Otherwise such a file is an error.
+	// Shallow lowers the limit on the depth of trees to maxNesting.
+	Shallow bool
+	// Omit, if set, is told of each file that cannot be read and each tree that is too deep, and
+	// the backup, which must be a full one, continues without them. Otherwise they are errors.
 	Omit func(path string)
 }
 
 // Send writes a backup of a volume as it was in a snapshot: of all, or of what has changed since another one.
 func Send(ctx context.Context, w io.Writer, src Source, now meta.Snapshot, since *meta.Snapshot) error {
+	if src.Omit != nil && since != nil {
+		return errs.E(errs.Invalid, "", "", "only a full backup can leave files out")
+	}
 	s := &sender{ctx: ctx, src: src, now: now, since: since, out: newWriter(w), links: map[ids.Inode]*link{}}
 	head := &Head{Version: wholeVersion, Volume: src.Name, Snapshot: Snapshot{now.Name, now.Time}, Settings: src.Settings}
 	if s.out.whole = since == nil; since != nil {
@@ -135,7 +136,7 @@ func (s *sender) possible() error {
 	// receiver acts on each step as it comes: so it is tried first. To hold the steps back would take memory without bound.
 	trial := *s
 	trial.out = newWriter(io.Discard)
-	return trial.leave(root, "")
+	return trial.leave(root, nil)
 }
 
 // inTheWay is an error if another volume stands at a name, on the way back to a snapshot that lacks its
@@ -176,11 +177,11 @@ func (s *sender) all() error {
 		if err := s.findAffected(); err != nil {
 			return err
 		}
-		if err := s.leave(root, ""); err != nil {
+		if err := s.leave(root, nil); err != nil {
 			return err
 		}
 	}
-	return s.arrive(&top, "")
+	return s.arrive(&top, nil)
 }
 
 // compared finds what may differ.
@@ -207,14 +208,6 @@ func join(dir, name string) string {
 	return dir + "/" + name
 }
 
-func checkNesting(path string) error {
-	if depth := strings.Count(path, "/"); len(path)*depth > maxNesting {
-		return errs.E(errs.TooLong, "", "", "directories are nested over %d levels deep, beginning with %.200q", depth, path).
-			WithRemedy("move or remove them, and make a full backup")
-	}
-	return nil
-}
-
 // leads reports whether a name leads to an inode.
 func leads(v meta.View, dir ids.Inode, name string, to ids.Inode) (bool, error) {
 	a, _, err := named(v, dir, name)
@@ -232,8 +225,8 @@ func attr(v meta.View, ino ids.Inode) (a meta.Attr, there bool, err error) {
 
 // leave says which names are no more what they were, below a directory of then. What is deepest comes
 // first: so all paths are still as they were then when it is their turn.
-func (s *sender) leave(dir ids.Inode, path string) error {
-	if err := checkNesting(path); err != nil {
+func (s *sender) leave(dir ids.Inode, path walkPath) error {
+	if err := s.checkNesting(path); err != nil {
 		return err
 	}
 	type name struct {
@@ -267,7 +260,7 @@ func (s *sender) leave(dir ids.Inode, path string) error {
 					return err
 				}
 				if was.Volume != 0 { // another one stands there
-					if err := s.inTheWay(now, dir, e.Name, path, there); err != nil {
+					if err := s.inTheWay(now, dir, e.Name, string(path), there); err != nil {
 						return err
 					}
 					continue
@@ -301,7 +294,7 @@ func (s *sender) leave(dir ids.Inode, path string) error {
 			return err
 		}
 		for _, n := range names {
-			p := join(path, n.Name)
+			p := path.child(n.Name)
 			if n.Mode == unix.S_IFDIR {
 				if err := s.leave(n.Ino, p); err != nil {
 					return err
@@ -310,7 +303,7 @@ func (s *sender) leave(dir ids.Inode, path string) error {
 			if n.act == 0 {
 				continue
 			}
-			st := step{Act: n.act, Path: p}
+			st := step{Act: n.act, Path: string(p)}
 			if n.act != actRemove {
 				st.Number = uint64(n.Ino)
 			}
@@ -339,12 +332,8 @@ func (e *entry) was(then meta.View) error {
 	return err
 }
 
-// arrive says what a name leads to, and all below it. What is above comes first: so all paths
-// are as they are now.
-func (s *sender) arrive(e *entry, path string) error {
-	if err := checkNesting(path); err != nil {
-		return err
-	}
+// emit writes what is new or different about one name.
+func (s *sender) emit(e *entry, path string) error {
 	if e.then != nil && !e.placed {
 		if err := s.out.step(step{Act: actPut, Path: path, Number: uint64(e.Ino)}); err != nil {
 			return err
@@ -364,7 +353,16 @@ func (s *sender) arrive(e *entry, path string) error {
 		}
 		return failed
 	}
-	if err != nil || e.Mode != unix.S_IFDIR || s.skips(e.Ino) {
+	return err
+}
+
+// arrive says what a name leads to, and all below it. What is above comes first: so all paths
+// are as they are now.
+func (s *sender) arrive(e *entry, path walkPath) error {
+	if omit, err := s.omits(e, path); omit || err != nil {
+		return err
+	}
+	if err := s.emit(e, string(path)); err != nil || e.Mode != unix.S_IFDIR || s.skips(e.Ino) {
 		return err
 	}
 	for after, more := "", true; more; {
@@ -408,13 +406,7 @@ func (s *sender) arrive(e *entry, path string) error {
 			return err
 		}
 		for i := range names {
-			n := &names[i]
-			if omit, err := s.omits(n, join(path, n.Name)); err != nil {
-				return err
-			} else if omit {
-				continue
-			}
-			if err := s.arrive(n, join(path, n.Name)); err != nil {
+			if err := s.arrive(&names[i], path.child(names[i].Name)); err != nil {
 				return err
 			}
 		}

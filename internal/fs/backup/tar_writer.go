@@ -34,12 +34,13 @@ type writer struct {
 
 	whole bool        // it is a whole backup
 	dirs  []directory // of a whole one: those below the root that lead to the last entry
+	inner string      // the path of the last directory, with which those of all dirs begin
 }
 
 // directory is an entry that can be written again.
 type directory struct {
-	path    string
-	headers []byte
+	length int  // of its path
+	file   File // without the path
 }
 
 func newWriter(w io.Writer) *writer { return &writer{w: w, sum: sha256.New()} }
@@ -74,7 +75,9 @@ func (w *writer) separate(path string) error {
 	}
 	b := w.top
 	if w.ascend(path); len(w.dirs) > 0 {
-		b = w.dirs[len(w.dirs)-1].headers
+		d := w.dirs[len(w.dirs)-1]
+		d.file.Path = w.inner[:d.length]
+		b = headers(&d.file, 0, false)
 	}
 	_, err := w.Write(b)
 	return err
@@ -82,7 +85,7 @@ func (w *writer) separate(path string) error {
 
 // ascend forgets the directories that do not lead to path.
 func (w *writer) ascend(path string) {
-	for len(w.dirs) > 0 && !strings.HasPrefix(path, w.dirs[len(w.dirs)-1].path+"/") {
+	for len(w.dirs) > 0 && !strings.HasPrefix(path, w.inner[:w.dirs[len(w.dirs)-1].length]+"/") {
 		w.dirs = w.dirs[:len(w.dirs)-1]
 	}
 }
@@ -98,9 +101,9 @@ func (w *writer) step(s step) error {
 	w.steps = append(w.steps, s)
 	w.size += stepSize + len(s.Path) + len(s.Data)
 	if s.File != nil {
-		w.size += len(s.File.Path)
+		w.size += len(s.File.Path) + len(s.File.Target)
 		for _, x := range s.File.Xattrs {
-			w.size += len(x.Value)
+			w.size += len(x.Name) + len(x.Value)
 		}
 	}
 	if w.size < maxNote {
@@ -148,7 +151,9 @@ func (w *writer) file(f *File, parts []part) (stored uint64, err error) {
 	w.noted = false
 	if w.whole && f.Path != "" && typeOf(f.Mode) == typeDir {
 		w.ascend(f.Path)
-		w.dirs = append(w.dirs, directory{f.Path, b})
+		d := directory{len(f.Path), *f}
+		d.file.Path = ""
+		w.dirs, w.inner = append(w.dirs, d), f.Path
 	}
 	if _, err := w.Write(b); err != nil {
 		return 0, err

@@ -78,6 +78,9 @@ func (sv *Service) Send(req *api.SendRequest, out grpc.ServerStreamingServer[api
 	if set.EC.Valid() {
 		src.Settings.EC = set.EC.String()
 	}
+	if src.Shallow = req.Shallow; req.Omit {
+		src.Omit = func(path string) { _ = out.Send(&api.SendResponse{Omitted: []byte(path)}) } // a failure ends the stream
+	}
 	w := bufio.NewWriterSize(pieces{out}, sendSize)
 	if err := backup.Send(out.Context(), w, src, ss[0], since); err != nil {
 		return fail(err)

@@ -6,6 +6,7 @@ client() {
   local n=0
   while running 10; do
     put /unum/saved/file $((++n)) 100000 || continue
+    until unum volume list >/dev/null 2>&1; do running 1 || return 0; done # create needs a daemon to begin
     try unum backup create "$SOAK/backups" --keep-last 2 --full-every 10 >/dev/null || continue
     rm -f restored
     try unum backup restore "$SOAK/backups" --path /unum/saved/file --to restored >/dev/null &&

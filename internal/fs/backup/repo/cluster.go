@@ -18,7 +18,8 @@ type Cluster interface {
 	// DeleteSnapshot deletes one.
 	DeleteSnapshot(ctx context.Context, volume, name string) error
 	// Send returns the archive of a snapshot, which is incremental unless since is empty. It ends with ctx.
-	Send(ctx context.Context, volume, snapshot, since string) io.Reader
+	// If omit is set, a full archive leaves out what cannot be read, and calls omit with each path before it ends.
+	Send(ctx context.Context, volume, snapshot, since string, omit func(path string)) io.Reader
 }
 
 // Capture is a cluster at one moment.

@@ -29,6 +29,8 @@ type CreateOptions struct {
 	Full       bool // start new chains
 	New        bool // accept that the destination's earlier backups are gone
 	Adopt      bool // take over another cluster's repository
+
+	OmitUnreachable bool // treat files whose nodes are down as lost
 }
 
 // creator is one run of Create.
@@ -46,6 +48,7 @@ type creator struct {
 
 // Create backs up a cluster. It first finishes an interrupted backup, and then adds an increment to it,
 // so that the result is never older than the call. A volume that cannot be read is an error, but the others are saved.
+// If only files were left out, Create returns the manifest together with ErrOmitted.
 func (r *Repository) Create(ctx context.Context, cluster Cluster, o CreateOptions) (*Manifest, error) {
 	c := &creator{Repository: r, CreateOptions: o, cluster: cluster, known: results{}}
 	if err := c.claim(ctx); err != nil {
@@ -67,7 +70,7 @@ func (r *Repository) Create(ctx context.Context, cluster Cluster, o CreateOption
 			return nil, err
 		}
 	}
-	return c.latest, nil
+	return c.latest, c.latest.partial()
 }
 
 // inspect finds the latest and the unfinished backup.
@@ -183,8 +186,8 @@ func (c *creator) finish(ctx context.Context) error {
 	m := new(*c.pending)
 	m.Chains = nil
 	var unread error
-	for _, chain := range c.pending.Chains {
-		switch err := c.send(ctx, &chain); {
+	for i := range c.pending.Chains {
+		switch chain, err := c.sendReadable(ctx, &c.pending.Chains[i]); {
 		case err == nil:
 			m.Chains = append(m.Chains, chain)
 		case hopeless(err):
@@ -221,7 +224,7 @@ func hopeless(err error) bool {
 // send writes the last archive of a chain.
 func (c *creator) send(ctx context.Context, chain *Chain) error {
 	a := chain.last()
-	if done, err := c.finished(ctx, a); done || err != nil {
+	if done, err := c.finishedChain(ctx, chain); done || err != nil {
 		return err
 	}
 	volume, since := c.volumeWith(chain.Number, a), ""
@@ -238,5 +241,8 @@ func (c *creator) send(ctx context.Context, chain *Chain) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	return c.write(ctx, a, c.cluster.Send(ctx, volume, a.Snapshot, since), sha256.New())
+	if chain.Omitted != nil {
+		return c.sendOmitting(ctx, volume, chain)
+	}
+	return c.write(ctx, a, c.cluster.Send(ctx, volume, a.Snapshot, since, nil), sha256.New())
 }

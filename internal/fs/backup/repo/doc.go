@@ -10,7 +10,7 @@
 //	repository.json                      the repository's ID and its cluster
 //	unfinished.json                      the manifest, so far, of an interrupted backup
 //	backups/ID.json                      a manifest
-//	data/ID/ARCHIVE/index.json           ARCHIVE is contents, definitions or volume-NUMBER
+//	data/ID/ARCHIVE/index.json           ARCHIVE is contents, definitions or volume-NUMBER[-omitted]
 //	data/ID/ARCHIVE/N-SIZE-TAG-SUM.part
 //
 // # Invariants
@@ -23,7 +23,7 @@
 //     each volume's snapshot. Each volume archive names its volume and base, and ends with its own checksum.
 //     Rearranged parts or archives are thus detected even if the public checksums were recomputed.
 //   - The cluster keeps the snapshots of a repository's latest backup and of its unfinished one. An increment
-//     is written only if that snapshot and the whole chain are present.
+//     is written only if that snapshot and the whole chain are present, and the chain lacks no file.
 //   - Writers hold the destination's lock. Readers take none, so they work on read-only media.
 //
 // # Failure

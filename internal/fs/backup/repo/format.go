@@ -115,9 +115,12 @@ type Manifest struct {
 	Failed      []uint32  `json:"failed,omitempty"` // volumes that could not be read, and have no chain
 }
 
-// partial is an error if the backup lacks a volume.
+// partial is an error if the backup lacks a volume or files.
 func (m *Manifest) partial() error {
 	if len(m.Failed) == 0 {
+		if slices.ContainsFunc(m.Chains, func(c Chain) bool { return c.Omitted != nil }) {
+			return ErrOmitted
+		}
 		return nil
 	}
 	return errs.E(errs.Corrupt, "", "", "partial: %d of %d volumes could not be read", len(m.Failed), len(m.Failed)+len(m.Chains))
@@ -129,6 +132,8 @@ type Chain struct {
 	Files    uint64    `json:"files"`
 	Bytes    uint64    `json:"bytes"`
 	Archives []Archive `json:"archives"`
+	// Omitted lists the paths that the chain's only archive lacks. In an unfinished backup, it may lack some.
+	Omitted *Archive `json:"omitted,omitempty"`
 }
 
 func (c *Chain) last() *Archive { return &c.Archives[len(c.Archives)-1] }
@@ -160,7 +165,8 @@ func (m *Manifest) valid() bool {
 			}
 			id = a.writer()
 		}
-		if id != m.ID || len(c.Archives) > MaxChain || numbers[c.Number] {
+		if id != m.ID || len(c.Archives) > MaxChain || numbers[c.Number] ||
+			c.Omitted != nil && (len(c.Archives) > 1 || c.Omitted.Dir != omittedDir(m.ID, c.Number)) {
 			return false
 		}
 		numbers[c.Number] = true
@@ -191,6 +197,9 @@ func (m *Manifest) archives() []Archive {
 	all := []Archive{m.Contents, m.Definitions}
 	for _, c := range m.Chains {
 		all = append(all, c.Archives...)
+		if c.Omitted != nil {
+			all = append(all, *c.Omitted)
+		}
 	}
 	return all
 }

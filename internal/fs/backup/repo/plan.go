@@ -36,7 +36,11 @@ func (c *creator) plan(ctx context.Context) error {
 			return err
 		}
 		next := Archive{Dir: archiveDir(id, volumeName(s.Number)), Snapshot: s.Name, Taken: s.Time}
-		m.Chains = append(m.Chains, Chain{Number: s.Number, Files: s.Files, Bytes: s.Bytes, Archives: append(base, next)})
+		chain := Chain{Number: s.Number, Files: s.Files, Bytes: s.Bytes, Archives: append(base, next)}
+		if c.latest.omits(s.Number) { // the cause has probably stayed
+			chain.allowOmissions()
+		}
+		m.Chains = append(m.Chains, chain)
 		table.Volumes = append(table.Volumes, Volume{Number: s.Number, Name: s.Volume, Path: []byte(state.Paths[s.Number]), Taken: s.Time})
 	}
 	if !table.valid() {
@@ -83,6 +87,8 @@ func (c *creator) base(ctx context.Context, s Snapshot) ([]Archive, error) {
 		why = "the recipients have changed"
 	case chain == nil:
 		why = "the last backup does not have it"
+	case chain.Omitted != nil:
+		why = "the last backup lacks some of its files"
 	case c.volumeWith(s.Number, chain.last()) == "":
 		why = "the snapshot of the last backup is gone"
 	case len(chain.Archives) >= cmp.Or(c.FullEvery, DefaultChain):

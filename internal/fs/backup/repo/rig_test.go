@@ -78,6 +78,7 @@ type rig struct {
 	captured map[string][]string // files by snapshot
 	clock    int64
 	sent     int
+	blockErr error // of every read of a block
 	tamper   func(volume string, archive []byte) io.Reader
 }
 
@@ -157,14 +158,17 @@ func (r *rig) DeleteSnapshot(_ context.Context, volume, name string) error {
 	return nil
 }
 
-func (r *rig) Send(ctx context.Context, volume, snapshot, since string) io.Reader {
+func (r *rig) Send(ctx context.Context, volume, snapshot, since string, omit func(string)) io.Reader {
 	v, named := r.volumes[volume], map[string]*meta.Snapshot{}
 	for _, s := range v.snapshots() {
 		named[s.Name] = &s
 	}
 	var out bytes.Buffer
 	source := backup.Source{Volume: v.id, Name: volume, Look: func(f func(meta.View) error) error { return f(meta.NewView(v.db, v)) }}
-	check(backup.Send(ctx, &out, source, *named[snapshot], named[since]))
+	source.Blocks, source.Omit = r, omit
+	if err := backup.Send(ctx, &out, source, *named[snapshot], named[since]); err != nil {
+		return io.MultiReader(&out, iotest.ErrReader(err))
+	}
 	if r.sent++; r.tamper != nil {
 		return r.tamper(volume, out.Bytes())
 	}

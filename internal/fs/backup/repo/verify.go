@@ -104,6 +104,11 @@ func (v verifier) decoded(ctx context.Context, m *Manifest, keys Identities) err
 	}
 	var damage error
 	for _, volume := range b.Volumes {
+		if _, err := b.Omitted(ctx, volume); isDamage(err) {
+			damage = errors.Join(damage, err)
+		} else if err != nil {
+			return err
+		}
 		for i, a := range b.Archives(volume) {
 			err := v.archive(ctx, a, markDecoded, func() (err error) {
 				v.heads[a], err = b.scan(ctx, volume, i)
