@@ -23,7 +23,7 @@ const (
 )
 
 // Journal records files that may be discarded. It is safe for concurrent use. Keep or Drop ends it; if the daemon
-// ends first, the next one keeps it. After a failure it ignores further records, and Keep reports that.
+// ends first, the next one keeps it. After a failure it ignores further records, and Err and Keep report that.
 type Journal struct {
 	store *Store
 	path  string
@@ -57,16 +57,14 @@ func (s *Store) BeginVersion(owner uint32, why string) *Journal {
 	return j
 }
 
-// Check fails if the journal would have space for almost nothing.
-func (j *Journal) Check() error {
+// Err returns why records are missing from a journal that is not spare, or nil.
+func (j *Journal) Err() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	least := usage{1, 2 * claimStep}
-	if _, err := j.store.reserve(&j.head, least); err != nil {
-		return err
+	if j.head.Spare {
+		return nil
 	}
-	j.release(least)
-	return nil
+	return j.err
 }
 
 func (j *Journal) release(u usage) {

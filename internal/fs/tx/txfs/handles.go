@@ -59,6 +59,11 @@ func (v *View) Open(_ context.Context, req vfs.Request, ino ids.Inode, flags uin
 // Fsync makes only the journal durable.
 func (v *View) Fsync(context.Context, vfs.Request, ids.Inode, uint64, bool) error {
 	v.cfg.Journal.Sync()
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if err := v.appendNotes(); err != nil {
+		return err
+	}
 	return v.fatal(v.Err())
 }
 

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -14,16 +15,25 @@ import (
 // Config.Journal before it answers the request.
 
 // note queues a record, which View.do appends.
-func (v *View) note(r lostfound.Record) { v.notes = append(v.notes, r) }
+func (v *View) note(r lostfound.Record) {
+	v.notes = append(v.notes, r)
+	v.hasData = v.hasData || r.Kind == lostfound.Create || r.Kind == lostfound.Write
+}
 
 func (v *View) noteName(at place, ino ids.Inode) {
 	v.note(lostfound.Record{Kind: lostfound.Bind, Dir: at.dir, Name: []byte(at.name), Ino: ino})
 }
 
-func (v *View) appendNotes() {
+// appendNotes dooms the view if an abort would lose data. A transaction that only removes files works on a full disk.
+func (v *View) appendNotes() error {
 	v.cfg.Journal.Append(v.notes...)
 	clear(v.notes)
 	v.notes = v.notes[:0]
+	if err := v.cfg.Journal.Err(); err != nil && v.hasData {
+		return v.fatal(errs.E(errs.ClassOf(err), "", "", "cannot keep the command's files in case of an abort: %w", err).
+			WithRemedy("unum lost list and unum lost drop, or unum tx --no-recovery if the command deletes no originals"))
+	}
+	return nil
 }
 
 // found remembers a name of the base until the journal needs it.

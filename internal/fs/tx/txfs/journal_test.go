@@ -2,8 +2,11 @@ package txfs
 
 import (
 	"math/rand/v2"
+	"strings"
+	"syscall"
 	"testing"
 
+	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
@@ -85,5 +88,28 @@ func TestJournalOfAnotherUsersFileIsRoots(t *testing.T) {
 		if got := x.openLost(x.disk.Clone()).List()[0].Owner; got != step.want {
 			t.Errorf("after a write of %d, it belongs to %d", step.writer, got)
 		}
+	}
+}
+
+// mv deletes its source if the writes succeed, so none may succeed that an abort would lose.
+func TestFullJournalFailsTheWrite(t *testing.T) {
+	x := newRig(t).begin()
+	e, o, err := x.view.Create(t.Context(), root, ids.RootInode, "f", 0o600, syscall.O_WRONLY)
+	check(t, err)
+	x.disk.SetSize(1)
+	_, err = x.view.Write(t.Context(), root, e.Attr.Ino, o.Handle, 0, make([]byte, 1<<16), vfs.WriteInfo{})
+	if !errs.Has(err, errs.NoSpace) || x.view.Err() == nil || !strings.Contains(x.view.Err().Error(), "--no-recovery") {
+		t.Errorf("the write: %v; the transaction: %v", err, x.view.Err())
+	}
+}
+
+func TestRemovalsNeedNoJournal(t *testing.T) {
+	r := newRig(t)
+	r.begin().script("open /f; write").commit()
+	x := r.begin()
+	x.disk.SetSize(1)
+	check(t, x.view.Unlink(t.Context(), root, ids.RootInode, "f"))
+	if x.commit(); x.view.cfg.Journal.Err() == nil {
+		t.Error("the journal had space")
 	}
 }

@@ -74,6 +74,7 @@ type View struct {
 
 	origins map[ids.Inode][]place // names of the base that the journal lacks
 	notes   []lostfound.Record    // of the current request
+	hasData bool                  // the command has created or written a file
 
 	handles    map[uint64]*handle
 	lastHandle uint64
@@ -166,7 +167,7 @@ func (v *View) do(ino ids.Inode, f func(*volume) error) error {
 		return v.fatal(err)
 	}
 	err = f(vol)
-	if v.appendNotes(); errs.Has(err, errs.IO) || errs.Has(err, errs.Corrupt) {
+	if err = cmp.Or(v.appendNotes(), err); errs.Has(err, errs.IO) || errs.Has(err, errs.Corrupt) {
 		v.doom(err)
 	}
 	if v.frozen { // while f waited; the drafts may be gone
