@@ -94,6 +94,9 @@ func (v *volume) openDisconnected(ctx context.Context, req vfs.Request, flags ui
 		m.Opened(ino, -1)
 		return vfs.Opened{}, err
 	}
+	if flags&syscall.O_ACCMODE != syscall.O_RDONLY {
+		v.noteWriter(req, ino)
+	}
 	if v.want(ino); !req.InProcess { // a fetch may have changed the size since the lookup
 		v.invalidate(ino, false)
 	}

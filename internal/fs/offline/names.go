@@ -28,6 +28,11 @@ func (t *Tree) change(ctx context.Context, req vfs.Request, op meta.Op, open *ui
 	if other := cmp.Or(op.ToParent, op.Ino, subject); v == nil || other.Volume() != v.id { // the client refuses the latter
 		return below(ctx, req, op)
 	}
+	if looksUp(&op) {
+		if err := v.catchUp(ctx, req, mirror.Link{Dir: op.Parent, Name: op.Name}); err != nil {
+			return result{}, err
+		}
+	}
 	if op.Parent != 0 {
 		v.awaitComplete(ctx)
 	}
@@ -41,7 +46,11 @@ func (t *Tree) change(ctx context.Context, req vfs.Request, op meta.Op, open *ui
 				}
 			}
 		}
-		return v.changeLocal(op, open)
+		r, err := v.changeLocal(op, open)
+		if err == nil && open != nil {
+			v.noteWriter(req, r.Attr.Ino)
+		}
+		return r, err
 	})
 }
 

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/unum-os/unum/internal/base/clock"
+	"github.com/unum-os/unum/internal/base/errs"
+	"github.com/unum-os/unum/internal/fs/offline/mirror"
+	"github.com/unum-os/unum/internal/fs/vfs"
 )
 
 const (
@@ -18,6 +21,8 @@ const (
 	writerLeast = time.Second
 	// writerGiveUp is for how long the kept paths can be incomplete before changes stop waiting for them.
 	writerGiveUp = 30 * time.Second
+	// catchUpWait is the longest that the creation of a lock file waits for its repository.
+	catchUpWait = 2 * time.Minute
 )
 
 // rollBack returns the kept paths of an unreachable volume to their last complete state.
@@ -63,6 +68,32 @@ func (v *volume) awaitComplete(ctx context.Context) {
 	for from := clock.Now(); v.partial() && v.t.hoards.Load() < last && v.waits.left(from) > 0 && clock.Sleep(ctx, fetchAgain); from = clock.Now() {
 		v.waits.spend(from, clock.Now())
 	}
+}
+
+// catchUp precedes the creation of a name; see mirror.CatchUp. It fails if the link does, because the program may have
+// read a state that the rollback takes away.
+func (v *volume) catchUp(ctx context.Context, req vfs.Request, l mirror.Link) error {
+	period := v.reachable.current()
+	if period == nil || v.connected.current() != nil {
+		return nil
+	}
+	c := v.mirror.Undo.CatchUpFor(l)
+	if c == nil {
+		return nil
+	}
+	req.Waits()
+	v.t.demands.Add(1)
+	defer v.t.demands.Add(-1)
+	fetching, cancel := context.WithTimeout(period, catchUpWait)
+	defer cancel()
+	defer context.AfterFunc(ctx, cancel)()
+	switch incomplete := c.Run(fetching); {
+	case ctx.Err() != nil:
+		return errs.Interrupted.Err()
+	case incomplete && period.Err() != nil:
+		return mirror.MissError{ID: l.Dir}
+	}
+	return nil
 }
 
 // allowance limits the time that changes wait. It regenerates up to writerWait.

@@ -62,7 +62,7 @@ func TestGit(t *testing.T) {
 				return f
 			}
 			base, mine, theirs := read("base"), read("here"), read("there")
-			merged := gitmerge.Merge(base, mine, theirs, "m")
+			merged := gitmerge.Merge(base, mine, theirs, "m", func(_, _, _ string) bool { return false })
 			merged.Files["m"] = merged.Record
 			must(t, g.change(theirs, merged.Files))
 			run("cd there; " + s.later)

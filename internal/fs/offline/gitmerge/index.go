@@ -23,17 +23,41 @@ const IndexTime = 1_000_000_000
 // staged returns what an index stages, without the caches that "git status" rewrites. An index that it does not
 // understand is returned whole.
 func staged(index string) string {
-	for _, hashSize := range []int{sha1.Size, sha256.Size} {
-		if entries, ok := parseIndex([]byte(index), hashSize); ok {
-			return entries
-		}
+	if x, ok := readIndex(index); ok {
+		return strings.Join(x.entries, "") + x.required
 	}
 	return index
 }
 
-func parseIndex(b []byte, hashSize int) (entries string, ok bool) {
+// entrySet returns nil unless each entry has a meaning by itself.
+func entrySet(index string) map[string]bool {
+	x, ok := readIndex(index)
+	if !ok || x.compressed || x.required != "" {
+		return nil
+	}
+	set := map[string]bool{}
+	for _, e := range x.entries {
+		set[e] = true
+	}
+	return set
+}
+
+type parsedIndex struct {
+	entries    []string // without their caches
+	required   string   // the extensions that are not optional
+	compressed bool     // each name builds on the one before
+}
+
+func readIndex(index string) (parsedIndex, bool) {
+	if x, ok := parseIndex([]byte(index), sha1.Size); ok {
+		return x, true
+	}
+	return parseIndex([]byte(index), sha256.Size)
+}
+
+func parseIndex(b []byte, hashSize int) (x parsedIndex, ok bool) {
 	if len(b) < indexHeader+hashSize || string(b[:7]) != "DIRC\x00\x00\x00" || b[7] < 2 || b[7] > 4 {
-		return "", false
+		return x, false
 	}
 	var out strings.Builder
 	compressed, count := b[7] == 4, binary.BigEndian.Uint32(b[8:])
@@ -41,23 +65,23 @@ func parseIndex(b []byte, hashSize int) (entries string, ok bool) {
 	for range count {
 		size := entrySize(b, hashSize, compressed)
 		if size == 0 || size > len(b) {
-			return "", false
+			return x, false
 		}
-		out.Write(b[modeOffset : modeOffset+4])
-		out.Write(b[statSize:size])
+		x.entries = append(x.entries, string(b[modeOffset:modeOffset+4])+string(b[statSize:size]))
 		b = b[size:]
 	}
 	for len(b) >= 8 {
 		size := 8 + uint64(binary.BigEndian.Uint32(b[4:]))
 		if size > uint64(len(b)) {
-			return "", false
+			return x, false
 		}
 		if b[0] < 'A' || b[0] > 'Z' { // not an optional extension
 			out.Write(b[:size])
 		}
 		b = b[size:]
 	}
-	return out.String(), len(b) == 0
+	x.required, x.compressed = out.String(), compressed
+	return x, len(b) == 0
 }
 
 // entrySize returns 0 if b does not begin with an entry.

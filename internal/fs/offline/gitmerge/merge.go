@@ -69,9 +69,10 @@ type merger struct {
 }
 
 // Merge merges two sides that started from base. No file or ref of either may contain the mark; see Uses.
-func Merge(base, mine, theirs Files, mark string) (r Result) {
+func Merge(base, mine, theirs Files, mark string, descends Ancestry) (r Result) {
 	m := &merger{base: parse(base), mine: parse(mine), theirs: parse(theirs), mark: mark, files: Files{}, diverged: map[string]bool{}}
 	maps.Copy(m.files, theirs)
+	m.fastForward(descends)
 	m.mergeRefs()
 	m.mergeCheckouts()
 	m.keepDiverged()
@@ -151,7 +152,7 @@ func (m *merger) keepDiverged() {
 				m.refs[kept] = value
 				m.files.set("logs/"+kept, m.mine.files[log])
 			}
-			if !strings.HasPrefix(name, "refs/remotes/") && !strings.HasPrefix(name, "refs/prefetch/") { // the next fetch corrects those
+			if !tracking(name) { // the next fetch corrects those
 				m.record.refs = append(m.record.refs, saved{name, kept})
 			}
 		case m.refs[name] == "":

@@ -100,18 +100,25 @@ func (m *Mirror) Hoard(ctx context.Context, workers int, budget int64) (reports 
 	return w.reports, budget - w.budget, nil
 }
 
-// walkHoard visits the kept paths once. It does not fetch the files in skip.
-func walkHoard(ctx context.Context, m *Mirror, workers int, budget int64, skip map[ids.Inode]bool) *hoardWalk {
-	m.mu.Lock()
-	w := &hoardWalk{m: m, ctx: ctx, budget: budget, began: m.head.Tick, skip: skip, seen: map[ids.Inode]bool{}, dirs: map[ids.Inode]error{}}
-	for _, p := range slices.Sorted(maps.Keys(m.head.kept)) {
-		w.reports = append(w.reports, Kept{Path: p, Subtree: m.head.kept[p], Checked: workers > 0})
-	}
-	m.mu.Unlock()
+// newHoardWalk is called with m.mu held.
+func newHoardWalk(ctx context.Context, m *Mirror, workers int, budget int64) *hoardWalk {
+	w := &hoardWalk{m: m, ctx: ctx, budget: budget, began: m.head.Tick, seen: map[ids.Inode]bool{}, dirs: map[ids.Inode]error{}}
 	if workers > 0 {
 		w.fetches = &errgroup.Group{}
 		w.fetches.SetLimit(workers)
 	}
+	return w
+}
+
+// walkHoard visits the kept paths once. It does not fetch the files in skip.
+func walkHoard(ctx context.Context, m *Mirror, workers int, budget int64, skip map[ids.Inode]bool) *hoardWalk {
+	m.mu.Lock()
+	w := newHoardWalk(ctx, m, workers, budget)
+	w.skip = skip
+	for _, p := range slices.Sorted(maps.Keys(m.head.kept)) {
+		w.reports = append(w.reports, Kept{Path: p, Subtree: m.head.kept[p], Checked: workers > 0})
+	}
+	m.mu.Unlock()
 	for i := range w.reports {
 		k := &w.reports[i]
 		if a, err := w.resolve(k.Path); err == nil {

@@ -55,6 +55,8 @@ type node struct {
 	Flushed *version `cbor:"15,keyasint,omitempty"`
 	// Written is the last modification time that this machine's clock gave it while disconnected.
 	Written int64 `cbor:"20,keyasint,omitempty"`
+	// Built says that a build tool was the last to open it for writing while disconnected.
+	Built bool `cbor:"21,keyasint,omitempty"`
 
 	entries  map[string]*node
 	names    []Link
@@ -71,6 +73,7 @@ type node struct {
 
 	flushing  []flushPoint
 	withdrawn bool // see UndoLog.Withdrawn
+	notices   int  // how often the repository with this top was found to differ
 }
 
 func (n *node) isDir() bool  { return n.Cur.kind() == syscall.S_IFDIR }

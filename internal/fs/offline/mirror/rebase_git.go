@@ -47,7 +47,7 @@ func (c *comparison) mergeGit() bool {
 		return true
 	}
 	mark := g.freeMark()
-	merged := gitmerge.Merge(g.base, g.mine, g.cluster, mark)
+	merged := gitmerge.Merge(g.base, g.mine, g.cluster, mark, g.history().Descends)
 	c.members = slices.DeleteFunc(c.members, func(e *member) bool { return slices.Contains(merged.Unmerged, e.path) })
 	if list := merged.Conflicts; len(list) > 0 {
 		if len(list) > maxDetails {
@@ -59,6 +59,9 @@ func (c *comparison) mergeGit() bool {
 	objects := g.ownObjects(merged.Contributed)
 	g.reset()
 	g.repeat(objects, merged.Files)
+	if c.top.Kept && whollyCached(c.top) { // the fetch was of one instant, and a rollback would hide this machine's commits
+		c.m.Undo.acceptVerified(c.top)
+	}
 	c.rewrote = true
 	return true
 }

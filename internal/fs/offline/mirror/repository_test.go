@@ -27,6 +27,7 @@ func TestGit(t *testing.T) {
 	testenv.Declare(t, testenv.Quick, testenv.Laptop)
 	testenv.Program(t, "git")
 	const diverged = "git /.git"
+	const line = "new; aside u 1; aside u 2"
 	const bare = "git init -q --bare -b main r; mkdir a; cd a; new; git push -q ../r main; cd ..; git clone -q r b"
 	const sub = "mkdir s p; cd s; new; cd ../p; new; git submodule -q add ../s; git commit -qm s"
 	tell(t, gitPrelude, testenv.Sample(t, 6, []story{
@@ -56,7 +57,14 @@ func TestGit(t *testing.T) {
 		{"stashes", "new; stash A; stash B", "git stash drop; stash L; gc", "stash C", "fsck; for i in 0 1 2; do git show stash@{$i}:0; done; git stash list | wc -l", "C L A 3", ""},
 		{"rebase ends here", "new; ci 1; git rebase -x false HEAD~ || :", "git rebase --continue", "git tag t", "sound; test ! -e .git/rebase-merge", "main=1 t=1 @main", ""},
 		{"rebase begins here", "new; ci 1", "git rebase -x false HEAD~ || :", "ci C", "sound; test ! -e .git/rebase-merge", "detached!=1 main=C @main", diverged},
-		{"both fetch", "new; aside o O", "git fetch . main:refs/remotes/r/x", "git fetch . o:refs/remotes/r/x", "git branch -r", "r/x r/x!", ""},
+		{"both fetch", "new; aside o O", "git fetch . main:refs/remotes/r/x", "git fetch . o:refs/remotes/r/x", "git branch -r", "r/x", ""},
+		{"both fetch, rewritten", "new; aside o O; aside p P", "git fetch . p:refs/remotes/r/x", "git fetch . o:refs/remotes/r/x", "git branch -r", "r/x r/x!", ""},
+		{"ahead here", line + "; gc", "git merge u; ci L", "git merge u~", "sound; git status -s", "main=L u=2 @main", ""},
+		{"ahead there", line, "git merge u~", "git merge u; ci C; gc", "sound; git status -s", "main=C u=2 @main", ""},
+		{"ahead of staged work", line, "git merge u~; echo > L; git add L", "git merge u", "sound", "main=2 main!=1 u=2 @main", diverged},
+		{"ahead with other files", line, "git merge u; git rm 1; ci L", "git merge u~", "sound", "main=1 main!=L u=2 @main", diverged},
+		{"ahead of a reset", line + "; git branch b u~", "git branch -f b main", "git branch -f b u", "sound", "b=2 b!=0 main=0 u=2 @main", diverged},
+		{"ahead of a tag", line, "git tag t u", "git tag t u~", "sound", "main=0 u=2 t=1 t!=2 @main", diverged},
 		{"settings", "new", "git config a.b L; ci L", "git config a.b C", "sound; git config a.b", "main=L @main C", "both-changed /.git/config"},
 		{"two worktrees", "new; git worktree add w", "cd w; ci L", "ci C; gc", "cd w; sound", "main=C w=L @w", ""},
 		{"one worktree", "new; git worktree add w", "cd w; ci L", "cd w; ci C", "cd w; sound", "main=0 w=C w!=L @w", diverged},
@@ -175,16 +183,17 @@ func TestCopyOfAPartlyCachedRepository(t *testing.T) {
 
 func TestEditsArriveNewerThanTheClustersBuild(t *testing.T) {
 	cluster, l := away(t, "write source 0; write header 0; write dated 0")
-	script(t, l, "write early L; write source L; write program \x7fELF; write object L; replace header L; write dated L; chmod source 600")
+	script(t, l, "write early L; write source L; write program \x7fELF; write built L; write object L; replace header L; write dated L; chmod source 600")
 	_, err := l.Apply(meta.Op{Kind: meta.OpSetAttr, Ino: inode(l, "dated"), Mask: meta.SetMtime, Mtime: 7})
 	must(t, err)
+	l.SetBuilt(inode(l, "built"), true)
 	script(t, cluster, "write result C")
 	must(t, l.Sync())
 	l.reboot(l.disk.Crash(0))
 	l.AdvanceTimes()
 	l.comeHome()
 	var last int64
-	for _, p := range []string{"dated", "early", "program", "result", "source", "object", "header"} {
+	for _, p := range []string{"dated", "early", "program", "built", "result", "source", "object", "header"} {
 		a, err := cluster.Stat(t.Context(), inode(cluster, p))
 		if must(t, err); a.Mtime <= last {
 			t.Errorf("%s is too old", p)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/unum-os/unum/internal/base/ids"
 	"github.com/unum-os/unum/internal/fs/meta"
 )
 
@@ -23,6 +24,16 @@ func setsPresentTime(op *meta.Op) bool {
 	return op.Kind == meta.OpCreate || op.Kind == meta.OpWrite || op.Kind == meta.OpPunch || op.Kind == meta.OpSetAttr && op.Mask&meta.SetSize != 0
 }
 
+// SetBuilt records whether a file is about to be written by a build, which makes it a product whatever its content.
+func (m *Mirror) SetBuilt(id ids.Inode, built bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if n := m.nodes[id]; n != nil && n.Built != built {
+		n.Built = built
+		m.modified(n)
+	}
+}
+
 // AdvanceTimes is called when the volume becomes reachable. It moves the modification times of pending edits to the
 // present, in their order, so that make finds them newer than what other nodes have built meanwhile.
 //
@@ -38,7 +49,7 @@ func (m *Mirror) AdvanceTimes() {
 	files := slices.DeleteFunc(m.dirtyNodes(), func(n *node) bool {
 		in, _ := m.repos.locate(n.name()) // they compare their own times with those of the files that they track
 		return !n.isFile() || !n.alive() || n.Remote != 0 && !n.differs() || n.Written == 0 || n.Written != n.Cur.Attr.Mtime ||
-			in.top != nil || n.cached() && m.store.startsWith(n.Cur.Data, products...)
+			in.top != nil || n.Built || n.cached() && m.store.startsWith(n.Cur.Data, products...)
 	})
 	slices.SortStableFunc(files, func(a, b *node) int { return cmp.Compare(a.Written, b.Written) })
 	now, edited := m.cfg.Now(), false

@@ -24,6 +24,7 @@ type UndoLog struct {
 	// repos has the tops of the repositories that other nodes have changed. The value says that a round has since found
 	// no difference in one.
 	repos map[*node]bool
+	late  map[*node]bool // those that a CatchUp could not complete
 }
 
 // oldName is a directory entry of the complete state.
@@ -34,7 +35,8 @@ type oldName struct {
 }
 
 func newUndoLog(m *Mirror) *UndoLog {
-	return &UndoLog{m: m, versions: map[ids.Inode]*version{}, names: map[Link]*oldName{}, added: map[ids.Inode]bool{}, repos: map[*node]bool{}}
+	return &UndoLog{m: m, versions: map[ids.Inode]*version{}, names: map[Link]*oldName{}, added: map[ids.Inode]bool{}, repos: map[*node]bool{},
+		late: map[*node]bool{}}
 }
 
 func (u *UndoLog) empty() bool { return len(u.versions)+len(u.names) == 0 }
@@ -60,6 +62,7 @@ func (u *UndoLog) notice(n *node) {
 	}
 	if r, _ := u.m.repos.locate(inside); r.top != nil {
 		u.repos[r.top] = false
+		r.top.notices++
 	}
 }
 
@@ -179,6 +182,7 @@ func (u *UndoLog) reset() {
 	}
 	clear(u.added)
 	clear(u.repos)
+	clear(u.late)
 }
 
 func (u *UndoLog) loadVersion(remote ids.Inode, data []byte) error {

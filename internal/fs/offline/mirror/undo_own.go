@@ -1,10 +1,6 @@
 package mirror
 
-import (
-	"strings"
-
-	"github.com/unum-os/unum/internal/fs/offline/repo"
-)
+import "github.com/unum-os/unum/internal/fs/offline/repo"
 
 // This file has the rules for changes that this machine makes while the undo log is not empty. Such a change survives a
 // rollback. In a database or a repository it depends on the other files, so those survive too. If they are not all
@@ -72,21 +68,24 @@ func (u *UndoLog) acceptCompanions(l Link) bool {
 
 // acceptRepository accepts a repository that a round has verified, and what is cached of its working tree.
 func (u *UndoLog) acceptRepository(top *node) bool {
-	m := u.m
 	if verified, changed := u.repos[top]; !verified {
 		return !changed
 	}
+	u.acceptVerified(top)
+	return true
+}
+
+func (u *UndoLog) acceptVerified(top *node) {
+	m := u.m
 	delete(u.repos, top)
-	if len(top.names) > 0 && strings.HasPrefix(top.name().Name, ".") { // as in .git and .hg
-		top = m.parent(top)
-	}
+	delete(u.late, top)
+	top = m.workingTree(top)
 	for l := range u.names {
 		if m.within(m.nodes[l.Dir], top) && whollyCached(m.at(l)) {
 			u.dropName(l)
 		}
 	}
 	u.accept(top)
-	return true
 }
 
 // accept makes the cached versions of a node, and of those below it, part of the complete state.
