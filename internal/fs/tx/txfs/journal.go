@@ -31,7 +31,7 @@ func (v *View) appendNotes() error {
 	v.notes = v.notes[:0]
 	if err := v.cfg.Journal.Err(); err != nil && v.hasData {
 		return v.fatal(errs.E(errs.ClassOf(err), "", "", "cannot keep the command's files in case of an abort: %w", err).
-			WithRemedy("unum lost list and unum lost drop, or unum tx --no-recovery if the command deletes no originals"))
+			WithRemedy("unum tx --no-recovery, if the command deletes no originals"))
 	}
 	return nil
 }
