@@ -51,7 +51,6 @@ func (c *cluster) discardedByAborts() {
 	c.asOwner(start+`n=$(UNUM lost list | wc -l); UNUM tx sh -c "mv $d/t .; $pause; sleep 999" 2>/dev/null & meanwhile 'kill -9 $!'
 		until [ $(UNUM lost list | wc -l) != $n ]; do sleep .02; done`+check, "...137 same")
 	c.asOwner(`n=$(UNUM lost list); UNUM tx cp -a $d/want done; UNUM tx rm -r done missing || test "$n" = "$(UNUM lost list)"`, "...exited with code 1")
-	c.asOwner(`n=$(UNUM lost list); UNUM tx --no-recovery cp -a $d/want missing done || test "$n" = "$(UNUM lost list)"`, "...exited with code 1")
 	c.inTx("n1", "echo secret >drop; chmod 622 drop; "+asUID(1001, "UNUM lost list --json"), "[]")
 	c.asOwner(`echo 1 >log; UNUM tx sh -c 'echo 2 | tee -a log >>drop; false' || latest || cat $d/found/work/log $d/found/work/drop.incomplete | tr -d '\0'`, "...are whole 1 2 2")
 }

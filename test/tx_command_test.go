@@ -211,7 +211,7 @@ for i in range(%d):
 small = time.time()
 file("large", [1 << 20] * %d)
 print(f"small files {small - began:.1f} s, large file {time.time() - small:.1f} s")`, files, mib)
-	for _, step := range [][]string{{"n1", "--", c.bin, "tx", "--no-recovery", "python3", "-c", program, "write"}, {"n2", "--", "python3", "-c", program, "check"}} {
+	for _, step := range [][]string{{"n1", "--", c.bin, "tx", "python3", "-c", program, "write"}, {"n2", "--", "python3", "-c", program, "check"}} {
 		began := time.Now()
 		out, errOut, code := c.unum(time.Hour, append([]string{"lab", "exec", "--name", c.name}, step...)...)
 		if code != 0 {

@@ -36,7 +36,6 @@ type options struct {
 	retries      uint32
 	dryRun, json bool
 	writeOutside bool
-	noRecovery   bool
 	status       string
 }
 
@@ -55,7 +54,6 @@ a redirection: write unum tx -- sh -c 'COMMAND >FILE'. A dry run discards the co
 changes to this node's other files too.
 
 The files of a transaction that does not commit are kept for up to a week: see unum lost.
-A transaction fails if this node has no space for them, unless you pass --no-recovery.
 
 Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (see --status);
 125 if Unum refused or failed; otherwise the command's own.`,
@@ -95,7 +93,6 @@ Exit code: 0 if committed; 123 after a conflict; 122 if the outcome is unknown (
 	f.Uint32Var(&o.retries, "retry", 0, "after a conflict, run the command again, up to `N` times")
 	f.BoolVar(&o.dryRun, "dry-run", false, "run the command, list its changes to /unum, and discard them")
 	f.BoolVar(&o.writeOutside, "write-outside", false, "let a dry run really change and delete files outside /unum")
-	f.BoolVar(&o.noRecovery, "no-recovery", false, "keep no files for unum lost; an abort then loses what the command has moved into /unum")
 	f.BoolVar(&o.json, "json", false, "print the outcome as JSON; the command's output goes to stderr")
 	f.StringVar(&o.status, "status", "", "run nothing, and tell whether the transaction `ID` has committed")
 	return cmd
@@ -157,7 +154,9 @@ func (a *attempt) run(ctx context.Context, c api.TransactionsClient, command []s
 		err = errs.E(errs.NotSupported, "", "", "the daemon is too old to protect the files outside /unum from a dry run").WithRemedy("restart the daemon, or add --write-outside")
 	}
 	if err == nil && a.signal == 0 {
-		a.ID = resp.Id
+		if a.ID = resp.Id; resp.Warning != "" {
+			say("%s", resp.Warning)
+		}
 		if err = a.execute(command); a.signal != 0 {
 			defer time.AfterFunc(abortLimit, a.cancel).Stop()
 			resp, _ = a.step(api.TransactionRequest_ABORT) // the end of the stream aborts too
@@ -193,7 +192,7 @@ func (a *attempt) step(step api.TransactionRequest_Step) (resp *api.TransactionR
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = a.stream.Send(&api.TransactionRequest{Step: step, DryRun: a.dryRun, Isolate: a.isolates(), NoRecovery: a.noRecovery}) // Recv reports why
+		_ = a.stream.Send(&api.TransactionRequest{Step: step, DryRun: a.dryRun, Isolate: a.isolates()}) // Recv reports why
 		for {
 			if resp, err = a.stream.Recv(); len(resp.GetChanges()) == 0 {
 				return

@@ -133,9 +133,8 @@ func (TransactionResponse_Outcome) EnumDescriptor() ([]byte, []int) {
 type TransactionRequest struct {
 	state         protoimpl.MessageState  `protogen:"open.v1"`
 	Step          TransactionRequest_Step `protobuf:"varint,1,opt,name=step,proto3,enum=unum.v1.TransactionRequest_Step" json:"step,omitempty"`
-	DryRun        bool                    `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`             // with BEGIN: the caller will not ask for a commit
-	Isolate       bool                    `protobuf:"varint,3,opt,name=isolate,proto3" json:"isolate,omitempty"`                         // with dry_run: discard the command's changes to the node's other files too
-	NoRecovery    bool                    `protobuf:"varint,4,opt,name=no_recovery,json=noRecovery,proto3" json:"no_recovery,omitempty"` // with BEGIN: keep nothing as lost changes, so that their space does not limit the transaction
+	DryRun        bool                    `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // with BEGIN: the caller will not ask for a commit
+	Isolate       bool                    `protobuf:"varint,3,opt,name=isolate,proto3" json:"isolate,omitempty"`             // with dry_run: discard the command's changes to the node's other files too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -187,13 +186,6 @@ func (x *TransactionRequest) GetDryRun() bool {
 func (x *TransactionRequest) GetIsolate() bool {
 	if x != nil {
 		return x.Isolate
-	}
-	return false
-}
-
-func (x *TransactionRequest) GetNoRecovery() bool {
-	if x != nil {
-		return x.NoRecovery
 	}
 	return false
 }
@@ -414,13 +406,11 @@ var File_transactions_proto protoreflect.FileDescriptor
 
 const file_transactions_proto_rawDesc = "" +
 	"\n" +
-	"\x12transactions.proto\x12\aunum.v1\"\xd5\x01\n" +
+	"\x12transactions.proto\x12\aunum.v1\"\xb4\x01\n" +
 	"\x12TransactionRequest\x124\n" +
 	"\x04step\x18\x01 \x01(\x0e2 .unum.v1.TransactionRequest.StepR\x04step\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x18\n" +
-	"\aisolate\x18\x03 \x01(\bR\aisolate\x12\x1f\n" +
-	"\vno_recovery\x18\x04 \x01(\bR\n" +
-	"noRecovery\"5\n" +
+	"\aisolate\x18\x03 \x01(\bR\aisolate\"5\n" +
 	"\x04Step\x12\t\n" +
 	"\x05BEGIN\x10\x00\x12\n" +
 	"\n" +

@@ -23,7 +23,7 @@ const (
 )
 
 // Journal records files that may be discarded. It is safe for concurrent use. Keep or Drop ends it; if the daemon
-// ends first, the next one keeps it. After a failure it ignores further records, and Err and Keep report that.
+// ends first, the next one keeps it. After a failure it ignores further records, and Keep reports that.
 type Journal struct {
 	store *Store
 	path  string
@@ -65,6 +65,18 @@ func (j *Journal) Err() error {
 		return nil
 	}
 	return j.err
+}
+
+// Check fails if the journal would have space for almost nothing.
+func (j *Journal) Check() error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	least := usage{1, 2 * claimStep}
+	if _, err := j.store.reserve(&j.head, least); err != nil {
+		return err
+	}
+	j.release(least)
+	return nil
 }
 
 func (j *Journal) release(u usage) {

@@ -90,20 +90,12 @@ func TestDiscardedDataIsBounded(t *testing.T) {
 			t.Errorf("a set that only root may read: %v", s.usedBy)
 		}
 		s.charge(account{4, true}, usage{sets: maxDiscardedByUser / 2}, 1)
-		try := func(j *Journal) error {
-			defer j.Drop()
-			j.Append(Record{Kind: Close, Ino: 7})
-			return j.Err()
-		}
-		if version, tx := try(s.BeginVersion(4, "")), try(s.Begin(4, "", false)); version == nil || tx != nil {
+		if version, tx := s.BeginVersion(4, "").Check(), s.Begin(4, "", false).Check(); version == nil || tx != nil {
 			t.Errorf("after many replaced versions: %v, and for a transaction: %v", version, tx)
 		}
 		s.charge(account{UID: 3}, usage{sets: maxDiscardedByUser}, 1)
 		if id, err := writeFile(s, 3, false, 0, nil).Keep(""); id != 0 || !errs.Has(err, errs.NoSpace) {
 			t.Errorf("one set too many: %d, %v", id, err)
-		}
-		if err := try(s.Begin(3, "", true)); err != nil {
-			t.Errorf("a dry run without space: %v", err)
 		}
 		if got := s.Summary(); got != (Summary{Rests: 1, Alarming: 1, Bytes: 13}) {
 			t.Errorf("health sees %+v", got)

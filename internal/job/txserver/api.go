@@ -59,9 +59,6 @@ func (s *Server) hold(stream api.Transactions_RunServer, begin *api.TransactionR
 	cfg.IsOwner = func(uid uint32) bool { return uid == owner.UID || slices.Contains(owner.Also, uid) }
 	isolated := begin.DryRun && begin.Isolate
 	cfg.Journal = s.cfg.Lost.Begin(owner.UID, "transaction "+txn.ID()+": the daemon stopped", isolated)
-	if begin.NoRecovery {
-		cfg.Journal.Drop() // it ignores all records from now on
-	}
 	view := txfs.New(ctx, cfg)
 	mount, err := fusefs.ServeDetached(fusefs.Config{Dir: s.cfg.Mount, Tree: s.cfg.Local(view), Log: s.cfg.Log, MaxRequests: maxRequests,
 		Patience: s.cfg.View.Patience})
@@ -73,6 +70,9 @@ func (s *Server) hold(stream api.Transactions_RunServer, begin *api.TransactionR
 	s.mu.Unlock()
 	defer s.unmount(t)
 	begun := &api.TransactionResponse{Id: txn.ID(), Isolated: isolated}
+	if err := cfg.Journal.Check(); err != nil && !isolated {
+		begun.Warning = "an abort would lose the files that the command writes: " + api.Text(errs.Line(err))
+	}
 	if err := stream.Send(begun); err != nil { // no job knows the ID, so the journal is empty
 		return nil, err
 	}
@@ -85,13 +85,13 @@ func (s *Server) hold(stream api.Transactions_RunServer, begin *api.TransactionR
 		cfg.Journal.Drop()
 	} else {
 		view.Close() // no write may succeed after the journal has ended
-		s.keep(cfg.Journal, resp, begin.DryRun, view.Err())
+		s.keep(cfg.Journal, resp, begin.DryRun)
 	}
 	return resp, nil
 }
 
 // keep turns the journal of a transaction that has not certainly committed into lost changes.
-func (s *Server) keep(journal *lostfound.Journal, resp *api.TransactionResponse, dryRun bool, failure error) {
+func (s *Server) keep(journal *lostfound.Journal, resp *api.TransactionResponse, dryRun bool) {
 	why, _, _ := strings.Cut(cmp.Or(resp.Reason, "aborted"), "\n")
 	if dryRun {
 		why = "dry run"
@@ -99,7 +99,7 @@ func (s *Server) keep(journal *lostfound.Journal, resp *api.TransactionResponse,
 		why = "conflict on " + string(resp.Path)
 	}
 	var err error
-	if resp.Lost, err = journal.Keep("transaction " + resp.Id + ": " + why); err != nil && !errors.Is(failure, err) { // or the command was told
+	if resp.Lost, err = journal.Keep("transaction " + resp.Id + ": " + why); err != nil {
 		s.cfg.Log.Warn("cannot keep all files of an aborted transaction", "id", resp.Id, "err", err)
 		resp.Warning = strings.TrimPrefix(resp.Warning+"; not all that the command wrote could be kept: "+api.Text(errs.Line(err)), "; ")
 	}

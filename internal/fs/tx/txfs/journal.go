@@ -1,6 +1,8 @@
 package txfs
 
 import (
+	"path/filepath"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -9,29 +11,39 @@ import (
 	"github.com/unum-os/unum/internal/fs/lostfound"
 	"github.com/unum-os/unum/internal/fs/meta"
 	"github.com/unum-os/unum/internal/fs/vfs"
+	"github.com/unum-os/unum/internal/sys/procinfo"
 )
 
 // A program such as mv deletes its source once it has written the copy. The view therefore appends each change to
 // Config.Journal before it answers the request.
 
 // note queues a record, which View.do appends.
-func (v *View) note(r lostfound.Record) {
-	v.notes = append(v.notes, r)
-	v.hasData = v.hasData || r.Kind == lostfound.Create || r.Kind == lostfound.Write
+func (v *View) note(r lostfound.Record) { v.notes = append(v.notes, r) }
+
+// noteCreator remembers that a process which deletes its sources has created a file. It can block, so the caller
+// must not hold v.mu.
+func (v *View) noteCreator(pid uint32) {
+	if !v.moving.Load() && deletesSources(procinfo.Cmdline(int(pid))) {
+		v.moving.Store(true)
+	}
+}
+
+func deletesSources(argv []string) bool {
+	return len(argv) > 0 && filepath.Base(argv[0]) == "mv" || slices.Contains(argv, "--remove-source-files") || slices.Contains(argv, "--remove-files")
 }
 
 func (v *View) noteName(at place, ino ids.Inode) {
 	v.note(lostfound.Record{Kind: lostfound.Bind, Dir: at.dir, Name: []byte(at.name), Ino: ino})
 }
 
-// appendNotes dooms the view if an abort would lose data. A transaction that only removes files works on a full disk.
+// appendNotes dooms the view if an abort would lose moved files. Other transactions may outgrow the journal.
 func (v *View) appendNotes() error {
 	v.cfg.Journal.Append(v.notes...)
 	clear(v.notes)
 	v.notes = v.notes[:0]
-	if err := v.cfg.Journal.Err(); err != nil && v.hasData {
-		return v.fatal(errs.E(errs.ClassOf(err), "", "", "cannot keep the command's files in case of an abort: %w", err).
-			WithRemedy("unum tx --no-recovery, if the command deletes no originals"))
+	if err := v.cfg.Journal.Err(); err != nil && v.moving.Load() {
+		return v.fatal(errs.E(errs.ClassOf(err), "", "", "cannot keep the moved files in case of an abort: %w", err).
+			WithRemedy("copy the files in the transaction, and delete the originals afterwards"))
 	}
 	return nil
 }

@@ -57,6 +57,7 @@ func (v *View) createOpen(req vfs.Request, op meta.Op, flags uint32) (e vfs.Entr
 
 // Create creates and opens a file. The kernel knows all names, so it never asks for one that exists.
 func (v *View) Create(_ context.Context, req vfs.Request, dir ids.Inode, name string, mode, flags uint32) (vfs.Entry, vfs.Opened, error) {
+	v.noteCreator(req.Pid)
 	return v.createOpen(req, meta.Op{Parent: dir, Name: name, Mode: syscall.S_IFREG | mode}, flags)
 }
 

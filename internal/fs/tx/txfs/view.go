@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -74,7 +75,7 @@ type View struct {
 
 	origins map[ids.Inode][]place // names of the base that the journal lacks
 	notes   []lostfound.Record    // of the current request
-	hasData bool                  // the command has created or written a file
+	moving  atomic.Bool           // the command moves files into the view
 
 	handles    map[uint64]*handle
 	lastHandle uint64
