@@ -47,6 +47,17 @@ func (t *Tree) SetAttr(ctx context.Context, req vfs.Request, id ids.Inode, fh ui
 	return e, err
 }
 
+// clearSetID does for O_TRUNC what SetAttr does for ftruncate: the bits go at once, not when the draft is published.
+func (t *Tree) clearSetID(ctx context.Context, req vfs.Request, ino ids.Inode, fh uint64) error {
+	a, err := t.stat(ctx, ino)
+	if err != nil || a.Mode&setID == 0 {
+		return err
+	}
+	defer t.changed(ino, 0)
+	_, err = t.Tree.SetAttr(ctx, req, ino, fh, vfs.SetAttr{Mask: meta.KillPriv})
+	return err
+}
+
 // setDraftAttr returns the part of the mask that remains for the tree below.
 func (t *Tree) setDraftAttr(req vfs.Request, d *draft, fh uint64, s vfs.SetAttr) (mask uint32, err error) {
 	switch {

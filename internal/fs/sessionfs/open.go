@@ -82,6 +82,11 @@ func (t *Tree) Open(ctx context.Context, req vfs.Request, id ids.Inode, flags ui
 	if err == nil && v != at {
 		err = t.redirect(req, id, v, flags)
 	}
+	if err == nil && killPriv && writes(flags) {
+		if err = t.clearSetID(ctx, req, ino, o.Handle); err != nil {
+			t.abandon(v, flags)
+		}
+	}
 	if err == nil {
 		err = t.complete(ctx, req, v, &o, flags)
 	}
