@@ -19,6 +19,9 @@ import (
 // before it began; see meta.Command.Stored.
 func (fl *flusher) storeAgain(ctx context.Context, s session.State, ops []meta.Op) (since uint64, err error) {
 	if err := fl.sess.Renew(ctx, s); err != nil { // the reply carries that number
+		if errs.Has(err, errs.Unauthorized) { // a credential may have expired; the repeated request finds out
+			err = errs.E(errs.Unavailable, "store blocks again", "", "%s", errs.Line(err))
+		}
 		return 0, err
 	}
 	since = fl.sess.Collections()

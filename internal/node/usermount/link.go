@@ -1,10 +1,14 @@
 package usermount
 
 import (
+	"bytes"
 	"context"
+	"log/slog"
+	"time"
 
 	"github.com/unum-os/unum/internal/base/errs"
 	"github.com/unum-os/unum/internal/base/ids"
+	"github.com/unum-os/unum/internal/base/wire"
 	"github.com/unum-os/unum/internal/fs/remote"
 	"github.com/unum-os/unum/internal/fs/server"
 )
@@ -13,25 +17,42 @@ import (
 // would get EACCES, and a flush would lose its changes.
 type link struct {
 	remote.RPC
-	sv   *Service
-	user *User
+	log    *slog.Logger
+	user   *User
+	ended  func() bool
+	timeAt func(context.Context, ids.Node) (time.Time, error)
 }
 
 // Link returns the endpoint through which a user's file system calls the storage nodes.
-func (sv *Service) Link(ep remote.RPC, u *User) remote.RPC { return link{ep, sv, u} }
+func (sv *Service) Link(ep remote.RPC, u *User) remote.RPC {
+	return link{ep, sv.cfg.Log, u, sv.Ended, sv.cfg.Tracker.TimeAt}
+}
 
 func (l link) Call(ctx context.Context, to ids.Node, method string, req any, data []byte, resp any) ([]byte, error) {
-	if l.sv.Ended() {
+	if l.ended() {
 		return nil, errs.E(errs.Unavailable, "", "", "the login of %s has ended", l.user.Name).WithRemedy("unum login")
 	}
-	expires := l.user.Login().Credential.Expires
 	reply, err := l.RPC.Call(ctx, to, method, req, data, resp)
 	if !errs.Has(err, errs.Unauthorized) || method == server.UntrustedPrefix+server.MethodOpen || method == server.UntrustedPrefix+server.MethodRenew {
 		return reply, err // a session retries by itself
 	}
-	// The fetch brings the time by which the credential was judged, and starts its renewal.
-	if now, ferr := l.sv.cfg.Tracker.TimeAt(ctx, to); ferr != nil || now.UnixNano() >= expires {
+	if l.outdated(ctx, to, data) {
 		return nil, errs.E(errs.Unavailable, "", "", "waiting for a new credential: %s", errs.Line(err))
 	}
+	if method == server.UntrustedPrefix+server.MethodApply || method == server.UntrustedPrefix+server.MethodPut {
+		l.log.Warn("a storage node refused a change", "by", to.String(), "err", errs.Line(err)) // programs see only EACCES
+	}
 	return nil, err
+}
+
+// outdated reports whether the credential of a refused request has been replaced, or may have expired.
+func (l link) outdated(ctx context.Context, to ids.Node, envelope []byte) bool {
+	var sent server.Envelope
+	latest := l.user.Login()
+	if wire.Unmarshal(envelope, &sent) == nil && !bytes.Equal(sent.Proof, latest.Proof) {
+		return true
+	}
+	// The fetch brings the time by which the credential was judged, and starts its renewal.
+	now, err := l.timeAt(ctx, to)
+	return err != nil || now.UnixNano() >= latest.Credential.Expires
 }
