@@ -43,6 +43,9 @@ const (
 	HealthCleared    Kind = "health-cleared"
 	BackupCompleted  Kind = "backup-completed"
 	BackupFailed     Kind = "backup-failed"
+
+	CertificateIssued Kind = "certificate-issued"
+	CertificateFailed Kind = "certificate-failed"
 )
 
 // Topic names a ring of pages.
@@ -56,11 +59,12 @@ const (
 	Replicas Topic = "replicas"
 	Repairs  Topic = "repairs"
 	Backups  Topic = "backups"
+	HTTPS    Topic = "https"
 	Health   Topic = "health" // alerts send these
 )
 
 // Topics lists all topics.
-var Topics = []Topic{Outages, Health, Freezes, Restarts, Replicas, Repairs, Backups}
+var Topics = []Topic{Outages, Health, Freezes, Restarts, Replicas, Repairs, Backups, HTTPS}
 
 // Topic returns where events of this kind are kept.
 func (k Kind) Topic() Topic {
@@ -75,6 +79,8 @@ func (k Kind) Topic() Topic {
 		return Repairs
 	case BackupCompleted, BackupFailed:
 		return Backups
+	case CertificateIssued, CertificateFailed:
+		return HTTPS
 	case ChangesLost, HealthRaised, HealthCleared:
 		return Health
 	}

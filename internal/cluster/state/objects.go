@@ -35,6 +35,9 @@ const (
 	EventObject    ObjectKind = 9 // a page of the history of events
 	AlertObject    ObjectKind = 10
 	BackupObject   ObjectKind = 11 // the results of backups, or the progress of a restore
+
+	HostGrantObject   ObjectKind = 20 // who may use the host names that match its name
+	CertificateObject ObjectKind = 21 // for HTTPS, or the ACME account; its private key is encrypted
 )
 
 // String returns the kind's name. The machine stores it, so naming a later kind needs a rule version.

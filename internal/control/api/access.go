@@ -102,6 +102,14 @@ var access = map[string]rule{
 	Services_Remove_FullMethodName:   everyone,
 	Services_Logs_FullMethodName:     everyone,
 
+	HTTPS_List_FullMethodName:     everyone, // the others check for an administrator
+	HTTPS_Allow_FullMethodName:    everyone,
+	HTTPS_Disallow_FullMethodName: everyone,
+	HTTPS_SetACME_FullMethodName:  everyone,
+	HTTPS_Renew_FullMethodName:    everyone,
+	HTTPS_Import_FullMethodName:   everyone,
+	HTTPS_Remove_FullMethodName:   everyone,
+
 	Images_Uses_FullMethodName: everyone, // of the caller's own images
 
 	Transactions_Run_FullMethodName:    everyone, // the kernel checks permissions in the view

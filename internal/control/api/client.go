@@ -45,6 +45,7 @@ type Client struct {
 	Events    EventsClient
 	Alerts    AlertsClient
 	Backups   BackupsClient
+	HTTPS     HTTPSClient
 
 	Transactions TransactionsClient
 
@@ -90,6 +91,7 @@ func Over(dial func(context.Context) (net.Conn, error)) (_ *Client, err error) {
 	c.Events, c.Alerts = NewEventsClient(c.cc), NewAlertsClient(c.cc)
 	c.Reliability = NewReliabilityClient(c.cc)
 	c.Backups = NewBackupsClient(c.cc)
+	c.HTTPS = NewHTTPSClient(c.cc)
 	c.Power = NewPowerClient(c.cc)
 	c.Queue, c.Services = NewQueueClient(c.cc), NewServicesClient(c.cc)
 	c.VMs = NewVMsClient(c.cc)

@@ -91,6 +91,7 @@ type ServiceSpec struct {
 	Grace         *durationpb.Duration   `protobuf:"bytes,15,opt,name=grace,proto3" json:"grace,omitempty"`
 	HostNetwork   bool                   `protobuf:"varint,16,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
 	Patience      *durationpb.Duration   `protobuf:"bytes,17,opt,name=patience,proto3" json:"patience,omitempty"` // the wait for an unresponsive node; unset: a few seconds
+	Hosts         []string               `protobuf:"bytes,50,rep,name=hosts,proto3" json:"hosts,omitempty"`       // NAME or NAME:PORT, with the replicas' port for HTTP
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -240,6 +241,13 @@ func (x *ServiceSpec) GetHostNetwork() bool {
 func (x *ServiceSpec) GetPatience() *durationpb.Duration {
 	if x != nil {
 		return x.Patience
+	}
+	return nil
+}
+
+func (x *ServiceSpec) GetHosts() []string {
+	if x != nil {
+		return x.Hosts
 	}
 	return nil
 }
@@ -1189,7 +1197,7 @@ var File_services_proto protoreflect.FileDescriptor
 
 const file_services_proto_rawDesc = "" +
 	"\n" +
-	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x04\n" +
+	"\x0eservices.proto\x12\aunum.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xaa\x04\n" +
 	"\vServiceSpec\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\fR\acommand\x12\x10\n" +
 	"\x03env\x18\x02 \x03(\fR\x03env\x12\x10\n" +
@@ -1208,7 +1216,8 @@ const file_services_proto_rawDesc = "" +
 	"\x0ehealth_timeout\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\rhealthTimeout\x12/\n" +
 	"\x05grace\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12!\n" +
 	"\fhost_network\x18\x10 \x01(\bR\vhostNetwork\x125\n" +
-	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\"=\n" +
+	"\bpatience\x18\x11 \x01(\v2\x19.google.protobuf.DurationR\bpatience\x12\x14\n" +
+	"\x05hosts\x182 \x03(\tR\x05hosts\"=\n" +
 	"\vServicePort\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\rR\x06public\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\rR\x06target\"\x80\x01\n" +

@@ -33,7 +33,7 @@ func (s *Service) Object() state.Object {
 		if v.Address != "" {
 			holds = append(holds, "address "+v.Address)
 		}
-		holds = append(holds, v.Holds...)
+		holds = slices.Concat(holds, v.Holds, v.hostHolds())
 	}
 	slices.Sort(holds)
 	return state.Object{Kind: state.ServiceObject, Name: s.Name, Owner: s.Owner, Mod: s.Mod, Value: wire.MustMarshal(s), Holds: slices.Compact(holds)}

@@ -53,6 +53,7 @@ type Version struct {
 	Number  uint64 `cbor:"1,keyasint"`
 	Launch  []byte `cbor:"2,keyasint"` // an encoded proto.Launch, without a job ID
 	Ports   []Port `cbor:"3,keyasint,omitempty"`
+	Hosts   []Host `cbor:"50,keyasint,omitempty"`
 	Address string `cbor:"4,keyasint,omitempty"` // floating
 	// Health is the path of an HTTP request to the first port. Without one, a replica is healthy when that port
 	// accepts connections, and without ports when it runs.
@@ -73,7 +74,7 @@ type Version struct {
 }
 
 // OnePerNode reports whether two replicas on a node would compete for a port.
-func (v *Version) OnePerNode() bool { return v.HostNetwork && len(v.Ports) > 0 }
+func (v *Version) OnePerNode() bool { return v.HostNetwork && v.Listens() }
 
 // Spec is what the user wrote to get Version.Launch. Updates start from it.
 type Spec struct {
