@@ -143,6 +143,7 @@ func parseService(table value, dir string) *serviceItem {
 		"cpus":           func(v value) { spec.Cpus = v.number() },
 		"mem":            func(v value) { spec.Memory = v.size() },
 		"limit":          func(v value) { spec.Limit = v.flag() },
+		"hosts":          func(v value) { spec.Hosts = v.words(`["shop.example.org"]`) },
 		"address":        func(v value) { spec.Address = v.text() },
 		"host-network":   func(v value) { spec.HostNetwork = v.flag() },
 		"health":         func(v value) { spec.Health = v.text() },

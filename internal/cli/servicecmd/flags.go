@@ -24,6 +24,7 @@ type specFlags struct {
 
 	image, dir, user, address, health  string
 	ports, env, unset, secrets, labels []string
+	hosts                              []string
 	cpus                               float64
 	memory                             units.Size
 	limit, hostNetwork                 bool
@@ -37,6 +38,7 @@ func newSpecFlags(cmd *cobra.Command, update bool) *specFlags {
 		s.healthTimeout, s.grace = serviceapi.DefaultHealthTimeout, serviceapi.DefaultGrace
 	}
 	f.StringSliceVarP(&s.ports, "port", "p", nil, "lead from a TCP port of every node to a port of the replicas, as `PUBLIC:PORT` or one number; repeatable")
+	f.StringSliceVar(&s.hosts, "host", nil, "serve HTTPS for a host name on every node, as `NAME[:PORT]`; PORT is the replicas' (default: their first, or 80); repeatable")
 	f.StringVar(&s.address, "address", "", "also serve the ports at this floating `IP` address (administrators)")
 	f.StringVar(&s.health, "health", "", "check health by an HTTP request for this `PATH` on the first port, instead of by connecting")
 	f.Var((*units.Duration)(&s.healthTimeout), "health-timeout", "replace a replica that is unhealthy for this long, after its start or later")
@@ -69,6 +71,7 @@ func (s *specFlags) apply(spec *api.ServiceSpec, args []string) (err error) {
 	for name, set := range map[string]func(){
 		"image": func() { spec.Image = s.image }, "user": func() { spec.User = s.user }, "dir": func() { spec.Dir = []byte(s.dir) },
 		"address": func() { spec.Address = s.address }, "health": func() { spec.Health = s.health },
+		"host":   func() { spec.Hosts = s.hosts },
 		"secret": func() { spec.Secrets = s.secrets }, "label": func() { spec.Labels = s.labels },
 		"cpus": func() { spec.Cpus = s.cpus }, "mem": func() { spec.Memory = uint64(s.memory) }, "limit": func() { spec.Limit = s.limit },
 		"health-timeout": func() { spec.HealthTimeout = durationpb.New(s.healthTimeout) }, "grace": func() { spec.Grace = durationpb.New(s.grace) },

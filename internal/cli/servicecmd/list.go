@@ -50,7 +50,7 @@ why it waits, why it last restarted, and its last failure with the end of that r
 		printf(w, "NAME\tOWNER\tSTATE\tHEALTHY\tVERSION\tPORTS\tRESTARTS\tCOMMAND\n")
 		for i, s := range list {
 			printf(w, "%s\t%s\t%s\t%d/%d\t%d\t%s\t%d\t%s\n", s.Name, s.Owner, s.State, s.Healthy, s.Wanted, s.Version,
-				cmp.Or(strings.Join(s.Ports, ","), "-"), s.Restarts, strings.TrimSpace(s.Image+" "+view.Command(resp.Services[i].Spec.Command)))
+				cmp.Or(strings.Join(append(s.Ports, s.Hosts...), ","), "-"), s.Restarts, strings.TrimSpace(s.Image+" "+view.Command(resp.Services[i].Spec.Command)))
 		}
 		if len(args) > 0 {
 			printDetails(w, resp.Services[0], &list[0])

@@ -30,6 +30,7 @@ type ServiceJSON struct {
 	Memory          uint64               `json:"memory_bytes,omitempty"`
 	Limit           bool                 `json:"limit,omitempty"`
 	Ports           []string             `json:"ports"`
+	Hosts           []string             `json:"hosts,omitempty"`
 	Address         string               `json:"address,omitempty"`
 	HostNetwork     bool                 `json:"host_network,omitempty"`
 	Health          string               `json:"health,omitempty"`
@@ -83,7 +84,7 @@ func ToServiceJSON(p *api.Service) ServiceJSON {
 		PreviousVersion: p.PreviousVersion, Command: []string{}, Image: spec.Image, Dir: string(spec.Dir), User: spec.User, Env: map[string]string{},
 		Secrets: spec.Secrets, Labels: spec.Labels, CPUs: spec.Cpus, Memory: spec.Memory, Limit: spec.Limit, Ports: []string{}, Address: spec.Address,
 		HostNetwork: spec.HostNetwork, Health: spec.Health, HealthTimeout: spec.HealthTimeout.AsDuration().Seconds(), Grace: spec.Grace.AsDuration().Seconds(),
-		Replicas: []ServiceReplicaJSON{}, Waiting: p.Waiting, Problems: p.Problems}
+		Replicas: []ServiceReplicaJSON{}, Waiting: p.Waiting, Problems: p.Problems, Hosts: spec.Hosts}
 	for _, word := range spec.Command {
 		s.Command = append(s.Command, string(word))
 	}

@@ -69,7 +69,7 @@ func observe(s *servicestate.Service, r *servicestate.Replica, j *jobstate.Job) 
 		o.Condition, o.Why = rollout.Waiting, fmt.Sprintf("it starts once it has certainly stopped on %v", j.Before[len(j.Before)-1])
 	case j.State == jobstate.Waiting:
 		o.Condition, o.Why = rollout.Waiting, j.Past
-	case j.State == jobstate.Running && (s.VM || v != nil && len(v.Ports) == 0):
+	case j.State == jobstate.Running && (s.VM || v != nil && !v.Listens()):
 		o.Condition = rollout.Healthy
 	case j.State == jobstate.Running:
 		o.Condition = rollout.Unknown

@@ -37,7 +37,7 @@ func (l *term) followRetirements(ctx context.Context, s *Status, t *tracked) {
 			fenced = new(atomic.Bool)
 			o, v := s.Observed[r.Job], cmp.Or(s.VersionOf(&r), &s.Current)
 			l.retiring.Go(func() {
-				if len(v.Ports) > 0 && !s.VM && o.Condition != rollout.Waiting && o.Condition != rollout.Ended {
+				if v.Listens() && !s.VM && o.Condition != rollout.Waiting && o.Condition != rollout.Ended {
 					l.drain(ctx, o.Node, r.Job, v.Grace)
 				}
 				end, ok := l.stop(ctx, r.Job, v.Grace)

@@ -75,6 +75,9 @@ func (sv *Server) check(ctx context.Context, was, s *servicestate.Service) error
 	if err := secret.Check(sv.cfg.State.View(), s.Owner, v.Spec.Secrets); err != nil {
 		return err
 	}
+	if err := sv.checkHosts(ctx, was, s); err != nil {
+		return err
+	}
 	if v.Address != "" {
 		if err := sv.cfg.Network.CheckAddress(ctx, s.Name, v.Address); err != nil {
 			return err
@@ -123,9 +126,9 @@ func checkVersion(v *servicestate.Version) error {
 		return errs.E(errs.TooLarge, "", "", "the command and its environment are too large: they take %d bytes to store, and the limit is %d", size, maxVersion)
 	case len(v.Ports) > maxPorts:
 		return invalid("%d ports: the limit is %d", len(v.Ports), maxPorts)
-	case len(v.Ports) == 0 && v.Health != "":
+	case v.FirstPort() == 0 && v.Health != "":
 		return invalid("a health check needs a port")
-	case len(v.Ports) == 0 && v.Address != "":
+	case !v.Listens() && v.Address != "":
 		return invalid("an address needs a port")
 	case v.Health != "" && (v.Health[0] != '/' || badPath != nil || strings.Contains(v.Health, " ") || len(v.Health) > state.MaxText):
 		return invalid("invalid health check %q: want a path such as /healthz", state.Cut(v.Health, state.MaxText))

@@ -48,7 +48,7 @@ func (sv *Server) List(ctx context.Context, req *api.ListServicesRequest) (*api.
 		}
 		private := sv.mayManage(ctx, s.Service) == nil
 		p := sv.describe(s, private)
-		if len(s.Current.Ports) > 0 {
+		if s.Current.Listens() {
 			p.Problems = problems()[s.Name]
 		}
 		if req.Name != "" && req.Output && private && s.Failure.Job != 0 {

@@ -154,11 +154,11 @@ func (sv *Server) prepare(ctx context.Context, s *servicestate.Service, v *servi
 		return nil, err
 	case l.Root.Layered() && l.UID != caller && (caller != 0 || spec.User == ""):
 		return nil, invalid("an image belongs to the user who pulls it, so run this command as the service's user")
-	case l.Program.IsWasm() && len(v.Ports) > 0:
+	case l.Program.IsWasm() && v.Listens():
 		return nil, invalid("a WebAssembly module has no network, so it cannot have ports")
 	}
 	l.Restart, l.Memory, l.Limits = &jobstate.Demand{CPUs: a.CPUs, Memory: a.Memory, Labels: a.Labels}, a.Memory, a.Limits()
-	if len(v.Ports) > 0 && !v.HostNetwork {
+	if v.Listens() && !v.HostNetwork {
 		l.Net = &jobstate.Network{Mode: jobstate.PrivateNetwork}
 	}
 	l.Secrets = spec.Secrets
@@ -217,8 +217,8 @@ func (sv *Server) addDefaultEnv(s *servicestate.Service, v *servicestate.Version
 	}
 	add("PATH", defaultPath)
 	add("UNUM_SERVICE", s.Name)
-	if len(v.Ports) > 0 {
-		add("PORT", fmt.Sprint(v.Ports[0].Target))
+	if port := v.FirstPort(); port != 0 {
+		add("PORT", fmt.Sprint(port))
 	}
 	if v.Spec.Image != "" { // it has its own accounts and locales
 		return

@@ -81,6 +81,9 @@ func fromAPI(p *api.ServiceSpec) (v servicestate.Version, err error) {
 		}
 		v.Ports = append(v.Ports, servicestate.Port{Public: uint16(port.Public), Target: uint16(port.Target)})
 	}
+	if err := setHosts(&v, p.Hosts); err != nil {
+		return v, err
+	}
 	if v.Spec.Env, err = sortPairs("variable", p.Env); err == nil {
 		v.Spec.Labels, err = sortPairs("label", p.Labels)
 	}
@@ -96,6 +99,7 @@ func toAPI(v *servicestate.Version, private bool) *api.ServiceSpec {
 	for _, port := range v.Ports {
 		p.Ports = append(p.Ports, &api.ServicePort{Public: uint32(port.Public), Target: uint32(port.Target)})
 	}
+	p.Hosts = hostTexts(v)
 	if private {
 		p.Env, p.Secrets, p.Health = s.Env, s.Secrets, v.Health
 	}
@@ -110,7 +114,7 @@ func settings(v *servicestate.Version) [][2]string {
 		ports = append(ports, fmt.Sprintf("%d:%d", p.Public, p.Target))
 	}
 	return [][2]string{{"image", quote(s.Image)}, {"command", quote(s.Command)}, {"dir", quote(s.Dir)}, {"user", quote(s.User)},
-		{"ports", fmt.Sprint(ports)}, {"address", quote(v.Address)}, {"host-network", fmt.Sprint(v.HostNetwork)},
+		{"ports", fmt.Sprint(ports)}, {"hosts", fmt.Sprint(hostTexts(v))}, {"address", quote(v.Address)}, {"host-network", fmt.Sprint(v.HostNetwork)},
 		{"health", quote(v.Health)}, {"health-timeout", v.HealthTimeout.String()}, {"grace", v.Grace.String()}, {"patience", cmp.Or(s.Patience.String(), patience.Unset)},
 		{"cpus", fmt.Sprint(s.CPUs)}, {"mem", units.Size(s.Memory).String()}, {"limit", fmt.Sprint(s.Limit)},
 		{"labels", quote(s.Labels)}, {"secrets", quote(s.Secrets)}}
